@@ -6,9 +6,9 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from fastcore_services.cli.commands.common import parse_argument, positive
-from fastcore_services.common.config.units import parse_duration
-from fastcore_services.common.process.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
+from fastcore_client._shared.arguments import parse_argument, positive
+from fastcore_client._shared.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
+from fastcore_client._shared.units import parse_duration
 from perf.loadgen.build import load_generator
 
 EXAMPLES = """\

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.common.process.exits import UNAVAILABLE
+from fastcore_client._shared.exits import UNAVAILABLE
 from tests.support.installation import BUILD_SECONDS, Installation, build_environ, hide_headers, run_build
 from tests.support.processes import ROOT
 

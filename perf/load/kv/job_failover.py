@@ -35,7 +35,8 @@ from typing import Any, NamedTuple
 import msgspec
 import redis
 
-from fastcore_services.cli.commands.common import format_table, positive
+from fastcore_client._shared.arguments import positive
+from fastcore_services.cli.commands.common import format_table
 from perf.load.kv import celery_jobs
 from perf.load.kv.job_servers import SERVERS, URL, Servers
 from perf.support.loadlib import ROOT

@@ -21,17 +21,6 @@ def hub_finder() -> Callable[[], Any]:
     return cast(Callable[[], Any], _find("_hub_local", "get_hub_if_exists"))
 
 
-def hub_resetter() -> Callable[[], None]:
-    """Return a function that makes this thread forget its hub. The public `destroy` would run the hub's greenlet."""
-    set_hub, set_loop = _find("_hub_local", "set_hub"), _find("_hub_local", "set_loop")
-
-    def reset() -> None:
-        set_hub(None)
-        set_loop(None)
-
-    return reset
-
-
 def report_uncaught_exceptions(report: Callable[[Any, Any, Any], None]) -> None:
     """Pass the type, value and traceback of each exception that ends a greenlet to `report`, and print nothing."""
     _find("hub", "Hub").print_exception = lambda hub, context, *exc_info: report(*exc_info)

@@ -13,8 +13,8 @@ import pytest
 from fastcore import lsm
 from fastcore._internal.kvserver import Node
 from fastcore.lsm.backup import backup, restore
+from fastcore_client._shared.exits import NO_PERMISSION, UNAVAILABLE, CommandError
 from fastcore_services.cli.directory_owner import find_other_owner
-from fastcore_services.common.process.exits import NO_PERMISSION, UNAVAILABLE, CommandError
 from tests.kv.support.process import KvProcess
 from tests.support.unprivileged import NOBODY, home_directory, prepare_master
 from tests.support.waiting import SECONDS

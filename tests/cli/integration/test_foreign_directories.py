@@ -14,8 +14,8 @@ import redis
 from fastcore import lsm, wal
 from fastcore._internal import directories
 from fastcore._internal.kvserver import Node
+from fastcore_client._shared.exits import CONFIG, UNAVAILABLE, USAGE
 from fastcore_services.cli.main import main
-from fastcore_services.common.process.exits import CONFIG, UNAVAILABLE, USAGE
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
 from fastcore_services.kv.cluster.metadata import state

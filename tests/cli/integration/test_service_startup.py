@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.common.process.exits import CONFIG, UNAVAILABLE
+from fastcore_client._shared.exits import CONFIG, UNAVAILABLE
 from tests.support.ports import free_ports
 from tests.support.processes import children
 from tests.support.service_process import ServiceProcess

@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from fastcore import __version__
+from fastcore_client._shared.exits import CommandError
+from fastcore_client._shared.units import Address
 from fastcore_services.cli.main import main
 from fastcore_services.common.config.addresses import collide
-from fastcore_services.common.config.units import Address
 from fastcore_services.common.process import listeners
-from fastcore_services.common.process.exits import CommandError
 from tests.support.ports import free_ports
 
 GOOD = 'upstreams: {hello: {targets: ["127.0.0.1:9100"]}}\nroutes: [{path: /, upstream: hello}]\n'
@@ -279,4 +279,4 @@ def test_command_imports_only_its_own_service(args: list[str], expected: set[str
     command = [sys.executable, "-X", "importtime", "-m", "fastcore_services.cli.main", *args]
     imports = subprocess.run(command, capture_output=True, text=True, check=True).stderr
     assert set(re.findall(r"\| +fastcore_services\.(gateway|tasks|realtime|kv)\.", imports)) == expected
-    assert ("pydantic" in imports) == (len(args) > 1)
+    assert ("pydantic" in imports) == bool(expected)

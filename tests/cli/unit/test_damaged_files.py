@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
+from fastcore_client._shared.exits import CONFIG, CommandError
+from fastcore_client._shared.units import Address
 from fastcore_services.cli.kv import cluster
 from fastcore_services.cli.main import main
 from fastcore_services.cli.up.files import Files
 from fastcore_services.cli.up.routes import demo_routes
 from fastcore_services.common.config.damage import END_MARKER, find_damage
 from fastcore_services.common.config.referenced_files import BYTES_MAX
-from fastcore_services.common.config.units import Address
-from fastcore_services.common.process.exits import CONFIG, CommandError
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.config import checked
 from tests.support.ports import free_ports

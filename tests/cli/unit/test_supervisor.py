@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from fastcore_client._shared.exits import CommandError
+from fastcore_client._shared.units import Address
 from fastcore_services.cli import supervisor as supervisor_module
 from fastcore_services.cli.child_output import LINE_BYTES_MAX, OutputRelay
 from fastcore_services.cli.supervisor import POLL_SECONDS, Child, Supervisor, passes_readyz
 from fastcore_services.cli.up.files import Files
-from fastcore_services.common.config.units import Address
-from fastcore_services.common.process.exits import CommandError
 
 LISTENER = """
 import os, signal, socket, sys, time

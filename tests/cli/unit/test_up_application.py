@@ -12,11 +12,11 @@ import pytest
 from gunicorn.config import Chdir
 
 from fastcore_client import App
+from fastcore_client._shared.units import Address
 from fastcore_services.cli.up import app_probe, app_tasks, services
 from fastcore_services.cli.up.app_probe import AppInfo
 from fastcore_services.cli.up.application import Application
 from fastcore_services.cli.up.stack import Stack
-from fastcore_services.common.config.units import Address
 
 ADDRESS = Address("127.0.0.1", 1)
 TASK = "from site_jobs import jobs\n@jobs.task\ndef run(): ...\n"

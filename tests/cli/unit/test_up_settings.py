@@ -10,6 +10,8 @@ from unittest.mock import Mock
 import pytest
 from pydantic import SecretStr
 
+from fastcore_client._shared.exits import CommandError
+from fastcore_client._shared.units import Address
 from fastcore_services.cli.commands import up
 from fastcore_services.cli.main import main
 from fastcore_services.cli.up import stack
@@ -18,9 +20,7 @@ from fastcore_services.cli.up.banner import Banner
 from fastcore_services.cli.up.files import Files
 from fastcore_services.cli.up.routes import app_routes, demo_routes
 from fastcore_services.cli.up.services import LOADERS, ServiceAddresses, Services
-from fastcore_services.common.config.units import Address
 from fastcore_services.common.process import accepted_files, listeners
-from fastcore_services.common.process.exits import CommandError
 from fastcore_services.gateway.config import checked, load_settings
 from fastcore_services.gateway.config.model import Gateway
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.common.process.exits import CONFIG
+from fastcore_client._shared.exits import CONFIG
 from tests.support.ports import free_ports
 from tests.support.stock_gunicorn import gunicorn_command
 from tests.support.waiting import SECONDS, eventually

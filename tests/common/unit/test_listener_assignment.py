@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 from gunicorn.arbiter import Arbiter
 
-from fastcore_services.common.config.units import parse_address
+from fastcore_client._shared.units import parse_address
 from fastcore_services.common.process.listeners import assign_addresses
 
 

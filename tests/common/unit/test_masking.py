@@ -8,8 +8,8 @@ import sys
 import falcon.testing
 import pytest
 
+from fastcore_client._shared.units import Address
 from fastcore_services.common.config.masking import MASK, mask_text
-from fastcore_services.common.config.units import Address
 from fastcore_services.common.control.guard import DataPlaneAuth, Guard
 from tests.support.waiting import SECONDS
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore_services.common.config.units import (
+from fastcore_client._shared.units import (
     Address,
     format_duration,
     format_size,

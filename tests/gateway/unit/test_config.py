@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from fastcore_client._shared.units import Address
 from fastcore_services.common.config.loader import describe_settings
 from fastcore_services.common.config.settings_file import FileError
-from fastcore_services.common.config.units import Address
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.model import Gateway, Route
 

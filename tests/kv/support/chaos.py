@@ -21,8 +21,8 @@ from typing import Any
 import msgspec
 import redis
 
+from fastcore_client._shared.exits import CommandError
 from fastcore_services.cli.kv.verify import collect_checksums
-from fastcore_services.common.process.exits import CommandError
 from tests.kv.support import chaos_leaderless
 from tests.kv.support.chaos_clients import KEYS, Client, RetryingConnection, apply_to_model, read
 from tests.kv.support.hosts import Fault, Host, combine_faults, cut, join, make_hosts

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from fastcore_client._shared.exits import UNAVAILABLE
 from fastcore_services.cli.main import main
-from fastcore_services.common.process.exits import UNAVAILABLE
 from tests.support.log_damage import flip_bit_in
 from tests.support.small_disk import SmallDisk
 from tests.support.waiting import eventually

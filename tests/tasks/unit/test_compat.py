@@ -8,8 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from fastcore._compat import gevent
-from fastcore_client._compat import asgiref, django, sqlalchemy
+from fastcore_client._compat import asgiref, django, gevent, sqlalchemy
 
 BARE = SimpleNamespace()
 
@@ -50,7 +49,6 @@ def test_library_without_the_internal_name_is_reported(
     monkeypatch: pytest.MonkeyPatch, name: str, use: Callable[[], object]
 ) -> None:
     monkeypatch.delattr(name)
-    gevent._find.cache_clear()
     with pytest.raises(ImportError, match=rf"is not supported.*{name.rpartition('.')[2]}"):
         use()
 

@@ -15,10 +15,13 @@ import pytest
 from fastcore._internal.cpus import available_cpus
 from fastcore_client import App
 from fastcore_client._internal import eventloop
+from fastcore_client._shared.exits import CommandError
 from fastcore_client._shared.file_watcher import FileWatcher
 from fastcore_client._worker import guardian, messages, process_tree
 from fastcore_client._worker.asyncio_pool import AsyncioPool
 from fastcore_client._worker.autoscaler import ScaleReply
+from fastcore_client._worker.command import settings
+from fastcore_client._worker.cpus import usable_cpus
 from fastcore_client._worker.crash_report import Tail, describe_exit
 from fastcore_client._worker.heartbeat import Heartbeat, Report
 from fastcore_client._worker.job_table import CAPACITY, END, FREE, QUEUED, RUNNING, JobPipe, JobTable
@@ -27,9 +30,7 @@ from fastcore_client._worker.settings import GroupConfig, Settings
 from fastcore_client._worker.supervisor import Supervisor
 from fastcore_client.outcome import Done, Released
 from fastcore_client.received_job import ReceivedJob
-from fastcore_services.cli.commands.worker import settings
 from fastcore_services.cli.main import main, parser
-from fastcore_services.common.process.exits import CommandError
 from tests.support.waiting import eventually
 
 
@@ -78,7 +79,7 @@ class TestFlags:
             (["--pool", "fibres"], "pool must be one of .*, not 'fibres'"),
             (["--queue", "a=fibres:3"], "pool must be one of .*, not 'fibres'"),
             (["--queue", "a=threads:x"], "must be a positive integer, not 'x'"),
-            (["--health-tls", "{}"], "but --health HOST:PORT is missing"),
+            (["--health-tls", "a.pem"], "but --health HOST:PORT is missing"),
             (["--weight", "a=0"], "N from 1 to 1000, not 'a=0'"),
             (["--queue", "a", "--weight", "b=2"], "the queue 'b', which is not listed"),
             (["--queue", "a", "--weight", "a=2", "--queue-order", "strict"], "cannot be combined"),
@@ -104,6 +105,27 @@ class TestFlags:
         with pytest.raises(SystemExit):
             main(["worker", "--help"])
         assert "fastcore worker --check shop.jobs:app" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("cgroup", "files", "expected"),
+    [
+        ("0::/", {"cpu.max": "max 100000"}, 8),
+        ("0::/", {"cpu.max": "100001 100000"}, 2),
+        ("0::/a/b:c", {"a/cpu.max": "300000 100000", "a/b:c/cpu.max": "500000 100000", "x/cpu.max": "1 1"}, 3),
+        ("3:cpuset:/x\n2:cpu,cpuacct:/a", {"cpu/a/cpu.cfs_quota_us": "400", "cpu/a/cpu.cfs_period_us": "100"}, 4),
+        ("2:cpu,cpuacct:/host/pod", {"cpu/cpu.cfs_quota_us": "50", "cpu/cpu.cfs_period_us": "100"}, 1),
+        ("2:cpu:/", {"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100"}, 8),
+    ],
+)
+def test_cpu_count_follows_the_lowest_cgroup_quota(
+    cgroup: str, files: dict[str, str], expected: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: range(8))
+    for name, text in {"proc/self/cgroup": cgroup, **{f"sys/fs/cgroup/{name}": files[name] for name in files}}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert usable_cpus(tmp_path) == expected
 
 
 class TestPrefetch:

@@ -11,11 +11,11 @@ from typing import Any, BinaryIO, Protocol
 
 from pydantic import SecretStr
 
+from fastcore_client._shared.exits import FAILED, NO_INPUT, UNAVAILABLE, CommandError
+from fastcore_client._shared.units import Address
 from fastcore_services.common.clients.http import Connection, Response
 from fastcore_services.common.config.referenced_files import describe_error, read
 from fastcore_services.common.config.tls import Tls
-from fastcore_services.common.config.units import Address
-from fastcore_services.common.process.exits import FAILED, NO_INPUT, UNAVAILABLE, CommandError
 
 TIMEOUT = 15.0
 """The HTTP request timeout in seconds. It is longer than a service's internal timeout, so that its error arrives

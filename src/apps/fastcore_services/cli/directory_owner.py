@@ -12,7 +12,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from fastcore_services.common.process.exits import NO_PERMISSION, CommandError
+from fastcore_client._shared.exits import NO_PERMISSION, CommandError
 from fastcore_services.common.process.privileges import LINKS_MAX
 
 NO_GROUP = 65534

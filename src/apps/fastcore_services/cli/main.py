@@ -10,10 +10,10 @@ import sys
 from collections.abc import Collection, Sequence
 
 from fastcore import __version__
+from fastcore_client._shared.exits import CONFIG, EXIT_STATUSES, FAILED, UNAVAILABLE, CommandError
 from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.process_flags import reject_unused_process_flags
 from fastcore_services.common.process.container_init import discard_signal, run_under_init
-from fastcore_services.common.process.exits import CONFIG, EXIT_STATUSES, FAILED, UNAVAILABLE, CommandError
 
 EPILOG = f"""\
 first steps:

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from fastcore_client._shared.exits import CONFIG, CommandError
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.settings_file import FileError, file_error
-from fastcore_services.common.process.exits import CONFIG, CommandError
 
 
 @contextmanager

@@ -15,9 +15,9 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from fastcore_client._shared.exits import UNAVAILABLE, CommandError
+from fastcore_client._shared.units import Address
 from fastcore_services.cli.child_output import OutputRelay
-from fastcore_services.common.config.units import Address
-from fastcore_services.common.process.exits import UNAVAILABLE, CommandError
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1)
 POLL_SECONDS = 0.05

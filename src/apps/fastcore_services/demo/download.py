@@ -17,8 +17,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from fastcore._internal import durable
+from fastcore_client._shared.exits import FAILED, OK
 from fastcore_services.common.process.container_init import run_under_init
-from fastcore_services.common.process.exits import FAILED, OK
 from fastcore_services.demo import modules
 
 DEFAULT_REGISTRY = "https://registry.npmjs.org"

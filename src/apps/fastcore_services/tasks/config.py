@@ -6,13 +6,14 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field, SecretStr
 
+from fastcore_client._shared.units import Address
 from fastcore_services.common.config.addresses import check_addresses, collide
 from fastcore_services.common.config.base import Finding, Listed, Section, short_for
 from fastcore_services.common.config.postgres import PostgresUrl, SchemaName, check_postgres
 from fastcore_services.common.config.service_settings import Flags as Flags
 from fastcore_services.common.config.service_settings import ProcessSettings, ServiceSettings
 from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
-from fastcore_services.common.config.units import Address, Size, SocketAddress, Timeout, Whole
+from fastcore_services.common.config.units import Size, SocketAddress, Timeout, Whole
 from fastcore_services.tasks.rpc.config import Grpc, check_grpc
 
 PREFIX = "FASTCORE_TASKS_"

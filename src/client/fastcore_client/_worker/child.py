@@ -2,14 +2,15 @@
 
 import faulthandler
 import importlib
+import io
 import logging
 import os
 import socket
 import sys
+from typing import cast
 
 import msgspec
 
-from fastcore._internal import logstream
 from fastcore_client._internal import sentry
 from fastcore_client._internal.django_project import is_django_project
 from fastcore_client._internal.failures import log_final_failure
@@ -66,8 +67,8 @@ def main() -> None:
     all_threads = config.pool in ("threads", "asyncio")
     faulthandler.enable(all_threads=all_threads)
     faulthandler.register(DUMP_STACKS_SIGNAL, all_threads=all_threads)
-    has_event_loop = config.pool in ("greenlets", "asyncio")
-    logstream.install(helper=True, supervised=True, burst_wait=None if has_event_loop else messages.LOG_BURST_WAIT)
+    for stream in (sys.stdout, sys.stderr):
+        cast(io.TextIOWrapper, stream).reconfigure(line_buffering=True, write_through=False)
     signals.install((config.control, config.table, *config.pipe))
     module, name = POOLS[config.pool]
     pool_class: type[Pool] = getattr(importlib.import_module(f"fastcore_client._worker.{module}"), name)

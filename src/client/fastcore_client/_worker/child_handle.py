@@ -15,7 +15,6 @@ from collections.abc import Sequence
 import msgspec
 from msgspec import Struct
 
-from fastcore._internal.logstream import LineWriter
 from fastcore_client._internal.address import Brokers
 from fastcore_client._internal.masking import mask_secrets
 from fastcore_client._shared import logformat
@@ -35,12 +34,12 @@ from fastcore_client._worker.job_table import (
     JobTable,
 )
 from fastcore_client._worker.messages import DUMP_STACKS_SIGNAL, TIMEOUT_SIGNAL, ChildConfig, Crash, Start, Stop
+from fastcore_client._worker.output import Relay, outputs
 from fastcore_client._worker.settings import GroupConfig, Settings
 from fastcore_client.outcome import Done, Failed, Released
 
 log = logging.getLogger("fastcore.tasks.worker")
 
-CHUNK = 1 << 16
 CRASH_CHARACTERS = 4096  # Limit of the standard error in a Crash message, which must fit into one packet.
 STUCK_SECONDS = 60.0  # A child is stuck if it neither runs nor fetches a job for this long.
 MODULE = "fastcore_client._worker.child"
@@ -140,10 +139,7 @@ class ChildHandle:
         self.manifest = ""
         """The JSON that lists the declared schedules of the App that this child loaded."""
         self.tail = crash_report.Tail()
-        self.log = LineWriter(sys.stderr)
-        """Receives the child's standard error. Each child has its own writer, so that incomplete lines do not mix."""
-        self.flush_at: float | None = None
-        """Monotonic time at which to flush an unterminated line of the child's standard error, or None."""
+        self.stdout, self.stderr = self.relays = [Relay(output) for output in outputs()]
         self._cleanup, self._timeout = settings.cleanup_timeout, settings.heartbeat_timeout
         self._timed_out: dict[int, int] = {}
         """The jobs for which a timeout signal was already sent, as {job table index: fencing token of that attempt}."""
@@ -190,11 +186,15 @@ class ChildHandle:
         if settings.broker:
             environment[messages.BROKER_VARIABLE] = settings.broker
         self._process = subprocess.Popen(
-            command, stderr=subprocess.PIPE, pass_fds=fds, start_new_session=True, env=environment
+            command,
+            stdout=self.stdout.child_fd,
+            stderr=self.stderr.child_fd,
+            pass_fds=fds,
+            start_new_session=True,
+            env=environment,
         )
-        assert self._process.stderr is not None
-        self.stderr = self._process.stderr.fileno()
-        os.set_blocking(self.stderr, False)
+        for relay in self.relays:
+            os.close(relay.child_fd)
         self.exit = _watch_exit(self._process.pid)
         self.table, self._pipe = JobTable(memory), JobPipe(read, self._write)
         child_socket.close()
@@ -211,13 +211,10 @@ class ChildHandle:
             return None, []
         return messages.from_child(packet) if packet else None, fds
 
-    def read_stderr(self) -> bytes:
-        """Return the available standard error output, and keep its last lines for a crash report."""
-        try:
-            data = os.read(self.stderr, CHUNK)
-        except BlockingIOError:
-            return b""
-        self.tail.feed(data)
+    def forward(self, relay: Relay) -> bytes | None:
+        """Forward output like `Relay.forward`, and keep the last lines of standard error for a crash report."""
+        if (data := relay.forward()) and relay is self.stderr:
+            self.tail.feed(data)
         return data
 
     # --- controlling the child ---
@@ -352,5 +349,5 @@ class ChildHandle:
         self._pipe.close()
         os.close(self._write)
         os.close(self.exit)
-        assert self._process.stderr is not None
-        self._process.stderr.close()
+        for relay in self.relays:
+            os.close(relay.fd)

@@ -6,7 +6,6 @@ import signal
 import threading
 from collections.abc import Callable
 
-from fastcore._internal import logstream
 from fastcore_client._internal import sentry
 
 log = logging.getLogger("fastcore.tasks.worker")
@@ -28,7 +27,6 @@ def critical_thread(work: Callable[[], None], name: str) -> threading.Thread:
                 sentry.capture(error)
                 log.critical("the worker process is exiting, because its %s thread has failed", name, exc_info=error)
                 sentry.flush()
-                logstream.drain()
             finally:
                 os._exit(1)
 

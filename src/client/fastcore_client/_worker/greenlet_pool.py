@@ -11,7 +11,7 @@ from gevent.lock import Semaphore
 from gevent.socket import wait_read
 from greenlet import settrace
 
-from fastcore._compat.gevent import hub_resetter
+from fastcore_client._compat.gevent import hub_resetter
 from fastcore_client._internal.execution import execute
 from fastcore_client._worker.inflight import InFlightJobs
 from fastcore_client._worker.job_table import END

@@ -1,27 +1,24 @@
 """The worker's HTTP health and metrics endpoints. Liveness requires that the worker is still fetching jobs."""
 
+import contextlib
 import json
 import socket
+import socketserver
+import ssl
 import threading
 import time
-from collections.abc import Callable
-from concurrent.futures import Future
+from http.server import BaseHTTPRequestHandler
+from pathlib import Path
 from typing import Any
 
-import gevent
-
-from fastcore._internal import logstream
-from fastcore._internal.tls import ServerContext
-from fastcore._internal.wsgi import WSGIServer
-from fastcore.metrics import Metrics
-from fastcore.reactor import Reactor
 from fastcore_client._worker import crash_report
 from fastcore_client._worker.job_table import RUNNING
+from fastcore_client._worker.output import outputs
 from fastcore_client._worker.supervisor import Supervisor
 
 STALL_SECONDS = 30.0  # The supervisor counts as hung after this long without a loop iteration.
-CONNECTIONS_MAX = 256
-PREFIX = "fastcore_worker"
+CONNECTIONS_MAX = 16  # Another connection closes the oldest one.
+CONNECTION_SECONDS = 10.0
 OUTCOMES = ("done", "failed", "released")
 
 
@@ -30,13 +27,7 @@ class Health:
 
     def __init__(self, supervisor: Supervisor):
         self._supervisor = supervisor
-        self._mutex = threading.Lock()
-        self._metrics = metrics = Metrics()
-        self._jobs = [metrics.counter(f"{PREFIX}_jobs", "Finished jobs, by outcome", outcome=each) for each in OUTCOMES]
-        self._running = metrics.gauge(f"{PREFIX}_running_jobs", "Jobs currently running")
-        self._children = metrics.gauge(f"{PREFIX}_children", "Child processes that run jobs")
-        self._memory = metrics.gauge(f"{PREFIX}_memory_bytes", "Total resident memory of the child processes")
-        self._broker = metrics.gauge(f"{PREFIX}_broker_up", "1 if the broker responds to heartbeats")
+        self._jobs = [0] * len(OUTCOMES)
 
     def liveness_failure(self) -> str:
         """Return why the liveness check fails, or "" if it passes."""
@@ -60,69 +51,106 @@ class Health:
                 return f"no child process is ready for {process_group.name}"
         return ""
 
-    def metrics(self, accept: str | None) -> tuple[str, bytes]:
-        """Return the content type and body of the metrics response."""
+    def metrics(self) -> str:
+        """Return the metrics in Prometheus's text format."""
         supervisor, children = self._supervisor, list(self._supervisor.children)
-        with self._mutex:
-            for number, counter in enumerate(self._jobs):
-                total = supervisor.counts[number] + sum(child.table.counts[number] for child in children)
-                counter.inc(max(0, total - counter.value))
-            self._running.set(sum(child.table.count(RUNNING) for child in children))
-            self._children.set(len(children))
-            self._memory.set(sum(crash_report.resident_bytes(child.pid) for child in children))
-            self._broker.set(int(not supervisor.broker_unreachable))
-            for reason, number in supervisor.exit_counts.copy().items():
-                exits = self._metrics.counter(f"{PREFIX}_child_exits", "Child process exits, by reason", reason=reason)
-                exits.inc(number - exits.value)
-            logstream.publish_drops(self._metrics)
-            return self._metrics.exposition(accept)
+        for number, total in enumerate(supervisor.counts):  # The sum dips while a child is being reaped.
+            self._jobs[number] = max(self._jobs[number], total + sum(child.table.counts[number] for child in children))
+        jobs = {f'{{outcome="{name}"}}': count for name, count in zip(OUTCOMES, self._jobs, strict=True)}
+        exits = {f'{{reason="{name}"}}': count for name, count in supervisor.exit_counts.copy().items()}
+        running = sum(child.table.count(RUNNING) for child in children)
+        memory = sum(crash_report.resident_bytes(child.pid) for child in children)
+        dropped = sum(output.dropped for output in set(outputs()))
+        lines = []
+        for name, text, samples in (
+            ("worker_jobs_total", "Finished jobs, by outcome", jobs),
+            ("worker_child_exits_total", "Child process exits, by reason", exits),
+            ("worker_running_jobs", "Jobs currently running", {"": running}),
+            ("worker_children", "Child processes that run jobs", {"": len(children)}),
+            ("worker_memory_bytes", "Total resident memory of the child processes", {"": memory}),
+            ("worker_broker_up", "1 if the broker responds to heartbeats", {"": not supervisor.broker_unreachable}),
+            ("log_lines_dropped_total", "Log lines dropped because the output did not accept them", {"": dropped}),
+        ):
+            kind = "counter" if name.endswith("_total") else "gauge"
+            lines += [f"# HELP fastcore_{name} {text}\n", f"# TYPE fastcore_{name} {kind}\n"]
+            lines += [f"fastcore_{name}{labels} {value:d}\n" for labels, value in samples.items()]
+        return "".join(lines)
 
-
-def _application(health: Health) -> Callable[..., list[bytes]]:
-    def application(environ: dict[str, Any], start_response: Callable[..., object]) -> list[bytes]:
-        path, status, content_type = environ["PATH_INFO"], "200 OK", "application/json"
+    def respond(self, path: str) -> tuple[int, str, str]:
+        """Return the status, content type and body of the response to a request for `path`."""
         if path == "/metrics":
-            content_type, body = health.metrics(environ.get("HTTP_ACCEPT"))
-        elif path in ("/livez", "/readyz"):
-            reason, good = (
-                (health.liveness_failure(), "alive") if path == "/livez" else (health.readiness_failure(), "ready")
-            )
-            body = json.dumps({"status": f"not {good}", "reasons": [reason]} if reason else {"status": good}).encode()
-            status = "503 Service Unavailable" if reason else status
-        else:
-            status, content_type = "404 Not Found", "text/plain"
-            body = b"not found; the endpoints are /livez, /readyz and /metrics\n"
-        start_response(status, [("Content-Type", content_type), ("Content-Length", str(len(body)))])
-        return [body]
-
-    return application
+            return 200, "text/plain; version=0.0.4; charset=utf-8", self.metrics()
+        if path not in ("/livez", "/readyz"):
+            return 404, "text/plain", "not found; the endpoints are /livez, /readyz and /metrics\n"
+        reason, good = (self.liveness_failure(), "alive") if path == "/livez" else (self.readiness_failure(), "ready")
+        body = {"status": f"not {good}", "reasons": [reason]} if reason else {"status": good}
+        return 503 if reason else 200, "application/json", json.dumps(body)
 
 
-def serve(supervisor: Supervisor, host: str, port: int, tls: Callable[[], ServerContext | None]) -> None:
-    """Serve the health endpoints on a background thread until the process exits.
+class _Handler(BaseHTTPRequestHandler):
+    server: "_Server"
 
-    Args:
-        tls: Returns the listener's context, or None for cleartext. It runs on that thread and may spawn greenlets.
+    def handle(self) -> None:
+        with contextlib.suppress(OSError):  # The client has left, failed its handshake or been disconnected.
+            super().handle()
 
-    Raises:
-        OSError: The address cannot be bound.
+    def do_GET(self) -> None:
+        status, content_type, body = self.server.health.respond(self.path.partition("?")[0])
+        self.send_response(status)
+        self.send_header("Content-Type", content_type)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        if self.command == "GET":
+            self.wfile.write(body.encode())
+
+    do_HEAD = do_GET
+
+    def log_message(self, *_: Any) -> None:
+        """Log nothing, because probes are frequent."""
+
+
+class _Server(socketserver.ThreadingTCPServer):
+    daemon_threads = allow_reuse_address = True
+    request_queue_size = 128
+
+    def __init__(self, health: Health, host: str, port: int, pem: str | None):
+        self.health, self._pem = health, pem
+        self._tls: ssl.SSLContext | None = None
+        self._pem_time = 0
+        self._load_certificate()
+        self._deadlines: dict[socket.socket, float] = {}
+        """The open connections, oldest first."""
+        self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        super().__init__((host, port), _Handler)
+
+    def _load_certificate(self) -> None:
+        if self._pem is not None and (modified := Path(self._pem).stat().st_mtime_ns) != self._pem_time:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(self._pem)
+            self._tls, self._pem_time = context, modified
+
+    def get_request(self) -> tuple[socket.socket, Any]:
+        connection, address = self.socket.accept()
+        if self._tls is not None:
+            connection = self._tls.wrap_socket(connection, server_side=True, do_handshake_on_connect=False)
+        self._deadlines[connection] = time.monotonic() + CONNECTION_SECONDS
+        return connection, address
+
+    def service_actions(self) -> None:
+        """End the connections that are too old or too many, and load a renewed certificate."""
+        self._deadlines = {one: deadline for one, deadline in self._deadlines.items() if one.fileno() >= 0}
+        for number, (connection, deadline) in enumerate(reversed(self._deadlines.items())):
+            if number >= CONNECTIONS_MAX or deadline < time.monotonic():
+                with contextlib.suppress(OSError):  # SSLSocket's method is not safe while another thread reads.
+                    socket.socket.shutdown(connection, socket.SHUT_RDWR)
+        with contextlib.suppress(OSError):  # The file may be half written.
+            self._load_certificate()
+
+
+def serve(supervisor: Supervisor, host: str, port: int, pem: str | None) -> None:
+    """Serve the health endpoints on background threads until the process exits, over TLS if `pem` names a file.
+
+    Raises OSError if the address cannot be bound, or the file has no valid certificate and key.
     """
-    listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
-    started: Future[None] = Future()
-
-    def run() -> None:
-        try:
-            reactor = Reactor()
-            reactor.start()
-            server = WSGIServer(reactor, _application(Health(supervisor)), environ={}, connections_max=CONNECTIONS_MAX)
-            # With borrow=False, health connections cannot use the process's spare file descriptors, which are needed to
-            # start child processes.
-            server.listen(listener, tls(), admin=True, borrow=False)
-        except Exception as error:
-            started.set_exception(error)
-            return
-        started.set_result(None)
-        gevent.get_hub().join()
-
-    threading.Thread(target=run, name="health", daemon=True).start()
-    started.result()
+    server = _Server(Health(supervisor), host, port, pem)
+    threading.Thread(target=server.serve_forever, name="health", daemon=True).start()

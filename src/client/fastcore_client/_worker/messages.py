@@ -22,9 +22,6 @@ BROKER_VARIABLE = "FASTCORE_WORKER_BROKER"
 
 The URLs may contain passwords, so they must not appear on the child's command line.
 """
-# Maximum seconds that a log call may block when messages are logged faster than they can be written. The wait is short
-# enough not to cause a heartbeat timeout. It does not apply to child processes that run an event loop.
-LOG_BURST_WAIT = 0.5
 EXIT_LOAD_FAILED = 78
 """Exit status of a child whose App cannot be imported: EX_CONFIG."""
 

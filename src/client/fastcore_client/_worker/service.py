@@ -1,26 +1,22 @@
 """Worker startup: configures logging and limits, then runs the supervisor, health server and autoscalers."""
 
+import contextlib
 import logging
+import resource
 import signal
 import threading
-from collections.abc import Callable
-from typing import TYPE_CHECKING
 
-from fastcore._internal import logstream
-from fastcore._internal.cpus import available_cpus
-from fastcore._internal.descriptors import HOW_TO_RAISE, INHERITED_FILES_MAX, describe_file_limit, raise_file_limit
 from fastcore_client._shared import logformat
-from fastcore_client._worker import messages, process_tree
+from fastcore_client._worker import health, output, process_tree
 from fastcore_client._worker.autoscaler import Autoscaler
+from fastcore_client._worker.cpus import cpus_in_affinity_mask, usable_cpus
 from fastcore_client._worker.settings import Settings
 from fastcore_client._worker.supervisor import Supervisor
 
-if TYPE_CHECKING:
-    from fastcore._internal.tls import ServerContext
-
 # File descriptors reserved for the supervisor, including those for one extra child while a child is being replaced.
 SUPERVISOR_FILES = 32
-FILES_PER_CHILD = 10
+FILES_PER_CHILD = 11
+FILES_MAX = 1 << 16  # Subprocesses of jobs inherit the limit, and some programs loop over every possible descriptor.
 
 log = logging.getLogger("fastcore.tasks.worker")
 
@@ -32,20 +28,25 @@ def _fit_limits(settings: Settings) -> int:
         OSError: The configured children do not fit into the limit.
     """
     children = sum(group.max_children for group in settings.groups)
-    files = raise_file_limit(INHERITED_FILES_MAX)
-    # A sixteenth of the file descriptors is reserved for connections to the health endpoints.
-    fitting = max(0, files - files // 16 - SUPERVISOR_FILES) // FILES_PER_CHILD
+    files, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with contextlib.suppress(OSError, ValueError):  # A sandbox may forbid the call.
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(files, min(hard, FILES_MAX)), hard))
+    files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    fitting = max(0, files - SUPERVISOR_FILES - (health.CONNECTIONS_MAX if settings.health else 0)) // FILES_PER_CHILD
     if fitting < children:
         raise OSError(
             f"the limit of {files} open files allows only {fitting} worker processes, not {children}; "
-            f"raise it ({HOW_TO_RAISE}) or run fewer processes"
+            "raise it (ulimit -Hn, LimitNOFILE= in systemd, --ulimit nofile= in Docker) or run fewer processes"
         )
+    cpus, affinity = usable_cpus(), cpus_in_affinity_mask()
     log.info(
-        "worker limits: CPUs %s, workers %d (concurrency %d), open-file limit %s",
-        available_cpus(),
+        "worker limits: CPUs %d (%s), workers %d (concurrency %d), open-file limit %d (%s)",
+        cpus,
+        f"cgroup quota; the affinity mask has {affinity}" if cpus < affinity else "affinity mask",
         children,
         sum(group.max_children * group.slots for group in settings.groups),
-        describe_file_limit(),
+        files,
+        "the hard limit" if files == hard else f"capped; the hard limit is {hard}",
     )
     return fitting + 1
 
@@ -55,18 +56,23 @@ def _log_thread_failure(failure: "threading.ExceptHookArgs") -> None:
     log.critical("the supervisor's thread %s has failed", name, exc_info=failure.exc_value)
 
 
-def serve(settings: Settings, health_tls: "Callable[[], ServerContext | None]" = lambda: None) -> int:
+def serve(settings: Settings) -> int:
     """Run the worker's supervisor until it is stopped, and return the exit status.
-
-    Args:
-        health_tls: Returns the TLS context of the health endpoints, or None to serve plain HTTP.
 
     Raises:
         OSError: The health address cannot be bound, a certificate file cannot be read, or the limit on open files is
             too low.
     """
-    logstream.install(burst_wait=messages.LOG_BURST_WAIT)
     logformat.configure(settings.log_level, settings.log_format)
+    output.redirect_logging()
+    try:
+        return _supervise(settings)
+    finally:
+        for each in set(output.outputs()):
+            each.drain()
+
+
+def _supervise(settings: Settings) -> int:
     threading.excepthook = _log_thread_failure
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # An inherited SIG_IGN would discard the exit statuses of children.
     if not process_tree.has_own_proc():
@@ -76,10 +82,7 @@ def serve(settings: Settings, health_tls: "Callable[[], ServerContext | None]" =
         )
     supervisor = Supervisor(settings, children_max=_fit_limits(settings))
     if settings.health is not None:
-        # Imported only when needed, because it loads gevent and the HTTP server.
-        from fastcore_client._worker import health
-
-        health.serve(supervisor, *settings.health, health_tls)
+        health.serve(supervisor, *settings.health, settings.health_tls)
     for process_group in supervisor.process_groups:
         if process_group.group.min_children < process_group.group.max_children:
             Autoscaler(process_group, settings.target_wait).start()

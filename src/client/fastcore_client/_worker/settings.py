@@ -49,6 +49,8 @@ class Settings(Struct, frozen=True, kw_only=True):
     """Resident bytes above which a child is killed."""
     health: tuple[str, int] | None = None
     """Host and port of /livez, /readyz, /metrics."""
+    health_tls: str | None = None
+    """PEM file with the certificate and private key of these endpoints."""
     log_level: LogLevel = "info"
     log_format: LogFormat = "auto"
     ca: str | None = None

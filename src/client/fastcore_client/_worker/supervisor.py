@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import logging
+import math
 import os
 import random
 import selectors
@@ -32,7 +33,6 @@ EXIT_TIMEOUT_SECONDS = 10.0  # Time that a stopping child without jobs gets to e
 RETRY_DELAYS = 1.0, 30.0  # Initial and maximum seconds before restarting a child that failed to load the App.
 # Maximum number of reads that drain an exited child's standard error. Its subprocesses could keep writing forever.
 FINAL_READS_MAX = 100
-PARTIAL_LINE_SECONDS = 0.1  # How long an incomplete line, such as a progress bar, waits for its newline.
 # Maximum seconds that shutdown waits while the last job outcomes of exited child processes are sent to the broker.
 FINAL_REPORT_SECONDS = 5.0
 CRASHES_MAX = 100  # Maximum number of crashes that wait for a child to report them to Sentry.
@@ -164,9 +164,8 @@ class Supervisor:
             if child in self.children and not handler(child):  # The child may have been reaped earlier in this loop.
                 self._selector.unregister(key.fileobj)
         for child in self.children:
-            if child.flush_at is not None and child.flush_at <= now:
-                child.flush_at = None
-                child.log.flush()
+            for relay in child.relays:
+                relay.flush(now)
 
     def _handle_message(self, child: ChildHandle) -> bool:
         """Handle one control message from a child. Return False at end of file."""
@@ -205,24 +204,17 @@ class Supervisor:
         for fd in fds:
             os.close(fd)
 
-    def _forward_stderr(self, child: ChildHandle) -> bool:
-        """Forward the child's standard error. Return False at end of file."""
-        data = child.read_stderr()
-        child.log.write(data)
-        if child.flush_at is None or b"\n" in data:
-            child.flush_at = None if data.endswith(b"\n") else time.monotonic() + PARTIAL_LINE_SECONDS
-        return bool(data)
-
     def _reap(self, child: ChildHandle) -> bool:
-        for source in (child.exit, child.control, child.stderr):
+        for source in (child.exit, child.control, child.stdout.fd, child.stderr.fd):
             # The descriptor is already unregistered if it reached end of file earlier.
             with contextlib.suppress(KeyError):
                 self._selector.unregister(source)
         self.children.remove(child)
-        for _ in range(FINAL_READS_MAX):
-            if not self._forward_stderr(child):
-                break
-        child.log.close()
+        for relay in child.relays:
+            for _ in range(FINAL_READS_MAX):
+                if not child.forward(relay):
+                    break
+            relay.flush(math.inf)
         exit_info = child.reap()
         self._update_guardian()
         self.counts = [sum(both) for both in zip(self.counts, exit_info.counts, strict=True)]
@@ -298,7 +290,9 @@ class Supervisor:
         self._update_guardian()
         self._selector.register(child.exit, selectors.EVENT_READ, (child, self._reap))
         self._selector.register(child.control, selectors.EVENT_READ, (child, self._handle_message))
-        self._selector.register(child.stderr, selectors.EVENT_READ, (child, self._forward_stderr))
+        for relay in child.relays:
+            handler = lambda child, relay=relay: child.forward(relay) != b""  # noqa: E731
+            self._selector.register(relay.fd, selectors.EVENT_READ, (child, handler))
         return child
 
     def _update_guardian(self) -> None:

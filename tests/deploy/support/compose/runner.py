@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from fastcore_services.common.process.exits import UNAVAILABLE
+from fastcore_client._shared.exits import UNAVAILABLE
 from tests.deploy.support.compose import project
 from tests.support.postgres_server import binary
 from tests.support.processes import ROOT, children

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
+from fastcore_client._shared.exits import CommandError
 from fastcore_services.cli.main import parser
-from fastcore_services.common.process.exits import CommandError
 from tests.support.http1 import build_response, get
 from tests.support.tutorial import Tutorial
 

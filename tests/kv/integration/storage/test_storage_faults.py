@@ -11,8 +11,8 @@ import redis
 
 from fastcore._internal.kvserver import Node
 from fastcore._internal.kvsnapshot import SnapshotReader
+from fastcore_client._shared.exits import UNAVAILABLE
 from fastcore_services.cli.main import main
-from fastcore_services.common.process.exits import UNAVAILABLE
 from tests.kv.support.cluster import single_node_cluster
 from tests.kv.support.process import KvProcess
 from tests.support.log_damage import flip_bit_in

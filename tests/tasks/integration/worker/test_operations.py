@@ -16,7 +16,6 @@ import pytest
 import trustme
 
 from fastcore_client.client import Client
-from tests.support.fragmenting import Pki
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
 from tests.support.waiting import SECONDS, eventually
@@ -226,44 +225,26 @@ def test_autoscaling_starts_more_child_processes_when_many_jobs_are_waiting(
     assert len(set(worker.processes())) > 2
 
 
-def test_health_port_over_tls_requires_a_client_certificate(tmp_path: Path, start: Start) -> None:
-    authority = trustme.CA()
-    authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
-    certificate = authority.issue_cert("127.0.0.1")
-    certificate.cert_chain_pems[0].write_to_path(str(tmp_path / "health.pem"))
-    certificate.private_key_pem.write_to_path(str(tmp_path / "health.key"))
-    (port,) = free_ports(1)
-    tls = ("--health-tls", "{certificate: health.pem, key: health.key, ca_file: ca.pem}")
-    worker = start(*SINGLE_PROCESS, "--health", f"127.0.0.1:{port}", *tls)
-    context = ssl.create_default_context(cafile=tmp_path / "ca.pem")
-    jobs.quick.enqueue(1)
-    worker.wait_for_line("quick 1")
-    url = f"https://127.0.0.1:{port}/livez"
-    with socket.create_connection(("127.0.0.1", port)):  # A stalled handshake must not block other clients.
-        assert get(port, "/livez")[0] == 400
-        with pytest.raises(OSError):
-            urllib.request.urlopen(url, timeout=SECONDS, context=context)
-        certificate.configure_cert(context)
-        with urllib.request.urlopen(url, timeout=SECONDS, context=context) as response:
-            assert response.status == 200
-    worker.end()
+def test_health_port_serves_tls_and_reloads_its_certificate(tmp_path: Path, start: Start) -> None:
+    authority, context, [port] = trustme.CA(), ssl.create_default_context(), free_ports(1)
+    authority.configure_trust(context)
 
+    def renew() -> None:
+        authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(str(tmp_path / "health.pem"))
 
-def test_health_port_accepts_tls_settings_and_reloads_certificate_files(tmp_path: Path, start: Start) -> None:
-    pki, [port] = Pki(tmp_path), free_ports(1)
-    block = pki.block("minimum_version: '1.3'")
-    worker = start(*SINGLE_PROCESS, "--health", f"127.0.0.1:{port}", "--health-tls", block)
-    jobs.quick.enqueue(1)
-    worker.wait_for_line("quick 1")
-
-    def certificate(context: ssl.SSLContext) -> bytes | None:
+    def certificate() -> bytes | None:
         with context.wrap_socket(socket.create_connection(("127.0.0.1", port)), server_hostname="127.0.0.1") as sock:
             return sock.getpeercert(binary_form=True)
 
-    before, old_client = certificate(pki.client()), pki.client()
-    old_client.maximum_version = ssl.TLSVersion.TLSv1_2
-    with pytest.raises(ssl.SSLError):
-        certificate(old_client)
-    pki.renew()
-    eventually(lambda: certificate(pki.client()) != before)
-    worker.end()
+    renew()
+    worker = start(*SINGLE_PROCESS, "--health", f"127.0.0.1:{port}", "--health-tls", "health.pem")
+    jobs.quick.enqueue(1)
+    worker.wait_for_line("quick 1")
+    with socket.create_connection(("127.0.0.1", port)):  # A stalled handshake must not block other clients.
+        assert get(port, "/livez")[0] == 0
+        with urllib.request.urlopen(f"https://127.0.0.1:{port}/livez", timeout=SECONDS, context=context) as response:
+            assert response.status == 200
+    before = certificate()
+    renew()
+    eventually(lambda: certificate() != before)
+    assert "Traceback" not in worker.text

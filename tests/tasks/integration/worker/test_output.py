@@ -16,9 +16,9 @@ from tests.tasks.support.broker_process import BrokerProcess, Peer
 from tests.tasks.support.worker_fixtures import run_broker
 
 WORKER = """
-from fastcore_client._worker import messages
+from fastcore_client._worker import output
 from fastcore_services.cli.main import main
-messages.LOG_BURST_WAIT = 60  # The results must not depend on the machine's load.
+output.BURST_SECONDS = 60  # The results must not depend on the machine's load.
 main()
 """
 JOBS = """

@@ -5,9 +5,9 @@ import hashlib
 import secrets
 import sys
 
+from fastcore_client._shared.exits import OK
 from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import command
-from fastcore_services.common.process.exits import OK
 
 EXAMPLES = """\
   fastcore api-key alice                     print a new key for alice and its config entry

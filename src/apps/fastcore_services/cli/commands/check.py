@@ -8,11 +8,11 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from fastcore_client._shared.exits import CONFIG, OK, USAGE, CommandError
 from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.loader import Loaded
-from fastcore_services.common.process.exits import CONFIG, OK, USAGE, CommandError
 
 COUNTED = {"gateway": ("routes", "upstreams"), "tasks": (), "realtime": ("namespaces",), "kv": ()}
 """The settings whose item counts are printed for a valid file, by service."""

@@ -1,17 +1,15 @@
 """Argument parsing and output helpers that the subcommands share."""
 
 import argparse
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from os import PathLike
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from fastcore._internal import directories
-from fastcore_services.common.process.exits import CONFIG, EXIT_STATUSES, CommandError
+from fastcore_client._shared.exits import CONFIG, EXIT_STATUSES, CommandError
 
 if TYPE_CHECKING:
     from fastcore_services.common.config.service_settings import Flags
-
-T = TypeVar("T")
 
 
 def command(
@@ -63,21 +61,6 @@ def flags(arguments: argparse.Namespace, *extra: str) -> "Flags":
         for name in ("workers", "listen", "control", *extra)
         if (value := getattr(arguments, name, None)) is not None
     }
-
-
-def positive(text: str) -> int:
-    """Parse a command-line argument that must be a positive integer."""
-    if not text.isdigit() or int(text) == 0:
-        raise argparse.ArgumentTypeError(f"must be a positive integer, not {text!r}")
-    return int(text)
-
-
-def parse_argument(parse: Callable[[str], T], text: str) -> T:
-    """Return `parse(text)`. A ValueError is converted so that argparse prints its message instead of a generic one."""
-    try:
-        return parse(text)
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def format_table(rows: Sequence[Sequence[str]], text_columns: int) -> Iterator[str]:

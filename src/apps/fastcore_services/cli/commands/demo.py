@@ -6,12 +6,12 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
+from fastcore_client._shared.exits import NO_INPUT, OK, USAGE, CommandError
+from fastcore_client._shared.units import parse_address
 from fastcore_client._shared.urls import mask_url
 from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import command
-from fastcore_services.common.config.units import parse_address
 from fastcore_services.common.process import listeners
-from fastcore_services.common.process.exits import NO_INPUT, OK, USAGE, CommandError
 from fastcore_services.common.process.gunicorn_app import WORKER_CLASS, ServiceApplication, heartbeat_directory
 from fastcore_services.common.process.plan import LogSettings, Plan
 from fastcore_services.demo import modules

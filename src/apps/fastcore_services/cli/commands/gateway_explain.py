@@ -6,11 +6,12 @@ import os
 import sys
 from ipaddress import ip_address
 
-from fastcore_services.cli.commands.common import command, flags, parse_argument
+from fastcore_client._shared.arguments import parse_argument
+from fastcore_client._shared.exits import OK, USAGE, CommandError
+from fastcore_services.cli.commands.common import command, flags
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.base import field_token
 from fastcore_services.common.config.user import worker_account
-from fastcore_services.common.process.exits import OK, USAGE, CommandError
 from fastcore_services.common.process.privileges import acting_as
 from fastcore_services.gateway.config import checked
 from fastcore_services.gateway.config.loader import PREFIX

@@ -4,7 +4,7 @@ import argparse
 import re
 from typing import TYPE_CHECKING, Any
 
-from fastcore_services.common.process.exits import USAGE, CommandError
+from fastcore_client._shared.exits import USAGE, CommandError
 
 if TYPE_CHECKING:
     from fastcore_services.common.config.service_settings import Flags

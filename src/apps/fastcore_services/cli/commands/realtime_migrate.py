@@ -7,10 +7,10 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
+from fastcore_client._shared.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.directory_owner import become_owner
 from fastcore_services.cli.settings_errors import translate_settings_errors
-from fastcore_services.common.process.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.realtime.collab.store.database import FILE
 from fastcore_services.realtime.collab.store.local import LocalStore

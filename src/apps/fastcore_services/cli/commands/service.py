@@ -8,13 +8,13 @@ from dataclasses import replace
 from typing import Any
 
 from fastcore._internal import logformat, logstream
+from fastcore_client._shared.exits import OK
 from fastcore_services.cli.commands.process_flags import process_flags
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.service_settings import Flags
 from fastcore_services.common.config.user import account_of, worker_account
 from fastcore_services.common.process import accepted_files, listeners, process_log
-from fastcore_services.common.process.exits import OK
 from fastcore_services.common.process.gunicorn_app import ServiceApplication
 from fastcore_services.common.process.plan import Plan
 from fastcore_services.common.process.service_descriptor import Launch, ServiceDescriptor

@@ -10,11 +10,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from fastcore._internal import directories
+from fastcore_client._shared.arguments import parse_argument, positive
+from fastcore_client._shared.exits import FAILED, OK, USAGE, CommandError
 from fastcore_services.cli.commands import SUMMARIES
-from fastcore_services.cli.commands.common import command, format_table, parse_argument, positive
+from fastcore_services.cli.commands.common import command, format_table
 from fastcore_services.cli.directory_owner import become_owner, find_other_owner
 from fastcore_services.cli.dump_format import json_line, text_line, unescaped
-from fastcore_services.common.process.exits import FAILED, OK, USAGE, CommandError
 from fastcore_services.common.runtime.progress import Progress, readable_bytes
 
 if TYPE_CHECKING:

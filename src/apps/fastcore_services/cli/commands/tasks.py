@@ -3,12 +3,12 @@
 import argparse
 import sys
 
+from fastcore_client._shared.exits import OK
 from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import add_listen_flag, command, flags
 from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
 from fastcore_services.cli.tasks import backup, migrate
-from fastcore_services.common.process.exits import OK
 from fastcore_services.tasks.config import CONFIG_VARIABLE
 from fastcore_services.tasks.rpc import PROTO
 from fastcore_services.tasks.serving import SERVICE

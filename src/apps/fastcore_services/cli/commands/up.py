@@ -7,19 +7,14 @@ import shlex
 from pathlib import Path
 
 from fastcore._internal.descriptors import INHERITED_FILES_MAX, raise_file_limit
+from fastcore_client._shared.arguments import parse_argument, positive
+from fastcore_client._shared.exits import CONFIG, OK, USAGE, CommandError
 from fastcore_services.cli.commands import SUMMARIES
-from fastcore_services.cli.commands.common import (
-    add_service_flags,
-    command,
-    parse_argument,
-    positive,
-    refuse_database_directory,
-)
+from fastcore_services.cli.commands.common import add_service_flags, command, refuse_database_directory
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.cli.up.files import Files
 from fastcore_services.cli.up.services import LOADERS, TLS_UNSUPPORTED
 from fastcore_services.cli.up.stack import Stack
-from fastcore_services.common.process.exits import CONFIG, OK, USAGE, CommandError
 from fastcore_services.gateway.serving import CONFIG_VARIABLE
 
 CHILD_TLS_VARIABLE = re.compile(r"FASTCORE_(TASKS|REALTIME|KV)_(CONTROL_)?TLS(_.+)?")

@@ -9,10 +9,10 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from fastcore_client._shared.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, CommandError
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.directory_owner import become_backup_owner
 from fastcore_services.cli.kv.node_directory import PASSWORD_VARIABLE, read_password
-from fastcore_services.common.process.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, CommandError
 from fastcore_services.common.runtime.progress import Progress, readable_bytes
 
 if TYPE_CHECKING:

@@ -3,9 +3,9 @@
 import argparse
 import time
 
+from fastcore_client._shared.exits import OK, UNAVAILABLE, CommandError
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.control_client import ControlClient, add_node_flags
-from fastcore_services.common.process.exits import OK, UNAVAILABLE, CommandError
 
 RETRY_SECONDS = 0.25
 EXAMPLES = """\

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from fastcore._internal import logstream
+from fastcore_client._shared.exits import CONFIG, OK, CommandError
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.directory_owner import become_owner
 from fastcore_services.cli.kv.node_directory import (
@@ -21,7 +22,6 @@ from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.cli.supervisor import Child, Supervisor
 from fastcore_services.common.config.references import file_reference
 from fastcore_services.common.process import listeners
-from fastcore_services.common.process.exits import CONFIG, OK, CommandError
 from fastcore_services.common.process.helper_process import helper_command
 from fastcore_services.kv.cluster.metadata.state import REPLICAS_MAX
 from fastcore_services.kv.config import Kv, checked

@@ -6,11 +6,11 @@ from typing import Any
 
 import msgspec
 
+from fastcore_client._shared.exits import FAILED, CommandError
 from fastcore_services.cli import control_client
 from fastcore_services.cli.commands.common import flags
 from fastcore_services.cli.kv.node_directory import read_settings
 from fastcore_services.common.clients.http import Response
-from fastcore_services.common.process.exits import FAILED, CommandError
 from fastcore_services.kv.cluster.view import ClusterView
 
 

@@ -8,6 +8,8 @@ import shlex
 from pathlib import Path
 from typing import Any
 
+from fastcore_client._shared.exits import CONFIG, FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
+from fastcore_client._shared.units import Address
 from fastcore_services.cli.commands.common import command, flags
 from fastcore_services.cli.directory_owner import become_owner, find_other_owner
 from fastcore_services.cli.kv import setup
@@ -22,8 +24,6 @@ from fastcore_services.cli.kv.node_directory import (
 )
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.references import file_reference
-from fastcore_services.common.config.units import Address
-from fastcore_services.common.process.exits import CONFIG, FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_services.common.runtime.gitignore import ignore_file
 from fastcore_services.kv.cluster.startup import describe_node, peer_address
 from fastcore_services.kv.config import CONFIG_VARIABLE, Kv, checked, load_settings

@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import unquote, urlsplit
 
+from fastcore_client._shared.exits import NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_client._shared.urls import is_well_formed
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.backup import add_connection_flags, connect, load_tls
 from fastcore_services.cli.kv.node_directory import read_password
-from fastcore_services.common.process.exits import NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_services.common.runtime.progress import Progress
 
 if TYPE_CHECKING:

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from fastcore._internal import durable
+from fastcore_client._shared.exits import CONFIG, NO_INPUT, CommandError
 from fastcore_services.cli.commands.common import refuse_database_directory
 from fastcore_services.cli.settings_errors import translate_settings_errors
 from fastcore_services.common.config.damage import with_end_marker
 from fastcore_services.common.config.referenced_files import describe_error, read
-from fastcore_services.common.process.exits import CONFIG, NO_INPUT, CommandError
 from fastcore_services.common.runtime.gitignore import ignore_file, make_ignored_directory
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.startup import bootstrap_local

@@ -4,10 +4,10 @@ import argparse
 import sys
 import time
 
+from fastcore_client._shared.exits import FAILED, OK, CommandError
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.control_client import ControlClient, add_node_flags
 from fastcore_services.cli.kv.status import find_node
-from fastcore_services.common.process.exits import FAILED, OK, CommandError
 from fastcore_services.kv.cluster.view import ClusterView, NodeView
 
 POLL_SECONDS = 0.5

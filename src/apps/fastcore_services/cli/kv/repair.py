@@ -4,10 +4,10 @@ import argparse
 import re
 from pathlib import Path
 
+from fastcore_client._shared.exits import FAILED, NO_INPUT, OK, USAGE, CommandError
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.directory_owner import become_owner
 from fastcore_services.cli.kv.node_directory import read_settings
-from fastcore_services.common.process.exits import FAILED, NO_INPUT, OK, USAGE, CommandError
 from fastcore_services.kv.cluster.metadata.state import EntryId
 
 EXAMPLES = """\

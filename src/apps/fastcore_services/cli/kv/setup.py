@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from fastcore._internal import directories
+from fastcore_client._shared.exits import CONFIG, NO_INPUT, OK, UNAVAILABLE, CommandError
+from fastcore_client._shared.units import Address, parse_address
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.directory_owner import become_owner
 from fastcore_services.cli.kv.node_directory import (
@@ -26,8 +28,6 @@ from fastcore_services.cli.kv.node_directory import (
     write_settings,
 )
 from fastcore_services.common.config.references import file_reference
-from fastcore_services.common.config.units import Address, parse_address
-from fastcore_services.common.process.exits import CONFIG, NO_INPUT, OK, UNAVAILABLE, CommandError
 from fastcore_services.kv.cluster.gossip.authentication import Greeting
 from fastcore_services.kv.cluster.probe import probe_node
 from fastcore_services.kv.config import SECRET_MIN

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
+from fastcore_client._shared.exits import FAILED, OK
 from fastcore_services.cli.commands.common import command, format_table
 from fastcore_services.cli.kv.control_client import ControlClient, add_node_flags
-from fastcore_services.common.process.exits import FAILED, OK
 from fastcore_services.common.runtime.progress import readable_bytes
 from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView
 from fastcore_services.kv.control.diagnostics import diagnose_cluster

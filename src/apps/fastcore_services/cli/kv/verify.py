@@ -7,9 +7,9 @@ from typing import Any
 
 import msgspec
 
+from fastcore_client._shared.exits import FAILED, OK, UNAVAILABLE, CommandError
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.control_client import ControlClient, add_node_flags
-from fastcore_services.common.process.exits import FAILED, OK, UNAVAILABLE, CommandError
 from fastcore_services.kv.cluster.checksums import ADVICE, Mismatch
 from fastcore_services.kv.cluster.view import ClusterView
 

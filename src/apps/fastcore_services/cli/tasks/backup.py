@@ -11,11 +11,12 @@ from pathlib import Path
 from fastcore import lsm
 from fastcore.lsm.backup import backup_from, purge
 from fastcore.lsm.backup import restore as restore_store
-from fastcore_services.cli.commands.common import command, flags, positive
+from fastcore_client._shared.arguments import positive
+from fastcore_client._shared.exits import FAILED, NO_INPUT, OK, USAGE, CommandError
+from fastcore_services.cli.commands.common import command, flags
 from fastcore_services.cli.control_client import ControlClient, add_control_flags
 from fastcore_services.cli.directory_owner import become_backup_owner, become_owner
 from fastcore_services.cli.settings_errors import translate_settings_errors
-from fastcore_services.common.process.exits import FAILED, NO_INPUT, OK, USAGE, CommandError
 from fastcore_services.common.runtime.progress import Progress, readable_bytes
 from fastcore_services.tasks.config import CONFIG_VARIABLE, Tasks, checked
 from fastcore_services.tasks.store.embedded.database import RESTORED

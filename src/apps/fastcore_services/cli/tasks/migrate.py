@@ -5,10 +5,10 @@ from contextlib import closing
 
 from fastcore import lsm
 from fastcore._internal import directories
+from fastcore_client._shared.exits import NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.directory_owner import become_owner
 from fastcore_services.cli.tasks.backup import add_data_flags, read_settings
-from fastcore_services.common.process.exits import NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_services.common.runtime.progress import Progress
 from fastcore_services.tasks.config import Tasks
 from fastcore_services.tasks.core.timestamps import now_ms

@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from fastcore_client._shared import auto_instrumentation
+from fastcore_client._shared.exits import USAGE, CommandError
+from fastcore_client._shared.units import Address, parse_address, parse_duration
 from fastcore_services.cli.supervisor import Child, Supervisor, describe_exit, has_worker, passes_readyz
 from fastcore_services.cli.up import app_tasks, tracing
 from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
 from fastcore_services.cli.up.services import fastcore_command
-from fastcore_services.common.config.units import Address, parse_address, parse_duration
-from fastcore_services.common.process.exits import USAGE, CommandError
 from fastcore_services.common.process.helper_process import helper_command
 
 IMPORT_SECONDS = 120.0

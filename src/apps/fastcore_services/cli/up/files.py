@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import BinaryIO
 
 from fastcore._internal import durable
+from fastcore_client._shared.exits import CONFIG, NO_PERMISSION, UNAVAILABLE, CommandError
 from fastcore_services.common.config.damage import is_blank, with_end_marker
-from fastcore_services.common.process.exits import CONFIG, NO_PERMISSION, UNAVAILABLE, CommandError
 from fastcore_services.common.runtime.gitignore import ignore_file, make_ignored_directory
 
 # Suffix of the unmodified copy of a generated config file. Comparing the two files reveals edits by the user.

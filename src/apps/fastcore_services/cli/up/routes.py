@@ -4,8 +4,8 @@ import json
 import re
 from typing import Any
 
+from fastcore_client._shared.units import Address
 from fastcore_services.cli.up.app_probe import AppInfo
-from fastcore_services.common.config.units import Address
 
 DEMO_TASK_ROUTES = """\
   # Only enqueueing and job status are exposed here. The queue's admin API has its own address.

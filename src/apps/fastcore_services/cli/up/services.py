@@ -15,12 +15,12 @@ from urllib.parse import quote
 
 from pydantic import SecretStr
 
+from fastcore_client._shared.exits import CONFIG, CommandError
+from fastcore_client._shared.units import Address
 from fastcore_services.cli.supervisor import Child, passes_readyz
 from fastcore_services.cli.up.files import Files
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
-from fastcore_services.common.config.units import Address
 from fastcore_services.common.process import listeners
-from fastcore_services.common.process.exits import CONFIG, CommandError
 from fastcore_services.common.process.helper_process import helper_command
 from fastcore_services.kv import config as kv_config
 from fastcore_services.realtime.config import settings as realtime_config

@@ -14,7 +14,9 @@ from pathlib import Path
 import msgspec
 
 from fastcore._internal import logformat, logstream
+from fastcore_client._shared.exits import CONFIG, USAGE, CommandError
 from fastcore_client._shared.file_watcher import FileWatcher
+from fastcore_client._shared.units import Address, parse_address
 from fastcore_services.cli.child_output import OutputRelay
 from fastcore_services.cli.commands.common import flags
 from fastcore_services.cli.settings_errors import translate_settings_errors
@@ -34,9 +36,7 @@ from fastcore_services.cli.up.services import (
 )
 from fastcore_services.common.config import up_environment
 from fastcore_services.common.config.loader import InvalidSettingsError
-from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.process import accepted_files, listeners
-from fastcore_services.common.process.exits import CONFIG, USAGE, CommandError
 from fastcore_services.common.process.process_directory import create_process_directory, memory_directory
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.loader import PREFIX

@@ -17,7 +17,7 @@ import gevent
 import gevent.monkey
 import h11
 
-from fastcore_services.common.config.units import Address
+from fastcore_client._shared.units import Address
 
 HEAD_BYTES_MAX = 64 * 1024
 WIRE_BYTES_MAX = 4 << 20  # Limit for a response including its headers and framing.

@@ -3,8 +3,8 @@
 import ipaddress
 from collections.abc import Iterator
 
+from fastcore_client._shared.units import Address
 from fastcore_services.common.config.base import Finding
-from fastcore_services.common.config.units import Address
 from fastcore_services.common.config.yaml_source import Path
 
 

@@ -6,9 +6,9 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator
 
+from fastcore_client._shared.units import Address, parse_address
 from fastcore_services.common.config.base import Finding, Name, Section, split_url
 from fastcore_services.common.config.referenced_files import find_problem
-from fastcore_services.common.config.units import Address, parse_address
 
 INSTANCES_MAX = 64
 

@@ -2,9 +2,9 @@
 
 import errno
 
+from fastcore_client._shared.exits import NO_INPUT, NO_PERMISSION, CommandError
 from fastcore_services.common.config.referenced_files import read_prefix
 from fastcore_services.common.config.yaml_source import Bounds
-from fastcore_services.common.process.exits import NO_INPUT, NO_PERMISSION, CommandError
 
 
 class FileError(Exception):

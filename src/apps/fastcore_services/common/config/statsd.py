@@ -4,8 +4,9 @@ from typing import Annotated, Literal, Self
 
 from pydantic import AfterValidator, Field, model_validator
 
+from fastcore_client._shared.units import Address
 from fastcore_services.common.config.base import Section
-from fastcore_services.common.config.units import Address, SocketAddress, Timeout
+from fastcore_services.common.config.units import SocketAddress, Timeout
 
 TAGS_BYTES_MAX = 200  # With this limit, the longest line still fits in one datagram.
 

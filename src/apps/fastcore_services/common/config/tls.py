@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from pydantic import AfterValidator
 
 from fastcore._internal.tls import ServerContext
+from fastcore_client._shared.units import Address, is_host_name
 from fastcore_services.common.config.base import Finding, Section, TrueAsDefaults
 from fastcore_services.common.config.referenced_files import describe_error, read
-from fastcore_services.common.config.units import Address, is_host_name
 from fastcore_services.common.config.yaml_source import Path
 
 if TYPE_CHECKING:

@@ -17,9 +17,9 @@ from dataclasses import dataclass
 
 import falcon
 
+from fastcore_client._shared.units import Address
 from fastcore_services.common.config.credentials import is_accepted
 from fastcore_services.common.config.tls import Tls
-from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime.failed_logins import failed_logins
 
 SECURITY_HEADERS = {

@@ -8,10 +8,11 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field, PrivateAttr, SecretStr
 
+from fastcore_client._shared.units import parse_address
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import Finding, Listed, Section, split_url
 from fastcore_services.common.config.referenced_files import describe_error, find_problem, read
-from fastcore_services.common.config.units import Duration, Timeout, parse_address
+from fastcore_services.common.config.units import Duration, Timeout
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.jwt import jwk
 from fastcore_services.common.jwt.parser import CredentialError, base64url

@@ -20,10 +20,10 @@ from gunicorn.sock import close_sockets
 
 from fastcore._internal import logformat
 from fastcore.worker.logger import use_formatter
+from fastcore_client._shared.exits import UNAVAILABLE, CommandError
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.process import unsaved_data
 from fastcore_services.common.process.container_init import remove_stale_pid_file
-from fastcore_services.common.process.exits import UNAVAILABLE, CommandError
 from fastcore_services.common.process.listeners import assign_addresses, bind, probe_added
 from fastcore_services.common.process.plan import START_ERRORS, WORKER_FAILED, Plan, verify_unchanged
 from fastcore_services.common.process.shutdown_request import accept_shutdown_requests, is_shutdown_requested

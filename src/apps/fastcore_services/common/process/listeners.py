@@ -19,9 +19,9 @@ from gunicorn.arbiter import Arbiter
 from gunicorn.config import Config
 from gunicorn.sock import create_sockets
 
+from fastcore_client._shared.exits import NO_INPUT, NO_PERMISSION, UNAVAILABLE, CommandError
+from fastcore_client._shared.units import Address
 from fastcore_services.common.config.addresses import collide
-from fastcore_services.common.config.units import Address
-from fastcore_services.common.process.exits import NO_INPUT, NO_PERMISSION, UNAVAILABLE, CommandError
 
 BACKLOG = 4096  # The listen backlog. The kernel caps it at net.core.somaxconn.
 

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from fastcore._internal.logformat import LogFormat, LogLevel
+from fastcore_client._shared.exits import CommandError
+from fastcore_client._shared.units import Address, parse_address
 from fastcore_services.common.config.addresses import collide
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.service_settings import ProcessSettings
 from fastcore_services.common.config.settings_file import FileError
-from fastcore_services.common.config.units import Address, parse_address
-from fastcore_services.common.process.exits import CommandError
 
 START_ERRORS = (InvalidSettingsError, FileError, CommandError)
 """The exceptions that report an expected start-up or reload failure, and are therefore logged without a traceback."""

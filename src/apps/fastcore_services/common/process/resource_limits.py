@@ -7,7 +7,7 @@ from pydantic import BaseModel
 
 from fastcore._internal.cpus import Cpus
 from fastcore._internal.descriptors import HOW_TO_RAISE, describe_file_limit, raise_file_limit
-from fastcore_services.common.process.exits import CONFIG, CommandError
+from fastcore_client._shared.exits import CONFIG, CommandError
 
 FILES_MIN = 64
 

@@ -5,10 +5,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Generic, Literal
 
+from fastcore_client._shared.units import Address
 from fastcore_services.common.config.loader import Loaded
 from fastcore_services.common.config.referenced_files import syncing_reads
 from fastcore_services.common.config.service_settings import Flags, Model
-from fastcore_services.common.config.units import Address
 from fastcore_services.common.process.plan import Plan
 from fastcore_services.common.process.privileges import Account
 from fastcore_services.common.process.resource_limits import require_file_limit

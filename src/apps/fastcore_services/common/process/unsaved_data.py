@@ -10,7 +10,7 @@ import mmap
 import sys
 from collections.abc import Iterator
 
-from fastcore_services.common.process.exits import FAILED
+from fastcore_client._shared.exits import FAILED
 
 
 class Save(enum.IntEnum):

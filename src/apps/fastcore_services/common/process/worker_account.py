@@ -6,12 +6,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from fastcore_client._shared.units import Address
 from fastcore_services.common.config.base import Section
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
 from fastcore_services.common.config.referenced_files import describe_error, file_version, root_only_files
 from fastcore_services.common.config.service_settings import Flags, Model
 from fastcore_services.common.config.tls import Tls
-from fastcore_services.common.config.units import Address
 from fastcore_services.common.config.user import check_installation
 from fastcore_services.common.process.plan import Plan, values_of
 from fastcore_services.common.process.privileges import (

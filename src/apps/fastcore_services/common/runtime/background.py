@@ -15,7 +15,7 @@ import gevent
 from cachetools import TLRUCache
 
 from fastcore._internal import logstream
-from fastcore_services.common.process.exits import FAILED
+from fastcore_client._shared.exits import FAILED
 
 if TYPE_CHECKING:
     import asyncio

@@ -16,9 +16,9 @@ import falcon
 import gevent
 import gevent.lock
 
+from fastcore_client._shared.units import Address
 from fastcore_services.common.clients.http import WIRE_BYTES_MAX, Connection, Response
 from fastcore_services.common.config.console import Instance
-from fastcore_services.common.config.units import Address
 from fastcore_services.common.control.guard import CLIENT_HEADER, LOCAL_NAMES, host_name
 from fastcore_services.common.runtime.threads import in_thread
 

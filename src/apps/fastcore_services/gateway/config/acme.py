@@ -9,9 +9,10 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
+from fastcore_client._shared.units import is_host_name
 from fastcore_services.common.config.base import Finding, Listed, Section, split_url
 from fastcore_services.common.config.referenced_files import find_problem
-from fastcore_services.common.config.units import Timeout, is_host_name
+from fastcore_services.common.config.units import Timeout
 
 
 def _domain(value: str) -> str:

@@ -5,8 +5,9 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 from pydantic import BeforeValidator, Field, SerializerFunctionWrapHandler, model_serializer
 
+from fastcore_client._shared.units import parse_address
 from fastcore_services.common.config.base import Finding, Listed, Name, Section, TrueAsDefaults, did_you_mean
-from fastcore_services.common.config.units import SocketAddress, Whole, parse_address
+from fastcore_services.common.config.units import SocketAddress, Whole
 from fastcore_services.gateway.config.switch import OrFalse
 
 if TYPE_CHECKING:

@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 
 from pydantic import ValidationError
 
+from fastcore_client._shared.units import Address, parse_address
 from fastcore_services.common.config.addresses import check_addresses
 from fastcore_services.common.config.base import Finding, Section, listed
 from fastcore_services.common.config.loader import Loaded
@@ -13,7 +14,6 @@ from fastcore_services.common.config.referenced_files import root_reader
 from fastcore_services.common.config.service_settings import ServiceSettings
 from fastcore_services.common.config.tls import check_control_tls
 from fastcore_services.common.config.tracing import check_tracing
-from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.process.privileges import can_write
 from fastcore_services.gateway.config import provider_keys, validation

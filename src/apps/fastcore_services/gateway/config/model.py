@@ -10,12 +10,13 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
+from fastcore_client._shared.units import Address, is_host_name
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import AutoAsZero, FieldToken, Listed, Name, Section, field_token, short_for
 from fastcore_services.common.config.networks import NetworkText
 from fastcore_services.common.config.service_settings import ProcessSettings
 from fastcore_services.common.config.tls import ClientTlsOrTrue
-from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole, is_host_name
+from fastcore_services.common.config.units import Duration, Size, SocketAddress, Timeout, Whole
 from fastcore_services.gateway.config.auth import Auth, RouteAuthOrName
 from fastcore_services.gateway.config.buffering import (
     Buffering,

@@ -9,9 +9,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from fastcore._internal.proxy import Part
+from fastcore_client._shared.units import Address
 from fastcore_services.common.config.base import Finding, did_you_mean
 from fastcore_services.common.config.referenced_files import find_problem
-from fastcore_services.common.config.units import Address
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.auth import Provider
 from fastcore_services.gateway.config.compression import check_compress

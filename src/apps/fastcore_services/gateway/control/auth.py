@@ -5,7 +5,7 @@ from typing import Any, Protocol
 
 import falcon
 
-from fastcore_services.common.config.units import parse_duration
+from fastcore_client._shared.units import parse_duration
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.auth.revocation_file import NotSavedError

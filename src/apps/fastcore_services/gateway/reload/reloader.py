@@ -24,12 +24,12 @@ from fastcore._internal import durable
 from fastcore._internal.filewatch import DirectoryWatch
 from fastcore.metrics import Metrics
 from fastcore.shm import RegionError
+from fastcore_client._shared.exits import CommandError
 from fastcore_services.common.config.damage import EMPTY_CONFIG, is_empty
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.referenced_files import file_version, sync_files
 from fastcore_services.common.config.settings_file import FileError, read_settings
 from fastcore_services.common.process import accepted_files, listeners
-from fastcore_services.common.process.exits import CommandError
 from fastcore_services.common.process.plan import values_of, verify_unchanged
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.file_watch import WriterCheck

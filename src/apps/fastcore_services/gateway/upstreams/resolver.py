@@ -13,7 +13,7 @@ import gevent
 import gevent.event
 
 from fastcore._internal.proxy import Endpoint
-from fastcore_services.common.config.units import Address
+from fastcore_client._shared.units import Address
 from fastcore_services.common.runtime import background
 from fastcore_services.gateway.config.model import Upstream
 

@@ -11,7 +11,7 @@ import gevent
 from gevent import socket
 from gevent.event import AsyncResult, Event
 
-from fastcore_services.common.config import units
+from fastcore_client._shared import units
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.kv.cluster.agent import BUSY_INTERVAL, IDLE_INTERVAL, Agent

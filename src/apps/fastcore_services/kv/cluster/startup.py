@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from fastcore._internal.kvserver import Node
-from fastcore_services.common.config.units import Address
+from fastcore_client._shared.units import Address
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.bootstrap import BootstrapPlan, bootstrap_directories

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from fastcore_services.common.config.units import Address
+from fastcore_client._shared.units import Address
 from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.checksums import Mismatch, reported_checksums
 from fastcore_services.kv.cluster.foreign_nodes import ForeignNode

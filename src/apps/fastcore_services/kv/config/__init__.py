@@ -6,13 +6,14 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field, SecretStr
 
+from fastcore_client._shared.units import Address
 from fastcore_services.common.config.addresses import check_addresses, collide
 from fastcore_services.common.config.base import Finding, Listed, Section
 from fastcore_services.common.config.referenced_files import find_problem
 from fastcore_services.common.config.service_settings import Flags as Flags
 from fastcore_services.common.config.service_settings import ProcessSettings, ServiceSettings
 from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
-from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole
+from fastcore_services.common.config.units import Duration, Size, SocketAddress, Timeout, Whole
 from fastcore_services.kv.cluster.metadata.state import GROUPS_MAX, REPLICAS_MAX
 from fastcore_services.kv.config.data_api import DataApi
 from fastcore_services.kv.config.leaderless import PREFIXES_MAX, Leaderless, check_prefixes

@@ -5,7 +5,7 @@ from typing import Annotated, Any
 
 from pydantic import BeforeValidator, PlainSerializer, WithJsonSchema
 
-from fastcore_services.common.config.units import Address, parse_address
+from fastcore_client._shared.units import Address, parse_address
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field, SecretStr
 
+from fastcore_client._shared.units import Address
 from fastcore_services.common.config.addresses import check_addresses
 from fastcore_services.common.config.base import AutoAsZero, Finding, Listed, Name, Section, short_for
 from fastcore_services.common.config.networks import NetworkText
@@ -13,7 +14,7 @@ from fastcore_services.common.config.service_settings import Flags as Flags
 from fastcore_services.common.config.service_settings import ProcessSettings, ServiceSettings
 from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
 from fastcore_services.common.config.tracing import ServiceName, SpanExport, check_tracing
-from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole
+from fastcore_services.common.config.units import Duration, Size, SocketAddress, Timeout, Whole
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.jwt.config import KeySources, check_sources
 from fastcore_services.realtime.config.collab import Collab, check_collab

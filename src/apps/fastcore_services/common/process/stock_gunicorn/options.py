@@ -10,9 +10,9 @@ from typing import Any
 from gunicorn.config import Config
 
 from fastcore.worker.settings import rejected_settings, service_conflicts
+from fastcore_client._shared.units import Address, parse_address
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
 from fastcore_services.common.config.service_settings import Flags
-from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.process.service_descriptor import ServiceDescriptor
 
 log = logging.getLogger("fastcore")

@@ -14,8 +14,8 @@ from typing import Any, Self
 
 from gunicorn.config import Config
 
-from fastcore_services.common.config.units import Address, parse_address
-from fastcore_services.common.process.exits import CommandError
+from fastcore_client._shared.exits import CommandError
+from fastcore_client._shared.units import Address, parse_address
 from fastcore_services.common.process.listeners import bind, probe, probe_added
 from fastcore_services.common.process.plan import WORKER_FAILED, Plan, verify_unchanged
 from fastcore_services.common.process.process_directory import is_alive

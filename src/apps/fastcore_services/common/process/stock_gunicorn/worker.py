@@ -18,8 +18,8 @@ from fastcore._internal.descriptors import RejectionReporter
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
 from fastcore.worker.logger import Logger, use_formatter
+from fastcore_client._shared.exits import CommandError
 from fastcore_services.common.process import process_log, unsaved_data
-from fastcore_services.common.process.exits import CommandError
 from fastcore_services.common.process.listeners import bound_address
 from fastcore_services.common.process.plan import START_ERRORS, WORKER_FAILED, LogSettings
 from fastcore_services.common.process.process_directory import (

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator, Mapping
 from logging import INFO, WARNING
 
-from fastcore_services.common.config.units import Address
+from fastcore_client._shared.units import Address
 from fastcore_services.kv.cluster.clock_skew import SKEW_MAX, describe_offset
 from fastcore_services.kv.cluster.metadata.state import Cluster, Group, Node
 from fastcore_services.kv.events import Event

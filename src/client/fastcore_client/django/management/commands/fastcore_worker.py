@@ -16,7 +16,7 @@ from django.db import connections
 from fastcore_client._internal.django_project import PATH_VARIABLE
 from fastcore_client.django.app import app
 
-WORKER = [sys.executable, "-P", "-m", "fastcore_services.cli.main", "worker"]
+WORKER = [sys.executable, "-P", "-m", "fastcore_client", "worker"]
 
 
 class Command(BaseCommand):

@@ -1,4 +1,4 @@
-"""Exit statuses of the `fastcore` command, following sysexits.h where possible."""
+"""Exit statuses of the `fastcore` and `fastcore-client` commands, following sysexits.h where possible."""
 
 OK = 0
 FAILED = 1  # The operation failed.
