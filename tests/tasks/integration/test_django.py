@@ -166,6 +166,7 @@ def test_check_sets_up_django_and_finds_all_tasks(site: Project) -> None:
     output = without_manage(site).run(*FASTCORE, "worker", "--check", "fastcore_client.django.app")
     assert "shop.tasks.cleanup()" in output
     assert "crm.tasks.cleanup()" in output
+    assert "mysite.urls.defined_beside_views()" in output
 
 
 def test_check_fails_without_tasks(tmp_path: Path) -> None:

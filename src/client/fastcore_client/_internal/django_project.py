@@ -31,10 +31,21 @@ def set_up_django() -> None:
         django.setup()
 
 
+def run_checks() -> None:
+    """Run Django's system checks for their imports, and ignore their findings, as Celery's worker does.
+
+    They import the URLconf and thus the views, whose modules may define tasks and connect signal receivers.
+    """
+    from django.core import checks
+
+    checks.run_checks()
+
+
 def discover_tasks() -> None:
-    """In a Django project, set up Django and import the `tasks` module of each installed application."""
+    """In a Django project, import what the web process does, and the `tasks` module of each installed application."""
     if is_django_project():
         set_up_django()
+        run_checks()
         from django.utils.module_loading import autodiscover_modules
 
         autodiscover_modules("tasks")

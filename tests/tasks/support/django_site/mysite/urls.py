@@ -5,6 +5,13 @@ from django.http import HttpRequest, HttpResponse
 from django.urls import path
 from shop.tasks import echo
 
+from fastcore_client import shared_task
+
+
+@shared_task
+def defined_beside_views() -> None:
+    """Exist only in processes that have imported the URLconf."""
+
 
 def sync_view(request: HttpRequest) -> HttpResponse:
     handle = echo.enqueue("from a view")
