@@ -18,6 +18,7 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
 import sysconfig
 from distutils.ccompiler import CCompiler
 from pathlib import Path
@@ -26,6 +27,12 @@ from typing import NamedTuple
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
+
+if sys.platform != "linux":
+    raise SystemExit(
+        f"error: fastcore's servers and toolkit require Linux, not {sys.platform}; run them in a container. "
+        "An application needs only the portable task SDK and worker: pip install ./src/client"
+    )
 
 SANITIZE = os.environ.get("FASTCORE_SANITIZE", "")
 COVERAGE = os.environ.get("FASTCORE_COVERAGE") == "1"
