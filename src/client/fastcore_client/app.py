@@ -476,8 +476,8 @@ class App:
             missed: Maximum number of missed runs to enqueue after broker downtime.
 
         Raises:
-            ValueError: An argument is invalid, the name is already declared, or the job has the option `id` or
-                `expires`.
+            ValueError: An argument is invalid, the name is already declared, or the job has the option `id`, or
+                `expires` as a datetime.
         """
         if name in self.declared_schedules:
             raise ValueError(f"a schedule named {name!r} is already declared; give each schedule its own name")
@@ -502,7 +502,7 @@ class App:
             paused: Whether the schedule is paused. By default, an existing schedule keeps its state.
 
         Raises:
-            ValueError: An argument is invalid, or the job has the option `id` or `expires`.
+            ValueError: An argument is invalid, or the job has the option `id`, or `expires` as a datetime.
             RejectedError: The job is invalid, or a schedule with this name is declared in code.
             UnavailableError: No broker responded in time.
         """

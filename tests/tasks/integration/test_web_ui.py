@@ -143,7 +143,7 @@ def test_ui_creates_runs_and_removes_schedule(browser: Browser, broker: BrokerPr
     browser.click("Save", "dialog")
     browser.wait_for("nightly is saved.")
     browser.click("Run now")
-    browser.wait_for("Pushed as cron-nightly-")
+    browser.wait_for("Pushed as ")
     browser.click("Remove…")
     browser.click("Remove", "dialog")
     browser.wait_for("No schedules yet")

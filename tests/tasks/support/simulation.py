@@ -17,7 +17,7 @@ from msgspec import Raw
 from fastcore.disk import SimDisk
 from fastcore.lsm import StoreError
 from fastcore.reactor import WriteState
-from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.cron import Schedule, run_id
 from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.store.embedded import EmbeddedStore
@@ -278,7 +278,7 @@ class Simulation:
         recorder = Recorder(self.history.append, self._clock, "schedule")
         for tick in range(NOW + EVERY * 1000, schedule.last + 1, EVERY * 1000):
             at = tick * 1_000_000
-            recorder.sent("push", f"cron-tick-{tick // 1000}", at, replied_at=at, reply="OK")
+            recorder.sent("push", run_id("tick", tick), at, replied_at=at, reply="OK")
 
     def _drain(self) -> None:
         """Run until all jobs are done. This must not depend on the expiry of leases whose replies were lost."""

@@ -10,7 +10,7 @@ import pytest
 from msgspec import Raw
 
 from fastcore.disk import SimDisk
-from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.cron import Schedule, run_id
 from fastcore_services.tasks.core.reports import Done, Report
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data.dispatch import Dispatcher
@@ -205,4 +205,4 @@ def test_enqueueing_a_periodic_job_is_retried_after_a_disk_full_error(
         assert executor._next_tick() == harness.now + DISK_FULL_RETRY_MS  # The executor backs off instead of spinning.
     harness.now += DISK_FULL_RETRY_MS
     executor._run_iteration(harness.now)
-    assert harness.store.job(f"cron-s-{due // 1000}") is not None
+    assert harness.store.job(run_id("s", due)) is not None

@@ -3,12 +3,14 @@
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import quote
+from uuid import UUID
 
 import msgspec
 import pytest
 
-from fastcore_client import App, RejectedError
+from fastcore_client import App, RejectedError, chain, current
 from fastcore_client.job import WORKFLOW_JOBTYPE
+from fastcore_client.testing import work
 from fastcore_services.tasks.core.cron import Schedule, _tick
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.testing import Broker
@@ -29,12 +31,23 @@ JOB = {"jobtype": "t", "args": []}
         ({"cron": "@daily", "every": 5}, "exactly one"),
         ({"every": 0}, "whole number of seconds"),
         ({"every": timedelta(milliseconds=1500)}, "whole number of seconds"),
-        ({"every": 5, "expires": 60}, "expires"),
+        ({"every": 5, "expires": datetime(2099, 1, 1, tzinfo=UTC)}, "expires must be a number of seconds"),
     ],
 )
 def test_invalid_declaration_fails_at_import(fields: dict[str, Any], message: str) -> None:
     with pytest.raises(ValueError, match=f"schedule 't': .*{message}"):
         App().task(name="t", **fields)(lambda: None)
+
+
+@pytest.mark.parametrize("in_workflow", [False, True])
+def test_runs_expire_by_their_own_start_while_no_worker_takes_them(in_workflow: bool) -> None:
+    app, ran = App(), []
+    job = app.task(name="t", expires=2.5)(lambda: ran.append(UUID(current().id))).job()
+    app.declare_schedule("t", chain(job) if in_workflow else job, every=1)
+    with Broker(app, datetime(2027, 1, 1, tzinfo=UTC), queues=[]) as broker:
+        broker.clock.forward(seconds=15)
+        work(app, broker)
+    assert len(set(ran)) == len(ran) == 3
 
 
 def test_schedule_name_can_be_declared_only_once() -> None:
@@ -98,6 +111,7 @@ EXPIRING = JOB | {"custom": {"expires_at": "2099-01-01T00:00:00Z"}}
     ("job", "message"),
     [
         (EXPIRING, "custom.expires_at"),
+        (JOB | {"custom": {"expires_in": "soon"}}, "custom.expires_in"),
         ({"jobtype": WORKFLOW_JOBTYPE, "args": [{"job": EXPIRING}]}, "custom.expires_at"),
         ({"jobtype": WORKFLOW_JOBTYPE, "args": [{"job": JOB | {"jid": "fixed"}}]}, "`jid`"),
         (JOB | {"custom": {"bid": "b"}}, "custom.bid"),

@@ -1,7 +1,7 @@
 """Converts an application's schedules to the form that the broker accepts."""
 
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from fastcore_client._internal.timing import check_schedule
@@ -29,8 +29,8 @@ class Schedule:
         try:
             check_schedule(self.name, self.cron, self._seconds(), self.tz, self.missed)
             for step in self._draft().calls():
-                if step.task.job_options.expires is not None:
-                    raise ValueError("the job must not use expires=, because all runs would share one expiry time")
+                if isinstance(step.task.job_options.expires, datetime):
+                    raise ValueError("expires must be a number of seconds after each run, not a datetime")
                 if step.task.job_options.id is not None:
                     raise ValueError("the job must not have an id, because a new one is generated for each run")
             if isinstance(self.job, Workflow) and self.job.workflow_options and self.job.workflow_options.id:
@@ -49,10 +49,14 @@ class Schedule:
         """Return the schedule's protocol fields. Raises the errors of `Task.enqueue` for invalid arguments."""
         template = from_json(to_json(self._draft().build()[0]), type=dict[str, Any])
         steps = template["args"] if isinstance(self.job, Workflow) else []
-        for step in (template, *(step["job"] for step in steps if "job" in step)):
-            del step["jid"]  # The broker generates a new job ID for each run.
+        jobs = [step["job"] for step in steps if "job" in step]
+        for job, call in zip(jobs or [template], self._draft().calls(), strict=False):
+            if job.get("custom", {}).pop("expires_at", None):
+                job["custom"]["expires_in"] = call.task.job_options.expires
+        for job in (template, *jobs):
+            del job["jid"]  # The broker generates a new job ID for each run.
             for member in ("enqueue_token", "enqueue_token_ttl"):
-                step.get("custom", {}).pop(member, None)
+                job.get("custom", {}).pop(member, None)
         timing = {"cron": self.cron, "tz": self.tz} if self.cron else {"every": self._seconds()}
         return {"name": self.name, "job": template, **timing, "missed": self.missed}
 

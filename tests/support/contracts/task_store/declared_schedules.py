@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.cron import Schedule, run_id
 from fastcore_services.tasks.core.declarations import GRACE_MS, Manifest
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.store.interface import RejectedError
@@ -57,7 +57,7 @@ class DeclaredSchedules(Contract):
         assert run(harness, 2 * GRACE, new, old) == [before | after]
         assert run(harness, GRACE, new) == [before | after, after]
         assert run(harness, GRACE, old) == [after | before, before]
-        ticks = [f"cron-kept-{second}" for second in range(NOW // S + 2, harness.now // S + 1, 2)]
+        ticks = [run_id("kept", second * 1000) for second in range(NOW // S + 2, harness.now // S + 1, 2)]
         assert harness.jids("ready") == ticks
 
     def test_abandoned_canary_is_rolled_back(self, harness: StoreHarness) -> None:
@@ -75,7 +75,7 @@ class DeclaredSchedules(Contract):
     def test_declared_schedule_ticks_while_no_worker_runs(self, harness: StoreHarness) -> None:
         run(harness, 2, worker(declared("a")), worker())
         harness.advance(3600)
-        assert harness.jids("ready") == [f"cron-a-{NOW // S + 3600}"]
+        assert harness.jids("ready") == [run_id("a", (NOW // S + 3600) * 1000)]
 
     def test_worker_removes_only_schedules_whose_workers_it_replaces(self, harness: StoreHarness) -> None:
         harness.store.set_schedule(undeclared("manual"), harness.now)

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.cron import Schedule, run_id
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.core.timestamps import format_time
@@ -324,7 +324,7 @@ class Workflows(Contract):
             at = harness.store.next_at()
             assert at is not None and at <= harness.now + 10 * S
             got = harness.fetch("ticks")
-            assert got is not None and got["jid"] == f"cron-tick-{harness.now // S}"
+            assert got is not None and got["jid"] == run_id("tick", harness.now // S * S)
             harness.ack(got["jid"])
             harness.advance(9.999)
             assert harness.counts() == {}
@@ -340,7 +340,7 @@ class Workflows(Contract):
         harness.start()
         harness.advance(0)
         jids = sorted(harness.fetch_jids())
-        assert jids == [f"cron-none-{NOW // S + 50}", *(f"cron-two-{NOW // S + at}" for at in (30, 40, 50))]
+        assert jids == sorted([run_id("none", NOW + 50 * S), *(run_id("two", NOW + at * S) for at in (30, 40, 50))])
         harness.advance(0)
         assert harness.fetch() is None
 
@@ -349,7 +349,7 @@ class Workflows(Contract):
             harness.store.set_schedule(Schedule(name, msgspec.Raw(job("t")), every=3600, missed=missed), harness.now)
         latest = harness.now // S + 3 * 3600
         harness.advance(3 * 3600 + 600)
-        assert harness.jids("ready") == [f"cron-one-{latest}"]
+        assert harness.jids("ready") == [run_id("one", latest * S)]
         assert [schedule.last for schedule in harness.store.schedules()] == [latest * S] * 2
 
     def test_changing_when_a_schedule_runs_discards_missed_runs_but_other_edits_keep_them(
@@ -360,8 +360,8 @@ class Workflows(Contract):
         harness.now += 15 * S
         harness.store.set_schedule(Schedule("s", raw, every=10, missed=5), harness.now)  # The interval is unchanged.
         harness.advance(0)
-        assert harness.fetch_jid() == f"cron-s-{NOW // S + 10}"
-        harness.ack(f"cron-s-{NOW // S + 10}")
+        assert harness.fetch_jid() == run_id("s", NOW + 10 * S)
+        harness.ack(run_id("s", NOW + 10 * S))
         harness.now += 15 * S
         harness.store.set_schedule(Schedule("s", raw, cron="* * * * *", missed=5), harness.now)
         harness.advance(0)

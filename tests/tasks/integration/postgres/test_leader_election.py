@@ -10,11 +10,12 @@ import sys
 import threading
 from collections.abc import Iterator
 from typing import Any
+from uuid import UUID
 
 import msgspec
 import pytest
 
-from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.cron import Schedule, run_id
 from fastcore_services.tasks.core.timestamps import now_ms
 from fastcore_services.tasks.store.interface import StoreUnavailableError
 from fastcore_services.tasks.store.postgres import PostgresStore
@@ -81,7 +82,7 @@ def test_resumed_former_leader_cannot_enqueue_duplicate_schedule_tick(
         harness.advance(1)
         harness.store.next_due(["default"], harness.now)
         for jid in harness.fetch_jids():
-            ticks.append(int(jid.removeprefix("cron-s-")))
+            ticks.append(UUID(jid).int // 2**80 // 1000)
             harness.ack(jid)
 
     leader = harnesses[0]
@@ -158,10 +159,11 @@ def test_each_schedule_tick_is_enqueued_once_while_leader_processes_fail(server:
         eventually(new_leader, "a new leader")
         last = now_ms() // S
         eventually(
-            lambda: server.run("SELECT jid FROM fastcore.recorded WHERE jid = %s", f"cron-s-{last}"), "the latest tick"
+            lambda: server.run("SELECT jid FROM fastcore.recorded WHERE jid = %s", run_id("s", last * 1000)),
+            "the latest tick",
         )
     finally:
         for scheduler in schedulers:
             scheduler.end()
-    ticks = sorted(int(str(jid).removeprefix("cron-s-")) for (jid,) in server.run("SELECT jid FROM fastcore.recorded"))
+    ticks = sorted(UUID(str(jid)).int // 2**80 // 1000 for (jid,) in server.run("SELECT jid FROM fastcore.recorded"))
     assert ticks == list(range(ticks[0], ticks[0] + len(ticks)))

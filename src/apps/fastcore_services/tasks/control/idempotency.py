@@ -11,6 +11,7 @@ import hashlib
 import math
 import re
 from typing import Any
+from uuid import UUID
 
 import falcon
 import msgspec
@@ -129,8 +130,8 @@ class Idempotency:
         return None if current is None else _decode(current)
 
 
-def identify_job(req: falcon.Request, text: bytes, index: int, prefix: str = "") -> bytes:
-    """Return the job JSON `text`, adding a job ID that starts with `prefix` if it has none.
+def identify_job(req: falcon.Request, text: bytes, index: int) -> bytes:
+    """Return the job JSON `text`, adding a job ID if it has none.
 
     Retries of a request with the same Idempotency-Key header generate the same ID. `index`, the job's position in the
     request, keeps the IDs of one request distinct.
@@ -138,7 +139,7 @@ def identify_job(req: falcon.Request, text: bytes, index: int, prefix: str = "")
     try:
         members: dict[str, Any] = _members(text)
         if "idempotency" not in req.context:
-            return text if "jid" in members else to_json({"jid": prefix + new_jid(), **members})
+            return text if "jid" in members else to_json({"jid": new_jid(), **members})
         seed, ttl = req.context.idempotency
         digest = hashlib.sha256(f"{seed} {index}".encode()).hexdigest()
         custom = bytes(members.get("custom", b"null"))
@@ -146,7 +147,7 @@ def identify_job(req: falcon.Request, text: bytes, index: int, prefix: str = "")
         # `custom` value is left unchanged, so that `read_job` rejects it later.
         if custom == b"null" or custom.startswith(b"{"):
             own = {} if custom == b"null" else _members(custom)
-            members["custom"] = {"enqueue_token": digest[24:48], "enqueue_token_ttl": ttl, **own}
+            members["custom"] = {"enqueue_token": digest[32:], "enqueue_token_ttl": ttl, **own}
     except (msgspec.DecodeError, RecursionError):
         return text  # Pass malformed JSON through; `read_job` reports the error later.
-    return to_json({"jid": prefix + digest[:24], **members})
+    return to_json({"jid": str(UUID(digest[:32], version=4)), **members})

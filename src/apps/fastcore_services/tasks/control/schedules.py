@@ -12,7 +12,7 @@ from fastcore_services.tasks.control.idempotency import identify_job
 from fastcore_services.tasks.control.job_schemas import check_job_request
 from fastcore_services.tasks.control.store_access import StoreAccess, decode_body, require_found, to_http_error
 from fastcore_services.tasks.core.cron import Schedule as StoredSchedule
-from fastcore_services.tasks.core.job import read_job
+from fastcore_services.tasks.core.job import read_job, to_json
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import JobStore
 
@@ -107,8 +107,8 @@ class ScheduleViews:
 
     def run(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         def update(store: JobStore, now: int) -> str:
-            text = bytes(_find(store, name).job)
-            job = read_job(identify_job(req, text, 0, f"cron-{name}-"), now)
+            text = to_json(_find(store, name).job_members(now))
+            job = read_job(identify_job(req, text, 0), now)
             [refused] = store.push([job], now)
             if refused is not None:
                 raise to_http_error(refused)

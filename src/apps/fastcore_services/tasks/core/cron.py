@@ -5,22 +5,27 @@ run once, while hourly and more frequent jobs also run in the repeated hour. A j
 tick), so repeated pushes of one tick are deduplicated.
 """
 
+import hashlib
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import datetime
 from functools import lru_cache
-from typing import Annotated
+from typing import Annotated, Any
 from zoneinfo import ZoneInfo
 
 import msgspec
 from msgspec import Meta, Raw, Struct
 
 from fastcore_client._internal.timing import EVERY_MAX, MISSED_MAX, NAME_MAX, check_schedule, run_times
-from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
+from fastcore_client.job import WORKFLOW_JOBTYPE
+from fastcore_services.tasks.core.job import YEAR, InvalidJobError, Job, read_job, to_json
+from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workflow_plan import read_plan
 
 LATE_MS = 60_000
 """A run counts as missed once it is this overdue. That is longer than the replacement of a failed leader takes."""
+
+_members: Callable[[Raw], dict[str, Any]] = msgspec.json.Decoder(dict[str, Raw]).decode
 
 
 class Declaration(Struct, omit_defaults=True):
@@ -84,7 +89,7 @@ class Schedule(Struct, omit_defaults=True):
         except ValueError as error:
             raise InvalidJobError(str(error)) from None
         try:
-            members = msgspec.json.decode(self.job, type=dict[str, Raw])
+            members = _members(self.job)
         except (msgspec.DecodeError, RecursionError) as error:
             raise InvalidJobError(f"job: the schedule's job must be a JSON object: {error}") from None
         if "jid" in members or "at" in members:
@@ -92,7 +97,8 @@ class Schedule(Struct, omit_defaults=True):
                 "a schedule's job must not have the fields `jid` or `at`, because the scheduler sets the job ID and "
                 "start time for each run"
             )
-        _check_repeatable(read_job(self.job_at(now), now))
+        _check_repeatable(read_job(to_json({**members, "jid": run_id(self.name, now)}), now))
+        self.job_members(now)
 
     def next(self, after: int) -> int | None:
         """Return the schedule's first run time after `after`, or None if there is none. Times are Unix milliseconds."""
@@ -133,13 +139,42 @@ class Schedule(Struct, omit_defaults=True):
         """Return the runs to enqueue out of `due`: up to `self.missed` missed ones, and the latest if it is on time."""
         return due if now - due[-1] < LATE_MS else due[max(0, len(due) - self.missed) :]
 
-    def job_at(self, tick: int) -> bytes:
-        """Return the JSON of the job for the run scheduled at `tick` (Unix time in milliseconds).
+    def job_at(self, tick: int, now: int) -> bytes:
+        """Return the JSON of the run scheduled at `tick`, to enqueue at `now`. Both are Unix milliseconds."""
+        return to_json({**self.job_members(now), "jid": run_id(self.name, tick)})
 
-        The job ID consists of the schedule's name and that time.
-        """
-        members = msgspec.json.decode(self.job, type=dict[str, Raw])
-        return msgspec.json.encode({**members, "jid": f"cron-{self.name}-{tick // 1000}"})
+    def job_members(self, now: int) -> dict[str, Any]:
+        """Return the members of a job to enqueue at `now`, without an id. Raises InvalidJobError."""
+        try:
+            return _with_expiry(self.job, now)
+        except msgspec.ValidationError as error:
+            raise InvalidJobError(f"job: {error}") from None
+
+
+class _Expiry(Struct):
+    expires_in: Annotated[float, Meta(gt=0, le=YEAR)] | None = None
+
+
+class _Template(Struct):
+    jobtype: Any = None
+    custom: _Expiry | None = None
+
+
+def _with_expiry(job: Raw, now: int) -> dict[str, Any]:
+    """Return the members of `job`, in which `custom.expires_at` is `custom.expires_in` seconds after `now`."""
+    members, template = _members(job), msgspec.json.decode(job, type=_Template)
+    if template.custom is not None and (seconds := template.custom.expires_in) is not None:
+        members["custom"] = _members(members["custom"]) | {"expires_at": format_time(now + round(seconds * 1000))}
+    if template.jobtype == WORKFLOW_JOBTYPE and "args" in members:
+        steps = msgspec.json.decode(members["args"], type=list[dict[str, Raw]])
+        members["args"] = [{**step, "job": _with_expiry(step["job"], now)} if "job" in step else step for step in steps]
+    return members
+
+
+def run_id(name: str, tick: int) -> str:
+    """Return the job id of a schedule's run: a UUID of version 7 (RFC 9562), whose random part is the name's hash."""
+    digits = f"{tick:012x}{hashlib.sha256(name.encode()).hexdigest()}"
+    return f"{digits[:8]}-{digits[8:12]}-7{digits[13:16]}-8{digits[17:20]}-{digits[20:32]}"
 
 
 ScheduleTable = dict[str, Schedule]
@@ -151,7 +186,8 @@ def _check_repeatable(job: Job) -> None:
     options = job.options
     if options.expires_at:
         raise InvalidJobError(
-            "a schedule's jobs must not have `custom.expires_at`, because all runs would share one expiry time"
+            "a schedule's jobs must not have `custom.expires_at`, because all runs would share one expiry time; "
+            "use `custom.expires_in`, in seconds"
         )
     if options.bid:
         raise InvalidJobError("a schedule's jobs must not have `custom.bid`, because a batch does not stay open")

@@ -112,7 +112,7 @@ class Transaction:
         for schedule in self._memory.schedules.values():
             if not schedule.paused and (ticks := schedule.due(self._now)):
                 for tick in schedule.to_enqueue(ticks, self._now):
-                    self.admit(build_job(schedule.job_at(tick), self._now), forced=True)
+                    self.admit(build_job(schedule.job_at(tick, self._now), self._now), forced=True)
                 ticked = msgspec.structs.replace(schedule, last=ticks[-1])
                 self._batch.put(schedule.name.encode(), encode_schedule(ticked), keyspace=self._db.schedules)
                 self._ticked[schedule.name] = ticked
