@@ -1,18 +1,18 @@
 """The App class: an application's task registry and broker connection."""
 
 import contextlib
-import importlib
 import ssl
 import sys
 import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
+from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 from uuid import UUID
 
 from fastcore_client._internal import django_project, transactional
 from fastcore_client._internal.hooks import Hooks
+from fastcore_client._internal.loading import find_application, is_celery_application
 from fastcore_client._internal.middleware import (
     AsyncMiddleware,
     ContextFactory,
@@ -124,20 +124,23 @@ class App:
         In a Django project, also set up Django and import the `tasks` module of each installed application.
 
         Args:
-            target: `module:attribute`. The attribute defaults to `app`.
+            target: `module:attribute`. The attribute defaults to `app`. It may also be an application of
+                `fastcore_client.celery`, which is found as `celery -A` would find it.
 
         Raises:
             ValueError: The attribute is missing or is not an App.
         """
-        module, _, name = target.partition(":")
         if (cwd := str(Path.cwd())) not in sys.path:
             # Let the module be imported from the working directory. `python -m` adds that directory to sys.path, but an
             # installed command such as `fastcore` does not.
             sys.path.insert(0, cwd)
         django_project.set_up_django()
-        found = getattr(importlib.import_module(module), name or "app", None)
+        found = find_application(target, App)
+        if is_celery_application(found):
+            return cast(App, found.load_for_worker())
         django_project.discover_tasks()  # The module itself may have chosen the settings.
         if not isinstance(found, App):
+            module, _, name = target.partition(":")
             raise ValueError(
                 f"cannot load the task application: module {module} has no fastcore_client.App called {name or 'app'!r}"
             )

@@ -18,6 +18,8 @@ log = logging.getLogger("fastcore.tasks.worker")
 
 class Hooks:
     def __init__(self) -> None:
+        self.loaded: list[Callable[[], object]] = []
+        """Called in a worker's process that has imported the application and configured logging, before it forks."""
         self.start: list[Callable[[], object]] = []
         self.stop: list[Callable[[], object]] = []
         self.failure: list[Callable[[ReceivedJob, BaseException], object]] = []

@@ -94,6 +94,8 @@ def main() -> None:
         logformat.configure(config.log_level, config.log_format)
     if is_django_project():
         _prepare_django(app, config)
+    for hook in app.hooks.loaded:
+        hook()
     if not app.tasks:
         log.warning("%s has no tasks, so its jobs will fail; import the modules that define them", config.app)
     if not config.queues and (unknown := set(config.weights or ()) - set(app.queues)):

@@ -1,0 +1,37 @@
+"""Finds the application that a worker's command line names."""
+
+import importlib
+import importlib.util
+import pkgutil
+from typing import Any
+
+
+def find_application(target: str, kind: type) -> Any:
+    """Import `target`, and return the instance of `kind` or the Celery application that it names, or else None.
+
+    Without an attribute, the search is that of `celery -A`: the attributes `app` and `celery`, the submodule `celery`,
+    and then every attribute.
+    """
+    name, _, attribute = target.partition(":")
+    try:
+        module: Any = importlib.import_module(name)
+    except ModuleNotFoundError as error:
+        parent, _, last = name.rpartition(".")
+        if attribute or error.name != name or not parent or not hasattr(pkgutil.resolve_name(parent), last):
+            raise
+        return find_application(f"{parent}:{last}", kind)
+    found = [getattr(module, each, None) for each in ([attribute] if attribute else ["app", "celery"])]
+    if not attribute:
+        if hasattr(module, "__path__") and importlib.util.find_spec(f"{name}.celery") and not _first(found, kind):
+            found.append(find_application(f"{name}.celery", kind))
+        found += vars(module).values()
+    return _first(found, kind)
+
+
+def _first(candidates: list[Any], kind: type) -> Any:
+    # `isinstance` would evaluate lazy objects, such as Django's settings.
+    return next((each for each in candidates if issubclass(type(each), kind) or is_celery_application(each)), None)
+
+
+def is_celery_application(candidate: object) -> bool:
+    return hasattr(type(candidate), "load_for_worker")
