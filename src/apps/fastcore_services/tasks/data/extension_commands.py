@@ -54,7 +54,7 @@ class Progress(Struct):
 
     jid: str
     percent: Annotated[int, Meta(ge=0, le=100)] | None = None
-    desc: Annotated[str, Meta(max_length=1000)] | None = None
+    desc: Annotated[str, Meta(max_length=65_536)] | None = None
     reserve_until: str | None = None
 
 
