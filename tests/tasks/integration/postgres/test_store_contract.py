@@ -11,6 +11,7 @@ import pytest
 from gevent.event import AsyncResult
 from psycopg.conninfo import make_conninfo
 
+from fastcore_services.tasks.core.lifecycle import WAITING
 from fastcore_services.tasks.data.dispatch import Dispatcher
 from fastcore_services.tasks.data.greenlet_executor import GreenletExecutor
 from fastcore_services.tasks.store.interface import JobStore, RejectedError, StoreRules
@@ -18,7 +19,6 @@ from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.changes import Change, ChangeWriter, Outcome, Push
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
-from fastcore_services.tasks.store.postgres.rows import WAITING
 from tests.support.contracts.task_store.contract import StoreContract
 from tests.support.contracts.task_store.harness import OpenStore, StoreHarness
 from tests.support.postgres_server import Pooler, PostgresServer

@@ -29,9 +29,9 @@ from fastcore_services.tasks.control.store_access import (
     time_slices,
     to_http_error,
 )
+from fastcore_services.tasks.core.duplicates import DUPLICATE
 from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.trace_context import read_trace_context, with_trace_context
-from fastcore_services.tasks.store.duplicates import DUPLICATE
 from fastcore_services.tasks.store.interface import STATES, Filter, JobStore, Page, State, Track
 
 JOBS_MAX = 1000  # Maximum number of jobs listed or enqueued per request.

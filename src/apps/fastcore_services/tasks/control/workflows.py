@@ -20,10 +20,10 @@ from fastcore_services.tasks.control.store_access import (
     time_slices,
     to_http_error,
 )
+from fastcore_services.tasks.core.duplicates import DUPLICATE
 from fastcore_services.tasks.core.job import InvalidJobError, read_job, to_json
 from fastcore_services.tasks.core.trace_context import read_trace_context, with_trace_context
 from fastcore_services.tasks.core.workflow_records import WorkflowState
-from fastcore_services.tasks.store.duplicates import DUPLICATE
 from fastcore_services.tasks.store.interface import JobStore, WorkflowInfo, WorkflowPage
 
 PAGE_MAX = 1000  # Maximum number of workflows or steps in one response.

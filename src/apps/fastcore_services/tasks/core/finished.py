@@ -6,7 +6,7 @@ import msgspec
 from msgspec import Struct
 
 from fastcore_client._internal.masking import mask_secrets
-from fastcore_services.tasks.core.job import Failure, Job
+from fastcore_services.tasks.core.job import Failure, Job, to_json
 
 Outcome = Literal["success", "failed", "cancelled", "expired", "discarded"]
 """A `failed` job has `retry: 0`, so it does not enter the dead set. A `discarded` job was deleted by an operator."""
@@ -24,6 +24,23 @@ TEXT_BYTES_MAX = 8192
 """Number of bytes that are kept of a job's fields, and of its `custom` object."""
 STEP_TEXT_BYTES_MAX = 1024
 """The same for the record of a workflow step. It is smaller, because all steps of a workflow may be read at once."""
+DETAILS_BYTES_MAX = 4 << 20
+"""Maximum total size of the descriptions in one transaction, which must not become too large to be written."""
+
+
+class Tracked(Struct, array_like=True):
+    """The stored progress or final outcome of a job whose status clients can query."""
+
+    updated: int
+    state: str = ""
+    """The final state, or empty while the job has not ended."""
+    percent: int | None = None
+    desc: str | None = None
+    result: bytes = b""
+    """The job's result, as JSON."""
+    failure: bytes = b""
+    details: bytes = b""
+    """The `FinishedJob`, as JSON."""
 
 
 class FinishedJob(Struct, array_like=True):
@@ -93,6 +110,24 @@ class Ending(Struct, gc=False):
         if finished.failure is not None:
             finished.failure = msgspec.structs.replace(finished.failure, backtrace=[])
         return finished
+
+
+class DetailsBudget:
+    """Limits the size of the descriptions that one transaction stores with job statuses."""
+
+    def __init__(self, size: int = DETAILS_BYTES_MAX):
+        self.remaining = size
+
+    def for_step(self, ending: Ending) -> FinishedJob | None:
+        """Return the description to keep with a workflow step, or None if the budget is exhausted."""
+        finished = ending.describe_step()
+        return finished if self.encode(finished) else None
+
+    def encode(self, finished: FinishedJob) -> bytes:
+        """Return the JSON of `finished`, or nothing if the budget is exhausted."""
+        text = to_json(finished)
+        self.remaining -= len(text)
+        return text if self.remaining >= 0 else b""
 
 
 def trimmed(job: Job) -> Job:

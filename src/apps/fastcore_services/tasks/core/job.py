@@ -67,7 +67,7 @@ class Custom(Struct, omit_defaults=True):
     def uses_receipts(self) -> bool:
         """Whether the job asks the broker to remember its ID after it ends, so that a late duplicate is not run again.
 
-        See `store/duplicates.py`.
+        See `core/duplicates.py`.
         """
         return bool(self.dedupe_for or self.enqueue_token)
 
@@ -162,6 +162,13 @@ class Job(Struct, array_like=True):
         """The job's own rate or concurrency limit. It is read often, so the options are decoded only if necessary."""
         # A backslash could be part of an escaped spelling of the name.
         return self.options.limit if self.linked and (b'"limit"' in self.custom or b"\\" in self.custom) else None
+
+    @property
+    def is_unique_until_start(self) -> bool:
+        return bool(self.unique) and self.options.unique_until == "start"
+
+    def has_expired(self, now: int) -> bool:
+        return self.expires is not None and self.expires <= now
 
     @property
     def backtrace_lines(self) -> int:

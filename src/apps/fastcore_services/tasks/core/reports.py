@@ -1,19 +1,11 @@
-"""Job outcomes that workers report, and the resulting state changes. Shared by both stores."""
-
-import logging
-from typing import Literal
+"""The job outcomes that workers report. `lifecycle.py` decides on their consequences."""
 
 import msgspec
 from msgspec import Raw, Struct
 
-from fastcore_services.tasks.core.job import Failure, Job, retry_policy
 from fastcore_services.tasks.core.nesting import TOO_DEEP, is_too_deep
-from fastcore_services.tasks.core.retry_backoff import Random
-from fastcore_services.tasks.core.timestamps import time_after
 
 RAN_MAX_MS = 30 * 86_400_000
-
-log = logging.getLogger("fastcore.tasks")
 
 
 class Done(Struct):
@@ -60,6 +52,9 @@ class Released(Struct):
     """Whether the job had started, and the worker's shutdown stopped it."""
 
 
+JobReport = Done | Failed | Released
+
+
 class Report(Struct):
     """A worker's report of the jobs that it has completed, failed or returned unfinished."""
 
@@ -67,37 +62,8 @@ class Report(Struct):
     failed: list[Failed] = []
     released: list[Released] = []
 
-
-NextState = Literal["waiting", "dead", "gone"]
-
-
-def fail(job: Job, report: Failed, now: int, random: Random, crashes_max: int, claimed: int) -> NextState:
-    """Record a failure on `job`, schedule its retry if one is allowed, and return the job's next state.
-
-    A job that has crashed its worker `crashes_max` times is not retried again. `claimed` is when it was leased.
-    """
-    backtrace = report.backtrace and report.backtrace[: job.backtrace_lines]
-    was_isolated = job.failure is not None and job.failure.isolate
-    job.failure = Failure.truncated(now, report.errtype or "unknown", report.message, backtrace)
-    job.failure.isolate, job.failure.run_ms = report.isolate, run_time_ms(report, claimed, now)
-    if report.crash:
-        # A shared crash is not counted, unless the worker was told to isolate the job and has not done so.
-        job.crashes += was_isolated or not report.shared
-        # One lost worker usually means a deploy or a failed machine. Isolating all of its jobs would be slow.
-        job.failure.isolate = report.isolate or report.shared or was_isolated or job.crashes > 1
-        job.run_at = now
-        return "dead" if job.crashes >= crashes_max else "waiting"
-    backoff = retry_policy(job)
-    seconds = backoff.wait(job.failures, random) if report.retry_in is None else report.retry_in
-    job.failures += 1
-    if job.retry == 0 and not report.final:
-        return "gone"
-    run_at = time_after(now, seconds)
-    too_old = backoff.max_age is not None and run_at > job.created + backoff.max_age * 1000
-    if report.final or too_old or job.failures > job.retry:
-        return "dead"
-    job.run_at = run_at
-    return "waiting"
+    def outcomes(self) -> list[JobReport]:
+        return [*self.done, *self.failed, *self.released]
 
 
 def reject_result(done: Done) -> Failed | None:
@@ -126,23 +92,3 @@ def run_time_ms(report: Done | Failed, claimed: int, now: int) -> float:
     """
     ms = now - claimed if report.ran is None else report.ran * 1000
     return ms if 0 < ms < RAN_MAX_MS else min(max(0.0, ms), RAN_MAX_MS)  # The two calls are slow for a hot path.
-
-
-def worker_lost(worker: str) -> Failed:
-    """Return the failure to record for a job whose worker disconnected or timed out."""
-    return Failed("", None, "WorkerLost", f"worker {worker} was lost while running the job", crash=True)
-
-
-def dead_letter_not_unique(job: Job, holder: str, now: int) -> None:
-    """Mark the workflow step `job` as dead because another job, with the ID `holder`, has the same uniqueness key.
-
-    The broker enqueues workflow steps itself, so there is no client to return an error to.
-    """
-    reason = f"could not be enqueued: the unique key is held by job {holder}"
-    log.warning("job %s (%s) is dead: %s", job.jid, job.jobtype, reason)
-    job.failure, job.died = Failure.truncated(now, "NotUnique", reason), now
-
-
-def lease_expired(job: Job) -> Failed:
-    """Return the failure to record for a job whose lease expired."""
-    return Failed(job.jid, None, "ReservationExpired", f"the job did not finish within its {job.reserve} s lease")

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from msgspec import Meta, Struct
 
 from fastcore import __version__
+from fastcore_services.tasks.core.duplicates import DUPLICATE, is_harmless
 from fastcore_services.tasks.core.job import InvalidJobError, check_queue_names, to_json
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Done, Failed, Report
@@ -15,7 +16,6 @@ from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker
 from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.protocol import OK, BadRequestError, JsonReader
 from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply, error_reply, fetching_worker
-from fastcore_services.tasks.store.duplicates import DUPLICATE, is_harmless
 from fastcore_services.tasks.store.interface import (
     Filter,
     JobStore,

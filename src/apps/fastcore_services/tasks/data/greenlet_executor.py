@@ -226,13 +226,8 @@ class GreenletExecutor:
 
     def _seconds_to_next(self) -> float:
         now = self._clock()
-        times = [self._waiters.next_wakeup()]
         due = self._call_store(self._store.next_due, self._waiters.queues(), now) if len(self._waiters) else None
-        # Wake up only for jobs that became due after the last check. Earlier ones are already being fetched.
-        if due is not None and due > self._checked_at:
-            times.append(due / 1000)
-        nearest = min((time for time in times if time is not None), default=now / 1000 + POLL_SECONDS)
-        return min(POLL_SECONDS, max(0.0, nearest - now / 1000))
+        return min(POLL_SECONDS, max(0.0, self._waiters.next_wakeup(due, self._checked_at) - now / 1000))
 
     def _start_poll(self, waiter: Waiter) -> None:
         if not waiter.is_polling and not self._stopping:

@@ -123,7 +123,7 @@ class InlineExecutor:
     def _set_timer(self) -> None:
         """Make sure that an iteration starts when the next work is due. A timer that fires too early is harmless."""
         seconds = self._seconds_to_next()
-        if seconds is not None and (at := time.monotonic() + seconds) < self._timer_at - 0.001:
+        if (at := time.monotonic() + seconds) < self._timer_at - 0.001:
             self._cancel_timer()
             self._timer, self._timer_at = gevent.get_hub().loop.timer(seconds), at
             self._timer.start(self._on_timer, update=True)
@@ -137,19 +137,13 @@ class InlineExecutor:
         self._cancel_timer()
         self._has_work.set()
 
-    def _seconds_to_next(self) -> float | None:
+    def _seconds_to_next(self) -> float:
         now = self._clock()
-        times = [self._waiters.next_wakeup()]
-        if not self.failed:
-            at = self._next_tick()
-            times.append(None if at is None else at / 1000)
-            due = self._store.next_due(self._waiters.queues(), now) if self._waiters else None
-            # Wake up when the next job becomes due. If it was already due in the previous iteration and no worker could
-            # fetch it, set no timer, because the timer would fire at once and cause a busy loop.
-            if due is not None and due > self._checked_at:
-                times.append(due / 1000)
-        nearest = min((moment for moment in times if moment is not None), default=None)
-        return None if nearest is None else max(0.0, nearest - now / 1000)
+        due = self._store.next_due(self._waiters.queues(), now) if self._waiters and not self.failed else None
+        at = self._waiters.next_wakeup(due, self._checked_at)
+        if not self.failed and (tick := self._next_tick()) is not None:
+            at = min(at, tick / 1000)
+        return max(0.0, at - now / 1000)
 
     def _run_iteration(self, now: int) -> None:
         self._checked_at, until = now, now + ITERATION_MS

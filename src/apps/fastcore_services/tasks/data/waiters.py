@@ -1,5 +1,7 @@
 """The registry of blocked requests, which wait for a job to become available or to end."""
 
+import math
+
 from fastcore.timers import Timer, TimerWheel
 from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.replies import DeferredReply
@@ -94,6 +96,11 @@ class WaiterRegistry:
             waiter.timed_out = True
         return found
 
-    def next_wakeup(self) -> float | None:
-        """Return when to check for timeouts next, in Unix seconds, or None if no request is blocked."""
-        return self._wheel.next_wakeup()
+    def next_wakeup(self, due: int | None, checked_at: int) -> float:
+        """Return when to check the blocked requests next, in Unix seconds, or infinity if there are none.
+
+        `due` is when their queues next have a job. A job that was already due in the last check, at `checked_at`, is
+        being fetched or cannot be, so it must not cause a busy loop. Both times are in Unix milliseconds.
+        """
+        timeout = self._wheel.next_wakeup() or math.inf
+        return timeout if due is None or due <= checked_at else min(timeout, due / 1000)

@@ -1,8 +1,10 @@
 """Per-queue job counters and latency histograms, accumulated since the store was opened."""
 
 from collections import Counter
+from collections.abc import Iterable
 
 from fastcore.metrics import Histogram, Layout, Metrics
+from fastcore_services.tasks.core.lifecycle import Attempt
 
 EWMA_WEIGHT = 0.05  # Weight of each new job in the moving average of run time.
 # Histogram buckets from 2**10 to 2**36 microseconds, with two buckets per power of two.
@@ -70,9 +72,13 @@ class QueueCounters:
         """Record that a job started after waiting in its queue for `waited` milliseconds."""
         self.waits[queue].observe(waited / 1000)
 
-    def served(self, queue: str, run_time_ms: float) -> None:
-        """Record the run time, in milliseconds, of a job that succeeded or failed."""
-        seconds = run_time_ms / 1000
-        self.runs[queue].observe(seconds)
-        before = self.service_seconds.get(queue, seconds)
-        self.service_seconds[queue] = before + (seconds - before) * EWMA_WEIGHT
+    def record(self, attempts: Iterable[Attempt]) -> None:
+        """Count the attempts that a committed transaction has ended."""
+        for job, end, run_ms in attempts:
+            queue = job.queue
+            (self.done if end == "done" else self.failed if end == "failed" else self.lost)[queue] += 1
+            if run_ms is not None:
+                seconds = run_ms / 1000
+                self.runs[queue].observe(seconds)
+                before = self.service_seconds.get(queue, seconds)
+                self.service_seconds[queue] = before + (seconds - before) * EWMA_WEIGHT

@@ -28,8 +28,6 @@ FLUSH_MS_PER_JOB = 10
 CHUNK_SIZE = 100  # Number of records per write, and number examined per page.
 LEASED_JOBS_MAX = 20_000
 """Maximum number of leased jobs that a store keeps in memory, so that it need not read them when they succeed."""
-DETAILS_BYTES_MAX = 4 << 20
-"""Maximum total size of the descriptions in one transaction, which must not become too large to be written."""
 
 Key = tuple[int, str]
 """A record's position and job id. The position is the finish time in microseconds, made unique within a broker."""
@@ -50,24 +48,6 @@ class HistoryRecords(Protocol):
 
     def page(self, before: Key | None, limit: int) -> list[tuple[Key, bytes]]:
         """Return records in descending order of their keys, starting below `before`."""
-
-
-class DetailsBudget:
-    """Limits the size of the descriptions that one transaction stores with job statuses."""
-
-    def __init__(self, size: int = DETAILS_BYTES_MAX):
-        self.remaining = size
-
-    def for_step(self, ending: Ending) -> FinishedJob | None:
-        """Return the description to keep with a workflow step, or None if the budget is exhausted."""
-        finished = ending.describe_step()
-        return finished if self.encode(finished) else None
-
-    def encode(self, finished: FinishedJob) -> bytes:
-        """Return the JSON of `finished`, or nothing if the budget is exhausted."""
-        text = to_json(finished)
-        self.remaining -= len(text)
-        return text if self.remaining >= 0 else b""
 
 
 class JobHistory:

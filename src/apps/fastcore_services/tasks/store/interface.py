@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from contextlib import AbstractContextManager
 from typing import Any, Literal, Protocol
 
+import msgspec
 from msgspec import Struct
 
 from fastcore._internal import redis_glob
@@ -18,11 +19,13 @@ from fastcore_client._internal.masking import mask_secrets
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError as StoreUnavailableError
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest
-from fastcore_services.tasks.core.finished import FinishedJob, Outcome
+from fastcore_services.tasks.core.errors import RejectedError as RejectedError
+from fastcore_services.tasks.core.finished import FinishedJob, Outcome, Tracked
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import InvalidJobError, Job
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Report
+from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.core.workflow_records import WorkflowState
 from fastcore_services.tasks.store.counters import QueueCounters
@@ -40,19 +43,6 @@ CLAIM_BYTES_MAX = 1 << 20
 DATABASE_UNAVAILABLE = "the broker cannot use its database; see the broker's log"
 """The message sent to clients instead of the database's own error, which names hosts and roles."""
 DATABASE_BLOCKED = "a database statement has been blocked for about 10 seconds or longer"
-
-
-class RejectedError(Exception):
-    """The store rejected an operation.
-
-    `code` is NOTUNIQUE (another job holds the unique key), DUPLICATE (the job was already enqueued), IDINUSE (the job
-    id is taken), FULL (a capacity limit was reached), STALE (the worker no longer holds the lease) or ERR (any other
-    reason).
-    """
-
-    def __init__(self, code: str, text: str):
-        super().__init__(text)
-        self.code = code
 
 
 def too_many_jobs(maximum: int) -> RejectedError:
@@ -184,6 +174,15 @@ class Track(Struct, omit_defaults=True):
     """For a workflow step or callback that is not enqueued yet: the id of the job or batch that it waits for."""
     workflow: str | None = None
     """For a workflow or one of its steps: the workflow's id."""
+
+    @classmethod
+    def of_record(cls, jid: str, record: Tracked) -> "Track":
+        """Return the status that is stored for job `jid`: its progress, or its outcome."""
+        status = cls(jid, record.state or "working", record.percent, record.desc)  # type: ignore[arg-type]
+        status.updated_at = format_time(record.updated)
+        status.result = msgspec.Raw(record.result) if record.result else None
+        status.failure = msgspec.json.decode(record.failure) if record.failure else None
+        return status
 
     @classmethod
     def of_callback(cls, jid: str, parent: Group | None) -> "Track | None":

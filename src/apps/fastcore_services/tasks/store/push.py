@@ -5,8 +5,8 @@ from collections.abc import Iterable, Sequence
 import msgspec
 from msgspec import Raw, Struct
 
+from fastcore_services.tasks.core.duplicates import DUPLICATE
 from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
-from fastcore_services.tasks.store.duplicates import DUPLICATE
 from fastcore_services.tasks.store.interface import RejectedError
 
 

@@ -4,11 +4,11 @@ import logging
 from collections.abc import Sequence
 from typing import Protocol
 
+from fastcore_services.tasks.core.duplicates import DUPLICATE, ID_IN_USE
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.workflow_plan import Plan
 from fastcore_services.tasks.core.workflow_records import Workflow, WorkflowReader
 from fastcore_services.tasks.core.workflow_run import StepEvent, StepJobs, WorkflowRun
-from fastcore_services.tasks.store.duplicates import DUPLICATE, ID_IN_USE
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules
 
 BUDGET_BYTES = 2 << 20

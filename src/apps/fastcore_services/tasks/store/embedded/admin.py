@@ -5,16 +5,13 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, TypeVar
 
-import msgspec
-
 from fastcore.jobindex import JobIndex
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job, check_queue_names
-from fastcore_services.tasks.core.limits import Limit
+from fastcore_services.tasks.core.lifecycle import Lifecycle, StoredJob
+from fastcore_services.tasks.core.limits import Limit, Usage
 from fastcore_services.tasks.core.retry_backoff import Random
-from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workflow_records import WorkflowReader
-from fastcore_services.tasks.store import job_status
 from fastcore_services.tasks.store.embedded.database import (
     Database,
     QueueSettings,
@@ -26,7 +23,6 @@ from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX, SINGL
 from fastcore_services.tasks.store.embedded.state import MemoryState
 from fastcore_services.tasks.store.embedded.transaction import Transaction, too_many_queues
 from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords
-from fastcore_services.tasks.store.history import HistoryMixin
 from fastcore_services.tasks.store.interface import (
     Filter,
     Page,
@@ -37,6 +33,7 @@ from fastcore_services.tasks.store.interface import (
     count_states,
     too_many_jobs,
 )
+from fastcore_services.tasks.store.jobs import JobsMixin, track_stored
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
 SCAN_MAX = 200  # Maximum number of jobs scanned per page. The scan blocks the broker for about 4 ms.
@@ -45,7 +42,7 @@ CHUNK_SIZE = 1000  # Number of jobs deleted per transaction.
 T = TypeVar("T")
 
 
-class AdminMixin(HistoryMixin):
+class AdminMixin(JobsMixin):
     """Implements the administrative methods of `JobStore` for `EmbeddedStore`."""
 
     def __init__(self, db: Database, memory: MemoryState, now: int, rng: Random):
@@ -67,9 +64,9 @@ class AdminMixin(HistoryMixin):
         leased = Counter(lease.queue for lease in memory.leases.values())
         return [self._queue_stats(name, leased[name], now) for name in sorted({*self._queue_names(), *leased})]
 
-    def _queue_names(self) -> set[str]:
+    def _queue_names(self) -> list[str]:
         waiting = self._memory.waiting
-        return {*waiting.ready.unkeyed.queues(), *+waiting.held_back, *self._memory.queues}
+        return sorted({*waiting.ready.unkeyed.queues(), *+waiting.held_back, *self._memory.queues})
 
     def _queue_stats(self, name: str, leased: int, now: int) -> QueueStats:
         memory, counters = self._memory, self.counters
@@ -83,8 +80,8 @@ class AdminMixin(HistoryMixin):
 
     # --- jobs ---
 
-    def job(self, jid: str) -> Job | None:
-        return self._memory.find(jid)
+    def _find(self, jid: str) -> StoredJob | None:
+        return self._memory.load(jid)
 
     def jobs(self, state: State, job_filter: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
         self._memory.waiting.wake(now)
@@ -150,22 +147,13 @@ class AdminMixin(HistoryMixin):
                 if position is None:
                     break
 
-    def requeue(self, jid: str, now: int) -> bool:
-        return self._change_job(jid, now, Transaction.requeue)
-
-    def kill(self, jid: str, now: int) -> bool:
-        return self._change_job(jid, now, lambda txn, job: None if job.died else txn.kill(job))
-
-    def discard(self, jid: str, now: int) -> bool:
-        return self._change_job(jid, now, Transaction.discard)
-
-    def _change_job(self, jid: str, now: int, change: Any) -> bool:
-        job = None if jid in self._memory.leases else self._memory.find(jid)
-        if job is not None:
-            txn = self._begin(now)
-            change(txn, job)
-            txn.commit()
-        return job is not None
+    def _change_job(self, jid: str, now: int, change: Callable[[Lifecycle[Any], Any], None]) -> bool:
+        if (stored := self._find(jid)) is None or stored.is_leased:
+            return False
+        txn = self._begin(now)
+        change(txn, stored)
+        txn.commit()
+        return True
 
     # --- queues ---
 
@@ -182,11 +170,6 @@ class AdminMixin(HistoryMixin):
         self._db.put(self._db.queues, queue.encode(), encode(settings))
         self._memory.apply_queue_settings(queue, settings)
 
-    def _resolve_queues(self, queues: Iterable[str]) -> list[str]:
-        names = list(queues)
-        check_queue_names(names)
-        return sorted(self._queue_names()) if "*" in names else names
-
     def remove_queues(self, queues: Iterable[str]) -> None:
         names = set(self._resolve_queues(queues))
         # Deleting a job can enqueue a callback in one of the queues, so repeat until they are empty.
@@ -194,8 +177,8 @@ class AdminMixin(HistoryMixin):
             remaining = iter(jids)
             while chunk := list(islice(remaining, CHUNK_SIZE)):
                 txn = self._begin(self._now)
-                for jid in chunk:
-                    txn.drop(self._memory.job(jid), "discarded")
+                for stored in txn.load(chunk).values():
+                    txn.discard(stored)
                 txn.commit()
         for name in names:
             self._db.delete(self._db.queues, name.encode())
@@ -241,9 +224,14 @@ class AdminMixin(HistoryMixin):
 
     def track(self, jid: str, now: int) -> Track:
         self._now = now
-        job = self._memory.find(jid)
-        status = self._track_job(jid, job, now)
-        return self._track_in_workflows(status) if job is None else status
+        packed = self._db.tracks.get(jid.encode())
+        status = None if packed is None else Track.of_record(jid, decode_tracked(packed))
+        if (stored := self._find(jid)) is not None:
+            return track_stored(stored, status, self._memory.leases[jid].until if stored.is_leased else 0, now)
+        if status is None or not status.is_final:  # A job that is not tracked can leave a progress record behind.
+            status = Track(jid, "unknown")
+        bid = self._db.callbacks.get(jid.encode())
+        return self._track_in_workflows(Track.of_callback(jid, self.group(bid.decode()) if bid else None) or status)
 
     def track_many(self, jids: Sequence[str], now: int) -> Iterator[Track]:
         return (self.track(jid, now) for jid in jids)
@@ -252,58 +240,14 @@ class AdminMixin(HistoryMixin):
         packed = self._db.tracks.get(jid.encode())
         return b"" if packed is None else decode_tracked(packed).details
 
-    def _track_job(self, jid: str, job: Job | None, now: int) -> Track:
-        packed = self._db.tracks.get(jid.encode())
-        status = Track(jid, "unknown")
-        bid = self._db.callbacks.get(jid.encode()) if job is None else None
-        if bid is not None and (callback := Track.of_callback(jid, self.group(bid.decode()))) is not None:
-            return callback
-        if job is not None:
-            status.state = job_status.track_state(job, jid in self._memory.leases, now)
-            status.workflow = job.workflow or None
-            if (lease := self._memory.leases.get(jid)) is not None:
-                status.wid, status.started_at = lease.worker, format_time(lease.claimed)
-                status.reserve_until = format_time(lease.until)
-            if job.failure is not None:
-                status.failure = job.failure_info()
-        if packed is not None:
-            known = decode_tracked(packed)
-            if job is None and not known.state:
-                return status  # The job has finished, and only a stale progress record remains.
-            status.percent, status.desc, status.updated_at = known.percent, known.desc, format_time(known.updated)
-            if job is None:
-                status.state = known.state  # type: ignore[assignment]
-                status.result = msgspec.Raw(known.result) if known.result else None
-                status.failure = msgspec.json.decode(known.failure) if known.failure else None
-        return status
+    def _is_held_back(self, job: Job, now: int) -> bool:
+        return self._has_state(job, "held_back", now)
 
-    def explain(self, jid: str, now: int) -> dict[str, Any] | None:
-        job = self._memory.find(jid)
-        if job is None:
-            return None
-        info: dict[str, Any] = {"jid": jid, "queue": job.queue, "jobtype": job.jobtype}
-        if job.died:
-            return info | {"state": "dead", "reasons": [job_status.describe_death(job)]}
-        if (lease := self._memory.leases.get(jid)) is not None:
-            reason = job_status.describe_lease(lease.worker, format_time(lease.until), lease.cancelled)
-            return info | {"state": "leased", "reasons": [reason]}
-        self._memory.waiting.wake(now)
-        if self._has_state(job, "held_back", now):
-            info["held_back"] = True
-        reasons = list(self._blocking_reasons(job, now))
-        if not any(job.queue in worker.queues and not worker.quiet for worker in self._memory.workers.by_wid.values()):
-            reasons.append("no live worker fetches from the queue")
-        elif not reasons:
-            ready = self._memory.waiting.ready.depth(job.queue, now).ready
-            reasons.append(f"the job is one of {ready} ready jobs in the queue")
-        return info | {"state": "waiting", "reasons": reasons}
-
-    def _blocking_reasons(self, job: Job, now: int) -> Iterator[str]:
-        memory, waiting = self._memory, self._memory.waiting
-        yield from job_status.waiting_reasons(job, memory.queues.get(job.queue, QueueSettings()).paused, now)
+    def _reached_limits(self, job: Job, now: int) -> Iterator[tuple[str, Limit, Usage, list[str]]]:
+        waiting = self._memory.waiting
         if (limit_state := waiting.queue_limits.get(job.queue)) is not None and limit_state.available(now) < 1:
-            yield job_status.describe_limit("the queue", limit_state.limit, limit_state.usage, [], now)
-        key = job.options.limit.key if job.linked and job.options.limit else ""
+            yield "the queue", limit_state.limit, limit_state.usage, []
+        key = limit.key if (limit := job.limit) else ""
         if key and (limit_state := waiting.key_limits.get(key)) is not None and limit_state.available(now) < 1:
-            holders = sorted(lease.jid for lease in memory.leases.values() if lease.limit == key)[:3]
-            yield job_status.describe_limit(repr(key), limit_state.limit, limit_state.usage, holders, now)
+            holders = sorted(lease.jid for lease in self._memory.leases.values() if lease.limit == key)[:3]
+            yield repr(key), limit_state.limit, limit_state.usage, holders

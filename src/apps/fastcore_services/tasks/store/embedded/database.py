@@ -44,10 +44,11 @@ from msgspec import Struct
 from fastcore import lsm
 from fastcore.disk import Disk
 from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.duplicates import Receipt
+from fastcore_services.tasks.core.finished import Tracked
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.limits import Limit, Starts
-from fastcore_services.tasks.store.duplicates import Receipt
 from fastcore_services.tasks.store.interface import RejectedError, StoreUnavailableError
 
 UNTIL_SYNC: Final = "memory"
@@ -76,21 +77,6 @@ class Lease(Struct, array_like=True):
     cancelled: bool = False
     unconfirmed: bool = False
     """Whether the fetch reply may have been lost before it reached the worker."""
-
-
-class Tracked(Struct, array_like=True):
-    """The stored progress or final outcome of a job whose status clients can query."""
-
-    updated: int
-    state: str = ""
-    """The final state, or empty while the job has not ended."""
-    percent: int | None = None
-    desc: str | None = None
-    result: bytes = b""
-    """The job's result, as JSON."""
-    failure: bytes = b""
-    details: bytes = b""
-    """The `FinishedJob`, as JSON."""
 
 
 class QueueSettings(Struct, array_like=True):

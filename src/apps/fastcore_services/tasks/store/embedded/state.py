@@ -7,6 +7,7 @@ from fastcore import lsm
 from fastcore.jobindex import JobIndex
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.job import Job
+from fastcore_services.tasks.core.lifecycle import CANCELLED, DEAD, LEASED, WAITING, StoredJob
 from fastcore_services.tasks.core.limits import Limit, Usage
 from fastcore_services.tasks.core.workers import ANONYMOUS, WorkerRegistry
 from fastcore_services.tasks.store.counters import QueueCounters
@@ -166,6 +167,14 @@ class MemoryState:
         """Load a job from disk, or return None if it does not exist."""
         packed = self.db.jobs.get(jid.encode())
         return None if packed is None else decode_job(packed)
+
+    def load(self, jid: str, job: Job | None = None) -> StoredJob | None:
+        """Return a job with its state, or None if it does not exist. `job` is a copy that saves reading it."""
+        if (lease := self.leases.get(jid)) is not None:
+            job, state = job or self.job(jid), CANCELLED if lease.cancelled else LEASED
+            return StoredJob(job, state, job.run_at, lease.token, lease.worker, lease.claimed)
+        job = self.find(jid)
+        return None if job is None else StoredJob(job, DEAD if job.died else WAITING, job.died or job.run_at)
 
     def can_add_receipt(self, now: int) -> bool:
         return self.receipts.count(now) < self.rules.receipts_max

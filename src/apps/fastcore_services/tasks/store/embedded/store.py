@@ -18,24 +18,16 @@ from typing import Any
 from fastcore.disk import Disk
 from fastcore.jobindex import Job as IndexEntry
 from fastcore_services.tasks.core.cron import ScheduleTable, earliest_run
-from fastcore_services.tasks.core.finished import trimmed
+from fastcore_services.tasks.core.duplicates import too_many_receipts
+from fastcore_services.tasks.core.finished import Tracked, trimmed
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import InvalidJobError, Job
-from fastcore_services.tasks.core.reports import (
-    Done,
-    Failed,
-    Released,
-    Report,
-    lease_expired,
-    reject_result,
-    run_time_ms,
-    worker_lost,
-)
+from fastcore_services.tasks.core.lifecycle import WAITING, StoredJob
+from fastcore_services.tasks.core.reports import Done, Released, Report
 from fastcore_services.tasks.core.retry_backoff import Random
-from fastcore_services.tasks.core.workers import ANONYMOUS, Worker, may_report
-from fastcore_services.tasks.store.duplicates import too_many_receipts
+from fastcore_services.tasks.core.workers import ANONYMOUS, Worker
 from fastcore_services.tasks.store.embedded.admin import AdminMixin
-from fastcore_services.tasks.store.embedded.database import Database, Lease, Tracked, encode, encode_schedule
+from fastcore_services.tasks.store.embedded.database import Database, Lease, encode, encode_schedule
 from fastcore_services.tasks.store.embedded.intake import Intake
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX, SINGLE_QUEUE
 from fastcore_services.tasks.store.embedded.snapshot import Snapshot
@@ -153,13 +145,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
 
     def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
         txn, outcomes = self._begin(now), dict.fromkeys(jids, "unknown")
-        for jid in outcomes:
-            if (lease := self._memory.leases.get(jid)) is not None:
-                outcomes[jid] = "told"
-                txn.cancel(lease)
-            elif (job := self._memory.find(jid)) is not None and not job.died:
-                outcomes[jid] = "cancelled"
-                txn.drop(job, "cancelled")
+        outcomes |= {jid: txn.cancel(stored) for jid, stored in txn.load(list(outcomes)).items()}
         txn.commit()
         return self._cancel_in_workflows(outcomes, now)
 
@@ -280,9 +266,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
                 not_started.append(entry)
                 continue
             job = memory.job(str(entry.id))
-            if job.expires is not None and job.expires <= now:
+            if job.expires is not None and txn.drop_if_expired(StoredJob(job, WAITING, job.run_at)):
                 not_started.append(entry)
-                txn.drop(job, "expired")
                 continue
             limit = waiting.start(job, now)
             if limit is None:
@@ -317,58 +302,20 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
 
     def report_each(self, reports: Sequence[tuple[Worker | None, Report]], now: int) -> list[dict[str, RejectedError]]:
         txn = self._begin(now)
-        refused = [self._report(txn, worker, report, now) for worker, report in reports]
+        refused = [self._report(txn, worker, report) for worker, report in reports]
         txn.commit()
         return refused
 
-    def _report(self, txn: Transaction, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
+    def _report(self, txn: Transaction, worker: Worker | None, report: Report) -> dict[str, RejectedError]:
         if worker is not None:
-            worker.seen = now
-        refused: dict[str, RejectedError] = {}
-        counters = self.counters
-        for done in report.done:
-            if (lease := self._lease_of(done, worker, txn, refused)) is not None:
-                if lease.linked and (rejection := reject_result(done)) is not None:
-                    txn.failed(lease, rejection)
-                    counters.failed[lease.queue] += 1
-                    continue
-                run_ms = run_time_ms(done, lease.claimed, now)
-                txn.done(lease, b"" if done.result is None else bytes(done.result), run_ms)
-                counters.done[lease.queue] += 1
-                counters.served(lease.queue, run_ms)
-        for failed in report.failed:
-            if (lease := self._lease_of(failed, worker, txn, refused)) is not None:
-                txn.failed(lease, failed)
-                counters.failed[lease.queue] += 1
-                counters.served(lease.queue, run_time_ms(failed, lease.claimed, now))
-        for released in report.released:
-            if (lease := self._lease_of(released, worker, txn, refused)) is not None:
-                txn.released(lease, released.delay)
+            worker.seen = txn.now
+        memory, refused = self._memory, {}
+        for outcome in report.outcomes():
+            jid = outcome.jid
+            stored = memory.load(jid, memory.leased_jobs.pop(jid, None) if isinstance(outcome, Done) else None)
+            if stored is not None and not txn.has_ended_lease(jid) and (error := txn.report(stored, worker, outcome)):
+                refused[jid] = error
         return refused
-
-    def _lease_of(
-        self,
-        report: Done | Failed | Released,
-        worker: Worker | None,
-        txn: Transaction,
-        refused: dict[str, RejectedError],
-    ) -> Lease | None:
-        """Return the lease of the job whose outcome `worker` reports, or None if the outcome must be ignored.
-
-        If the job has been requeued or leased again in the meantime, an error is also added to `refused`.
-        """
-        jid = report.jid
-        lease = self._memory.leases.get(jid)
-        if lease is None:
-            if jid in self._memory.waiting:
-                refused[jid] = RejectedError(
-                    "STALE", f"outcome ignored: the lease of {jid} has ended, and the job was requeued"
-                )
-            return None
-        if not may_report(worker, lease.worker) or report.token not in (None, lease.token):
-            refused[jid] = RejectedError("STALE", f"job outcome ignored: another worker holds the lease of {jid}")
-            return None
-        return None if txn.has_ended(lease) else lease
 
     def disconnect(self, worker: Worker, now: int, graceful: bool = False) -> None:
         worker.connections -= 1
@@ -377,13 +324,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
 
     def _remove_worker(self, worker: Worker, now: int, graceful: bool = False) -> None:
         txn = self._begin(now)
-        for jid in sorted(worker.jobs):
-            lease = self._memory.leases[jid]
-            if graceful:
-                txn.released(lease, 0)
-            else:
-                txn.failed(lease, worker_lost(worker.wid))
-                self.counters.lost[lease.queue] += 1
+        for stored in txn.load(sorted(worker.jobs)).values():
+            (txn.release if graceful else txn.lose_worker)(stored)
         txn.commit()
         del self.workers.by_wid[worker.wid]
 
@@ -430,12 +372,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             # `claim` pops the lease from the expiry index. Put it back, so that the next tick finds it again if the
             # commit below fails. A successful commit removes it.
             self._memory.lease_expiries.add(expired.id, SINGLE_QUEUE, 0, expired.run_at)
-            lease = self._memory.leases[str(expired.id)]
-            if lease.unconfirmed:
-                txn.released(lease, 0)
-                continue
-            txn.failed(lease, lease_expired(self._memory.job(lease.jid)))
-            self.counters.failed[lease.queue] += 1
+            [stored] = txn.load([str(expired.id)]).values()
+            (txn.release if self._memory.leases[stored.job.jid].unconfirmed else txn.expire_lease)(stored)
         is_ticking = self._next_tick is not None and self._next_tick <= now
         if is_ticking:
             txn.push_scheduled()
@@ -461,8 +399,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         keys = self._db.dead.scan(limit=CHUNK_SIZE, include_value=False)
         ends = [(int.from_bytes(key[:8], "big") + retention_ms, key[8:].decode()) for key in keys]
         expired = [jid for end, jid in ends if end <= now]
-        for jid in expired:
-            txn.purge(self._memory.job(jid))
+        for stored in txn.load(expired).values():
+            txn.delete(stored)
         next_expiry = ends[len(expired)][0] if len(expired) < len(ends) else now + retention_ms
         self._purge_at = now if len(expired) == CHUNK_SIZE else max(now + PURGE_INTERVAL_MS, next_expiry)
 

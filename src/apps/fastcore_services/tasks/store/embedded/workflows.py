@@ -7,10 +7,10 @@ import msgspec
 from fastcore import lsm
 from fastcore_services.tasks.core.workflow_records import Definition, Step, Workflow
 from fastcore_services.tasks.core.workflow_run import WorkflowRun
-from fastcore_services.tasks.store import job_status
 from fastcore_services.tasks.store.embedded.database import encode
 from fastcore_services.tasks.store.embedded.state import MemoryState
 from fastcore_services.tasks.store.interface import StoreUnavailableError
+from fastcore_services.tasks.store.jobs import track_state
 
 decode_workflow = msgspec.msgpack.Decoder(Workflow).decode
 decode_step = msgspec.msgpack.Decoder(Step).decode
@@ -59,7 +59,7 @@ class WorkflowRecords:
 
     def job_states(self, jids: Sequence[str], now: int) -> dict[str, str]:
         jobs = filter(None, map(self._memory.find, jids))
-        return {job.jid: job_status.track_state(job, job.jid in self._memory.leases, now) for job in jobs}
+        return {job.jid: track_state(job, job.jid in self._memory.leases, now) for job in jobs}
 
     def page(self, before: tuple[int, str] | None, limit: int) -> list[Workflow]:
         stop = None if before is None else _time_key(*before)

@@ -7,14 +7,11 @@ from typing import Any, TypeVar
 import msgspec
 
 from fastcore_services.tasks.core.job import Job, check_queue_names
-from fastcore_services.tasks.core.limits import Limit
+from fastcore_services.tasks.core.lifecycle import Lifecycle
+from fastcore_services.tasks.core.limits import Limit, Usage
 from fastcore_services.tasks.core.retry_backoff import Random
-from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.core.workflow_records import WorkflowReader
-from fastcore_services.tasks.store import job_status
-from fastcore_services.tasks.store.counters import QueueCounters
-from fastcore_services.tasks.store.history import HistoryMixin
 from fastcore_services.tasks.store.interface import (
     Filter,
     Page,
@@ -26,6 +23,7 @@ from fastcore_services.tasks.store.interface import (
     count_states,
     too_many_jobs,
 )
+from fastcore_services.tasks.store.jobs import JobsMixin, track_stored
 from fastcore_services.tasks.store.postgres.committer import GROUP_COLUMNS, Committer, decode_group
 from fastcore_services.tasks.store.postgres.job_counts import JobCounts, LaneCount
 from fastcore_services.tasks.store.postgres.lanes import Lanes
@@ -34,9 +32,7 @@ from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pagination import COLUMN_COUNT, PARKED, UNPARKED_EARLY, page
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import (
-    CANCELLED,
     COLUMNS,
-    DEAD,
     JobLookup,
     JobRow,
     decode_details,
@@ -44,7 +40,6 @@ from fastcore_services.tasks.store.postgres.rows import (
     limit_name,
 )
 from fastcore_services.tasks.store.postgres.sessions import Sessions
-from fastcore_services.tasks.store.postgres.transaction import Transaction
 from fastcore_services.tasks.store.postgres.workflows import WorkflowRecords
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
@@ -76,7 +71,7 @@ TRACK_MANY = (
 )
 
 
-class AdminMixin(HistoryMixin):
+class AdminMixin(JobsMixin):
     """Implements the administrative methods of `JobStore` for `PostgresStore`."""
 
     def __init__(
@@ -96,7 +91,7 @@ class AdminMixin(HistoryMixin):
         self._committer = Committer(db, self._lanes, self._limits, self._job_counts, rules, rng, notify)
         self._lookup, self._history = JobLookup(db), self._committer.history
         self._sessions = Sessions(db, membership)
-        self.counters = QueueCounters()
+        self.counters = self._committer.counters
         self._removed: set[str] = set()
         """Names of deleted queues, which are hidden from listings until they are used again.
 
@@ -110,8 +105,11 @@ class AdminMixin(HistoryMixin):
         return count_states(self._all_stats(counts), counts.get(("d", 0), EMPTY_COUNT).due)
 
     def _all_stats(self, counts: dict[tuple[str, int], LaneCount]) -> list[QueueStats]:
+        return [self._queue_stats(name, counts) for name in self._queue_names()]
+
+    def _queue_names(self) -> list[str]:
         self._lanes.refresh()
-        return [self._queue_stats(name, counts) for name in self._lanes.names()]
+        return self._lanes.names()
 
     def queues(self, now: int) -> list[QueueStats]:
         found = self._all_stats(self._job_counts.get(now))
@@ -160,25 +158,14 @@ class AdminMixin(HistoryMixin):
 
     # --- jobs ---
 
-    def job(self, jid: str) -> Job | None:
-        row = self._lookup.one(jid)
-        return None if row is None else row.job
+    def _find(self, jid: str) -> JobRow | None:
+        return self._lookup.one(jid)
 
     def jobs(self, state: State, job_filter: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
         self._lanes.refresh()
         return page(self._db, self._lanes, state, job_filter, now, after, limit)
 
-    def requeue(self, jid: str, now: int) -> bool:
-        return self._change_job(jid, now, Transaction.requeue)
-
-    def kill(self, jid: str, now: int) -> bool:
-        return self._change_job(jid, now, lambda txn, row: None if row.job.died else txn.dead_letter(row))
-
-    def discard(self, jid: str, now: int) -> bool:
-        return self._change_job(jid, now, lambda txn, row: txn.drop(row, "discarded"))
-
-    def _change_job(self, jid: str, now: int, change: Callable[[Transaction, JobRow], None]) -> bool:
-        """Apply `change` to a waiting or dead job, retrying on conflict. Return False if it is missing or leased."""
+    def _change_job(self, jid: str, now: int, change: Callable[[Lifecycle[Any], Any], None]) -> bool:
         lost_results = self._db.lost_results
         while (row := self._lookup.one(jid)) is not None and not row.is_leased:
             txn = self._committer.begin(now)
@@ -189,14 +176,6 @@ class AdminMixin(HistoryMixin):
         return False
 
     # --- queues ---
-
-    def _resolve_queues(self, queues: Iterable[str]) -> list[str]:
-        names = list(queues)
-        check_queue_names(names)
-        if "*" in names:
-            self._lanes.refresh()
-            return self._lanes.names()
-        return names
 
     def pause(self, queues: Iterable[str], paused: bool) -> None:
         self._db.run(
@@ -226,7 +205,7 @@ class AdminMixin(HistoryMixin):
         while rows := self._db.run("SELECT " + COLUMNS + " FROM fastcore.waiting_jobs(%s, %s)", (lanes, CHUNK_SIZE)):  # noqa: S608
             txn = self._committer.begin(self._clock())
             for row in map(decode_row, rows):
-                txn.drop(row, "discarded")
+                txn.discard(row)
             self._committer.try_commit(txn)
         self._delete_queue_settings(names)
 
@@ -295,42 +274,13 @@ class AdminMixin(HistoryMixin):
             status = Track.of_callback(jid, parent) or (_decode_track(text) if ended else Track(jid, "unknown"))
             return self._track_in_workflows(status) if in_workflow else status
         row = decode_row(job_columns)
-        status = Track(jid, "unknown") if text is None else _decode_track(text)
-        status.state = job_status.track_state(row.job, row.is_leased, now)
-        status.workflow = row.job.workflow or None
-        if row.is_leased:
-            status.wid, status.started_at = row.worker, format_time(row.claimed)
-            status.reserve_until = format_time(until or row.reserved_until)
-        status.result, status.failure = None, None if row.job.failure is None else row.job.failure_info()
-        return status
+        return track_stored(row, None if text is None else _decode_track(text), until or row.reserved_until, now)
 
-    def explain(self, jid: str, now: int) -> dict[str, Any] | None:
-        row = self._lookup.one(jid)
-        if row is None:
-            return None
-        job = row.job
-        info: dict[str, Any] = {"jid": jid, "queue": job.queue, "jobtype": job.jobtype}
-        if row.state == DEAD:
-            return info | {"state": "dead", "reasons": [job_status.describe_death(job)]}
-        if row.is_leased:
-            until = self.track(jid, now).reserve_until or format_time(row.reserved_until)
-            reason = job_status.describe_lease(row.worker, until, row.state == CANCELLED)
-            return info | {"state": "leased", "reasons": [reason]}
+    def _is_held_back(self, job: Job, now: int) -> bool:
         query = "SELECT 1 FROM fastcore.jobs WHERE jid = %(jid)s AND (" + PARKED + " OR " + UNPARKED_EARLY + ")"  # noqa: S608
-        if job.linked and self._db.run(query, {"jid": jid, "now": now}):
-            info["held_back"] = True
-            job.run_at = min(job.run_at, now)  # A later time is the limit's, and not the job's own start time.
-        reasons = list(self._blocking_reasons(job, now))
-        if not any(job.queue in worker.queues and not worker.quiet for worker in self.list_workers(now)):
-            reasons.append("no live worker fetches from the queue")
-        elif not reasons:
-            ready = self._queue_stats(job.queue, self._job_counts.get(now)).ready
-            reasons.append(f"the job is one of {ready} ready jobs in the queue")
-        return info | {"state": "waiting", "reasons": reasons}
+        return job.linked and bool(self._db.run(query, {"jid": job.jid, "now": now}))
 
-    def _blocking_reasons(self, job: Job, now: int) -> Iterator[str]:
-        self._lanes.refresh()
-        yield from job_status.waiting_reasons(job, job.queue in self._lanes.paused, now)
+    def _reached_limits(self, job: Job, now: int) -> Iterator[tuple[str, Limit, Usage, list[str]]]:
         names = [f"queue:{job.queue}", *([name] if (name := limit_name(job)) else [])]
         for limit_state in self._limits.load(names).values():
             if limit_state.available(now) < 1:
@@ -339,8 +289,7 @@ class AdminMixin(HistoryMixin):
                     "SELECT jid FROM fastcore.jobs WHERE limited = %s AND state IN ('l', 'c') ORDER BY token LIMIT 3",
                     (limit_state.name,),
                 )
-                holders = [jid for (jid,) in rows]
-                yield job_status.describe_limit(subject, limit_state.limit, limit_state.usage, holders, now)
+                yield subject, limit_state.limit, limit_state.usage, [jid for (jid,) in rows]
 
 
 def _is_used(queue: QueueStats) -> bool:

@@ -3,11 +3,11 @@
 If two brokers start jobs under the same limit concurrently, the second commit conflicts and is retried.
 """
 
-from fastcore_services.tasks.core.job import Job
+from fastcore_services.tasks.core.lifecycle import LEASED, PARKED, TAKEN, WAITING
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.limits import Limits, LimitState
 from fastcore_services.tasks.store.postgres.pool import ConflictError
-from fastcore_services.tasks.store.postgres.rows import PARKED, TAKEN, WAITING, JobRow, limit_name
+from fastcore_services.tasks.store.postgres.rows import JobRow, limit_name
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 
 
@@ -23,9 +23,7 @@ class Admission:
 
     def __call__(self, rows: list[JobRow], now: int) -> set[str]:
         special = [
-            row
-            for row in rows
-            if row.state == TAKEN or _is_expired(row.job, now) or (row.job.unique and _is_unique_until_start(row.job))
+            row for row in rows if row.state == TAKEN or row.job.has_expired(now) or row.job.is_unique_until_start
         ]
         started = {row.job.jid for row in rows}
         if special:
@@ -38,12 +36,9 @@ class Admission:
             limit_states = self._limits.load_for_jobs(row.job for row in rows if row.state == TAKEN)
             txn, started, full = self._committer.begin(now), set[str](), set[str]()
             for row in rows:
-                if _is_expired(row.job, now):
-                    txn.drop(row, "expired")
-                elif row.state != TAKEN or _try_start(row, limit_states, txn, full):
+                if not txn.drop_if_expired(row) and (row.state != TAKEN or _try_start(row, limit_states, txn, full)):
                     started.add(row.job.jid)
-                    if _is_unique_until_start(row.job):
-                        txn.release_unique_key(row.job)
+                    txn.start(row.job)
             for limit_state in limit_states.values():
                 if limit_state.started:
                     txn.count_start(limit_state)
@@ -62,14 +57,6 @@ class Admission:
             return started
 
 
-def _is_expired(job: Job, now: int) -> bool:
-    return job.expires is not None and job.expires <= now
-
-
-def _is_unique_until_start(job: Job) -> bool:
-    return bool(job.unique) and job.options.unique_until == "start"
-
-
 def _try_start(row: JobRow, limit_states: dict[str, LimitState], txn: Transaction, full: set[str]) -> bool:
     """Start the job and return True if its rate and concurrency limits allow it.
 
@@ -83,9 +70,9 @@ def _try_start(row: JobRow, limit_states: dict[str, LimitState], txn: Transactio
             is_own = limit_state.name.startswith("key:")
             if is_own:
                 full.add(limit_state.name)
-            txn.put_back(row, PARKED if is_own else WAITING)
+            txn.move(row, PARKED if is_own else WAITING)
             return False
     for limit_state in applicable:
         limit_state.start(row.token, txn.now)
-    txn.start(row)
+    txn.move(row, LEASED)
     return True

@@ -8,10 +8,10 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import astuple
 
+from fastcore_services.tasks.core.lifecycle import WAITING
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.batching import CallBatcher
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
-from fastcore_services.tasks.store.postgres.rows import WAITING
 
 BATCH_BYTES_MAX = 16 << 20
 """Approximate maximum bytes of job data when merging changes into one transaction. A larger change is not split."""

@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Struct
 
 from fastcore_services.tasks.core.finished import trimmed
-from fastcore_services.tasks.core.job import Job
+from fastcore_services.tasks.core.lifecycle import LEASED
 from fastcore_services.tasks.store.history import LEASED_JOBS_MAX
 from fastcore_services.tasks.store.interface import CLAIM_BYTES_MAX, StoreUnavailableError
 from fastcore_services.tasks.store.postgres.admission import Admission
@@ -50,17 +50,6 @@ class ClaimRequest(Struct):
     now: int
 
 
-class Lease(Struct):
-    """A cached record of a worker's lease on a job, used to complete the job without first reading its database row."""
-
-    job: Job
-    """The job, `trimmed` for the job history."""
-    wid: str
-    token: int
-    claimed: int
-    row_id: int
-
-
 class UncertainClaim(Struct):
     """A query for leasing jobs whose reply was lost. It may have leased jobs that no worker received."""
 
@@ -89,8 +78,8 @@ class Claims:
         self.claim = CallBatcher(self._claim_all)
         self._admission = Admission(limits, committer)
         self._claimed_from: set[Lane] = set()
-        self.recent: dict[str, Lease] = {}
-        """The leases that this broker granted recently, by job id. They save a database read when a job completes.
+        self.recent: dict[str, JobRow] = {}
+        """The `trimmed` jobs that this broker has leased recently, by id. They save a database read when they succeed.
 
         Stale entries are harmless, because the database checks the lease's fencing token.
         """
@@ -120,7 +109,7 @@ class Claims:
         for row in chain.from_iterable(claimed):
             job = row.job
             if not job.linked and len(self.recent) < LEASED_JOBS_MAX:
-                self.recent[job.jid] = Lease(trimmed(job), row.worker, row.token, now, row.id)
+                self.recent[job.jid] = JobRow(trimmed(job), LEASED, row.run_at, row.token, row.worker, now, row.id)
         self._raise_floors()
         results = iter(claimed)
         return [list(islice(results, len(fetch))) for fetch in fetches]
@@ -244,7 +233,7 @@ class Claims:
                 self._claimed_from.add(lane)
                 lane.claimed += 1
                 lane.claimed_until = max(lane.claimed_until, run_at)
-                row = JobRow(state, token, workers[slot], lane_id, run_at, id, decode_job(job, run_at), now)
+                row = JobRow(decode_job(job, run_at), state, run_at, token, workers[slot], now, id, lane_id)
                 claimed.append((slot, row))
         claimed.sort(key=lambda pair: pair[0])
         return claimed

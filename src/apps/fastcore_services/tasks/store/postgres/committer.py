@@ -13,6 +13,7 @@ from fastcore_services.tasks.core.callbacks import encode_callback
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import build_job
 from fastcore_services.tasks.core.retry_backoff import Random
+from fastcore_services.tasks.store.counters import QueueCounters
 from fastcore_services.tasks.store.history import JobHistory
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
 from fastcore_services.tasks.store.postgres.changes import ChangeWriter, Outcome
@@ -67,7 +68,7 @@ class Committer:
         self._db, self._lanes, self._limits, self._job_counts = db, lanes, limits, job_counts
         self._rules, self._rng, self._notify = rules, rng, notify
         self._changes = ChangeWriter(db)
-        self.ids = JobIds(db)
+        self.ids, self.counters = JobIds(db), QueueCounters()
         self.history = JobHistory(HistoryTable(db, rules.history_max), rules.history_max)
         self._workflow_locks: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()
         """Serializes this broker's changes to each workflow, so that they conflict only with those of other brokers."""
@@ -75,11 +76,7 @@ class Committer:
         """Ids of the jobs that have ended and the batches that have failed. The server wakes their waiting clients."""
 
     def begin(self, now: int) -> Transaction:
-        return Transaction(self._lanes, self._rules, now, self._rng, self._unique_holder, self.ids)
-
-    def _unique_holder(self, key: bytes, now: int) -> str:
-        rows = self._db.run("SELECT jid FROM fastcore.unique_keys WHERE key = %s AND until > %s", (key, now))
-        return rows[0][0] if rows else ""
+        return Transaction(self._lanes, self._rules, now, self._rng, self.ids)
 
     def commit(self, txn: Transaction, closed: str = "") -> Outcome:
         """Commit a transaction atomically. If `closed` is a batch id, also close that batch to new jobs.
@@ -124,6 +121,7 @@ class Committer:
         refused = sum(push.jid in outcome.refused for push in txn.change.pushes) if outcome.refused else 0
         self._job_counts.total += len(txn.change.pushes) - refused - len(txn.change.ends)
         self.ended.update(txn.ended)
+        self.counters.record(txn.attempts)
         self.history.add(txn.endings, txn.now)
         self._lanes.expect(txn.awaited)
         if txn.awaited or txn.ended:

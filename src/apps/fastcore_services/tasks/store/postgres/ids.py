@@ -5,9 +5,9 @@ from collections.abc import Sequence
 
 import msgspec
 
+from fastcore_services.tasks.core.duplicates import IdHolder, Receipt, resolve_id_conflict
 from fastcore_services.tasks.core.job import Custom, Job, to_json
 from fastcore_services.tasks.core.workflow_records import Workflow
-from fastcore_services.tasks.store.duplicates import IdHolder, Receipt, resolve_id_conflict
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.job_counts import TIME_FRACTION_MAX
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
@@ -64,6 +64,11 @@ class JobIds:
             query = "SELECT id, record FROM fastcore.workflows JOIN fastcore.held_ids USING (id) WHERE id = ANY (%s)"
             found |= {id: msgspec.msgpack.decode(record, type=Workflow) for id, record in self._db.run(query, (free,))}
         return found
+
+    def unique_holder(self, key: bytes, now: int) -> str:
+        """Return the id of the job that holds the uniqueness lock `key`, or "" if it is free."""
+        rows = self._db.run("SELECT jid FROM fastcore.unique_keys WHERE key = %s AND until > %s", (key, now))
+        return rows[0][0] if rows else ""
 
     def check_keys(self, job: Job, options: Custom | None) -> None:
         """Raise RejectedError if the database cannot store the fairness key, limit key or batch id of `job`."""

@@ -7,9 +7,9 @@ import msgspec
 from msgspec import Raw
 
 from fastcore_client.job import WORKFLOW_JOBTYPE, new_jid
+from fastcore_services.tasks.core.duplicates import DUPLICATE, dead_letter_under_new_id
 from fastcore_services.tasks.core.job import Failure, InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.workflow_plan import read_plan
-from fastcore_services.tasks.store.duplicates import DUPLICATE, dead_letter_under_new_id
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.ids import Holder, JobIds
@@ -150,7 +150,7 @@ class Inbox:
         while True:
             txn = base.copy()
             for job in jobs:
-                txn.admit_or_dead_letter(job)
+                txn.enqueue_own(job)
                 txn.require(job)
             try:
                 self._committer.commit(txn)

@@ -4,21 +4,19 @@ A lease is recorded in the job's database row, so any broker can end it, not onl
 """
 
 import logging
-from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from itertools import islice
 
-from fastcore_services.tasks.core import reports
 from fastcore_services.tasks.core.job import RESERVE_RANGE
+from fastcore_services.tasks.core.lifecycle import TAKEN
 from fastcore_services.tasks.core.workers import ANONYMOUS
-from fastcore_services.tasks.store.counters import QueueCounters
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.batching import isolate_rejected
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
-from fastcore_services.tasks.store.postgres.rows import TAKEN, JobLookup, JobRow
+from fastcore_services.tasks.store.postgres.rows import JobLookup, JobRow
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 
 log = logging.getLogger("fastcore.tasks")
@@ -42,20 +40,12 @@ Tokens = dict[str, int]
 class Leases:
     """Takes leased jobs back from workers that have disconnected, timed out or held a job for too long."""
 
-    def __init__(
-        self,
-        db: ConnectionPool,
-        committer: Committer,
-        lookup: JobLookup,
-        membership: Membership,
-        metrics: QueueCounters,
-    ):
-        self._db, self._committer, self._lookup = db, committer, lookup
-        self._membership, self._metrics = membership, metrics
+    def __init__(self, db: ConnectionPool, committer: Committer, lookup: JobLookup, membership: Membership):
+        self._db, self._committer, self._lookup, self._membership = db, committer, lookup, membership
 
     def release(self, leases: Tokens, now: int) -> None:
         """Requeue the jobs in `leases`, which maps job ids to fencing tokens. This does not count as a failure."""
-        self._end(leases, now, lambda txn, row: txn.released(row, 0))
+        self._end(leases, now, Transaction.release)
 
     def release_unheld(self, wid: str, holds: Collection[str], now: int, epoch: int = 0, departs: bool = False) -> bool:
         """Requeue the jobs that are leased to worker `wid` but that the worker does not have.
@@ -112,7 +102,7 @@ class Leases:
             " WHERE worker IN (SELECT wid FROM fastcore.worker_expiries WHERE expires <= %s) LIMIT %s",
             (at, PASS_JOBS),
         )
-        self._end(dict(rows), now, _lose, self._metrics.lost)
+        self._end(dict(rows), now, Transaction.lose_worker)
         if len(rows) < PASS_JOBS:
             self._db.run("SELECT fastcore.prune_workers(%s)", (at,))
         return now
@@ -121,7 +111,7 @@ class Leases:
         """Fail the jobs whose lease duration (`reserve_for`) has elapsed. Return whether more such jobs may remain."""
         rows = self._db.run("SELECT jid, token FROM fastcore.lease_timers WHERE until <= %s LIMIT %s", (now, PASS_JOBS))
         if rows:
-            self._end(dict(rows), now, _expire, self._metrics.failed)
+            self._end(dict(rows), now, Transaction.expire_lease)
             self._db.run(
                 "DELETE FROM fastcore.lease_timers WHERE jid = ANY (%s) AND until <= %s",
                 ([jid for jid, _ in rows], now),
@@ -148,7 +138,7 @@ class Leases:
             # left their queues at least AUDIT_MS ago, so any that are still TAKEN were never sent and must be requeued.
             abandoned |= {row.job.jid: row.token for row in current if row.state == TAKEN}
             self.set_timers([(row, row.reserved_until) for row in current if row.is_leased], replace=False)
-        self._end(abandoned, now, _lose, self._metrics.lost)
+        self._end(abandoned, now, Transaction.lose_worker)
         self._db.run("SELECT fastcore.prune_workers(%s)", (self._membership.at(now) - AUDIT_MS,))
         return len(rows) == PASS_JOBS
 
@@ -157,24 +147,13 @@ class Leases:
         rows = self._lookup(list(leases)).values()
         return [row for row in rows if row.token == leases[row.job.jid] and (row.is_leased or row.state == TAKEN)]
 
-    def _end(
-        self,
-        leases: Tokens,
-        now: int,
-        end: Callable[[Transaction, JobRow], object],
-        counter: Counter[str] | None = None,
-    ) -> None:
-        """End the given leases by calling `end(transaction, job row)` for each, and commit the changes.
-
-        Leases that have already ended are skipped. If `counter` is given, it counts the affected jobs by queue name.
-        """
+    def _end(self, leases: Tokens, now: int, end: Callable[[Transaction, JobRow], None]) -> None:
+        """Call `end` with each job in `leases` whose lease has not ended yet, and commit the changes."""
         for batch in _batches(leases):
-            rows = isolate_rejected(partial(self._commit, now, end), list(batch.items()), _log_rejected)
-            if counter is not None:
-                counter.update(row.job.queue for row in rows if row.is_leased)
+            isolate_rejected(partial(self._commit, now, end), list(batch.items()), _log_rejected)
 
     def _commit(
-        self, now: int, end: Callable[[Transaction, JobRow], object], leases: list[tuple[str, int]]
+        self, now: int, end: Callable[[Transaction, JobRow], None], leases: list[tuple[str, int]]
     ) -> list[JobRow]:
         while True:
             txn, rows = self._committer.begin(now), self._current(dict(leases))
@@ -186,17 +165,6 @@ class Leases:
 
 def _log_rejected(lease: tuple[str, int], error: RejectedError) -> None:
     log.error("the lease of job %r cannot end, because the database rejects a job that follows: %s", lease[0], error)
-
-
-def _expire(txn: Transaction, row: JobRow) -> None:
-    txn.failed(row, reports.lease_expired(row.job))
-
-
-def _lose(txn: Transaction, row: JobRow) -> None:
-    if row.state == TAKEN:  # The worker never received the job.
-        txn.released(row, 0)
-    else:
-        txn.failed(row, reports.worker_lost(row.worker))
 
 
 def _batches(leases: Tokens) -> Iterator[Tokens]:

@@ -136,7 +136,7 @@ class Maintenance:
         )
         txn = self._committer.begin(now)
         for row in map(decode_row, rows):
-            txn.purge(row)
+            txn.delete(row)
         # The commit fails if one of these dead jobs was requeued meanwhile. The next purge then deletes the others.
         self._committer.try_commit(txn)
         return len(rows) == CHUNK_SIZE

@@ -1,9 +1,9 @@
 """Encoding, decoding and lookup of rows in the `jobs` table."""
 
 import msgspec
-from msgspec import Struct
 
 from fastcore_services.tasks.core.job import Job, to_json
+from fastcore_services.tasks.core.lifecycle import StoredJob
 from fastcore_services.tasks.store.interface import Track
 from fastcore_services.tasks.store.postgres.batching import CallBatcher, isolate_rejected
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
@@ -11,33 +11,18 @@ from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
 encode_job = msgspec.msgpack.Encoder().encode
 _decode_job = msgspec.msgpack.Decoder(Job).decode
 
-WAITING, PARKED, TAKEN, LEASED, CANCELLED, DEAD = "w", "p", "t", "l", "c", "d"
-"""Values of the `state` column of the `jobs` table. See migrations/0001_schema.sql for their meanings."""
-
 COLUMNS = "jid, state, token, worker, lane, run_at, id, job, claimed"
 
 
-class JobRow(Struct):
+class JobRow(StoredJob, gc=False):
     """A row of `fastcore.jobs`."""
 
-    state: str
-    token: int
-    worker: str
-    lane: int
-    run_at: int
-    id: int
-    job: Job
-    claimed: int
-    """When the job was last leased to a worker, in Unix milliseconds."""
+    lane: int = 0
 
     @property
     def reserved_until(self) -> int:
         """The original expiry time of the job's lease, in Unix milliseconds. Later extensions are not included."""
         return self.claimed + self.job.reserve * 1000
-
-    @property
-    def is_leased(self) -> bool:
-        return self.state in (LEASED, CANCELLED)
 
 
 def decode_job(packed: bytes, run_at: int) -> Job:
@@ -50,7 +35,7 @@ def decode_job(packed: bytes, run_at: int) -> Job:
 def decode_row(row: Row) -> JobRow:
     """Decode a result row that has the columns in COLUMNS."""
     _, state, token, worker, lane, run_at, id, packed, claimed = row
-    return JobRow(state, token, worker or "", lane, run_at, id, decode_job(packed, run_at), claimed or 0)
+    return JobRow(decode_job(packed, run_at), state, run_at, token, worker or "", claimed or 0, id, lane)
 
 
 def encode_status(status: Track, details: bytes) -> str:

@@ -114,7 +114,7 @@ class Schedules:
         """Enqueue the runs at `ticks`, and advance the schedule's last run time to `last`."""
         txn = self._committer.begin(now)
         for tick in ticks:
-            txn.admit_or_dead_letter(build_job(schedule.job_at(tick, now), now))
+            txn.enqueue_own(build_job(schedule.job_at(tick, now), now))
         txn.change.terms.append(self._membership.condition())
         txn.change.ticks.append({"name": schedule.name, "expected": schedule.last, "last": last})
         # The commit fails if this broker is no longer the leader or the schedule has changed. Ignore that: runs that

@@ -17,14 +17,13 @@ from typing import Any
 import msgspec
 
 from fastcore_services.tasks.core.cron import ScheduleTable
-from fastcore_services.tasks.core.finished import Ending
+from fastcore_services.tasks.core.duplicates import resolve_id_conflict, too_many_receipts
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
-from fastcore_services.tasks.core.reports import Done, Failed, Released, Report, reject_result, run_time_ms
+from fastcore_services.tasks.core.reports import Done, JobReport, Report
 from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time, now_ms
-from fastcore_services.tasks.core.workers import ANONYMOUS, Worker, may_report
-from fastcore_services.tasks.store.duplicates import resolve_id_conflict, too_many_receipts
+from fastcore_services.tasks.core.workers import ANONYMOUS, Worker
 from fastcore_services.tasks.store.interface import (
     RejectedError,
     StoreRules,
@@ -37,17 +36,16 @@ from fastcore_services.tasks.store.interface import (
 from fastcore_services.tasks.store.postgres.admin import AdminMixin
 from fastcore_services.tasks.store.postgres.cancellations import Cancellations
 from fastcore_services.tasks.store.postgres.changes import ID_TAKEN
-from fastcore_services.tasks.store.postgres.claims import ClaimRequest, Claims, Lease
+from fastcore_services.tasks.store.postgres.claims import ClaimRequest, Claims
 from fastcore_services.tasks.store.postgres.inbox import Inbox
 from fastcore_services.tasks.store.postgres.leases import Leases
 from fastcore_services.tasks.store.postgres.maintenance import Maintenance
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.migrations import migrate
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
-from fastcore_services.tasks.store.postgres.rows import DEAD, PARKED, TAKEN, WAITING, JobRow, storable
+from fastcore_services.tasks.store.postgres.rows import JobRow, storable
 from fastcore_services.tasks.store.postgres.schedules import Schedules
 from fastcore_services.tasks.store.postgres.sessions import check_accepted
-from fastcore_services.tasks.store.postgres.transaction import Transaction
 from fastcore_services.tasks.store.postgres.wakeups import Notification, Wakeups
 from fastcore_services.tasks.store.push import PushMixin
 from fastcore_services.tasks.store.schedules import SchedulesMixin
@@ -65,8 +63,6 @@ RETRY_MS = 250
 """Milliseconds before periodic maintenance (`tick`) is retried after a failure."""
 PROGRESS_MS = 86_400_000
 GROUP_MS = 30 * 86_400_000
-
-JobReport = Done | Failed | Released
 
 
 class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
@@ -110,7 +106,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         membership = Membership(db, lease, timer)
         super().__init__(db, membership, self._rules, rng, clock, timer, self._notify)
         self.ended = self._committer.ended
-        self._leases = Leases(db, self._committer, self._lookup, membership, self.counters)
+        self._leases = Leases(db, self._committer, self._lookup, membership)
         self._claims = Claims(db, self._lanes, self._limits, self._committer, self._leases, self._membership)
         self._cancellations = Cancellations(db)
         self._schedules = Schedules(db, self._committer, self._membership)
@@ -234,13 +230,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         lost_results = self._db.lost_results
         while True:
             rows, txn, outcomes = self._lookup(wanted), self._committer.begin(now), dict.fromkeys(wanted, "unknown")
-            for jid, row in rows.items():
-                if row.is_leased:
-                    outcomes[jid] = "told"
-                    txn.cancel(row)
-                elif row.state != DEAD:
-                    outcomes[jid] = "cancelled"
-                    txn.drop(row, "cancelled")
+            outcomes |= {jid: txn.cancel(row) for jid, row in rows.items()}
             self._cancellations.record(txn)
             if self._committer.try_commit(txn):
                 break
@@ -337,52 +327,29 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         if worker is not None:
             self._sessions.touch(worker, now)
         by_jid: dict[str, JobReport] = {}
-        items: list[JobReport] = [*report.done, *report.failed, *report.released]
-        for item in items:
+        for item in report.outcomes():
             by_jid.setdefault(item.jid, item)
-        cached: dict[str, Lease] = {}
+        cached: dict[str, JobRow] = {}
         for jid, item in by_jid.items():
-            lease = self._claims.recent.pop(jid, None)
-            if (
-                lease
-                and worker
-                and lease.wid == worker.wid
-                and isinstance(item, Done)
-                and item.token in (None, lease.token)
-            ):
-                cached[jid] = lease
+            row = self._claims.recent.pop(jid, None)
+            if row and worker and row.worker == worker.wid and type(item) is Done and item.token in (None, row.token):
+                cached[jid] = row
         while True:
-            txn, refused = self._committer.begin(now), dict[str, RejectedError]()
-            rows = self._lookup([jid for jid in by_jid if jid not in cached])
-            settled: list[tuple[JobReport, str, int]] = []
-            for jid, item in by_jid.items():
-                if (lease := cached.get(jid)) is not None and isinstance(item, Done):
-                    run_ms = run_time_ms(item, lease.claimed, now)
-                    ending = Ending(lease.job, "success", now, lease.claimed, lease.wid, run_ms, lease.row_id)
-                    txn.done_unlinked(ending, lease.token)
-                    settled.append((item, lease.job.queue, lease.claimed))
-                elif (row := rows.get(jid)) is None or row.state == DEAD:
-                    # The job has already ended, so ignore this outcome. Workers resend outcomes when an acknowledgement
-                    # is lost.
-                    continue
-                elif error := _stale(row, item, worker):
-                    refused[jid] = error
-                else:
-                    outcome = (isinstance(item, Done) and row.job.linked and reject_result(item)) or item
-                    settled.append((outcome, row.job.queue, row.claimed))
-                    _apply_report(txn, row, outcome)
+            txn, rows = self._committer.begin(now), cached | self._lookup([jid for jid in by_jid if jid not in cached])
+            refused = {
+                jid: error
+                for jid, item in by_jid.items()
+                if jid in rows and (error := txn.report(rows[jid], worker, item))
+            }
             lost_results = self._db.lost_results
             try:
                 self._committer.commit(txn)
             except ConflictError as conflict:
                 # A statement that is sent again after its result was lost conflicts with its own first attempt.
                 if self._db.lost_results == lost_results or not self._leases.were_ended_by(txn):
-                    cached = {jid: lease for jid, lease in cached.items() if jid not in conflict.names}
+                    cached = {jid: row for jid, row in cached.items() if jid not in conflict.names}
                     continue
-            for item, queue, claimed in settled:
-                if not isinstance(item, Released):
-                    (self.counters.done if isinstance(item, Done) else self.counters.failed)[queue] += 1
-                    self.counters.served(queue, run_time_ms(item, claimed, now))
+                self.counters.record(txn.attempts)
             return refused
 
     def disconnect(self, worker: Worker, now: int, graceful: bool = False) -> None:
@@ -542,20 +509,3 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             self._history.flush(self._clock())
             self._membership.leave()
         self._db.close()
-
-
-def _stale(row: JobRow, report: JobReport, worker: Worker | None) -> RejectedError | None:
-    if row.state in (WAITING, PARKED, TAKEN):
-        return RejectedError("STALE", f"outcome ignored: the lease of {report.jid} has ended, and the job was requeued")
-    if not may_report(worker, row.worker) or report.token not in (None, row.token):
-        return RejectedError("STALE", f"job outcome ignored: another worker holds the lease of {report.jid}")
-    return None
-
-
-def _apply_report(txn: Transaction, row: JobRow, report: JobReport) -> None:
-    if isinstance(report, Done):
-        txn.done(row, b"" if report.result is None else bytes(report.result), run_time_ms(report, row.claimed, txn.now))
-    elif isinstance(report, Failed):
-        txn.failed(row, report)
-    else:
-        txn.released(row, report.delay)

@@ -3,12 +3,11 @@
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-import msgspec
-
 from fastcore import lsm
 from fastcore_services.tasks.core.job import Job, to_json
+from fastcore_services.tasks.core.lifecycle import CANCELLED, DEAD, LEASED, WAITING
 from fastcore_services.tasks.core.limits import Limit, Starts, Usage, window_end
-from fastcore_services.tasks.core.timestamps import TIME_MAX, format_time
+from fastcore_services.tasks.core.timestamps import TIME_MAX
 from fastcore_services.tasks.core.workers import ANONYMOUS
 from fastcore_services.tasks.store.embedded import database
 from fastcore_services.tasks.store.embedded.changed_limits import ChangedLimits
@@ -18,15 +17,7 @@ from fastcore_services.tasks.store.embedded.workflows import decode_step, decode
 from fastcore_services.tasks.store.interface import Track
 from fastcore_services.tasks.store.postgres.lanes import KEYED
 from fastcore_services.tasks.store.postgres.pool import Row
-from fastcore_services.tasks.store.postgres.rows import (
-    CANCELLED,
-    DEAD,
-    LEASED,
-    WAITING,
-    encode_status,
-    limit_name,
-    storable,
-)
+from fastcore_services.tasks.store.postgres.rows import encode_status, limit_name, storable
 from fastcore_services.tasks.store.postgres.sessions import Info
 
 
@@ -95,11 +86,7 @@ class Source:
     def tracks(self) -> Iterator[Row]:
         for record in _records(self._db.tracks):
             jid, known = record.key.decode(), database.decode_tracked(record.value)
-            status = Track(jid, known.state or "working", known.percent, known.desc)  # type: ignore[arg-type]
-            status.updated_at = format_time(known.updated)
-            status.result = msgspec.Raw(known.result) if known.result else None
-            status.failure = msgspec.json.decode(known.failure) if known.failure else None
-            yield jid, record.until, bool(known.state), encode_status(status, known.details)
+            yield jid, record.until, bool(known.state), encode_status(Track.of_record(jid, known), known.details)
 
     def history(self) -> Iterator[Row]:
         return ((jid.decode(), *split_record(value)) for jid, value in self._db.history.scan(fill_cache=False))

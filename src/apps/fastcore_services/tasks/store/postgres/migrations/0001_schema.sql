@@ -181,7 +181,7 @@ CREATE TABLE fastcore.unique_keys (
 );
 CREATE INDEX ON fastcore.unique_keys (until);
 
-CREATE TABLE fastcore.receipts (  -- fastcore_services.tasks.store.duplicates.Receipt
+CREATE TABLE fastcore.receipts (  -- fastcore_services.tasks.core.duplicates.Receipt
     jid text COLLATE "C" PRIMARY KEY,
     token text NOT NULL,
     blocks_until bigint NOT NULL,

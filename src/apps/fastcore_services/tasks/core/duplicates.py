@@ -1,4 +1,4 @@
-"""Handling of pushes whose job id is already in use. Shared by both stores.
+"""Handling of pushes whose job id is already in use.
 
 A producer may send a random `custom.enqueue_token`, so that a resent request is not reported as a duplicate of itself.
 When a job with a token or with `custom.dedupe_for` ends, it leaves a deduplication record, called a receipt.
@@ -10,9 +10,9 @@ import msgspec
 from msgspec import Raw, Struct
 
 from fastcore_client.job import new_jid
+from fastcore_services.tasks.core.errors import RejectedError
 from fastcore_services.tasks.core.job import Custom, Failure, Job, to_json
 from fastcore_services.tasks.core.workflow_records import Workflow
-from fastcore_services.tasks.store.interface import RejectedError
 
 log = logging.getLogger("fastcore.tasks")
 

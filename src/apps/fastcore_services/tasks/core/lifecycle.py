@@ -1,0 +1,349 @@
+"""The job state machine: every decision about the fate of a job, and about its consequences for other records.
+
+```
+waiting -> leased     A worker fetches the job.
+leased  -> waiting    It fails or crashes and may be retried, or it is released.
+leased  -> dead       It fails or crashes for the last time.
+leased  -> deleted    It succeeds, fails with `retry: 0`, or ends in any way after it was cancelled.
+waiting -> deleted    It expires, is cancelled, or is discarded by an operator.
+waiting -> dead       An operator kills it.
+dead    -> waiting    An operator retries it, or resumes its workflow.
+dead    -> deleted    An operator discards it, or its retention period ends.
+```
+
+A store's transaction derives from `Lifecycle`. It only loads jobs, and commits the changes that it is given.
+"""
+
+import logging
+from abc import ABC, abstractmethod
+from functools import cached_property
+from typing import Generic, Literal, TypeVar
+
+from msgspec import Struct
+
+from fastcore_client.job import DEAD_LETTER_SUFFIX, DEAD_LETTER_TASK, new_jid
+from fastcore_services.tasks.core import duplicates
+from fastcore_services.tasks.core.errors import RejectedError
+from fastcore_services.tasks.core.finished import TRACK_STATES, DetailsBudget, Ending, Outcome, Tracked, trimmed
+from fastcore_services.tasks.core.job import Custom, Failure, Job, build_job, retry_policy, to_json
+from fastcore_services.tasks.core.reports import Done, Failed, JobReport, Released, reject_result, run_time_ms
+from fastcore_services.tasks.core.retry_backoff import Random
+from fastcore_services.tasks.core.timestamps import time_after
+from fastcore_services.tasks.core.workers import Worker, cancellation_topic, may_report
+from fastcore_services.tasks.core.workflow_run import StepEvent
+
+log = logging.getLogger("fastcore.tasks")
+
+WAITING, PARKED, TAKEN, LEASED, CANCELLED, DEAD = "w", "p", "t", "l", "c", "d"
+"""The states of a stored job. A CANCELLED job is still leased. Only the PostgreSQL store uses the two variants of
+WAITING: a PARKED job is set aside by its limit, and a TAKEN one has left its queue but has not been sent to a worker.
+"""
+
+Attempt = tuple[Job, Literal["done", "failed", "lost"], float | None]
+"""A job, how an attempt to run it ended, and the run time in milliseconds if its worker reported the end."""
+
+
+class StoredJob(Struct, gc=False):
+    """A job and its state, as a transaction has loaded it. Times are Unix milliseconds."""
+
+    job: Job
+    state: str
+    run_at: int
+    """The due time or, for a dead job, the time of death."""
+    token: int = 0
+    worker: str = ""
+    claimed: int = 0
+    """The fencing token, the holder and the start of the job's lease."""
+    id: int = 0
+    """The `id` of the job's row in the PostgreSQL store."""
+
+    @property
+    def is_leased(self) -> bool:
+        return self.state in (LEASED, CANCELLED)
+
+
+S = TypeVar("S", bound=StoredJob)
+
+
+class Lifecycle(ABC, Generic[S]):
+    """The state transitions of one transaction. `S` is the store's kind of `StoredJob`."""
+
+    def __init__(self, now: int, rng: Random, crashes_max: int):
+        self.now, self._rng, self._crashes_max = now, rng, crashes_max
+        self.attempts: list[Attempt] = []
+        """The attempts to add to the counters after the commit."""
+        self.endings: list[Ending] = []
+        """The jobs to add to the job history after the commit."""
+        self.ended: list[str] = []
+        """The ids whose waiting clients must be woken after the commit."""
+        self.step_events: list[StepEvent] = []
+
+    @cached_property
+    def _details(self) -> DetailsBudget:
+        return DetailsBudget()
+
+    # --- what a store loads ---
+
+    @abstractmethod
+    def load(self, jids: list[str]) -> dict[str, S]:
+        """Return the jobs with these ids. Unknown ids are omitted."""
+
+    @abstractmethod
+    def unique_holder(self, job: Job) -> str:
+        """Return the id of the job that holds the uniqueness lock that `job` needs, or "" if it is free."""
+
+    @abstractmethod
+    def _holder_of_id(self, job: Job) -> duplicates.IdHolder | None:
+        """Return the record that keeps `job` from using its id. The store may leave that check to the commit."""
+
+    # --- what a store commits ---
+
+    @abstractmethod
+    def enqueue_own(self, job: Job) -> None:
+        """Enqueue a job that the broker has created, even if the store is full. A duplicate is skipped."""
+
+    @abstractmethod
+    def _add_step(self, job: Job) -> None:
+        """Store a new job that follows other jobs. If it is dead, it counts as a failed member of its batch."""
+
+    @abstractmethod
+    def _save(self, stored: S, state: str, run_at: int) -> None:
+        """Store a changed job as WAITING or DEAD. This ends its lease."""
+
+    @abstractmethod
+    def delete(self, stored: S) -> None:
+        """Delete a job and end its lease. This has no other consequences, so it is public only for dead jobs."""
+
+    @abstractmethod
+    def _mark_cancelled(self, stored: S) -> None:
+        """Put a leased job in the state CANCELLED."""
+
+    @abstractmethod
+    def _release_unique_key(self, job: Job) -> None:
+        """Release the job's uniqueness lock, unless another job holds it by now."""
+
+    @abstractmethod
+    def _count_in_batch(self, stored: S, bid: str, result: bytes, ended: int, done: int) -> None:
+        """Add to the counters of the job's batch, and keep `result` if the batch collects results."""
+
+    @abstractmethod
+    def _save_receipt(self, jid: str, receipt: duplicates.Receipt) -> None: ...
+
+    @abstractmethod
+    def _save_status(self, jid: str, status: Tracked, seconds: int) -> None: ...
+
+    # --- fetches ---
+
+    def drop_if_expired(self, stored: S) -> bool:
+        """Delete a job that is being fetched if it has expired, and return whether it has."""
+        if is_expired := stored.job.has_expired(self.now):
+            self._drop(stored, "expired")
+        return is_expired
+
+    def start(self, job: Job) -> None:
+        """Record that a job is sent to a worker."""
+        if job.is_unique_until_start:
+            self._release_unique_key(job)
+
+    # --- the end of a lease ---
+
+    def report(self, stored: S, worker: Worker | None, report: JobReport) -> RejectedError | None:
+        """Apply the outcome that `worker` reports. Return an error if the worker no longer holds the lease."""
+        job = stored.job
+        if not stored.is_leased:
+            # Workers resend an outcome if its acknowledgement is lost.
+            message = f"outcome ignored: the lease of {job.jid} has ended, and the job was requeued"
+            return None if job.died else RejectedError("STALE", message)
+        if not may_report(worker, stored.worker) or report.token not in (None, stored.token):
+            return RejectedError("STALE", f"job outcome ignored: another worker holds the lease of {job.jid}")
+        if isinstance(report, Released):
+            self.release(stored, report.delay)
+            return None
+        if job.linked and isinstance(report, Done):
+            report = reject_result(report) or report
+        run_ms = run_time_ms(report, stored.claimed, self.now)
+        if isinstance(report, Failed):
+            self.attempts.append((job, "failed", run_ms))
+            self._fail(stored, report)
+            return None
+        self.attempts.append((job, "done", run_ms))
+        if stored.state == CANCELLED:  # A task that returns after it was cancelled may have skipped part of its work.
+            self.release(stored)
+        else:
+            self._drop(stored, "success", run_ms, bytes(report.result or b""))
+        return None
+
+    def release(self, stored: S, seconds: float = 0) -> None:
+        """Requeue a leased job after `seconds` without counting a failure, or delete it if it was cancelled."""
+        if stored.state == CANCELLED:
+            self._drop(stored, "cancelled", max(0, self.now - stored.claimed))
+        else:
+            self._requeue(stored, time_after(self.now, seconds))
+
+    def lose_worker(self, stored: S) -> None:
+        """End the lease of a job whose worker has disconnected or timed out."""
+        if stored.state == TAKEN:
+            self.release(stored)
+            return
+        self.attempts.append((stored.job, "lost", None))
+        message = f"worker {stored.worker} was lost while running the job"
+        self._fail(stored, Failed(stored.job.jid, None, "WorkerLost", message, crash=True))
+
+    def expire_lease(self, stored: S) -> None:
+        """End a lease that has lasted for the job's `reserve_for`."""
+        self.attempts.append((stored.job, "failed", None))
+        message = f"the job did not finish within its {stored.job.reserve} s lease"
+        self._fail(stored, Failed(stored.job.jid, None, "ReservationExpired", message))
+
+    def _fail(self, stored: S, report: Failed) -> None:
+        job = stored.job
+        was_isolated = job.failure is not None and job.failure.isolate
+        backtrace = report.backtrace and report.backtrace[: job.backtrace_lines]
+        job.failure = failure = Failure.truncated(self.now, report.errtype or "unknown", report.message, backtrace)
+        failure.isolate, failure.run_ms = report.isolate, run_time_ms(report, stored.claimed, self.now)
+        if report.crash:
+            # A shared crash is not counted, unless the worker was told to isolate the job and has not done so.
+            job.crashes += was_isolated or not report.shared
+            # One lost worker usually means a deploy or a failed machine. Isolating all of its jobs would be slow.
+            failure.isolate = report.isolate or report.shared or was_isolated or job.crashes > 1
+            run_at = self.now if job.crashes < self._crashes_max else None
+        else:
+            run_at = self._count_failure(job, report)
+        if stored.state == CANCELLED:
+            self._drop(stored, "cancelled")
+        elif run_at is not None:
+            self._requeue(stored, run_at)
+        elif job.retry == 0 and not report.final and not report.crash:
+            self._drop(stored, "failed")
+        else:
+            self.kill(stored)
+            self._notify_of_death(job, stored.worker)
+
+    def _count_failure(self, job: Job, report: Failed) -> int | None:
+        """Use up one of the job's retries. Return when the job is due again, or None if it must not be retried."""
+        backoff = retry_policy(job)
+        seconds = backoff.wait(job.failures, self._rng) if report.retry_in is None else report.retry_in
+        job.failures += 1
+        run_at = time_after(self.now, seconds)
+        is_too_old = backoff.max_age is not None and run_at > job.created + backoff.max_age * 1000
+        return None if report.final or is_too_old or job.failures > job.retry else run_at
+
+    def _notify_of_death(self, job: Job, wid: str) -> None:
+        """Enqueue a dead-letter notice, which tells the application about the death of `job`, if `wid` asks for one.
+
+        The request is part of the worker's id, because the id is stored with the lease. It is therefore still known
+        when the worker is lost, also after a restart of the broker.
+        """
+        if wid.endswith(DEAD_LETTER_SUFFIX) and job.jobtype != DEAD_LETTER_TASK:
+            fields = {"jid": new_jid(), "jobtype": DEAD_LETTER_TASK, "queue": job.queue, "custom": {"priority": 255}}
+            text = b'%b,"args":[%b]}' % (to_json(fields)[:-1], job.to_wire(0))
+            self.enqueue_own(build_job(text, self.now, is_notice=True))
+
+    # --- requests of producers and operators ---
+
+    def cancel(self, stored: S) -> str:
+        """Delete a waiting job, or tell the worker of a leased one to stop it. See `JobStore.cancel` for the result."""
+        if stored.is_leased:
+            self._mark_cancelled(stored)
+            self.ended.append(cancellation_topic(stored.worker))
+            return "told"
+        if stored.state == DEAD:
+            return "unknown"
+        self._drop(stored, "cancelled")
+        return "cancelled"
+
+    def discard(self, stored: S) -> None:
+        """Delete a waiting or dead job."""
+        self._drop(stored, "discarded")
+
+    def retry(self, stored: S) -> None:
+        """Make a waiting or dead job due now. A dead job gets all of its retries back."""
+        job = stored.job
+        if job.died:
+            job.died = job.failures = job.crashes = 0
+            if job.linked:
+                self._end_in_batch(stored, job.options, ended=-1)
+            if job.workflow:
+                self.step_events.append(StepEvent(job, "active"))
+        job.enqueued = self.now
+        self._requeue(stored, self.now)
+
+    def kill(self, stored: S) -> None:
+        """Move a job to the dead set, where an operator can inspect or retry it."""
+        job = stored.job
+        if job.died:
+            return
+        job.died = self.now
+        self._save(stored, DEAD, self.now)
+        if job.linked:
+            self._unlink(stored, job.options)
+            self.ended.append(job.jid)
+        if job.workflow:
+            self.step_events.append(StepEvent(job, "failed"))
+
+    # --- requests of workflows and batches; see `StepJobs` ---
+
+    def enqueue_step(self, job: Job) -> None:
+        # No client could receive an error, so a job that cannot be enqueued is stored as dead.
+        if (existing := self._holder_of_id(job)) is not None:
+            if duplicates.is_repeated_step(job, existing):
+                return
+            duplicates.dead_letter_under_new_id(job, "the id is in use", self.now)
+        elif job.unique and (holder := self.unique_holder(job)):
+            reason = f"could not be enqueued: the unique key is held by job {holder}"
+            log.warning("job %s (%s) is dead: %s", job.jid, job.jobtype, reason)
+            job.failure, job.died = Failure.truncated(self.now, "NotUnique", reason), self.now
+        self._add_step(job)
+
+    def retry_step(self, jid: str, workflow_id: str) -> Job | None:
+        stored = self.load([jid]).get(jid)
+        if stored is None or stored.job.workflow != workflow_id or stored.state != DEAD:
+            return None
+        stored.job.expires = None
+        self.retry(stored)
+        return stored.job
+
+    def cancel_steps(self, jids: list[str], workflow_id: str) -> None:
+        for stored in self.load(jids).values():
+            if stored.job.workflow == workflow_id:
+                (self.delete if stored.state == DEAD else self.cancel)(stored)
+
+    # --- consequences ---
+
+    def _requeue(self, stored: S, run_at: int) -> None:
+        stored.job.run_at = run_at
+        self._save(stored, WAITING, run_at)
+
+    def _drop(self, stored: S, outcome: Outcome, run_ms: float | None = None, result: bytes = b"") -> None:
+        """Delete a job, and record its end. For `run_ms`, see `Ending`. `result` is JSON, or empty."""
+        job = stored.job
+        started, wid = (stored.claimed, stored.worker) if stored.is_leased and outcome != "expired" else (0, "")
+        ending = Ending(trimmed(job), outcome, self.now, started, wid, run_ms, stored.id)
+        self.endings.append(ending)
+        self.delete(stored)
+        if not job.linked or job.died:
+            return
+        options, succeeded = job.options, outcome == "success"
+        self._unlink(stored, options, result, succeeded)
+        if job.workflow:
+            self.step_events.append(StepEvent.of_deleted(ending, result, self._details.for_step(ending)))
+        if (receipt := duplicates.make_receipt(options, succeeded, self.now)) is not None:
+            self._save_receipt(job.jid, receipt)
+        if seconds := options.track_seconds:
+            failure = b"" if job.failure is None or succeeded else to_json(job.failure_info())
+            status = Tracked(self.now, TRACK_STATES[outcome], 100 if succeeded else None, None, result, failure)
+            status.details = self._details.encode(ending.describe())
+            self._save_status(job.jid, status, seconds)
+            self.ended.append(job.jid)
+
+    def _unlink(self, stored: S, options: Custom, result: bytes = b"", succeeded: bool = False) -> None:
+        """Take a job that is deleted or dead out of its uniqueness lock and its batch."""
+        if stored.job.unique and options.unique_until != "end":  # Otherwise, the lock lasts for all of `unique_for`.
+            self._release_unique_key(stored.job)
+        self._end_in_batch(stored, options, result, done=int(succeeded))
+
+    def _end_in_batch(self, stored: S, options: Custom, result: bytes = b"", ended: int = 1, done: int = 0) -> None:
+        if options.bid:
+            self._count_in_batch(stored, options.bid, result, ended, done)
+            if ended > done:
+                self.ended.append(options.bid)
