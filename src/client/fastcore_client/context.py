@@ -76,6 +76,14 @@ class Context:
         return self.job.attempt
 
     @property
+    def redelivered(self) -> bool:
+        """Whether an earlier attempt may have been cut short by a lost lease, a crash or a shutdown.
+
+        That attempt may have done part of the work, and may not have run its `finally` blocks.
+        """
+        return self.job.redelivered
+
+    @property
     def deadline(self) -> float:
         """The Unix time, in seconds, at which the job's timeout expires."""
         return self.started + (self.job.reserve_for or RESERVE_SECONDS)

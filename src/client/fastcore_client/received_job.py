@@ -44,6 +44,11 @@ class ReceivedJob(Struct):
         return self.custom.get("fencing_token")
 
     @property
+    def redelivered(self) -> bool:
+        """Whether an earlier attempt may have been cut short by a lost lease, a crash or a shutdown."""
+        return self.custom.get("redelivered") is True
+
+    @property
     def attempt(self) -> int:
         """The number of this attempt, starting at 1."""
         return 1 if self.failure is None else self.failure.retry_count + 2

@@ -43,6 +43,13 @@ def nap(seconds: float) -> None:
     note("nap")
 
 
+@app.task
+def work(name: str, seconds: float) -> None:
+    note("begins", name, current().redelivered)
+    time.sleep(seconds)
+    note("ends", name)
+
+
 @app.task(track=True)
 def large(size: int) -> str:
     return "x" * size

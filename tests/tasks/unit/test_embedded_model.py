@@ -125,7 +125,7 @@ class StoreMachine(RuleBasedStateMachine):
         if not self._report(jid, wid, Report(failed=[Failed(jid, final=final)])):
             return
         job = self.jobs[jid]
-        job["failures"] += 1
+        job |= {"failures": job["failures"] + 1, "ran": self.now - job["claimed"]}
         if job["retry"] == 0 or job.get("cancelled"):
             del self.jobs[jid]
         elif final or job["failures"] > job["retry"]:
@@ -160,7 +160,8 @@ class StoreMachine(RuleBasedStateMachine):
     def _lost(self, wid: str) -> None:
         for jid, job in list(self.jobs.items()):
             if job["state"] == "leased" and job["wid"] == wid:
-                job["crashes"] += 1
+                before, job["ran"] = job.get("ran", 0), self.now - job["claimed"]
+                job["crashes"] += job["crashes"] < 2 or job["ran"] <= before * 1.25 + 1000
                 if job.get("cancelled"):
                     del self.jobs[jid]
                 else:

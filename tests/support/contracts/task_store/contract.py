@@ -21,6 +21,7 @@ from tests.support.contracts.task_store.history import History, JobCounts
 from tests.support.contracts.task_store.limits import Limits
 from tests.support.contracts.task_store.nested_workflows import NestedWorkflows
 from tests.support.contracts.task_store.pending_callbacks import PendingCallbacks
+from tests.support.contracts.task_store.redelivery import Redelivery
 from tests.support.contracts.task_store.trace_log import TraceLog
 from tests.support.contracts.task_store.workflow_graphs import WorkflowGraphs, submit
 from tests.support.contracts.task_store.workflow_graphs import job as step
@@ -455,6 +456,7 @@ class Lifecycle(Contract):
 
 class StoreContract(
     Lifecycle,
+    Redelivery,
     Workflows,
     WorkflowGraphs,
     NestedWorkflows,

@@ -17,7 +17,7 @@ NOW = 1_800_000_000_000
 S = 1000  # One second in milliseconds.
 
 OpenStore = Callable[[StoreRules, Callable[[], int]], JobStore]
-"""Opens or reopens the test's store. The clock serves operations without a `now` argument. The RNG must return 0."""
+"""Opens or reopens the test's store. The clock serves operations without a `now` argument."""
 
 
 class StoreHarness:
@@ -26,10 +26,13 @@ class StoreHarness:
     def __init__(self, open_store: OpenStore, wid: str = "w", **rules: Any):
         self.open_store, self.wid, self.rules = open_store, wid, StoreRules(**rules)
         self.now = NOW
+        self.rng = lambda: 0.0
         self.start()
 
     def start(self) -> None:
         self.store = self.open_store(self.rules, lambda: self.now)
+        # The stores are opened by many fixtures, and only a few tests need other random numbers.
+        vars(getattr(self.store, "_committer", self.store))["_rng"] = lambda: self.rng()
         self.worker = self.connect(self.wid)
 
     def restart(self) -> None:

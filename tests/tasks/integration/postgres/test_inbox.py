@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterator
 from itertools import count
 from typing import Any
+from uuid import UUID
 
 import msgspec
 import psycopg
@@ -207,7 +208,7 @@ def test_invalid_job_enqueued_by_sql_is_dead_lettered_with_the_reason(
     reasons = {job.jid: job.failure and job.failure.message for job in harness.jobs("dead")}
     assert "priority" in str(reasons["priority"]) and "no open batch" in str(reasons["group"])
     [unnamed] = reasons.keys() - {"priority", "group"}
-    assert unnamed.startswith("inbox-") and "printable" in str(reasons[unnamed])
+    assert str(UUID(unnamed)) == unnamed and "printable" in str(reasons[unnamed])
 
 
 def test_only_the_current_leader_moves_jobs_enqueued_by_sql_to_their_queues(

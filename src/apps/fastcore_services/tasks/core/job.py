@@ -109,6 +109,10 @@ class Failure(Struct, array_like=True):
         lines = [line[:LINE_MAX] for line in (backtrace or [])[:BACKTRACE_MAX]]
         return cls(at, errtype[:ERRTYPE_MAX], message[:MESSAGE_MAX], lines)
 
+    def ran_longer_than(self, other: "Failure | None") -> bool:
+        """Return whether this attempt outlasted `other` by more than a quarter and a second."""
+        return other is not None and (self.run_ms or 0) > (other.run_ms or 0) * 1.25 + 1000
+
 
 class Job(Struct, array_like=True):
     """A stored job. Times are Unix milliseconds.
@@ -146,6 +150,8 @@ class Job(Struct, array_like=True):
     """The id of the workflow that the job belongs to, if any, and the number of its step."""
     fairness_key: str = ""
     """Caches `Custom.fairness_key`. It is empty if the job has none."""
+    redelivered: bool = False
+    """Whether an attempt was cut short by a lost lease, a crash or a shutdown."""
 
     @property
     def is_workflow(self) -> bool:
@@ -181,13 +187,14 @@ class Job(Struct, array_like=True):
     def to_wire(self, token: int) -> bytes:
         """Return the JSON to send to a worker, including the lease's fencing `token`."""
         failure = b"" if self.failure is None else b',"failure":' + to_json(self._failure_for_worker())
-        return b'{%b,"created_at":"%b","enqueued_at":"%b"%b,"custom":{%b%b"fencing_token":%d}}' % (
+        return b'{%b,"created_at":"%b","enqueued_at":"%b"%b,"custom":{%b%b%b"fencing_token":%d}}' % (
             self.members,
             format_time(self.created).encode(),
             format_time(self.enqueued).encode(),
             failure,
             self.custom,
             b"," if self.custom else b"",
+            b'"redelivered":true,' if self.redelivered else b"",
             token,
         )
 

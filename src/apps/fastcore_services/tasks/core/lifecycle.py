@@ -39,6 +39,10 @@ WAITING, PARKED, TAKEN, LEASED, CANCELLED, DEAD = "w", "p", "t", "l", "c", "d"
 WAITING: a PARKED job is set aside by its limit, and a TAKEN one has left its queue but has not been sent to a worker.
 """
 
+WORKER_LOST = "WorkerLost"
+LAST_LOSS_DELAY_SECONDS = 270
+"""The longest delay before the last attempt of a job that keeps losing its worker. Each earlier one has a third."""
+
 Attempt = tuple[Job, Literal["done", "failed", "lost"], float | None]
 """A job, how an attempt to run it ended, and the run time in milliseconds if its worker reported the end."""
 
@@ -157,7 +161,7 @@ class Lifecycle(ABC, Generic[S]):
         if not may_report(worker, stored.worker) or report.token not in (None, stored.token):
             return RejectedError("STALE", f"job outcome ignored: another worker holds the lease of {job.jid}")
         if isinstance(report, Released):
-            self.release(stored, report.delay)
+            self.release(stored, report.delay, report.interrupted)
             return None
         if job.linked and isinstance(report, Done):
             report = reject_result(report) or report
@@ -173,12 +177,17 @@ class Lifecycle(ABC, Generic[S]):
             self._drop(stored, "success", run_ms, bytes(report.result or b""))
         return None
 
-    def release(self, stored: S, seconds: float = 0) -> None:
+    def release(self, stored: S, seconds: float = 0, interrupted: bool = False) -> None:
         """Requeue a leased job after `seconds` without counting a failure, or delete it if it was cancelled."""
+        stored.job.redelivered |= interrupted
         if stored.state == CANCELLED:
             self._drop(stored, "cancelled", max(0, self.now - stored.claimed))
         else:
             self._requeue(stored, time_after(self.now, seconds))
+
+    def take_back(self, stored: S) -> None:
+        """Release a job that its worker may or may not have started."""
+        self.release(stored, interrupted=True)
 
     def lose_worker(self, stored: S) -> None:
         """End the lease of a job whose worker has disconnected or timed out."""
@@ -187,28 +196,21 @@ class Lifecycle(ABC, Generic[S]):
             return
         self.attempts.append((stored.job, "lost", None))
         message = f"worker {stored.worker} was lost while running the job"
-        self._fail(stored, Failed(stored.job.jid, None, "WorkerLost", message, crash=True))
+        self._fail(stored, Failed(stored.job.jid, None, WORKER_LOST, message, crash=True))
 
     def expire_lease(self, stored: S) -> None:
         """End a lease that has lasted for the job's `reserve_for`."""
         self.attempts.append((stored.job, "failed", None))
+        stored.job.redelivered = True
         message = f"the job did not finish within its {stored.job.reserve} s lease"
         self._fail(stored, Failed(stored.job.jid, None, "ReservationExpired", message))
 
     def _fail(self, stored: S, report: Failed) -> None:
-        job = stored.job
-        was_isolated = job.failure is not None and job.failure.isolate
+        job, previous = stored.job, stored.job.failure
         backtrace = report.backtrace and report.backtrace[: job.backtrace_lines]
         job.failure = failure = Failure.truncated(self.now, report.errtype or "unknown", report.message, backtrace)
         failure.isolate, failure.run_ms = report.isolate, run_time_ms(report, stored.claimed, self.now)
-        if report.crash:
-            # A shared crash is not counted, unless the worker was told to isolate the job and has not done so.
-            job.crashes += was_isolated or not report.shared
-            # One lost worker usually means a deploy or a failed machine. Isolating all of its jobs would be slow.
-            failure.isolate = report.isolate or report.shared or was_isolated or job.crashes > 1
-            run_at = self.now if job.crashes < self._crashes_max else None
-        else:
-            run_at = self._count_failure(job, report)
+        run_at = self._count_crash(job, report, failure, previous) if report.crash else self._count_failure(job, report)
         if stored.state == CANCELLED:
             self._drop(stored, "cancelled")
         elif run_at is not None:
@@ -218,6 +220,26 @@ class Lifecycle(ABC, Generic[S]):
         else:
             self.kill(stored)
             self._notify_of_death(job, stored.worker)
+
+    def _count_crash(self, job: Job, report: Failed, failure: Failure, previous: Failure | None) -> int | None:
+        """Return when a job that has lost its process is due again, or None if it must not be retried.
+
+        If a whole worker is lost, as when a container runs out of memory, nobody can tell which job was at fault. The
+        first loss usually means a deploy or a failed machine, so the job is due at once. After further losses, random
+        delays spread the jobs, so that the culprit uses up its attempts while the others do not run.
+        """
+        was_isolated = previous is not None and previous.isolate
+        is_repeated_loss = failure.errtype == WORKER_LOST and job.crashes > 0
+        # Delays cannot keep a long job apart from the culprit. But unlike the culprit, it gets further than before.
+        got_further = is_repeated_loss and job.crashes > 1 and failure.ran_longer_than(previous)
+        # A shared crash is not counted, unless the worker was told to isolate the job and has not done so.
+        job.crashes += (was_isolated or not report.shared) and not got_further
+        job.redelivered = True
+        failure.isolate = report.isolate or report.shared or was_isolated or job.crashes > 1
+        if (attempts_left := self._crashes_max - job.crashes) < 1:
+            return None
+        seconds = self._rng() * LAST_LOSS_DELAY_SECONDS * 3.0 ** (1 - attempts_left) if is_repeated_loss else 0
+        return self.now + round(seconds * 1000)
 
     def _count_failure(self, job: Job, report: Failed) -> int | None:
         """Use up one of the job's retries. Return when the job is due again, or None if it must not be retried."""

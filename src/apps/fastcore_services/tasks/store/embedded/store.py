@@ -325,7 +325,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     def _remove_worker(self, worker: Worker, now: int, graceful: bool = False) -> None:
         txn = self._begin(now)
         for stored in txn.load(sorted(worker.jobs)).values():
-            (txn.release if graceful else txn.lose_worker)(stored)
+            (txn.take_back if graceful else txn.lose_worker)(stored)
         txn.commit()
         del self.workers.by_wid[worker.wid]
 
@@ -373,7 +373,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             # commit below fails. A successful commit removes it.
             self._memory.lease_expiries.add(expired.id, SINGLE_QUEUE, 0, expired.run_at)
             [stored] = txn.load([str(expired.id)]).values()
-            (txn.release if self._memory.leases[stored.job.jid].unconfirmed else txn.expire_lease)(stored)
+            (txn.take_back if self._memory.leases[stored.job.jid].unconfirmed else txn.expire_lease)(stored)
         is_ticking = self._next_tick is not None and self._next_tick <= now
         if is_ticking:
             txn.push_scheduled()

@@ -206,7 +206,7 @@ def _unreadable(jid: str | None, text: str, error: str, now: int) -> Job:
     if jid is not None:
         with contextlib.suppress(InvalidJobError):
             return _mark_dead(read_job(_encode({"jid": jid, **wrapped}), now), error, now)
-    return _mark_dead(read_job(_encode({"jid": f"inbox-{new_jid()}", **wrapped}), now), error, now)
+    return _mark_dead(read_job(_encode({"jid": new_jid(), **wrapped}), now), error, now)
 
 
 def _mark_dead(job: Job, error: str, now: int) -> Job:

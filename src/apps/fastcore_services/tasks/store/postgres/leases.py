@@ -64,7 +64,8 @@ class Leases:
         rows = self._db.run(
             "SELECT jid, token FROM fastcore.leases() WHERE worker = %s AND token <= %s", (wid, last_token)
         )
-        self.release({jid: token for jid, token in rows if jid not in holds}, now)
+        unheld = {jid: token for jid, token in rows if jid not in holds}
+        self._end(unheld, now, Transaction.take_back if departs else Transaction.release)
         return True
 
     def were_ended_by(self, txn: Transaction) -> bool:
