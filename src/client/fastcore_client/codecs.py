@@ -101,6 +101,10 @@ class Encoder:
         text = b64encode(self._codec.encode(encoded)).decode()
         return SECRET_PREFIX + text if self._has_secrets else text
 
+    def tag_packed(self, codec: str, encoded: Any) -> dict[str, Any]:
+        """Pack a value like `pack`, into a type tag that names the codec for `Decoder`."""
+        return {TAG: CODEC_TAG, "value": [codec, self.pack(encoded)]}
+
     def _encode(self, value: Any, depth: int) -> Any:
         cls = type(value)
         if cls is not list and cls is not dict and (is_plain(value) or self._is_native(value)):

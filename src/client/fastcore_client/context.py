@@ -1,18 +1,24 @@
 """The context of a running job, and the exceptions with which a task controls retries."""
 
 import asyncio
+import inspect
 import time
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar, Token
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
 
+from fastcore_client._internal.checkpoints import Steps
 from fastcore_client._internal.durations import Duration, to_seconds
 from fastcore_client._internal.operation import Operation, arun, run
 from fastcore_client._internal.pickling import reduce_exception
-from fastcore_client.errors import TasksError
+from fastcore_client.errors import StepError, TasksError
 from fastcore_client.received_job import ReceivedJob
 
 if TYPE_CHECKING:
     from fastcore_client.app import App
+
+P = ParamSpec("P")
+R = TypeVar("R")
 
 RESERVE_SECONDS = 1800  # Seconds that a job may run if it does not set the `timeout` option.
 PROGRESS_SECONDS = 0.5  # Minimum interval between progress updates, so that tasks can report in a tight loop.
@@ -48,7 +54,7 @@ class Snooze(Exception):
 class Context:
     """Information about one attempt of a job. Tasks obtain it from `current()`."""
 
-    __slots__ = ("_app", "_next_progress", "_reset_token", "cancelled", "is_fork", "job", "started")
+    __slots__ = ("_app", "_next_progress", "_reset_token", "_steps", "cancelled", "is_fork", "job", "started")
 
     def __init__(self, app: "App | None", job: ReceivedJob):
         self._app, self.job = app, job
@@ -58,6 +64,7 @@ class Context:
         self.is_fork = False
         """Whether this process was forked by the task. It exits when the task returns or raises."""
         self._next_progress = 0.0
+        self._steps: Steps | None = None
         self._reset_token: Token[Context | None]
 
     @property
@@ -101,6 +108,53 @@ class Context:
     def traceparent(self) -> str | None:
         """The producer's W3C `traceparent`, or None if the job is not traced."""
         return self.job.custom.get("traceparent")
+
+    def step(self, name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Call `function` and store its result durably. If the job runs again, return that result without the call.
+
+        The result is serialized like a task's. A step runs again if the worker is lost before its result is stored.
+        Outside a job, this only calls the function.
+
+        Args:
+            name: Identifies the step across attempts and deploys. It must be unique within the job.
+
+        Raises:
+            StepError: The name is repeated, the job has too many steps, or the result cannot be stored.
+            RejectedError: The job's lease has ended, so another worker may be running it.
+            UnavailableError: No broker responded in time.
+        """
+        if inspect.iscoroutinefunction(function):
+            raise StepError(f"the function of step {name!r} is async; use `await current().astep(...)`")
+        if (steps := self._get_steps()) is None:
+            return function(*args, **kwargs)
+        with steps.enter(name) as must_run:
+            if must_run:
+                run(steps.save_op(name, function(*args, **kwargs)))
+        return cast(R, steps.result(name))
+
+    @overload
+    async def astep(
+        self, name: str, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
+    @overload
+    async def astep(self, name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    async def astep(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Run a step like `step`, without blocking the event loop. What `function` returns is awaited if possible."""
+
+        async def call() -> Any:
+            return await result if inspect.isawaitable(result := function(*args, **kwargs)) else result
+
+        if (steps := self._get_steps()) is None:
+            return await call()
+        with steps.enter(name) as must_run:
+            if must_run:
+                await arun(steps.save_op(name, await call()))
+        return steps.result(name)
+
+    def _get_steps(self) -> Steps | None:
+        if self._steps is None and self._app is not None:
+            self._steps = Steps(self._app, self.job)
+        return self._steps
 
     def progress(self, percent: float, desc: str | None = None) -> None:
         """Report progress for `Handle.progress` and the web console. Broker errors are ignored.

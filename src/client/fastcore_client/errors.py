@@ -98,6 +98,10 @@ class SerializationError(TypeError):
     """An argument or result cannot be serialized, or does not match its annotation in a `strict` task."""
 
 
+class StepError(Exception):
+    """A step of `Context.step` is invalid, or its result cannot be stored. The job fails without further retries."""
+
+
 class SoftTimeLimitError(Exception):
     """Raised inside a task when its `timeout` expires.
 

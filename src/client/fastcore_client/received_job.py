@@ -21,6 +21,13 @@ class Failure(Struct):
     """Whether the job may have killed its process, so that it must not share one."""
 
 
+class Checkpoint(Struct):
+    """A step that an earlier attempt of the job has finished, and its encoded result."""
+
+    name: str
+    result: Any = None
+
+
 class ReceivedJob(Struct):
     """A job fetched from the broker. Tasks access it as `current().job`."""
 
@@ -35,6 +42,7 @@ class ReceivedJob(Struct):
     failure: Failure | None = None
     created_at: str = ""
     enqueued_at: str = ""
+    checkpoints: list[Checkpoint] = []
 
     __repr__ = masked_repr
 

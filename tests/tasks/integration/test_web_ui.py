@@ -338,7 +338,8 @@ def create_jobs_in_every_state(broker: BrokerProcess, name: str) -> None:
         assert peer.fetch("mail")
         assert peer.call("REPORT", {"done": [{"jid": "done", "result": name, "ran": 2.0}]}) == b"{}"
         peer.push("retrying", **members)
-        assert peer.fetch("mail")
+        token = peer.fetch("mail")["custom"]["fencing_token"]
+        assert peer.call("CHECKPOINT", {"jid": "retrying", "token": token, "name": name, "result": name}) == "OK"
         assert peer.call("REPORT", {"failed": [{"jid": "retrying", **failure, "retry_in": 3600}]}) == b"{}"
         peer.push("large", **members | {"args": [name * 1000]})
         broker.post("/jobs/large/cancel", {})
@@ -389,7 +390,12 @@ def test_ui_shows_finished_jobs_and_the_same_counts_in_every_view(browser: Brows
     [
         {"queues": "Held back", "queue/mail": "oldest job age", "workers": "Last seen", "schedules": "nightly"},
         {"jobs/held_back": "j5", "jobs/retries": "Next retry", "jobs/leased": "holder", "jobs/dead": "Died"},
-        {"job/j0": "Lease expires", "job/retrying": "Last failed", "job/large": "(truncated)", "job/x": "job history"},
+        {
+            "job/j0": "Lease expires",
+            "job/retrying": "Finished steps",
+            "job/large": "(truncated)",
+            "job/x": "job history",
+        },
         {"finished": "Outcome", "finished/expired": "No matching", "workflows": HOSTILE, "workflow/flow": "Blocked"},
     ],
     ids=lambda views: next(iter(views)),

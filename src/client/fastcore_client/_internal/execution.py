@@ -20,7 +20,7 @@ from fastcore_client._internal.middleware import RunMiddleware, apply_middleware
 from fastcore_client._internal.tracing import job_span
 from fastcore_client._internal.values import to_json
 from fastcore_client.context import Context, Discard, Retry, Snooze
-from fastcore_client.errors import SerializationError
+from fastcore_client.errors import SerializationError, StepError
 from fastcore_client.job import DEAD_LETTER_TASK
 from fastcore_client.outcome import Done, Failed, Outcome, Released
 from fastcore_client.received_job import ReceivedJob
@@ -258,7 +258,7 @@ def outcome_from_error(job: ReceivedJob, error: BaseException) -> Outcome:
         _sanitize(message, MESSAGE_MAX),
         [_sanitize(line, LINE_MAX) for line in lines[-BACKTRACE_MAX:]],
         retry_in,
-        isinstance(error, Discard),
+        isinstance(error, Discard | StepError),
     )
 
 

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from fastcore_client._internal.annotations import Check, compile_check, convert, is_json_type, resolve
 from fastcore_client._internal.type_registry import TypeRegistry
-from fastcore_client._internal.values import TAG, ValuePathError, are_plain
-from fastcore_client.codecs import CODEC_TAG, Decoder, Encoder
+from fastcore_client._internal.values import ValuePathError, are_plain
+from fastcore_client.codecs import Decoder, Encoder
 from fastcore_client.errors import SerializationError
 from fastcore_client.received_job import ReceivedJob
 
@@ -152,7 +152,7 @@ class Signature:
         annotations = self._annotations
         encoder = Encoder(annotations.types, None if codec is None else self._app.codec(codec))
         encoded = self._encode(encoder, annotations.result, result, is_strict)
-        return encoded if codec is None else {TAG: CODEC_TAG, "value": [codec, encoder.pack(encoded)]}
+        return encoded if codec is None else encoder.tag_packed(codec, encoded)
 
     def decode_result(self, result: Any, is_strict: bool) -> Any:
         """Decode a job's result. Raises TypeError, or the codec's own errors."""

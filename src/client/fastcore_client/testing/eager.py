@@ -23,7 +23,7 @@ from fastcore_client.context import Retry, active_contexts
 from fastcore_client.errors import JobFailedError, RejectedError
 from fastcore_client.job import WORKFLOW_JOBTYPE, Job, format_time
 from fastcore_client.outcome import Done, Failed, Outcome
-from fastcore_client.received_job import Failure, ReceivedJob
+from fastcore_client.received_job import Checkpoint, Failure, ReceivedJob
 from fastcore_client.testing._eager_jobs import EagerJob, EagerWorkflow
 from fastcore_client.testing._threads import await_off_loop, call_off_loop
 from fastcore_client.testing.local_broker import LocalBroker
@@ -105,6 +105,8 @@ class EagerMode(LocalBroker):
                 update = from_json(text)
                 status = self._status(update["jid"])
                 status.percent, status.desc = update["percent"], update["desc"]
+            case ["CHECKPOINT", text]:
+                self._by_id[from_json(text)["jid"]].job.checkpoints.append(from_json(text, type=Checkpoint))
             case ["WORKFLOW", "GET", text]:
                 return (workflow := self._workflow(from_json(text)["id"])) and workflow.describe_steps()
             case ["WORKFLOW", "CANCEL", id]:
@@ -173,14 +175,16 @@ class EagerMode(LocalBroker):
         self._unique[key] = new, time.time() + new.job.custom["unique_for"]
 
     def _cancel(self, target: EagerJob | None) -> str:
-        if target is None or target.status.is_final:
+        workflow, outcome = target.workflow if target else None, "cancelled"
+        steps = workflow.jobs if workflow and target is workflow.whole else []
+        ended = ("success", "cancelled") if steps else ("success", "cancelled", "dead")
+        if target is None or target.status.state in ended:
             return "unknown"
-        workflow, outcome = target.workflow, "cancelled"
-        for each in (target, *(workflow.jobs if workflow and target is workflow.whole else ())):
+        for each in (target, *steps):
             each.is_cancelled = True
             if (context := active_contexts.get(each.job.jid)) is not None:
                 context.cancelled, outcome = True, "told"
-            elif not each.status.is_final:
+            elif each.status.state not in ended:
                 each.status.state = "cancelled"
         self._advance(workflow)
         return outcome
@@ -242,7 +246,7 @@ class EagerMode(LocalBroker):
         return run if (run := _current_run.get()) in self._runs else None
 
     def _starts_run(self, command: str) -> bool:
-        return self._runs_jobs and command != "TRACK" and self._run() is None
+        return self._runs_jobs and command not in ("TRACK", "CHECKPOINT") and self._run() is None
 
     def _call_in_run(self, command: str, argument: bytes) -> bytes | None:
         replies = []

@@ -188,7 +188,16 @@ class Broker(Target):
             )
         progress = command("TRACK SET", jid="a", percent=5, desc="d", reserve_until=FUTURE)
         yield (
-            steps("w", push, "FETCH", progress, "TRACK GET a", "CANCEL a", command("CANCELLED", known=[], wait=0)),
+            steps(
+                "w",
+                push,
+                "FETCH",
+                progress,
+                command("CHECKPOINT", jid="a", token=1, name="s", result=[1]),
+                "TRACK GET a",
+                "CANCEL a",
+                command("CANCELLED", known=[], wait=0),
+            ),
             b"told",
         )
         yield steps("w", push, 'CANCEL ["a"]', command("WATCH", jids=["a", "b"], wait=0), 'UNWATCH ["b"]'), b"unknown"

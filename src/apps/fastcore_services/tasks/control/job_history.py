@@ -130,6 +130,7 @@ def _finished_details(job: FinishedJob, track: Track) -> JobDetails:
     details = job_details(None, track, None)
     add_summary(details, job)
     details.wid, details.workflow = job.wid or UNSET, job.workflow or UNSET
+    details.checkpoints = [checkpoint.to_wire() for checkpoint in job.checkpoints] or UNSET
     details.failure = details.failure or _describe_failure(job, with_backtrace=True)
     truncated, args = {}, _member(job.members, job.members_truncated, "args")
     if job.members_truncated:

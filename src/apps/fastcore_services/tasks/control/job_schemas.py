@@ -145,6 +145,8 @@ class JobDetails(Struct, kw_only=True):
     desc: str | UnsetType = UNSET
     updated_at: str | UnsetType = UNSET
     result: Raw | UnsetType = UNSET
+    checkpoints: list[dict[str, Any]] | UnsetType = UNSET
+    """The `name`, end time (`at`) and `result` of each finished step. Results are deleted with the job."""
     attempts: int | UnsetType = UNSET
     """Number of attempts, including a running one. Retrying a dead job resets it."""
     run_seconds: float | UnsetType = UNSET
@@ -231,6 +233,7 @@ def job_details(job: Job | None, track: Track, explanation: dict[str, Any] | Non
     details.args = members.pop("args")
     details.extra_fields = {name: value for name, value in members.items() if name not in _INTERPRETED_FIELDS}
     details.custom = Raw(b"{%b}" % job.custom)
+    details.checkpoints = [checkpoint.to_wire() for checkpoint in job.checkpoints] or UNSET
     details.reasons = explanation["reasons"] if explanation else []
     for name in ("jobtype", "queue", "priority", "retry", "failures", "crashes"):
         setattr(details, name, getattr(job, name))

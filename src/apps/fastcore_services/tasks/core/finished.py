@@ -6,7 +6,7 @@ import msgspec
 from msgspec import Struct
 
 from fastcore_client._internal.masking import mask_secrets
-from fastcore_services.tasks.core.job import Failure, Job, to_json
+from fastcore_services.tasks.core.job import Checkpoint, Failure, Job, to_json
 
 Outcome = Literal["success", "failed", "cancelled", "expired", "discarded"]
 """A `failed` job has `retry: 0`, so it does not enter the dead set. A `discarded` job was deleted by an operator."""
@@ -20,6 +20,7 @@ TRACK_STATES: dict[Outcome, str] = {
 }
 """The state that clients see for each outcome."""
 
+CHECKPOINTS_MAX = 50
 TEXT_BYTES_MAX = 8192
 """Number of bytes that are kept of a job's fields, and of its `custom` object."""
 STEP_TEXT_BYTES_MAX = 1024
@@ -68,6 +69,8 @@ class FinishedJob(Struct, array_like=True):
     """As in `Job`, but not valid JSON if they are truncated."""
     members_truncated: bool
     custom_truncated: bool
+    checkpoints: tuple[Checkpoint, ...] = ()
+    """The last steps that the job has finished, without their results."""
 
 
 class Ending(Struct, gc=False):
@@ -102,6 +105,7 @@ class Ending(Struct, gc=False):
             mask_secrets(job.custom[:text_bytes].decode(errors="ignore")),
             len(job.members) > text_bytes,
             len(job.custom) > text_bytes,
+            _without_results(job.checkpoints),
         )
 
     def describe_step(self) -> FinishedJob:
@@ -132,8 +136,13 @@ class DetailsBudget:
 
 def trimmed(job: Job) -> Job:
     """Return `job`, or a smaller copy that is good only for an `Ending`."""
-    if len(job.members) <= TEXT_BYTES_MAX and len(job.custom) <= TEXT_BYTES_MAX:
+    if len(job.members) <= TEXT_BYTES_MAX and len(job.custom) <= TEXT_BYTES_MAX and not job.checkpoints:
         return job
     # The extra byte lets `describe` detect the truncation.
     size = TEXT_BYTES_MAX + 1
-    return msgspec.structs.replace(job, members=job.members[:size], custom=job.custom[:size])
+    checkpoints = _without_results(job.checkpoints)
+    return msgspec.structs.replace(job, members=job.members[:size], custom=job.custom[:size], checkpoints=checkpoints)
+
+
+def _without_results(checkpoints: tuple[Checkpoint, ...]) -> tuple[Checkpoint, ...]:
+    return tuple(Checkpoint(each.name, each.at) for each in checkpoints[-CHECKPOINTS_MAX:])

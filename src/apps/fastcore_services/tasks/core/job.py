@@ -114,6 +114,18 @@ class Failure(Struct, array_like=True):
         return other is not None and (self.run_ms or 0) > (other.run_ms or 0) * 1.25 + 1000
 
 
+class Checkpoint(Struct, array_like=True, frozen=True):
+    """A step that a job has finished, at Unix millisecond `at`. `result` is JSON, or empty if it is no longer kept."""
+
+    name: str
+    at: int
+    result: bytes = b""
+
+    def to_wire(self) -> dict[str, Any]:
+        fields = {"name": self.name, "at": format_time(self.at)}
+        return {**fields, "result": Raw(self.result)} if self.result else fields
+
+
 class Job(Struct, array_like=True):
     """A stored job. Times are Unix milliseconds.
 
@@ -152,6 +164,7 @@ class Job(Struct, array_like=True):
     """Caches `Custom.fairness_key`. It is empty if the job has none."""
     redelivered: bool = False
     """Whether an attempt was cut short by a lost lease, a crash or a shutdown."""
+    checkpoints: tuple[Checkpoint, ...] = ()
 
     @property
     def is_workflow(self) -> bool:
@@ -186,12 +199,14 @@ class Job(Struct, array_like=True):
 
     def to_wire(self, token: int) -> bytes:
         """Return the JSON to send to a worker, including the lease's fencing `token`."""
-        failure = b"" if self.failure is None else b',"failure":' + to_json(self._failure_for_worker())
+        attempts = b"" if self.failure is None else b',"failure":' + to_json(self._failure_for_worker())
+        if self.checkpoints:
+            attempts += b',"checkpoints":' + to_json([checkpoint.to_wire() for checkpoint in self.checkpoints])
         return b'{%b,"created_at":"%b","enqueued_at":"%b"%b,"custom":{%b%b%b"fencing_token":%d}}' % (
             self.members,
             format_time(self.created).encode(),
             format_time(self.enqueued).encode(),
-            failure,
+            attempts,
             self.custom,
             b"," if self.custom else b"",
             b'"redelivered":true,' if self.redelivered else b"",

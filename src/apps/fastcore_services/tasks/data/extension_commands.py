@@ -11,8 +11,8 @@ from fastcore_services.tasks.core import callbacks
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import InvalidJobError, check_queue_names, read_job, to_json
-from fastcore_services.tasks.core.reports import Report, result_too_large
+from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, Name, check_queue_names, read_job, to_json
+from fastcore_services.tasks.core.reports import Done, Report, reject_result, result_too_large
 from fastcore_services.tasks.core.timestamps import parse_time
 from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker, cancellation_topic
 from fastcore_services.tasks.data import protocol
@@ -58,6 +58,15 @@ class Progress(Struct):
     reserve_until: str | None = None
 
 
+class Step(Struct):
+    """The payload of the CHECKPOINT command, with which a job stores the result of a step."""
+
+    jid: str
+    token: int
+    name: Name
+    result: Raw
+
+
 class Scale(Struct):
     """The payload of the SCALE command, which requests a recommended number of workers.
 
@@ -87,6 +96,7 @@ class WorkflowQuery(Struct):
 
 
 read_fetch, read_report, read_progress = JsonReader(Fetch), JsonReader(Report), JsonReader(Progress)
+read_step = JsonReader(Step)
 read_workflow_query = JsonReader(WorkflowQuery)
 read_cancellation_poll = JsonReader(CancellationPoll)
 read_jids = JsonReader(list[str])
@@ -177,6 +187,16 @@ def cancelled(context: "Dispatcher", client: "ClientConnection", rest: bytes, no
     if request.wait and request.known.issuperset(jids):
         return DeferredReply(request.wait, poll, reply, ids=(cancellation_topic(worker.wid),))
     return reply
+
+
+def checkpoint(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
+    """Handle CHECKPOINT: store the result of a running job's step."""
+    step = read_step(rest)
+    # A result that workers cannot parse would make the job unreadable.
+    if (failed := reject_result(Done(step.jid, step.token, step.result))) is not None:
+        raise BadRequestError(failed.message)
+    context.store.checkpoint(step.jid, step.token, Checkpoint(step.name, now, bytes(step.result)))
+    return OK
 
 
 def track(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
@@ -355,6 +375,7 @@ HANDLERS: dict[bytes, CommandHandler] = {
     b"BYE": bye,
     b"CANCEL": cancel,
     b"CANCELLED": cancelled,
+    b"CHECKPOINT": checkpoint,
     b"TRACK": track,
     b"BATCH": batch,
     b"WORKFLOW": workflow,

@@ -22,7 +22,7 @@ from fastcore_services.tasks.core.declarations import Manifest
 from fastcore_services.tasks.core.errors import RejectedError as RejectedError
 from fastcore_services.tasks.core.finished import FinishedJob, Outcome, Tracked
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import InvalidJobError, Job
+from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, Job
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Report
 from fastcore_services.tasks.core.timestamps import format_time
@@ -402,6 +402,9 @@ class JobStore(Protocol):
 
         If `reserve_until` (Unix milliseconds) is given, it becomes the expiry time of the job's lease.
         """
+
+    def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> None:
+        """Store the result of a step with the job that is leased under `token`. Raises like `add_checkpoint`."""
 
     def track(self, jid: str, now: int) -> Track:
         """Return a job's status. The state is "unknown" if the store has no record of it."""

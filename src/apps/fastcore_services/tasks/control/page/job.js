@@ -5,6 +5,7 @@ import { badge, h } from "./dom.js";
 import { OUTCOMES } from "./finished.js";
 import { duration, json, moment, quantity } from "./format.js";
 import { STATES, actions } from "./jobs.js";
+import { table } from "./table.js";
 
 const STATE_BADGES = {
   ready: ["ready", ""],
@@ -51,6 +52,7 @@ export async function job({ about }) {
         h("span", { class: "soft" }, job.desc || ""),
       ),
     job.failure && job.outcome !== "success" && failure(job.failure),
+    job.checkpoints && card("Finished steps", steps(job.checkpoints)),
     job.args !== undefined && card("Arguments", code(json(job.args))),
     job.truncated?.args && card("Arguments (truncated)", code(job.truncated.args + "…")),
     kwargs !== undefined && card("Keyword arguments", code(json(kwargs))),
@@ -78,6 +80,15 @@ const card = (title, ...content) => h("section", { class: "card" }, h("h2", {}, 
 const code = (text) => h("pre", { tabindex: 0 }, text);
 
 const folded = (title, text) => h("details", { class: "card" }, h("summary", {}, title), code(text));
+
+const steps = (checkpoints) =>
+  table(
+    ["Step", "Finished", "Result"],
+    checkpoints.map(({ name, at, result }) => ({
+      key: name,
+      cells: [h("b", {}, name), moment(at), result === undefined ? "–" : h("code", {}, json(result).slice(0, 200))],
+    })),
+  );
 
 const hasEntries = (object) => object && Object.keys(object).length > 0;
 

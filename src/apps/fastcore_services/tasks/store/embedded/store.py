@@ -17,11 +17,12 @@ from typing import Any
 
 from fastcore.disk import Disk
 from fastcore.jobindex import Job as IndexEntry
+from fastcore_services.tasks.core.checkpoints import add_checkpoint
 from fastcore_services.tasks.core.cron import ScheduleTable, earliest_run
 from fastcore_services.tasks.core.duplicates import too_many_receipts
 from fastcore_services.tasks.core.finished import Tracked, trimmed
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import InvalidJobError, Job
+from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, Job
 from fastcore_services.tasks.core.lifecycle import WAITING, StoredJob
 from fastcore_services.tasks.core.reports import Done, Released, Report
 from fastcore_services.tasks.core.retry_backoff import Random
@@ -440,6 +441,12 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             lease.until = max(now, reserve_until)
             self._db.put(self._db.leases, jid.encode(), encode(lease))
             self._memory.lease_expiries.move(jid, run_at=lease.until)
+
+    def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> None:
+        batch = self._db.jobs.write_batch()
+        batch.put(jid.encode(), encode(add_checkpoint(self._memory.load(jid), token, checkpoint)))
+        self._db.write(batch, urgent=True)  # The step has had its effect, so it may use the reserve of a full disk.
+        self._memory.leased_jobs.pop(jid, None)
 
     def open_group(self, group: Group, now: int) -> None:
         old = self.group(group.bid)

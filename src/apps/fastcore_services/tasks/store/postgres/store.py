@@ -16,10 +16,11 @@ from typing import Any
 
 import msgspec
 
+from fastcore_services.tasks.core.checkpoints import add_checkpoint
 from fastcore_services.tasks.core.cron import ScheduleTable
 from fastcore_services.tasks.core.duplicates import resolve_id_conflict, too_many_receipts
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
+from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.reports import Done, JobReport, Report
 from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time, now_ms
@@ -43,7 +44,7 @@ from fastcore_services.tasks.store.postgres.maintenance import Maintenance
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.migrations import migrate
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
-from fastcore_services.tasks.store.postgres.rows import JobRow, storable
+from fastcore_services.tasks.store.postgres.rows import COLUMNS, JobRow, decode_row, encode_job, storable
 from fastcore_services.tasks.store.postgres.schedules import Schedules
 from fastcore_services.tasks.store.postgres.sessions import check_accepted
 from fastcore_services.tasks.store.postgres.wakeups import Notification, Wakeups
@@ -458,6 +459,18 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             )
         if reserve_until is not None and (row := self._lookup.one(jid)) is not None and row.is_leased:
             self._leases.set_timers([(row, max(now, reserve_until))], replace=True)
+
+    def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> None:
+        self._claims.recent.pop(jid, None)
+        while True:  # Concurrent steps of one job must not overwrite each other.
+            rows = self._db.run(f"SELECT {COLUMNS} FROM fastcore.jobs WHERE jid = %s", (storable(jid),))  # noqa: S608
+            job = add_checkpoint(decode_row(rows[0]) if rows else None, token, checkpoint)
+            if self._db.run(
+                "UPDATE fastcore.jobs SET job = %s"
+                " WHERE jid = %s AND token = %s AND state IN ('l', 'c') AND job = %s RETURNING jid",
+                (encode_job(job), jid, token, rows[0][COLUMNS.split(", ").index("job")]),
+            ):
+                return
 
     def open_group(self, group: Group, now: int) -> None:
         bid, until, packed = storable(group.bid), now + GROUP_MS, msgspec.msgpack.encode(group)

@@ -1,0 +1,57 @@
+"""The steps of one attempt of a job. See `Context.step`."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from fastcore_client._internal.operation import Operation
+from fastcore_client._internal.values import ValuePathError, to_json
+from fastcore_client.codecs import Decoder, Encoder
+from fastcore_client.commands import from_json
+from fastcore_client.errors import SerializationError, StepError, TooLargeError
+from fastcore_client.options import check_name
+from fastcore_client.received_job import ReceivedJob
+
+if TYPE_CHECKING:
+    from fastcore_client.app import App
+
+STEPS_MAX = 1000  # The broker rewrites the job for each step, so the total cost grows with the square of their number.
+
+
+class Steps:
+    def __init__(self, app: "App", job: ReceivedJob):
+        self._app, self._job, self._task = app, job, app.tasks[job.jobtype]
+        self._results = {checkpoint.name: checkpoint.result for checkpoint in job.checkpoints}
+        self._used: set[str] = set()
+
+    @contextmanager
+    def enter(self, name: str) -> Iterator[bool]:
+        """Reserve the name, and yield whether the step has yet to run. If it fails, the task may try it again."""
+        check_name(name, "a step's name")
+        if name in self._used:
+            raise StepError(f"the step {name!r} has already run in this attempt; give each step its own name")
+        if len(self._used) >= STEPS_MAX:
+            raise StepError(f"a job must have at most {STEPS_MAX} steps; process several items in each step")
+        self._used.add(name)
+        try:
+            yield name not in self._results
+        except BaseException:
+            self._used.remove(name)
+            raise
+
+    def save_op(self, name: str, result: Any) -> Operation[None]:
+        codec = self._job.custom.get("codec", self._task.job_options.codec)
+        encoder = Encoder(self._task.signature.types, codec and self._app.codec(codec))
+        try:
+            encoded = encoder.encode(result)
+            encoded = from_json(to_json(encoded if codec is None else encoder.tag_packed(codec, encoded)))
+            yield from self._app.broker.checkpoint_op(self._job, name, encoded)
+        except ValuePathError as error:
+            raise StepError(error.describe(f"the result of step {name!r} cannot be stored", "result")) from None
+        except (SerializationError, TooLargeError) as error:
+            raise StepError(f"the result of step {name!r} cannot be stored: {error}") from None
+        self._results[name] = encoded
+
+    def result(self, name: str) -> Any:
+        """Decode a step's result. The attempt that ran the step thus gets the same value as later ones."""
+        return Decoder(self._task.signature.types, self._app.codec).decode(self._results[name])[0]
