@@ -389,6 +389,7 @@ def test_ui_shows_finished_jobs_and_the_same_counts_in_every_view(browser: Brows
     "views",
     [
         {"queues": "Held back", "queue/mail": "oldest job age", "workers": "Last seen", "schedules": "nightly"},
+        {"tasks": "Last success", f"task/{urllib.parse.quote(HOSTILE, safe='')}": "Attempts per second"},
         {"jobs/held_back": "j5", "jobs/retries": "Next retry", "jobs/leased": "holder", "jobs/dead": "Died"},
         {
             "job/j0": "Lease expires",

@@ -43,6 +43,28 @@ def test_statistics_sample_contains_current_job_counts_and_rates_since_the_previ
     assert api.get("/statistics?queue=a")["wait"][1] is None, "no job was fetched in this interval"
 
 
+def test_each_task_has_counts_run_times_and_charts(api: ControlPlane) -> None:
+    for jid, jobtype, seconds in (("a", "mail", 1), ("b", "mail", 3), ("c", "report", 4)):
+        api.push(jid, jobtype=jobtype)
+        api.claim()
+        api.now += seconds * 1000
+        api.done(jid) if jobtype == "mail" else api.fail(jid)
+    advance(api, 2)
+    mail, report = api.get("/tasks")
+    assert (mail["name"], mail["done"], mail["failed"], mail["run_seconds"]) == ("mail", 2, 0, 2)
+    assert (mail["last_done_at"], mail["last_failed_at"]) == ("2027-01-15T08:00:04.000Z", None)
+    assert (report["failed"], report["last_failed_at"]) == (1, "2027-01-15T08:00:08.000Z")
+    advance(api, 1)
+    series = api.get("/tasks/mail/statistics")
+    assert (series["done"], series["failed"], series["run"]) == ([0.2, 0], [0, 0], [2, None])
+    assert api.request("GET", "/tasks/other/statistics").status_code == 404
+    assert {
+        'fastcore_tasks_attempts_total{outcome="failed",task="report"} 1',
+        'fastcore_tasks_run_seconds_count{task="mail"} 2',
+        'fastcore_tasks_last_success_timestamp_seconds{task="mail"} 1800000004',
+    } <= set(api.request("GET", "/metrics").text.splitlines())
+
+
 def test_statistics_for_a_longer_time_span_have_a_longer_sample_interval(api: ControlPlane) -> None:
     for number in range(25):
         api.push(f"j{number}", queue="a")

@@ -53,6 +53,10 @@ class MetricsPublisher:
             self._publish(label, stats, workers[label], now)
         for state, number in self._store.counts(now).items():
             self._states[state].set(number)
+        for name, task in self._store.counters.tasks.items():
+            if task.last["done"]:
+                text = "Unix time at which a job of the task last succeeded"
+                self._set("last_success_timestamp_seconds", text, task.last["done"] // 1000, task=name)
         self._workers.set(len(alive))
         self._read_only.set(int(failed))
 

@@ -8,9 +8,12 @@ from fastcore_services.common.process.gunicorn_app import service_options
 from fastcore_services.common.process.plan import LogSettings, Plan
 from fastcore_services.common.process.resource_limits import ResourceLimits
 from fastcore_services.common.process.service_descriptor import Launch, ServiceDescriptor
+from fastcore_services.common.process.shared_region import size_region
 from fastcore_services.common.process.worker_account import load_plan, prepare_directory, verify_unprivileged
 from fastcore_services.tasks.config import Tasks, checked
 from fastcore_services.tasks.service import TasksApp
+
+SERIES_MAX = 8192  # Enough for the metrics of all queues and tasks that get labels of their own.
 
 
 def plan(launch: Launch, settings: Tasks) -> Plan:
@@ -19,6 +22,7 @@ def plan(launch: Launch, settings: Tasks) -> Plan:
     if is_embedded:
         prepare_directory(launch, "data", settings.data)
     verify_unprivileged(launch, "grpc.listen", settings.grpc.listen)
+    size_region(1, 0, SERIES_MAX)
     return Plan(
         service_options("tasks", settings, workers=1, connections=settings.limits.connections),
         LogSettings.of(settings),

@@ -15,6 +15,7 @@ import gevent
 from fastcore_services.common.runtime import background
 
 SPANS = "5m (1-second steps), 1h (10-second steps) or 24h (5-minute steps)"
+_SPAN_SHAPES = {"5m": (1, 300), "1h": (10, 360), "24h": (300, 288)}
 LABELS_MAX = 100  # Maximum number of labels, such as queue names, that get their own series. Each uses about 100 KB.
 
 Sample = TypeVar("Sample")
@@ -27,8 +28,8 @@ missing value.
 class TimeSeries:
     """A ring buffer of the last `length` rows of metric values, recorded every `step` seconds."""
 
-    def __init__(self, step: int, length: int):
-        self.step = step
+    def __init__(self, step: int, length: int, labels_max: int | None = None):
+        self.step, self._labels_max = step, labels_max
         self.times: deque[float] = deque(maxlen=length)
         self.rows: deque[array[float]] = deque(maxlen=length)
         self.labelled: dict[str, deque[array[float]]] = {}
@@ -49,7 +50,7 @@ class TimeSeries:
         for label in self.labelled.keys() - labelled.keys():
             del self.labelled[label]
         for label, row in labelled.items():
-            if label in self.labelled or len(self.labelled) < LABELS_MAX:
+            if label in self.labelled or len(self.labelled) < (self._labels_max or LABELS_MAX):
                 self.labelled.setdefault(label, deque(maxlen=self.times.maxlen)).append(array("f", row))
 
     def to_columns(self, names: Sequence[str], digits: int, label: str | None = None) -> dict[str, Any]:
@@ -75,9 +76,9 @@ class Recorder(ABC, Generic[Sample]):
     time_fraction_max = 0.02
     """The maximum fraction of wall time spent on sampling. If sampling is slow, the interval grows accordingly."""
 
-    def __init__(self, clock: Callable[[], float]):
+    def __init__(self, clock: Callable[[], float], labels_max: int | None = None):
         self._clock = clock
-        self.spans = {"5m": TimeSeries(1, 300), "1h": TimeSeries(10, 360), "24h": TimeSeries(300, 288)}
+        self.spans = {name: TimeSeries(step, length, labels_max) for name, (step, length) in _SPAN_SHAPES.items()}
         self._previous: dict[str, tuple[float, Sample]] = {}
         self._greenlet: gevent.Greenlet[[], None] | None = None
 

@@ -1,6 +1,7 @@
-"""In-memory time series of queue statistics for the web console's charts. They are lost on restart."""
+"""In-memory time series of queue and task statistics for the web console's charts. They are lost on restart."""
 
 import math
+import operator
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from typing import Any
@@ -10,6 +11,7 @@ from msgspec import Struct
 from fastcore.metrics import HistogramValue
 from fastcore_services.common.control.time_series import Recorder, Rows
 from fastcore_services.tasks.autoscaling import DemandEstimator
+from fastcore_services.tasks.store.counters import TASKS_MAX, QueueCounters
 from fastcore_services.tasks.store.interface import JobStore, QueueStats, StoreUnavailableError
 
 
@@ -85,6 +87,32 @@ def _aggregate(rows: list[list[float]]) -> list[float]:
     return [sum(column) for column in columns[:SUMMED_COLUMNS]] + maxima
 
 
+TaskTotals = dict[str, tuple[int, int, int, float]]
+"""By task: the numbers of successful, unsuccessful and timed attempts, and the run time of the last kind."""
+
+
+class TaskHistory(Recorder[TaskTotals]):
+    """The successes and failures per second, and the mean run time in seconds, of each task."""
+
+    def __init__(self, counters: QueueCounters, clock: Callable[[], float]):
+        super().__init__(clock, TASKS_MAX + 1)
+        self._counters = counters
+
+    def sample(self) -> None:
+        totals = {
+            name: (task.attempts["done"], task.attempts["failed"] + task.attempts["lost"], task.timed, task.seconds)
+            for name, task in self._counters.tasks.items()
+        }
+        self._record(self._clock(), totals)
+
+    def _make_rows(self, previous: TaskTotals, current: TaskTotals, seconds: float) -> Rows:
+        rows = {}
+        for name, totals in current.items():
+            done, failed, timed, run_seconds = map(operator.sub, totals, previous.get(name, (0, 0, 0, 0)))
+            rows[name] = [done / seconds, failed / seconds, run_seconds / timed if timed else math.nan]
+        return (), rows
+
+
 class History(Recorder[Sample]):
     """Samples queue statistics about once per second, for the console's charts and for autoscaling recommendations."""
 
@@ -94,9 +122,11 @@ class History(Recorder[Sample]):
         super().__init__(lambda: clock() / 1000)
         self._store, self._demand, self._lock, self._clock_ms = store, demand, lock, clock
         self._last_seen: dict[str, QueueSample] = {}
+        self.tasks = TaskHistory(store.counters, self._clock)
 
     def sample(self) -> None:
         """Read the queue statistics once, and update all time series and the demand estimate."""
+        self.tasks.sample()
         # Skip this sample if the store is unavailable. The /readyz endpoint already reports the outage.
         with suppress(StoreUnavailableError):
             with self._lock:

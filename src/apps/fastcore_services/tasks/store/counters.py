@@ -1,4 +1,4 @@
-"""Per-queue job counters and latency histograms, accumulated since the store was opened."""
+"""Job counters and latency histograms by queue and by task, accumulated since the store was opened."""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -11,8 +11,9 @@ EWMA_WEIGHT = 0.05  # Weight of each new job in the moving average of run time.
 FROM_1_MS_TO_19_HOURS = Layout(sub=1, min_log2=10, max_log2=36)
 
 
-QUEUES_MAX = 250
+QUEUES_MAX, TASKS_MAX = 250, 500
 OTHERS = "(others)"
+ENDS = ("done", "failed", "lost")
 
 
 class Labels:
@@ -40,8 +41,33 @@ class Histograms(dict[str, Histogram]):
         return histogram
 
 
+class TaskCounters:
+    """The attempts of one task's jobs. Times are Unix milliseconds, or 0 if there has been no such attempt."""
+
+    def __init__(self, metrics: Metrics, name: str):
+        self.attempts = dict.fromkeys(ENDS, 0)
+        self.last = dict.fromkeys(ENDS, 0)
+        self.seconds = 0.0
+        """The total run time of the attempts that were reported, and `timed` is their number."""
+        self.timed = 0
+        text = "Attempts that have ended, by task and outcome: done, failed or lost"
+        self._counters = {end: metrics.counter("fastcore_tasks_attempts", text, task=name, outcome=end) for end in ENDS}
+        self._runs = metrics.histogram(
+            "fastcore_tasks_run_seconds", "Job run time by task", layout=FROM_1_MS_TO_19_HOURS, task=name
+        )
+
+    def record(self, end: str, run_ms: float | None, now: int) -> None:
+        self.attempts[end] += 1
+        self.last[end] = now
+        self._counters[end].inc()
+        if run_ms is not None:
+            self.seconds += run_ms / 1000
+            self.timed += 1
+            self._runs.observe(run_ms / 1000)
+
+
 class QueueCounters:
-    """Job counts and latencies by queue name."""
+    """Job counts and latencies by queue name, and the counters of each task."""
 
     def __init__(self) -> None:
         self.pushed: Counter[str] = Counter()
@@ -55,6 +81,9 @@ class QueueCounters:
 
     def use_registry(self, metrics: Metrics) -> None:
         """Record future histogram observations in the registry `metrics`."""
+        self._metrics = metrics
+        self.tasks: dict[str, TaskCounters] = {}
+        """By task name. To bound cardinality, all tasks beyond TASKS_MAX share one entry."""
         self.waits = Histograms(
             metrics,
             self.labels,
@@ -72,13 +101,18 @@ class QueueCounters:
         """Record that a job started after waiting in its queue for `waited` milliseconds."""
         self.waits[queue].observe(waited / 1000)
 
-    def record(self, attempts: Iterable[Attempt]) -> None:
+    def record(self, attempts: Iterable[Attempt], now: int) -> None:
         """Count the attempts that a committed transaction has ended."""
         for job, end, run_ms in attempts:
             queue = job.queue
+            (self.tasks.get(job.jobtype) or self._add_task(job.jobtype)).record(end, run_ms, now)
             (self.done if end == "done" else self.failed if end == "failed" else self.lost)[queue] += 1
             if run_ms is not None:
                 seconds = run_ms / 1000
                 self.runs[queue].observe(seconds)
                 before = self.service_seconds.get(queue, seconds)
                 self.service_seconds[queue] = before + (seconds - before) * EWMA_WEIGHT
+
+    def _add_task(self, name: str) -> TaskCounters:
+        name = name if len(self.tasks) < TASKS_MAX else OTHERS
+        return self.tasks.get(name) or self.tasks.setdefault(name, TaskCounters(self._metrics, name))

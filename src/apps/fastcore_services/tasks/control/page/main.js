@@ -6,12 +6,15 @@ import { jobs } from "./jobs.js";
 import { queue, queues } from "./queues.js";
 import { schedules } from "./schedules.js";
 import { start } from "./shell.js";
+import { task, tasks } from "./tasks.js";
 import { workers } from "./workers.js";
 import { workflow, workflows } from "./workflows.js";
 
 const PAGES = {
   queues: { load: queues },
   queue: { load: queue },
+  tasks: { load: tasks },
+  task: { load: task },
   jobs: { load: jobs, manualRefresh: true },
   finished: { load: finished, manualRefresh: true },
   job: { load: job },
@@ -26,6 +29,7 @@ start("fastcore tasks", PAGES, ({ jobs: counts }, at) => {
   const alive = counts.ready + counts.held_back + counts.scheduled + counts.retries + counts.leased;
   return [
     { to: "queues", name: "Queues", here: at.name.startsWith("queue") },
+    { to: "tasks", name: "Tasks", here: at.name.startsWith("task") },
     { to: "jobs/ready", name: "Jobs", here: at.name.startsWith("job") && !isDead, count: alive },
     { to: "jobs/dead", name: "Dead", here: isDead, count: counts.dead, bad: true },
     { to: "finished", name: "Finished", here: at.name === "finished" },

@@ -347,7 +347,7 @@ class Transaction(Lifecycle[StoredJob]):
         if self.endings:
             memory.history.add(self.endings, now)
         if self.attempts:
-            memory.counters.record(self.attempts)
+            memory.counters.record(self.attempts, now)
         memory.dead += self._dead
         memory.ended.update(self.ended)
         for queue in self._pushed:

@@ -121,7 +121,7 @@ class Committer:
         refused = sum(push.jid in outcome.refused for push in txn.change.pushes) if outcome.refused else 0
         self._job_counts.total += len(txn.change.pushes) - refused - len(txn.change.ends)
         self.ended.update(txn.ended)
-        self.counters.record(txn.attempts)
+        self.counters.record(txn.attempts, txn.now)
         self.history.add(txn.endings, txn.now)
         self._lanes.expect(txn.awaited)
         if txn.awaited or txn.ended:

@@ -350,7 +350,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
                 if self._db.lost_results == lost_results or not self._leases.were_ended_by(txn):
                     cached = {jid: row for jid, row in cached.items() if jid not in conflict.names}
                     continue
-                self.counters.record(txn.attempts)
+                self.counters.record(txn.attempts, txn.now)
             return refused
 
     def disconnect(self, worker: Worker, now: int, graceful: bool = False) -> None:

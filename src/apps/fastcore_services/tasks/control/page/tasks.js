@@ -1,0 +1,68 @@
+// The task list, and the page with one task's charts.
+
+import { get } from "./api.js";
+import { chart, logarithmic } from "./chart.js";
+import { h } from "./dom.js";
+import { duration, moment, number, short } from "./format.js";
+import { withQuery } from "./jobs.js";
+import { spanOf, spans } from "./spans.js";
+import { table } from "./table.js";
+
+const address = (name) => "#/task/" + encodeURIComponent(name);
+
+export async function tasks() {
+  const found = await get(["tasks"]);
+  return () => [
+    h("div", { class: "head" }, h("h1", {}, "Tasks")),
+    found.length === 0
+      ? h("section", { class: "card empty" }, h("h2", {}, "No job has ended yet"))
+      : table(
+          ["Task", "Done", "Failed", "Mean run time", "Last success", "Last failure"],
+          found.map((task) => ({
+            key: task.name,
+            cells: [
+              h("a", { href: address(task.name) }, h("b", {}, task.name)),
+              number(task.done),
+              number(task.failed + task.lost),
+              task.run_seconds === null ? "–" : duration(task.run_seconds),
+              ...[task.last_done_at, task.last_failed_at].map((at) => (at ? moment(at) : "–")),
+            ],
+          })),
+          "number",
+        ),
+    h("p", { class: "soft" }, "These are the attempts that this broker has seen since it started."),
+  ];
+}
+
+export async function task({ about, query }) {
+  const span = spanOf(query);
+  const series = await get(["tasks", about, "statistics"], { span: span.name }).catch(() => null);
+  const axis = { times: series?.at.map(Date.parse), span: span.seconds };
+  const jobs = (page, text) => h("a", { class: "button", href: withQuery(page, { jobtype: about }) }, text);
+  return () => [
+    h("div", { class: "head" }, h("h1", {}, about), spans(address(about), span)),
+    series
+      ? h(
+          "div",
+          { class: "charts" },
+          chart({
+            title: "Attempts per second",
+            ...axis,
+            format: short,
+            lines: [
+              { name: "done", values: series.done, area: true },
+              { name: "failed", values: series.failed },
+            ],
+          }),
+          chart({
+            title: "Mean run time",
+            ...axis,
+            format: duration,
+            scale: logarithmic,
+            lines: [{ name: "running", values: series.run, area: true }],
+          }),
+        )
+      : h("p", { class: "soft" }, "No sample has been recorded for this period yet."),
+    h("div", { class: "buttons" }, jobs("#/jobs/dead", "Dead jobs"), jobs("#/finished", "Finished jobs")),
+  ];
+}
