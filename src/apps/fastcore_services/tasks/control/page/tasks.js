@@ -50,6 +50,7 @@ export async function task({ about, query }) {
             ...axis,
             format: short,
             lines: [
+              { name: "all", values: series.done.map((done, i) => done + series.failed[i]) },
               { name: "done", values: series.done, area: true },
               { name: "failed", values: series.failed },
             ],
