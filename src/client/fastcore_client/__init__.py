@@ -11,6 +11,7 @@ if TYPE_CHECKING:
         AuthenticationError,
         BulkEnqueueError,
         IdInUseError,
+        JobCancelled,
         JobFailedError,
         NotUniqueError,
         RejectedError,
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
         TasksError,
         TooLargeError,
         UnavailableError,
+        WorkerShutdown,
     )
     from fastcore_client.handle import Handle
     from fastcore_client.job import Job
@@ -57,6 +59,7 @@ __all__ = [
     "Handle",
     "IdInUseError",
     "Job",
+    "JobCancelled",
     "JobFailedError",
     "Linear",
     "NotUniqueError",
@@ -72,6 +75,7 @@ __all__ = [
     "TasksError",
     "TooLargeError",
     "UnavailableError",
+    "WorkerShutdown",
     "Workflow",
     "WorkflowHandle",
     "chain",

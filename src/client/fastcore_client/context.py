@@ -5,7 +5,7 @@ import inspect
 import time
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar, Token
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, ClassVar, ParamSpec, TypeVar, cast, overload
 
 from fastcore_client._internal.checkpoints import Steps
 from fastcore_client._internal.durations import Duration, to_seconds
@@ -56,11 +56,14 @@ class Context:
 
     __slots__ = ("_app", "_next_progress", "_reset_token", "_steps", "cancelled", "is_fork", "job", "started")
 
+    stopping: ClassVar[bool] = False
+    """Whether the worker is shutting down. The task gets WorkerShutdown unless it ends within the grace period."""
+
     def __init__(self, app: "App | None", job: ReceivedJob):
         self._app, self.job = app, job
         self.started = time.time() if app is None else app.clock()
         self.cancelled = False
-        """Whether cancellation was requested. The task should then return or raise as soon as it can."""
+        """Whether cancellation was requested. The task gets JobCancelled unless it ends within two seconds."""
         self.is_fork = False
         """Whether this process was forked by the task. It exits when the task returns or raises."""
         self._next_progress = 0.0

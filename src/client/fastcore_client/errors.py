@@ -105,11 +105,27 @@ class StepError(Exception):
 class SoftTimeLimitError(Exception):
     """Raised inside a task when its `timeout` expires.
 
-    The task then has the worker's `--cleanup-timeout` to clean up before its process is killed. In the asyncio pool,
-    the task is cancelled instead.
+    The task then has the worker's `--cleanup-timeout` to clean up before its process is killed. An `async def` task is
+    cancelled instead.
     """
 
     def __init__(self) -> None:
         super().__init__("the job exceeded its timeout")
 
     __reduce__ = reduce_exception
+
+
+class JobCancelled(BaseException):
+    """Raised inside a task that is still running a few seconds after its job was cancelled.
+
+    Like KeyboardInterrupt, it is not caught by `except Exception`. The task then has the worker's `--cleanup-timeout`
+    to clean up before its process is killed. An `async def` task is cancelled instead.
+    """
+
+
+class WorkerShutdown(BaseException):
+    """Raised inside a task shortly before the worker's `--grace` ends. The job is requeued without using up a retry.
+
+    Like KeyboardInterrupt, it is not caught by `except Exception`. An `async def` task is cancelled instead. A task
+    that sees `current().stopping` may raise it itself.
+    """

@@ -149,6 +149,40 @@ def until_cancelled() -> None:
     note("cancelled")
 
 
+@app.task(track=True, retry=0)
+def hold_lock(file: str, pause: float = 0.05) -> None:
+    """Work forever under a lock, and catch all errors. If the lock is held, return. A redelivery does no work."""
+    if (lock := Path(file)).exists():
+        return
+    lock.touch()
+    try:
+        note("locked", current().attempt, current().redelivered)
+        while not current().redelivered:
+            with contextlib.suppress(Exception):
+                time.sleep(pause)
+    finally:
+        lock.unlink()
+        note("unlocked", type(sys.exception()).__name__, current().cancelled, current().stopping)
+
+
+@app.task(track=True, retry=0)
+async def sleep_async() -> None:
+    note("sleeps")
+    try:
+        await asyncio.sleep(300)
+    finally:
+        await asyncio.sleep(0)
+        note("wakes")
+
+
+@app.task(track=True)
+def ignore_everything() -> None:
+    note("ignores everything")
+    while True:
+        with contextlib.suppress(BaseException):
+            time.sleep(300)
+
+
 @app.task
 def signals() -> None:
     """Record whether a subprocess has the default SIGTERM handler."""

@@ -12,6 +12,8 @@ from tests.support.processes import children, command_line
 from tests.support.waiting import SECONDS, eventually
 
 APP = "tests.tasks.support.worker_jobs:app"
+NON_LINUX = Path(__file__).with_name("non_linux")
+"""On PYTHONPATH, this directory hides the parts of the standard library that macOS or Windows lacks."""
 
 
 class WorkerProcess:
@@ -24,7 +26,7 @@ class WorkerProcess:
             [
                 sys.executable,
                 "-c",
-                f"{before}; import fastcore_services.cli.main, sys; sys.exit(fastcore_services.cli.main.main())",
+                f"{before}; import fastcore_client.__main__, sys; sys.exit(fastcore_client.__main__.main())",
                 "worker",
                 app,
                 *flags,

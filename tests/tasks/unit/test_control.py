@@ -177,8 +177,8 @@ def test_http_status_of_retry_kill_cancel_and_delete_depends_on_the_job_state(ap
     assert jids(api, "/jobs?state=dead") == ["waits"]
     assert status("DELETE", "/jobs/waits") == 204
     assert status("POST", "/jobs/dead/cancel") == 200
-    assert [status("POST", f"/jobs/runs/{action}") for action in ("retry", "kill", "cancel")] == [409, 409, 202]
-    assert status("DELETE", "/jobs/runs") == 409
+    assert [status("POST", f"/jobs/runs/{action}") for action in ("retry", "kill", "cancel")] == [409, 202, 202]
+    assert status("DELETE", "/jobs/runs") == 202
     assert api.store.beat(api.store.workers.by_wid["w"], NOW) == ["runs"]
     assert {status("POST", f"/jobs/none/{action}") for action in ("retry", "kill", "cancel")} == {404}
     assert status("DELETE", "/jobs/none") == 404

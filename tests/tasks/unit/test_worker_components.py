@@ -23,6 +23,7 @@ from fastcore_client._worker.autoscaler import ScaleReply
 from fastcore_client._worker.command import settings
 from fastcore_client._worker.cpus import usable_cpus
 from fastcore_client._worker.crash_report import Tail, describe_exit
+from fastcore_client._worker.escalation import Escalation, Shutdown, Step
 from fastcore_client._worker.heartbeat import Heartbeat, Report
 from fastcore_client._worker.job_table import CAPACITY, END, FREE, QUEUED, RUNNING, JobPipe, JobTable
 from fastcore_client._worker.prefetch import WINDOW_SECONDS_MAX, WINDOW_SECONDS_MIN, Prefetch
@@ -46,7 +47,9 @@ class TestFlags:
     def test_queues_configured_for_threads_or_asyncio_get_their_own_worker_processes(self) -> None:
         args = ["--queue", "urgent", "--queue", "default", "--queue", "mail,post=threads:16", "--queue", "web=asyncio"]
         assert read("--concurrency", "3", *args).groups == (
-            GroupConfig(queues=("urgent", "default"), pool="processes", min_children=3, max_children=3),
+            GroupConfig(
+                queues=("urgent", "default"), excluded_queues=("mail", "post", "web"), min_children=3, max_children=3
+            ),
             GroupConfig(queues=("mail", "post"), pool="threads", slots=16),
             GroupConfig(queues=("web",), pool="asyncio", slots=100),
         )
@@ -199,6 +202,33 @@ class TestJobTable:
         assert pipe.take() == [END, END], "the sentinels must remain for the slots"
 
 
+@pytest.mark.parametrize(
+    ("deadline", "cancelled", "grace", "expected"),
+    [
+        (5, [], None, {5: "RAISE SoftTimeLimitError", 15: "DUMP_STACKS", 16: "KILL"}),
+        (99, ["j"], None, {0: "NOTIFY", 2: "RAISE JobCancelled", 12: "DUMP_STACKS", 13: "KILL"}),
+        (1, ["j"], None, {0: "NOTIFY", 1: "RAISE JobCancelled", 11: "DUMP_STACKS", 12: "KILL"}),
+        (99, ["other"], 25, {20: "RAISE WorkerShutdown"}),
+        (99, [], 2, {1: "RAISE WorkerShutdown"}),
+    ],
+)
+def test_escalation_takes_each_step_once_and_spares_the_next_job(
+    deadline: float, cancelled: list[str], grace: float | None, expected: dict[int, str]
+) -> None:
+    table, shutdown, taken = JobTable(), Shutdown(), {}
+    escalation = Escalation(table, 10, shutdown)
+    table.write(0, "j", 1, "t")
+    table.deadlines[0], table.states[0] = deadline, RUNNING
+    if grace is not None:
+        shutdown.request(0, grace, "SIGTERM")
+    for now in range(30):
+        for step, _, error in escalation.poll(now, cancelled):
+            taken[now] = f"RAISE {error.__name__}" if step is Step.RAISE else step.name
+    assert taken == expected and table.interruption(0) is error
+    table.deadlines[0] = 100
+    assert table.interruption(0) is None
+
+
 class TestCrashReport:
     def test_output_tail_keeps_last_50_lines_and_truncates_long_ones(self) -> None:
         tail = Tail()
@@ -247,11 +277,11 @@ def test_file_watcher_detects_file_deleted_during_a_scan(tmp_path: Path, monkeyp
 def test_sighup_during_shutdown_does_not_shorten_the_grace_period() -> None:
     supervisor = Supervisor(read(), children_max=1)
     with supervisor._selector, contextlib.closing(supervisor._guardian):
-        supervisor._stop(60.0)
-        deadline = supervisor._kill_at
+        supervisor._stop("SIGTERM")
+        deadline = supervisor._shutdown.kill_at
         supervisor._signals.append(signal.SIGHUP)
         supervisor._handle_signals()
-        assert supervisor._kill_at == deadline
+        assert supervisor._shutdown.kill_at == deadline
 
 
 def test_many_crash_reports_neither_get_lost_nor_displace_the_start_message() -> None:

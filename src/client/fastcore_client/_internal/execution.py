@@ -20,7 +20,7 @@ from fastcore_client._internal.middleware import RunMiddleware, apply_middleware
 from fastcore_client._internal.tracing import job_span
 from fastcore_client._internal.values import to_json
 from fastcore_client.context import Context, Discard, Retry, Snooze
-from fastcore_client.errors import SerializationError, StepError
+from fastcore_client.errors import JobCancelled, SerializationError, StepError, WorkerShutdown
 from fastcore_client.job import DEAD_LETTER_TASK
 from fastcore_client.outcome import Done, Failed, Outcome, Released
 from fastcore_client.received_job import ReceivedJob
@@ -235,6 +235,8 @@ def outcome_from_error(job: ReceivedJob, error: BaseException) -> Outcome:
     """Return the outcome of a task that raised `error`."""
     if isinstance(error, Snooze):
         return Released(job.jid, job.token, error.seconds)
+    if isinstance(error, JobCancelled | WorkerShutdown):  # The broker does not requeue a job that was cancelled.
+        return Released(job.jid, job.token, interrupted=True)
     if isinstance(error, _UnserializableResultError):
         return Failed(job.jid, job.token, "SerializationError", _sanitize(str(error), MESSAGE_MAX), final=True)
     retry_in = error.in_ if isinstance(error, Retry) else None

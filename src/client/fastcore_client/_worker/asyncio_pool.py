@@ -10,11 +10,11 @@ from fastcore_client._internal import eventloop
 from fastcore_client._internal.execution import execute_async, fail_async, is_async
 from fastcore_client._worker.inflight import InFlightJobs
 from fastcore_client._worker.job_table import END
-from fastcore_client._worker.messages import TIMEOUT_SIGNAL
-from fastcore_client._worker.thread_pools import OutcomeCallback, Pool, ThreadSlot
+from fastcore_client._worker.messages import INTERRUPT_SIGNAL
+from fastcore_client._worker.slots import OutcomeCallback, ThreadSlot
+from fastcore_client._worker.thread_pools import Pool
 from fastcore_client.app import App
 from fastcore_client.context import Context
-from fastcore_client.errors import SoftTimeLimitError
 from fastcore_client.outcome import Outcome
 from fastcore_client.received_job import ReceivedJob
 
@@ -29,7 +29,7 @@ class AsyncioPool(Pool):
         self._executor = ThreadPoolExecutor(inflight.slots, thread_name_prefix="slot")
         self._loop = eventloop.get_loop()
         self._interrupted: set[int] = set()
-        """Table indexes of the `async def` jobs that have been cancelled because they timed out."""
+        """Table indexes of the `async def` jobs that have been cancelled in order to interrupt them."""
         self._busy_slots = 0
         """Jobs whose done callback has yet to run. A late callback would stop the loop again, during its cleanup."""
         self._is_waiting = self._is_stopping = False
@@ -43,7 +43,7 @@ class AsyncioPool(Pool):
             yield
 
     def run(self) -> None:
-        self._loop.add_signal_handler(TIMEOUT_SIGNAL, self._interrupt)
+        self._loop.add_signal_handler(INTERRUPT_SIGNAL, self._interrupt)
         self._loop.call_soon(self._dispatch)
         with self._executor:
             eventloop.run_until(self._loop, lambda: self._is_stopping and not self._busy_slots)
@@ -52,7 +52,7 @@ class AsyncioPool(Pool):
         for index, task in self._running.items():
             if index in self._in_threads:
                 self._in_threads[index].interrupt()
-            elif index not in self._interrupted and self._inflight.has_timed_out(index):
+            elif index not in self._interrupted and self._inflight.table.interruption(index):
                 self._interrupted.add(index)
                 task.cancel()
 
@@ -92,8 +92,8 @@ class AsyncioPool(Pool):
         try:
             outcome = await (execute_async(self._app, job) if is_async(self._app, job) else self._in_thread(index, job))
         except BaseException as error:
-            if isinstance(error, asyncio.CancelledError) and self._inflight.has_timed_out(index):
-                error = SoftTimeLimitError().with_traceback(error.__traceback__)
+            if isinstance(error, asyncio.CancelledError) and (cause := self._inflight.table.interruption(index)):
+                error = cause().with_traceback(error.__traceback__)
             with Context(self._app, job) as context:
                 outcome = await fail_async(self._app, context, error)
         del self._running[index]

@@ -11,7 +11,6 @@ from fastcore_client.client import Client
 from fastcore_client.commands import from_json
 from fastcore_client.context import active_contexts
 from fastcore_client.errors import TasksError
-from fastcore_client.received_job import ReceivedJob
 
 WAIT_SECONDS = 20.0  # Timeout of the long poll.
 RECHECK_SECONDS = 0.05  # Interval between requests while a cancelled job has been fetched but is not running.
@@ -21,13 +20,13 @@ RETRY_SECONDS = 2.0
 class Cancellations:
     def __init__(self, client: Client, inflight: InFlightJobs):
         self._client, self._inflight = client, inflight
-        self.latest: ReceivedJob | None = None
-        """The job that was most recently cancelled while it was running."""
+        self.marked: set[str] = set()
+        """The ids of the running jobs that have been told. The caller removes those that have ended."""
 
     def mark(self, jid: str) -> bool:
         """Tell a job that it was cancelled. Return False if it is not running in this process."""
         if (context := active_contexts.get(jid)) is not None:
-            self.latest = context.job
+            self.marked.add(jid)
             context.cancelled = True
         return context is not None
 

@@ -3,32 +3,23 @@
 import faulthandler
 import importlib
 import io
-import logging
 import os
 import socket
 import sys
 from typing import cast
 
 import msgspec
+from msgspec.structs import replace
 
 from fastcore_client._internal import sentry
-from fastcore_client._internal.django_project import is_django_project
-from fastcore_client._internal.failures import log_final_failure
-from fastcore_client._internal.middleware import RunMiddleware
-from fastcore_client._internal.schedules import build_manifest
-from fastcore_client._internal.tracing import traceparent
-from fastcore_client._internal.values import to_json
-from fastcore_client._shared import logformat, trace_log
-from fastcore_client._shared.auto_instrumentation import instrument_if_requested
-from fastcore_client._worker import messages, process_tree, signals
-from fastcore_client._worker.cancellation import Cancellations
+from fastcore_client._internal.forks import exit_process
+from fastcore_client._worker import messages, process_tree, signals, slots
 from fastcore_client._worker.critical_thread import critical_thread
-from fastcore_client._worker.fetcher import Fetcher
-from fastcore_client._worker.inflight import InFlightJobs
 from fastcore_client._worker.isolation import Suspects, read_suspect
+from fastcore_client._worker.job_table import INTERRUPTED, JobPipe, JobTable
+from fastcore_client._worker.loading import load
 from fastcore_client._worker.messages import (
     DUMP_STACKS_SIGNAL,
-    EXIT_LOAD_FAILED,
     PART_CHARACTERS,
     Cancelled,
     ChildConfig,
@@ -39,16 +30,12 @@ from fastcore_client._worker.messages import (
     Start,
     Stop,
 )
-from fastcore_client._worker.prefetch import Prefetch
-from fastcore_client._worker.reporter import Reporter
+from fastcore_client._worker.runner import Runner
 from fastcore_client._worker.thread_pools import Pool
 from fastcore_client.app import App
 from fastcore_client.client import Client
-from fastcore_client.context import running
-from fastcore_client.outcome import Failed, Outcome, Released
-from fastcore_client.received_job import ReceivedJob
-
-log = logging.getLogger("fastcore.tasks.worker")
+from fastcore_client.context import Context
+from fastcore_client.outcome import Outcome, Released
 
 POOLS = {
     "processes": ("thread_pools", "MainThreadPool"),
@@ -64,43 +51,18 @@ def main() -> None:
     config = msgspec.json.decode(sys.argv[1], type=ChildConfig)
     signals.stop_with_parent(config.supervisor)
     # Dump the stacks of all threads only for the pools that run jobs on several threads.
-    all_threads = config.pool in ("threads", "asyncio")
+    all_threads = config.group.pool in ("threads", "asyncio")
     faulthandler.enable(all_threads=all_threads)
     faulthandler.register(DUMP_STACKS_SIGNAL, all_threads=all_threads)
     for stream in (sys.stdout, sys.stderr):
         cast(io.TextIOWrapper, stream).reconfigure(line_buffering=True, write_through=False)
     signals.install((config.control, config.table, *config.pipe))
-    module, name = POOLS[config.pool]
+    module, name = POOLS[config.group.pool]
     pool_class: type[Pool] = getattr(importlib.import_module(f"fastcore_client._worker.{module}"), name)
     os.register_at_fork(after_in_child=pool_class.after_fork)
-    # The format is set again after the import, because importing the application may change it.
-    logformat.set_format(config.log_format)
-    try:
-        instrument_if_requested(serves_requests=False)
-        app = App.load(config.app)
-        manifest = to_json(build_manifest(app)).decode()
-        broker = select_brokers(app, os.environ.get(messages.BROKER_VARIABLE))
-    except Exception:
-        logformat.set_format(config.log_format)
-        # Write directly to standard error, because the partly imported application may have disabled this logger.
-        record = log.makeRecord(log.name, logging.ERROR, "", 0, "cannot load %s", (config.app,), sys.exc_info())
-        print(logformat.FORMATTER.format(record), file=sys.stderr)
-        sys.exit(EXIT_LOAD_FAILED)
-    logformat.FORMATTER.context = _job_log_fields
-    logformat.set_format(config.log_format)
-    if logformat.has_root_handler():  # The application's own logging configuration takes precedence.
-        trace_log.add_handler_if_requested()
-    else:
-        logformat.configure(config.log_level, config.log_format)
-    if is_django_project():
-        _prepare_django(app, config)
-    for hook in app.hooks.loaded:
-        hook()
-    if not app.tasks:
-        log.warning("%s has no tasks, so its jobs will fail; import the modules that define them", config.app)
-    if not config.queues and (unknown := set(config.weights or ()) - set(app.queues)):
-        log.error("--weight names the queue %r, which no task uses; correct it or list it with --queue", min(unknown))
-        sys.exit(EXIT_LOAD_FAILED)
+    app, broker, manifest = load(
+        replace(config.settings, broker=os.environ.get(messages.BROKER_VARIABLE)), config.group
+    )
     with pool_class.prepare_process():
         if not app.hooks.run_start():
             sentry.flush()
@@ -111,110 +73,71 @@ def main() -> None:
     app.close()
 
 
-def _prepare_django(app: App, config: ChildConfig) -> None:
-    from fastcore_client._worker.django_connections import ConnectionCleanup
-    from fastcore_client._worker.django_locale import restore_locale
-
-    app.run_middleware.insert(0, RunMiddleware(restore_locale))
-    ConnectionCleanup(reuses_threads=config.pool != "greenlets").install(app)
-    # Unless LOGGING sets disable_existing_loggers to False, it disables the loggers that the worker has created.
-    for name, logger in list(logging.root.manager.loggerDict.items()):
-        if name.startswith("fastcore.") and isinstance(logger, logging.Logger):
-            logger.disabled = False
-
-
-def _job_log_fields() -> dict[str, object]:
-    if (context := running()) is None:
-        return {}
-    return {"job_id": context.job.jid, "trace_id": logformat.parse_trace_id(traceparent())}
-
-
-def select_brokers(app: App, urls: str | None) -> Client:
-    """Return the App's broker client. If `urls` is given, first replace it with a client for those brokers.
-
-    Raises ValueError if a URL is invalid or the App does not use a network broker.
-    """
-    if not isinstance(app.broker, Client):
-        raise ValueError("the App's broker must be a network client to run a worker, not an in-process test broker")
-    if urls:
-        app.close()
-        app.broker = Client(urls, timeout=app.broker.timeout, tls=app.broker.tls)
-    return app.broker
-
-
 class Child:
     def __init__(self, config: ChildConfig, app: App, broker: Client, pool_class: type[Pool], manifest: str):
         self._config, self._tag = config, os.environ[process_tree.TAG_VARIABLE]
         self._suspect = None if config.suspect is None else read_suspect(config.suspect)
-        self._app = app
         self._control = socket.socket(fileno=config.control)
-        self._inflight = inflight = InFlightJobs(config.table, config.pipe, config.slots, self._wake_fetcher)
-        signals.close_in_forks([inflight.pipe.fd])
-        prefetch = Prefetch(config.slots)
-        brokers, hello = broker.addresses, {"beat_timeout": config.timeout, "pid": config.owner or os.getpid()}
+        settings, brokers = config.settings, broker.addresses
+        hello = {"beat_timeout": settings.heartbeat_timeout, "pid": config.owner or os.getpid()}
         wid = app.hooks.worker_id(config.wid) if config.suspect is None else config.wid
-        self._cancellations = Cancellations(Client(brokers, wid=wid, hello=hello), inflight)
-        queues = config.queues or _default_queues(app, config.excluded_queues)
-        self._reporter = Reporter(Client(brokers, wid=wid, hello=hello), inflight, prefetch, self._wake_fetcher)
-        self._fetcher = Fetcher(
-            brokers,
-            wid,
-            hello,
-            queues,
-            config.weights,
-            inflight,
-            prefetch,
-            self._reject,
-            config.max_jobs,
-            self._on_max_jobs,
+        table, pipe = JobTable(config.table), JobPipe(*config.pipe)
+        signals.close_in_forks([pipe.fd])
+        self._runner = runner = Runner(
+            app, broker, config.group, wid, hello, table, pipe, settings.max_jobs, self._on_max_jobs
         )
-        if config.slots > 1:
-            self._fetcher.divert = Suspects(inflight, self._control, self._reporter).divert
-        self._pool = pool_class(app, inflight, self._on_outcome)
-        self._prefetch = prefetch
+        self._inflight = runner.inflight
+        if config.group.slots > 1:
+            runner.fetcher.divert = Suspects(runner.inflight, self._control, runner.reporter).divert
+        self._pool = pool_class(app, runner.inflight, self._on_outcome)
         addresses = [
             (address.host, address.port, address.path, address.password, address.tls is not None) for address in brokers
         ]
         for start in range(0, len(manifest), PART_CHARACTERS):
             messages.send(self._control, ManifestPart(manifest[start : start + PART_CHARACTERS]))
-        messages.send(self._control, Ready(wid, addresses, queues))
+        messages.send(self._control, Ready(wid, addresses, runner.queues))
 
     def run(self) -> None:
         """Run jobs until the pool stops and all outcomes are reported."""
         critical_thread(self._listen, "listener").start()
         self._pool.run()
-        self._reporter.finish()
+        self._runner.reporter.finish()
 
     def _on_outcome(self, index: int, outcome: Outcome, seconds: float) -> None:
-        if signals.is_fork:
-            signals.exit_if_fork()
-        inflight = self._inflight
-        if inflight.slots == 1 and (
-            inflight.has_timed_out(index) or inflight.jobs[index] is self._cancellations.latest
-        ):
-            self._kill_subprocesses()
-        self._prefetch.record_run_time(seconds)
-        self._reporter.put(index, outcome, seconds)
+        if slots.is_fork:  # Middleware has forked.
+            exit_process(None)
+        runner, table = self._runner, self._inflight.table
+        if Context.stopping and isinstance(outcome, Released) and outcome.interrupted:
+            table.states[index] = INTERRUPTED
+            return
+        if table.interruption(index) or outcome.jid in runner.cancellations.marked:
+            self._kill_subprocesses(seconds)
+        runner.report(index, outcome, seconds)
 
-    def _kill_subprocesses(self) -> None:
-        """Kill all subprocesses. If there were any, make way for a new process, because later jobs may need them."""
-        process = process_tree.find(os.getpid())
-        if process is not None and process_tree.has_subprocesses(process, self._tag):
-            if self._suspect is None:
-                messages.send(self._control, Retiring("the subprocesses of an interrupted job were killed"))
-                self._stop()
-            process_tree.kill_tree([process], self._tag, process.started, spare=process.pid)
+    def _kill_subprocesses(self, seconds: float) -> None:
+        """Kill the subprocesses of the job that this thread has run for `seconds`, as far as they can be identified.
 
-    def _wake_fetcher(self) -> None:
-        self._fetcher.wake()
+        If there were any, make way for a new process, because later jobs may need them.
+        """
+        if (own := process_tree.find(os.getpid())) is None:
+            return
+        if self._inflight.slots == 1:
+            roots, tag = [own] if process_tree.has_subprocesses(own, self._tag) else [], self._tag
+        elif self._config.group.pool == "threads":
+            roots, tag = process_tree.children_of_thread(seconds), None
+        else:
+            return
+        if roots:
+            self._retire("the subprocesses of an interrupted job were killed")
+            process_tree.kill_tree(roots, tag, own.started, spare=own.pid)
 
-    def _reject(self, job: ReceivedJob, reason: str) -> None:
-        failed = Failed(job.jid, job.token, "Unreadable", reason, final=True)
-        log_final_failure(job, failed)
-        self._reporter.put(self._inflight.hold(job), failed, 0.0)
+    def _retire(self, reason: str) -> None:
+        if self._suspect is None:
+            self._runner.stop()
+            messages.send(self._control, Retiring(reason))
 
     def _on_max_jobs(self) -> None:
-        messages.send(self._control, Retiring(f"reached the limit of {self._config.max_jobs} jobs"))
+        messages.send(self._control, Retiring(f"reached the limit of {self._config.settings.max_jobs} jobs"))
         self._inflight.finish()
 
     def _listen(self) -> None:
@@ -228,35 +151,19 @@ class Child:
                     if has_crash_events:  # The retried job may kill this process too.
                         sentry.flush()
                     self._start()
-                case Stop():
-                    self._stop()
+                case Stop(is_shutdown):
+                    Context.stopping = is_shutdown
+                    self._runner.stop()
                 case Cancelled(cancelled):
-                    self._cancellations.mark(cancelled)
+                    self._runner.cancellations.mark(cancelled)
 
     def _start(self) -> None:
-        critical_thread(self._cancellations.watch, "cancellations").start()
+        critical_thread(self._runner.cancellations.watch, "cancellations").start()
         if self._suspect is not None:
             self._inflight.enqueue([self._suspect], SUSPECT_START_SECONDS)
             self._inflight.finish()
             return
-        self._fetcher.start()
-
-    def _stop(self) -> None:
-        """Stop fetching jobs, and return those that were fetched but have not started to the broker's queue.
-
-        Any job that is missed here is requeued when the supervisor reports this process's exit.
-        """
-        self._fetcher.stop()
-        for index in self._inflight.pipe.reclaim():
-            job = self._inflight.jobs[index]
-            assert job is not None
-            self._reporter.put(index, Released(job.jid, job.token), 0.0)
-        self._inflight.finish()
-
-
-def _default_queues(app: App, excluded_queues: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the App's queues, except those that are assigned to other process groups."""
-    return tuple(queue for queue in app.queues if queue not in excluded_queues) or ("default",)
+        self._runner.fetcher.start()
 
 
 if __name__ == "__main__":

@@ -10,15 +10,16 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Sequence
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from fastcore_client._internal.address import Brokers
 from fastcore_client._internal.masking import mask_secrets
 from fastcore_client._shared import logformat
 from fastcore_client._worker import crash_report, messages, process_tree
+from fastcore_client._worker.escalation import Escalation, Shutdown, Step
 from fastcore_client._worker.heartbeat import Heartbeat, Report
 from fastcore_client._worker.isolation import REQUEUE_SECONDS
 from fastcore_client._worker.job_table import (
@@ -26,6 +27,7 @@ from fastcore_client._worker.job_table import (
     DONE,
     FETCHED,
     FREE,
+    INTERRUPTED,
     ISOLATED,
     OVERDUE,
     RUNNING,
@@ -33,9 +35,18 @@ from fastcore_client._worker.job_table import (
     JobPipe,
     JobTable,
 )
-from fastcore_client._worker.messages import DUMP_STACKS_SIGNAL, TIMEOUT_SIGNAL, ChildConfig, Crash, Start, Stop
+from fastcore_client._worker.messages import (
+    DUMP_STACKS_SIGNAL,
+    INTERRUPT_SIGNAL,
+    Cancelled,
+    ChildConfig,
+    Crash,
+    Start,
+    Stop,
+)
 from fastcore_client._worker.output import Relay, outputs
 from fastcore_client._worker.settings import GroupConfig, Settings
+from fastcore_client.errors import JobCancelled, WorkerShutdown
 from fastcore_client.outcome import Done, Failed, Released
 
 log = logging.getLogger("fastcore.tasks.worker")
@@ -43,7 +54,6 @@ log = logging.getLogger("fastcore.tasks.worker")
 CRASH_CHARACTERS = 4096  # Limit of the standard error in a Crash message, which must fit into one packet.
 STUCK_SECONDS = 60.0  # A child is stuck if it neither runs nor fetches a job for this long.
 MODULE = "fastcore_client._worker.child"
-STACK_SECONDS = 0.2  # Time for a child to dump its stacks before it is killed.
 
 
 class ExitCause(Struct, frozen=True):
@@ -112,14 +122,9 @@ def _watch_exit(pid: int) -> int:
 
 
 class ChildHandle:
-    """The supervisor's handle for starting, monitoring and stopping one child process.
+    """The supervisor's handle for starting, monitoring and stopping one child process."""
 
-    `excluded_queues` lists queues that other children serve. This child skips them unless its group names them.
-    """
-
-    def __init__(
-        self, settings: Settings, group: GroupConfig, excluded_queues: Sequence[str], isolation: Isolation | None = None
-    ):
+    def __init__(self, settings: Settings, group: GroupConfig, shutdown: Shutdown, isolation: Isolation | None = None):
         self.group, self.isolation = group, isolation
         self.wid: str = (
             isolation.owner.wid if isolation else f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
@@ -141,19 +146,17 @@ class ChildHandle:
         self.tail = crash_report.Tail()
         self.stdout, self.stderr = self.relays = [Relay(output) for output in outputs()]
         self._cleanup, self._timeout = settings.cleanup_timeout, settings.heartbeat_timeout
-        self._timed_out: dict[int, int] = {}
-        """The jobs for which a timeout signal was already sent, as {job table index: fencing token of that attempt}."""
-        self._dumped_token = 0
         self._oom_kills = crash_report.oom_kills()
-        self._start(settings, excluded_queues)
+        self._start(settings)
+        self._escalation = Escalation(self.table, settings.cleanup_timeout, shutdown)
         self.pid: int = self._process.pid
         self.process = process_tree.find(self.pid) or process_tree.Process(self.pid, 0)
         if isolation is not None:
             self.retire_reason = "it has run its isolated job"
             assert isolation.owner.heartbeat is not None
-            isolation.owner.heartbeat.controls[self.control] = isolation.job.jid
+            isolation.owner.heartbeat.processes[self.pid] = isolation.job.jid
 
-    def _start(self, settings: Settings, excluded_queues: Sequence[str]) -> None:
+    def _start(self, settings: Settings) -> None:
         group, isolation = self.group, self.isolation
         self.control, child_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.control.setblocking(False)
@@ -161,23 +164,15 @@ class ChildHandle:
         read, self._write = os.pipe()
         fds = child_socket.fileno(), memory, read, self._write, *([isolation.json] if isolation else [])
         config = ChildConfig(
-            app=settings.app,
+            settings=replace(settings, broker=None, log_format=logformat.resolve_format(settings.log_format)),
+            group=replace(group, slots=1) if isolation else group,
             wid=self.wid,
-            timeout=settings.heartbeat_timeout,
-            queues=group.queues,
-            excluded_queues=tuple(excluded_queues),
-            weights=group.weights,
-            pool=group.pool,
-            slots=1 if isolation else group.slots,
-            max_jobs=settings.max_jobs,
             control=fds[0],
             table=memory,
             pipe=(read, self._write),
             supervisor=os.getpid(),
             suspect=isolation.json if isolation else None,
             owner=isolation.owner.pid if isolation else None,
-            log_level=settings.log_level,
-            log_format=logformat.resolve_format(settings.log_format),
         )
         # gevent must patch the standard library before anything is imported.
         patched = ["gevent.monkey", "--module"] if group.pool == "greenlets" else []
@@ -225,18 +220,18 @@ class ChildHandle:
         self.heartbeat = Heartbeat(
             brokers, wid, self.pid, self._timeout, lambda: crash_report.resident_bytes(self.pid) // 1024
         )
-        self.heartbeat.controls[self.control] = None
+        self.heartbeat.processes[self.pid] = None
         return self.heartbeat
 
-    def stop(self) -> None:
+    def stop(self, is_shutdown: bool = False) -> None:
         """Request a graceful stop: the child exits after its running jobs finish."""
         if not self.stop_requested:
             self.stop_requested = True
             self._busy_at = time.monotonic()  # The time for the stop hooks starts now, however long the child was idle.
-            if self.is_active:
-                messages.send(self.control, Stop())
-            else:
-                self.kill(STOPPED)  # Killing the child process is safe, because it has not fetched any jobs yet.
+        if self.is_active:
+            messages.send(self.control, Stop(is_shutdown))
+        else:
+            self.kill(STOPPED)  # Killing the child process is safe, because it has not started any jobs yet.
 
     def kill(self, cause: ExitCause) -> None:
         if self.killed is None:
@@ -265,7 +260,7 @@ class ChildHandle:
         """Run the periodic checks on the child process at monotonic time `now`.
 
         Lets it start fetching after its first successful heartbeat, requeues fetched jobs that have waited too long to
-        start, and enforces job timeouts.
+        start, and ends jobs that must end.
         """
         if self.killed is not None or self.heartbeat is None:
             return
@@ -275,12 +270,11 @@ class ChildHandle:
             messages.send(self.control, Start())
         if self.table.times[OVERDUE] < now and (indexes := self._pipe.reclaim()):
             self.release(indexes)
-        if self.table.count(ISOLATED):  # These may occupy all slots, so that the child does not fetch.
+        # Isolated jobs may occupy all slots, so that the child does not fetch.
+        if self.table.count(ISOLATED) or self.table.count(RUNNING):
             self._busy_at = now
-        for index in self.table.indexes(RUNNING):
-            self._busy_at = now
-            if now >= self.table.deadlines[index]:
-                self._enforce_timeout(self.table.read(index), now - self.table.deadlines[index], self.heartbeat)
+        for step, job, error in self._escalation.poll(now, self.heartbeat.cancelled):
+            self._escalate(step, job, error, self.heartbeat)
 
     def release(self, indexes: list[int], delay: float = 0.0) -> None:
         """Return the fetched but unstarted jobs at the job table `indexes` to the broker, so that other workers run
@@ -292,18 +286,21 @@ class ChildHandle:
         for index in indexes:
             self.table.states[index] = FREE
 
-    def _enforce_timeout(self, job: Entry, seconds: float, heartbeat: Heartbeat) -> None:
-        """Handle a job that is `seconds` past its deadline: signal the child, then dump its stacks, then kill it."""
-        if self._timed_out.get(job.table_index) != job.token:
-            self._timed_out[job.table_index] = job.token
-            heartbeat.extend_lease(job.jid, self._cleanup)
-            os.kill(self.pid, TIMEOUT_SIGNAL)
-        elif seconds >= self._cleanup + STACK_SECONDS:
+    def _escalate(self, step: Step, job: Entry, error: type[BaseException], heartbeat: Heartbeat) -> None:
+        if step is Step.NOTIFY:
+            messages.send(self.control, Cancelled(job.jid))
+        elif step is Step.RAISE:
+            if error is not WorkerShutdown:
+                heartbeat.extend_lease(job.jid, self._cleanup)
+            os.kill(self.pid, INTERRUPT_SIGNAL)
+        elif step is Step.DUMP_STACKS:
+            os.kill(self.pid, DUMP_STACKS_SIGNAL)
+        elif error is JobCancelled:
+            reason = f"job was still running {self._cleanup:g} s after its cancellation"
+            self.kill(ExitCause("Cancelled", reason, culprit=job.table_index, fails_jobs=False))
+        else:
             reason = f"job was still running {self._cleanup:g} s after its timeout"
             self.kill(ExitCause("HardTimeLimit", reason, culprit=job.table_index))
-        elif seconds >= self._cleanup and self._dumped_token != job.token:
-            self._dumped_token = job.token
-            os.kill(self.pid, DUMP_STACKS_SIGNAL)
 
     # --- exit ---
 
@@ -318,8 +315,8 @@ class ChildHandle:
             kills = crash_report.oom_kills() - self._oom_kills
             cause = ExitCause(*crash_report.describe_exit(self._process.returncode, usage.ru_maxrss, kills), crash=True)
         if (heartbeat := (self.isolation.owner if self.isolation else self).heartbeat) is not None:
-            del heartbeat.controls[self.control]
-            heartbeat.report(self._final_report(cause, running, list(heartbeat.controls.values())))
+            del heartbeat.processes[self.pid]
+            heartbeat.report(self._final_report(cause, running, list(heartbeat.processes.values())))
         if self.isolation is not None:
             self.isolation.owner.table.states[self.isolation.job.table_index] = FREE
         counts = self.table.counts.tolist()
@@ -337,12 +334,16 @@ class ChildHandle:
             for job in running
             if cause.fails_jobs and cause.culprit in (None, job.table_index)
         ]
+        unfinished = [*running, *map(self.table.read, self.table.indexes(INTERRUPTED))]
+        failed_ids = {job.jid for job in failed}
+        released = [Released(job.jid, job.token, interrupted=True) for job in unfinished if job.jid not in failed_ids]
         if self.isolation is None:
-            # Unfinished jobs need not be listed: the broker requeues all but those that still run in isolation.
+            # Unstarted jobs need not be listed: the broker requeues all but those that still run in isolation.
             holds = [jid for jid in others if jid is not None]
-            return Report(done, failed, (), not others, self.table.count(FREE) < CAPACITY, holds)
-        job, is_reported = self.isolation.job, done or failed or any(self.table.counts)
-        return Report(done, failed, () if is_reported else [Released(job.jid, job.token, REQUEUE_SECONDS)], not others)
+            return Report(done, failed, released, not others, self.table.count(FREE) < CAPACITY, holds)
+        if not (done or unfinished or any(self.table.counts)):
+            released = [Released(self.isolation.job.jid, self.isolation.job.token, REQUEUE_SECONDS)]
+        return Report(done, failed, released, not others)
 
     def _close(self) -> None:
         self.control.close()

@@ -3,6 +3,8 @@
 import argparse
 import inspect
 import os
+import select
+import signal
 import traceback
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -21,6 +23,8 @@ if TYPE_CHECKING:
 
 ENV_PREFIX = "FASTCORE_WORKER_"
 WEIGHT_MAX = 1000
+SUPERVISOR_NEEDS = (os, "fork"), (os, "waitid"), (select, "epoll"), (signal, "SIGRTMIN")
+"""The features by which a system that can run the supervisor is recognized."""
 SLOTS: "dict[Pool, int]" = {"processes": 1, "threads": 8, "greenlets": 100, "asyncio": 100}
 """Default number of concurrent jobs per process, by pool."""
 
@@ -128,8 +132,12 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]", summa
         type=_one_of(LogFormat),
         metavar="FORMAT",
     )
-    duration_flag("--grace", "time for running jobs to finish after SIGTERM", "25s")
-    duration_flag("--cleanup-timeout", "time for a timed-out task to clean up before its process is killed", "10s")
+    duration_flag(
+        "--grace", "time from SIGTERM until running jobs are killed; they get an exception 5 s earlier", "25s"
+    )
+    duration_flag(
+        "--cleanup-timeout", "time for a timed-out or cancelled task to clean up before its process is killed", "10s"
+    )
     duration_flag(
         "--heartbeat-timeout", "time without a heartbeat after which the broker requeues a process's jobs", "15s"
     )
@@ -201,7 +209,10 @@ def run(arguments: argparse.Namespace) -> int:
             raise CommandError(f"invalid address for --broker: {error}", USAGE) from None
     if arguments.check:
         return check(arguments.app, arguments.broker)
-    from fastcore_client._worker.service import serve
+    if all(hasattr(module, name) for module, name in SUPERVISOR_NEEDS):
+        from fastcore_client._worker.service import serve
+    else:
+        from fastcore_client._worker.portable import serve
 
     try:
         return serve(settings(arguments))
@@ -211,6 +222,8 @@ def run(arguments: argparse.Namespace) -> int:
 
 def settings(arguments: argparse.Namespace) -> "Settings":
     """Build the worker's settings from its flags. Raises CommandError if the flags are invalid or conflict."""
+    from msgspec.structs import replace
+
     from fastcore_client._worker.settings import Settings
 
     if arguments.health_tls is not None and arguments.health is None:
@@ -226,6 +239,7 @@ def settings(arguments: argparse.Namespace) -> "Settings":
         else:
             named += names.split(",")
     main = _group(named, arguments.pool, arguments.concurrency, arguments.workers, arguments.autoscale)
+    main = replace(main, excluded_queues=tuple(queue for group in groups for queue in group.queues))
     return Settings(
         app=arguments.app,
         groups=_with_weights([main, *groups], arguments),
@@ -308,7 +322,7 @@ def check(target: str, urls: str | None) -> int:
 
     from fastcore_client import App, TasksError
     from fastcore_client._internal.schedules import build_manifest
-    from fastcore_client._worker.child import select_brokers
+    from fastcore_client._worker.loading import select_brokers
 
     try:
         app = App.load(target)

@@ -10,7 +10,8 @@ from fastcore_client._internal import sentry
 
 log = logging.getLogger("fastcore.tasks.worker")
 
-TASK_SIGNALS = signal.valid_signals() - {signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGABRT}
+FAULTS = ("SIGSEGV", "SIGBUS", "SIGFPE", "SIGILL", "SIGABRT")
+TASK_SIGNALS = signal.valid_signals() - {getattr(signal, name, None) for name in FAULTS}
 """The signals that the worker's own threads leave to the threads of tasks, which may block them or wait for them."""
 
 
@@ -18,7 +19,8 @@ def critical_thread(work: Callable[[], None], name: str) -> threading.Thread:
     """Return an unstarted thread that exits the process if `work` raises, so that the supervisor replaces the child."""
 
     def run() -> None:
-        if threading.get_native_id() != os.getpid():  # Under gevent, this is a greenlet on the main thread.
+        # Under gevent, this is a greenlet on the main thread.
+        if threading.get_native_id() != os.getpid() and hasattr(signal, "pthread_sigmask"):
             signal.pthread_sigmask(signal.SIG_BLOCK, TASK_SIGNALS)
         try:
             work()

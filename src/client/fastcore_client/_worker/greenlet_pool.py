@@ -15,10 +15,10 @@ from fastcore_client._compat.gevent import hub_resetter
 from fastcore_client._internal.execution import execute
 from fastcore_client._worker.inflight import InFlightJobs
 from fastcore_client._worker.job_table import END
-from fastcore_client._worker.messages import TIMEOUT_SIGNAL
-from fastcore_client._worker.thread_pools import OutcomeCallback, Pool, fail_job
+from fastcore_client._worker.messages import INTERRUPT_SIGNAL
+from fastcore_client._worker.slots import OutcomeCallback, fail_job
+from fastcore_client._worker.thread_pools import Pool
 from fastcore_client.app import App
-from fastcore_client.errors import SoftTimeLimitError
 
 _reset_hub = hub_resetter()
 _inherited_hubs: list[object] = []
@@ -31,7 +31,7 @@ class GreenletPool(Pool):
         self._free = Semaphore(inflight.slots)
         self._running: dict[int, gevent.Greenlet[..., None]] = {}
         self._interrupted: set[int] = set()
-        """Table indexes of the jobs in which SoftTimeLimitError has been raised."""
+        """Table indexes of the jobs that have been interrupted."""
 
     @staticmethod
     @contextlib.contextmanager
@@ -69,16 +69,16 @@ class GreenletPool(Pool):
         asyncio._set_running_loop(None)
 
     def run(self) -> None:
-        gevent.signal_handler(TIMEOUT_SIGNAL, self._interrupt)
+        gevent.signal_handler(INTERRUPT_SIGNAL, self._interrupt)
         while (index := self._next()) != END:
             self._running[index] = gevent.spawn(self._run, index)
         gevent.joinall(list(self._running.values()))
 
     def _interrupt(self) -> None:
         for index, greenlet in self._running.items():
-            if index not in self._interrupted and self._inflight.has_timed_out(index):
+            if index not in self._interrupted and (error := self._inflight.table.interruption(index)):
                 self._interrupted.add(index)
-                greenlet.kill(SoftTimeLimitError(), block=False)
+                greenlet.kill(error(), block=False)
 
     def _next(self) -> int:
         """Wait until another job may start, and return its job table index, or END at shutdown."""

@@ -6,7 +6,6 @@ This runs in the supervisor process, where no task can block it.
 import contextlib
 import logging
 import queue
-import socket
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -16,7 +15,6 @@ from msgspec import Struct
 from fastcore_client._internal.address import Brokers
 from fastcore_client._internal.failures import CANCELLED, DEAD, RETRIED
 from fastcore_client._internal.values import to_json
-from fastcore_client._worker import messages
 from fastcore_client.client import Client
 from fastcore_client.errors import RejectedError, TasksError, UnavailableError
 from fastcore_client.job import format_time
@@ -77,8 +75,10 @@ class Heartbeat(threading.Thread):
         self._client = Client(brokers, wid=wid, hello=self._hello, timeout=request_timeout)
         self._timeout = timeout
         self._rss_kb = rss_kb
-        self.controls: dict[socket.socket, str | None] = {}
-        """The control socket of each live process that uses this worker id, and the id of its isolated job."""
+        self.processes: dict[int, str | None] = {}
+        """The id of each live process that uses this worker id, and the id of its isolated job."""
+        self.cancelled: list[str] = []
+        """The ids of the cancelled jobs in the last reply."""
         self._outbox: queue.SimpleQueue[Report | LeaseExtension] = queue.SimpleQueue()
         self.state = ""
         """The state that the broker requests for the child: "" (keep running), "quiet" (stop fetching) or
@@ -110,7 +110,7 @@ class Heartbeat(threading.Thread):
         self._outbox.put(report)
 
     def extend_lease(self, jid: str, seconds: float) -> None:
-        """Extend the lease of a timed-out job by at least `seconds`, so that the task can clean up."""
+        """Extend the lease of an interrupted job by at least `seconds`, so that the task can clean up."""
         self._outbox.put(LeaseExtension(jid, format_time(time.time() + seconds + CLOCK_SKEW_MAX)))
 
     def run(self) -> None:
@@ -135,15 +135,11 @@ class Heartbeat(threading.Thread):
 
     def _beat(self) -> None:
         try:
-            self.state, cancelled = self._client.beat(rss_kb=self._rss_kb())
+            self.state, self.cancelled = self._client.beat(rss_kb=self._rss_kb())
         except TasksError as error:
             self.last_error = str(error)
             return
         self.last_reply_at = time.monotonic()
-        for jid in cancelled:
-            for control in tuple(self.controls):
-                with contextlib.suppress(OSError):  # The main thread may have closed the socket.
-                    messages.send(control, messages.Cancelled(jid))
 
     def _send(self, message: Report | LeaseExtension) -> bool:
         """Send a message to the broker. Return False if it must be retried."""

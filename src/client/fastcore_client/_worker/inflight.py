@@ -1,6 +1,6 @@
 """A child's in-flight jobs: those that it has fetched but not yet reported."""
 
-import os
+import functools
 import time
 from collections.abc import Callable, Sequence
 
@@ -18,15 +18,15 @@ class InFlightJobs:
     """Tracks a child process's fetched jobs in shared memory, and hands them to the pool that runs them.
 
     Args:
-        memory: File descriptor of the shared memory that holds the `JobTable`.
-        pipe: Read and write ends of the pipe that carries the table indexes of jobs that are ready to run.
+        pipe: Carries the table indexes of jobs that are ready to run.
         slots: Maximum number of jobs that run concurrently.
         idle: Called when the pool could run another job, but none is queued.
     """
 
-    def __init__(self, memory: int, pipe: tuple[int, int], slots: int, idle: Callable[[], None]):
-        self.table, self.pipe, self.slots = JobTable(memory), JobPipe(*pipe), slots
-        self._blocking, self._idle = pipe[0], idle
+    def __init__(self, table: JobTable, pipe: JobPipe, slots: int, idle: Callable[[], None]):
+        self.table, self.pipe, self.slots, self._idle = table, pipe, slots, idle
+        self.next = functools.partial(pipe.next, idle)
+        """Blocks until a job is queued, claims it, and returns its index. Returns END at shutdown."""
         self.jobs: list[ReceivedJob | None] = [None] * CAPACITY
 
     def enqueue(self, jobs: Sequence[ReceivedJob], start_timeout: float) -> None:
@@ -49,15 +49,6 @@ class InFlightJobs:
         self.table.write(index, job.jid, job.token or 0, job.jobtype)
         return index
 
-    def next(self) -> int:
-        """Block until a job is queued, claim it, and return its index. Return END at shutdown."""
-        try:
-            data = os.read(self.pipe.fd, 2)
-        except BlockingIOError:
-            self._idle()
-            data = os.read(self._blocking, 2)
-        return int.from_bytes(data, "little")
-
     def next_nowait(self) -> int | None:
         """Take the next queued job and return its table index, or the sentinel END at shutdown.
 
@@ -78,10 +69,6 @@ class InFlightJobs:
         )
         self.table.states[index] = RUNNING
         return job
-
-    def has_timed_out(self, index: int) -> bool:
-        """Return whether the job at `index` is running and has passed its deadline."""
-        return self.table.states[index] == RUNNING and self.table.deadlines[index] <= time.monotonic()
 
     def counts(self) -> tuple[int, int, int]:
         """Return the numbers of queued or isolated jobs, running jobs and free table entries."""

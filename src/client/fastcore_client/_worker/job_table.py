@@ -11,27 +11,34 @@ import ctypes
 import mmap
 import os
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
+
+from fastcore_client.errors import JobCancelled, SoftTimeLimitError, WorkerShutdown
 
 CAPACITY = 4096
 # Maximum concurrent jobs per process. The other half of the job table is left for finished jobs whose outcome the
 # broker has not yet acknowledged.
 SLOTS_MAX = CAPACITY // 2
-FREE, QUEUED, RUNNING, DONE, ENDED, ISOLATED = range(6)
+FREE, QUEUED, RUNNING, DONE, ENDED, ISOLATED, INTERRUPTED = range(7)
 """The states of a job table entry. DONE and ENDED both mean that the job has finished but is not yet reported.
 
 DONE is a success without a result value, which the supervisor can report from the table alone if the child process
-crashes. ENDED is any other outcome. An ISOLATED job runs in another process, and the supervisor frees its entry.
+crashes. ENDED is any other outcome. An ISOLATED job runs in another process, and the supervisor frees its entry. An
+INTERRUPTED job was ended by a shutdown, and the supervisor requeues it once the child's subprocesses are gone.
 """
 
 _MFD_CLOEXEC = 1
 # Layout of a job table entry: the fencing token, the job id and the task name. Each string has up to 255 bytes.
 _ENTRY = struct.Struct("Q256p256p")
 _DEADLINES = 64
-_STATES = _DEADLINES + 8 * CAPACITY
+_INTERRUPTED = _DEADLINES + 8 * CAPACITY
+_ERRORS = _INTERRUPTED + 8 * CAPACITY
+_STATES = _ERRORS + CAPACITY
 _ENTRIES = _STATES + CAPACITY
 SIZE = _ENTRIES + _ENTRY.size * CAPACITY
+
+_INTERRUPTIONS: tuple[type[BaseException], ...] = SoftTimeLimitError, JobCancelled, WorkerShutdown
 
 OVERDUE, FETCHED = range(2)
 
@@ -56,7 +63,9 @@ class Entry(NamedTuple):
 
 
 class JobTable:
-    def __init__(self, fd: int):
+    """The table in the shared memory `fd`. If that is -1, only this process uses the table."""
+
+    def __init__(self, fd: int = -1):
         memory = mmap.mmap(fd, SIZE)
         self._entries = memoryview(memory)[_ENTRIES:]
         self.times = memoryview(memory)[:16].cast("d")
@@ -67,8 +76,10 @@ class JobTable:
         """
         self.counts = memoryview(memory)[16:40].cast("Q")
         """The numbers of jobs that succeeded, failed and were requeued, in that order."""
-        self.deadlines = memoryview(memory)[_DEADLINES:_STATES].cast("d")
-        """The monotonic deadline of each running job, by index."""
+        self.deadlines = memoryview(memory)[_DEADLINES:_INTERRUPTED].cast("d")
+        """The monotonic deadline of each running job, by index. It also distinguishes the jobs that use one entry."""
+        self._interrupted = memoryview(memory)[_INTERRUPTED:_ERRORS].cast("d")
+        self._errors = memoryview(memory)[_ERRORS:_STATES]
         self.states = memoryview(memory)[_STATES:_ENTRIES]
 
     @staticmethod
@@ -85,6 +96,17 @@ class JobTable:
     def read(self, index: int) -> Entry:
         token, jid, jobtype = _ENTRY.unpack_from(self._entries, index * _ENTRY.size)
         return Entry(index, jid.decode(), token, jobtype.decode("utf-8", "replace"))
+
+    def interrupt(self, index: int, deadline: float, error: type[BaseException]) -> None:
+        """Request that `error` be raised in the job with this index and deadline. A later job is not affected."""
+        self._errors[index] = _INTERRUPTIONS.index(error)
+        self._interrupted[index] = deadline
+
+    def interruption(self, index: int) -> type[BaseException] | None:
+        """Return the exception that `interrupt` has requested for a running job, if any."""
+        if self.states[index] == RUNNING and self._interrupted[index] == self.deadlines[index]:
+            return _INTERRUPTIONS[self._errors[index]]
+        return None
 
     def indexes(self, state: int, limit: int = CAPACITY) -> list[int]:
         """Return the indexes of up to `limit` entries that are in `state`."""
@@ -109,11 +131,20 @@ class JobPipe:
 
     def __init__(self, read: int, write: int):
         self.fd = os.open(f"/proc/self/fd/{read}", os.O_RDONLY | os.O_NONBLOCK)
-        self._write = write
+        self._read, self._write = read, write
 
     def put(self, indexes: Sequence[int]) -> None:
         """Write the table indexes of jobs to the pipe. Pass at most 2048, so that the write is atomic (PIPE_BUF)."""
         os.write(self._write, array.array("H", indexes).tobytes())
+
+    def next(self, idle: Callable[[], None]) -> int:
+        """Claim a job and return its index, or END. If none is queued, call `idle` and wait for one."""
+        try:
+            data = os.read(self.fd, 2)
+        except BlockingIOError:
+            idle()
+            data = os.read(self._read, 2)
+        return int.from_bytes(data, "little")
 
     def take(self, limit: int = CAPACITY) -> list[int]:
         """Read up to `limit` job table indexes from the pipe without blocking. They may include the shutdown marker

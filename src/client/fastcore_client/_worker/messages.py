@@ -8,13 +8,13 @@ import socket
 import msgspec
 from msgspec import Struct
 
-from fastcore_client._shared.logformat import LogFormat, LogLevel
+from fastcore_client._worker.settings import GroupConfig, Settings
 
 PACKET_MAX = 1 << 16
 PART_CHARACTERS = PACKET_MAX // 8  # In JSON, a character takes at most six bytes.
 
-TIMEOUT_SIGNAL = signal.SIGRTMIN + 5
-"""Notifies a child that a job has timed out. Unlike a message, a signal interrupts blocking calls."""
+INTERRUPT_SIGNAL = signal.SIGRTMIN + 5
+"""Notifies a child of an interruption in the job table. Unlike a message, a signal interrupts blocking calls."""
 DUMP_STACKS_SIGNAL = signal.SIGRTMIN + 6
 """Makes a child dump its stacks to standard error with faulthandler, which works even if the interpreter hangs."""
 BROKER_VARIABLE = "FASTCORE_WORKER_BROKER"
@@ -22,8 +22,6 @@ BROKER_VARIABLE = "FASTCORE_WORKER_BROKER"
 
 The URLs may contain passwords, so they must not appear on the child's command line.
 """
-EXIT_LOAD_FAILED = 78
-"""Exit status of a child whose App cannot be imported: EX_CONFIG."""
 
 
 class Ready(Struct, tag=True):
@@ -63,6 +61,9 @@ class Start(Struct, tag=True):
 class Stop(Struct, tag=True):
     """The child must stop fetching, finish its running jobs and exit."""
 
+    is_shutdown: bool
+    """Whether the whole worker stops, so that the jobs have only the grace period."""
+
 
 class Cancelled(Struct, tag=True):
     jid: str
@@ -90,19 +91,10 @@ to_child = msgspec.json.Decoder(ToChild).decode
 class ChildConfig(Struct, kw_only=True):
     """A child's configuration, passed as JSON in its only command-line argument."""
 
-    app: str
+    settings: Settings
+    """The worker's settings, without the broker URLs."""
+    group: GroupConfig
     wid: str
-    timeout: float
-    """Seconds without a heartbeat after which the broker considers the child dead."""
-    queues: tuple[str, ...]
-    excluded_queues: tuple[str, ...]
-    """Queues that other process groups serve. If `queues` is empty, the child serves all of the App's queues but
-    these.
-    """
-    weights: dict[str, int] | None
-    pool: str
-    slots: int
-    max_jobs: int | None
     control: int
     """File descriptor of the socket to the supervisor. The fields `table` and `pipe` are inherited descriptors too."""
     table: int
@@ -113,8 +105,6 @@ class ChildConfig(Struct, kw_only=True):
     """File descriptor with the JSON of the only job to run. None if the child fetches jobs."""
     owner: int | None = None
     """The id of the process that has fetched that job. Both processes are one worker to the broker."""
-    log_level: LogLevel = "info"
-    log_format: LogFormat = "auto"
 
 
 def has_capacity(sock: socket.socket) -> bool:

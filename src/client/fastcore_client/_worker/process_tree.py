@@ -20,6 +20,7 @@ TAG_VARIABLE = "FASTCORE_PROCESS_TAG"
 KILL_SECONDS = 2.0  # Maximum wait for killed processes. One in uninterruptible sleep may take longer.
 PROBE = b"probe"  # A message that the guardian ignores. Sending it fails if the guardian has exited.
 MESSAGE_MAX = 256
+WNOTHREAD = 0x20000000  # Makes waitid(2) ignore the children of other threads.
 
 
 class Process(NamedTuple):
@@ -64,12 +65,24 @@ def find(pid: int) -> Process | None:
     return None if (status := _status(pid)) is None else status.process
 
 
-def _members(roots: Collection[Process], tag: str, since: int) -> Iterator[Process]:
-    """Yield the live `roots`, the processes in their sessions or with `tag`, and the descendants of all of these."""
-    if not has_own_proc():
-        return
+def _started_since(ticks: float) -> list[_Status]:
     statuses = (_status(int(name)) for name in os.listdir("/proc") if name.isdigit())  # noqa: PTH208
-    candidates = {status.process.pid: status for status in statuses if status and status.process.started >= since}
+    return [status for status in statuses if status and status.process.started >= ticks]
+
+
+def children_of_thread(seconds: float) -> list[Process]:
+    """Return the live processes that the calling thread has started within the last `seconds`."""
+    found = []
+    for status in _started_since((time.clock_gettime(time.CLOCK_BOOTTIME) - seconds) * os.sysconf("SC_CLK_TCK") - 1):
+        with contextlib.suppress(OSError):  # The process is not a child of this thread.
+            if not os.waitid(os.P_PID, status.process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT | WNOTHREAD):
+                found.append(status.process)
+    return found
+
+
+def _members(roots: Collection[Process], tag: str | None, since: int) -> Iterator[Process]:
+    """Yield the live `roots`, the processes in their sessions or with `tag`, and the descendants of all of these."""
+    candidates = {status.process.pid: status for status in _started_since(since)}
     # A session keeps the id of its leader in use. The roots existed a moment ago, so a session with the id of one that
     # is gone is still that root's.
     sessions = {root.pid for root in roots if root.pid not in candidates or candidates[root.pid].process == root}
@@ -77,7 +90,7 @@ def _members(roots: Collection[Process], tag: str, since: int) -> Iterator[Proce
     children: dict[int, list[_Status]] = {}
     found = []
     for pid, status in candidates.items():
-        if pid in sessions or status.session in sessions or marker in b"\0" + _read(pid, "environ"):
+        if pid in sessions or status.session in sessions or (tag and marker in b"\0" + _read(pid, "environ")):
             found.append(status)
         else:
             children.setdefault(status.parent, []).append(status)
@@ -93,7 +106,7 @@ def has_subprocesses(root: Process, tag: str) -> bool:
     return any(process != root for process in _members([root], tag, root.started))
 
 
-def kill_tree(roots: Collection[Process], tag: str, since: int, spare: int = 0) -> None:
+def kill_tree(roots: Collection[Process], tag: str | None, since: int, spare: int = 0) -> None:
     """Kill `roots` and everything that they have started, and wait until those processes have exited.
 
     Args:

@@ -14,6 +14,8 @@ class GroupConfig(Struct, frozen=True, kw_only=True):
 
     queues: tuple[str, ...] = ()
     """Queues to fetch from. If empty, all of the App's queues that no other group serves."""
+    excluded_queues: tuple[str, ...] = ()
+    """The queues that other groups serve."""
     weights: dict[str, int] | None = {}
     """The queues' weights in the round-robin, 1 by default. None selects strict order instead."""
     pool: Pool = "processes"
@@ -40,7 +42,7 @@ class Settings(Struct, frozen=True, kw_only=True):
     heartbeat_timeout: float = 15.0
     """Seconds without a heartbeat after which the broker requeues a child's jobs. At least 3."""
     cleanup_timeout: float = 10.0
-    """Seconds between raising SoftTimeLimitError and killing the child."""
+    """Seconds between interrupting a timed-out or cancelled job and killing the child."""
     max_jobs: int | None = None
     """Number of jobs after which a child is replaced."""
     max_memory: int | None = None

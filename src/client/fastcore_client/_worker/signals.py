@@ -7,15 +7,13 @@ import signal
 import threading
 from collections.abc import Iterable
 
-from fastcore_client._internal.forks import exit_process
-from fastcore_client._worker.messages import DUMP_STACKS_SIGNAL, TIMEOUT_SIGNAL
+from fastcore_client._worker import slots
+from fastcore_client._worker.messages import DUMP_STACKS_SIGNAL, INTERRUPT_SIGNAL
 from fastcore_client.context import running
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 PR_SET_PDEATHSIG = 1
 
-is_fork = False
-"""Whether this process was forked from one that runs jobs."""
 _masks: dict[int, Iterable[int]] = {}
 """The signal mask that each forking thread had before the fork."""
 
@@ -53,12 +51,6 @@ def close_in_forks(descriptors: Iterable[int]) -> None:
     os.register_at_fork(after_in_child=close)
 
 
-def exit_if_fork(error: BaseException | None = None) -> None:
-    """Exit if a process that was forked by middleware is about to go on as a second worker."""
-    if is_fork:
-        exit_process(error)
-
-
 def _ignore(*_: object) -> None:
     """Ignore a stop or reload signal. systemd sends it to all processes, but only the supervisor should react to it.
 
@@ -76,14 +68,13 @@ def _unblock() -> None:
 
 
 def _reset() -> None:
-    global is_fork
-    is_fork = True
+    slots.is_fork = True
     if (context := running()) is not None:
         context.is_fork = True
     for number in STOP_SIGNALS:
         if signal.getsignal(number) is _ignore:
             signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
-    signal.signal(TIMEOUT_SIGNAL, signal.SIG_DFL)
+    signal.signal(INTERRUPT_SIGNAL, signal.SIG_DFL)
     faulthandler.unregister(DUMP_STACKS_SIGNAL)
     signal.set_wakeup_fd(-1)  # It leads to the event loop of the parent.
     _unblock()

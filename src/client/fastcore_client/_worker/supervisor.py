@@ -13,14 +13,16 @@ import time
 from collections import Counter, deque
 
 from fastcore_client._internal.address import Address, describe
+from fastcore_client._shared.exits import CONFIG
 from fastcore_client._shared.file_watcher import FileWatcher
 from fastcore_client._worker import crash_report, messages
 from fastcore_client._worker.child_handle import STOPPED, ChildHandle, ExitCause, ExitInfo, Isolation
+from fastcore_client._worker.escalation import Shutdown
 from fastcore_client._worker.guardian import Guardian
 from fastcore_client._worker.heartbeat import Heartbeat
 from fastcore_client._worker.isolation import REQUEUE_SECONDS
 from fastcore_client._worker.job_table import CAPACITY, FREE
-from fastcore_client._worker.messages import EXIT_LOAD_FAILED, Crash, ManifestPart, Ready, Retiring, Suspect
+from fastcore_client._worker.messages import Crash, ManifestPart, Ready, Retiring, Suspect
 from fastcore_client._worker.schedule_announcer import ScheduleAnnouncer
 from fastcore_client._worker.settings import GroupConfig, Settings
 
@@ -72,8 +74,7 @@ class Supervisor:
         self._selector = selectors.DefaultSelector()
         self._signals: list[int] = []
         self._next_check = 0.0
-        self._kill_at: float | None = None
-        """Monotonic time at which the remaining children are killed. None until shutdown begins."""
+        self._shutdown = Shutdown()
         self._status = 0
         self._heartbeats: list[Heartbeat] = []
         """The heartbeat threads, including those of exited children until their final reports are sent."""
@@ -99,7 +100,7 @@ class Supervisor:
         """Supervise the children until shutdown, and return the exit status."""
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             signal.signal(number, lambda number, _: self._signals.append(number))
-        while self._kill_at is None or self.children:
+        while not self._shutdown.has_begun or self.children:
             self._handle_events()
             self._handle_signals()
             now = self.last_poll_at = time.monotonic()
@@ -108,11 +109,11 @@ class Supervisor:
             if now >= self._next_check:
                 self._next_check = now + CHECK_SECONDS
                 self._run_checks(now)
-            if self._kill_at is None:
+            if not self._shutdown.has_begun:
                 for process_group in self.process_groups:
                     self._resize(process_group, now)
                 self._forward_crashes()
-            elif now >= self._kill_at:
+            elif now >= self._shutdown.kill_at:
                 for child in self.children:
                     child.kill(STOPPED)
         self._guardian.close()
@@ -130,32 +131,25 @@ class Supervisor:
         for process_group in self.process_groups:
             process_group.next_start = 0.0
 
-    def _stop(self, grace: float) -> None:
-        """Begin shutdown, allowing running jobs `grace` seconds to finish."""
-        self._kill_at = time.monotonic() + grace
+    def _stop(self, cause: str) -> None:
+        """Begin the shutdown, or hurry it if it has begun."""
+        self._shutdown.request(time.monotonic(), self.settings.grace, cause)
         self._announcer.stop()
         for child in self.children:
-            child.stop()
+            child.stop(is_shutdown=True)
 
     # --- events ---
 
     def _handle_signals(self) -> None:
         while self._signals:
             number = self._signals.pop(0)
-            if self._kill_at is not None:
-                if number != signal.SIGHUP:
-                    self._stop(0.0)
-            elif number == signal.SIGHUP:
+            if number != signal.SIGHUP:
+                self._stop(signal.Signals(number).name)
+            elif not self._shutdown.has_begun:
                 self.restart_children("SIGHUP")
-            else:
-                name, grace = signal.Signals(number).name, self.settings.grace
-                log.info(
-                    "%s: shutting down; running jobs have %g s to finish, and a second signal kills them", name, grace
-                )
-                self._stop(grace)
 
     def _handle_events(self) -> None:
-        is_busy = any(child.is_busy for child in self.children)
+        is_busy = self._shutdown.has_begun or any(child.is_busy for child in self.children)
         # `now` decides below whether to stop waiting for the rest of a child's incomplete log line. Take it before
         # reading the children's output. Otherwise, a stall after the read could split a line that arrived in time.
         now = time.monotonic()
@@ -195,7 +189,7 @@ class Supervisor:
         """Start a process for a job that `owner` has fetched, or requeue the job if that is not possible now."""
         job = owner.table.read(suspect.table_index)
         assert owner.heartbeat is not None
-        if fds and self._kill_at is None and len(self.children) < self._children_max:
+        if fds and not self._shutdown.has_begun and len(self.children) < self._children_max:
             log.info("%s %s may have killed its last process, so it runs in one of its own", job.jobtype, job.jid)
             owner.heartbeat.extend_lease(job.jid, suspect.timeout)  # Loading the App must not shorten the job's time.
             self._start(self._group_of(owner), Isolation(owner, job, fds[0]))
@@ -257,9 +251,9 @@ class Supervisor:
             self.settings.app,
             exit_info.cause.reason,
         )
-        if exit_info.status == EXIT_LOAD_FAILED and not process_group.brokers and not self.settings.reload:
-            self._status = EXIT_LOAD_FAILED  # The App has never loaded, so exit with an error instead of retrying.
-            self._stop(0.0)
+        if exit_info.status == CONFIG and not process_group.brokers and not self.settings.reload:
+            self._status = CONFIG  # The App has never loaded, so exit with an error instead of retrying.
+            self._stop("the application has never loaded")
 
     # --- group sizing ---
 
@@ -282,10 +276,7 @@ class Supervisor:
             child.stop()
 
     def _start(self, process_group: ProcessGroup, isolation: Isolation | None = None) -> ChildHandle:
-        excluded_queues = [
-            queue for other in self.process_groups if other is not process_group for queue in other.group.queues
-        ]
-        child = ChildHandle(self.settings, process_group.group, excluded_queues, isolation)
+        child = ChildHandle(self.settings, process_group.group, self._shutdown, isolation)
         self.children.append(child)
         self._update_guardian()
         self._selector.register(child.exit, selectors.EVENT_READ, (child, self._reap))

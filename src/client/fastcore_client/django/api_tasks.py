@@ -3,6 +3,7 @@
 The API exists twice, as `django.tasks` and as its backport `django_tasks`. Each has its own classes and signals.
 """
 
+import asyncio
 import builtins
 import functools
 import importlib
@@ -27,6 +28,7 @@ from fastcore_client._internal.django_project import TASK_MEMBER
 from fastcore_client._internal.execution import outcome_from_error
 from fastcore_client.context import Retry, Snooze, current
 from fastcore_client.django.app import app
+from fastcore_client.errors import JobCancelled, WorkerShutdown
 from fastcore_client.job import format_time
 from fastcore_client.outcome import Failed
 from fastcore_client.received_job import Failure, ReceivedJob
@@ -279,7 +281,9 @@ class _Attempt:
 
     def fail(self, error: BaseException) -> bool:
         """Record an exception, and return whether the task has failed for good."""
-        if isinstance(error, Snooze):
+        if isinstance(error, Snooze | JobCancelled | WorkerShutdown):
+            return False
+        if isinstance(error, asyncio.CancelledError) and self._context.stopping:
             return False
         job, record = self._context.job, self.record
         recorded = (error.__cause__ or error) if isinstance(error, Retry) else error

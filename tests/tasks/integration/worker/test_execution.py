@@ -77,7 +77,7 @@ class TestStopping:
         worker.wait_for_line(f"begins {gate}")
         jobs.quick.enqueue(1)
         worker.process.send_signal(signal.SIGTERM)
-        worker.wait_for_log("SIGTERM: shutting down; running jobs have 25 s")
+        worker.wait_for_log("SIGTERM: shutting down; running jobs have 20 s")
         gate.touch()
         assert worker.wait() == 0
         assert worker.lines() == [f"begins {gate}", f"ends {gate}"]
@@ -85,18 +85,17 @@ class TestStopping:
 
     @pytest.mark.parametrize("twice", [False, True])
     def test_running_job_is_requeued_after_grace_period_or_second_signal(
-        self, twice: bool, broker: BrokerProcess, start: Start, tmp_path: Path
+        self, twice: bool, broker: BrokerProcess, start: Start
     ) -> None:
-        gate = tmp_path / "gate"
-        job = jobs.until.enqueue(str(gate))
+        job = jobs.ignore_everything.enqueue()
         worker = start(*SINGLE_PROCESS, "--grace", "60s" if twice else "100ms")
-        worker.wait_for_line(f"begins {gate}")
+        worker.wait_for_line("ignores everything")
         worker.process.send_signal(signal.SIGTERM)
         worker.wait_for_log("SIGTERM")
         assert (worker.stop() if twice else worker.wait()) == 0
         assert broker.counts() == {"ready": 1}
         assert (
-            f"its jobs will be requeued: the worker was stopped; running jobs: {jobs.until.name} {job.id}"
+            f"its jobs will be requeued: the worker was stopped; running jobs: {jobs.ignore_everything.name} {job.id}"
             in worker.text
         )
 

@@ -11,7 +11,7 @@ import pytest
 from fastcore_client._internal.address import read_addresses
 from fastcore_client._worker.fetcher import Fetcher
 from fastcore_client._worker.inflight import InFlightJobs
-from fastcore_client._worker.job_table import JobTable
+from fastcore_client._worker.job_table import JobPipe, JobTable
 from fastcore_client._worker.prefetch import Prefetch
 from fastcore_client.client import Client
 from fastcore_client.errors import UnavailableError
@@ -171,7 +171,7 @@ def test_child_process_that_stops_fetching_jobs_is_replaced(start: Start) -> Non
 
 def test_jobs_in_lost_fetch_reply_are_delivered_again(broker: BrokerProcess) -> None:
     ends = os.pipe()
-    inflight = InFlightJobs(JobTable.create(), ends, 1, lambda: None)
+    inflight = InFlightJobs(JobTable(), JobPipe(*ends), 1, lambda: None)
     [address] = read_addresses(f"tcp://127.0.0.1:{broker.port}")
     with Client(address, wid="lossy") as other:  # This connection keeps the worker registered.
         other.beat()

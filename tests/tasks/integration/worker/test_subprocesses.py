@@ -72,7 +72,7 @@ def test_subprocesses_end_at_a_hard_time_limit(broker: BrokerProcess, start: Sta
     assert not survivors(family(worker, job.id))
 
 
-@pytest.mark.parametrize("pool", ["threads", *SHARED_POOLS])
+@pytest.mark.parametrize("pool", SHARED_POOLS)
 def test_subprocesses_of_a_cancelled_job_in_a_shared_process_end_with_the_process(pool: str, start: Start) -> None:
     worker = start("--pool", pool, "--concurrency", "2", "--grace", "100ms", app=APP)
     cancelled = jobs.keep_family.options(track=True).enqueue()
@@ -82,6 +82,18 @@ def test_subprocesses_of_a_cancelled_job_in_a_shared_process_end_with_the_proces
     assert survivors(pids) == pids
     worker.stop()
     assert not survivors(pids)
+
+
+def test_cancelled_job_in_the_threads_pool_loses_the_processes_that_its_thread_has_started(start: Start) -> None:
+    worker = start("--pool", "threads", "--concurrency", "2", app=APP)
+    cancelled = jobs.keep_family.options(track=True).enqueue()
+    ended, kept = family(worker, cancelled.id), family(worker, jobs.keep_family.enqueue().id)
+    orphans = ended[1:3]  # Nothing connects these to the thread.
+    cancelled.cancel()
+    eventually(lambda: cancelled.state == "cancelled", "the job to end")
+    assert survivors(ended + kept) == orphans + kept
+    worker.end()
+    assert not survivors(ended + kept)
 
 
 @pytest.mark.parametrize("pool", ["processes", "threads", "greenlets", "asyncio"])

@@ -23,6 +23,7 @@ from fastcore_services.tasks.control.store_access import (
 )
 from fastcore_services.tasks.store.interface import JobStore
 
+TOLD = "the job is running, and its worker will interrupt it"
 CHUNK_SIZE = 50  # Number of jobs changed per acquisition of the store lock.
 
 
@@ -61,23 +62,30 @@ class JobActionViews:
         self._access = access
         not_found = {404: "no such job"}
         running = {**not_found, 409: "the job is running, or is not enqueued yet"}
+        not_enqueued = {**not_found, 409: "the job is not enqueued yet"}
         state_change = partial(Endpoint, method="POST", schema=NewState, errors=running)
         self.endpoints = (
             Endpoint(
                 "/jobs/{jid}",
-                "Delete a waiting or dead job.",
+                "Delete a waiting or dead job, or cancel a running one.",
                 self.discard,
                 method="DELETE",
-                responses={204: "the job was deleted"},
-                errors=running,
+                responses={204: "the job was deleted", 202: TOLD},
+                errors=not_enqueued,
             ),
             state_change("/jobs/{jid}/retry", "Make a waiting or dead job ready to run now.", self.retry),
-            state_change("/jobs/{jid}/kill", "Move a waiting job to the dead set.", self.kill),
+            state_change(
+                "/jobs/{jid}/kill",
+                "Move a waiting job to the dead set, or cancel a running one.",
+                self.kill,
+                responses={200: "the job is dead", 202: TOLD},
+                errors=not_enqueued,
+            ),
             state_change(
                 "/jobs/{jid}/cancel",
-                "Cancel a job. A running job is signalled to stop and is not retried.",
+                "Cancel a job. A running job is interrupted, and is not retried.",
                 self.cancel,
-                responses={200: "the job was cancelled", 202: "the job's worker will be notified"},
+                responses={200: "the job was cancelled", 202: TOLD},
                 errors={**not_found, 409: "the job is dead, or is a workflow step that is not enqueued yet"},
             ),
             *(
@@ -98,24 +106,29 @@ class JobActionViews:
         )
 
     def discard(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
-        self._change(jid, lambda store, now: store.discard(jid, now))
-        resp.status = falcon.HTTP_204
+        is_deleted = self._change(jid, lambda store, now: store.discard(jid, now), or_cancel=True)
+        resp.status = falcon.HTTP_204 if is_deleted else falcon.HTTP_202
 
     def retry(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
-        self._change(jid, lambda store, now: store.requeue(jid, now))
+        if not self._change(jid, lambda store, now: store.requeue(jid, now)):
+            raise falcon.HTTPConflict(description="the job is running; cancel it or wait until it ends")
         resp.media = NewState(jid, "ready")
 
     def kill(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
-        self._change(jid, lambda store, now: store.kill(jid, now))
-        resp.media = NewState(jid, "dead")
+        is_dead = self._change(jid, lambda store, now: store.kill(jid, now), or_cancel=True)
+        resp.status = falcon.HTTP_200 if is_dead else falcon.HTTP_202
+        resp.media = NewState(jid, "dead" if is_dead else "leased")
 
-    def _change(self, jid: str, change: Callable[[JobStore, int], bool]) -> None:
+    def _change(self, jid: str, change: Callable[[JobStore, int], bool], or_cancel: bool = False) -> bool:
+        """Apply `change`, and return False if it does not apply because the job is running."""
+
         def update(store: JobStore, now: int) -> bool:
             _require_enqueued(store, now, jid)
-            return change(store, now)
+            if not (is_changed := change(store, now)) and or_cancel:
+                store.cancel([jid], now)
+            return is_changed
 
-        if not self._access.change(update):
-            raise falcon.HTTPConflict(description="the job is running; cancel it or wait until it ends")
+        return self._access.change(update)
 
     def cancel(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
         def update(store: JobStore, now: int) -> str:

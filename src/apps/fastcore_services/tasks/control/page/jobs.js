@@ -156,11 +156,11 @@ export function actions(jid, state) {
     action: "Cancel the job",
     text:
       state === "leased"
-        ? "The worker will be signalled to stop the job, and it will not be retried."
+        ? "The job will be interrupted, and killed if it does not stop. It will not be retried."
         : "The job will be permanently deleted without running.",
     run: async () =>
       (await post(["jobs", jid, "cancel"])).state === "leased"
-        ? "The worker will be notified with its next heartbeat."
+        ? "The worker will stop the job within seconds."
         : "Job deleted.",
   });
   const discard = dangerButton("Discard…", {

@@ -3,6 +3,7 @@
 import argparse
 import json
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -57,7 +58,11 @@ class Command(BaseCommand):
         sys.stdout.flush()
         sys.stderr.flush()
         environment = {**os.environ, PATH_VARIABLE: json.dumps([str(entry) for entry in sys.path])}
-        os.execve(command[0], [*command, *options["worker_options"]], environment)  # noqa: S606
+        command += options["worker_options"]
+        if not hasattr(os, "fork"):  # Windows cannot replace a process. Its console sends Ctrl-C to both.
+            signal.signal(signal.SIGINT, lambda *_: None)
+            sys.exit(subprocess.call(command, env=environment))
+        os.execve(command[0], command, environment)  # noqa: S606
 
 
 def _project_directories() -> list[Path]:

@@ -1,0 +1,86 @@
+"""Loads the application into a process of the worker."""
+
+import logging
+import sys
+
+from fastcore_client._internal.django_project import is_django_project
+from fastcore_client._internal.middleware import RunMiddleware
+from fastcore_client._internal.schedules import build_manifest
+from fastcore_client._internal.tracing import traceparent
+from fastcore_client._internal.values import to_json
+from fastcore_client._shared import logformat, trace_log
+from fastcore_client._shared.auto_instrumentation import instrument_if_requested
+from fastcore_client._shared.exits import CONFIG
+from fastcore_client._worker.settings import GroupConfig, Settings
+from fastcore_client.app import App
+from fastcore_client.client import Client
+from fastcore_client.context import running
+
+log = logging.getLogger("fastcore.tasks.worker")
+
+
+def load(settings: Settings, group: GroupConfig) -> tuple[App, Client, str]:
+    """Import the App and configure logging. Return the App, its broker and the JSON that lists its schedules.
+
+    If that fails, log the reason and exit with the status CONFIG.
+    """
+    # The format is set again after the import, because importing the application may change it.
+    logformat.set_format(settings.log_format)
+    try:
+        instrument_if_requested(serves_requests=False)
+        app = App.load(settings.app)
+        manifest = to_json(build_manifest(app)).decode()
+        broker = select_brokers(app, settings.broker)
+    except Exception:
+        logformat.set_format(settings.log_format)
+        # Write directly to standard error, because the partly imported application may have disabled this logger.
+        record = log.makeRecord(log.name, logging.ERROR, "", 0, "cannot load %s", (settings.app,), sys.exc_info())
+        print(logformat.FORMATTER.format(record), file=sys.stderr)
+        sys.exit(CONFIG)
+    logformat.FORMATTER.context = _job_log_fields
+    logformat.set_format(settings.log_format)
+    if logformat.has_root_handler():  # The application's own logging configuration takes precedence.
+        trace_log.add_handler_if_requested()
+    else:
+        logformat.configure(settings.log_level, settings.log_format)
+    if is_django_project():
+        _prepare_django(app, group)
+    for hook in app.hooks.loaded:
+        hook()
+    if not app.tasks:
+        log.warning("%s has no tasks, so its jobs will fail; import the modules that define them", settings.app)
+    if not group.queues and (unknown := set(group.weights or ()) - set(app.queues)):
+        log.error("--weight names the queue %r, which no task uses; correct it or list it with --queue", min(unknown))
+        sys.exit(CONFIG)
+    return app, broker, manifest
+
+
+def _prepare_django(app: App, group: GroupConfig) -> None:
+    from fastcore_client._worker.django_connections import ConnectionCleanup
+    from fastcore_client._worker.django_locale import restore_locale
+
+    app.run_middleware.insert(0, RunMiddleware(restore_locale))
+    ConnectionCleanup(reuses_threads=group.pool != "greenlets").install(app)
+    # Unless LOGGING sets disable_existing_loggers to False, it disables the loggers that the worker has created.
+    for name, logger in list(logging.root.manager.loggerDict.items()):
+        if name.startswith("fastcore.") and isinstance(logger, logging.Logger):
+            logger.disabled = False
+
+
+def _job_log_fields() -> dict[str, object]:
+    if (context := running()) is None:
+        return {}
+    return {"job_id": context.job.jid, "trace_id": logformat.parse_trace_id(traceparent())}
+
+
+def select_brokers(app: App, urls: str | None) -> Client:
+    """Return the App's broker client. If `urls` is given, first replace it with a client for those brokers.
+
+    Raises ValueError if a URL is invalid or the App does not use a network broker.
+    """
+    if not isinstance(app.broker, Client):
+        raise ValueError("the App's broker must be a network client to run a worker, not an in-process test broker")
+    if urls:
+        app.close()
+        app.broker = Client(urls, timeout=app.broker.timeout, tls=app.broker.tls)
+    return app.broker
