@@ -81,7 +81,7 @@ def test_task_worker_starts_one_process_per_cpu_of_the_quota(quota: Quota, tmp_p
     with log.open("w") as output, subprocess.Popen([*quota.prefix, *command], stderr=output) as worker:
         try:
             eventually(lambda: "absent" in log.read_text(), "a child has tried to reach the broker")
-            assert len(children(worker.pid)) == 1
+            assert len(children(worker.pid)) == 2, "a template and one child"
             eventually(lambda: "worker limits: CPUs 1 (cgroup quota" in log.read_text())
         finally:
             kill_tree(worker.pid)

@@ -151,13 +151,13 @@ def until_cancelled() -> None:
 
 @app.task(track=True, retry=0)
 def hold_lock(file: str, pause: float = 0.05) -> None:
-    """Work forever under a lock, and catch all errors. If the lock is held, return. A redelivery does no work."""
+    """Work forever under a lock, and catch all errors. If the lock is held, return."""
     if (lock := Path(file)).exists():
         return
     lock.touch()
     try:
-        note("locked", current().attempt, current().redelivered)
-        while not current().redelivered:
+        note("locked", current().attempt)
+        while True:
             with contextlib.suppress(Exception):
                 time.sleep(pause)
     finally:

@@ -19,7 +19,9 @@ NON_LINUX = Path(__file__).with_name("non_linux")
 class WorkerProcess:
     """Runs a worker whose tasks write to the file `ran`. `before` is Python code to run first, to patch the worker."""
 
-    def __init__(self, port: int, ran: Path, *flags: str, app: str = APP, before: str = "pass"):
+    def __init__(
+        self, port: int, ran: Path, *flags: str, app: str = APP, before: str = "pass", cwd: Path | None = None
+    ):
         self.ran = ran
         self.log: list[str] = []
         self.process = subprocess.Popen(
@@ -35,8 +37,9 @@ class WorkerProcess:
                 **os.environ,
                 "FASTCORE_TASKS_URL": f"tcp://127.0.0.1:{port}",
                 "RAN": str(ran),
+                "PWD": str(cwd or ran.parent),
             },
-            cwd=ran.parent,
+            cwd=cwd or ran.parent,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
         )
@@ -59,8 +62,15 @@ class WorkerProcess:
         return [line for line in self.log if "worker limits:" not in line]
 
     def children(self) -> set[int]:
-        """Return the processes that run jobs. The one that starts the guardian is briefly a child too."""
-        return {pid for pid in children(self.process.pid) if "_worker.child" in command_line(pid)}
+        """Return the processes that run jobs."""
+        return {pid for pid in self._own() if _has_job_table(pid)}
+
+    def templates(self) -> set[int]:
+        """Return the processes that fork them. A child that is still starting counts as one."""
+        return {pid for pid in self._own() if not _has_job_table(pid)}
+
+    def _own(self) -> list[int]:
+        return [pid for pid in children(self.process.pid) if "_worker.template" in command_line(pid)]
 
     def lines(self) -> list[str]:
         """Return the lines that tasks have written, without their process ids."""
@@ -111,6 +121,13 @@ class WorkerProcess:
             raise AssertionError(f"the worker did not end:\n{self.text}") from None
         finally:
             self._reader.join(SECONDS)
+
+
+def _has_job_table(pid: int) -> bool:
+    try:
+        return "fastcore-job-table" in Path(f"/proc/{pid}/maps").read_text()
+    except OSError:
+        return False
 
 
 def has_exited(pid: int) -> bool:

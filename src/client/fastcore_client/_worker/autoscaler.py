@@ -8,8 +8,8 @@ import time
 from msgspec import Struct, field
 
 from fastcore_client._internal.values import to_json
+from fastcore_client._worker.process_group import ProcessGroup
 from fastcore_client._worker.stabilization import Stabilizer
-from fastcore_client._worker.supervisor import ProcessGroup
 from fastcore_client.client import Client
 from fastcore_client.commands import from_json
 from fastcore_client.errors import RejectedError, UnavailableError

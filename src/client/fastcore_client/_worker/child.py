@@ -1,14 +1,13 @@
-"""Entry point of a process that runs jobs. The supervisor starts it with a JSON ChildConfig as its argument."""
+"""A child: a process that is forked from a template and runs jobs."""
 
-import faulthandler
-import importlib
-import io
+import contextlib
+import ctypes
+import logging
+import mmap
 import os
 import socket
 import sys
-from typing import cast
 
-import msgspec
 from msgspec.structs import replace
 
 from fastcore_client._internal import sentry
@@ -17,18 +16,16 @@ from fastcore_client._worker import messages, process_tree, signals, slots
 from fastcore_client._worker.critical_thread import critical_thread
 from fastcore_client._worker.isolation import Suspects, read_suspect
 from fastcore_client._worker.job_table import INTERRUPTED, JobPipe, JobTable
-from fastcore_client._worker.loading import load
 from fastcore_client._worker.messages import (
-    DUMP_STACKS_SIGNAL,
-    PART_CHARACTERS,
     Cancelled,
-    ChildConfig,
     Crash,
-    ManifestPart,
+    Fork,
+    Forked,
     Ready,
     Retiring,
     Start,
     Stop,
+    TemplateConfig,
 )
 from fastcore_client._worker.runner import Runner
 from fastcore_client._worker.thread_pools import Pool
@@ -37,64 +34,115 @@ from fastcore_client.client import Client
 from fastcore_client.context import Context
 from fastcore_client.outcome import Outcome, Released
 
-POOLS = {
-    "processes": ("thread_pools", "MainThreadPool"),
-    "threads": ("thread_pools", "ThreadPool"),
-    "greenlets": ("greenlet_pool", "GreenletPool"),
-    "asyncio": ("asyncio_pool", "AsyncioPool"),
-}
-"""The module and class of each pool. They are imported lazily, so that only the greenlet pool loads gevent."""
 SUSPECT_START_SECONDS = 10.0  # The job of an isolated child is requeued if it has not started after this long.
 
 
-def main() -> None:
-    config = msgspec.json.decode(sys.argv[1], type=ChildConfig)
+def fork(
+    template: socket.socket,
+    config: TemplateConfig,
+    request: Fork,
+    fds: list[int],
+    app: App,
+    broker: Client,
+    pool_class: type[Pool],
+) -> None:
+    """Start a child with the descriptors `fds`, which are then closed. `template` is this process's control socket.
+
+    The child's parent exits at once, so that the supervisor adopts it, and gets its exit status.
+    """
+    is_orphan, tell_orphan = os.pipe()
+    if parent := os.fork():
+        with contextlib.suppress(ChildProcessError):  # The application may ignore SIGCHLD.
+            os.waitpid(parent, 0)
+        os.write(tell_orphan, b"1")
+        for fd in (is_orphan, tell_orphan, *fds):
+            os.close(fd)
+        return
+    try:
+        if os.fork():
+            os._exit(0)
+        os.read(is_orphan, 1)
+        os.close(is_orphan)
+        os.close(tell_orphan)
+        template.close()
+        control = _leave_template(config, request, fds)
+        os.register_at_fork(after_in_child=pool_class.after_fork)
+        with pool_class.prepare_process():
+            if has_started := app.hooks.run_start():
+                Child(config, request, control, fds[3:], app, broker, pool_class).run()
+                app.hooks.run_stop()
+        _flush_telemetry()
+        sys.exit(not has_started)
+    finally:
+        # The interpreter's own exit would cost more than the fork, and would run the template's `atexit` handlers.
+        exit_process(sys.exception())
+
+
+def _leave_template(config: TemplateConfig, request: Fork, fds: list[int]) -> socket.socket:
+    """Give this process its own session, output and tag, and return its control socket."""
+    os.setsid()
+    for target in (1, 2):
+        os.dup2(fds[target], target)
+        os.close(fds[target])
+    control = socket.socket(fileno=fds[0])
+    control.settimeout(None)
+    messages.send(control, Forked(os.getpid()))
+    if not control.recv(messages.PACKET_MAX):
+        os._exit(1)
     signals.stop_with_parent(config.supervisor)
-    # Dump the stacks of all threads only for the pools that run jobs on several threads.
-    all_threads = config.group.pool in ("threads", "asyncio")
-    faulthandler.enable(all_threads=all_threads)
-    faulthandler.register(DUMP_STACKS_SIGNAL, all_threads=all_threads)
-    for stream in (sys.stdout, sys.stderr):
-        cast(io.TextIOWrapper, stream).reconfigure(line_buffering=True, write_through=False)
-    signals.install((config.control, config.table, *config.pipe))
-    module, name = POOLS[config.group.pool]
-    pool_class: type[Pool] = getattr(importlib.import_module(f"fastcore_client._worker.{module}"), name)
-    os.register_at_fork(after_in_child=pool_class.after_fork)
-    app, broker, manifest = load(
-        replace(config.settings, broker=os.environ.get(messages.BROKER_VARIABLE)), config.group
-    )
-    with pool_class.prepare_process():
-        if not app.hooks.run_start():
-            sentry.flush()
-            sys.exit(1)
-        Child(config, app, broker, pool_class, manifest).run()
-        app.hooks.run_stop()
+    # /proc shows the environment that the template was started with, also for the forks of this process.
+    getenv = ctypes.CFUNCTYPE(ctypes.c_void_p, ctypes.c_char_p)(("getenv", ctypes.CDLL(None)))
+    if len(os.environ.get(process_tree.TAG_VARIABLE, "")) == len(request.tag) and (
+        address := getenv(process_tree.TAG_VARIABLE.encode())
+    ):
+        ctypes.memmove(address, request.tag.encode(), len(request.tag))
+    os.environ[process_tree.TAG_VARIABLE] = request.tag
+    signals.reset_in_forks([fds[0], *fds[3:6]])
+    return control
+
+
+def _flush_telemetry() -> None:
     sentry.flush()
-    app.close()
+    for module, signal in (("trace", "tracer"), ("metrics", "meter"), ("_logs", "logger")):
+        get_provider = getattr(sys.modules.get(f"opentelemetry.{module}"), f"get_{signal}_provider", None)
+        if get_provider is not None and hasattr(provider := get_provider(), "shutdown"):
+            provider.shutdown()
+    logging.shutdown()
 
 
 class Child:
-    def __init__(self, config: ChildConfig, app: App, broker: Client, pool_class: type[Pool], manifest: str):
-        self._config, self._tag = config, os.environ[process_tree.TAG_VARIABLE]
-        self._suspect = None if config.suspect is None else read_suspect(config.suspect)
-        self._control = socket.socket(fileno=config.control)
+    """Runs a pool under the supervisor's control. `fds` has the descriptors of Fork, from the job table on."""
+
+    def __init__(
+        self,
+        config: TemplateConfig,
+        request: Fork,
+        control: socket.socket,
+        fds: list[int],
+        app: App,
+        broker: Client,
+        pool_class: type[Pool],
+    ):
+        self._config, self._tag, self._control = config, request.tag, control
+        self._suspect = None if request.owner is None else read_suspect(fds[3])
         settings, brokers = config.settings, broker.addresses
-        hello = {"beat_timeout": settings.heartbeat_timeout, "pid": config.owner or os.getpid()}
-        wid = app.hooks.worker_id(config.wid) if config.suspect is None else config.wid
-        table, pipe = JobTable(config.table), JobPipe(*config.pipe)
+        group = config.group if self._suspect is None else replace(config.group, slots=1)
+        hello = {"beat_timeout": settings.heartbeat_timeout, "pid": request.owner or os.getpid()}
+        self._memory_file = None if settings.max_memory is None else os.open("/proc/self/statm", os.O_RDONLY)
+        self._is_retiring = self._suspect is not None
+        wid = app.hooks.worker_id(request.wid) if self._suspect is None else request.wid
+        table, pipe = JobTable(fds[0]), JobPipe(fds[1], fds[2])
         signals.close_in_forks([pipe.fd])
         self._runner = runner = Runner(
-            app, broker, config.group, wid, hello, table, pipe, settings.max_jobs, self._on_max_jobs
+            app, broker, group, wid, hello, table, pipe, settings.max_jobs, self._on_max_jobs
         )
         self._inflight = runner.inflight
-        if config.group.slots > 1:
+        if group.slots > 1:
             runner.fetcher.divert = Suspects(runner.inflight, self._control, runner.reporter).divert
         self._pool = pool_class(app, runner.inflight, self._on_outcome)
         addresses = [
             (address.host, address.port, address.path, address.password, address.tls is not None) for address in brokers
         ]
-        for start in range(0, len(manifest), PART_CHARACTERS):
-            messages.send(self._control, ManifestPart(manifest[start : start + PART_CHARACTERS]))
         messages.send(self._control, Ready(wid, addresses, runner.queues))
 
     def run(self) -> None:
@@ -112,6 +160,10 @@ class Child:
             return
         if table.interruption(index) or outcome.jid in runner.cancellations.marked:
             self._kill_subprocesses(seconds)
+        if self._memory_file is not None:
+            memory = int(os.pread(self._memory_file, 100, 0).split()[1]) * mmap.PAGESIZE
+            if memory > (self._config.settings.max_memory or 0):
+                self._retire(Retiring(f"exceeded --max-memory with {memory >> 20} MB", is_over_memory=True))
         runner.report(index, outcome, seconds)
 
     def _kill_subprocesses(self, seconds: float) -> None:
@@ -128,13 +180,14 @@ class Child:
         else:
             return
         if roots:
-            self._retire("the subprocesses of an interrupted job were killed")
+            self._retire(Retiring("the subprocesses of an interrupted job were killed"))
             process_tree.kill_tree(roots, tag, own.started, spare=own.pid)
 
-    def _retire(self, reason: str) -> None:
-        if self._suspect is None:
+    def _retire(self, message: Retiring) -> None:
+        if not self._is_retiring:
+            self._is_retiring = True
             self._runner.stop()
-            messages.send(self._control, Retiring(reason))
+            messages.send(self._control, message)
 
     def _on_max_jobs(self) -> None:
         messages.send(self._control, Retiring(f"reached the limit of {self._config.settings.max_jobs} jobs"))
@@ -164,7 +217,3 @@ class Child:
             self._inflight.finish()
             return
         self._runner.fetcher.start()
-
-
-if __name__ == "__main__":
-    main()

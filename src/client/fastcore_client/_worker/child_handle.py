@@ -1,24 +1,16 @@
 """The supervisor's side of a child process: starting, monitoring, stopping and reaping it."""
 
-import contextlib
 import logging
 import os
 import secrets
-import signal
 import socket
-import subprocess
-import sys
-import threading
 import time
 
-import msgspec
 from msgspec import Struct
-from msgspec.structs import replace
 
 from fastcore_client._internal.address import Brokers
 from fastcore_client._internal.masking import mask_secrets
-from fastcore_client._shared import logformat
-from fastcore_client._worker import crash_report, messages, process_tree
+from fastcore_client._worker import crash_report, messages
 from fastcore_client._worker.escalation import Escalation, Shutdown, Step
 from fastcore_client._worker.heartbeat import Heartbeat, Report
 from fastcore_client._worker.isolation import REQUEUE_SECONDS
@@ -30,6 +22,7 @@ from fastcore_client._worker.job_table import (
     INTERRUPTED,
     ISOLATED,
     OVERDUE,
+    QUEUED,
     RUNNING,
     Entry,
     JobPipe,
@@ -39,13 +32,14 @@ from fastcore_client._worker.messages import (
     DUMP_STACKS_SIGNAL,
     INTERRUPT_SIGNAL,
     Cancelled,
-    ChildConfig,
     Crash,
+    Fork,
     Start,
     Stop,
 )
-from fastcore_client._worker.output import Relay, outputs
-from fastcore_client._worker.settings import GroupConfig, Settings
+from fastcore_client._worker.process_handle import STOPPED, ExitCause, ProcessHandle
+from fastcore_client._worker.settings import Settings
+from fastcore_client._worker.template_handle import TemplateHandle
 from fastcore_client.errors import JobCancelled, WorkerShutdown
 from fastcore_client.outcome import Done, Failed, Released
 
@@ -53,23 +47,6 @@ log = logging.getLogger("fastcore.tasks.worker")
 
 CRASH_CHARACTERS = 4096  # Limit of the standard error in a Crash message, which must fit into one packet.
 STUCK_SECONDS = 60.0  # A child is stuck if it neither runs nor fetches a job for this long.
-MODULE = "fastcore_client._worker.child"
-
-
-class ExitCause(Struct, frozen=True):
-    """Why a child exited or was killed, and how that affects its running jobs."""
-
-    errtype: str
-    reason: str
-    culprit: int | None = None
-    """Job table index of the job that caused the exit; only that job fails. None means that all running jobs fail."""
-    crash: bool = False
-    """Whether the failure is reported as a process crash. The broker stops retrying a job that crashes too often."""
-    fails_jobs: bool = True
-    """Whether running jobs are reported as failed. If not, they are requeued."""
-
-
-STOPPED = ExitCause("Stopped", "the worker was stopped", fails_jobs=False)
 
 
 class ExitInfo(Struct, frozen=True):
@@ -101,116 +78,40 @@ class Isolation(Struct, frozen=True):
     job: Entry
     """The job's entry in the owner's table."""
     json: int
-    """File descriptor with the job's JSON. It is valid until the child has started."""
+    """File descriptor with the job's JSON. It is valid until the child has been requested."""
 
 
-def _watch_exit(pid: int) -> int:
-    """Return a file descriptor that becomes readable when the child `pid` exits.
-
-    This replaces os.pidfd_open, which some CPython builds and kernels lack. The child is not reaped here, so its pid
-    cannot be reused, and is safe to signal, until `ChildHandle.reap` reaps it.
-    """
-    read, write = os.pipe()
-
-    def wait() -> None:
-        with contextlib.suppress(ChildProcessError):
-            os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
-        os.close(write)
-
-    threading.Thread(target=wait, name=f"wait-{pid}", daemon=True).start()
-    return read
-
-
-class ChildHandle:
+class ChildHandle(ProcessHandle):
     """The supervisor's handle for starting, monitoring and stopping one child process."""
 
-    def __init__(self, settings: Settings, group: GroupConfig, shutdown: Shutdown, isolation: Isolation | None = None):
-        self.group, self.isolation = group, isolation
+    def __init__(
+        self, settings: Settings, template: TemplateHandle, shutdown: Shutdown, isolation: Isolation | None = None
+    ):
+        super().__init__(template.group)
+        self.template, self.isolation = template, isolation
         self.wid: str = (
             isolation.owner.wid if isolation else f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
         )
-        self.tag = secrets.token_hex(8)
-        """Marks the environment of the child's subprocesses."""
-        self.started = self._busy_at = time.monotonic()
+        self._busy_at = time.monotonic()
         self.is_active = False
         """Whether the child has been allowed to fetch jobs."""
-        self.retire_reason = ""
-        """Why the child process is to be stopped or replaced, such as "scaling down". Empty if it should keep
-        running.
-        """
+        self.retire_reason = "it has run its isolated job" if isolation else ""
+        """Why the child is to be stopped or replaced, such as "scaling down". Empty if it should keep running."""
+        self.is_over_memory = False
         self.stop_requested = isolation is not None
-        self.killed: ExitCause | None = None
         self.heartbeat: Heartbeat | None = None
-        self.manifest = ""
-        """The JSON that lists the declared schedules of the App that this child loaded."""
-        self.tail = crash_report.Tail()
-        self.stdout, self.stderr = self.relays = [Relay(output) for output in outputs()]
         self._cleanup, self._timeout = settings.cleanup_timeout, settings.heartbeat_timeout
-        self._oom_kills = crash_report.oom_kills()
-        self._start(settings)
-        self._escalation = Escalation(self.table, settings.cleanup_timeout, shutdown)
-        self.pid: int = self._process.pid
-        self.process = process_tree.find(self.pid) or process_tree.Process(self.pid, 0)
-        if isolation is not None:
-            self.retire_reason = "it has run its isolated job"
-            assert isolation.owner.heartbeat is not None
-            isolation.owner.heartbeat.processes[self.pid] = isolation.job.jid
-
-    def _start(self, settings: Settings) -> None:
-        group, isolation = self.group, self.isolation
-        self.control, child_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self.control.setblocking(False)
-        memory = JobTable.create()
-        read, self._write = os.pipe()
-        fds = child_socket.fileno(), memory, read, self._write, *([isolation.json] if isolation else [])
-        config = ChildConfig(
-            settings=replace(settings, broker=None, log_format=logformat.resolve_format(settings.log_format)),
-            group=replace(group, slots=1) if isolation else group,
-            wid=self.wid,
-            control=fds[0],
-            table=memory,
-            pipe=(read, self._write),
-            supervisor=os.getpid(),
-            suspect=isolation.json if isolation else None,
-            owner=isolation.owner.pid if isolation else None,
-        )
-        # gevent must patch the standard library before anything is imported.
-        patched = ["gevent.monkey", "--module"] if group.pool == "greenlets" else []
-        command = [sys.executable, "-P", "-m", *patched, MODULE, msgspec.json.encode(config).decode()]
-        environment = {**os.environ, process_tree.TAG_VARIABLE: self.tag}
-        if settings.broker:
-            environment[messages.BROKER_VARIABLE] = settings.broker
-        self._process = subprocess.Popen(
-            command,
-            stdout=self.stdout.child_fd,
-            stderr=self.stderr.child_fd,
-            pass_fds=fds,
-            start_new_session=True,
-            env=environment,
-        )
-        for relay in self.relays:
-            os.close(relay.child_fd)
-        self.exit = _watch_exit(self._process.pid)
+        memory, (read, self._write) = JobTable.create(), os.pipe()
         self.table, self._pipe = JobTable(memory), JobPipe(read, self._write)
-        child_socket.close()
-        os.close(memory)
-        os.close(read)
-
-    # --- reading from the child ---
-
-    def receive(self) -> tuple[messages.FromChild | None, list[int]]:
-        """Read one message and its file descriptors from the readable control socket. It is None at end of file."""
-        try:
-            packet, fds, _, _ = socket.recv_fds(self.control, messages.PACKET_MAX, 1)
-        except ConnectionResetError:
-            return None, []
-        return messages.from_child(packet) if packet else None, fds
-
-    def forward(self, relay: Relay) -> bytes | None:
-        """Forward output like `Relay.forward`, and keep the last lines of standard error for a crash report."""
-        if (data := relay.forward()) and relay is self.stderr:
-            self.tail.feed(data)
-        return data
+        self._escalation = Escalation(self.table, settings.cleanup_timeout, shutdown)
+        fds = [*self._child_fds, memory, read]
+        request = Fork(self.wid, self.tag, isolation.owner.pid if isolation else None)
+        template.fork(request, [*fds, self._write, *([isolation.json] if isolation else [])])
+        for fd in fds:
+            os.close(fd)
+        if isolation is not None:
+            assert isolation.owner.heartbeat is not None
+            isolation.owner.heartbeat.processes[self.tag] = isolation.job.jid
 
     # --- controlling the child ---
 
@@ -220,7 +121,7 @@ class ChildHandle:
         self.heartbeat = Heartbeat(
             brokers, wid, self.pid, self._timeout, lambda: crash_report.resident_bytes(self.pid) // 1024
         )
-        self.heartbeat.processes[self.pid] = None
+        self.heartbeat.processes[self.tag] = None
         return self.heartbeat
 
     def stop(self, is_shutdown: bool = False) -> None:
@@ -233,15 +134,19 @@ class ChildHandle:
         else:
             self.kill(STOPPED)  # Killing the child process is safe, because it has not started any jobs yet.
 
-    def kill(self, cause: ExitCause) -> None:
-        if self.killed is None:
-            self.killed = cause
-            # While the child exists, subprocesses that have left its session can still be found through their parent.
-            os.kill(self.pid, signal.SIGSTOP)
-            process_tree.kill_tree([self.process], self.tag, self.process.started, spare=self.pid)
-            os.kill(self.pid, signal.SIGKILL)
-
     # --- monitoring ---
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the child has run its start hooks, and the broker has answered a heartbeat for it."""
+        return self.heartbeat is not None and self.heartbeat.last_reply_at is not None
+
+    @property
+    def slots_in_use(self) -> int:
+        """The number of jobs that the child may still run at once."""
+        if not self.stop_requested:
+            return self.group.slots
+        return min(self.group.slots, sum(map(self.table.count, (QUEUED, RUNNING, ISOLATED))))
 
     @property
     def is_busy(self) -> bool:
@@ -264,14 +169,14 @@ class ChildHandle:
         """
         if self.killed is not None or self.heartbeat is None:
             return
-        if not self.is_active and self.heartbeat.last_reply_at is not None:
+        if not self.is_active and self.is_ready and self.table.lent[0] < self.group.slots:
             self.is_active = True
             self.table.times[FETCHED] = now
             messages.send(self.control, Start())
         if self.table.times[OVERDUE] < now and (indexes := self._pipe.reclaim()):
             self.release(indexes)
-        # Isolated jobs may occupy all slots, so that the child does not fetch.
-        if self.table.count(ISOLATED) or self.table.count(RUNNING):
+        # Isolated jobs and lent slots may occupy all slots, so that the child does not fetch.
+        if self.table.count(ISOLATED) or self.table.lent[0] or self.table.count(RUNNING):
             self._busy_at = now
         for step, job, error in self._escalation.poll(now, self.heartbeat.cancelled):
             self._escalate(step, job, error, self.heartbeat)
@@ -306,22 +211,16 @@ class ChildHandle:
 
     def reap(self) -> ExitInfo:
         """Reap the exited child, kill its subprocesses, report its jobs to the broker, and return how it exited."""
-        process_tree.kill_tree([self.process], self.tag, self.process.started)
-        _, status, usage = os.wait4(self.pid, 0)
-        self._process.returncode = os.waitstatus_to_exitcode(status)
+        status, cause = self.wait()
         running = [self.table.read(index) for index in self.table.indexes(RUNNING)]
-        cause = self.killed
-        if cause is None:
-            kills = crash_report.oom_kills() - self._oom_kills
-            cause = ExitCause(*crash_report.describe_exit(self._process.returncode, usage.ru_maxrss, kills), crash=True)
         if (heartbeat := (self.isolation.owner if self.isolation else self).heartbeat) is not None:
-            del heartbeat.processes[self.pid]
+            del heartbeat.processes[self.tag]
             heartbeat.report(self._final_report(cause, running, list(heartbeat.processes.values())))
         if self.isolation is not None:
             self.isolation.owner.table.states[self.isolation.job.table_index] = FREE
-        counts = self.table.counts.tolist()
-        self._close()
-        return ExitInfo(self._process.returncode, cause, running, counts)
+        self._pipe.close()
+        os.close(self._write)
+        return ExitInfo(status, cause, running, self.table.counts.tolist())
 
     def _final_report(self, cause: ExitCause, running: list[Entry], others: list[str | None]) -> Report:
         """Return the report for an exited child. `others` has the isolated job of each process with its worker id."""
@@ -344,11 +243,3 @@ class ChildHandle:
         if not (done or unfinished or any(self.table.counts)):
             released = [Released(self.isolation.job.jid, self.isolation.job.token, REQUEUE_SECONDS)]
         return Report(done, failed, released, not others)
-
-    def _close(self) -> None:
-        self.control.close()
-        self._pipe.close()
-        os.close(self._write)
-        os.close(self.exit)
-        for relay in self.relays:
-            os.close(relay.fd)

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from django.core.cache import caches
 from django.db import Error, connections, reset_queries
 
 from fastcore_client._compat import django as internals
@@ -77,6 +78,15 @@ def enable_health_checks() -> None:
     # A connection or pool reads the setting when it is opened, which may have happened during an import.
     for connection in connections.all(initialized_only=True):
         internals.enable_health_checks(connection)
+
+
+def close_before_fork() -> None:
+    """Close the connections that were opened during the import, which all children would otherwise share."""
+    caches.close_all()
+    for connection in connections.all(initialized_only=True):
+        connection.close()
+        if connection.settings_dict["OPTIONS"].get("pool") and hasattr(connection, "close_pool"):
+            connection.close_pool()
 
 
 def _in_transaction() -> bool:

@@ -133,7 +133,8 @@ class Fetcher:
             # periodically: the supervisor process may return those jobs to the broker without waking this thread.
             self._wake.wait(RECOUNT_SECONDS if queued else None)
             return 0
-        capacity = min(self._inflight.slots - busy + self._prefetch.count(), free, FETCHED_MAX)
+        extra = 0 if self._inflight.lent else self._prefetch.count()  # The empty slots would start these at once.
+        capacity = min(self._inflight.slots - busy + extra, free, FETCHED_MAX)
         return capacity if self._remaining is None else min(capacity, self._remaining)
 
     def _fetch(self, n: int) -> None:

@@ -75,8 +75,8 @@ class Heartbeat(threading.Thread):
         self._client = Client(brokers, wid=wid, hello=self._hello, timeout=request_timeout)
         self._timeout = timeout
         self._rss_kb = rss_kb
-        self.processes: dict[int, str | None] = {}
-        """The id of each live process that uses this worker id, and the id of its isolated job."""
+        self.processes: dict[str, str | None] = {}
+        """The tag of each live process that uses this worker id, and the id of its isolated job."""
         self.cancelled: list[str] = []
         """The ids of the cancelled jobs in the last reply."""
         self._outbox: queue.SimpleQueue[Report | LeaseExtension] = queue.SimpleQueue()

@@ -70,10 +70,14 @@ class InFlightJobs:
         self.table.states[index] = RUNNING
         return job
 
+    @property
+    def lent(self) -> int:
+        return self.table.lent[0]
+
     def counts(self) -> tuple[int, int, int]:
-        """Return the numbers of queued or isolated jobs, running jobs and free table entries."""
+        """Return the numbers of queued jobs or slots used elsewhere, running jobs and free table entries."""
         states = self.table.states.tobytes()
-        return states.count(QUEUED) + states.count(ISOLATED), states.count(RUNNING), states.count(FREE)
+        return states.count(QUEUED) + states.count(ISOLATED) + self.lent, states.count(RUNNING), states.count(FREE)
 
     def jids(self) -> list[str]:
         """Return the ids of all jobs whose outcome the broker has not acknowledged."""

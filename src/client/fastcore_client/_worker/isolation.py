@@ -16,7 +16,7 @@ from fastcore_client.context import RESERVE_SECONDS
 from fastcore_client.outcome import Released
 from fastcore_client.received_job import ReceivedJob
 
-PROCESSES_MAX = 4  # Maximum number of suspects that run at once for one child. Each process loads the App.
+PROCESSES_MAX = 4  # Maximum number of suspects that run at once for one child.
 REQUEUE_SECONDS = 2.0  # Delay of a suspect for which no process can be started now.
 
 

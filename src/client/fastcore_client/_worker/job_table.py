@@ -76,6 +76,8 @@ class JobTable:
         """
         self.counts = memoryview(memory)[16:40].cast("Q")
         """The numbers of jobs that succeeded, failed and were requeued, in that order."""
+        self.lent = memoryview(memory)[40:48].cast("Q")
+        """One number: the slots that must stay empty, because a process that this one replaces still uses them."""
         self.deadlines = memoryview(memory)[_DEADLINES:_INTERRUPTED].cast("d")
         """The monotonic deadline of each running job, by index. It also distinguishes the jobs that use one entry."""
         self._interrupted = memoryview(memory)[_INTERRUPTED:_ERRORS].cast("d")

@@ -1,4 +1,4 @@
-"""The control protocol between the supervisor and a child. Each message is one packet."""
+"""The control protocol between the supervisor and its templates and children. Each message is one packet."""
 
 import contextlib
 import select
@@ -18,14 +18,41 @@ INTERRUPT_SIGNAL = signal.SIGRTMIN + 5
 DUMP_STACKS_SIGNAL = signal.SIGRTMIN + 6
 """Makes a child dump its stacks to standard error with faulthandler, which works even if the interpreter hangs."""
 BROKER_VARIABLE = "FASTCORE_WORKER_BROKER"
-"""The environment variable that passes broker URLs to a child process, overriding those of the App.
+"""The environment variable that passes broker URLs to a template, overriding those of the App.
 
-The URLs may contain passwords, so they must not appear on the child's command line.
+The URLs may contain passwords, so they must not appear on its command line.
 """
 
 
+class Loaded(Struct, tag=True):
+    """The template has loaded the App."""
+
+
+class Fork(Struct, tag=True):
+    """The template must fork a child.
+
+    The packet carries the child's descriptors: its control socket, standard output, standard error, job table and both
+    ends of its job pipe. For an isolated child, a file with the JSON of its only job follows.
+    """
+
+    wid: str
+    tag: str
+    owner: int | None
+    """For an isolated child, the id of the process that has fetched its job. Both are one worker to the broker."""
+
+
+class Forked(Struct, tag=True):
+    """The child exists, and the supervisor is its parent. It waits for Adopted."""
+
+    pid: int
+
+
+class Adopted(Struct, tag=True):
+    """The guardian knows the child, which may now run application code."""
+
+
 class Ready(Struct, tag=True):
-    """The child has loaded the App."""
+    """The child has run the start hooks."""
 
     wid: str
     """The worker id that the child uses. It depends on the App's hooks."""
@@ -35,7 +62,7 @@ class Ready(Struct, tag=True):
 
 
 class ManifestPart(Struct, tag=True):
-    """A part of the JSON that lists the App's declared schedules. All parts are sent before Ready."""
+    """A part of the JSON that lists the App's declared schedules. All parts are sent before Loaded."""
 
     text: str
 
@@ -44,6 +71,7 @@ class Retiring(Struct, tag=True):
     """The child has stopped fetching of its own accord, and must be replaced."""
 
     reason: str
+    is_over_memory: bool = False
 
 
 class Suspect(Struct, tag=True):
@@ -80,31 +108,24 @@ class Crash(Struct, tag=True):
     stderr: str
 
 
-FromChild = Ready | ManifestPart | Retiring | Suspect
-ToChild = Start | Stop | Cancelled | Crash
+FromChild = Loaded | Forked | Ready | ManifestPart | Retiring | Suspect
+ToChild = Fork | Adopted | Start | Stop | Cancelled | Crash
 
 _encode = msgspec.json.Encoder().encode
 from_child = msgspec.json.Decoder(FromChild).decode
 to_child = msgspec.json.Decoder(ToChild).decode
 
 
-class ChildConfig(Struct, kw_only=True):
-    """A child's configuration, passed as JSON in its only command-line argument."""
+class TemplateConfig(Struct):
+    """The configuration of a template and its children, passed as JSON in its only command-line argument."""
 
     settings: Settings
     """The worker's settings, without the broker URLs."""
     group: GroupConfig
-    wid: str
     control: int
-    """File descriptor of the socket to the supervisor. The fields `table` and `pipe` are inherited descriptors too."""
-    table: int
-    pipe: tuple[int, int]
+    """File descriptor of the socket to the supervisor."""
     supervisor: int
     """The supervisor's process id."""
-    suspect: int | None = None
-    """File descriptor with the JSON of the only job to run. None if the child fetches jobs."""
-    owner: int | None = None
-    """The id of the process that has fetched that job. Both processes are one worker to the broker."""
 
 
 def has_capacity(sock: socket.socket) -> bool:

@@ -140,7 +140,7 @@ def _guard() -> None:
     """
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):  # systemd sends these to all processes.
         signal.signal(number, signal.SIG_IGN)
-    if os.fork():  # The supervisor's only children are those that run jobs.
+    if os.fork():  # The launcher's exit tells the supervisor that the guardian is running.
         os._exit(0)
     supervisor = socket.socket(fileno=0)
     children: dict[bytes, list[int]] = {}

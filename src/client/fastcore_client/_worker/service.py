@@ -13,9 +13,9 @@ from fastcore_client._worker.cpus import cpus_in_affinity_mask, usable_cpus
 from fastcore_client._worker.settings import Settings
 from fastcore_client._worker.supervisor import Supervisor
 
-# File descriptors reserved for the supervisor, including those for one extra child while a child is being replaced.
-SUPERVISOR_FILES = 32
-FILES_PER_CHILD = 11
+SUPERVISOR_FILES = 16
+FILES_PER_CHILD = 9
+FILES_PER_GROUP = 20  # During a reload, a group has two templates and one further child.
 FILES_MAX = 1 << 16  # Subprocesses of jobs inherit the limit, and some programs loop over every possible descriptor.
 
 log = logging.getLogger("fastcore.tasks.worker")
@@ -32,7 +32,10 @@ def _fit_limits(settings: Settings) -> int:
     with contextlib.suppress(OSError, ValueError):  # A sandbox may forbid the call.
         resource.setrlimit(resource.RLIMIT_NOFILE, (max(files, min(hard, FILES_MAX)), hard))
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    fitting = max(0, files - SUPERVISOR_FILES - (health.CONNECTIONS_MAX if settings.health else 0)) // FILES_PER_CHILD
+    reserved = (
+        SUPERVISOR_FILES + len(settings.groups) * FILES_PER_GROUP + bool(settings.health) * health.CONNECTIONS_MAX
+    )
+    fitting = max(0, files - reserved) // FILES_PER_CHILD
     if fitting < children:
         raise OSError(
             f"the limit of {files} open files allows only {fitting} worker processes, not {children}; "
@@ -48,7 +51,7 @@ def _fit_limits(settings: Settings) -> int:
         files,
         "the hard limit" if files == hard else f"capped; the hard limit is {hard}",
     )
-    return fitting + 1
+    return fitting + len(settings.groups)
 
 
 def _log_thread_failure(failure: "threading.ExceptHookArgs") -> None:
@@ -74,11 +77,11 @@ def serve(settings: Settings) -> int:
 
 def _supervise(settings: Settings) -> int:
     threading.excepthook = _log_thread_failure
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # An inherited SIG_IGN would discard the exit statuses of children.
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # An inherited SIG_IGN would discard the guardian's exit status.
     if not process_tree.has_own_proc():
         log.warning(
             "/proc is missing or belongs to another PID namespace, so the worker cannot find the subprocesses of jobs "
-            "or apply memory limits; mount /proc in the worker's namespace"
+            "or apply --kill-memory; mount /proc in the worker's namespace"
         )
     supervisor = Supervisor(settings, children_max=_fit_limits(settings))
     if settings.health is not None:

@@ -46,7 +46,7 @@ class Settings(Struct, frozen=True, kw_only=True):
     max_jobs: int | None = None
     """Number of jobs after which a child is replaced."""
     max_memory: int | None = None
-    """Resident bytes above which a child is replaced once its running jobs finish."""
+    """Resident bytes above which a child takes no further job. They are measured after each job."""
     kill_memory: int | None = None
     """Resident bytes above which a child is killed."""
     health: tuple[str, int] | None = None

@@ -28,10 +28,13 @@ def stop_with_parent(supervisor: int) -> None:
         os.kill(os.getpid(), signal.SIGKILL)
 
 
-def install(descriptors: Iterable[int]) -> None:
-    """Ignore stop signals, and make forked processes start without the worker's handlers and `descriptors`."""
+def ignore_stop_signals() -> None:
     for number in STOP_SIGNALS:
         signal.signal(number, _ignore)
+
+
+def reset_in_forks(descriptors: Iterable[int]) -> None:
+    """Make forked processes start without the worker's handlers and `descriptors`."""
     for fd in descriptors:
         os.set_inheritable(fd, False)
     os.register_at_fork(before=_block, after_in_parent=_unblock, after_in_child=_reset)

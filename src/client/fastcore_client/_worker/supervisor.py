@@ -1,11 +1,10 @@
 """The supervisor process. It never runs application code, so no task can block it."""
 
 import contextlib
+import ctypes
 import functools
 import logging
-import math
 import os
-import random
 import selectors
 import signal
 import ssl
@@ -16,15 +15,19 @@ from fastcore_client._internal.address import Address, describe
 from fastcore_client._shared.exits import CONFIG
 from fastcore_client._shared.file_watcher import FileWatcher
 from fastcore_client._worker import crash_report, messages
-from fastcore_client._worker.child_handle import STOPPED, ChildHandle, ExitCause, ExitInfo, Isolation
+from fastcore_client._worker.child_handle import ChildHandle, Isolation
 from fastcore_client._worker.escalation import Shutdown
 from fastcore_client._worker.guardian import Guardian
 from fastcore_client._worker.heartbeat import Heartbeat
 from fastcore_client._worker.isolation import REQUEUE_SECONDS
 from fastcore_client._worker.job_table import CAPACITY, FREE
-from fastcore_client._worker.messages import Crash, ManifestPart, Ready, Retiring, Suspect
+from fastcore_client._worker.messages import Adopted, Crash, Forked, Loaded, ManifestPart, Ready, Retiring, Suspect
+from fastcore_client._worker.output import Relay
+from fastcore_client._worker.process_group import Backoff, ProcessGroup
+from fastcore_client._worker.process_handle import STOPPED, ExitCause, ProcessHandle
 from fastcore_client._worker.schedule_announcer import ScheduleAnnouncer
-from fastcore_client._worker.settings import GroupConfig, Settings
+from fastcore_client._worker.settings import Settings
+from fastcore_client._worker.template_handle import TemplateHandle
 
 log = logging.getLogger("fastcore.tasks.worker")
 
@@ -32,29 +35,10 @@ BUSY_TICK, IDLE_TICK = 0.02, 0.2
 """Seconds between checks of the child processes: BUSY_TICK if any has recently fetched jobs, otherwise IDLE_TICK."""
 CHECK_SECONDS = 1.0  # Interval between checks of memory use and broker reachability.
 EXIT_TIMEOUT_SECONDS = 10.0  # Time that a stopping child without jobs gets to exit.
-RETRY_DELAYS = 1.0, 30.0  # Initial and maximum seconds before restarting a child that failed to load the App.
-# Maximum number of reads that drain an exited child's standard error. Its subprocesses could keep writing forever.
-FINAL_READS_MAX = 100
 # Maximum seconds that shutdown waits while the last job outcomes of exited child processes are sent to the broker.
 FINAL_REPORT_SECONDS = 5.0
 CRASHES_MAX = 100  # Maximum number of crashes that wait for a child to report them to Sentry.
-
-
-class ProcessGroup:
-    """The runtime state of a group of identical child processes."""
-
-    def __init__(self, group: GroupConfig):
-        self.group = group
-        self.size = max(1, group.min_children)
-        self.queues = group.queues
-        self.brokers: list[Address] = []
-        self.working = 0
-        self.failures = 0
-        self.next_start = 0.0
-
-    @property
-    def name(self) -> str:
-        return ",".join(self.queues) or "the App's queues"
+PR_SET_CHILD_SUBREAPER = 36
 
 
 class Supervisor:
@@ -66,6 +50,7 @@ class Supervisor:
         """Maximum number of child processes, including those being replaced, which still use file descriptors."""
         self.process_groups = [ProcessGroup(group) for group in settings.groups]
         self.children: list[ChildHandle] = []
+        self._templates: list[TemplateHandle] = []
         self.exit_counts: Counter[str] = Counter()
         """The number of child exits, by reason."""
         self.counts = [0, 0, 0]
@@ -98,14 +83,9 @@ class Supervisor:
 
     def run(self) -> int:
         """Supervise the children until shutdown, and return the exit status."""
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-            signal.signal(number, lambda number, _: self._signals.append(number))
-        while not self._shutdown.has_begun or self.children:
-            self._handle_events()
-            self._handle_signals()
+        self._install_signals()
+        while not self._shutdown.has_begun or self._processes:
             now = self.last_poll_at = time.monotonic()
-            for child in self.children:
-                child.poll(now)
             if now >= self._next_check:
                 self._next_check = now + CHECK_SECONDS
                 self._run_checks(now)
@@ -114,8 +94,14 @@ class Supervisor:
                     self._resize(process_group, now)
                 self._forward_crashes()
             elif now >= self._shutdown.kill_at:
-                for child in self.children:
-                    child.kill(STOPPED)
+                for process in self._processes:
+                    process.kill(STOPPED)
+            for child in self.children:
+                child.poll(now)
+            self._stop_unused_templates(now)
+            self._handle_events()
+            self._reap_exited()
+            self._handle_signals()
         self._guardian.close()
         deadline = time.monotonic() + FINAL_REPORT_SECONDS
         for heartbeat in self._heartbeats:
@@ -123,18 +109,38 @@ class Supervisor:
                 heartbeat.join(max(0.0, deadline - time.monotonic()))
         return self._status
 
+    def _install_signals(self) -> None:
+        ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1)  # The templates leave their children to this process.
+        read, write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.set_wakeup_fd(write, warn_on_full_buffer=False)
+        self._selector.register(read, selectors.EVENT_READ, lambda: os.read(read, 4096))
+        signal.signal(signal.SIGCHLD, lambda *_: None)
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+            signal.signal(number, lambda number, _: self._signals.append(number))
+
+    @property
+    def _processes(self) -> list[ProcessHandle]:
+        return [*self._templates, *self.children]
+
     def restart_children(self, reason: str) -> None:
-        """Start a rolling restart: each child stops once its replacement is ready."""
+        """Start a rolling restart: load the current code in new templates, and then replace the children."""
         log.info("%s: replacing all child processes", reason)
-        for child in self.children:
-            child.retire_reason = child.retire_reason or reason
         for process_group in self.process_groups:
-            process_group.next_start = 0.0
+            self._abandon_loading(process_group)
+            process_group.load_reason, process_group.load_backoff = reason, Backoff()
+
+    def _abandon_loading(self, process_group: ProcessGroup) -> None:
+        if process_group.loading is not None:
+            process_group.loading.kill(STOPPED)
+            process_group.loading = None
 
     def _stop(self, cause: str) -> None:
         """Begin the shutdown, or hurry it if it has begun."""
         self._shutdown.request(time.monotonic(), self.settings.grace, cause)
         self._announcer.stop()
+        for process_group in self.process_groups:
+            self._abandon_loading(process_group)
+            process_group.template = None
         for child in self.children:
             child.stop(is_shutdown=True)
 
@@ -149,72 +155,136 @@ class Supervisor:
                 self.restart_children("SIGHUP")
 
     def _handle_events(self) -> None:
-        is_busy = self._shutdown.has_begun or any(child.is_busy for child in self.children)
+        is_busy = self._shutdown.has_begun or any(child.is_busy or not child.is_ready for child in self.children)
         # `now` decides below whether to stop waiting for the rest of a child's incomplete log line. Take it before
         # reading the children's output. Otherwise, a stall after the read could split a line that arrived in time.
         now = time.monotonic()
         for key, _ in self._selector.select(BUSY_TICK if is_busy else IDLE_TICK):
-            child, handler = key.data
-            if child in self.children and not handler(child):  # The child may have been reaped earlier in this loop.
-                self._selector.unregister(key.fileobj)
-        for child in self.children:
-            for relay in child.relays:
+            key.data()
+        for process in self._processes:
+            for relay in process.relays:
                 relay.flush(now)
 
-    def _handle_message(self, child: ChildHandle) -> bool:
-        """Handle one control message from a child. Return False at end of file."""
-        message, fds = child.receive()
-        if isinstance(message, Ready) and child.isolation is not None:
+    def _watch(self, process: ProcessHandle) -> None:
+        def on_control() -> None:
+            if not self._handle_message(process):
+                self._selector.unregister(process.control)
+
+        def on_output(relay: Relay) -> None:
+            if process.forward(relay) == b"":
+                self._selector.unregister(relay.fd)
+
+        self._selector.register(process.control, selectors.EVENT_READ, on_control)
+        for relay in process.relays:
+            self._selector.register(relay.fd, selectors.EVENT_READ, functools.partial(on_output, relay))
+
+    def _handle_message(self, process: ProcessHandle) -> bool:
+        """Handle one control message. Return False at end of file."""
+        message, fds = process.receive()
+        if isinstance(process, ChildHandle):
+            self._handle_child_message(process, message, fds)
+        elif isinstance(process, TemplateHandle) and isinstance(message, ManifestPart):
+            process.manifest += message.text
+        elif isinstance(message, Loaded) and process is (process_group := self._group_of(process)).loading:
+            for child in self._members(process_group):
+                child.retire_reason = child.retire_reason or process_group.load_reason
+            process_group.template, process_group.loading, process_group.load_reason = process_group.loading, None, ""
+            process_group.fork_backoff = Backoff()
+        return message is not None
+
+    def _handle_child_message(self, child: ChildHandle, message: messages.FromChild | None, fds: list[int]) -> None:
+        if isinstance(message, Forked) and child.killed is None:
+            child.adopt(message.pid)
+            self._update_guardian()
+            messages.send(child.control, Adopted())
+        elif isinstance(message, Ready) and child.isolation is not None:
             child.heartbeat = child.isolation.owner.heartbeat
         elif isinstance(message, Suspect):
             self._isolate(child, message, fds)
         elif isinstance(message, Ready):
-            process_group = self._group_of(child)
+            process_group, template = self._group_of(child), child.template
             process_group.brokers = [
                 Address(host, port, path, password, self._tls if tls else None)
                 for host, port, path, password, tls in message.brokers
             ]
-            process_group.queues, process_group.failures = message.queues, 0
+            process_group.queues, process_group.fork_backoff = message.queues, Backoff()
             self._heartbeats.append(child.start_heartbeat(process_group.brokers, message.wid))
             self._forward_crashes()
-            queues = (queue for group in self.process_groups for queue in group.queues)
-            self._announcer.update(process_group.brokers, child.manifest, queues)
-        elif isinstance(message, ManifestPart):
-            child.manifest += message.text
+            if template.manifest and template is process_group.template:
+                queues = (queue for group in self.process_groups for queue in group.queues)
+                self._announcer.update(process_group.brokers, template.manifest, queues)
+                template.manifest = ""
         elif isinstance(message, Retiring):
-            child.retire_reason, child.stop_requested = message.reason, True
-        return message is not None
+            child.retire_reason, child.is_over_memory, child.stop_requested = (
+                message.reason,
+                message.is_over_memory,
+                True,
+            )
 
     def _isolate(self, owner: ChildHandle, suspect: Suspect, fds: list[int]) -> None:
         """Start a process for a job that `owner` has fetched, or requeue the job if that is not possible now."""
         job = owner.table.read(suspect.table_index)
         assert owner.heartbeat is not None
-        if fds and not self._shutdown.has_begun and len(self.children) < self._children_max:
+        template = owner.template if owner.template in self._templates else self._group_of(owner).template
+        if fds and template and not self._shutdown.has_begun and len(self.children) < self._children_max:
             log.info("%s %s may have killed its last process, so it runs in one of its own", job.jobtype, job.jid)
-            owner.heartbeat.extend_lease(job.jid, suspect.timeout)  # Loading the App must not shorten the job's time.
-            self._start(self._group_of(owner), Isolation(owner, job, fds[0]))
+            owner.heartbeat.extend_lease(job.jid, suspect.timeout)  # The start hooks must not shorten the job's time.
+            self._start(template, Isolation(owner, job, fds[0]))
         else:
             owner.release([job.table_index], REQUEUE_SECONDS)
         for fd in fds:
             os.close(fd)
 
-    def _reap(self, child: ChildHandle) -> bool:
-        for source in (child.exit, child.control, child.stdout.fd, child.stderr.fd):
-            # The descriptor is already unregistered if it reached end of file earlier.
-            with contextlib.suppress(KeyError):
+    def _reap_exited(self) -> None:
+        """Reap the processes that have exited or have failed to start, and the orphans that jobs have left."""
+        for process in self._processes:
+            if not process.pid and process.control not in self._selector.get_map():
+                self._reap(process)
+        while True:
+            try:
+                exited = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            except ChildProcessError:
+                return
+            if exited is None:
+                return
+            if known := [process for process in self._processes if process.pid == exited.si_pid]:
+                self._reap(known[0])
+            else:
+                os.waitpid(exited.si_pid, 0)
+
+    def _reap(self, process: ProcessHandle) -> None:
+        with contextlib.suppress(BlockingIOError):
+            while self._handle_message(process):
+                pass
+        for source in (process.control.fileno(), *(relay.fd for relay in process.relays)):
+            with contextlib.suppress(KeyError):  # It has reached end of file earlier.
                 self._selector.unregister(source)
-        self.children.remove(child)
-        for relay in child.relays:
-            for _ in range(FINAL_READS_MAX):
-                if not child.forward(relay):
-                    break
-            relay.flush(math.inf)
-        exit_info = child.reap()
+        if isinstance(process, ChildHandle):
+            self._reap_child(process)
+        elif isinstance(process, TemplateHandle):
+            self._reap_template(process)
         self._update_guardian()
+
+    def _reap_template(self, template: TemplateHandle) -> None:
+        self._templates.remove(template)
+        (status, cause), process_group = template.wait(), self._group_of(template)
+        if template is process_group.template:
+            log.warning("the template process %d has ended, so the App is loaded again: %s", template.pid, cause.reason)
+            process_group.template, process_group.load_reason = None, "its template has ended"
+            process_group.load_backoff.fail()
+        elif template is process_group.loading:
+            process_group.loading = None
+            self._handle_load_failure(process_group.load_backoff, cause)
+            if status == CONFIG and not process_group.brokers and not self.settings.reload:
+                self._status = CONFIG
+                self._stop("the application has never loaded")
+
+    def _reap_child(self, child: ChildHandle) -> None:
+        self.children.remove(child)
+        exit_info = child.reap()
         self.counts = [sum(both) for both in zip(self.counts, exit_info.counts, strict=True)]
-        process_group = self._group_of(child)
         if child.heartbeat is None and child.killed is None:
-            self._handle_load_failure(process_group, exit_info)
+            self._handle_load_failure(self._group_of(child).fork_backoff, exit_info.cause)
         elif child.stop_requested and exit_info.status == 0:
             self.exit_counts["Requested"] += 1
             log.info("child %d exited: %s", child.pid, child.retire_reason or STOPPED.reason)
@@ -227,10 +297,9 @@ class Supervisor:
             log.warning("child %d: %s", child.pid, exit_info, extra={"fields": {"job_id": job_id}})
             if exit_info.running and exit_info.cause.fails_jobs:
                 self._crashes.append(exit_info.describe_crash(child.tail.lines()))
-        return True
 
     def _forward_crashes(self) -> None:
-        """Pass crashes to the newest child once it has loaded the App, which may have configured Sentry.
+        """Pass crashes to the newest child once it has run the start hooks, which may have configured Sentry.
 
         That is usually the replacement of the child that crashed, which reports them before it runs a job.
         """
@@ -241,56 +310,48 @@ class Supervisor:
                     return
                 messages.send(child.control, self._crashes.popleft())
 
-    def _handle_load_failure(self, process_group: ProcessGroup, exit_info: ExitInfo) -> None:
-        process_group.failures += 1
-        pause = min(RETRY_DELAYS[0] * 2 ** (process_group.failures - 1), RETRY_DELAYS[1])
-        process_group.next_start = time.monotonic() + pause * random.uniform(0.5, 1.0)  # noqa: S311
+    def _handle_load_failure(self, backoff: Backoff, cause: ExitCause) -> None:
+        backoff.fail()
         self.exit_counts["LoadFailed"] += 1
         log.error(
-            "the task application %s could not be loaded in a worker process: %s",
-            self.settings.app,
-            exit_info.cause.reason,
+            "the task application %s could not be loaded in a worker process: %s", self.settings.app, cause.reason
         )
-        if exit_info.status == CONFIG and not process_group.brokers and not self.settings.reload:
-            self._status = CONFIG  # The App has never loaded, so exit with an error instead of retrying.
-            self._stop("the application has never loaded")
 
-    # --- group sizing ---
+    # --- starting processes ---
 
     def _resize(self, process_group: ProcessGroup, now: float) -> None:
-        members = [child for child in self.children if child.group is process_group.group and not child.isolation]
-        current = [child for child in members if not child.retire_reason]
-        while (
-            len(current) < process_group.size
-            and now >= process_group.next_start
-            and len(self.children) < self._children_max
-        ):
-            current.append(self._start(process_group))
-        if len(current) > process_group.size:
-            idle_first = sorted(current, key=lambda child: child.table.count(FREE), reverse=True)
-            for child in idle_first[: len(current) - process_group.size]:
-                child.retire_reason = "scaling down"
-        retiring = [child for child in members if child.retire_reason and not child.stop_requested]
-        process_group.working = sum(child.is_active for child in current if not child.retire_reason)
-        for child in retiring[: max(0, process_group.working + len(retiring) - process_group.size)]:
-            child.stop()
+        if process_group.load_reason and process_group.loading is None and now >= process_group.load_backoff.until:
+            process_group.loading = TemplateHandle(self.settings, process_group.group)
+            self._templates.append(process_group.loading)
+            self._update_guardian()
+            self._watch(process_group.loading)
+        members, template = self._members(process_group), process_group.template
+        while template and process_group.needs_child(members) and len(self.children) < self._children_max:
+            members.append(self._start(template))
+        process_group.retire(members)
 
-    def _start(self, process_group: ProcessGroup, isolation: Isolation | None = None) -> ChildHandle:
-        child = ChildHandle(self.settings, process_group.group, self._shutdown, isolation)
+    def _start(self, template: TemplateHandle, isolation: Isolation | None = None) -> ChildHandle:
+        child = ChildHandle(self.settings, template, self._shutdown, isolation)
         self.children.append(child)
-        self._update_guardian()
-        self._selector.register(child.exit, selectors.EVENT_READ, (child, self._reap))
-        self._selector.register(child.control, selectors.EVENT_READ, (child, self._handle_message))
-        for relay in child.relays:
-            handler = lambda child, relay=relay: child.forward(relay) != b""  # noqa: E731
-            self._selector.register(relay.fd, selectors.EVENT_READ, (child, handler))
+        self._watch(child)
         return child
 
-    def _update_guardian(self) -> None:
-        self._guardian.update((child.process, child.tag) for child in self.children)
+    def _stop_unused_templates(self, now: float) -> None:
+        """Stop the templates of earlier releases. Not before their children, which may use their subprocesses."""
+        for template in self._templates:
+            process_group = self._group_of(template)
+            is_current = template in (process_group.template, process_group.loading)
+            if not is_current and not any(child.template is template for child in self.children):
+                template.stop(now)
 
-    def _group_of(self, child: ChildHandle) -> ProcessGroup:
-        return next(process_group for process_group in self.process_groups if process_group.group is child.group)
+    def _update_guardian(self) -> None:
+        self._guardian.update((process.process, process.tag) for process in self._processes if process.pid)
+
+    def _group_of(self, process: ProcessHandle) -> ProcessGroup:
+        return next(process_group for process_group in self.process_groups if process_group.group is process.group)
+
+    def _members(self, process_group: ProcessGroup) -> list[ChildHandle]:
+        return [child for child in self.children if child.group is process_group.group and not child.isolation]
 
     # --- periodic checks ---
 
@@ -341,13 +402,8 @@ class Supervisor:
             child.kill(ExitCause("Stuck", reason, fails_jobs=False))
 
     def _check_memory(self, child: ChildHandle) -> None:
-        soft, hard = self.settings.max_memory, self.settings.kill_memory
-        if soft is None and hard is None:
-            return
-        memory = crash_report.resident_bytes(child.pid)
-        if hard is not None and memory > hard:
+        limit = self.settings.kill_memory
+        if limit is not None and (memory := crash_report.resident_bytes(child.pid)) > limit:
             child.kill(
                 ExitCause("MemoryLimit", f"worker process exceeded --kill-memory with {memory >> 20} MB", crash=True)
             )
-        elif soft is not None and memory > soft and not child.retire_reason:
-            child.retire_reason = f"exceeded --max-memory with {memory >> 20} MB"

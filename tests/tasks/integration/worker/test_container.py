@@ -51,10 +51,11 @@ def test_orphaned_subprocesses_of_jobs_are_reaped_and_jobs_keep_their_exit_statu
     container.start(FASTCORE, "worker", APP, f"--broker=tcp://127.0.0.1:{broker.port}", flags)
     (jobs.leave_orphans_async if "asyncio" in flags else jobs.leave_orphans).enqueue(ORPHANS)
     assert wait_for_note(container, "statuses").split()[1:-1] == [str(status) for status in range(ORPHANS)]
-    container.wait_until(lambda: len(container.orphans("sleep")) == ORPHANS, "the orphans")
-    for pid in container.orphans("sleep"):
+    container.wait_until(lambda: len(container.find("sleep")) == ORPHANS, "the orphans")
+    orphans = container.find("sleep")
+    for pid in orphans:
         os.kill(pid, signal.SIGKILL)
-    eventually(lambda: not container.orphans("sleep"), "PID 1 to reap the orphans")
+    eventually(lambda: not any(Path(f"/proc/{pid}").exists() for pid in orphans), "the orphans to be reaped")
     assert container.stop() == 0 and "Traceback" not in container.log, container.log
 
 

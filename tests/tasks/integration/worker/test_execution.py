@@ -101,22 +101,6 @@ class TestStopping:
 
 
 @pytest.mark.full
-def test_sighup_replaces_child_without_interrupting_its_job(start: Start, tmp_path: Path) -> None:
-    gate = tmp_path / "gate"
-    jobs.until.enqueue(str(gate))
-    worker = start(*SINGLE_PROCESS)
-    worker.wait_for_line(f"begins {gate}")
-    worker.process.send_signal(signal.SIGHUP)
-    jobs.quick.enqueue(1)
-    worker.wait_for_line("quick 1")
-    gate.touch()
-    worker.wait_for_line(f"ends {gate}")
-    first, second, third = worker.processes()
-    assert first == third != second
-    eventually(lambda: worker.children() == {second}, "the old child to exit")
-
-
-@pytest.mark.full
 def test_child_process_is_replaced_after_running_its_maximum_number_of_jobs(
     broker: BrokerProcess, start: Start
 ) -> None:
@@ -208,16 +192,6 @@ class TestTimeLimits:
 
 @pytest.mark.full
 class TestMemory:
-    def test_child_process_above_the_max_memory_limit_is_replaced_gracefully(self, start: Start) -> None:
-        worker = start(*SINGLE_PROCESS, "--max-memory", "150MB")
-        jobs.allocate.enqueue(200)
-        worker.wait_for_line("allocates")
-        worker.wait_for_log("exited: exceeded --max-memory with ")
-        jobs.quick.enqueue(1)
-        worker.wait_for_line("quick 1")
-        assert len(set(worker.processes())) == 2
-        assert "WARNING" not in worker.text
-
     def test_kill_memory_flag_kills_a_child_process_that_exceeds_the_limit(self, start: Start) -> None:
         job = jobs.allocate_and_sleep.enqueue(200)
         worker = start(*SINGLE_PROCESS, "--kill-memory", "150MB")

@@ -97,7 +97,7 @@ class TestKilled:
         worker = start("--concurrency", "2")
         worker.wait_for_line(f"begins {gate}")
         worker.wait_for_line("holds")
-        children = worker.children()
+        children = worker.children() | worker.templates()
         worker.process.kill()
         worker.process.wait()
         eventually(lambda: all(map(has_exited, children)), "the children to exit")

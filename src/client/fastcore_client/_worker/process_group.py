@@ -1,0 +1,76 @@
+"""A group of identical children: how many there are, and in which order they are replaced."""
+
+import random
+import time
+
+from fastcore_client._internal.address import Address
+from fastcore_client._worker.child_handle import ChildHandle
+from fastcore_client._worker.job_table import FREE
+from fastcore_client._worker.settings import GroupConfig
+from fastcore_client._worker.template_handle import TemplateHandle
+
+RETRY_DELAYS = 1.0, 30.0  # Initial and maximum seconds before a process that has failed to start is started again.
+FORKS_MAX = 16  # Maximum number of requests that wait for the template. Each holds descriptors in its socket.
+
+
+class Backoff:
+    def __init__(self) -> None:
+        self._pause = self.until = 0.0
+
+    def fail(self) -> None:
+        self._pause = min(max(RETRY_DELAYS[0], 2 * self._pause), RETRY_DELAYS[1])
+        self.until = time.monotonic() + self._pause * random.uniform(0.5, 1.0)  # noqa: S311
+
+
+class ProcessGroup:
+    """The runtime state of a group.
+
+    Children that are being replaced count against its limits. One further process may exist, so that a replacement can
+    run its start hooks, but that process uses only the slots that its predecessor has freed.
+    """
+
+    def __init__(self, group: GroupConfig):
+        self.group = group
+        self.size = max(1, group.min_children)
+        self.queues = group.queues
+        self.brokers: list[Address] = []
+        self.working = 0
+        self.template: TemplateHandle | None = None
+        """The template of new children."""
+        self.loading: TemplateHandle | None = None
+        """The template that replaces it once it has loaded the App."""
+        self.load_reason = "start"
+        """Why a new template is needed. Empty if none is."""
+        self.load_backoff, self.fork_backoff = Backoff(), Backoff()
+
+    @property
+    def name(self) -> str:
+        return ",".join(self.queues) or "the App's queues"
+
+    def needs_child(self, members: list[ChildHandle]) -> bool:
+        """Return whether another child should start now. `members` has the group's children but the isolated ones."""
+        spare = any(child.retire_reason and not child.is_over_memory for child in members)
+        return (
+            sum(not child.retire_reason for child in members) < self.size
+            and len(members) < self.group.max_children + spare
+            and sum(not child.pid for child in members) < FORKS_MAX
+            and time.monotonic() >= self.fork_backoff.until
+        )
+
+    def retire(self, members: list[ChildHandle]) -> None:
+        """Stop the children that are no longer needed, and keep the running jobs within the group's concurrency."""
+        current = [child for child in members if not child.retire_reason]
+        if len(current) > self.size:
+            current.sort(key=lambda child: child.table.count(FREE))
+            while len(current) > self.size:
+                current.pop().retire_reason = "scaling down"
+        self.working = sum(child.is_ready for child in current)
+        waiting = [child for child in members if child.retire_reason and not child.stop_requested]
+        # A child with several slots stops only when it has a replacement, or one long job would keep them all empty.
+        surplus = len(waiting) if self.working and self.group.slots == 1 else self.working + len(waiting) - self.size
+        for child in waiting[: max(0, surplus)]:
+            child.stop()
+        is_over = len(members) > self.group.max_children
+        lent = min(child.slots_in_use for child in members if child.retire_reason) if is_over else 0
+        for child in current:
+            child.table.lent[0] = lent if child is current[-1] else 0
