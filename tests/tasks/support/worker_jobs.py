@@ -151,13 +151,13 @@ def until_cancelled() -> None:
 
 @app.task(track=True, retry=0)
 def hold_lock(file: str, pause: float = 0.05) -> None:
-    """Work forever under a lock, and catch all errors. If the lock is held, return."""
+    """Work forever under a lock, and catch all errors. If the lock is held, return. A redelivery does no work."""
     if (lock := Path(file)).exists():
         return
     lock.touch()
     try:
-        note("locked", current().attempt)
-        while True:
+        note("locked", current().attempt, current().redelivered)
+        while not current().redelivered:
             with contextlib.suppress(Exception):
                 time.sleep(pause)
     finally:

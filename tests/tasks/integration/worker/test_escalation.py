@@ -55,14 +55,14 @@ def test_killed_job_that_ignores_the_exception_loses_its_process(broker: BrokerP
 def test_job_cleans_up_at_shutdown_and_is_redelivered_without_using_a_retry(
     pool: str, start: Start, tmp_path: Path
 ) -> None:
-    jobs.hold_lock.enqueue(str(tmp_path / "lock"))
+    job = jobs.hold_lock.enqueue(str(tmp_path / "lock"))
     worker = start("--pool", pool, "--concurrency", "1", "--grace", "2s")
-    worker.wait_for_line("locked 1")
+    worker.wait_for_line("locked 1 False")
     assert worker.stop() == 0
     assert "killed" not in worker.text and "ERROR" not in worker.text
     start(*SINGLE_PROCESS)
-    eventually(lambda: len(worker.lines()) == 3, "the next attempt")
-    assert worker.lines()[1:3] == ["unlocked WorkerShutdown False True", "locked 1"]
+    job.get(30)
+    assert worker.lines()[1:3] == ["unlocked WorkerShutdown False True", "locked 1 True"]
 
 
 @pytest.mark.full

@@ -52,11 +52,11 @@ def test_cancellation_and_shutdown_interrupt_jobs(broker: BrokerProcess, start: 
     worker = start("--concurrency", "2", "--grace", "2s")
     jobs.ignore_everything.enqueue()
     cancelled = jobs.hold_lock.enqueue(str(tmp_path / "lock"))
-    worker.wait_for_line("locked 1")
+    worker.wait_for_line("locked 1 False")
     cancelled.cancel()
     eventually(lambda: cancelled.state == "cancelled", "the job to end")
     jobs.hold_lock.enqueue(str(tmp_path / "lock"))
-    eventually(lambda: worker.lines().count("locked 1") == 2, "the next job to start")
+    eventually(lambda: worker.lines().count("locked 1 False") == 2, "the next job to start")
     assert worker.stop() == 0
     assert [line for line in worker.lines() if line.startswith("unlocked")] == [
         "unlocked JobCancelled True False",
