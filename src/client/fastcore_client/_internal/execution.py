@@ -5,14 +5,14 @@ import inspect
 import sys
 import traceback
 import types
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, AsyncExitStack, nullcontext, suppress
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 from msgspec import Raw
 
-from fastcore_client._internal import django_project, eventloop, sentry
+from fastcore_client._internal import deploys, django_project, eventloop, sentry
 from fastcore_client._internal.failures import log_failure
 from fastcore_client._internal.forks import exit_process, is_greenlet_exit
 from fastcore_client._internal.masking import mask_secrets
@@ -74,7 +74,7 @@ async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
     """
     with Context(app, job) as context, sentry.job_scope(job):
         try:
-            task = find_task(app, job)
+            task = _find_or_postpone(app, job)
             return outcome_from_result(task, job, await _run_async(task, context))
         except _SHUTDOWN_EXCEPTIONS:
             raise
@@ -102,7 +102,7 @@ def attempt(app: "App", context: Context) -> Outcome:
             )
         app.hooks.run_dead_letter(dead)
         return Done(job.jid, job.token)
-    task = find_task(app, job)
+    task = _find_or_postpone(app, job)
     return outcome_from_result(task, job, run(task, context))
 
 
@@ -152,7 +152,7 @@ def run(task: Task[..., Any], context: Context) -> Any:
     """Call the task through its middleware and return its result. Exceptions propagate."""
     if task.signature.is_async:
         return eventloop.run(_run_async(task, context))
-    args, kwargs = task.signature.decode(context.job, task.job_options.strict)
+    args, kwargs = _decode_arguments(task, context.job)
     middleware = task.app.run_middleware
     result = None  # Middleware may suppress the task's exception.
     with (
@@ -172,11 +172,20 @@ def run(task: Task[..., Any], context: Context) -> Any:
 
 
 async def _run_async(task: Task[..., Any], context: Context) -> Any:
-    args, kwargs = task.signature.decode(context.job, task.job_options.strict)
+    args, kwargs = _decode_arguments(task, context.job)
     with job_span(context.job) or _NULL_CONTEXT:
         if not task.app.run_middleware:
             return await _finish(task.function(*args, **kwargs), context)
         return await _call_async(lambda: task.function(*args, **kwargs), task.app.run_middleware, context)
+
+
+def _decode_arguments(task: Task[..., Any], job: ReceivedJob) -> tuple[Sequence[Any], Mapping[str, Any]]:
+    args, kwargs = task.signature.decode(job, task.job_options.strict)
+    try:
+        task.signature.bind(args, kwargs)
+    except TypeError as error:  # If the job is not postponed, the call raises Python's own error.
+        deploys.postpone(task.app, job, error)
+    return args, kwargs
 
 
 async def _call_async(call: Callable[[], Any], middleware: list[RunMiddleware[Context]], context: Context) -> Any:
@@ -201,6 +210,14 @@ async def _finish(result: Any, context: Context) -> Any:
     if isinstance(result, _GENERATORS):
         raise Discard("the task returned a generator, whose body has not run; a task must not be a generator")
     return result
+
+
+def _find_or_postpone(app: "App", job: ReceivedJob) -> Task[..., Any]:
+    try:
+        return find_task(app, job)
+    except UnknownTaskError as error:
+        deploys.postpone(app, job, error)
+        raise
 
 
 def find_task(app: "App", job: ReceivedJob) -> Task[..., Any]:

@@ -2,7 +2,9 @@
 
 import logging
 import sys
+import time
 
+from fastcore_client._internal import deploys
 from fastcore_client._internal.django_project import is_django_project
 from fastcore_client._internal.middleware import RunMiddleware
 from fastcore_client._internal.schedules import build_manifest
@@ -37,6 +39,7 @@ def load(settings: Settings, group: GroupConfig) -> tuple[App, Client, str]:
         record = log.makeRecord(log.name, logging.ERROR, "", 0, "cannot load %s", (settings.app,), sys.exc_info())
         print(logformat.FORMATTER.format(record), file=sys.stderr)
         sys.exit(CONFIG)
+    deploys.loaded_at = time.time()
     logformat.FORMATTER.context = _job_log_fields
     logformat.set_format(settings.log_format)
     if logformat.has_root_handler():  # The application's own logging configuration takes precedence.
@@ -48,7 +51,7 @@ def load(settings: Settings, group: GroupConfig) -> tuple[App, Client, str]:
     for hook in app.hooks.loaded:
         hook()
     if not app.tasks:
-        log.warning("%s has no tasks, so its jobs will fail; import the modules that define them", settings.app)
+        log.warning("%s has no tasks, so it cannot run jobs; import the modules that define them", settings.app)
     if not group.queues and (unknown := set(group.weights or ()) - set(app.queues)):
         log.error("--weight names the queue %r, which no task uses; correct it or list it with --queue", min(unknown))
         sys.exit(CONFIG)

@@ -15,6 +15,7 @@ from tests.tasks.support.worker_fixtures import (
     Start,
     run_broker,
     use_broker,
+    wait_for_failure,
     wait_until_empty,
     worker_factory,
 )
@@ -136,3 +137,33 @@ def test_child_over_its_memory_limit_takes_no_further_job_and_exits_before_it_is
     leaks = Counter(pid for line, pid in zip(worker.lines(), worker.processes(), strict=True) if line == "allocates")
     assert list(leaks.values()) == [2, 2, 2]
     assert "exited: exceeded --max-memory with " in worker.text and "WARNING" not in worker.text
+
+
+RELEASE = """
+from fastcore_client._internal import deploys
+from tests.tasks.support.worker_jobs import app, note
+deploys.DEPLOY_SECONDS = {patience}
+app.task(name="changed")(lambda {parameters}: note("changed"))
+"""
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("pool", ["processes", "asyncio"])
+def test_job_that_a_release_cannot_run_waits_for_another_without_using_a_retry(
+    pool: str, broker: BrokerProcess, start: Start, tmp_path: Path
+) -> None:
+    (tmp_path / "old.py").write_text(RELEASE.format(patience=3600, parameters="user"))
+    (tmp_path / "new.py").write_text(RELEASE.format(patience=0, parameters="user, hard") + PROGRAM.format("new"))
+    with broker.connect() as producer:
+        producer.push("added", jobtype="probe", retry=0)
+        producer.push("longer", jobtype="changed", args=[7], custom={"kwargs": {"hard": True}}, retry=0)
+        producer.push("ancient", jobtype="removed", retry=-1, created_at="2020-01-01T00:00:00Z")
+    old = start("--pool", pool, *SINGLE_PROCESS, app="old:app")
+    old.wait_for_log("probe added is requeued for 1 s, for another release to run: unknown task 'probe'")
+    old.wait_for_log("changed longer is requeued")
+    old.wait_for_log("removed ancient is requeued")
+    assert old.stop() == 0 and "ERROR" not in old.text
+    start(*SINGLE_PROCESS, app="new:app")
+    eventually(lambda: broker.counts() == {"dead": 1}, "the jobs to end")
+    assert sorted(old.lines()) == ["changed", "imports new", "runs new"]
+    assert wait_for_failure(broker, "ancient", "dead")["errtype"] == "UnknownTaskError"
