@@ -1,6 +1,7 @@
 """A `fastcore worker` subprocess for tests."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -58,8 +59,10 @@ class WorkerProcess:
 
     @property
     def events(self) -> list[str]:
-        """The log without the line that states the limits at start-up."""
-        return [line for line in self.log if "worker limits:" not in line]
+        """The log without the line that states the limits at start-up, and without those of successful jobs."""
+        return [
+            line for line in self.log if not re.search("worker limits:| succeeded after | further jobs ended ", line)
+        ]
 
     def children(self) -> set[int]:
         """Return the processes that run jobs."""

@@ -17,7 +17,7 @@ from fastcore_client import App
 from fastcore_client._internal import eventloop
 from fastcore_client._shared.exits import CommandError
 from fastcore_client._shared.file_watcher import FileWatcher
-from fastcore_client._worker import guardian, messages, process_tree
+from fastcore_client._worker import guardian, job_log, messages, process_tree
 from fastcore_client._worker.asyncio_pool import AsyncioPool
 from fastcore_client._worker.autoscaler import ScaleReply
 from fastcore_client._worker.command import settings
@@ -227,6 +227,19 @@ def test_escalation_takes_each_step_once_and_spares_the_next_job(
     assert taken == expected and table.interruption(0) is error
     table.deadlines[0] = 100
     assert table.interruption(0) is None
+
+
+@pytest.mark.parametrize(("level", "lines", "counts"), [("WARNING", 0, 0), ("INFO", 201, 1), ("DEBUG", 301, 0)])
+def test_job_log_only_counts_the_jobs_beyond_its_rate(
+    level: str, lines: int, counts: int, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(job_log, "time", Mock(monotonic=iter([1.0, 1.9, 2.0]).__next__))
+    caplog.set_level(level, job_log.log.name)
+    log = job_log.JobLog([ReceivedJob("j", "t", [])])
+    for size in (150, 150, 1):
+        log.write([(0, Done("j"), 0.25)] * size)
+    assert caplog.messages.count("t j succeeded after 0.250 s") == lines
+    assert sum(message.startswith("100 further jobs") for message in caplog.messages) == counts
 
 
 class TestCrashReport:

@@ -1,6 +1,7 @@
 """The logging of failed attempts."""
 
 import logging
+import time
 
 from fastcore_client._internal import sentry
 from fastcore_client._shared import logformat
@@ -17,11 +18,12 @@ RETRIED, DEAD, CANCELLED = "will be retried", "is dead", "was cancelled"
 def log_failure(context: Context, outcome: Failed, error: BaseException) -> None:
     """Log a failed attempt, and send it to Sentry. A retry that the task has requested is not an error."""
     fate = CANCELLED if context.cancelled else _predict_fate(context.job, outcome)
+    seconds = round(max(0.0, time.time() - context.started), 3)
     if isinstance(error, Retry) and fate.startswith(RETRIED):
-        _log(logging.INFO, context.job, outcome, fate)
+        _log(logging.INFO, context.job, outcome, fate, seconds)
     else:
         sentry.capture(error)
-        _log(logging.ERROR, context.job, outcome, fate, error)
+        _log(logging.ERROR, context.job, outcome, fate, seconds, error)
 
 
 def log_final_failure(job: ReceivedJob, outcome: Failed) -> None:
@@ -40,8 +42,19 @@ def _predict_fate(job: ReceivedJob, outcome: Failed) -> str:
     return RETRIED
 
 
-def _log(level: int, job: ReceivedJob, outcome: Failed, fate: str, error: BaseException | None = None) -> None:
-    fields = {"job_id": job.jid, "trace_id": logformat.parse_trace_id(job.custom.get("traceparent"))}
+def _log(
+    level: int,
+    job: ReceivedJob,
+    outcome: Failed,
+    fate: str,
+    seconds: float | None = None,
+    error: BaseException | None = None,
+) -> None:
+    fields = {
+        "job_id": job.jid,
+        "trace_id": logformat.parse_trace_id(job.custom.get("traceparent")),
+        "seconds": seconds,
+    }
     log.log(
         level,
         "%s %s failed on attempt %d and %s: %s: %s",

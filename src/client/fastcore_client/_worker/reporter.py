@@ -14,6 +14,7 @@ from fastcore_client._internal.values import to_json
 from fastcore_client._shared import logformat
 from fastcore_client._worker.critical_thread import critical_thread
 from fastcore_client._worker.inflight import InFlightJobs
+from fastcore_client._worker.job_log import JobLog
 from fastcore_client._worker.job_table import DONE, ENDED, FREE
 from fastcore_client._worker.prefetch import Prefetch
 from fastcore_client.client import Client
@@ -37,6 +38,7 @@ class Reporter:
     def __init__(self, client: Client, inflight: InFlightJobs, prefetch: Prefetch, on_reported: Callable[[], None]):
         self._client, self._inflight, self._prefetch, self._on_reported = client, inflight, prefetch, on_reported
         self._states = inflight.table.states
+        self._log = JobLog(inflight.jobs)
         self._pending: deque[FinishedJob] = deque()
         self._wake = threading.Event()
         self._waiting = self._stopping = False
@@ -62,6 +64,7 @@ class Reporter:
             if finished:
                 self._send(finished)
             elif self._stopping:
+                self._log.flush()
                 return
             else:
                 self._wait()
@@ -70,7 +73,8 @@ class Reporter:
         self._waiting = True
         self._wake.clear()
         if not self._pending and not self._stopping:
-            self._wake.wait()
+            self._wake.wait(1.0 if self._log.omitted else None)
+            self._log.write(())  # This reports the omitted lines once their second is over.
         self._waiting = False
 
     def _send(self, finished: list[FinishedJob]) -> None:
@@ -95,6 +99,7 @@ class Reporter:
             self._send(finished[half:])
             return
         rejected = from_json(reply, type=dict[str, str])
+        self._log.write(finished)
         for index, outcome, _ in finished:
             self._count_and_log(index, outcome, rejected)
             self._states[index] = FREE

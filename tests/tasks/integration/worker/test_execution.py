@@ -49,9 +49,11 @@ def pool(
 
 class TestPools:
     def test_pool_runs_each_sync_and_async_job_once(self, broker: BrokerProcess, pool: WorkerProcess) -> None:
+        first = jobs.double.enqueue(21)
+        assert first.get(20) == 42
+        pool.wait_for_log(f"{jobs.double.name} {first.id} succeeded after ")
         jobs.quick.enqueue_many([(n,) for n in range(500)])
         jobs.quick_async.enqueue_many([(n,) for n in range(50)])
-        assert jobs.double.enqueue(21).get(20) == 42
         wait_until_empty(broker)
         assert Counter(pool.lines()) == Counter(
             [f"quick {n}" for n in range(500)] + [f"quick_async {n}" for n in range(50)]
