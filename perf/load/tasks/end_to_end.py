@@ -10,6 +10,7 @@ one worker process: Celery prefork with one child and prefetch 64, dramatiq with
   enqueue  Enqueue rate of one process: sequential calls, 64 threads, and the library's bulk method.
   done     Tasks started from a full queue, per second and per CPU-second of worker and broker.
   pickup   Latency from the enqueue call to the task's first line, with an idle worker.
+  recycle  Like done, but each task gets a new child process, and the application takes a second to import.
 
 Each run uses a new broker and worker. Not covered: tasks that do work, results, multiple workers.
 """
@@ -24,7 +25,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
@@ -34,6 +35,7 @@ from perf.support import loadlib
 from perf.support.loadlib import LOAD_CORE, ROOT, SOURCES, Row, Service
 
 PICKUPS = 50  # Latency samples per second of --seconds.
+RECYCLES_MAX = 500  # Upper estimate of child processes per second.
 WARMUP_SECONDS = 0.5  # Warm-up after a worker's first task.
 START_TIMEOUT = 60.0  # Seconds allowed for a worker to start its first task.
 Results = dict[str, float]
@@ -49,6 +51,8 @@ class Queue:
     url: str
     """Broker URL with a {port} placeholder."""
     worker: list[str]
+    recycle: list[str]
+    """The flags that replace the child after each task. Empty if the library has none."""
     rate: int
     """Upper estimate of tasks per second, used to size the backlog."""
 
@@ -70,9 +74,9 @@ def queues(synced_peers: bool) -> list[Queue]:
     dramatiq = [script("dramatiq"), "perf.load.tasks.noop.with_dramatiq", "-p", "1", "-t", "8"]
     ours = [*loadlib.fastcore_command(), "worker", "--concurrency", "1", "perf.load.tasks.noop.with_fastcore:app"]
     return [
-        Queue("fastcore", "with_fastcore", servers.fastcore, "tcp://127.0.0.1:{port}", ours, 60_000),
-        Queue("celery", "with_celery", redis, "redis://127.0.0.1:{port}/0", celery, 2_500),
-        Queue("dramatiq", "with_dramatiq", redis, "redis://127.0.0.1:{port}/0", dramatiq, 5_000),
+        Queue("fastcore", "with_fastcore", servers.fastcore, "tcp://127.0.0.1:{port}", ours, ["--max-jobs=1"], 60_000),
+        Queue("celery", "with_celery", redis, "redis://127.0.0.1:{port}/0", celery, ["--max-tasks-per-child=1"], 2_500),
+        Queue("dramatiq", "with_dramatiq", redis, "redis://127.0.0.1:{port}/0", dramatiq, [], 5_000),
     ]
 
 
@@ -105,10 +109,12 @@ class Deployment:
         return json.loads(done.stdout or "null")
 
     @contextmanager
-    def worker(self) -> Iterator[Service]:
+    def worker(self, *flags: str) -> Iterator[Service]:
         """Start a worker and wait until it has begun its first task."""
         # The worker has no port. Passing the broker's port makes the readiness check succeed immediately.
-        service = Service("worker", self.queue.worker, self.broker.port, core=LOAD_CORE, environ=self.environ)
+        service = Service(
+            "worker", [*self.queue.worker, *flags], self.broker.port, core=LOAD_CORE, environ=self.environ
+        )
         with loadlib.running(service, self.directory):
             until = time.monotonic() + START_TIMEOUT
             while self.progress()[0] == 0:
@@ -197,7 +203,23 @@ def pickup(bench: Bench) -> None:
     bench.compare("idle, from enqueue to start", measure, less_is_better=True)
 
 
-SCENARIOS = {scenario.__name__: scenario for scenario in (enqueue, done, pickup)}
+def recycle(bench: Bench) -> None:
+    def measure(deployment: Deployment) -> Results:
+        deployment.send("fill", int(RECYCLES_MAX * (bench.seconds + WARMUP_SECONDS)))
+        deployment.environ["TASKS_RECYCLED"] = "1"
+        with deployment.worker(*deployment.queue.recycle) as worker:
+            time.sleep(WARMUP_SECONDS)
+            cpu, (first, begin) = loadlib.cpu_seconds(worker.pid), deployment.progress()
+            time.sleep(bench.seconds)
+            while deployment.progress()[0] < first + 2:
+                time.sleep(0.01)
+            (last, end), cpu = deployment.progress(), loadlib.cpu_seconds(worker.pid) - cpu
+        return {"tasks/s": (last - first) / (end - begin) * 1e9, "tasks per CPU-second": (last - first) / cpu}
+
+    replace(bench, queues=[queue for queue in bench.queues if queue.recycle]).compare("a child per task", measure)
+
+
+SCENARIOS = {scenario.__name__: scenario for scenario in (enqueue, done, pickup, recycle)}
 
 
 def main(argv: list[str] | None = None) -> None:
