@@ -9,8 +9,11 @@ from tests.support.processes import ROOT
 
 def program(name: str, version: str) -> str:
     """Return the path of the program `name`. Unless it is on PATH, install this version of its package."""
-    if found := shutil.which(name):
-        return found
+    return shutil.which(name) or install(name, version)
+
+
+def install(name: str, version: str) -> str:
+    """Return the path of the program `name` in this version of its package, whatever is on PATH."""
     prefix = ROOT / "build/conda" / f"{name}-{version}"
     prefix.parent.mkdir(parents=True, exist_ok=True)
     with (prefix.parent / "install.lock").open("w") as lock:

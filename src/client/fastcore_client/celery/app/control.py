@@ -1,0 +1,73 @@
+"""Requests to the broker that concern no new job."""
+
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
+
+from fastcore_client._internal.operation import run
+from fastcore_client.celery import signals
+from fastcore_client.celery.app.trace import read_request
+from fastcore_client.commands import from_json
+
+if TYPE_CHECKING:
+    from fastcore_client.celery.app.base import Celery
+
+
+class Control:
+    def __init__(self, app: "Celery"):
+        self.app = app
+
+    def revoke(self, task_id: Any, destination: Any = None, terminate: bool = False, **_: Any) -> None:
+        """Cancel the waiting tasks with this id or these ids. With `terminate`, also interrupt running ones.
+
+        The signal `task_revoked` is sent in this process, because no worker receives a cancelled job.
+        """
+        if self.app.conf.task_always_eager:
+            return
+        sdk = self.app.sdk
+        for jid in map(str, task_id if isinstance(task_id, list | tuple | set) else [task_id]):
+            job = run(sdk.broker.job_op(jid)) if signals.task_revoked.receivers else None
+            if not terminate and sdk.broker.track(jid).state == "working":
+                continue
+            if (outcome := sdk.broker.cancel(jid)[jid]) != "unknown" and job is not None:
+                request = read_request(job, *self.app.sdk_task(job.jobtype).signature.decode(job, False))
+                facts = {"terminated": outcome == "told", "signum": None, "expired": False}
+                signals.task_revoked.send(self.app.find_task(job.jobtype), request=request, **facts)
+
+    def terminate(self, task_id: Any, **_: Any) -> None:
+        self.revoke(task_id, terminate=True)
+
+
+class QueueStatus(NamedTuple):
+    queue: str
+    message_count: int
+
+
+class Connection:
+    """The parts of kombu's connection, channel and Redis client that health checks use. Raises OperationalError."""
+
+    def __init__(self, app: "Celery"):
+        self._app = app
+        self.default_channel = self.client = self
+
+    def __enter__(self) -> Self:
+        return self
+
+    def release(self, *_: object) -> None:
+        """Do nothing, because the application's connection is shared."""
+
+    __exit__ = close = release
+
+    def channel(self) -> Self:
+        return self
+
+    def ensure_connection(self, *_: Any, **__: Any) -> Self:
+        self._app.sdk.broker.call("INFO")
+        return self
+
+    connect = ensure_connection
+
+    def llen(self, queue: str) -> int:
+        """Return the number of jobs that are ready in a queue."""
+        return int(from_json(self._app.sdk.broker.call("INFO") or b"")["faktory"]["queues"].get(queue, 0))
+
+    def queue_declare(self, queue: str, **_: Any) -> QueueStatus:
+        return QueueStatus(queue, self.llen(queue))

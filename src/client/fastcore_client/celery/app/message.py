@@ -1,0 +1,163 @@
+"""Turns a call with Celery's options into a job of the SDK."""
+
+import contextlib
+import inspect
+import typing
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
+
+from fastcore_client._internal.durations import YEAR
+from fastcore_client._internal.values import to_json
+from fastcore_client.celery import serialization, signals
+from fastcore_client.celery.app.settings import find_route
+from fastcore_client.celery.local import current_task
+from fastcore_client.celery.result import AsyncResult, IgnoredResult
+from fastcore_client.celery.utils.time import to_datetime
+from fastcore_client.errors import IdInUseError
+from fastcore_client.job import new_jid
+from fastcore_client.options import INTEGER_RANGES
+from fastcore_client.retry_policies import Exponential
+from fastcore_client.workflow import Draft
+
+if TYPE_CHECKING:
+    from fastcore_client.celery.app.base import Celery
+
+MEMBER = "celery"
+"""The key in a job's `custom` metadata for the attributes of its request."""
+TASK_OPTIONS = ("queue", "priority", "expires", "time_limit", "soft_time_limit", "ignore_result", "serializer")
+"""The options of a call whose defaults are attributes of the task."""
+_STANDARD_HEADERS = ("lang", "task", "id", "eta", "argsrepr", "kwargsrepr")
+_PERIODS = {"s": 1, "m": 60, "h": 3600}
+# `Task.retry` decides whether and when a job is retried. The backoff applies only to failures outside the task's code.
+_RETRIES: dict[str, Any] = {"retry": INTEGER_RANGES["retry"][1], "backoff": Exponential(cap=600)}
+
+
+def as_list(value: Any) -> list[Any]:
+    """Return the value of an option that takes None, one item or several."""
+    return list(value) if isinstance(value, list | tuple) else [] if value is None else [value]
+
+
+def present(options: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in options.items() if value is not None}
+
+
+def encode_call(task: Any, name: str, args: Iterable[Any], kwargs: Mapping[str, Any]) -> tuple[Any, Any]:
+    """Serialize the arguments of a call. `task` may be None. Raises EncodeError with the argument's name."""
+    names = dict(enumerate(task.parameter_names if task else ()))
+    return (
+        [serialization.encode(value, f"{name}: argument {names.get(at, at)!r}") for at, value in enumerate(args)],
+        {key: serialization.encode(value, f"{name}: argument {key!r}") for key, value in kwargs.items()},
+    )
+
+
+def register_annotations(task: Any) -> None:
+    """Let the SDK send the dataclasses, enums and models that a task's annotations name, in place of pickle."""
+    with contextlib.suppress(NameError, TypeError):
+        task.app.sdk.types.add_annotations(typing.get_type_hints(inspect.unwrap(task.run)).values())
+
+
+class Message:
+    """One call of a task, with its routes and defaults applied. Raises EncodeError, ValueError or TypeError."""
+
+    def __init__(self, app: "Celery", name: str, args: Sequence[Any], kwargs: Mapping[str, Any], given: Any):
+        self._app, self._name = app, name
+        self._body: tuple[Any, Any, Any] = (args, kwargs, {})
+        self._task = task = given.get("task_type") or app.find_task(name)
+        options = present({option: getattr(task, option, None) for option in TASK_OPTIONS}) | present(given)
+        self.options = options = find_route(app.conf.task_routes, name, args, kwargs, options, task) | options
+        queue = options.get("queue") or app.conf.task_default_queue
+        self.queue = getattr(queue, "name", queue)
+        self.id = str(options.get("task_id") or new_jid())
+        self.start = to_datetime(start) if (start := options.get("countdown") or options.get("eta")) else None
+        self.result = (IgnoredResult if options.get("ignore_result") else AsyncResult)(self.id, app=app)
+        parent = current_task.request if current_task else {}
+        self._headers = {
+            "root_id": parent.get("root_id") or self.id,
+            "parent_id": parent.get("id"),
+            "group": options.get("group_id"),
+            "retries": options.get("retries", 0),
+            "timelimit": [options.get("time_limit"), options.get("soft_time_limit")],
+            "ignore_result": bool(options.get("ignore_result")),
+        }
+
+    def send(self) -> None:
+        """Enqueue the call on its own."""
+        draft = self.publish()
+        try:
+            draft.enqueue(at=self.start)
+        except IdInUseError:
+            # Celery lets a project use the id of a task that has failed again.
+            request = {"cmd": "discard", "target": "dead", "filter": {"jids": [self.id]}}
+            self._app.sdk.broker.call("MUTATE", to_json(request))
+            draft.enqueue(at=self.start)
+        self.announce()
+
+    def publish(self, **attributes: Any) -> Draft[Any]:
+        """Send the signal `before_task_publish`, whose receivers may add headers, and return the job's draft."""
+        own, (args, kwargs, _) = self._headers, self._body
+        eta = self.start and self.start.isoformat()
+        self._headers = {"lang": "py", "task": self._name, "id": self.id, "eta": eta, **own}
+        self._headers |= self.options.get("headers", {})
+        if signals.before_task_publish.receivers:
+            self._headers |= {"argsrepr": repr(tuple(args)), "kwargsrepr": repr(kwargs)}
+        self._send(signals.before_task_publish, properties={"correlation_id": self.id}, declare=[], retry_policy=None)
+        headers = {name: value for name, value in self._headers.items() if name not in (*own, *_STANDARD_HEADERS)}
+        expires = to_datetime(self.options["expires"]) if "expires" in self.options else None
+        request = {**own, "eta": eta, "expires": expires and expires.isoformat(), "headers": headers or None}
+        return self.draft(request | attributes, id=self.id, expires=expires)
+
+    def announce(self) -> None:
+        """Send the signal `after_task_publish`."""
+        self._send(signals.after_task_publish)
+
+    def _send(self, signal: signals.Signal, **named: Any) -> None:
+        signal.send(self._name, body=self._body, headers=self._headers, exchange="", routing_key=self.queue, **named)
+
+    def draft(self, request: dict[str, Any], **job_options: Any) -> Draft[Any]:
+        """Return the job's draft. `request` has attributes for `self.request`, and `job_options` are the SDK's."""
+        options, conf, (args, kwargs, _) = self.options, self._app.conf, self._body
+        if not serialization.keeps_types(options.get("serializer", conf.task_serializer)):
+            args, kwargs = encode_call(self._task, self._name, args, kwargs)
+        elif self._task:
+            register_annotations(self._task)
+        request = {
+            "timelimit": [options.get("time_limit"), options.get("soft_time_limit")],
+            "callbacks": as_list(options.get("link")) or None,
+            "errbacks": as_list(options.get("link_error")) or None,
+            "priority": options.get("priority"),
+            **request,
+        }
+        task = self._app.sdk_task(self._name).options(
+            queue=self.queue,
+            priority=self._priority(),
+            timeout=options.get("soft_time_limit") or options.get("time_limit") or YEAR,
+            rate=_per_second(getattr(self._task, "rate_limit", None)),
+            track=self._retention(),
+            takes_result=not options.get("immutable"),
+            custom={MEMBER: serialization.encode(present(request), f"{self._name}: a header or a callback")},
+            **_RETRIES | job_options,
+        )
+        return Draft(task, args, kwargs)
+
+    def _priority(self) -> int | None:
+        """Convert the priority. Higher numbers run first only on RabbitMQ, whose queues must declare a maximum."""
+        if not (priority := min(int(self.options.get("priority", 0)), 127)):
+            return None
+        conf = self._app.conf
+        maximums = (
+            getattr(queue, "max_priority", None) or "x-max-priority" in (getattr(queue, "queue_arguments", None) or {})
+            for queue in conf.task_queues or ()
+        )
+        return 128 + priority if conf.task_queue_max_priority or any(maximums) else 128 - priority
+
+    def _retention(self) -> float:
+        if self.options.get("ignore_result") or not self._app.conf.result_backend:
+            return False
+        expires = self._app.conf.result_expires or YEAR
+        return min(expires.total_seconds() if isinstance(expires, timedelta) else float(expires), YEAR)
+
+
+def _per_second(rate_limit: str | float | None) -> float | None:
+    count, _, period = str(rate_limit or 0).partition("/")
+    return float(count) / _PERIODS[period or "s"] or None

@@ -1,0 +1,258 @@
+"""The base class of tasks, and the request that a running task sees."""
+
+import functools
+import inspect
+from collections.abc import Mapping
+from typing import Any
+
+from fastcore_client._internal.values import to_json
+from fastcore_client.celery import canvas, exceptions, serialization
+from fastcore_client.celery.app import trace
+from fastcore_client.celery.app.message import as_list, encode_call
+from fastcore_client.celery.app.trace import Context as Context
+from fastcore_client.celery.local import calls, current_app
+from fastcore_client.celery.result import AsyncResult, EagerResult
+from fastcore_client.celery.utils.time import get_exponential_backoff_interval
+from fastcore_client.job import new_jid
+
+_SETTINGS = {
+    "acks_late": "task_acks_late",
+    "ignore_result": "task_ignore_result",
+    "priority": "task_default_priority",
+    "rate_limit": "task_default_rate_limit",
+    "serializer": "task_serializer",
+    "soft_time_limit": "task_soft_time_limit",
+    "time_limit": "task_time_limit",
+    "track_started": "task_track_started",
+}
+"""The attributes of a task whose defaults are settings."""
+
+
+class Task:
+    """A task. Its attributes are the options of `Celery.task`, and have the same meanings as in Celery."""
+
+    MaxRetriesExceededError = exceptions.MaxRetriesExceededError
+    OperationalError = exceptions.OperationalError
+
+    app: Any = current_app
+    name: Any = None
+    max_retries: int | None = 3
+    default_retry_delay: float = 180
+    autoretry_for: Any = ()
+    dont_autoretry_for: Any = ()
+    retry_kwargs: Mapping[str, Any] = {}
+    retry_backoff: float = False
+    retry_backoff_max = 600
+    retry_jitter = True
+    throws: Any = ()
+    typing = True
+    acks_late = expires = ignore_result = priority = rate_limit = serializer = None
+    soft_time_limit = time_limit = track_started = None
+
+    def __class_getitem__(cls, _: Any) -> Any:
+        return cls
+
+    def __repr__(self) -> str:
+        return f"<@task: {self.name}>"
+
+    def bind(self, app: Any) -> None:
+        """Apply the settings of the application that registers the task. Raises ImproperlyConfigured."""
+        if getattr(self, "pydantic", False):
+            raise exceptions.ImproperlyConfigured(f"{self.name}: pydantic=True is not supported; validate in the task")
+        self.app, self.backend = app, app.backend
+        for attribute, setting in _SETTINGS.items():
+            if getattr(self, attribute) is None:
+                setattr(self, attribute, app.conf[setting])
+        for table in as_list(app.conf.task_annotations):
+            vars(self).update({**table.get(self.name, {}), **table.get("*", {})})
+        # A decorator may supply some of the arguments, so only its own parameters restrict a call.
+        self._parameters = inspect.signature(self.run, follow_wrapped=False)
+        parameters = inspect.signature(self.run).parameters.values()
+        self.parameter_names = [each.name for each in parameters if each.kind < each.VAR_POSITIONAL]
+        if self.autoretry_for:
+            vars(self)["run"] = functools.wraps(self.run)(functools.partial(self._run_with_autoretry, self.run))
+
+    # --- running ---
+
+    def run(self, *args: Any, **kwargs: Any) -> Any:
+        raise NotImplementedError("a task class must define the method run")
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        self.push_request(args=args, kwargs=kwargs)
+        try:
+            return self.run(*args, **kwargs)
+        finally:
+            self.pop_request()
+
+    @property
+    def request(self) -> Context:
+        """The request of the innermost running call of this task, or an empty one."""
+        return next((request for task, request in reversed(calls.get()) if task is self), None) or Context()
+
+    def push_request(self, *args: Any, **kwargs: Any) -> None:
+        """Replace attributes of `request` until `pop_request` is called."""
+        calls.set((*calls.get(), (self, Context(vars(self.request) | dict(*args, **kwargs)))))
+
+    def pop_request(self) -> None:
+        calls.set(calls.get()[:-1])
+
+    def _run_with_autoretry(self, run: Any, /, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return run(*args, **kwargs)
+        except (exceptions.TaskPredicate, *self.dont_autoretry_for):
+            raise
+        except tuple(self.autoretry_for) as error:
+            options = dict(self.retry_kwargs)
+            if self.retry_backoff:
+                options["countdown"] = get_exponential_backoff_interval(
+                    max(1, int(self.retry_backoff)), self.request.retries, self.retry_backoff_max, self.retry_jitter
+                )
+            raise self.retry(exc=error, **options) from error
+
+    def retry(
+        self,
+        args: Any = None,
+        kwargs: Any = None,
+        exc: BaseException | None = None,
+        throw: bool = True,
+        eta: Any = None,
+        countdown: float | None = None,
+        max_retries: int | None = None,
+        **_: Any,
+    ) -> exceptions.Retry:
+        """Run the task again when this attempt has ended, with other arguments if given. Raises Retry if `throw`.
+
+        Raises `exc`, or else MaxRetriesExceededError, if no retry is left. In a direct call, it always raises `exc`.
+        """
+        request, limit = self.request, self.max_retries if max_retries is None else max_retries
+        if request.called_directly:
+            raise exc or exceptions.Retry("the task was called directly, so it cannot be retried")
+        if limit is not None and request.retries >= limit:
+            raise exc or self.MaxRetriesExceededError(f"{self.name}[{request.id}] has used its {limit} retries")
+        retry = exceptions.Retry(exc=exc, when=eta or (self.default_retry_delay if countdown is None else countdown))
+        changes = {name: value for name, value in (("args", args), ("kwargs", kwargs)) if value is not None}
+        request.attempt.update(retry=retry, changes=serialization.encode(changes, f"{self.name}: a retry's argument"))
+        if throw:
+            raise retry
+        return retry
+
+    def update_state(self, task_id: str | None = None, state: str | None = None, meta: Any = None, **_: Any) -> None:
+        """Set the `state` and `info` of a running task's result. `meta` may have up to 64 KB of JSON."""
+        request = self.request
+        if isinstance(meta, BaseException):
+            meta = repr(meta)
+        encoded = serialization.encode([state, meta], f"{self.name}: the argument 'meta'")
+        if task_id in (None, request.id):
+            request.attempt["state"] = encoded
+        if (task_id := task_id or request.id) and not request.is_eager and self.app.conf.result_backend:
+            self.app.sdk.broker.progress(str(task_id), 0, to_json(encoded).decode())
+
+    def before_start(self, task_id: str, args: Any, kwargs: Any) -> None:
+        """Override this to act before each attempt. An exception fails the task."""
+
+    def on_success(self, retval: Any, task_id: str, args: Any, kwargs: Any) -> None:
+        """Override this to act after the task has returned."""
+
+    def on_retry(self, exc: Any, task_id: str, args: Any, kwargs: Any, einfo: Any) -> None:
+        """Override this to act when the task will be retried."""
+
+    def on_failure(self, exc: Any, task_id: str, args: Any, kwargs: Any, einfo: Any) -> None:
+        """Override this to act when the task has failed for good."""
+
+    def after_return(self, status: str, retval: Any, task_id: str, args: Any, kwargs: Any, einfo: Any) -> None:
+        """Override this to act after `on_success` or `on_failure`."""
+
+    # --- calling ---
+
+    def delay(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Enqueue a call at once, even inside a transaction. See `apply_async`."""
+        return self.apply_async(args, kwargs)
+
+    def apply_async(
+        self,
+        args: Any = None,
+        kwargs: Any = None,
+        task_id: Any = None,
+        producer: Any = None,
+        link: Any = None,
+        link_error: Any = None,
+        shadow: Any = None,
+        **options: Any,
+    ) -> Any:
+        """Enqueue a call, and return its AsyncResult once the broker has stored it.
+
+        Args:
+            **options: `countdown`, `eta`, `expires`, `queue`, `priority`, `time_limit`, `soft_time_limit`,
+                `ignore_result` and `headers`. Others have no effect, like `producer` and `shadow`.
+
+        Raises:
+            TypeError: The arguments do not fit the parameters.
+            EncodeError: An argument cannot be serialized.
+            OperationalError: No broker responded in time.
+        """
+        args, kwargs = args or (), kwargs or {}
+        options |= {"task_id": task_id, "link": link, "link_error": link_error}
+        if "_parameters" not in vars(self):  # The project has created the instance without registering it.
+            self.app.register_task(self)
+        if self.typing:
+            self._parameters.bind(*args, **kwargs)
+        if not self.app.conf.task_always_eager:
+            return self.app.send_task(self.name, args, kwargs, task_type=self, **options)
+        if not serialization.keeps_types(options.get("serializer", self.serializer)):
+            args, kwargs = map(serialization.decode, encode_call(self, self.name, args, kwargs))
+        return self.apply(args, kwargs, **options)
+
+    def delay_on_commit(self, /, *args: Any, **kwargs: Any) -> None:
+        """Call `delay` when Django's current transaction commits."""
+        from django.db import transaction
+
+        transaction.on_commit(lambda: self.delay(*args, **kwargs))
+
+    def apply_async_on_commit(self, *args: Any, **kwargs: Any) -> None:
+        """Call `apply_async` when Django's current transaction commits."""
+        from django.db import transaction
+
+        transaction.on_commit(lambda: self.apply_async(*args, **kwargs))
+
+    def apply(self, args: Any = None, kwargs: Any = None, throw: bool | None = None, **options: Any) -> EagerResult:
+        """Run the task and its retries in this thread, with its hooks and signals, and without delays.
+
+        Args:
+            throw: Raise the task's exception instead of returning it. The default is `task_eager_propagates`.
+        """
+        task_id, parent = str(options.get("task_id") or new_jid()), calls.get()[-1][1] if calls.get() else Context()
+        request = trace.new_request(
+            {"id": task_id, "task": self.name, "root_id": parent.root_id or task_id, "parent_id": parent.id},
+            args=args or (),
+            kwargs=kwargs or {},
+            is_eager=True,
+            retries=options.get("retries") or 0,
+            headers=options.get("headers"),
+            callbacks=as_list(options.get("link")),
+            errbacks=as_list(options.get("link_error")),
+            delivery_info={"is_eager": True},
+        )
+        while True:
+            propagates = self.app.conf.task_eager_propagates if throw is None else throw
+            state, value, einfo = trace.trace(self, request, propagates)
+            if "retry" not in request.attempt:
+                return EagerResult(task_id, value, state, einfo and einfo.traceback)
+            changes = serialization.decode(request.attempt["changes"])
+            request = trace.new_request(vars(request) | changes, retries=request.retries + 1)
+
+    def signature(self, args: Any = None, *others: Any, **options: Any) -> canvas.Signature:
+        """Describe a call without sending it. The arguments are those of `Signature` after `task`."""
+        return canvas.Signature(self, args, *others, **options)
+
+    subtask = signature
+
+    def s(self, /, *args: Any, **kwargs: Any) -> canvas.Signature:
+        """Describe a call. In a chain, the previous result is put before `args`."""
+        return self.signature(args, kwargs)
+
+    def si(self, /, *args: Any, **kwargs: Any) -> canvas.Signature:
+        """Describe a call that does not receive the previous result."""
+        return self.signature(args, kwargs, immutable=True)
+
+    def AsyncResult(self, task_id: Any, **_: Any) -> AsyncResult:
+        return AsyncResult(task_id, app=self.app)

@@ -1,0 +1,219 @@
+"""Runs one attempt of a task with its hooks, signals and callbacks, for a worker or for `Task.apply`."""
+
+import inspect
+import logging
+import socket
+import time
+import traceback
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+from zoneinfo import ZoneInfo
+
+import fastcore_client
+from fastcore_client.celery import canvas, exceptions, serialization, signals, states
+from fastcore_client.celery.app.message import MEMBER
+from fastcore_client.celery.result import CUSTOM_STATE
+from fastcore_client.celery.utils.time import to_datetime
+
+if TYPE_CHECKING:
+    from fastcore_client.celery.app.task import Task
+
+log = logging.getLogger("fastcore.tasks.worker")
+
+_RETRY_STEP = "arguments of retry "  # A job's own arguments cannot change, so new ones are stored as checkpoints.
+
+
+class Context:
+    """What a task knows about its call, as `self.request`. Custom headers are attributes too."""
+
+    args = kwargs = id = task = correlation_id = root_id = parent_id = group = chord = chain = None
+    callbacks = errbacks = delivery_info = eta = expires = headers = hostname = origin = timelimit = None
+    called_directly, ignore_result, is_eager, retries = True, False, False, 0
+
+    def __init__(self, *args: Any, **kwargs: Any):
+        self.attempt: dict[str, Any] = {}
+        """What `retry` and `update_state` have been told. The copies from `push_request` share it."""
+        self.update(*args, **kwargs)
+
+    def __repr__(self) -> str:
+        return f"<Context: {vars(self)!r}>"
+
+    def update(self, *args: Any, **kwargs: Any) -> None:
+        vars(self).update(*args, **kwargs)
+
+    def get(self, name: str, default: Any = None) -> Any:
+        return getattr(self, name, default)
+
+
+class ExceptionInfo:
+    """An exception and its traceback, as hooks and signals receive them in `einfo`."""
+
+    def __init__(self, error: BaseException):
+        self.type, self.exception, self.tb = self.exc_info = type(error), error, error.__traceback__
+        self.traceback = "".join(traceback.format_exception(error))
+
+    def __str__(self) -> str:
+        return self.traceback
+
+
+def new_request(attributes: Mapping[str, Any], **more: Any) -> Any:
+    """Return the request for a new attempt."""
+    return Context({**attributes, **more}, called_directly=False, hostname=f"celery@{socket.gethostname()}", attempt={})
+
+
+def read_request(job: fastcore_client.ReceivedJob, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    """Return the request for a job, given its arguments as the SDK has decoded them."""
+    sent = serialization.decode(job.custom.get(MEMBER, {}))
+    return new_request(
+        {**sent.get("headers", {}), "root_id": job.jid, **sent},
+        id=job.jid,
+        correlation_id=job.jid,
+        task=job.jobtype,
+        args=serialization.decode(list(args)),
+        kwargs=serialization.decode(dict(kwargs)),
+        retries=sent.get("retries", 0) + job.failures,
+        delivery_info={"exchange": "", "routing_key": job.queue, "priority": sent.get("priority", 0)},
+    )
+
+
+def run_job(task: "Task", /, *args: Any, **kwargs: Any) -> Any:
+    """Run the SDK's current job. Return its result, or raise the exception that gives it the task's outcome."""
+    context = fastcore_client.current()
+    job, request = context.job, read_request(context.job, args, kwargs)
+    if (days := request.get("weekdays")) is not None:
+        day = datetime.fromisoformat(job.created_at).astimezone(ZoneInfo(request.timezone)).isoweekday() % 7
+        if day not in days:
+            return None
+    if request.get("countdown") and not job.failures:
+        request.eta = context.step("eta", lambda: to_datetime(request.countdown).isoformat())
+    if job.custom.get("workflow_id") and request.eta and (wait := _seconds_until(request.eta)) > 0:
+        raise fastcore_client.Snooze(wait)
+    for checkpoint in job.checkpoints:
+        if checkpoint.name.startswith(_RETRY_STEP) and int(checkpoint.name.removeprefix(_RETRY_STEP)) <= job.failures:
+            request.update(serialization.decode(context.step(checkpoint.name, dict)))
+    # The broker retries a job whose process was killed at its time limit, so that its failure is handled here.
+    was_killed = job.failure is not None and job.failure.errtype == "HardTimeLimit"
+    state, value, _ = trace(task, request, False, was_killed)
+    if (retry := request.attempt.get("retry")) is not None:
+        if changes := request.attempt["changes"]:
+            context.step(f"{_RETRY_STEP}{job.failures + 1}", lambda: changes)
+        serialization.attach_arguments(retry.exc or retry, None)
+        raise fastcore_client.Retry(in_=_seconds_until(retry.when)) from retry.exc or retry
+    if state == states.SUCCESS:
+        return request.attempt["result"]
+    if state == states.REJECTED and value.requeue and task.acks_late:
+        raise fastcore_client.Snooze(0)
+    # An ignored step of a workflow fails too, because nothing else keeps the later steps from running.
+    if state in (states.FAILURE, states.REJECTED) or job.custom.get("workflow_id"):
+        serialization.attach_arguments(value, job.jid if request.chord else None)
+        raise value
+    return {CUSTOM_STATE: request.attempt.get("state", [states.PENDING, None])}
+
+
+def _seconds_until(when: Any) -> float:
+    return to_datetime(when).timestamp() - time.time()
+
+
+def trace(task: "Task", request: Any, propagates: bool, was_killed: bool = False) -> tuple[str, Any, Any]:
+    """Run one attempt, and return its state, its return value or exception, and the ExceptionInfo if there is one.
+
+    Args:
+        propagates: Raise the task's exception at once, without calling the hooks for it.
+        was_killed: Fail with TimeLimitExceeded instead of calling the task.
+    """
+    call = {"task_id": request.id, "task": task, "args": request.args, "kwargs": request.kwargs}
+    state = value = einfo = None
+    task.push_request(vars(request))
+    try:
+        signals.task_prerun.send(task, **call)
+        try:
+            if was_killed:
+                raise exceptions.TimeLimitExceeded(request.timelimit[0])
+            value = _call(task, request)
+        except exceptions.Ignore as error:
+            state, value = states.IGNORED, error
+        except exceptions.Reject as error:
+            state, value = states.REJECTED, error
+        except Exception as error:
+            if propagates:
+                raise
+            state = states.RETRY if isinstance(error, exceptions.Retry) else states.FAILURE
+            value, einfo = error, ExceptionInfo(error)
+            _report_error(task, request, error, einfo)
+        else:
+            state = states.SUCCESS
+            _call_hook(task.on_success, request, value, request.id, request.args, request.kwargs)
+            signals.task_success.send(task, result=value)
+        if state in states.READY_STATES:
+            _call_hook(task.after_return, request, state, value, request.id, request.args, request.kwargs, None)
+        return state, value, einfo
+    finally:
+        signals.task_postrun.send(task, **call, retval=value, state=state)
+        task.pop_request()
+
+
+def _call(task: "Task", request: Any) -> Any:
+    """Call the task, serialize its result, and send its callbacks."""
+    if task.track_started:
+        task.update_state(state=states.STARTED, meta={"hostname": request.hostname})
+    try:
+        task.before_start(request.id, request.args, request.kwargs)
+        value = task(*request.args, **request.kwargs)
+    except exceptions.SoftTimeLimitExceeded as error:
+        hard, soft = request.timelimit or (None, None)
+        if hard and not soft:
+            raise exceptions.TimeLimitExceeded(hard) from error
+        raise
+    if not request.is_eager:
+        request.attempt["result"] = _encode_result(task, value)
+    for callback in request.callbacks or ():
+        task.app.signature(callback).apply_async((value,))
+    return value
+
+
+def _encode_result(task: "Task", value: Any) -> Any:
+    custom = fastcore_client.current().job.custom
+    if "track" not in custom and "workflow_id" not in custom:
+        return None
+    try:
+        keeps_types = serialization.keeps_types(task.app.conf.result_serializer)
+        return value if keeps_types else serialization.encode(value, f"{task.name}: the result")
+    except exceptions.EncodeError as error:
+        if "track" in custom:
+            raise
+        return serialization.unreadable(error)  # It is an error only if the workflow's next step takes it.
+
+
+def _report_error(task: "Task", request: Any, error: Exception, einfo: ExceptionInfo) -> None:
+    if isinstance(error, exceptions.Retry):
+        _call_hook(task.on_retry, request, error.exc, request.id, request.args, request.kwargs, einfo)
+        signals.task_retry.send(task, request=request, reason=error, einfo=einfo)
+        return
+    if request.is_eager and not isinstance(error, task.throws):  # The worker logs the failures of jobs.
+        log.error("%s %s failed", task.name, request.id, exc_info=error)
+    call_errbacks(task.app, request, error, einfo.traceback)
+    _call_hook(task.on_failure, request, error, request.id, request.args, request.kwargs, einfo)
+    details = {"args": request.args, "kwargs": request.kwargs, "traceback": einfo.tb, "einfo": einfo}
+    signals.task_failure.send(task, task_id=request.id, exception=error, **details)
+
+
+def call_errbacks(app: Any, request: Any, error: BaseException, traceback_text: str | None) -> None:
+    """Call each error callback that takes (request, exc, traceback) here, and enqueue the others with the task's id."""
+    for errback in request.errbacks or ():
+        errback = app.signature(errback)
+        task = app.find_task(errback.task) if type(errback) is canvas.Signature else None
+        parameters = inspect.signature(task.run).parameters.values() if task else ()
+        if len(parameters) > 1 or any(each.kind is each.VAR_POSITIONAL for each in parameters):
+            _call_hook(errback, request, request, error, traceback_text)
+        else:
+            _call_hook(errback.apply if request.is_eager else errback.apply_async, request, (request.id,))
+
+
+def _call_hook(hook: Callable[..., object], request: Any, *args: Any) -> None:
+    try:
+        hook(*args)
+    except Exception:
+        if request.is_eager:
+            raise
+        log.exception("the hook %r failed for %s %s", hook, request.task, request.id)

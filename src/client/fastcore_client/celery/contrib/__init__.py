@@ -1,0 +1,1 @@
+"""Integrations, under the names that they have in Celery."""

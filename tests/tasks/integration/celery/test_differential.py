@@ -1,0 +1,55 @@
+"""One project runs on Celery and, with its imports rewritten, on the adapter. Each scenario must observe the same."""
+
+import contextlib
+import json
+import re
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.processes import ROOT
+from tests.tasks.support.celery.deployment import QUEUES, Deployment, port_imports
+
+SITE = ROOT / "tests/tasks/support/celery/site"
+FAST, SLOW = (
+    re.findall(rf"^def ({prefix}_\w+)", (SITE / "scenarios.py").read_text(), re.MULTILINE)
+    for prefix in ("scenario", "slow_scenario")
+)
+
+
+def observe(directory: Path, scenarios: list[str], has_schedules: bool) -> dict[str, Any]:
+    """Run the scenarios on both queues at once, and return their observations by queue."""
+    with contextlib.ExitStack() as stack:
+        runs = []
+        for queue in QUEUES:
+            shutil.copytree(SITE, directory / queue)
+            if queue == "fastcore":
+                port_imports(directory / queue)
+            site = stack.enter_context(Deployment(queue, directory / queue))
+            site.environment |= {"BROKER_URL": site.url, "SCHEDULES": "1" if has_schedules else ""}
+            site.start_worker("proj", ["celery", "reports"], 3 if has_schedules else 2, beat=has_schedules)
+            runs.append((site, site.start("scenarios.py", *scenarios)))
+        for site, producer in runs:
+            site.finish(producer, 180)
+            print(site.logs())  # pytest shows it if a test fails.
+    return {queue: json.loads((directory / queue / "observed.json").read_text()) for queue in QUEUES}
+
+
+@pytest.fixture(scope="module")
+def fast(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
+    return observe(tmp_path_factory.mktemp("fast"), FAST, has_schedules=False)
+
+
+@pytest.fixture(scope="module")
+def slow(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
+    return observe(tmp_path_factory.mktemp("slow"), SLOW, has_schedules=True)
+
+
+@pytest.mark.parametrize("scenario", [*FAST, *(pytest.param(name, marks=pytest.mark.full) for name in SLOW)])
+def test_scenario_observes_the_same_as_on_celery(scenario: str, request: pytest.FixtureRequest) -> None:
+    observed = request.getfixturevalue("fast" if scenario in FAST else "slow")
+    for queue in QUEUES:
+        assert "error" not in observed[queue][scenario], f"on {queue}: {observed[queue][scenario]['error']}"
+    assert observed["fastcore"][scenario] == observed["celery"][scenario]

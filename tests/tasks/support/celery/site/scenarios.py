@@ -1,0 +1,308 @@
+"""Runs the scenarios that the arguments name, and writes what each has observed to observed.json."""
+
+import copy
+import enum
+import json
+import sys
+import time
+import traceback
+from collections import OrderedDict, namedtuple
+from datetime import UTC, date, datetime, timedelta
+from datetime import time as time_of_day
+from decimal import Decimal
+from pathlib import Path
+from unittest import mock
+from uuid import UUID, uuid4
+
+import django
+from celery import Task, chain, chord, current_task, group
+from celery.exceptions import SoftTimeLimitExceeded
+from celery.result import AsyncResult, GroupResult, result_from_tuple
+from celery.schedules import crontab
+from django.db import transaction
+from django.test import override_settings
+from django.utils.safestring import mark_safe
+from django.utils.translation import gettext_lazy
+
+from proj.celery import app, whoami
+from shop import journal, tasks
+from shop.tasks import add, total
+
+SECONDS = 30
+
+
+def outcome(function, *args, **kwargs):
+    """Return the function's result, or the class and arguments of its exception."""
+    try:
+        return function(*args, **kwargs)
+    except Exception as error:
+        return {"raised": type(error).__name__, "args": error.args}
+
+
+def raised(function, *args, **kwargs):
+    return outcome(function, *args, **kwargs)["raised"]
+
+
+def get(result):
+    return outcome(result.get, timeout=SECONDS, interval=0.02)
+
+
+def events(result, attempts=1):
+    # A retry is a new message on Celery, so it is published again, and may start before its predecessor has ended.
+    found = journal.wait(result.id, "task_postrun", attempts)
+    return found if attempts == 1 else sorted((event for event in found if "publish" not in event[0]), key=repr)
+
+
+def scenario_names_and_defaults():
+    app.loader.import_default_modules()
+    return [
+        sorted(name for name in app.tasks if not name.startswith(("celery.", "proj.urls"))),
+        [add.name, add.__name__, add.max_retries, add.default_retry_delay, add.time_limit, add.ignore_result],
+        [isinstance(add, Task), tasks.annotated.max_retries, bool(current_task), add.request.id, add(1, 2), add.run(3)],
+        [app.conf.task_default_queue, app.conf.timezone, app.conf.CELERY_TASK_COMPRESSION, app.conf.get("absent", 1)],
+    ]
+
+
+def scenario_calls():
+    results = [
+        add.delay(1, y=2),
+        add.apply_async((1,), {"y": 3}),
+        app.send_task("shop.tasks.add", args=["a", "b"]),
+        app.send_task("proj.urls.beside_views"),
+        whoami.delay(),
+        tasks.multiply.delay(2, 3),
+        tasks.decorated.delay(7),
+        tasks.describe.apply_async([1], {"a": 2}, headers={"locale": "de"}),
+        tasks.routed_report.delay(),
+        tasks.routed_report.apply_async(queue="celery"),
+    ]
+    return [[get(result) for result in results], UUID(results[0].id).version, raised(add.delay), raised(add.delay, z=1)]
+
+
+def scenario_values():
+    class Money:
+        def __json__(self):
+            return {"cents": Decimal(5)}
+
+    values = [
+        (1, (2, 3)),
+        {1: "a", None: "b", 2.5: "c", False: "d"},
+        datetime(2020, 1, 2, 3, 4, 5, 6, UTC),
+        datetime(2020, 1, 2),
+        date(2020, 1, 2),
+        time_of_day(3, 4),
+        Decimal("1.10"),
+        UUID(int=7),
+        b"text",
+        b"\xff",
+        gettext_lazy("lazy"),
+        mark_safe("safe"),
+        enum.IntEnum("Size", "SMALL").SMALL,
+        OrderedDict(a=1),
+        namedtuple("Point", "x y")(1, 2),
+        Money(),
+        float("inf"),
+        2**70,
+        {"$fastcore": "set", "value": [1]},
+    ]
+    refused = [isinstance(outcome(tasks.echo.delay, value), dict) for value in ({1}, object(), timedelta(1), Path())]
+    return [repr(get(tasks.echo.delay(*values, named=values))), refused]
+
+
+def scenario_failures():
+    failed = tasks.fail.delay("sku", {"left": Decimal(0)})
+    unserializable, ignored = tasks.unserializable.delay(), tasks.unserializable_but_ignored.delay()
+    unserializable.get(SECONDS, propagate=False)
+    return [
+        [get(failed), get(tasks.fail.delay()), get(tasks.fail.delay("x" * 3000)), get(tasks.fail_lookup.delay())],
+        [failed.state, failed.failed(), failed.successful(), isinstance(failed.result, tasks.OutOfStockError)],
+        ["raise OutOfStockError" in failed.traceback, repr(AsyncResult(failed.id).get(SECONDS, propagate=False))],
+        [unserializable.state, events(ignored)[-1][1], ignored.get(), AsyncResult(ignored.id).state],
+    ]
+
+
+def scenario_hooks_and_signals():
+    results = {name: tasks.audited.delay(name) for name in ("succeed", "fail", "ignore", "retry")}
+    seen = {name: events(result, 2 if name == "retry" else 1) for name, result in results.items()}
+    journal.until(lambda: results["retry"].ready() and results["ignore"].state == "SKIPPED")
+    rejected = tasks.audited.delay("reject")
+    return [seen, results["ignore"].info, journal.until(rejected.failed), get(results["retry"])]
+
+
+def scenario_worker_signals():
+    journal.wait("worker", "worker_ready")
+    return sorted({name for (name,) in journal.wait("worker", "worker_process_init")})
+
+
+def scenario_retries():
+    results = [tasks.swallow_retry.delay(), *map(tasks.flaky.delay, ("key", "index", "value"))]
+    return [[get(result) for result in results], raised(tasks.audited, "retry")]
+
+
+def scenario_retries_with_other_arguments():
+    return [get(tasks.count_down.delay(2)), get(tasks.count_down.delay(4))["raised"]]
+
+
+def scenario_states():
+    held, started = tasks.hold.delay("states"), tasks.hold_started.delay("states")
+    journal.until(lambda: held.state == "PROGRESS" and started.state == "STARTED")
+    running = [held.info, held.ready(), raised(held.get, timeout=0.05)]
+    Path("states").touch()
+    unknown = AsyncResult(str(uuid4()))
+    return [running, get(held), held.state, get(started), unknown.state, unknown.result, raised(unknown.get, 0.05)]
+
+
+def scenario_id_of_a_failed_task_is_used_again():
+    get(tasks.fail.apply_async(task_id="reused"))
+    add.apply_async((1, 2), task_id="reused")
+    return journal.until(lambda: AsyncResult("reused").successful()) and AsyncResult("reused").result
+
+
+def scenario_canvas():
+    steps = (add.s(1, 1) | add.s(10) | add.s(100))()
+    members = group(add.s(number, 1) for number in range(3)).apply_async()
+    members.save()
+    workflows = [
+        chain(add.s(2), add.si(5, 5), add.s(1)).delay(1),
+        chord([add.s(1, 1), add.s(2, 2)])(total.s()),
+        chord((add.s(number) for number in range(2)), total.s()).delay(10),
+        chord([], total.s())(),
+        (add.s(1, 1) | group(add.s(1), add.s(2) | add.s(3)) | total.s()).delay(),
+        (add.s(1, 1) | group(add.s(1), add.s(2))).delay(),
+        group([]).delay(),
+        add.signature((1,), {"y": 2}, queue="reports").delay(),
+    ]
+    return [
+        [get(steps), get(steps.parent), get(steps.parent.parent), get(AsyncResult(steps.id))],
+        [get(members), members.completed_count(), members.successful(), get(GroupResult.restore(members.id))],
+        [get(result) for result in workflows],
+        [
+            add.s(1, 2)(),
+            repr(add.s(1, y=2)),
+            get(result_from_tuple(get(tasks.call_back.delay(copy.deepcopy(add.s(1)))))),
+        ],
+    ]
+
+
+def scenario_callbacks():
+    add.apply_async((1, 2), link=tasks.note_result.s("link"))
+    failed = tasks.fail.apply_async(link_error=[tasks.note_error.s("link_error"), tasks.note_failed_id.s()])
+    broken = (add.s(1, 1) | tasks.fail.s() | tasks.note.si("skipped", "ran")).on_error(tasks.note_error.s("chain"))()
+    body = chord([add.s(1, 1), tasks.fail.s("member")], total.s().on_error(tasks.note_error.s("chord")))()
+    journal.wait(failed.id, "errback with the id")
+    return [
+        journal.wait("link", "called"),
+        journal.wait("link_error", "errback") == [["errback", failed.id, "OutOfStockError"]],
+        [get(broken), journal.wait("chain", "errback")[0][2], journal.read("skipped")],
+        [get(AsyncResult(body.id))["raised"], journal.wait("chord", "errback") == [["errback", body.id, "ChordError"]]],
+    ]
+
+
+def scenario_transactions():
+    with transaction.atomic():
+        at_once = get(add.delay(1, 2))
+        tasks.note.delay_on_commit("rollback", "ran")
+        transaction.set_rollback(True)
+    with transaction.atomic():
+        tasks.note.delay_on_commit("commit", "ran")
+    return [at_once, journal.wait("commit", "ran"), journal.read("rollback")]
+
+
+def scenario_eager():
+    with override_settings(CELERY_TASK_ALWAYS_EAGER=True):
+        results = [tasks.audited.delay(name) for name in ("succeed", "fail", "retry")]
+        seen = [[result.state, get(result), journal.read(result.id)] for result in results]
+        others = [
+            tasks.echo.delay((1,), {2: Decimal(3)}),
+            tasks.describe.delay(1),
+            tasks.count_down.delay(2),
+            tasks.flaky.delay("key"),
+            (add.s(1, 1) | group(add.s(1), add.s(2)) | total.s()).delay(),
+            group(add.s(1), add.s(2)).delay(),
+        ]
+        seen.append([get(result) for result in others])
+        with override_settings(CELERY_TASK_EAGER_PROPAGATES=True):
+            seen.append([raised(tasks.fail.delay), raised(tasks.audited.delay, "retry")])
+    return [seen, repr(tasks.echo.apply([(1,)]).result), tasks.fail.apply().state, raised(tasks.fail.apply, throw=True)]
+
+
+def scenario_mocks():
+    with mock.patch("shop.tasks.add.delay") as delay, mock.patch.object(whoami, "apply_async") as apply_async:
+        add.delay(1)
+        whoami.delay()
+        whoami.s().delay()
+    with mock.patch("shop.tasks.audited.retry", side_effect=KeyError):
+        retried = raised(tasks.audited, "retry")
+    tasks.describe.push_request(id="pushed", retries=2)
+    pushed = [tasks.describe.request.id, tasks.describe.request.retries]
+    tasks.describe.pop_request()
+    return [delay.call_args.args, apply_async.call_count, retried, pushed, get(add.delay(1))]
+
+
+def scenario_crontab():
+    schedules = [
+        crontab(),
+        crontab("*/15", "22-2,12", "mon-fri", "*/10", "*/3"),
+        crontab(5, [1, 2], "sat,sunday", "2-30/7", "jan-mar"),
+        crontab(minute="10-50/20", day_of_week="fri-mon"),
+    ]
+    fields = ("minute", "hour", "day_of_week", "day_of_month", "month_of_year")
+    invalid = [raised(crontab, **{name: value}) for name, value in (("minute", 60), ("day_of_month", "0"))]
+    return [[[sorted(getattr(each, field)) for field in fields] for each in schedules], invalid]
+
+
+def slow_scenario_delays():
+    start = time.time()
+    delayed = [
+        tasks.now.apply_async(countdown=1),
+        tasks.now.apply_async(eta=datetime.now(UTC) + timedelta(seconds=1)),
+        (tasks.now.s() | tasks.now.s().set(countdown=1)).delay(),
+        (tasks.now.s() | tasks.now.s()).apply_async(countdown=1),
+    ]
+    member = group(tasks.now.s().set(countdown=1), tasks.now.s()).delay()[0]
+    expired, backed_off = add.apply_async((1,), countdown=1, expires=0.5), tasks.backs_off.delay()
+    failure = get(backed_off)
+    first, second = (event[1] for event in journal.read(backed_off.id) if event[0] == "attempt")
+    waited = [get(result) - start > 0.99 for result in (*delayed, member)]
+    return [waited, failure, second - first > 0.99, get(expired)["raised"], expired.state]
+
+
+def slow_scenario_time_limits():
+    handled, unhandled, killed = tasks.overrun.delay(True), tasks.overrun.delay(False), tasks.stubborn.delay()
+    error = unhandled.get(SECONDS, propagate=False)
+    return [get(handled), isinstance(error, SoftTimeLimitExceeded), get(killed)["raised"], journal.read("stubborn")]
+
+
+def slow_scenario_revoke():
+    waiting = tasks.note.apply_async(("revoked", "ran"), countdown=2)
+    spared, terminated = tasks.hold.delay("spared"), tasks.hold.delay("never")
+    journal.until(lambda: spared.state == terminated.state == "PROGRESS")
+    app.control.revoke([waiting.id, spared.id])
+    terminated.revoke(terminate=True)
+    revocations = [journal.wait(result.id, "task_revoked") for result in (waiting, terminated)]
+    journal.until(lambda: AsyncResult(terminated.id).state == "REVOKED")
+    Path("spared").touch()
+    journal.wait(spared.id, "finished")
+    return [
+        [next(event for event in found if event[0] == "task_revoked") for found in revocations],
+        [get(waiting)["raised"], journal.read("revoked"), get(terminated)["raised"]],
+    ]
+
+
+def slow_scenario_schedules():
+    journal.wait("periodic", "added", 2)
+    return sorted({name for (name,) in journal.wait("periodic", "configured", 2)})
+
+
+def main():
+    django.setup()
+    observed = {}
+    for name in sys.argv[1:]:
+        try:
+            observed[name] = {"observed": globals()[name]()}
+        except Exception:
+            observed[name] = {"error": traceback.format_exc()}
+    Path("observed.json").write_text(json.dumps(observed, default=repr))
+
+
+main()
