@@ -100,7 +100,7 @@ class ChildHandle(ProcessHandle):
         self.is_over_memory = False
         self.stop_requested = isolation is not None
         self.heartbeat: Heartbeat | None = None
-        self._cleanup, self._timeout = settings.cleanup_timeout, settings.heartbeat_timeout
+        self._timeout = settings.heartbeat_timeout
         memory, (read, self._write) = JobTable.create(), os.pipe()
         self.table, self._pipe = JobTable(memory), JobPipe(read, self._write)
         self._escalation = Escalation(self.table, settings.cleanup_timeout, shutdown)
@@ -192,19 +192,20 @@ class ChildHandle(ProcessHandle):
             self.table.states[index] = FREE
 
     def _escalate(self, step: Step, job: Entry, error: type[BaseException], heartbeat: Heartbeat) -> None:
+        cleanup = self._escalation.cleanup(job.table_index, error)
         if step is Step.NOTIFY:
             messages.send(self.control, Cancelled(job.jid))
         elif step is Step.RAISE:
             if error is not WorkerShutdown:
-                heartbeat.extend_lease(job.jid, self._cleanup)
+                heartbeat.extend_lease(job.jid, cleanup)
             os.kill(self.pid, INTERRUPT_SIGNAL)
         elif step is Step.DUMP_STACKS:
             os.kill(self.pid, DUMP_STACKS_SIGNAL)
         elif error is JobCancelled:
-            reason = f"job was still running {self._cleanup:g} s after its cancellation"
+            reason = f"job was still running {cleanup:g} s after its cancellation"
             self.kill(ExitCause("Cancelled", reason, culprit=job.table_index, fails_jobs=False))
         else:
-            reason = f"job was still running {self._cleanup:g} s after its timeout"
+            reason = f"job was still running {cleanup:g} s after its timeout"
             self.kill(ExitCause("HardTimeLimit", reason, culprit=job.table_index))
 
     # --- exit ---

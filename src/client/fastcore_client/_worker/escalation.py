@@ -67,12 +67,12 @@ class Escalation:
             if (index, deadline) in plans:
                 error, steps = plans[index, deadline]
             elif now >= deadline:
-                error, steps = SoftTimeLimitError, self._steps_from(now)
+                error, steps = SoftTimeLimitError, self._steps_from(now, self.cleanup(index, SoftTimeLimitError))
             elif now >= self._shutdown.raise_at:
                 error, steps = WorkerShutdown, [(now, Step.RAISE)]  # The whole worker is killed at `kill_at`.
             elif cancelled and table.read(index).jid in cancelled:
                 raise_at = min(now + NOTICE_SECONDS, deadline, self._shutdown.raise_at)
-                error, steps = JobCancelled, [(now, Step.NOTIFY), *self._steps_from(raise_at)]
+                error, steps = JobCancelled, [(now, Step.NOTIFY), *self._steps_from(raise_at, self._cleanup)]
             else:
                 continue
             self._plans[index, deadline] = error, steps
@@ -85,6 +85,10 @@ class Escalation:
                         log.info("%s %s is interrupted with %s", job.jobtype, job.jid, error.__name__, extra=extra)
                 yield step, job, error
 
-    def _steps_from(self, raise_at: float) -> list[tuple[float, Step]]:
-        end = raise_at + self._cleanup
+    def cleanup(self, index: int, error: type[BaseException]) -> float:
+        """Return the seconds from raising `error` in a job to the kill. A job may choose them for its time limit."""
+        return (self._table.cleanups[index] if error is SoftTimeLimitError else 0) or self._cleanup
+
+    def _steps_from(self, raise_at: float, cleanup: float) -> list[tuple[float, Step]]:
+        end = raise_at + cleanup
         return [(raise_at, Step.RAISE), (end, Step.DUMP_STACKS), (end + STACK_SECONDS, Step.KILL)]

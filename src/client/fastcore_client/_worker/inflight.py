@@ -4,6 +4,7 @@ import functools
 import time
 from collections.abc import Callable, Sequence
 
+from fastcore_client._internal.durations import YEAR
 from fastcore_client._worker.job_table import CAPACITY, END, FREE, ISOLATED, OVERDUE, QUEUED, RUNNING, JobPipe, JobTable
 from fastcore_client.context import RESERVE_SECONDS
 from fastcore_client.received_job import ReceivedJob
@@ -67,6 +68,8 @@ class InFlightJobs:
         self.table.deadlines[index] = now + (
             seconds if seconds < LEASE_SECONDS_MIN - LEASE_MARGIN else seconds - LEASE_MARGIN
         )
+        cleanup = job.custom.get("cleanup_for")
+        self.table.cleanups[index] = cleanup if type(cleanup) is int and 0 < cleanup <= YEAR else 0
         self.table.states[index] = RUNNING
         return job
 

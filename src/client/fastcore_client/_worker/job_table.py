@@ -33,7 +33,8 @@ _MFD_CLOEXEC = 1
 _ENTRY = struct.Struct("Q256p256p")
 _DEADLINES = 64
 _INTERRUPTED = _DEADLINES + 8 * CAPACITY
-_ERRORS = _INTERRUPTED + 8 * CAPACITY
+_CLEANUPS = _INTERRUPTED + 8 * CAPACITY
+_ERRORS = _CLEANUPS + 8 * CAPACITY
 _STATES = _ERRORS + CAPACITY
 _ENTRIES = _STATES + CAPACITY
 SIZE = _ENTRIES + _ENTRY.size * CAPACITY
@@ -80,7 +81,9 @@ class JobTable:
         """One number: the slots that must stay empty, because a process that this one replaces still uses them."""
         self.deadlines = memoryview(memory)[_DEADLINES:_INTERRUPTED].cast("d")
         """The monotonic deadline of each running job, by index. It also distinguishes the jobs that use one entry."""
-        self._interrupted = memoryview(memory)[_INTERRUPTED:_ERRORS].cast("d")
+        self._interrupted = memoryview(memory)[_INTERRUPTED:_CLEANUPS].cast("d")
+        self.cleanups = memoryview(memory)[_CLEANUPS:_ERRORS].cast("d")
+        """The seconds that each running job has requested between its exception and the kill, or 0."""
         self._errors = memoryview(memory)[_ERRORS:_STATES]
         self.states = memoryview(memory)[_STATES:_ENTRIES]
 
