@@ -77,6 +77,8 @@ class App:
         defaults: Options for all of the App's tasks, such as `{"retry": 0}`. A task's decorator overrides them.
     """
 
+    retries_unknown_tasks = True
+    """Whether a job may use its retries if its task is not registered, in case another release knows it."""
     _owns_shared_tasks = False
     """Whether shared tasks are enqueued through this App even if another is created later."""
 

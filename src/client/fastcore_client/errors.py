@@ -109,8 +109,8 @@ class SoftTimeLimitError(Exception):
     cancelled instead.
     """
 
-    def __init__(self) -> None:
-        super().__init__("the job exceeded its timeout")
+    def __init__(self, message: object = "the job exceeded its timeout") -> None:
+        super().__init__(message)
 
     __reduce__ = reduce_exception
 

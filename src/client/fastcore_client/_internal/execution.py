@@ -130,6 +130,8 @@ def _outcome_of_attempt(app: "App", job: ReceivedJob, error: BaseException) -> O
     """Return the outcome of an attempt that raised `error`. It is final if `retry_for` excludes the error."""
     outcome = outcome_from_error(job, error)
     if isinstance(outcome, Failed) and not isinstance(error, Retry):
+        if isinstance(error, UnknownTaskError) and not app.retries_unknown_tasks:
+            return msgspec.structs.replace(outcome, final=True)
         with suppress(KeyError):  # A worker of another release may know the task.
             if not isinstance(error, app.tasks[job.jobtype].retry_for):
                 return msgspec.structs.replace(outcome, final=True)

@@ -131,8 +131,8 @@ class Signature(dict[str, Any]):
         message.result.parent = parent
         messages.append(message)
         # The delay of a later step starts when the previous one has ended.
-        timing = {"eta": None, "countdown": self.options["countdown"]} if parent and "countdown" in self.options else {}
-        return message.publish(chord=is_awaited or None, **timing), message.result
+        delay = (parent and self.options.get("countdown")) or message.start
+        return message.publish(chord=is_awaited or None, delay=delay), message.result
 
     type = property(lambda self: self.app.find_task(self.task) or self.app.registry[self.task])
 

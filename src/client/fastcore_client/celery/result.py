@@ -53,7 +53,7 @@ class Backend:
             return tuple(serialization.decode(from_json(status.desc or "")))
         if status.failure:
             error = serialization.restore_exception(status.failure, task_id)
-            if status.state == "dead" or status.failure.get("errtype") == "HardTimeLimit":
+            if status.state == "dead" or status.failure.get("errtype") in serialization.TIME_LIMITS:
                 return (states.PENDING, None) if isinstance(error, exceptions.Ignore) else (states.FAILURE, error)
             if not isinstance(error, exceptions.WorkerLostError | exceptions.NotRegistered):
                 return states.RETRY, error

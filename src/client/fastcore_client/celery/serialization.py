@@ -17,9 +17,10 @@ from fastcore_client.celery import exceptions
 NOTE = "celery: "
 """Starts the lines of a traceback that hold the exception's arguments, since the broker stores only its text."""
 NOTE_LINES_MAX = 20
-_WORKER_ERRORS = {
+TIME_LIMITS = ("HardTimeLimit", "ReservationExpired")
+"""The error types of a job that has not reacted to its time limit."""
+_WORKER_ERRORS = dict.fromkeys(TIME_LIMITS, exceptions.TimeLimitExceeded) | {
     "BadResult": exceptions.EncodeError,
-    "HardTimeLimit": exceptions.TimeLimitExceeded,
     "ResultTooLarge": exceptions.EncodeError,
     "UnknownTaskError": exceptions.NotRegistered,
 }

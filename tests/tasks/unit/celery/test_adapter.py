@@ -3,6 +3,7 @@
 import dataclasses
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -11,9 +12,13 @@ from typing import Any
 
 import pytest
 
+from fastcore_client import ReceivedJob
+from fastcore_client._internal import deploys
+from fastcore_client._internal.execution import execute
 from fastcore_client.celery import Celery, exceptions, group, local
 from fastcore_client.celery.schedules import crontab
 from fastcore_client.celery.serialization import restore_exception
+from fastcore_client.outcome import Released
 from fastcore_services.tasks.testing import Broker
 
 
@@ -79,6 +84,13 @@ def test_settings_and_options_become_those_of_the_job(app: Celery, settings: Any
     assert {name: fields.get(name) for name in expected} == expected
 
 
+def test_time_limit_setting_applies_to_a_task_that_the_sender_does_not_know(app: Celery) -> None:
+    app.conf.task_time_limit = 60
+    with app.sdk.eager(run=False) as broker:
+        app.send_task("elsewhere")
+        assert broker.jobs[0].reserve_for == 60
+
+
 def test_url_of_another_broker_is_refused_without_showing_its_password(monkeypatch: pytest.MonkeyPatch) -> None:
     app = Celery(broker="redis://:secret@host", set_as_current=False)
     with pytest.raises(exceptions.ImproperlyConfigured, match=r"not redis://\.\.\.;"):
@@ -102,8 +114,23 @@ def test_unserializable_result_fails_only_the_step_that_takes_it(app: Celery) ->
 def test_group_may_be_larger_than_a_workflow(app: Celery, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("fastcore_client.workflow.WORKFLOW_STEPS_MAX", 2)
     task = declare(app)
-    with Broker(app.load_for_worker()):
+    with Broker(app.load_for_worker()) as broker:
         assert group(task.s(number) for number in range(3)).delay().get() == [[0], [1], [2]]
+        delayed = group(task.s(number) for number in range(3)).apply_async(countdown=3600)
+        broker.clock.forward(seconds=60)
+        assert delayed.completed_count() == 0
+
+
+def test_job_of_another_release_waits_during_a_deploy_and_fails_afterwards(
+    app: Celery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    declare(app, lambda: None)
+    sdk = app.load_for_worker()
+    jobs = [ReceivedJob("1", "unknown", []), ReceivedJob("2", "task", ["new argument"])]
+    monkeypatch.setattr(deploys, "loaded_at", time.time())
+    assert [type(execute(sdk, job)) for job in jobs] == [Released, Released]
+    monkeypatch.setattr(deploys, "loaded_at", time.time() - deploys.DEPLOY_SECONDS)
+    assert [execute(sdk, job).final for job in jobs] == [True, True]
 
 
 def test_crontab_needs_both_of_its_days_to_match_in_the_time_zone(app: Celery) -> None:

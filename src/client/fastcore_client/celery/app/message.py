@@ -2,6 +2,7 @@
 
 import contextlib
 import inspect
+import math
 import typing
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import timedelta
@@ -64,7 +65,10 @@ class Message:
         self._app, self._name = app, name
         self._body: tuple[Any, Any, Any] = (args, kwargs, {})
         self._task = task = given.get("task_type") or app.find_task(name)
-        options = present({option: getattr(task, option, None) for option in TASK_OPTIONS}) | present(given)
+        defaults = {option: getattr(task, option, None) for option in TASK_OPTIONS}
+        if task is None:
+            defaults = {"time_limit": app.conf.task_time_limit, "soft_time_limit": app.conf.task_soft_time_limit}
+        options = present(defaults) | present(given)
         self.options = options = find_route(app.conf.task_routes, name, args, kwargs, options, task) | options
         queue = options.get("queue") or app.conf.task_default_queue
         self.queue = getattr(queue, "name", queue)
@@ -121,21 +125,25 @@ class Message:
             args, kwargs = encode_call(self._task, self._name, args, kwargs)
         elif self._task:
             register_annotations(self._task)
+        hard, soft = options.get("time_limit"), options.get("soft_time_limit")
         request = {
-            "timelimit": [options.get("time_limit"), options.get("soft_time_limit")],
+            "timelimit": [hard, soft],
             "callbacks": as_list(options.get("link")) or None,
             "errbacks": as_list(options.get("link_error")) or None,
             "priority": options.get("priority"),
             **request,
         }
+        custom = {MEMBER: serialization.encode(present(request), f"{self._name}: a header or a callback")}
+        if hard and soft:
+            custom["cleanup_for"] = max(1, math.ceil(hard - soft))
         task = self._app.sdk_task(self._name).options(
             queue=self.queue,
             priority=self._priority(),
-            timeout=options.get("soft_time_limit") or options.get("time_limit") or YEAR,
+            timeout=min(soft or YEAR, hard or YEAR, YEAR),
             rate=_per_second(getattr(self._task, "rate_limit", None)),
             track=self._retention(),
             takes_result=not options.get("immutable"),
-            custom={MEMBER: serialization.encode(present(request), f"{self._name}: a header or a callback")},
+            custom=custom,
             **_RETRIES | job_options,
         )
         return Draft(task, args, kwargs)

@@ -194,13 +194,17 @@ class Task:
         options |= {"task_id": task_id, "link": link, "link_error": link_error}
         if "_parameters" not in vars(self):  # The project has created the instance without registering it.
             self.app.register_task(self)
-        if self.typing:
-            self._parameters.bind(*args, **kwargs)
+        self.check_arguments(args, kwargs)
         if not self.app.conf.task_always_eager:
             return self.app.send_task(self.name, args, kwargs, task_type=self, **options)
         if not serialization.keeps_types(options.get("serializer", self.serializer)):
             args, kwargs = map(serialization.decode, encode_call(self, self.name, args, kwargs))
         return self.apply(args, kwargs, **options)
+
+    def check_arguments(self, args: Any, kwargs: Any) -> None:
+        """Raise TypeError if the arguments do not fit the parameters, unless the option `typing` is false."""
+        if self.typing:
+            self._parameters.bind(*args, **kwargs)
 
     def delay_on_commit(self, /, *args: Any, **kwargs: Any) -> None:
         """Call `delay` when Django's current transaction commits."""

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from zoneinfo import ZoneInfo
 
 import fastcore_client
+from fastcore_client._internal import deploys
 from fastcore_client.celery import canvas, exceptions, serialization, signals, states
 from fastcore_client.celery.app.message import MEMBER
 from fastcore_client.celery.result import CUSTOM_STATE
@@ -81,19 +82,23 @@ def run_job(task: "Task", /, *args: Any, **kwargs: Any) -> Any:
     """Run the SDK's current job. Return its result, or raise the exception that gives it the task's outcome."""
     context = fastcore_client.current()
     job, request = context.job, read_request(context.job, args, kwargs)
-    if (days := request.get("weekdays")) is not None:
-        day = datetime.fromisoformat(job.created_at).astimezone(ZoneInfo(request.timezone)).isoweekday() % 7
-        if day not in days:
-            return None
-    if request.get("countdown") and not job.failures:
-        request.eta = context.step("eta", lambda: to_datetime(request.countdown).isoformat())
-    if job.custom.get("workflow_id") and request.eta and (wait := _seconds_until(request.eta)) > 0:
-        raise fastcore_client.Snooze(wait)
+    if _is_other_weekday(job):
+        return None
+    # The broker can delay only a whole workflow, not one of its steps or a run of a schedule.
+    if (delay := serialization.decode(job.custom.get(MEMBER, {}).get("delay"))) and not job.failures:
+        request.eta = context.step("eta", lambda: to_datetime(delay).isoformat())
+        if (wait := _seconds_until(request.eta)) > 0:
+            raise fastcore_client.Snooze(wait)
     for checkpoint in job.checkpoints:
         if checkpoint.name.startswith(_RETRY_STEP) and int(checkpoint.name.removeprefix(_RETRY_STEP)) <= job.failures:
             request.update(serialization.decode(context.step(checkpoint.name, dict)))
+    try:
+        task.check_arguments(request.args, request.kwargs)
+    except TypeError as error:
+        if type(task).__call__.__module__.startswith("fastcore_client."):  # Another may change the arguments.
+            deploys.postpone(task.app.sdk, job, error)
     # The broker retries a job whose process was killed at its time limit, so that its failure is handled here.
-    was_killed = job.failure is not None and job.failure.errtype == "HardTimeLimit"
+    was_killed = job.failure is not None and job.failure.errtype in serialization.TIME_LIMITS
     state, value, _ = trace(task, request, False, was_killed)
     if (retry := request.attempt.get("retry")) is not None:
         if changes := request.attempt["changes"]:
@@ -109,6 +114,14 @@ def run_job(task: "Task", /, *args: Any, **kwargs: Any) -> Any:
         serialization.attach_arguments(value, job.jid if request.chord else None)
         raise value
     return {CUSTOM_STATE: request.attempt.get("state", [states.PENDING, None])}
+
+
+def _is_other_weekday(job: fastcore_client.ReceivedJob) -> bool:
+    """Return whether this is a run of a crontab whose day of the week does not match. See `crontab.to_cron`."""
+    if not (sent := job.custom.get(MEMBER, {})).get("weekdays"):
+        return False
+    created = datetime.fromisoformat(job.created_at).astimezone(ZoneInfo(sent["timezone"]))
+    return created.isoweekday() % 7 not in sent["weekdays"]
 
 
 def _seconds_until(when: Any) -> float:
@@ -129,7 +142,7 @@ def trace(task: "Task", request: Any, propagates: bool, was_killed: bool = False
         signals.task_prerun.send(task, **call)
         try:
             if was_killed:
-                raise exceptions.TimeLimitExceeded(request.timelimit[0])
+                raise exceptions.TimeLimitExceeded(*(request.timelimit or ())[:1])
             value = _call(task, request)
         except exceptions.Ignore as error:
             state, value = states.IGNORED, error

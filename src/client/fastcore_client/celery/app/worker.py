@@ -27,6 +27,8 @@ log = logging.getLogger("fastcore.tasks.worker")
 class CeleryApp(App):
     """The SDK's App of an application."""
 
+    retries_unknown_tasks = False  # The jobs have practically unlimited retries, which are meant for `Task.retry`.
+
     def __init__(self, app: "Celery", urls: list[str] | None):
         super().__init__(urls, name=app.main or "celery")
         self._conf = app.conf
@@ -97,7 +99,7 @@ def _declare_schedule(app: "Celery", name: str, entry: Mapping[str, Any]) -> Non
         )
     options = entry.get("options") or {}
     message = Message(app, entry["task"], entry.get("args") or (), entry.get("kwargs") or {}, options)
-    request |= {"headers": options.get("headers"), "countdown": options.get("countdown")}
+    request |= {"headers": options.get("headers"), "delay": options.get("countdown")}
     app.sdk.declare_schedule(name, message.draft(request, expires=message.options.get("expires")), **timing)
 
 

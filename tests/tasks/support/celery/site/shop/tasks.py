@@ -197,13 +197,14 @@ def hold_started(gate):
     until(Path(gate).exists)
 
 
-@shared_task(soft_time_limit=0.3)
+@shared_task(soft_time_limit=0.3, time_limit=30)
 def overrun(handles):
     try:
         time.sleep(30)
     except SoftTimeLimitExceeded:
         if not handles:
             raise
+        time.sleep(2)  # Longer than the --cleanup-timeout of fastcore's worker.
         return "cleaned up"
 
 
