@@ -137,6 +137,7 @@ class PostgresServer:
                 connection.execute(f"TRUNCATE {tables} RESTART IDENTITY".encode())
                 connection.execute("INSERT INTO leader DEFAULT VALUES")
                 connection.execute("INSERT INTO inbox_seen DEFAULT VALUES")
+                connection.execute("INSERT INTO token_floors DEFAULT VALUES")
                 connection.execute("INSERT INTO last_flush DEFAULT VALUES")
 
 

@@ -114,7 +114,7 @@ def test_keys_use_no_space_once_their_jobs_have_run_or_were_removed(
     assert len(run_jobs(harness, 300, 100)) == 300 and not stored_keys(harness, server)
     push_distinct_keys(harness, 300, at=format_time(harness.now + 3600 * S))
     harness.store.remove_queues(["default"])
-    for seconds in (61, 1, 1):
+    for seconds in (1, 1, 1, 1, 61, 1, 1):
         harness.advance(seconds)
     assert not stored_keys(harness, server)
 

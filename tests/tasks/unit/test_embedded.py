@@ -15,7 +15,7 @@ from tests.support.contracts.task_store.harness import NOW, S, StoreHarness
 
 @pytest.fixture
 def disk() -> SimDisk:
-    return SimDisk(1)
+    return SimDisk(2)
 
 
 def open_harness(disk: SimDisk, dead_days: float = 180) -> StoreHarness:

@@ -21,6 +21,7 @@ from tests.support.contracts.task_store.history import History, JobCounts
 from tests.support.contracts.task_store.limits import Limits
 from tests.support.contracts.task_store.nested_workflows import NestedWorkflows
 from tests.support.contracts.task_store.pending_callbacks import PendingCallbacks
+from tests.support.contracts.task_store.purge import Purge
 from tests.support.contracts.task_store.redelivery import Redelivery
 from tests.support.contracts.task_store.trace_log import TraceLog
 from tests.support.contracts.task_store.workflow_graphs import WorkflowGraphs, submit
@@ -463,6 +464,7 @@ class StoreContract(
     PendingCallbacks,
     Limits,
     Admin,
+    Purge,
     History,
     JobCounts,
     Duplicates,

@@ -13,10 +13,12 @@ import pytest
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.store.interface import StoreUnavailableError, Track
+from fastcore_services.tasks.store.jobs import PURGE_CHUNK
 from fastcore_services.tasks.store.postgres import PostgresStore, inbox, lanes
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 from tests.support.contracts.task_store.harness import StoreHarness
+from tests.support.contracts.task_store.purge import clean_up, push_backlog
 from tests.support.postgres_server import PostgresServer
 from tests.tasks.support.control_plane import ControlPlane
 
@@ -451,3 +453,31 @@ def test_job_with_an_invalid_option_is_dead_lettered_in_its_queue(
     connection.commit()
     harness.advance(1)
     assert [job.queue for job in harness.jobs("dead")] == ["mail"]
+
+
+def test_id_of_a_purged_job_is_free_at_once(harness: StoreHarness, application: Application) -> None:
+    push_backlog(harness)
+    harness.store.remove_queues(["default"])
+    connection = application.connect()
+    application.push(connection, f"j{PURGE_CHUNK}")
+    connection.commit()
+    clean_up(harness)
+    assert harness.fetch_jids() == [f"j{PURGE_CHUNK}"]
+
+
+def test_cleanup_of_a_purge_spares_a_job_that_takes_an_id_after_it_was_read(
+    harness: StoreHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    push_backlog(harness)
+    harness.store.remove_queues(["default"])
+
+    def push_first(committer: Committer, transaction: Transaction) -> bool:
+        if not transaction.change.ends:
+            return True
+        monkeypatch.undo()
+        assert harness.push_all({"jid": "j0"}) == [None]
+        return committer.try_commit(transaction)
+
+    monkeypatch.setattr(Committer, "try_commit", push_first)
+    clean_up(harness)
+    assert harness.fetch_jids() == ["j0"]

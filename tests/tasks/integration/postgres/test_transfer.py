@@ -82,6 +82,7 @@ def test_every_keyspace_of_the_embedded_store_is_moved() -> None:
 def test_every_column_of_the_postgres_store_is_filled_or_known_to_need_no_data(server: PostgresServer) -> None:
     PostgresStore(server.dsn).close()
     own_tables = ["brokers", "floors", "inbox", "inbox_seen", "leader", "task_migrations", "notification_channel"]
+    own_tables += ["purges", "token_floors"]
     columns = server.run(
         "SELECT table_name || '.' || column_name FROM information_schema.columns"
         " WHERE table_schema = 'fastcore' AND is_updatable = 'YES' AND table_name <> ALL (%s)",

@@ -6,16 +6,11 @@ from msgspec import UNSET, Struct, UnsetType
 
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.tasks.control.store_access import StoreAccess, decode_body, require_found, time_slices
+from fastcore_services.tasks.control.store_access import StoreAccess, decode_body, require_found
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.data.faktory_commands import QueueLimit
 from fastcore_services.tasks.metrics import workers_per_queue
-from fastcore_services.tasks.store.interface import Filter, JobStore, State
-
-# Number of jobs per state to delete in one step when a queue is deleted. It is small because each
-# step locks the store.
-CHUNK_SIZE = 50
-WAITING_STATES: tuple[State, ...] = ("ready", "held_back", "scheduled", "retries")
+from fastcore_services.tasks.store.interface import JobStore
 
 
 class Queue(Struct, kw_only=True):
@@ -102,12 +97,7 @@ class QueueViews:
 
     def remove(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:
         self._access.read(lambda store, now: require_found(find_queue(store, now, queue), "queue"))
-        # Delete the jobs in chunks first, because deleting millions at once would block the store.
-        for _ in time_slices(unbounded=True):
-            if not self._access.change(lambda store, now: _discard_chunk(store, now, queue)):
-                break
-        if queue != "*":  # The store would take this name for all queues.
-            self._access.change(lambda store, now: store.remove_queues([queue]))
+        self._access.change(lambda store, now: store.remove_queues([queue], wildcard=False))
         resp.status = falcon.HTTP_204
 
     def pause(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:
@@ -129,13 +119,6 @@ class QueueViews:
     def remove_limit(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:
         self._access.change(lambda store, now: store.limit_queue(queue, None))
         resp.status = falcon.HTTP_204
-
-
-def _discard_chunk(store: JobStore, now: int, queue: str) -> int:
-    """Delete one chunk of the queue's waiting jobs and return how many were deleted."""
-    job_filter = Filter(queue=queue)
-    found = [job for state in WAITING_STATES for job in store.jobs(state, job_filter, now, None, CHUNK_SIZE).jobs]
-    return sum(store.discard(job.jid, now) for job in found)
 
 
 def find_queue(store: JobStore, now: int, name: str) -> Queue | None:

@@ -80,18 +80,17 @@ class StoreAccess:
         return result
 
 
-def time_slices(*, unbounded: bool = False) -> Iterator[None]:
+def time_slices() -> Iterator[None]:
     """Pace a loop that processes many jobs in chunks, so that it uses at most half of the CPU time.
 
-    Each iteration is followed by a sleep as long as the CPU time that it used. The loop ends after TIME_BUDGET_SECONDS,
-    unless `unbounded` is true.
+    Each iteration is followed by a sleep as long as the CPU time that it used. The loop ends after TIME_BUDGET_SECONDS.
     """
     until = time.monotonic() + TIME_BUDGET_SECONDS
     while True:
         before = time.thread_time()
         yield
         gevent.sleep(time.thread_time() - before)
-        if time.monotonic() > until and not unbounded:
+        if time.monotonic() > until:
             return
 
 

@@ -165,6 +165,8 @@ class Job(Struct, array_like=True):
     redelivered: bool = False
     """Whether an attempt was cut short by a lost lease, a crash or a shutdown."""
     checkpoints: tuple[Checkpoint, ...] = ()
+    spared_by: int = 0
+    """In the embedded store, the number of the purge of its queue that was unfinished when the job began to wait."""
 
     @property
     def is_workflow(self) -> bool:

@@ -483,8 +483,12 @@ class JobStore(Protocol):
     def limit_queue(self, queue: str, limit: Limit | None) -> None:
         """Set a queue's concurrency and rate limit. None removes the limit."""
 
-    def remove_queues(self, queues: Iterable[str]) -> None:
-        """Delete queues and their waiting jobs."""
+    def remove_queues(self, queues: Iterable[str], wildcard: bool = True) -> None:
+        """Delete queues and their waiting jobs. With `wildcard`, the name "*" selects all existing queues.
+
+        This takes effect at once, however many jobs there are. If there are many, `tick` discards them later, and only
+        then do their batches and workflows continue.
+        """
 
     def jobs(self, state: State, job_filter: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
         """Return a page of matching jobs in the order in which they will run. Dead jobs are ordered by failure time.

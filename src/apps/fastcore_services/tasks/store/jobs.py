@@ -11,6 +11,9 @@ from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.store.history import HistoryMixin
 from fastcore_services.tasks.store.interface import QueueStats, Track
 
+PURGE_CHUNK = 200
+"""The number of jobs that a purge deletes per transaction. It is small, because a job can be a megabyte."""
+
 
 def track_state(job: Job, is_leased: bool, now: int) -> Any:
     """Return the job's state as shown to clients: "dead", "working", "failed", "scheduled" or "enqueued"."""
@@ -73,10 +76,10 @@ class JobsMixin(HistoryMixin):
     def discard(self, jid: str, now: int) -> bool:
         return self._change_job(jid, now, Lifecycle.discard)
 
-    def _resolve_queues(self, queues: Iterable[str]) -> list[str]:
+    def _resolve_queues(self, queues: Iterable[str], wildcard: bool = True) -> list[str]:
         names = list(queues)
         check_queue_names(names)
-        return self._queue_names() if "*" in names else names
+        return self._queue_names() if wildcard and "*" in names else names
 
     def explain(self, jid: str, now: int) -> dict[str, Any] | None:
         if (stored := self._find(jid)) is None:

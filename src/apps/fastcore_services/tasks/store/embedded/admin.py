@@ -2,7 +2,6 @@
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from itertools import islice
 from typing import Any, TypeVar
 
 from fastcore.jobindex import JobIndex
@@ -16,6 +15,7 @@ from fastcore_services.tasks.store.embedded.database import (
     Database,
     QueueSettings,
     decode_group,
+    decode_job,
     decode_tracked,
     encode,
 )
@@ -33,11 +33,10 @@ from fastcore_services.tasks.store.interface import (
     count_states,
     too_many_jobs,
 )
-from fastcore_services.tasks.store.jobs import JobsMixin, track_stored
+from fastcore_services.tasks.store.jobs import PURGE_CHUNK, JobsMixin, track_stored
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
 SCAN_MAX = 200  # Maximum number of jobs scanned per page. The scan blocks the broker for about 4 ms.
-CHUNK_SIZE = 1000  # Number of jobs deleted per transaction.
 
 T = TypeVar("T")
 
@@ -48,6 +47,8 @@ class AdminMixin(JobsMixin):
     def __init__(self, db: Database, memory: MemoryState, now: int, rng: Random):
         self._db, self._memory, self._now, self._rng = db, memory, now, rng
         self.counters, self._history = memory.counters, memory.history
+        self._purge_cursor: bytes | None = None
+        """The key at which the search for purged jobs continues."""
 
     def _begin(self, now: int) -> Transaction:
         self._now = now
@@ -81,6 +82,7 @@ class AdminMixin(JobsMixin):
     # --- jobs ---
 
     def _find(self, jid: str) -> StoredJob | None:
+        self._discard_purged([jid], self._now)
         return self._memory.load(jid)
 
     def jobs(self, state: State, job_filter: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
@@ -170,27 +172,50 @@ class AdminMixin(JobsMixin):
         self._db.put(self._db.queues, queue.encode(), encode(settings))
         self._memory.apply_queue_settings(queue, settings)
 
-    def remove_queues(self, queues: Iterable[str]) -> None:
-        names = set(self._resolve_queues(queues))
+    def remove_queues(self, queues: Iterable[str], wildcard: bool = True) -> None:
+        memory, names = self._memory, set(self._resolve_queues(queues, wildcard))
         # Deleting a job can enqueue a callback in one of the queues, so repeat until they are empty.
-        while jids := self._waiting_in(names):
-            remaining = iter(jids)
-            while chunk := list(islice(remaining, CHUNK_SIZE)):
-                txn = self._begin(self._now)
-                for stored in txn.load(chunk).values():
-                    txn.discard(stored)
-                txn.commit()
+        while 0 < len(jids := memory.waiting.job_ids(names, PURGE_CHUNK + 1)) <= PURGE_CHUNK:
+            self._discard(jids, self._now)
+        memory.reserve_tokens(1)
+        # Fencing tokens never repeat, so a purge outranks all earlier ones that a job may remember in `spared_by`.
+        purges = dict.fromkeys(names, memory.next_token()) if jids else {}
+        batch = self._db.store.write_batch()
         for name in names:
-            self._db.delete(self._db.queues, name.encode())
-            self._memory.remove_queue(name)
+            batch.delete(name.encode(), keyspace=self._db.queues)
+        for name, number in purges.items():
+            batch.put(name.encode(), number.to_bytes(8, "big"), keyspace=self._db.purges)
+        self._db.write(batch, urgent=True)
+        if purges:
+            memory.purges, self._purge_cursor = memory.purges | purges, None
+        memory.queues = {name: settings for name, settings in memory.queues.items() if name not in names}
+        memory.waiting.remove_queues(names, self._now)
 
-    def _waiting_in(self, queues: set[str]) -> list[str]:
-        waiting = self._memory.waiting
-        ready = [
-            jid for jid, _ in self._scan([source for source in waiting.ready.sources() if source[1] in queues], "")
-        ]
-        held_back = [jid for jid, _ in self._scan(waiting.throttled.sources(), "")]
-        return ready + [jid for jid in held_back if self._memory.job(jid).queue in queues]
+    def _discard(self, jids: list[str], now: int) -> None:
+        txn = self._begin(now)
+        for stored in txn.load(jids).values():
+            txn.discard(stored)
+        txn.commit()
+
+    def _discard_purged(self, jids: Iterable[str], now: int) -> None:
+        """Discard the purged jobs among `jids` now, which frees their ids and uniqueness keys."""
+        if self._memory.purges:
+            jobs = filter(None, map(self._memory.find, set(jids)))
+            self._discard([job.jid for job in jobs if self._memory.is_purged(job)], now)
+
+    def _continue_purges(self, now: int) -> None:
+        """Search the next part of the stored jobs for purged ones."""
+        records = list(self._db.jobs.scan(self._purge_cursor, limit=PURGE_CHUNK, fill_cache=False))
+        jobs = (decode_job(packed) for _, packed in records)
+        self._discard([job.jid for job in jobs if self._memory.is_purged(job)], now)
+        self._memory.waiting.ready.unkeyed.purge()
+        if records:
+            self._purge_cursor = records[-1][0] + b"\0"
+            return
+        batch = self._db.purges.write_batch()
+        batch.delete_range()
+        self._db.write(batch, urgent=True)
+        self._memory.purges.clear()
 
     def flush(self) -> None:
         self._db.clear()
@@ -224,9 +249,9 @@ class AdminMixin(JobsMixin):
 
     def track(self, jid: str, now: int) -> Track:
         self._now = now
-        packed = self._db.tracks.get(jid.encode())
+        stored, packed = self._find(jid), self._db.tracks.get(jid.encode())
         status = None if packed is None else Track.of_record(jid, decode_tracked(packed))
-        if (stored := self._find(jid)) is not None:
+        if stored is not None:
             return track_stored(stored, status, self._memory.leases[jid].until if stored.is_leased else 0, now)
         if status is None or not status.is_final:  # A job that is not tracked can leave a progress record behind.
             status = Track(jid, "unknown")

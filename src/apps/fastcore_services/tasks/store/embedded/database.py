@@ -22,6 +22,7 @@
 | step_ids | jid | the step's key in step_states |
 | schedules | name | Schedule |
 | queues | name | QueueSettings |
+| purges | name of a queue whose purged jobs are not all deleted yet | the number of the purge, 8 bytes |
 | limits | key of a limit whose values have changed while it was in use | Limit |
 | starts | "key:" and key of a limit, or "queue:" and a queue's name | its Limit and Starts |
 | format-1 | | |
@@ -144,7 +145,7 @@ class Database:
         self.workflow_timers, self.step_ids = space("workflow_timers"), space("step_ids")
         self.step_states, self.step_definitions = space("step_states"), space("step_definitions")
         self.step_outputs = space("step_outputs")
-        self.schedules, self.queues = space("schedules"), space("queues")
+        self.schedules, self.queues, self.purges = space("schedules"), space("queues"), space("purges")
         self.limits, self.starts, self.meta = space("limits"), space("starts"), space("meta")
         self._is_full = False
         self._full_checked_at: int | None = None

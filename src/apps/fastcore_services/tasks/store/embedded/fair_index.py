@@ -147,7 +147,10 @@ class FairIndex:
         return [(index, queue) for queue in sorted(self.unkeyed.queues()) for index in (self.unkeyed, self.keyed)]
 
     def drop(self, queue: str) -> None:
-        """Forget a queue that has no jobs."""
+        """Remove a queue and its jobs, in a time that depends only on its number of shares."""
+        if self.keyed.drop(queue):
+            for turn in self._turns.page(queue, None, len(self._turns))[0]:
+                self._shares.drop(str(turn.id))
         self.unkeyed.drop(queue)
         self._turns.drop(queue)
 

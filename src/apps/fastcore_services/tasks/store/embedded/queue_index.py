@@ -9,13 +9,13 @@ Every queue that shares a limit is offered its whole capacity, because some of t
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from itertools import chain, islice
 
 from msgspec import Struct
 
+from fastcore.jobindex import RUN_AT_MAX, JobIndex
 from fastcore.jobindex import Job as IndexEntry
-from fastcore.jobindex import JobIndex
 from fastcore_services.tasks.core import limits
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.limits import Limit, Starts, Usage
@@ -154,6 +154,33 @@ class QueueIndex:
             limited = self.key_limits[limit.key].queues[job.queue]
             limited.admitted -= 1
             self.admitted_at.pop(job.jid, None)
+            self._admit(limited, now)
+
+    def job_ids(self, queues: Collection[str], n: int) -> list[str]:
+        """Return the ids of up to `n` waiting jobs of `queues`."""
+        names = [limited.name for limited in self._limited_queues.values() if limited.queue in queues]
+        pages = (
+            index.page(name, None, n)[0]
+            for fair, wanted in ((self.ready, queues), (self.throttled, names))
+            for name in wanted
+            for index in (fair.unkeyed, fair.keyed)
+        )
+        return [str(entry.id) for entry in islice(chain.from_iterable(pages), n)]
+
+    def remove_queues(self, queues: Collection[str], now: int) -> None:
+        """Remove queues with their limits and jobs. Only the jobs that await a retry are visited one by one."""
+        for queue in queues:
+            while entries := self._retries_by_queue.claim(queue, RUN_AT_MAX, 1000):
+                for entry in entries:
+                    self.retries.discard(entry.id)
+            self.ready.drop(queue)
+            self._delayed_throttled.drop(queue)
+            self.held_back.pop(queue, None)
+            self.queue_limits.pop(queue, None)
+        self.admitted_at = {jid: at for jid, at in self.admitted_at.items() if jid in self.ready}
+        for limited in [limited for limited in self._limited_queues.values() if limited.queue in queues]:
+            self.throttled.drop(limited.name)
+            limited.admitted = 0
             self._admit(limited, now)
 
     def clear(self) -> None:

@@ -44,7 +44,7 @@ log = logging.getLogger("fastcore.tasks")
 
 
 class MemoryState:
-    """Indexes and counters of the store. Each job is in `waiting`, in `leases`, or counted in `dead`."""
+    """Indexes and counters of the store. Each job is in `waiting`, in `leases`, counted in `dead`, or purged."""
 
     def __init__(self, db: Database, rules: StoreRules, now: int):
         self.db, self.rules = db, rules
@@ -58,6 +58,8 @@ class MemoryState:
         """Leases by expiry time. Unlike a heap, the index can remove leases that end early."""
         self.schedules: dict[str, Schedule] = {}
         self.queues: dict[str, QueueSettings] = {}
+        self.purges = {queue.decode(): int.from_bytes(number, "big") for queue, number in db.purges.scan()}
+        """The number of each queue's unfinished purge. The purged jobs are still on disk, but not in `waiting`."""
         self.ended: set[str] = set()
         """Ids of jobs that have just ended. The server clears the set after waking the clients that wait for them."""
         self.counters = QueueCounters()
@@ -113,6 +115,8 @@ class MemoryState:
             job = decode_job(value)
             if job.died:
                 self.dead += 1
+            elif self.is_purged(job):
+                continue
             elif job.jid not in leases:
                 add(job, now)
             if job.linked:
@@ -150,11 +154,9 @@ class MemoryState:
         started = self.db.starts.get(b"queue:" + queue.encode())
         self.waiting.limit_queue(queue, settings.limit, Usage(running, decode_starts(started)[1] if started else []))
 
-    def remove_queue(self, queue: str) -> None:
-        """Remove a queue that has no waiting jobs."""
-        self.queues.pop(queue, None)
-        self.waiting.limit_queue(queue, None, Usage())
-        self.waiting.ready.drop(queue)
+    def is_purged(self, job: Job) -> bool:
+        """Return whether `job` was waiting when its queue was removed, so that it must be discarded."""
+        return job.spared_by < self.purges.get(job.queue, 0) and not job.died and job.jid not in self.leases
 
     def job(self, jid: str) -> Job:
         """Load a job that must exist. Raises StoreUnavailableError if it is missing."""
@@ -236,6 +238,7 @@ class MemoryState:
     def clear(self) -> None:
         """Remove all jobs and queue settings. Workers and schedules are kept."""
         self.queues.clear()
+        self.purges.clear()
         self.waiting.clear()
         self.leases.clear()
         self.leased_jobs.clear()

@@ -96,6 +96,9 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     def push(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
         if any(job.is_workflow for job in jobs):
             return self._push_with_workflows(jobs, now)
+        if self._memory.purges:
+            holders = [self._db.unique.get(job.unique, b"").decode() for job in jobs if job.unique]
+            self._discard_purged([job.jid for job in jobs] + holders, now)
         txn = self._begin(now)
         results = [txn.admit(job) for job in jobs]
         txn.commit()
@@ -138,9 +141,10 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     def _fast_path_capacity(self) -> int:
         """Return how many more jobs the compiled fast path for pushes may enqueue without exceeding `limits.jobs`.
 
-        Returns 0 once the limit on distinct queues is reached, because the fast path does not enforce that limit.
+        Returns 0 once the limit on distinct queues is reached, because the fast path does not enforce that limit, and
+        during a purge, because it does not set `Job.spared_by`.
         """
-        if len(self.counters.pushed) >= QUEUES_MAX:
+        if self._memory.purges or len(self.counters.pushed) >= QUEUES_MAX:
             return 0
         return self._memory.rules.jobs_max - len(self._memory.waiting) - len(self._memory.leases)
 
@@ -357,7 +361,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             self.workers.next_expiry(),
             self._memory.lease_expiries.next_run_at(SINGLE_QUEUE),
             self._next_tick,
-            self._purge_at,
+            self._now if self._memory.purges else self._purge_at,
             self._memory.workflows_at,
             self._history.flush_at,
         )
@@ -385,6 +389,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             self._next_tick = earliest_run(self._memory.schedules.values())
         if self._memory.workflows_at is not None and self._memory.workflows_at <= now:
             self._maintain_workflows(now)
+        if self._memory.purges:
+            self._continue_purges(now)
 
     def _maintain_workflows(self, now: int) -> None:
         """Continue with interrupted backlogs, and delete the workflows whose retention has expired."""

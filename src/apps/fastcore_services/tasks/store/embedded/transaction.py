@@ -77,7 +77,7 @@ class Transaction(Lifecycle[StoredJob]):
         Args:
             forced: Accept the job even if the store is full or its batch is closed. For jobs that the broker creates.
         """
-        memory, key = self._memory, job.jid.encode()
+        memory = self._memory
         if job.is_workflow:
             return self.workflows.accept(read_plan(job))
         if (existing := self._holder_of_id(job)) is not None:
@@ -95,8 +95,7 @@ class Transaction(Lifecycle[StoredJob]):
             return too_many_queues()
         if job.linked and (refused := self._link(job, forced)) is not None:
             return refused
-        self._batch.put(key, encode(job), keyspace=memory.db.jobs)
-        self._added[job.jid] = job
+        self._put_waiting(job)
         self._pushed.append(job.queue)
         return None
 
@@ -161,9 +160,13 @@ class Transaction(Lifecycle[StoredJob]):
         if state == DEAD:
             self._put_dead(job)
         else:
-            self._batch.put(job.jid.encode(), encode(job), keyspace=self._db.jobs)
-            self._added[job.jid] = job
+            self._put_waiting(job)
             self._requeued.add(job.jid)
+
+    def _put_waiting(self, job: Job) -> None:
+        job.spared_by = self._memory.purges.get(job.queue, 0)
+        self._batch.put(job.jid.encode(), encode(job), keyspace=self._db.jobs)
+        self._added[job.jid] = job
 
     def _put_dead(self, job: Job) -> None:
         key = job.jid.encode()

@@ -31,6 +31,7 @@ from fastcore_services.tasks.store.postgres.limits import Limits
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pagination import COLUMN_COUNT, PARKED, UNPARKED_EARLY, page
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
+from fastcore_services.tasks.store.postgres.purges import Purges
 from fastcore_services.tasks.store.postgres.rows import (
     COLUMNS,
     JobLookup,
@@ -43,8 +44,6 @@ from fastcore_services.tasks.store.postgres.sessions import Sessions
 from fastcore_services.tasks.store.postgres.workflows import WorkflowRecords
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
-# Number of jobs deleted per transaction. It is small to bound memory use, because a job can be a megabyte.
-CHUNK_SIZE = 200
 EMPTY_COUNT = LaneCount(0, 0, None)
 
 T = TypeVar("T")
@@ -90,7 +89,7 @@ class AdminMixin(JobsMixin):
         self._job_counts = JobCounts(db, timer)
         self._committer = Committer(db, self._lanes, self._limits, self._job_counts, rules, rng, notify)
         self._lookup, self._history = JobLookup(db), self._committer.history
-        self._sessions = Sessions(db, membership)
+        self._sessions, self._purges = Sessions(db, membership), Purges(db, self._committer)
         self.counters = self._committer.counters
         self._removed: set[str] = set()
         """Names of deleted queues, which are hidden from listings until they are used again.
@@ -159,6 +158,7 @@ class AdminMixin(JobsMixin):
     # --- jobs ---
 
     def _find(self, jid: str) -> JobRow | None:
+        self._purges.finish([jid], [], self._clock())
         return self._lookup.one(jid)
 
     def jobs(self, state: State, job_filter: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
@@ -167,7 +167,7 @@ class AdminMixin(JobsMixin):
 
     def _change_job(self, jid: str, now: int, change: Callable[[Lifecycle[Any], Any], None]) -> bool:
         lost_results = self._db.lost_results
-        while (row := self._lookup.one(jid)) is not None and not row.is_leased:
+        while (row := self._find(jid)) is not None and not row.is_leased:
             txn = self._committer.begin(now)
             change(txn, row)
             if self._committer.try_commit(txn):
@@ -198,15 +198,9 @@ class AdminMixin(JobsMixin):
             )
         self._lanes.refresh()
 
-    def remove_queues(self, queues: Iterable[str]) -> None:
-        self._lanes.refresh()
-        names = self._resolve_queues(queues)
-        lanes = [lane.id for queue in names for lane in self._lanes.of_queue(queue)]
-        while rows := self._db.run("SELECT " + COLUMNS + " FROM fastcore.waiting_jobs(%s, %s)", (lanes, CHUNK_SIZE)):  # noqa: S608
-            txn = self._committer.begin(self._clock())
-            for row in map(decode_row, rows):
-                txn.discard(row)
-            self._committer.try_commit(txn)
+    def remove_queues(self, queues: Iterable[str], wildcard: bool = True) -> None:
+        names = self._resolve_queues(queues, wildcard)
+        self._purges.start(names, self._clock())
         self._delete_queue_settings(names)
 
     def _delete_queue_settings(self, names: list[str]) -> None:
@@ -250,6 +244,8 @@ class AdminMixin(JobsMixin):
         return next(self.track_many([jid], now))
 
     def track_many(self, jids: Sequence[str], now: int) -> Iterator[Track]:
+        if self._lanes.has_purges:
+            self._purges.finish(jids, [], now)
         while jids:
             names = ["" if "\0" in jid else jid for jid in jids]  # No job has an empty id.
             if len(names) == 1:

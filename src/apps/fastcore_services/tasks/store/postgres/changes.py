@@ -25,13 +25,15 @@ It is internal: `JobIds.resolve_conflict` converts it to the error that the clie
 _encode = msgspec.json.Encoder().encode
 
 
-class End(Struct):
+class End(Struct, omit_defaults=True):
     """An operation in a `Change` that deletes a job from the `jobs` table."""
 
     jid: str
     expected: str
     """The state that the job's row must still have, or the change fails. See migrations/0001_schema.sql."""
     token: int
+    id: int | None = None
+    """The row's id, for a job that has never been leased. A new job with the same jid would have the same token."""
 
 
 class Move(Struct, omit_defaults=True):
@@ -220,7 +222,7 @@ class ChangeWriter:
             [push] = change.pushes
             if push.state == WAITING and push.jid.isascii():  # Other text depends on the connection's encoding.
                 return self._insert_job(push)
-        if used == ["ends"]:
+        if used == ["ends"] and all(end.token for end in change.ends):
             expected = {end.jid: f"{end.expected}{end.token}" for end in change.ends}
             self._db.run("SELECT fastcore.delete_jobs(%s)", (_encode(expected).decode(),))
             return Outcome({}, [])

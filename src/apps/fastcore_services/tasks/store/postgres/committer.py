@@ -69,7 +69,8 @@ class Committer:
         self._rules, self._rng, self._notify = rules, rng, notify
         self._changes = ChangeWriter(db)
         self.ids, self.counters = JobIds(db), QueueCounters()
-        self.history = JobHistory(HistoryTable(db, rules.history_max), rules.history_max)
+        self.history_table = HistoryTable(db, rules.history_max)
+        self.history = JobHistory(self.history_table, rules.history_max)
         self._workflow_locks: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()
         """Serializes this broker's changes to each workflow, so that they conflict only with those of other brokers."""
         self.ended: set[str] = set()

@@ -9,16 +9,19 @@ class HistoryTable:
 
     def __init__(self, db: ConnectionPool, size: int):
         self._db, self._size = db, size
+        self._deleted = 0
+        """The position before which no record is left."""
 
     def write(self, records: list[tuple[Key, bytes, int]], now: int) -> None:
         positions, jids = [key[0] for key, *_ in records], [key[1] for key, *_ in records]
         texts, row_ids = [text for _, text, _ in records], [row_id for *_, row_id in records]
         # The row lock makes a concurrent FLUSH wait for this write, whose records it then deletes.
-        self._db.run(
+        [(self._deleted,)] = self._db.run(
             "SELECT fastcore.write_history(array_agg(ordinal), array_agg(jid), array_agg(record), %s::integer,"
-            " %s::bigint) FROM unnest(%s::bigint[], %s::text[], %s::bytea[], %s::bigint[]) t (ordinal, jid, record, id)"
+            " %s::bigint, %s::bigint)"
+            " FROM unnest(%s::bigint[], %s::text[], %s::bytea[], %s::bigint[]) t (ordinal, jid, record, id)"
             " WHERE id > (SELECT job_id FROM fastcore.last_flush FOR SHARE)",
-            (self._size, (now - RETENTION_MS) * 1000, positions, jids, texts, row_ids),
+            (self._size, (now - RETENTION_MS) * 1000, self._deleted, positions, jids, texts, row_ids),
         )
 
     def get(self, jid: str) -> bytes | None:

@@ -15,6 +15,7 @@ from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.ids import Holder, JobIds
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool, Row
+from fastcore_services.tasks.store.postgres.purges import Purges
 from fastcore_services.tasks.store.postgres.rows import storable
 from fastcore_services.tasks.store.postgres.transaction import Transaction
 from fastcore_services.tasks.store.trace_log import log_pushed
@@ -45,9 +46,9 @@ _encode = msgspec.json.encode
 class Inbox:
     """Moves jobs that applications enqueued through SQL from the `inbox` staging table to their queues."""
 
-    def __init__(self, db: ConnectionPool, committer: Committer, membership: Membership):
-        self._db, self._committer, self._membership = db, committer, membership
-        self._last_share = _BEFORE_ALL_SHARES
+    def __init__(self, db: ConnectionPool, committer: Committer, purges: Purges, membership: Membership):
+        self._db, self._committer, self._purges, self._membership = db, committer, purges, membership
+        self._last_share, self._has_backlog = _BEFORE_ALL_SHARES, False
 
     def import_pending(self, now: int) -> bool:
         """Move a batch of jobs from the `inbox` table to their queues, and return whether any were moved.
@@ -57,7 +58,13 @@ class Inbox:
         # The `inbox` table is usually empty, so check for new jobs with a cheap query first. PostgreSQL takes several
         # times as long to plan the query below, which reads the jobs.
         [(pending,)] = self._db.run("SELECT count(*) FROM fastcore.new_inbox_rows(%s)", (BATCH_JOBS,))
+        had_backlog, self._has_backlog = self._has_backlog, pending == BATCH_JOBS
         if not pending:
+            if had_backlog:  # Otherwise, every poll would scan the backlog's dead rows until they are vacuumed.
+                self._db.run(
+                    "SELECT fastcore.record_inbox_snapshot(pg_current_snapshot())"
+                    " WHERE NOT EXISTS (SELECT FROM fastcore.new_inbox_rows(1))"
+                )
             return False
         txn = self._committer.begin(now)
         txn.change.terms.append(self._membership.condition())
@@ -147,6 +154,7 @@ class Inbox:
                 # Store the job as dead, with the error message, so that an operator can see it.
                 jobs.append(_unreadable(jid, text, str(error), now))
             base.change.imported.append({"xid": xid, "id": id})
+        self._purges.finish((job.jid for job in jobs), (job.unique for job in jobs), now)
         while True:
             txn = base.copy()
             for job in jobs:

@@ -65,6 +65,7 @@ class Lanes:
         self._by_queue: dict[str, list[Lane]] = {}
         """For each queue name, its lanes by descending priority. A keyed lane comes before its plain lane."""
         self.paused: set[str] = set()
+        self.has_purges = False
         self.limits: dict[str, Limit] = {}
         """Queue-level limits, by queue name."""
         self._served: dict[str, int] = {}
@@ -77,7 +78,8 @@ class Lanes:
         if self._db.run("SELECT count(*) FROM fastcore.lanes")[0][0] != len(self.by_id):
             for id, queue, priority in self._db.run("SELECT id, queue, priority FROM fastcore.lanes"):
                 self._add(Lane(id, queue, priority, due=0))
-        paused = {name for (name,) in self._db.run("SELECT name FROM fastcore.queues WHERE paused")}
+        rows = self._db.run("SELECT name FROM fastcore.queues WHERE paused UNION SELECT NULL FROM fastcore.purges")
+        paused, self.has_purges = {name for (name,) in rows if name is not None}, (None,) in rows
         rows = self._db.run("SELECT substr(name, 7), rule FROM fastcore.limits WHERE name LIKE 'queue:%%'")
         limits = {name: decode_limit(rule) for name, rule in rows}
         opened = (self.paused - paused) | {name for name, limit in self.limits.items() if limits.get(name) != limit}

@@ -5,11 +5,11 @@ from functools import partial
 
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules
 from fastcore_services.tasks.store.postgres.committer import Committer
-from fastcore_services.tasks.store.postgres.history import HistoryTable
 from fastcore_services.tasks.store.postgres.inbox import Inbox
 from fastcore_services.tasks.store.postgres.leases import AUDIT_MS, Leases
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
+from fastcore_services.tasks.store.postgres.purges import Purges
 from fastcore_services.tasks.store.postgres.rows import COLUMNS, decode_row
 from fastcore_services.tasks.store.postgres.schedules import Schedules
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
@@ -43,13 +43,14 @@ class Maintenance:
         leases: Leases,
         inbox: Inbox,
         schedules: Schedules,
+        purges: Purges,
         membership: Membership,
         rules: StoreRules,
         now: int,
     ):
         self._db, self._committer, self._inbox, self._rules = db, committer, inbox, rules
-        self._leases, self._schedules, self._membership = leases, schedules, membership
-        self._inbox_at = self._sweep_at = self._audit_at = self._expire_at = self._purge_at = now
+        self._leases, self._schedules, self._purges, self._membership = leases, schedules, purges, membership
+        self._inbox_at = self._sweep_at = self._audit_at = self._expire_at = self._purge_at = self._clean_at = now
         self._limit_cursor = ""
         """Name of the last rate or concurrency limit that `_sweep_limits` checked. The next sweep starts after it."""
         self._turn_cursor = ""
@@ -59,7 +60,7 @@ class Maintenance:
         """Return when maintenance is next due, in Unix milliseconds, or None if this broker is not the leader."""
         if self._membership.term is None:
             return None
-        due = min(self._inbox_at, self._sweep_at, self._audit_at, self._expire_at, self._purge_at)
+        due = min(self._inbox_at, self._sweep_at, self._audit_at, self._expire_at, self._purge_at, self._clean_at)
         return due if self._schedules.next_tick is None else min(due, self._schedules.next_tick)
 
     def run(self, now: int) -> None:
@@ -87,6 +88,10 @@ class Maintenance:
                 self._sweep_at = now
         if self._schedules.next_tick is not None and self._schedules.next_tick <= now:
             self._schedules.push_due(now)
+        if self._clean_at <= now:
+            self._clean_at = now + SWEEP_MS
+            if self._purges.clean_up(now):
+                self._clean_at = now
         if self._purge_at <= now:
             self._purge_at = now + PURGE_INTERVAL_MS
             if self._purge(now) | self._prune_turns() | self._committer.ids.prune(now):
@@ -127,7 +132,7 @@ class Maintenance:
 
     def _purge(self, now: int) -> bool:
         """Delete expired records and old dead jobs. Return whether more may remain."""
-        HistoryTable(self._db, self._rules.history_max).write([], now)
+        self._committer.history_table.write([], now)
         self._db.run("SELECT fastcore.delete_expired(%s)", (now,))
         self._db.run("DELETE FROM fastcore.callbacks WHERE until <= %s", (now,))
         rows = self._db.run(

@@ -61,7 +61,8 @@ def page(
     `after` is the cursor from the previous page, or None for the first page. Raises ValueError if it is invalid.
     """
     jobs: list[Job] = []
-    for scanned, (job, cursor) in enumerate(_scan(db, plan_scans(state, job_filter, lanes), now, after), 1):
+    table: LiteralString = "unpurged" if lanes.has_purges and state not in ("leased", "dead") else "jobs"
+    for scanned, (job, cursor) in enumerate(_scan(db, table, plan_scans(state, job_filter, lanes), now, after), 1):
         if job_filter.matches(job):
             jobs.append(job)
         if len(jobs) == limit or scanned == SCAN_MAX:
@@ -69,7 +70,9 @@ def page(
     return Page(jobs, None)
 
 
-def _scan(db: ConnectionPool, scans: list[IndexScan], now: int, after: str | None) -> Iterator[tuple[Job, str]]:
+def _scan(
+    db: ConnectionPool, table: LiteralString, scans: list[IndexScan], now: int, after: str | None
+) -> Iterator[tuple[Job, str]]:
     """Run `scans` in order, starting after the cursor `after`, and yield (job, pagination cursor) pairs.
 
     A cursor holds a position in `scans` and the job's sort key. Jobs can be repeated or skipped if a new queue or
@@ -90,9 +93,9 @@ def _scan(db: ConnectionPool, scans: list[IndexScan], now: int, after: str | Non
                 )
             placeholders = ", ".join(f"%({name})s" for name in KEY[: len(key)])
             after_key = f" AND ({scan.order}) {operator} ({placeholders})"
-        statement = "SELECT " + COLUMNS + ", " + scan.order + " FROM fastcore.jobs WHERE " + scan.where + after_key  # noqa: S608
+        statement = "SELECT " + COLUMNS + ", " + scan.order + " FROM fastcore." + table  # noqa: S608
         rows = db.run(
-            statement + " ORDER BY " + order + " LIMIT %(max_rows)s",
+            statement + " WHERE " + scan.where + after_key + " ORDER BY " + order + " LIMIT %(max_rows)s",
             {"now": now, "lane": scan.lane, "max_rows": CHUNK_SIZE, **dict(zip(KEY, key, strict=False))},
         )
         for row in rows:

@@ -65,6 +65,8 @@ RETRY_MS = 250
 PROGRESS_MS = 86_400_000
 GROUP_MS = 30 * 86_400_000
 
+Replies = dict[str, RejectedError | None]
+
 
 class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     """A `JobStore` in a PostgreSQL database. Opening it applies pending migrations.
@@ -111,10 +113,9 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self._claims = Claims(db, self._lanes, self._limits, self._committer, self._leases, self._membership)
         self._cancellations = Cancellations(db)
         self._schedules = Schedules(db, self._committer, self._membership)
-        self._inbox = Inbox(db, self._committer, membership)
-        self._maintenance = Maintenance(
-            db, self._committer, self._leases, self._inbox, self._schedules, membership, self._rules, clock()
-        )
+        self._inbox = Inbox(db, self._committer, self._purges, membership)
+        parts = self._leases, self._inbox, self._schedules, self._purges
+        self._maintenance = Maintenance(db, self._committer, *parts, membership, self._rules, clock())
         self.on_change: Callable[[], None] = lambda: None
         self._awaited: dict[str, int] = {}
         """When a worker last waited on each queue."""
@@ -180,12 +181,12 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         # The database cannot store one of the jobs, which must not affect the others.
         return [reply for job in jobs for reply in self._push_or_reject([job], now)]
 
-    def _push_distinct(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
+    def _push_distinct(self, jobs: Sequence[Job], now: int, is_repeated: bool = False) -> list[RejectedError | None]:
         ids = self._committer.ids
         if not self._job_counts.has_capacity(len(jobs), self._rules.jobs_max, now):
             return list(ids.reject_new(jobs, too_many_jobs(self._rules.jobs_max), now).values())
         txn, lost_results = self._committer.begin(now), self._db.lost_results
-        refused: dict[str, RejectedError | None] = {}
+        refused: Replies = {}
         admitted = jobs
         if ids.receipts >= self._rules.receipts_max:
             admitted = [job for job in jobs if not job.options.uses_receipts]
@@ -202,17 +203,33 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
                 break
             except ConflictError:  # A job with the same unique key ended concurrently.
                 continue
-        taken = []
         for job in admitted:
-            if (reply := refused.get(job.jid)) is None:
+            if refused.get(job.jid) is None:
                 self.counters.pushed[job.queue] += 1
-            elif reply.code == ID_TAKEN:
-                taken.append(job)
-        holders = ids.holders(taken, now) if taken else {}
-        for job in taken:
-            refused[job.jid] = ids.resolve_conflict(job, holders.get(job.jid), self._db.lost_results != lost_results)
+        if refused:
+            was_resent = self._db.lost_results != lost_results
+            refused |= self._explain_refusals(admitted, refused, was_resent, is_repeated, now)
         replies = [refused.get(job.jid) for job in jobs]
-        log_pushed(jobs, replies)
+        if not is_repeated:
+            log_pushed(jobs, replies)
+        return replies
+
+    def _explain_refusals(
+        self, jobs: Sequence[Job], refused: Replies, was_resent: bool, is_repeated: bool, now: int
+    ) -> Replies:
+        """Return the replies for jobs whose id is taken, and push those again that a purged job has blocked."""
+        ids, codes = self._committer.ids, {jid: error.code for jid, error in refused.items() if error}
+        blocked = [job for job in jobs if codes.get(job.jid) in (ID_TAKEN, "NOTUNIQUE")]
+        if not blocked:
+            return {}
+        taken = [job for job in blocked if codes[job.jid] == ID_TAKEN]
+        was_purged = self._purges.finish((job.jid for job in blocked), (job.unique for job in blocked), now)
+        holders = ids.holders(taken, now) if taken else {}
+        replies = {job.jid: ids.resolve_conflict(job, holders.get(job.jid), was_resent) for job in taken}
+        # A holder that is gone may have been purged before this request, so the job must not count as its duplicate.
+        again = [job for job in (blocked if was_purged else [] if was_resent else taken) if job.jid not in holders]
+        if again and not is_repeated:
+            replies |= zip((job.jid for job in again), self._push_distinct(again, now, is_repeated=True), strict=True)
         return replies
 
     def swap_idempotency_record(

@@ -147,11 +147,13 @@ class Transaction(Lifecycle[JobRow]):
 
     def _save(self, stored: JobRow, state: str, run_at: int) -> None:
         self._release_limits(stored.job)
+        if stored.job.linked:  # A purge can change the row id, which orders the results of a batch.
+            stored.job.batch_position = stored.job.batch_position or stored.id
         self.move(stored, state, run_at)
 
     def delete(self, stored: JobRow) -> None:
         self._release_limits(stored.job)
-        self.change.ends.append(End(stored.job.jid, stored.state, stored.token))
+        self.change.ends.append(End(stored.job.jid, stored.state, stored.token, None if stored.token else stored.id))
 
     def _mark_cancelled(self, stored: JobRow) -> None:
         self.move(stored, CANCELLED)

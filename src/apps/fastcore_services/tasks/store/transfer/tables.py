@@ -220,5 +220,5 @@ TABLES = (
         ("step_states", "step_definitions", "step_outputs", "step_ids"),
     ),
 )
-KEYSPACES = frozenset({FORMAT, "meta", *(name for table in TABLES for name in table.keyspaces)})
+KEYSPACES = frozenset({FORMAT, "meta", "purges", *(name for table in TABLES for name in table.keyspaces)})
 """The keyspaces that are moved. From `meta`, only the fencing token is needed."""

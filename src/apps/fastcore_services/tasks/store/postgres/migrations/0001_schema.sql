@@ -48,9 +48,23 @@ CREATE TABLE fastcore.floors (
     floor bigint NOT NULL
 );
 
+-- Lower bounds on the tokens of leased and of parked jobs, which serve the same purpose.
+CREATE TABLE fastcore.token_floors (
+    only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
+    leased bigint NOT NULL DEFAULT 0,
+    parked bigint NOT NULL DEFAULT 0
+);
+INSERT INTO fastcore.token_floors DEFAULT VALUES;
+
 CREATE TABLE fastcore.queues (
     name text COLLATE "C" PRIMARY KEY,
     paused boolean NOT NULL
+);
+
+-- The waiting jobs of these queues whose `id` is at most `last_id` count as deleted, and are being deleted.
+CREATE TABLE fastcore.purges (
+    queue text COLLATE "C" PRIMARY KEY,
+    last_id bigint NOT NULL
 );
 
 CREATE SEQUENCE fastcore.arrivals;
@@ -63,7 +77,7 @@ CREATE FUNCTION fastcore.line_of(state "char", limited text) RETURNS text LANGUA
 CREATE TABLE fastcore.jobs (
     id bigint NOT NULL,               -- Increases in enqueue order.
     run_at bigint NOT NULL,           -- The due time or, for a dead job, the time of death.
-    token bigint NOT NULL DEFAULT 0,  -- The fencing token of the last lease.
+    token bigint NOT NULL DEFAULT 0,  -- The fencing token of the last lease. Parking a job draws a new one too.
     lane integer NOT NULL,
     broker integer,                   -- The broker that granted the lease.
     -- w: waiting; p: parked by its limit; t: claimed, with limits not checked yet; l: leased; c: leased and cancelled;
@@ -86,7 +100,7 @@ CREATE TABLE fastcore.jobs (
     autovacuum_analyze_scale_factor = 0.2, autovacuum_analyze_threshold = 5000
 );
 CREATE INDEX jobs_waiting ON fastcore.jobs (lane, run_at, id) WHERE state = 'w';
-CREATE INDEX jobs_leased ON fastcore.jobs (lane, token) WHERE state IN ('t', 'l', 'c');
+CREATE INDEX jobs_leased ON fastcore.jobs (token, lane) WHERE state IN ('t', 'l', 'c');
 CREATE INDEX jobs_retries ON fastcore.jobs (run_at, id) WHERE failed AND state IN ('w', 'p');
 CREATE INDEX jobs_dead ON fastcore.jobs (run_at, id) WHERE state = 'd';
 -- Indexes of the parked, waiting and running jobs of each limit.
@@ -95,6 +109,8 @@ CREATE INDEX jobs_limited_waiting ON fastcore.jobs (limited, lane, run_at) WHERE
 CREATE INDEX jobs_running ON fastcore.jobs (limited, token) WHERE limited IS NOT NULL AND state IN ('l', 'c');
 CREATE INDEX jobs_by_share ON fastcore.jobs (lane, fastcore.line_of(state, limited), fairness_key, run_at, id)
 WHERE fairness_key IS NOT NULL AND state IN ('w', 'p');
+CREATE INDEX jobs_parked_by_token ON fastcore.jobs (token) INCLUDE (lane, run_at, id) WHERE state = 'p';
+CREATE INDEX jobs_unparked ON fastcore.jobs (run_at) WHERE state = 'w' AND run_at = unparked_at;
 CREATE INDEX jobs_parked_again ON fastcore.jobs (limited, id) WHERE state = 'p' AND run_at = unparked_at;
 
 -- Leased jobs that were cancelled. Heartbeats read this small table, because an index on `jobs` would contain the dead
@@ -302,8 +318,9 @@ CREATE INDEX ON fastcore.inbox USING gin (fastcore.workflow_jids(job)) WITH (fas
 WHERE strpos(job, '.workflow"') > 0;
 CREATE INDEX ON fastcore.inbox (share, id, xid);
 
+-- One row. Every update increments `version`, so the index leads to the live row without passing the dead ones.
 CREATE TABLE fastcore.inbox_seen (
-    only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
+    version bigint PRIMARY KEY DEFAULT 0,
     snapshot pg_snapshot              -- All rows visible in this snapshot have been imported.
 );
 INSERT INTO fastcore.inbox_seen DEFAULT VALUES;

@@ -21,60 +21,64 @@ BEGIN
     SELECT * INTO parent_group FROM fastcore.groups WHERE bid = (SELECT bid FROM fastcore.callbacks WHERE jid = a_jid);
 END $$;
 
+CREATE OR REPLACE VIEW fastcore.purged_lanes AS
+    SELECT l.id AS lane, p.last_id FROM fastcore.purges p JOIN fastcore.lanes l USING (queue);
+
+-- The jobs without those that are purged. It is meaningful only for waiting and parked jobs.
+CREATE OR REPLACE VIEW fastcore.unpurged AS
+    SELECT j.* FROM fastcore.jobs j
+    WHERE NOT EXISTS (SELECT FROM fastcore.purged_lanes p WHERE p.lane = j.lane AND j.id <= p.last_id);
+
 -- Count the due and delayed jobs of each state and lane, and the dead jobs in total. Retries ('r'), and jobs that were
 -- unparked ahead of the time at which their rate limit lets them start ('u'), are also counted as delayed jobs of the
--- state 'w' or 'p'. This scans whole indexes, so callers must limit how often they run it.
+-- state 'w' or 'p'. This visits every job, so callers must limit how often they run it.
 CREATE OR REPLACE FUNCTION fastcore.count_jobs(now bigint)
 RETURNS TABLE (state "char", lane integer, due bigint, later bigint, oldest bigint)
 LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
 AS $$
-    SELECT 'w'::"char", lane, count(*) FILTER (WHERE run_at <= now), count(*) FILTER (WHERE run_at > now), min(run_at)
-    FROM fastcore.jobs WHERE state = 'w' GROUP BY lane
+    SELECT 'w'::"char", l.id, c.* FROM fastcore.lanes l LEFT JOIN fastcore.floors f ON f.lane = l.id, LATERAL (
+        SELECT count(*) FILTER (WHERE run_at <= now), count(*) FILTER (WHERE run_at > now), min(run_at)
+        FROM fastcore.unpurged WHERE state = 'w' AND lane = l.id AND run_at >= coalesce(f.floor, 0)
+        HAVING count(*) > 0) c
     UNION ALL
     SELECT 'p', lane, count(*) FILTER (WHERE run_at <= now), count(*) FILTER (WHERE run_at > now), min(run_at)
-    FROM fastcore.jobs WHERE state = 'p' GROUP BY lane
+    FROM fastcore.unpurged WHERE state = 'p' AND token >= (SELECT parked FROM fastcore.token_floors) GROUP BY lane
     UNION ALL
-    SELECT 'l', lane, count(*), 0, NULL FROM fastcore.jobs WHERE state IN ('t', 'l', 'c') GROUP BY lane
+    SELECT 'l', lane, count(*), 0, NULL FROM fastcore.jobs
+    WHERE state IN ('t', 'l', 'c') AND token >= (SELECT leased FROM fastcore.token_floors) GROUP BY lane
     UNION ALL
-    SELECT 'r', lane, 0, count(*), NULL FROM fastcore.jobs
+    SELECT 'r', lane, 0, count(*), NULL FROM fastcore.unpurged
     WHERE failed AND state IN ('w', 'p') AND run_at > now AND (state = 'p' OR run_at IS DISTINCT FROM unparked_at)
     GROUP BY lane
     UNION ALL
-    SELECT 'u', lane, 0, count(*), NULL FROM fastcore.jobs
-    WHERE limited IS NOT NULL AND state = 'w' AND run_at > now AND run_at = unparked_at GROUP BY lane
+    SELECT 'u', lane, 0, count(*), NULL FROM fastcore.unpurged
+    WHERE state = 'w' AND run_at > now AND run_at = unparked_at GROUP BY lane
     UNION ALL
     SELECT 'd', 0, count(*), 0, NULL FROM fastcore.jobs WHERE state = 'd'
 $$;
 
--- Return the waiting jobs in these lanes.
-CREATE OR REPLACE FUNCTION fastcore.waiting_jobs(lanes integer[], max_rows integer) RETURNS SETOF fastcore.jobs
-LANGUAGE sql STABLE
-SET jit = off SET enable_seqscan = off
-AS $$
-    (SELECT * FROM fastcore.jobs WHERE state = 'w' AND lane = ANY (lanes) LIMIT max_rows)
-    UNION ALL (SELECT * FROM fastcore.jobs WHERE state = 'p' AND lane = ANY (lanes) LIMIT max_rows)
-$$;
-
--- Add records, and delete those before `oldest` and all but the newest `max_rows`.
+-- Add records, and delete those before `oldest` and all but the newest `max_rows`. Earlier calls have deleted
+-- everything up to `deleted`, whose dead rows are skipped. Return its new value.
 CREATE OR REPLACE FUNCTION fastcore.write_history(
-    ordinals bigint[], jids text[], records bytea[], max_rows integer, oldest bigint
+    ordinals bigint[], jids text[], records bytea[], max_rows integer, oldest bigint, deleted bigint
 )
-RETURNS void
+RETURNS bigint
 LANGUAGE plpgsql
-SET jit = off
+SET jit = off SET enable_seqscan = off
 AS $$
 BEGIN
     SET LOCAL synchronous_commit = off;  -- The history is not worth a sync of its own.
     INSERT INTO fastcore.history AS h SELECT * FROM unnest(ordinals, jids, records) ORDER BY 2
     ON CONFLICT (jid) DO UPDATE SET ordinal = excluded.ordinal, record = excluded.record
     WHERE h.ordinal <= excluded.ordinal;
+    deleted := least(deleted, (SELECT min(o) FROM unnest(ordinals) o));
+    oldest := greatest(oldest, (
+        SELECT ordinal FROM fastcore.history WHERE ordinal >= deleted ORDER BY 1 DESC OFFSET max_rows LIMIT 1));
     -- Skipping locked rows avoids deadlocks with other brokers, whose own calls delete them.
     DELETE FROM fastcore.history WHERE jid = ANY (ARRAY(
-        SELECT jid FROM fastcore.history
-        WHERE ordinal <= greatest(
-            oldest, (SELECT ordinal FROM fastcore.history ORDER BY 1 DESC OFFSET max_rows LIMIT 1))
-        FOR UPDATE SKIP LOCKED));
+        SELECT jid FROM fastcore.history WHERE ordinal BETWEEN deleted AND oldest FOR UPDATE SKIP LOCKED));
+    RETURN greatest(deleted, oldest);
 END $$;
 
 -- Delete expired records.
@@ -90,9 +94,11 @@ BEGIN
     DELETE FROM fastcore.cancelled c
     WHERE (SELECT j.state FROM fastcore.jobs j WHERE j.jid = c.jid) IS DISTINCT FROM 'c';
     DELETE FROM fastcore.limits l WHERE l.name LIKE 'key:%' AND l.until <= now  -- Recreated if a job still needs it.
-        AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state = 'p')
+        AND NOT ((SELECT fastcore.any_parked())
+            AND EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state = 'p'))
         AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state = 'w')
-        AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state IN ('l', 'c'));
+        AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state IN ('l', 'c')
+            AND j.token >= (SELECT leased FROM fastcore.token_floors));
 END $$;
 
 -- Delete all jobs. A long-running reader, such as a backup, must not make this block every broker.

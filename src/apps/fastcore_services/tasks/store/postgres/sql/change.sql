@@ -11,7 +11,7 @@ CREATE OR REPLACE FUNCTION fastcore.change(
     imported json DEFAULT NULL,       -- xid, id: deletes inbox rows
     inbox_snapshot json DEFAULT NULL, -- a snapshot whose visible inbox rows have all been imported
     results json DEFAULT NULL,        -- bid, member, result
-    ends json DEFAULT NULL,           -- jid, expected, token: deletes jobs
+    ends json DEFAULT NULL,           -- jid, expected, token, id: deletes jobs
     moves json DEFAULT NULL,          -- jid, expected, token, state, run_at, failed, job: updates jobs (unless null)
     released_keys json DEFAULT NULL,  -- key, jid: releases unique keys
     counts json DEFAULT NULL,         -- bid, ended, done: increments batch counters
@@ -102,7 +102,7 @@ BEGIN
         END LOOP;
     END IF;
     IF inbox_snapshot IS NOT NULL THEN
-        UPDATE fastcore.inbox_seen SET snapshot = (inbox_snapshot ->> 0)::pg_snapshot;
+        PERFORM fastcore.record_inbox_snapshot((inbox_snapshot ->> 0)::pg_snapshot);
     END IF;
 
     -- Update and delete existing jobs.
@@ -115,8 +115,9 @@ BEGIN
         END LOOP;
     END IF;
     IF ends IS NOT NULL THEN
-        FOR item IN SELECT * FROM json_to_recordset(ends) AS t (jid text, expected "char", token bigint) LOOP
-            DELETE FROM fastcore.jobs WHERE jid = item.jid AND state = item.expected AND token = item.token;
+        FOR item IN SELECT * FROM json_to_recordset(ends) AS t (jid text, expected "char", token bigint, id bigint) LOOP
+            DELETE FROM fastcore.jobs
+            WHERE jid = item.jid AND state = item.expected AND token = item.token AND id = coalesce(item.id, id);
             IF NOT FOUND THEN
                 conflicts := conflicts || item.jid;
             END IF;
@@ -128,6 +129,8 @@ BEGIN
         LOOP
             UPDATE fastcore.jobs j SET
                 state = item.state,
+                id = CASE WHEN j.state IN ('l', 'c', 'd') AND item.state = 'w' AND EXISTS (SELECT FROM fastcore.purges)
+                    THEN nextval('fastcore.arrivals') ELSE j.id END,
                 job = coalesce(decode(item.job, 'base64'), j.job),
                 failed = coalesce(item.failed, j.failed),
                 run_at = greatest(
@@ -229,16 +232,20 @@ BEGIN
             GROUP BY lane
         ) earliest);
         WITH new AS (
-            INSERT INTO fastcore.jobs (id, run_at, lane, state, jid, limited, job)
+            INSERT INTO fastcore.jobs (id, run_at, lane, state, token, jid, limited, job)
             SELECT nextval('fastcore.arrivals'),
                 CASE WHEN is_below THEN greatest(t.run_at, fastcore.floor_of(t.lane)) ELSE t.run_at END, t.lane,
-                CASE WHEN t.limited IS NOT NULL AND EXISTS (
-                    SELECT FROM fastcore.jobs p WHERE p.limited = t.limited AND p.state = 'p' AND p.lane = t.lane
-                ) THEN 'p' ELSE t.state END,
+                CASE WHEN t.is_parked THEN 'p' ELSE t.state END,
+                CASE WHEN t.is_parked THEN nextval('fastcore.tokens') ELSE 0 END,
                 t.jid, t.limited, decode(t.job, 'base64')
-            FROM json_to_recordset(pushes)
-                AS t (jid text, lane integer, run_at bigint, state "char", limited text, job text)
-            WHERE t.jid <> ALL (rejected)
+            FROM (
+                SELECT *, t.limited IS NOT NULL AND (SELECT fastcore.any_parked()) AND EXISTS (
+                    SELECT FROM fastcore.jobs p WHERE p.limited = t.limited AND p.state = 'p' AND p.lane = t.lane
+                ) AS is_parked
+                FROM json_to_recordset(pushes)
+                    AS t (jid text, lane integer, run_at bigint, state "char", limited text, job text)
+                WHERE t.jid <> ALL (rejected) OFFSET 0
+            ) t
             ON CONFLICT (jid) DO NOTHING RETURNING jid
         ) SELECT array_agg(jid) INTO inserted FROM new;
         IF coalesce(cardinality(inserted), 0) < json_array_length(pushes) THEN

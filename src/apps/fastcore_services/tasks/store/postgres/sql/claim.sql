@@ -46,7 +46,8 @@ BEGIN
             EXIT WHEN wanted <= 0;
             SELECT l.id, fastcore.floor_of(l.id) AS floor, l.priority >= 256 AS is_keyed,
                 (SELECT q.paused FROM fastcore.queues q WHERE q.name = l.queue) AS is_paused,
-                EXISTS (SELECT FROM fastcore.limits r WHERE r.name = 'queue:' || l.queue) AS is_limited
+                EXISTS (SELECT FROM fastcore.limits r WHERE r.name = 'queue:' || l.queue) AS is_limited,
+                coalesce((SELECT p.last_id FROM fastcore.purges p WHERE p.queue = l.queue), -1) AS last_purged
             INTO a_lane FROM fastcore.lanes l WHERE l.id = a_lane.id;
             IF a_lane.is_paused THEN
                 RETURN QUERY
@@ -54,7 +55,7 @@ BEGIN
                     NULL::bytea;
                 CONTINUE;
             END IF;
-            in_turn := a_lane.is_keyed;
+            in_turn := a_lane.is_keyed AND a_lane.last_purged < 0;  -- Turns could yield purged jobs.
             LOOP
                 IF in_turn THEN
                     SELECT t.chosen, cardinality(t.chosen), bytes - t.bytes INTO chosen, found_jobs, found_bytes
@@ -74,6 +75,7 @@ BEGIN
                         FROM (
                             SELECT ctid, jid, octet_length(job) AS size FROM fastcore.jobs
                             WHERE state = 'w' AND lane = a_lane.id AND run_at BETWEEN a_lane.floor AND now
+                                AND id > a_lane.last_purged
                             ORDER BY run_at, id LIMIT wanted FOR UPDATE SKIP LOCKED
                         ) f WINDOW rows AS (ROWS UNBOUNDED PRECEDING)
                     ) w;

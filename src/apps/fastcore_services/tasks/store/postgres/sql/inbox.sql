@@ -31,6 +31,9 @@ BEGIN
         is_new := FOUND;
         IF is_new THEN
             SELECT state INTO holder FROM fastcore.jobs WHERE jid = a_jid;
+            IF holder IS NOT NULL AND EXISTS (SELECT FROM fastcore.purged_jobs(ARRAY[a_jid], '{}')) THEN
+                holder := NULL;
+            END IF;
             IF holder = 'd' THEN
                 RAISE EXCEPTION 'job % is dead; retry it, or delete it before you reuse its id', a_jid
                 USING ERRCODE = 'unique_violation';
@@ -116,7 +119,7 @@ SET jit = off SET enable_seqscan = off
 AS $$
 #variable_conflict use_column
 DECLARE
-    last pg_snapshot := (SELECT s.snapshot FROM fastcore.inbox_seen s);
+    last pg_snapshot := (SELECT s.snapshot FROM fastcore.inbox_seen s ORDER BY s.version DESC LIMIT 1);
     present pg_snapshot := pg_current_snapshot();
 BEGIN
     IF last IS NULL OR pg_snapshot_xmax(last) > pg_snapshot_xmax(present) THEN  -- First run, or a restored dump.
@@ -132,6 +135,15 @@ BEGIN
     FROM new_rows c ORDER BY c.id;
 END $$;
 
+CREATE OR REPLACE FUNCTION fastcore.record_inbox_snapshot(seen pg_snapshot) RETURNS void
+LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off
+AS $$
+BEGIN
+    UPDATE fastcore.inbox_seen SET snapshot = seen, version = version + 1
+    WHERE version = (SELECT max(version) FROM fastcore.inbox_seen);
+END $$;
+
 -- Return at most `max_rows` rows: equally many of the oldest rows of each share above `after`. `turn` numbers a
 -- share's rows.
 CREATE OR REPLACE FUNCTION fastcore.inbox_turns(after bigint, max_rows integer)
@@ -145,7 +157,8 @@ AS $$
             SELECT least(pg_snapshot_xmax(snapshot), (
                 SELECT x FROM pg_snapshot_xip(snapshot) x
                 WHERE (SELECT true FROM fastcore.inbox i WHERE i.xid = x LIMIT 1) ORDER BY x LIMIT 1))
-            FROM fastcore.inbox_seen WHERE pg_snapshot_xmax(snapshot) <= pg_snapshot_xmax(pg_current_snapshot())
+            FROM (SELECT snapshot FROM fastcore.inbox_seen ORDER BY version DESC LIMIT 1) seen
+            WHERE pg_snapshot_xmax(snapshot) <= pg_snapshot_xmax(pg_current_snapshot())
         ), '0')  -- First run, or a restored dump.
     ), shares (share, number) AS (
         SELECT after, 0

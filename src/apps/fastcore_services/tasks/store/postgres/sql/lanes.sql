@@ -1,4 +1,4 @@
--- The floors of lanes, from which claims start to scan.
+-- The floors of lanes, from which scans start, so that they skip dead rows.
 
 -- Return the advisory lock key that enqueueing takes in shared mode and raising a floor takes in exclusive mode. The
 -- lock prevents a job from being inserted below a floor that is raised concurrently.
@@ -14,6 +14,17 @@ BEGIN
     RETURN coalesce((SELECT floor FROM fastcore.floors WHERE lane = a_lane), 0);
 END $$;
 
+-- Return whether any job is parked. Checking this first spares a query the dead rows of jobs that were parked once.
+CREATE OR REPLACE FUNCTION fastcore.any_parked() RETURNS boolean
+LANGUAGE plpgsql STABLE
+SET jit = off SET enable_seqscan = off SET enable_sort = off SET plan_cache_mode = force_generic_plan
+AS $$
+BEGIN
+    RETURN (
+        SELECT token FROM fastcore.jobs WHERE state = 'p' AND token >= (SELECT parked FROM fastcore.token_floors)
+        ORDER BY token LIMIT 1) IS NOT NULL;
+END $$;
+
 -- Return when the first job of each lane is due.
 CREATE OR REPLACE FUNCTION fastcore.next_due_times(lanes integer[]) RETURNS TABLE (lane integer, run_at bigint)
 LANGUAGE sql STABLE
@@ -25,13 +36,15 @@ AS $$
     ) FROM (SELECT id, fastcore.floor_of(id) AS floor FROM unnest(lanes) AS a (id) OFFSET 0) l
 $$;
 
--- Advance the lanes' floors towards the last claimed job, but not past the first waiting job.
+-- Advance the lanes' floors towards the last claimed job, but not past the first waiting job. Advance the floors
+-- of the tokens too, unless a claim is in progress, whose tokens are not visible yet.
 CREATE OR REPLACE FUNCTION fastcore.raise_floors(lanes integer[], taken bigint[]) RETURNS void
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET lock_timeout = '100ms'
 AS $$
 DECLARE
     old bigint;
+    lowest bigint;
 BEGIN
     PERFORM pg_advisory_xact_lock(fastcore.lock_key(), 0);
     FOR i IN 1 .. cardinality(lanes) LOOP
@@ -41,6 +54,13 @@ BEGIN
             ORDER BY w.run_at LIMIT 1
         )))) ON CONFLICT (lane) DO UPDATE SET floor = excluded.floor;
     END LOOP;
+    IF pg_try_advisory_xact_lock(fastcore.lock_key(), 1) THEN
+        SELECT coalesce((
+            SELECT token FROM fastcore.jobs WHERE state IN ('t', 'l', 'c') AND token >= f.leased ORDER BY token LIMIT 1
+        ), (SELECT last_value FROM fastcore.tokens)) INTO lowest FROM fastcore.token_floors f;
+        UPDATE fastcore.token_floors f SET leased = lowest, parked = least(lowest, (  -- A claimed job can be parked.
+            SELECT token FROM fastcore.jobs WHERE state = 'p' AND token >= f.parked ORDER BY token LIMIT 1));
+    END IF;
 EXCEPTION WHEN lock_not_available THEN
     NULL;  -- A slow change holds the lock. A later call raises the floors.
 END $$;

@@ -9,11 +9,11 @@ LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
 AS $$
     SELECT name, rule, starts, version, used[1], used[2],
-        EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = r.name AND j.state = 'p')
+        fastcore.any_parked() AND EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = r.name AND j.state = 'p')
     FROM (
         SELECT *, CASE WHEN l.name LIKE 'queue:%' THEN (
             SELECT ARRAY[count(*), min(j.token)] FROM fastcore.jobs j
-            WHERE j.state IN ('l', 'c') AND j.token >= l.since
+            WHERE j.state IN ('l', 'c') AND j.token >= greatest(l.since, (SELECT leased FROM fastcore.token_floors))
                 AND j.lane = ANY (ARRAY(SELECT a.id FROM fastcore.lanes a WHERE a.queue = substr(l.name, 7)))
         ) ELSE (
             SELECT ARRAY[count(*), min(j.token)] FROM fastcore.jobs j
@@ -105,8 +105,9 @@ AS $$
 DECLARE
     keyed text[];
 BEGIN
+    PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), 0);
     WITH parked AS (
-        UPDATE fastcore.jobs SET state = 'p' WHERE jid = ANY (ARRAY(
+        UPDATE fastcore.jobs SET state = 'p', token = nextval('fastcore.tokens') WHERE jid = ANY (ARRAY(
             SELECT jid FROM fastcore.jobs WHERE limited = name AND state = 'w' AND run_at <= now LIMIT 1000
             FOR UPDATE SKIP LOCKED))
         RETURNING jid, fairness_key
@@ -126,5 +127,5 @@ AS $$
         UNION ALL
         SELECT (SELECT min(limited) FROM fastcore.jobs WHERE state = 'p' AND limited > names.name) FROM names
         WHERE names.name IS NOT NULL
-    ) SELECT name FROM names WHERE name IS NOT NULL LIMIT max_rows
+    ) SELECT name FROM names WHERE name IS NOT NULL AND fastcore.any_parked() LIMIT max_rows
 $$;

@@ -68,12 +68,15 @@ BEGIN
     RETURN (SELECT last_value FROM fastcore.tokens);
 END $$;
 
--- Every lease. This reads a whole index, including its dead rows, so it is not for the hot path.
+-- Every lease. This reads all of them, so it is not for the hot path.
 CREATE OR REPLACE FUNCTION fastcore.leases()
 RETURNS TABLE (jid text, token bigint, worker text, claimed bigint, broker integer, claim_number bigint)
 LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
-AS $$ SELECT jid, token, worker, claimed, broker, claim_number FROM fastcore.jobs WHERE state IN ('t', 'l', 'c') $$;
+AS $$
+    SELECT jid, token, worker, claimed, broker, claim_number FROM fastcore.jobs
+    WHERE state IN ('t', 'l', 'c') AND token >= (SELECT leased FROM fastcore.token_floors)
+$$;
 
 -- Delete the records of workers that have expired, the sessions of stopped brokers, and outdated timers.
 CREATE OR REPLACE FUNCTION fastcore.prune_workers(now bigint) RETURNS void
