@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from fastcore_client._internal.annotations import Check, compile_check, convert, is_json_type, resolve
+from fastcore_client._internal.annotations import Check, compile_check, convert, is_json_type, resolve, signature_of
 from fastcore_client._internal.type_registry import TypeRegistry
 from fastcore_client._internal.values import ValuePathError, are_plain
 from fastcore_client.codecs import Decoder, Encoder
@@ -51,7 +51,7 @@ class _Annotations(NamedTuple):
 class Signature:
     def __init__(self, app: "App", function: Callable[..., Any], name: str):
         self._app, self._function, self._name = app, function, name
-        self._signature = inspect.signature(function)
+        self._signature = signature_of(function)
         self.is_async = inspect.iscoroutinefunction(function)
         parameters = self._signature.parameters.values()
         self._positional = [

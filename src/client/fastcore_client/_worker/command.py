@@ -1,7 +1,6 @@
 """The flags of the worker command. The SDK is imported only when the command runs, so that `--help` is fast."""
 
 import argparse
-import inspect
 import os
 import select
 import signal
@@ -321,6 +320,7 @@ def check(target: str, urls: str | None) -> int:
     from msgspec import structs
 
     from fastcore_client import App, TasksError
+    from fastcore_client._internal.annotations import signature_of
     from fastcore_client._internal.schedules import build_manifest
     from fastcore_client._worker.loading import select_brokers
 
@@ -342,7 +342,7 @@ def check(target: str, urls: str | None) -> int:
         overrides = (
             f"{key}={value!r}" for key, value in structs.asdict(task.job_options).items() if value != defaults[key]
         )
-        print(f"{name}{inspect.signature(task.function)}  {' '.join(overrides)}".rstrip())
+        print(f"{name}{signature_of(task.function)}  {' '.join(overrides)}".rstrip())
     for one in sorted(schedules, key=lambda one: one["name"]):
         timing = f"{one['cron']} ({one['tz']})" if "cron" in one else f"every {one['every']} s"
         print(f"schedule {one['name']}: {timing}")

@@ -14,6 +14,7 @@ from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from msgspec import Meta, Struct
 
+from fastcore_client._internal.annotations import signature_of
 from fastcore_client._internal.django_project import TASK_MEMBER
 from fastcore_client._internal.operation import Operation, arun, run, step
 from fastcore_client._internal.values import to_json
@@ -111,7 +112,7 @@ class FastcoreBackend:
         self.validate_task(task)
         path = task.module_path
         try:
-            inspect.signature(task.func).bind(*[None] * task.takes_context, *args, **kwargs)
+            signature_of(task.func).bind(*[None] * task.takes_context, *args, **kwargs)
         except TypeError as error:
             raise TypeError(f"{path}: {error}") from None
         run_after = task.run_after

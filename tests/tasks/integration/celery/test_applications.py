@@ -16,7 +16,7 @@ from tests.support.installation import build_environ
 from tests.support.processes import ROOT
 from tests.tasks.support.celery.deployment import QUEUES, Deployment, port_imports
 
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.full, pytest.mark.timeout(1200)]  # The first run installs and migrates each application.
 
 FLOWS = ROOT / "tests/tasks/support/celery/applications"
 

@@ -12,6 +12,8 @@ import pytest
 from tests.support.processes import ROOT
 from tests.tasks.support.celery.deployment import QUEUES, Deployment, port_imports
 
+pytestmark = pytest.mark.timeout(400)  # One test runs all scenarios, each of which may wait in vain.
+
 SITE = ROOT / "tests/tasks/support/celery/site"
 FAST, SLOW = (
     re.findall(rf"^def ({prefix}_\w+)", (SITE / "scenarios.py").read_text(), re.MULTILINE)
@@ -29,10 +31,14 @@ def observe(directory: Path, scenarios: list[str], has_schedules: bool) -> dict[
                 port_imports(directory / queue)
             site = stack.enter_context(Deployment(queue, directory / queue))
             site.environment |= {"BROKER_URL": site.url, "SCHEDULES": "1" if has_schedules else ""}
-            site.start_worker("proj", ["celery", "reports"], 3 if has_schedules else 2, beat=has_schedules)
-            runs.append((site, site.start("scenarios.py", *scenarios)))
-        for site, producer in runs:
+            worker = site.start_worker("proj", ["celery", "reports"], 3 if has_schedules else 2, beat=has_schedules)
+            runs.append((site, worker, site.start("scenarios.py", *scenarios)))
+        for site, worker, producer in runs:
             site.finish(producer, 180)
+            if has_schedules:
+                worker.terminate()
+                journal = (site.directory / "journal").read_text()
+                assert '"worker_process_shutdown"' in journal and '"worker_shutdown"' in journal, site.logs()
             print(site.logs())  # pytest shows it if a test fails.
     return {queue: json.loads((directory / queue / "observed.json").read_text()) for queue in QUEUES}
 

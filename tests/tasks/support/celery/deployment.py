@@ -36,13 +36,13 @@ class Deployment(contextlib.ExitStack):
             self.callback(broker.kill)
             self.url = f"tcp://127.0.0.1:{broker.port}"
 
-    def start_worker(self, app: str, queues: list[str], concurrency: int, beat: bool = False) -> None:
+    def start_worker(self, app: str, queues: list[str], concurrency: int, beat: bool = False) -> LoggedProcess:
         if self.queue == "celery":
             quiet = ["--without-mingle", "--without-gossip", *(["--beat"] if beat else [])]
             command = ["celery", "-A", app, "worker", "-Q", ",".join(queues), *quiet]
         else:
             command = ["fastcore_client", "worker", app, "--queue", ",".join(queues), "--cleanup-timeout=1s"]
-        self.start("-m", *command, f"--concurrency={concurrency}")
+        return self.start("-m", *command, f"--concurrency={concurrency}")
 
     def start(self, *arguments: str) -> LoggedProcess:
         process = LoggedProcess()

@@ -48,6 +48,15 @@ def test_value_that_cannot_be_sent_fails_with_the_name_of_its_argument(app: Cele
         declare(app, lambda order, items: None).delay(*args, **kwargs)
 
 
+def test_annotation_may_name_a_type_that_only_a_type_checker_imports(app: Celery) -> None:
+    """Python 3.14 evaluates an annotation when it is first read. Earlier versions need the future import."""
+    namespace: dict[str, Any] = {"__name__": __name__}
+    future = "from __future__ import annotations\n" if sys.version_info < (3, 14) else ""
+    exec(future + "def f(a: Absent): return a", namespace)  # noqa: S102
+    assert declare(app, namespace["f"]).apply([1]).get() == 1
+    assert app.sdk.task(namespace["f"]).build_job([1], {}).args == [1]
+
+
 def test_project_that_chose_pickle_keeps_its_types(app: Celery) -> None:
     def consume(document: Document, tags: Any) -> Any:
         return document, tags

@@ -1,10 +1,10 @@
 """The base class of tasks, and the request that a running task sees."""
 
 import functools
-import inspect
 from collections.abc import Mapping
 from typing import Any
 
+from fastcore_client._internal.annotations import signature_of
 from fastcore_client._internal.values import to_json
 from fastcore_client.celery import canvas, exceptions, serialization
 from fastcore_client.celery.app import trace
@@ -66,8 +66,8 @@ class Task:
         for table in as_list(app.conf.task_annotations):
             vars(self).update({**table.get(self.name, {}), **table.get("*", {})})
         # A decorator may supply some of the arguments, so only its own parameters restrict a call.
-        self._parameters = inspect.signature(self.run, follow_wrapped=False)
-        parameters = inspect.signature(self.run).parameters.values()
+        self._parameters = signature_of(self.run, follow_wrapped=False)
+        parameters = signature_of(self.run).parameters.values()
         self.parameter_names = [each.name for each in parameters if each.kind < each.VAR_POSITIONAL]
         if self.autoretry_for:
             vars(self)["run"] = functools.wraps(self.run)(functools.partial(self._run_with_autoretry, self.run))

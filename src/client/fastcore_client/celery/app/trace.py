@@ -1,6 +1,5 @@
 """Runs one attempt of a task with its hooks, signals and callbacks, for a worker or for `Task.apply`."""
 
-import inspect
 import logging
 import socket
 import time
@@ -12,6 +11,7 @@ from zoneinfo import ZoneInfo
 
 import fastcore_client
 from fastcore_client._internal import deploys
+from fastcore_client._internal.annotations import signature_of
 from fastcore_client.celery import canvas, exceptions, serialization, signals, states
 from fastcore_client.celery.app.message import MEMBER
 from fastcore_client.celery.result import CUSTOM_STATE
@@ -216,7 +216,7 @@ def call_errbacks(app: Any, request: Any, error: BaseException, traceback_text: 
     for errback in request.errbacks or ():
         errback = app.signature(errback)
         task = app.find_task(errback.task) if type(errback) is canvas.Signature else None
-        parameters = inspect.signature(task.run).parameters.values() if task else ()
+        parameters = signature_of(task.run).parameters.values() if task else ()
         if len(parameters) > 1 or any(each.kind is each.VAR_POSITIONAL for each in parameters):
             _call_hook(errback, request, request, error, traceback_text)
         else:

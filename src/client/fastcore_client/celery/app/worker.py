@@ -58,9 +58,10 @@ def load(app: "Celery") -> App:
     app.import_default_modules()
     app.set_current()  # An imported module may have created another application.
     sdk = app.sdk
-    if canvas.CHORD_ERROR in sdk.tasks:
+    if sdk.hooks.loaded:  # It has been loaded before.
         return sdk
-    sdk.task(name=canvas.CHORD_ERROR, retry_for=())(functools.partial(_report_chord_error, app))
+    if app.tasks:  # The worker warns about an App without tasks.
+        sdk.task(name=canvas.CHORD_ERROR, retry_for=())(functools.partial(_report_chord_error, app))
     for name, task in app.tasks.items():
         sdk.task(name=name, retry_for=(), queue=_default_queue(task))(functools.partial(trace.run_job, task))
         if serialization.keeps_types(task.serializer):

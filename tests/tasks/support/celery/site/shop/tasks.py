@@ -53,7 +53,8 @@ def on_revoked(sender, request, terminated, expired, **_):
     record(request.id, "task_revoked", sender.name, terminated, expired)
 
 
-for name in ("celeryd_init", "worker_init", "after_setup_logger", "worker_process_init", "worker_ready"):
+START_SIGNALS = ("celeryd_init", "worker_init", "after_setup_logger", "worker_process_init", "worker_ready")
+for name in (*START_SIGNALS, "worker_process_shutdown", "worker_shutdown"):
     getattr(signals, name).connect(functools.partial(lambda name, **_: record("worker", name), name), weak=False)
 
 
