@@ -19,6 +19,7 @@ from fastcore_services.tasks.core.timestamps import format_time
 from tests.support.fragmenting import OVER_TLS, Pki, fragmented
 from tests.support.ports import peer_uses_keepalive
 from tests.support.postgres_server import PostgresServer
+from tests.support.processes import children
 from tests.support.waiting import SECONDS, eventually
 from tests.tasks.support.broker_process import BrokerProcess, Peer
 
@@ -405,8 +406,38 @@ def test_client_sockets_use_tcp_keepalive(start: Callable[..., BrokerProcess]) -
         eventually(lambda: peer_uses_keepalive(peer.sock), "the keepalive timer")
 
 
-def test_jobs_survive_sighup_reload(start: Callable[..., BrokerProcess]) -> None:
+def test_reload_changes_limits_and_passwords_without_reopening_the_store(start: Callable[..., BrokerProcess]) -> None:
     broker = start()
+    settings, workers = broker.file.read_text(), children(broker.process.pid)
+
+    def reload(changes: str) -> None:
+        done = "".join(broker.log).count("reload complete")
+        broker.file.write_text(settings + changes)
+        broker.process.send_signal(signal.SIGHUP)
+        eventually(lambda: "".join(broker.log).count("reload complete") > done)
+
+    with broker.connect("w") as peer:
+        peer.push("a")
+        reload("limits: {jobs: 1}\n")
+        with pytest.raises(OSError, match="FULL"):
+            peer.push("b")
+        reload("password: first\n")
+        with pytest.raises((EOFError, OSError)):
+            peer.call("INFO")
+    with Client(f"tcp://:first@127.0.0.1:{broker.port}") as client:
+        client.call("INFO")
+        broker.token = "first"
+        reload("password: second\npassword_alternate: first\n")
+        assert broker.get("/status")["connections"] == 1
+        broker.token = "second"
+        reload("password: second\n")
+        assert broker.get("/status")["connections"] == 0
+    assert children(broker.process.pid) == workers and broker.counts() == {"ready": 1}
+
+
+def test_jobs_survive_a_reload_that_replaces_the_worker(start: Callable[..., BrokerProcess]) -> None:
+    broker = start()
+    broker.file.write_text(broker.file.read_text() + "limits: {history: 5}\n")
     with broker.connect("w") as peer:
         peer.push("a")
         broker.process.send_signal(signal.SIGHUP)

@@ -28,7 +28,7 @@ class MetricsPublisher:
 
     def __init__(self, store: JobStore, demand: DemandEstimator, metrics: Metrics, wait: float):
         """Register the metrics. `wait` is the target queue wait time, in seconds."""
-        self._store, self._demand, self._metrics, self._wait = store, demand, metrics, wait
+        self._store, self._demand, self._metrics, self.wait = store, demand, metrics, wait
         store.counters.use_registry(metrics)
         self._published: Counter[tuple[str, str]] = Counter()
         self._labels: set[str] = set()
@@ -81,7 +81,7 @@ class MetricsPublisher:
         text = "Time that the oldest ready job has waited"
         self._set("queue_oldest_seconds", text, max(0, now - oldest) // 1000, queue=label)
         self._set("queue_paused", "1 if the queue is paused", sum(queue.paused for queue in queues), queue=label)
-        wanted = math.ceil(self._demand.slots(queues, now, self._wait))
+        wanted = math.ceil(self._demand.slots(queues, now, self.wait))
         text = "Concurrency that the queue needs to meet target_wait"
         self._set("wanted_slots", text, wanted, queue=label)
         self._set("queue_workers", "Number of workers that fetch from the queue", workers, queue=label)

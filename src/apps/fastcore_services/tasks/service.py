@@ -12,7 +12,9 @@ from fastcore import lsm
 from fastcore.reactor import Reactor, connection_limit
 from fastcore.worker import FastcoreWorker
 from fastcore_services.common.config.credentials import accepted_values
+from fastcore_services.common.process import live_update
 from fastcore_services.common.process.listeners import assign_addresses
+from fastcore_services.common.process.plan import values_of
 from fastcore_services.common.process.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.disk_space import log_disk_space
@@ -28,7 +30,7 @@ from fastcore_services.tasks.control.store_access import StoreAccess
 from fastcore_services.tasks.core.timestamps import now_ms
 from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.metrics import MetricsPublisher
-from fastcore_services.tasks.rpc.process import GrpcProcess
+from fastcore_services.tasks.rpc.process import GrpcProcess, server_settings
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.interface import JobStore, StoreRules, StoreUnavailableError
 
@@ -37,6 +39,21 @@ log = logging.getLogger("fastcore.tasks")
 # Seconds, in addition to `timeouts.drain`, to wait for the previous broker process to unlock the data directory.
 EXIT_GRACE_SECONDS = 5.0
 RECEIPTS_MIN = 10_000_000  # Receipts outlive their jobs, so a low `limits.jobs` must not limit them.
+FIXED_SETTINGS = ("store", "listen", "control", "tls", "control_tls", "grpc", "statsd", "limits.history")
+"""The settings that a running broker cannot change, in addition to those that are options of gunicorn."""
+
+
+def _store_rules(settings: Tasks) -> StoreRules:
+    limits = settings.limits
+    return StoreRules(
+        jobs_max=limits.jobs,
+        job_bytes_max=limits.line_bytes,
+        receipts_max=max(RECEIPTS_MIN, limits.jobs),
+        crashes_max=limits.crashes,
+        dead_days=limits.dead_days,
+        history_max=limits.history,
+        worker_timeout=settings.timeouts.worker,
+    )
 
 
 class TaskService:
@@ -58,17 +75,8 @@ class TaskService:
         If the store cannot be opened, the process exits with a boot error, which also stops the gunicorn master.
         """
         settings, limits = self.settings, self.settings.limits
-        rules = StoreRules(
-            jobs_max=limits.jobs,
-            job_bytes_max=limits.line_bytes,
-            receipts_max=max(RECEIPTS_MIN, limits.jobs),
-            crashes_max=limits.crashes,
-            dead_days=limits.dead_days,
-            history_max=limits.history,
-            worker_timeout=settings.timeouts.worker,
-        )
         with worker.interruptible():
-            self._store = self._open_store(rules, is_first=worker.age == 1)
+            self._store = self._open_store(_store_rules(settings), is_first=worker.age == 1)
         self.server = TaskServer(
             self._store,
             passwords=accepted_values(settings, "password"),
@@ -92,7 +100,24 @@ class TaskService:
         if isinstance(self._store, EmbeddedStore):
             self._disk_logger = background.spawn(log_disk_space, settings.data, self._store.is_disk_full)
         self._statsd = StatsdExporter("tasks", settings.statsd, worker, self.publish_metrics)
+        background.spawn(live_update.serve, worker)
         return data_listeners
+
+    def update(self, settings: Tasks) -> bool:
+        """Apply reloaded settings without reopening the store. Return False if that needs a new process."""
+        server, store = self.server, self._store
+        if server is None or server.executor.failed or self.draining or not isinstance(store, EmbeddedStore):
+            return False
+        if values_of(settings, FIXED_SETTINGS) != values_of(self.settings, FIXED_SETTINGS):
+            return False
+        if self.grpc is not None and server_settings(settings, "") != server_settings(self.settings, ""):
+            return False
+        self.settings = settings
+        store.set_rules(_store_rules(settings))
+        server.line_bytes, server.result_bytes = settings.limits.line_bytes, settings.limits.result_bytes
+        server.hello_seconds, self.publisher.wait = settings.timeouts.hello / 1000, settings.target_wait / 1000
+        server.set_passwords(accepted_values(settings, "password"))
+        return True
 
     def publish_metrics(self) -> None:
         """Update the metrics that are computed from the store. Raises falcon.HTTPError if it is unavailable."""
@@ -169,3 +194,8 @@ class TasksApp(ServiceApp[TaskService]):
 
     def __init__(self, settings: Tasks, file: str | None = None, flags: Flags | None = None):
         super().__init__(TaskService(settings, file, flags), create_app)
+
+    def update(self, settings: Tasks) -> bool:
+        """Apply reloaded settings, and return whether that was possible."""
+        self._app = None  # The control plane is built again, with the new tokens.
+        return self.service.update(settings)

@@ -31,6 +31,7 @@ def plan(launch: Launch, settings: Tasks) -> Plan:
         restart_only={"data": settings.data} if is_embedded else {},
         helper_addresses=settings.grpc.listen,
         exclusive=is_embedded,
+        update=functools.partial(TasksApp.update, settings=settings) if is_embedded else None,
     )
 
 

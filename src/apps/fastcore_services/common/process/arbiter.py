@@ -22,7 +22,7 @@ from fastcore._internal import logformat
 from fastcore.worker.logger import use_formatter
 from fastcore_client._shared.exits import UNAVAILABLE, CommandError
 from fastcore_services.common.config.loader import InvalidSettingsError
-from fastcore_services.common.process import unsaved_data
+from fastcore_services.common.process import live_update, unsaved_data
 from fastcore_services.common.process.container_init import remove_stale_pid_file
 from fastcore_services.common.process.listeners import assign_addresses, bind, probe_added
 from fastcore_services.common.process.plan import START_ERRORS, WORKER_FAILED, Plan, verify_unchanged
@@ -51,6 +51,8 @@ class PendingReload:
     deferred_signals: set[int] = field(default_factory=set)
     awaits_save: bool = False
     """Whether the new workers have yet to be started, because the old worker is saving its data."""
+    awaits_update: bool = False
+    """Whether the old worker has been asked to apply the new settings itself."""
 
 
 class _ReplacingPidfile(Pidfile):  # type: ignore[misc]
@@ -89,6 +91,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         if self.app.single_worker:
             accept_shutdown_requests()
             unsaved_data.share_with_workers()
+            live_update.share_with_workers()
         try:
             super().start()
         except (OSError, RuntimeError) as error:
@@ -155,6 +158,9 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             if pending.plan.saves_before_reload:
                 pending.awaits_save = True
                 unsaved_data.set_save_state(unsaved_data.Save.REQUESTED)
+            elif self.app.plan.update and self.app.plan.options == pending.plan.options:
+                live_update.request(self.app.plan)
+                pending.awaits_update = True
             else:
                 self._start_generation(pending)
 
@@ -184,6 +190,20 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             with self._rolling_back_on_error(pending):
                 self._start_generation(pending)
 
+    def _continue_after_update(self, pending: PendingReload) -> None:
+        """Commit the reload if the old worker has applied it. Start a new worker if it has declined or has exited."""
+        state = live_update.state()
+        if state is live_update.Update.REQUESTED and pending.old_workers & self.WORKERS.keys():
+            return
+        live_update.request(None)
+        pending.awaits_update = False
+        if state is live_update.Update.APPLIED:
+            self.app.cfg, pending.old_workers = pending.cfg, set()  # The old options have the running worker's hooks.
+            self.setup(self.app)
+        else:
+            with self._rolling_back_on_error(pending):
+                self._start_generation(pending)
+
     def reap_workers(self) -> None:
         """Reap exited workers. A worker that fails to boot during a reload does not shut down the master."""
         workers = dict(self.WORKERS)
@@ -208,7 +228,11 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         if self._pending and self._pending.awaits_save:
             self._continue_after_save(self._pending)
             return
+        if self._pending and self._pending.awaits_update:
+            self._continue_after_update(self._pending)
         if pending := self._pending:
+            if pending.awaits_update:
+                return
             if not pending.new_workers <= self.WORKERS.keys():
                 self._roll_back(pending, WORKER_FAILED)
             elif all(self.WORKERS[pid].has_started for pid in pending.new_workers):

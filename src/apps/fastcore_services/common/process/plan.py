@@ -56,6 +56,10 @@ class Plan:
     """Whether the worker locks a data directory. If so, a reload must stop the old worker before the new one can
     start.
     """
+    update: Callable[[Any], bool] | None = None
+    """Applies this plan to the application of a running worker, and returns whether that was possible. If so, a reload
+    keeps that worker. It must be picklable, and the worker must run `live_update.serve`.
+    """
     saves_before_reload: bool = False
     """Whether the worker has data only in memory. If so, a reload is refused unless the worker can save it first
     (see `unsaved_data`). Stock gunicorn cannot refuse a reload.

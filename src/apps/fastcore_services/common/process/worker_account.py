@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -44,8 +45,9 @@ def load_plan(
     plan = replace(plan, restart_only={**plan.restart_only, **values_of(settings, ("user", "group"))})
     if launch.account is None:
         return plan
-    watch = MasterWatch(watched_tls_files(settings, files), files.versions)
-    return switch_account(plan, launch.account, files, watch)
+    if tls_files := watched_tls_files(settings, files):
+        plan = replace(plan, update=None)  # Only a new worker loads them.
+    return switch_account(plan, launch.account, files, MasterWatch(tls_files, files.versions))
 
 
 def verify_installation(launch: Launch) -> None:
@@ -67,10 +69,16 @@ def switch_account(plan: Plan, account: Account, files: RootOnlyFiles, watch: Ma
         plan,
         options={**plan.options, "user": account.uid, "group": account.gid},
         load=load,
+        update=plan.update and partial(_update_with_files, plan.update, files.contents),
         on_commit=acting_as(account)(plan.on_commit),
         on_refusal=acting_as(account)(plan.on_refusal),
         needs_reload=watch.needs_reload,
     )
+
+
+def _update_with_files(update: Callable[[Any], bool], contents: dict[str, bytes], app: Any) -> bool:
+    root_only_files.update(contents)
+    return update(app)
 
 
 def watched_tls_files(settings: Section, root_only: RootOnlyFiles) -> dict[str, str]:

@@ -38,6 +38,8 @@ class ClientConnection(Protocol):
         self.rounds = HASH_ROUNDS[0] + secrets.randbelow(HASH_ROUNDS[1] - HASH_ROUNDS[0]) if server.passwords else 0
         self.password_hashes: list[str] = []
         """The password hashes that HELLO accepts. They are computed when the first request arrives."""
+        self.password: str | None = None
+        """The password that the client has sent."""
         self.address = ""
         """The IP address of a TCP client that has to send a password."""
         self.authenticated = False

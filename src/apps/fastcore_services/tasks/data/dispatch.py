@@ -109,7 +109,8 @@ class Dispatcher:
             raise BadRequestError("the first command must be HELLO")
         hello = read_hello(rest)
         passwords = self.server.passwords
-        if passwords and not protocol.verify_password(hello, passwords, client.salt, client.password_hashes):
+        client.password = protocol.match_password(hello, passwords, client.salt, client.password_hashes)
+        if passwords and client.password is None:
             failed_logins.record("password", client.address)
             raise BadRequestError("wrong password")
         if hello.wid:  # Faktory's Ruby and Go producers send an empty one.

@@ -148,11 +148,13 @@ def password_hash(password: str, salt: str, rounds: int) -> str:
     return digest.hex()
 
 
-def verify_password(hello: Hello, passwords: Sequence[str], salt: str, expected: Sequence[str]) -> bool:
-    """Return whether the client's HELLO handshake contains the correct password hash.
+def match_password(hello: Hello, passwords: Sequence[str], salt: str, expected: Sequence[str]) -> str | None:
+    """Return the one of `passwords` whose hash the client's HELLO handshake contains, or None.
 
     `expected` has the precomputed hashes for current clients. Clients of protocol version 1 use a single hash round, so
     their hash is computed here from `passwords` and `salt`.
     """
     wanted = expected if hello.v is not None else [password_hash(password, salt, 1) for password in passwords]
-    return isinstance(hello.pwdhash, str) and is_accepted(hello.pwdhash.encode(), wanted)
+    sent = hello.pwdhash.encode() if isinstance(hello.pwdhash, str) else b""
+    matches = [password for password, text in zip(passwords, wanted, strict=False) if is_accepted(sent, [text])]
+    return matches[0] if matches else None

@@ -80,6 +80,13 @@ class TaskServer:
             self._servers.append(server)
         self.executor.start()
 
+    def set_passwords(self, passwords: Sequence[str]) -> None:
+        """Change the accepted passwords, and close the connections that have not sent one of them."""
+        if passwords != self.passwords:
+            self.passwords = passwords
+            for client in [client for client in self.clients if passwords and client.password not in passwords]:
+                client.close()
+
     def stop_accepting(self) -> None:
         for server in self._servers:
             server.stop_accepting()

@@ -476,6 +476,11 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
 
     # --- lifecycle ---
 
+    def set_rules(self, rules: StoreRules) -> None:
+        """Change the limits and timeouts, except for `history_max`."""
+        self._memory.rules = rules
+        self._purge_at = min(self._purge_at, self._now + PURGE_INTERVAL_MS)  # `dead_days` may be lower now.
+
     def snapshot(self) -> Snapshot:
         """Return a snapshot of all changes so far, which the caller must close. Other greenlets run meanwhile."""
         return Snapshot(self._db)
