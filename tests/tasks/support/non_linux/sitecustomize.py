@@ -1,5 +1,6 @@
 """Hides what macOS or Windows lacks from every Python process that has this directory on PYTHONPATH."""
 
+import asyncio  # noqa: F401 (like subprocess)
 import os
 import select
 import selectors
@@ -11,7 +12,7 @@ import time
 
 HIDDEN = {
     os: "fork forkpty register_at_fork waitid wait3 wait4 memfd_create pidfd_open eventfd pipe2 sched_getaffinity "
-    "sched_setaffinity setsid killpg getpgid setpgid getuid geteuid sysconf pread pwrite fdatasync mkfifo uname",
+    "sched_setaffinity setsid killpg getpgid setpgid geteuid sysconf pread pwrite fdatasync mkfifo uname",
     select: "epoll poll",
     signal: "SIGRTMIN SIGRTMAX SIGHUP SIGKILL SIGSTOP SIGCONT SIGCHLD SIGQUIT SIGPIPE SIGBUS SIGUSR1 SIGUSR2 SIGALRM "
     "SIGVTALRM alarm setitimer pthread_kill pthread_sigmask sigwait sigwaitinfo sigtimedwait pidfd_send_signal",
