@@ -441,8 +441,8 @@ def test_schedules_are_set_and_removed_on_broker(app: App) -> None:
         assert hourly["job"]["args"][1]["job"] == {"jobtype": report.name, "args": []}  # Each tick gets a new jid.
         app.unschedule("hourly")
         assert [schedule["name"] for schedule in app.broker.schedules()] == [report.name]
-        with pytest.raises(ValueError, match="expires"):
-            app.schedule("short", short, every=60)
+        app.schedule("short", short, every=60)
+        assert {each["name"]: each["job"] for each in app.broker.schedules()}["short"]["custom"] == {"expires_in": 60}
 
 
 # --- middleware ---
