@@ -27,6 +27,7 @@ log = logging.getLogger("fastcore.tasks.worker")
 KINDS = {Done: ("done", 0), Failed: ("failed", 1), Released: ("released", 2)}
 """Maps each outcome class to (its JSON key in the broker's REPORT command, its index in `JobTable.counts`)."""
 RETRY_DELAY = 1.0  # Seconds to wait before resending job outcomes after the broker has rejected the request.
+SLOW_SECONDS = 3.0  # A report that takes longer is logged.
 
 FinishedJob = tuple[int, Outcome, float]
 """A job's table index, outcome and run time in seconds."""
@@ -106,6 +107,7 @@ class Reporter:
         self._on_reported()
 
     def _call_with_retry(self, text: bytes) -> bytes:
+        first_try = time.monotonic()
         while True:
             started = time.monotonic()
             try:
@@ -119,6 +121,8 @@ class Reporter:
                 time.sleep(RETRY_DELAY)
                 continue
             self._prefetch.record_round_trip(time.monotonic() - started)
+            if (waited := time.monotonic() - first_try) > SLOW_SECONDS:
+                log.warning("the broker took %.0f s to store job results; it or its database may have stalled", waited)
             return reply or b"{}"
 
     def _count_and_log(self, index: int, outcome: Outcome, rejected: dict[str, str]) -> None:
