@@ -32,9 +32,11 @@ static bool reserve_capacity;
 static _Atomic uint32_t burst_wait_ms = 100;
 static struct sigaction previous_abort;
 
-/* statx is tried first because it can return cached attributes. On a network file system, fstat may block on an
+/* Get the identity of the output that `fd` refers to. Returns false if the descriptor is closed.
+ *
+ * statx is tried first because it can return cached attributes. On a network file system, fstat may block on an
  * unresponsive server. */
-bool fc_logstream_identify(int fd, dev_t *device, ino_t *inode)
+static bool identify(int fd, dev_t *device, ino_t *inode)
 {
     struct statx cached;
     struct stat st;
@@ -57,7 +59,7 @@ static void prune(void)
         dev_t device;
         ino_t inode;
         if (!log || !fc_logfile_is_idle(log) ||
-            (fc_logstream_identify(o->fd, &device, &inode) && device == o->device && inode == o->inode))
+            (identify(o->fd, &device, &inode) && device == o->device && inode == o->inode))
             continue;
         o->log = NULL;
         if (drains)
@@ -81,7 +83,7 @@ static fc_logfile *find_log(int fd)
 {
     dev_t device;
     ino_t inode;
-    if (!fc_logstream_identify(fd, &device, &inode))
+    if (!identify(fd, &device, &inode))
         return NULL;
     output *o;
     for (o = outputs; o; o = o->next) {

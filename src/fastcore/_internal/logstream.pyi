@@ -30,7 +30,7 @@ __all__ = [
 BUFFER_BYTES: Final[int]
 HELPER_VARIABLE: Final[str]
 
-def install(*, helper: bool = False, supervised: bool = False, burst_wait: float | None = None) -> None:
+def install(*, helper: bool = False, burst_wait: float | None = None) -> None:
     """Make `sys.stdout`, `sys.stderr` and the stream, file and syslog handlers of `logging` non-blocking.
 
     The change also applies to future handlers and to forked children. Call `install` again after replacing the SIGABRT
@@ -40,9 +40,6 @@ def install(*, helper: bool = False, supervised: bool = False, burst_wait: float
     Args:
         helper: Set this in a child process to add its dropped lines to its parent's count. If the parent has called
             `reserve_capacity`, the child does too.
-        supervised: Set this in a process that runs jobs and whose parent always reads its standard error. Only writes
-            to the original standard output are then non-blocking. Other writes are synchronous, so that a job can
-            redirect and capture its own output.
         burst_wait: When the buffers are full, a write waits instead of dropping lines, provided that the output accepts
             a whole buffer within this many seconds. None keeps the current value, which is initially 0.1.
     """

@@ -22,7 +22,6 @@ import time
 from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memchr
-from posix.types cimport dev_t, ino_t
 from posix.unistd cimport write
 
 
@@ -34,7 +33,6 @@ cdef extern from "fc/base/logstream.h" nogil:
     void fc_logstream_set_burst_wait(uint32_t ms)
     void fc_logstream_write(int fd, const char *text, size_t n)
     void fc_logstream_drain_file(int fd)
-    bint fc_logstream_identify(int fd, dev_t *device, ino_t *inode)
     bint fc_logstream_is_idle(int fd)
     void fc_logstream_prune()
     void fc_logstream_drain()
@@ -90,7 +88,7 @@ cdef object open_blocking = None  # The logging.FileHandler._open method from be
 cdef object original_exit = None  # The os._exit function from before `install` replaced it.
 
 
-def install(*, bint helper=False, bint supervised=False, burst_wait=None):
+def install(*, bint helper=False, burst_wait=None):
     """Make `sys.stdout`, `sys.stderr` and the stream, file and syslog handlers of `logging` non-blocking.
 
     The change also applies to future handlers and to forked children. Call `install` again after replacing the SIGABRT
@@ -100,9 +98,6 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
     Args:
         helper: Set this in a child process to add its dropped lines to its parent's count. If the parent has called
             `reserve_capacity`, the child does too.
-        supervised: Set this in a process that runs jobs and whose parent always reads its standard error. Only writes
-            to the original standard output are then non-blocking. Other writes are synchronous, so that a job can
-            redirect and capture its own output.
         burst_wait: When the buffers are full, a write waits instead of dropping lines, provided that the output accepts
             a whole buffer within this many seconds. None keeps the current value, which is initially 0.1.
     """
@@ -125,12 +120,6 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
             original = getattr(sys, f"__{name}__")
             if original is not None and not original.closed:
                 replaced[id(original)] = stream = wrap(original, False)
-                if supervised:
-                    stream.buffer._only_output = identify(1)
-                    # With `supervised`, stderr may bypass the non-blocking log buffer and write directly to its
-                    # descriptor. Enable line buffering so that a line is not split across several writes.
-                    if name == "stderr":
-                        stream.reconfigure(line_buffering=True, write_through=original.write_through)
                 setattr(sys, f"__{name}__", stream)
                 if getattr(sys, name) is original:
                     setattr(sys, name, stream)
@@ -147,11 +136,11 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
     # startup, because descriptor 1 or 2 may then belong to an unrelated file.
     if sys.__stdout__ is not None:
         fc_logstream_write(1, "", 0)
-    if sys.__stderr__ is not None and not supervised:
+    if sys.__stderr__ is not None:
         fc_logstream_write(2, "", 0)
     for reference in list(logging._handlerList):
         writer = getattr(getattr(reference(), "__dict__", {}).get("stream"), "buffer", None)
-        if isinstance(writer, LineWriter) and not writer.closed and not writer._is_redirected():
+        if isinstance(writer, LineWriter) and not writer.closed:
             fc_logstream_write(writer.fileno(), "", 0)
 
 
@@ -212,21 +201,12 @@ class LineWriter(io.BufferedIOBase):
         self.mode = getattr(buffer, "mode", "wb")
         self.raw = getattr(buffer, "raw", buffer)
         self._size = 0  # The size of the file once the buffered lines are written.
-        # If set, writes are non-blocking only while the descriptor refers to the file with this (device, inode). After
-        # a redirection to another file, they block.
-        self._only_output = None
-        # The stream for blocking writes, created on first use. Its lock keeps different threads' lines from
-        # interleaving.
-        self._blocking = None
 
     def write(self, data):
         if self.closed:
             raise ValueError("write to closed file")
         cdef bytes text = data if type(data) is bytes else bytes(memoryview(data))
         cdef bytearray partial = self._partial
-        if self._is_redirected():
-            self._write_blocking(text)
-            return len(text)
         self._size += len(text)
         cdef const char *first = text
         cdef const char *stop = first + len(text)
@@ -247,10 +227,6 @@ class LineWriter(io.BufferedIOBase):
 
     def flush(self):
         cdef bytearray partial = self._partial
-        if partial and self._is_redirected():
-            # The descriptor has been redirected since this incomplete line was written. Keep the line buffered so that
-            # it does not go to the wrong file.
-            return
         if 0 < <size_t>len(partial) < FC_LOGSTREAM_BUFFER_BYTES:
             write_log(self._fd, <char *>partial, len(partial))
             del partial[:]
@@ -296,21 +272,6 @@ class LineWriter(io.BufferedIOBase):
         self._drain()
         self._size = self.raw.truncate(size)
         return self._size
-
-    def _write_blocking(self, text):
-        stream = self._blocking = self._blocking or io.BufferedWriter(io.FileIO(self._fd, "w", closefd=False))
-        try:
-            stream.write(text)
-            stream.flush()
-        except OSError:
-            self._blocking = None
-            # Discard the unwritten bytes. Otherwise they would go to whichever file the descriptor is redirected to
-            # next.
-            stream.raw.close()
-            raise
-
-    def _is_redirected(self):
-        return self._only_output is not None and self._only_output != identify(self._fd)
 
     def _drain(self):
         self.flush()
@@ -383,13 +344,6 @@ def _get_syslog_socket(handler):
 
 def _set_syslog_socket(handler, socket):
     handler.__dict__["socket"] = socket
-
-
-cdef tuple identify(int fd):
-    cdef dev_t device = 0
-    cdef ino_t inode = 0
-    fc_logstream_identify(fd, &device, &inode)
-    return device, inode
 
 
 cdef extend_line(bytearray line, const char *text, size_t n):

@@ -42,13 +42,6 @@ def dropped():
     return metrics.counter("fastcore_log_lines_dropped").value
 """
 NOTICE = re.compile(r"\S+Z \[\d+\] WARNING dropped (\d+) log lines of process \d+: the output did not accept them")
-SUPERVISED = """\
-import os
-from fastcore._internal import logstream
-supervisor, pipe = os.pipe()
-os.dup2(pipe, 2)
-logstream.install(supervised=True)
-"""
 Start = Callable[..., "subprocess.Popen[bytes]"]
 
 
@@ -439,33 +432,6 @@ def test_two_logging_handlers_for_the_same_file_do_not_share_their_file_offset_o
     start(code, output.fd)
     eventually(lambda: "b" in (tmp_path / "log").read_text(), "the line is written")
     assert (tmp_path / "log").read_text() == expected
-
-
-def test_logging_does_not_block_when_stderr_is_redirected_to_a_full_stdout_pipe(
-    start: Start, output: StalledOutput
-) -> None:
-    output.fill()
-    start("os.dup2(1, 2); logging.error('hello'); pause()", output.fd, SUPERVISED)
-    output.resume()
-    output.wait_for(b"hello\n")
-
-
-def test_line_lost_to_a_broken_pipe_does_not_reappear_after_stdout_is_redirected_to_a_file(
-    start: Start, output: StalledOutput, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
-    code = """
-        read, write = os.pipe()
-        os.dup2(write, 1)
-        os.close(read)
-        try:
-            print("old")
-        except BrokenPipeError:
-            os.dup2(os.open("capture", os.O_WRONLY | os.O_CREAT), 1)
-            print("new")
-    """
-    assert start(code, output.fd, SUPERVISED).wait(SECONDS) == 0
-    assert (tmp_path / "capture").read_text() == "new\n"
 
 
 @pytest.mark.parametrize("fd", [1, 2])

@@ -33,8 +33,6 @@ void fc_logstream_write(int fd, const char *text, size_t n);
 /* If `fd` is a regular file, wait for its buffered lines to be written (see fc_logfile_drain). Call this before closing
  * a file that may be read next. */
 void fc_logstream_drain_file(int fd);
-/* Get the identity of the output that `fd` refers to. Returns false if the descriptor is closed. */
-bool fc_logstream_identify(int fd, dev_t *device, ino_t *inode);
 /* Return whether nothing is left to write to `fd`. */
 bool fc_logstream_is_idle(int fd);
 /* Free the log buffers of descriptors that have been closed or redirected, unless they still hold unwritten lines. */
