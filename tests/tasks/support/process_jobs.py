@@ -28,7 +28,21 @@ def start_family(jid: str) -> None:
     pids.append(subprocess.Popen(["sleep", "600"], start_new_session=True).pid)
     forked = multiprocessing.get_context("fork").Process(target=time.sleep, args=(600,))
     forked.start()
-    note("family", jid, *pids, forked.pid)
+    note("family", jid, *pids, forked.pid, fork_daemon())
+
+
+def fork_daemon() -> int:
+    """Start a daemon without exec, so that /proc shows it with the environment of the worker's process."""
+    read, write = os.pipe()
+    if not (parent := os.fork()):
+        os.setsid()
+        if daemon := os.fork():
+            os.write(write, b"%d" % daemon)
+        else:
+            time.sleep(600)
+        os._exit(0)
+    os.waitpid(parent, 0)
+    return int(os.read(read, 20))
 
 
 @app.task(retry=0)

@@ -51,6 +51,22 @@ def test_recycled_children_neither_import_the_application_nor_see_new_code(
     assert len(set(worker.processes())) == 11 and "WARNING" not in worker.text
 
 
+DJANGO = """
+from django.conf import settings
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db", "CONN_MAX_AGE": None}})
+from django.db import connection
+from tests.tasks.support.worker_jobs import app, note
+connection.ensure_connection()
+app.on_worker_start(lambda: note("inherits", connection.connection))
+"""
+
+
+@pytest.mark.full
+def test_child_does_not_inherit_a_django_connection_from_the_import(start: Start, tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(DJANGO)
+    start(*SINGLE_PROCESS, app="shop:app").wait_for_line("inherits None")
+
+
 @pytest.mark.full
 def test_sighup_follows_the_symlink_to_the_new_release(start: Start, tmp_path: Path) -> None:
     for release in ("r1", "r2"):

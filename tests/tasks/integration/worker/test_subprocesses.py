@@ -88,7 +88,7 @@ def test_cancelled_job_in_the_threads_pool_loses_the_processes_that_its_thread_h
     worker = start("--pool", "threads", "--concurrency", "2", app=APP)
     cancelled = jobs.keep_family.options(track=True).enqueue()
     ended, kept = family(worker, cancelled.id), family(worker, jobs.keep_family.enqueue().id)
-    orphans = ended[1:3]  # Nothing connects these to the thread.
+    orphans = [*ended[1:3], ended[-1]]  # Nothing connects these to the thread.
     cancelled.cancel()
     eventually(lambda: cancelled.state == "cancelled", "the job to end")
     assert survivors(ended + kept) == orphans + kept
