@@ -70,6 +70,9 @@ BENCHMARKS = {
         "perf.load.tasks.postgres_peers", "Task queue on PostgreSQL", "--seconds 0.5 --pairs 1",
         "Both sides use the same PostgreSQL server, which syncs every commit. pgqueuer also logs each state change.",
     ),
+    "tasks-backlog": Benchmark(
+        "perf.load.tasks.backlog", "Task queue, large backlog", "--jobs 20000 --pairs 1", BASELINE
+    ),
     "tasks-waiters": Benchmark(
         "perf.load.tasks.waiters", "Task queue, asyncio waiters", "--seconds 0.5 --pairs 1", BASELINE
     ),

@@ -39,6 +39,15 @@ cdef object job_type = Job
 cdef enum:
     INLINE_QUEUES = 64
 
+# Most job IDs are UUIDs, so those are stored in binary, under a tag of their own.
+cdef enum:
+    UUID = 2
+    UUID_BYTES = 16
+    UUID_CHARS = 36
+cdef const char *DIGITS = b"0123456789abcdef"
+cdef uint8_t[UUID_BYTES] UUID_OFFSETS = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34]
+cdef uint8_t[256] digit_values = [DIGITS[:16].find(code) & 255 for code in range(256)]
+
 
 class JobIndexFullError(RuntimeError):
     """The index has reached `max_jobs`, `max_queues` or `max_bytes`. The message names the limit."""
@@ -70,13 +79,13 @@ cdef int read_id(object id, fc_job_id *out) except -1:
     cdef Py_ssize_t n = 0
     out.p = NULL
     out.number = 0
+    out.tag = BYTES
     if isinstance(id, str):
         out.p = PyUnicode_AsUTF8AndSize(id, &n)
         out.tag = TEXT
     elif isinstance(id, bytes):
         out.p = PyBytes_AS_STRING(id)
         n = PyBytes_GET_SIZE(id)
-        out.tag = BYTES
     elif isinstance(id, int):
         out.number = bounded_int(id, 0xFFFFFFFFFFFFFFFF, "job ID")
     else:
@@ -85,6 +94,27 @@ cdef int read_id(object id, fc_job_id *out) except -1:
         raise ValueError(f"job ID must be at most {FC_JOB_NAME_MAX} bytes, not {n}")
     out.n = <uint32_t>n
     return 0
+
+
+cdef fc_job_id compact(fc_job_id id, char *packed) noexcept:
+    """Return `id`, or its 16 bytes in the buffer `packed` if it is the canonical text of a UUID."""
+    cdef int i, high, low, invalid = 0
+    if id.tag != TEXT or id.n != UUID_CHARS or not id.p[8] == id.p[13] == id.p[18] == id.p[23] == c"-":
+        return id
+    for i in range(UUID_BYTES):
+        high, low = digit_values[<uint8_t>id.p[UUID_OFFSETS[i]]], digit_values[<uint8_t>id.p[UUID_OFFSETS[i] + 1]]
+        invalid |= high | low
+        packed[i] = <char>(high << 4 | low)
+    return id if invalid > 15 else fc_job_id(packed, UUID_BYTES, UUID, 0)
+
+
+cdef object uuid_text(const char *packed):
+    cdef char[UUID_CHARS] text
+    cdef int i
+    text[8] = text[13] = text[18] = text[23] = c"-"
+    for i in range(UUID_BYTES):
+        text[UUID_OFFSETS[i]], text[UUID_OFFSETS[i] + 1] = DIGITS[<uint8_t>packed[i] >> 4], DIGITS[packed[i] & 15]
+    return PyUnicode_DecodeUTF8(text, UUID_CHARS, NULL)
 
 
 cdef fc_slice name_slice(str name) except *:
@@ -188,11 +218,13 @@ cdef class JobIndex:
         return fc_jobindex_queue(self.index, name)
 
     cdef int add_job(self, fc_job_id id, uint32_t queue, uint32_t priority, uint64_t run_at) noexcept:
+        cdef char[UUID_BYTES] packed
         self.changes += 1
-        return fc_jobindex_add(self.index, id, queue, priority, run_at)
+        return fc_jobindex_add(self.index, compact(id, packed), queue, priority, run_at)
 
     cdef bint find_job(self, fc_job_id id, fc_job *job) noexcept:
-        return fc_jobindex_get(self.index, id, job)
+        cdef char[UUID_BYTES] packed
+        return fc_jobindex_get(self.index, compact(id, packed), job)
 
     cdef void remove_job(self, const fc_job *job) noexcept:
         self.changes += 1
@@ -245,6 +277,8 @@ cdef class JobIndex:
             id = job.id.number
         elif job.id.tag == TEXT:
             id = PyUnicode_DecodeUTF8(job.id.p, job.id.n, NULL)
+        elif job.id.tag == UUID:
+            id = uuid_text(job.id.p)
         else:
             id = PyBytes_FromStringAndSize(job.id.p, job.id.n)
         # Fill in the named tuple through the C API. Calling Job(...) is three times slower and would take most of the

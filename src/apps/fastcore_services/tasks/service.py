@@ -155,7 +155,8 @@ class TaskService:
         until = time.monotonic() + timeout
         while True:
             try:
-                return EmbeddedStore(self.settings.data, rules, now_ms())
+                # In the event loop's thread, the scan would hand every uncached block to another thread and back.
+                return in_thread(EmbeddedStore, self.settings.data, rules, now_ms())
             except lsm.LockedError:
                 if time.monotonic() > until:
                     raise

@@ -211,6 +211,12 @@ class Database:
         with self.errors():
             self.store.sync()
 
+    def flush(self) -> None:
+        """Write the memtables to table files."""
+        with self.errors():
+            for name in self.store.keyspaces():
+                self.store.keyspace(name).flush()
+
     def clear(self) -> None:
         """Delete all records except schedules and metadata."""
         batch = self.store.write_batch()

@@ -2,6 +2,7 @@
 
 import contextlib
 import logging
+import time
 
 from fastcore import lsm
 from fastcore.jobindex import JobIndex
@@ -27,11 +28,13 @@ from fastcore_services.tasks.store.embedded.database import (
 )
 from fastcore_services.tasks.store.embedded.expiry_counter import ExpiryCounter
 from fastcore_services.tasks.store.embedded.history import HistoryKeyspace
+from fastcore_services.tasks.store.embedded.loader import index_simple_jobs
 from fastcore_services.tasks.store.embedded.queue_index import SINGLE_QUEUE, QueueIndex
 from fastcore_services.tasks.store.history import JobHistory
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
 
 TOKEN_BLOCK = 100_000  # Number of fencing tokens reserved per disk write.
+PROGRESS_SECONDS = 2.0  # Interval between log messages while the jobs are loaded.
 CLOSED = b"closed"
 """Metadata key that marks a clean shutdown, in which every reply was sent."""
 UNCONFIRMED_MS = 1000
@@ -110,24 +113,38 @@ class MemoryState:
             # Ignore the error if the disk is full, because no new leases can be written then either.
             with contextlib.suppress(RejectedError):
                 db.delete(db.meta, CLOSED)
-        leases, add, changed_limits = self.leases, self.waiting.add, ChangedLimits(db)
-        for _, value in db.jobs.scan(fill_cache=False):
-            job = decode_job(value)
-            if job.died:
-                self.dead += 1
-            elif self.is_purged(job):
-                continue
-            elif job.jid not in leases:
-                add(job, now)
-            if job.linked:
-                changed_limits.note(job)
-        for limit in changed_limits.current():
-            self.waiting.redefine(limit, now)
+        self._load_jobs(now)
         for key in db.dead.scan(include_value=False, fill_cache=False):
             if key[8:] not in db.jobs:
                 self._remove_orphan(db.dead, key, key[8:].decode())
         for queue, settings in self.queues.items():
             self.apply_queue_settings(queue, settings)
+
+    def _load_jobs(self, now: int) -> None:
+        """Index the waiting jobs, and count the dead ones."""
+        changed_limits, ready = ChangedLimits(self.db), self.waiting.ready.unkeyed
+        began = logged = time.monotonic()
+
+        def log_progress(count: int) -> None:
+            nonlocal logged
+            if time.monotonic() - logged >= PROGRESS_SECONDS:
+                logged = time.monotonic()
+                log.info("loading the store: read %d jobs in %.0f s", count, logged - began)
+
+        records = self.db.jobs.scan(include_key=False, fill_cache=False)
+        for job in map(decode_job, index_simple_jobs(ready, records, self.purges, log_progress)):
+            if job.died:
+                self.dead += 1
+            elif self.is_purged(job):
+                continue
+            elif job.jid not in self.leases:
+                self.waiting.add(job, now)
+            if job.linked:
+                changed_limits.note(job)
+        for jid in self.leases:
+            ready.discard(jid)
+        for limit in changed_limits.current():
+            self.waiting.redefine(limit, now)
 
     def _remove_orphan(self, space: lsm.Keyspace, key: bytes, jid: str) -> None:
         """Delete a lease or dead-job index entry whose job is missing, as can happen after `fastcore store repair`."""

@@ -50,6 +50,7 @@ from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
 PURGE_INTERVAL_MS = 60_000  # Minimum interval between purges of old dead jobs.
 CHUNK_SIZE = 1000  # Maximum number of dead jobs purged, or leases expired, per transaction.
+FLUSHED_BACKLOG = 50_000  # With more jobs, a shutdown saves the next start the replay of the log.
 WORKFLOWS_PER_TICK = 50
 PROGRESS_SECONDS = 86_400
 
@@ -505,4 +506,6 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         self._history.flush(self._now)
         with contextlib.suppress(RejectedError, StoreUnavailableError):
             self._db.put(self._db.meta, CLOSED, b"")
+            if len(self._memory.waiting) > FLUSHED_BACKLOG:
+                self._db.flush()
         self._db.store.close()
