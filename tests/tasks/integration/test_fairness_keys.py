@@ -130,7 +130,7 @@ def test_brokers_on_one_database_share_the_turns(open_store: OpenStore) -> None:
 def test_busy_broker_without_notifications_finds_another_tenants_job(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(wakeups, "_is_direct", lambda connection: False)  # As behind a connection pooler.
+    monkeypatch.setattr(wakeups, "is_direct", lambda connection: False)  # As behind a connection pooler.
     busy, other = StoreHarness(open_store, "busy"), StoreHarness(open_store, "other")
     push_keyed(busy, "-", 20)
     assert run_jobs(busy, 1) == "-"

@@ -3,18 +3,45 @@
 import select
 from collections.abc import Sequence
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import gevent.monkey
 import gevent.socket
 import psycopg
 from psycopg import errors
 from psycopg.pq import ExecStatus, Format
+from psycopg.pq.abc import PGresult
+
+_prepared: WeakKeyDictionary[psycopg.Connection[Any], dict[bytes, bytes] | None] = WeakKeyDictionary()
+"""The names of each connection's prepared statements. It is None behind a pooler, which may switch sessions."""
+
+
+def is_direct(connection: psycopg.Connection[Any]) -> bool:
+    """Return whether the connection goes directly to PostgreSQL, rather than through a pooler such as PgBouncer.
+
+    A pooler is detected because the process id in its handshake differs from `pg_backend_pid()`.
+    """
+    return connection.execute("SELECT pg_backend_pid()").fetchone() == (connection.info.backend_pid,)
 
 
 def fetch_value(connection: psycopg.Connection[Any], query: bytes, values: Sequence[bytes]) -> bytes | None:
     """Execute a query with binary parameters, and return the first value of its first row. Raises psycopg.Error."""
+    libpq, formats = connection.pgconn, [Format.BINARY] * len(values)
+    if connection not in _prepared:
+        _prepared[connection] = {} if is_direct(connection) else None
+    if (names := _prepared[connection]) is None:
+        libpq.send_query_params(query, values, None, formats, Format.BINARY)
+    else:
+        if query not in names:
+            libpq.send_prepare(name := b"binary_%d" % len(names), query)
+            _await_result(connection)
+            names[query] = name
+        libpq.send_query_prepared(names[query], values, formats, Format.BINARY)
+    return _await_result(connection).get_value(0, 0)
+
+
+def _await_result(connection: psycopg.Connection[Any]) -> PGresult:
     libpq = connection.pgconn
-    libpq.send_query_params(query, values, None, [Format.BINARY] * len(values), Format.BINARY)
     while libpq.flush():
         _poll(libpq.socket, select.POLLIN | select.POLLOUT)
         libpq.consume_input()
@@ -27,9 +54,9 @@ def fetch_value(connection: psycopg.Connection[Any], query: bytes, values: Seque
             break
         results.append(result)
     for result in results:  # A commit that fails adds an error after the rows.
-        if result.status != ExecStatus.TUPLES_OK:
+        if result.status not in (ExecStatus.TUPLES_OK, ExecStatus.COMMAND_OK):
             raise errors.error_from_result(result, connection.info.encoding)
-    return results[0].get_value(0, 0)
+    return results[0]
 
 
 def _wait_readable(fd: int) -> None:

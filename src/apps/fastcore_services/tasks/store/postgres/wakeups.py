@@ -14,6 +14,7 @@ import psycopg
 from msgspec import Struct
 from psycopg import sql
 
+from fastcore_services.common.clients.postgres.binary_query import is_direct
 from fastcore_services.common.runtime import background
 from fastcore_services.tasks.store.interface import StoreUnavailableError
 from fastcore_services.tasks.store.postgres.membership import Membership
@@ -123,7 +124,7 @@ class Wakeups:
         while not self._closing.is_set():
             generation = self._db.generation
             with contextlib.suppress(psycopg.Error, StoreUnavailableError), self._db.connect() as connection:
-                if not _is_direct(connection):
+                if not is_direct(connection):
                     log.info("the database is behind a pooler, which does not support LISTEN; polling instead")
                     self._first_attempt_done.set()
                     return
@@ -153,11 +154,3 @@ class Wakeups:
             notification = _decode_notification(message.payload)
             if notification.broker != self._membership.id:
                 self._on_notification(notification)
-
-
-def _is_direct(connection: psycopg.Connection[Row]) -> bool:
-    """Return whether the connection goes directly to PostgreSQL, rather than through a pooler such as PgBouncer.
-
-    A pooler is detected because the process id in its handshake differs from `pg_backend_pid()`.
-    """
-    return connection.execute("SELECT pg_backend_pid()").fetchone() == (connection.info.backend_pid,)

@@ -295,9 +295,11 @@ CREATE OR REPLACE FUNCTION fastcore.insert_job(a_jid text, a_lane integer, a_run
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
+DECLARE
+    -- Each step needs a snapshot that is taken after the previous one has waited for its locks. Unlike PERFORM, an
+    -- initializer does not start the executor.
+    locked text := pg_advisory_xact_lock_shared(fastcore.lock_key(), 0);
 BEGIN
-    -- Each of these steps needs a snapshot that is taken after the previous one has waited for its locks.
-    PERFORM pg_advisory_xact_lock_shared(fastcore.lock_key(), 0);
     INSERT INTO fastcore.jobs (id, run_at, lane, state, jid, job)
     VALUES (
         nextval('fastcore.arrivals'), greatest(a_run_at, (SELECT floor FROM fastcore.floors WHERE lane = a_lane)),
