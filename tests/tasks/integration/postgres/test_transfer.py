@@ -27,6 +27,7 @@ from tests.support.contracts.task_store import workflow_graphs
 from tests.support.contracts.task_store.contract import StoreContract
 from tests.support.contracts.task_store.declared_schedules import declared, undeclared, worker
 from tests.support.contracts.task_store.harness import NOW, OpenStore, S, StoreHarness
+from tests.support.contracts.task_store.purge import push_backlog
 from tests.support.contracts.task_store.workflows import job
 from tests.support.postgres_server import PostgresServer
 from tests.tasks.support.broker_process import BrokerProcess
@@ -82,7 +83,7 @@ def test_every_keyspace_of_the_embedded_store_is_moved() -> None:
 def test_every_column_of_the_postgres_store_is_filled_or_known_to_need_no_data(server: PostgresServer) -> None:
     PostgresStore(server.dsn).close()
     own_tables = ["brokers", "floors", "inbox", "inbox_seen", "leader", "task_migrations", "notification_channel"]
-    own_tables += ["purges", "token_floors"]
+    own_tables += ["token_floors", "unpurged"]
     columns = server.run(
         "SELECT table_name || '.' || column_name FROM information_schema.columns"
         " WHERE table_schema = 'fastcore' AND is_updatable = 'YES' AND table_name <> ALL (%s)",
@@ -137,6 +138,8 @@ def fill(harness: StoreHarness) -> None:
     harness.ack(harness.fetch_jid("setup2"), result="from w1")
     workflow_graphs.submit(harness, workflow_graphs.job("finished", queue="setup2"), id="old")
     harness.ack(harness.fetch_jid("setup2"))
+    push_backlog(harness, queue="removed")
+    store.remove_queues(["removed"])
 
 
 def observe(harness: StoreHarness) -> list[Any]:

@@ -160,6 +160,9 @@ class Database:
         packed = self.meta.get(MOVED)
         return None if packed is None else msgspec.msgpack.decode(packed, type=Moved)
 
+    def unfinished_purges(self) -> dict[str, int]:
+        return {queue.decode(): int.from_bytes(number, "big") for queue, number in self.purges.scan()}
+
     def highest_token(self, now: int) -> int:
         """Return an upper bound on the fencing tokens that have been issued. `now` is in Unix milliseconds.
 

@@ -61,7 +61,7 @@ class MemoryState:
         """Leases by expiry time. Unlike a heap, the index can remove leases that end early."""
         self.schedules: dict[str, Schedule] = {}
         self.queues: dict[str, QueueSettings] = {}
-        self.purges = {queue.decode(): int.from_bytes(number, "big") for queue, number in db.purges.scan()}
+        self.purges = db.unfinished_purges()
         """The number of each queue's unfinished purge. The purged jobs are still on disk, but not in `waiting`."""
         self.ended: set[str] = set()
         """Ids of jobs that have just ended. The server clears the set after waking the clients that wait for them."""

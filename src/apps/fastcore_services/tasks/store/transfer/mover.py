@@ -79,8 +79,6 @@ class Mover:
         self._db.sync()
 
     def _check_keyspaces(self) -> None:
-        if list(self._db.purges.scan(limit=1)):
-            raise TransferError("the jobs of a removed queue are still being deleted; let the broker finish that first")
         for name in self._db.store.keyspaces():
             space = self._db.store.keyspace(name)
             if name not in KEYSPACES and list(space.scan(limit=1)):

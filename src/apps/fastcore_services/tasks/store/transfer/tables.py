@@ -46,7 +46,7 @@ class Source:
             key.decode(): database.decode_lease(value) for key, value in db.leases.scan() if key in db.jobs
         }
         self._lanes: dict[tuple[str, int], int] = {}
-        self._changed_limits = ChangedLimits(db)
+        self._changed_limits, self._purges = ChangedLimits(db), db.unfinished_purges()
 
     # --- jobs ---
 
@@ -60,7 +60,9 @@ class Source:
             if (lease := self._leases.get(job.jid)) is not None:
                 state, held = CANCELLED if lease.cancelled else LEASED, (lease.token, lease.worker, lease.claimed)
             self._changed_limits.note(job)
-            position = record.version, job.died or job.run_at, self._lane(job), storable(job.fairness_key) or None
+            is_purged = state == WAITING and job.spared_by < self._purges.get(job.queue, 0)
+            id = 0 if is_purged else record.version
+            position = id, job.died or job.run_at, self._lane(job), storable(job.fairness_key) or None
             yield job.jid, *position, state, job.failures > 0, limit_name(job), encode(job), *held
 
     def _lane(self, job: Job) -> int:
@@ -108,6 +110,10 @@ class Source:
 
     def queues(self) -> Iterator[Row]:
         return ((name.decode(), True) for name, packed in self._db.queues if database.decode_settings(packed).paused)
+
+    def purges(self) -> Iterator[Row]:
+        """Yield the unfinished purges. `jobs` gives the purged jobs the id 0."""
+        return ((queue, 0) for queue in self._purges)
 
     def limits(self) -> Iterator[Row]:
         """Yield the limits of queues, and those of jobs that have changed or have recent starts.
@@ -200,6 +206,7 @@ TABLES = (
     Table(Source.receipts, "jid, token, blocks_until, until", ("receipts",)),
     Table(Source.idempotency_keys, "key, until, record", ("idempotency",)),
     Table(Source.queues, "name, paused", ("queues",)),
+    Table(Source.purges, "queue, last_id", ("purges",)),
     Table(Source.limits, "name, rule, starts, until", ("limits", "starts")),
     Table(Source.schedules, "name, last, schedule", ("schedules",)),
     Table(
@@ -220,5 +227,5 @@ TABLES = (
         ("step_states", "step_definitions", "step_outputs", "step_ids"),
     ),
 )
-KEYSPACES = frozenset({FORMAT, "meta", "purges", *(name for table in TABLES for name in table.keyspaces)})
+KEYSPACES = frozenset({FORMAT, "meta", *(name for table in TABLES for name in table.keyspaces)})
 """The keyspaces that are moved. From `meta`, only the fencing token is needed."""
