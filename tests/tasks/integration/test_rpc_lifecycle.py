@@ -58,8 +58,10 @@ def test_killing_a_grpc_worker_requeues_its_job_and_increments_the_jobs_crash_co
         dying = connect(port)
         assert dying.work().job()["attempt"] == min(number + 1, 2)
         dying.process.kill()
-        status = eventually(lambda: (found := broker.get("/jobs/a"))["state"] == "ready" and found)
+        status = eventually(lambda: (found := broker.get("/jobs/a"))["state"] != "leased" and found)
         assert (status["crashes"], status["failure"]["errtype"]) == (number + 1, "WorkerLost")
+        assert number or status["state"] == "ready"
+        broker.post("/jobs/a/retry", None)  # Skip the delay that follows a repeated loss.
     broken = client.work()
     broken.job()
     broken.cancel()
