@@ -4,6 +4,7 @@ The producer's JSON is stored verbatim and forwarded with the broker's fields ap
 more precision than a double, therefore reach the worker unchanged.
 """
 
+import functools
 import hashlib
 from collections.abc import Iterable
 from typing import Annotated, Any, Literal
@@ -126,7 +127,7 @@ class Checkpoint(Struct, array_like=True, frozen=True):
         return {**fields, "result": Raw(self.result)} if self.result else fields
 
 
-class Job(Struct, array_like=True):
+class Job(Struct, array_like=True, gc=False):
     """A stored job. Times are Unix milliseconds.
 
     Fields are serialized by position, so new fields must come last and have defaults.
@@ -204,10 +205,9 @@ class Job(Struct, array_like=True):
         attempts = b"" if self.failure is None else b',"failure":' + to_json(self._failure_for_worker())
         if self.checkpoints:
             attempts += b',"checkpoints":' + to_json([checkpoint.to_wire() for checkpoint in self.checkpoints])
-        return b'{%b,"created_at":"%b","enqueued_at":"%b"%b,"custom":{%b%b%b"fencing_token":%d}}' % (
+        return b'{%b,%b%b,"custom":{%b%b%b"fencing_token":%d}}' % (
             self.members,
-            format_time(self.created).encode(),
-            format_time(self.enqueued).encode(),
+            _encode_times(self.created, self.enqueued),
             attempts,
             self.custom,
             b"," if self.custom else b"",
@@ -239,6 +239,11 @@ class Job(Struct, array_like=True):
         if failure.backtrace:
             fields["backtrace"] = failure.backtrace
         return fields
+
+
+@functools.lru_cache(maxsize=256)  # The jobs of one request share their times.
+def _encode_times(created: int, enqueued: int) -> bytes:
+    return f'"created_at":"{format_time(created)}","enqueued_at":"{format_time(enqueued)}"'.encode()
 
 
 class _WireJob(Struct, gc=False):

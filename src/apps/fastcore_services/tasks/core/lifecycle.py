@@ -174,7 +174,7 @@ class Lifecycle(ABC, Generic[S]):
         if stored.state == CANCELLED:  # A task that returns after it was cancelled may have skipped part of its work.
             self.release(stored)
         else:
-            self._drop(stored, "success", run_ms, bytes(report.result or b""))
+            self._drop(stored, "success", run_ms, bytes(report.result or b"") if job.linked else b"")
         return None
 
     def release(self, stored: S, seconds: float = 0, interrupted: bool = False) -> None:
@@ -339,7 +339,8 @@ class Lifecycle(ABC, Generic[S]):
     def _drop(self, stored: S, outcome: Outcome, run_ms: float | None = None, result: bytes = b"") -> None:
         """Delete a job, and record its end. For `run_ms`, see `Ending`. `result` is JSON, or empty."""
         job = stored.job
-        started, wid = (stored.claimed, stored.worker) if stored.is_leased and outcome != "expired" else (0, "")
+        has_run = run_ms is not None or (stored.is_leased and outcome != "expired")
+        started, wid = (stored.claimed, stored.worker) if has_run else (0, "")
         ending = Ending(trimmed(job), outcome, self.now, started, wid, run_ms, stored.id)
         self.endings.append(ending)
         self.delete(stored)

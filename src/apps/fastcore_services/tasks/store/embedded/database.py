@@ -63,7 +63,7 @@ RESTORED = b"restored"
 """Metadata key that marks a copy of a store whose original may since have issued more fencing tokens."""
 
 
-class Lease(Struct, array_like=True):
+class Lease(Struct, array_like=True, gc=False):
     """A worker's lease on a job. Times are Unix milliseconds."""
 
     jid: str

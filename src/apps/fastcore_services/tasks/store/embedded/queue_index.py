@@ -230,7 +230,7 @@ class QueueIndex:
             self.retries.discard(job.jid)
             self._retries_by_queue.discard(job.jid)
         key = ""
-        if (limit := job.limit) is not None:
+        if job.linked and (limit := job.limit) is not None:
             key, limit_state = limit.key, self.key_limits[limit.key]
             limited = limit_state.queues[job.queue]
             limited.admitted -= 1

@@ -177,10 +177,9 @@ class MemoryState:
 
     def job(self, jid: str) -> Job:
         """Load a job that must exist. Raises StoreUnavailableError if it is missing."""
-        job = self.find(jid)
-        if job is None:
+        if (packed := self.db.jobs.get(jid.encode())) is None:
             raise StoreUnavailableError(f"job {jid!r} is in the index but missing from the store")
-        return job
+        return decode_job(packed)
 
     def find(self, jid: str) -> Job | None:
         """Load a job from disk, or return None if it does not exist."""
@@ -235,7 +234,8 @@ class MemoryState:
         if (worker := self.workers.by_wid.get(lease.worker)) is not None:
             worker.jobs.discard(lease.jid)
             worker.cancelled.discard(lease.jid)
-        self.waiting.ended(lease.queue, lease.limit, now)
+        if lease.limit or self.waiting.queue_limits:
+            self.waiting.ended(lease.queue, lease.limit, now)
 
     def reserve_tokens(self, n: int) -> None:
         """Ensure that `n` more fencing tokens can be issued, by storing a higher upper bound on disk if needed.

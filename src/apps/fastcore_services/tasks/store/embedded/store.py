@@ -299,7 +299,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
                 memory.leased_jobs[lease.jid] = kept
             if worker is not ANONYMOUS:
                 worker.jobs.add(lease.jid)
-            self.counters.started(lease.queue, max(0, now - job.run_at))
+            self.counters.started(lease.queue, now - job.run_at if job.run_at < now else 0)
         return payloads, taken
 
     def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
@@ -319,7 +319,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         for outcome in report.outcomes():
             jid = outcome.jid
             stored = memory.load(jid, memory.leased_jobs.pop(jid, None) if isinstance(outcome, Done) else None)
-            if stored is not None and not txn.has_ended_lease(jid) and (error := txn.report(stored, worker, outcome)):
+            if stored is not None and jid not in txn.ended_leases and (error := txn.report(stored, worker, outcome)):
                 refused[jid] = error
         return refused
 

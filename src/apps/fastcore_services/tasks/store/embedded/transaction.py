@@ -48,7 +48,7 @@ class Transaction(Lifecycle[StoredJob]):
         self._removed: list[Job] = []
         """Jobs to remove from the index of waiting jobs."""
         self._dead_lettered: dict[str, Job] = {}
-        self._ended_leases: dict[str, Lease] = {}
+        self.ended_leases: dict[str, Lease] = {}
         self._groups: dict[str, Group] = {}
         self._unique_keys: dict[bytes, str] = {}
         self._results: dict[bytes, bytes] = {}
@@ -65,9 +65,6 @@ class Transaction(Lifecycle[StoredJob]):
 
     def load(self, jids: list[str]) -> dict[str, StoredJob]:
         return {jid: stored for jid in jids if (stored := self._memory.load(jid)) is not None}
-
-    def has_ended_lease(self, jid: str) -> bool:
-        return jid in self._ended_leases
 
     # --- enqueueing ---
 
@@ -176,19 +173,20 @@ class Transaction(Lifecycle[StoredJob]):
         self._dead += 1
 
     def delete(self, stored: StoredJob) -> None:
-        self._leave_state(stored)
-        self._batch.delete(stored.job.jid.encode(), keyspace=self._db.jobs)
+        self._batch.delete(self._leave_state(stored), keyspace=self._db.jobs)
 
-    def _leave_state(self, stored: StoredJob) -> None:
-        jid = stored.job.jid
-        if (lease := self._memory.leases.get(jid)) is not None:
-            self._batch.delete(jid.encode(), keyspace=self._db.leases)
-            self._ended_leases[jid] = lease
+    def _leave_state(self, stored: StoredJob) -> bytes:
+        """Take a job out of the leases, the dead set or the waiting jobs, and return its key."""
+        key = stored.job.jid.encode()
+        if (lease := self._memory.leases.get(stored.job.jid)) is not None:
+            self._batch.delete(key, keyspace=self._db.leases)
+            self.ended_leases[lease.jid] = lease
         elif stored.state == DEAD:
-            self._batch.delete(stored.run_at.to_bytes(8, "big") + jid.encode(), keyspace=self._db.dead)
+            self._batch.delete(stored.run_at.to_bytes(8, "big") + key, keyspace=self._db.dead)
             self._dead -= 1
         else:
             self._removed.append(stored.job)
+        return key
 
     def _mark_cancelled(self, stored: StoredJob) -> None:
         lease = self._memory.leases[stored.job.jid]
@@ -328,7 +326,7 @@ class Transaction(Lifecycle[StoredJob]):
             is_new = self._workflows is not None and any(run.plan for run in self._workflows.runs.values())
             # Changes to existing jobs may use the emergency disk space reserve. On a full disk, new jobs are then
             # rejected, but workers can still finish the stored ones.
-            memory.db.write(self._batch, urgent=not (self._pushed or is_new) or bool(self._ended_leases))
+            memory.db.write(self._batch, urgent=not (self._pushed or is_new) or bool(self.ended_leases))
         for lease in self._cancelled_leases:
             lease.cancelled = True
             if (worker := memory.workers.by_wid.get(lease.worker)) is not None:
@@ -343,7 +341,7 @@ class Transaction(Lifecycle[StoredJob]):
             if (limit := job.limit) is not None:
                 memory.waiting.reconcile(limit, job.jid not in self._requeued, now)
         # End leases last. A limit is forgotten when no job uses it, and requeued jobs would bring back older values.
-        for lease in self._ended_leases.values():
+        for lease in self.ended_leases.values():
             memory.remove_lease(lease, now)
         if self._ticked:
             memory.schedules.update(self._ticked)
