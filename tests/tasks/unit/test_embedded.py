@@ -15,7 +15,7 @@ from tests.support.contracts.task_store.harness import NOW, S, StoreHarness
 
 @pytest.fixture
 def disk() -> SimDisk:
-    return SimDisk(2)
+    return SimDisk(1)
 
 
 def open_harness(disk: SimDisk, dead_days: float = 180) -> StoreHarness:
@@ -114,7 +114,8 @@ def test_operations_whose_disk_write_fails_leave_the_stored_jobs_unchanged(disk:
     disk.faults()
     disk.crash()
     harness.start()
-    assert harness.counts() == {"ready": 1, "leased": 2}
+    # The first failed write may have reached the disk: an error means that the outcome is unknown.
+    assert set(harness.jids("ready")) - {"d"} == {"c"} and harness.counts()["leased"] == 2
     assert harness.fetch_jid() == "c"
 
 
