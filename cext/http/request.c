@@ -20,7 +20,7 @@ bool fc_http_can_keep_alive(const fc_http_req *req)
     const fc_http_conn *c = req->conn;
     /* Disable keep-alive for an admin connection that uses one of the few reserved file descriptors, so that those stay
      * available for health checks. */
-    bool reserved = c->server->borrows && !c->borrowed;
+    bool reserved = c->server->admin && !c->borrowed;
     return req->head.keep_alive && !c->close_after && !c->stream && !c->server->draining && !c->eof && !reserved &&
            may_skip(req);
 }

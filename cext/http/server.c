@@ -127,7 +127,7 @@ static bool return_borrowed(fc_fd_pool *pool)
  * *borrowed if the connection uses a file descriptor meant for ordinary clients. */
 static bool admit_admin(fc_http_server *server, bool *borrowed)
 {
-    *borrowed = server->borrows && server->stats.open < BORROW_MAX && fc_fd_is_free(server->loop, FC_FD_CLIENT);
+    *borrowed = server->stats.open < BORROW_MAX && fc_fd_is_free(server->loop, FC_FD_CLIENT);
     if (*borrowed || count_open(server, false) < fc_fd_share() || evict_one(server, false))
         return true;
     *borrowed = true;
@@ -245,7 +245,7 @@ int fc_http_server_listen(fc_http_server *server, int fd, const fc_http_listener
     }
     l->next = server->listeners;
     server->listeners = l;
-    if (server->borrows && !server->fd_pool.link) {
+    if (server->admin && !server->fd_pool.link) {
         server->fd_pool.close_one = return_borrowed;
         fc_fd_pool_add(server->loop, &server->fd_pool);
     }

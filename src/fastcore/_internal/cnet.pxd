@@ -187,7 +187,7 @@ cdef extern from "fc/net/http_server.h" nogil:
         fc_http_settings settings
         fc_http_stats stats
         char over_share_client[46]
-        bint draining, admin, borrows
+        bint draining, admin
         char proxy_protocol_error[128]
         int accept_errno
         void (*drained)(fc_http_server *server) noexcept

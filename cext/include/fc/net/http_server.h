@@ -130,11 +130,9 @@ struct fc_http_server {
     struct fc_http_listener *listeners;
     bool draining;
     /* Whether this is an admin server, as used for health checks. Such a server ignores connections_max, uses reserved
-     * file descriptors (fc/net/accept.h), and closes an idle or stalled connection if necessary to admit a new one. */
+     * file descriptors (fc/net/accept.h), and closes an idle or stalled connection if necessary to admit a new one.
+     * It may also use the descriptors of ordinary clients, and closes such connections when those are needed. */
     bool admin;
-    /* Whether an admin server may exceed its reserved file descriptors by using those of ordinary clients. It closes
-     * such connections when the descriptors are needed. */
-    bool borrows;
     fc_fd_pool fd_pool;
     /* The server is a proxy, so descriptors are reserved for upstream connections and fewer clients are accepted. */
     bool proxies;

@@ -117,7 +117,6 @@ class WSGIServer:
         tls: ServerContext | None = None,
         *,
         admin: bool = False,
-        borrow: bool = True,
         parse_proxy_header: Callable[[bytes, Any], Any] | None = None,
     ) -> None:
         """Accept connections on `sock`, which is made non-blocking and must stay open until `drain` or `stop`.
@@ -126,8 +125,6 @@ class WSGIServer:
             tls: A fastcore._internal.tls.ServerContext, if clients must use TLS.
             admin: Use file descriptors that are reserved for admin ports, so that health checks still connect when
                 ordinary clients have used up theirs.
-            borrow: With `admin`, also allow admin connections to use spare descriptors that are meant for ordinary
-                clients.
             parse_proxy_header: Called with a connection's first bytes and its peer's address. It returns None if they
                 are no PROXY header, or an object with the header's `length` and the `environ` keys that it sets. It
                 raises EOFError to wait for more bytes, and PermissionError or ValueError to reject the connection.

@@ -210,15 +210,13 @@ cdef class WSGIServer:
         s.out_low = out_low
         self.settings = s
 
-    def listen(self, sock, Context tls=None, *, bint admin=False, bint borrow=True, parse_proxy_header=None):
+    def listen(self, sock, Context tls=None, *, bint admin=False, parse_proxy_header=None):
         """Accept connections on `sock`, which is made non-blocking and must stay open until `drain` or `stop`.
 
         Args:
             tls: A fastcore._internal.tls.ServerContext, if clients must use TLS.
             admin: Use file descriptors that are reserved for admin ports, so that health checks still connect when
                 ordinary clients have used up theirs.
-            borrow: With `admin`, also allow admin connections to use spare descriptors that are meant for ordinary
-                clients.
             parse_proxy_header: Called with a connection's first bytes and its peer's address. It returns None if they
                 are no PROXY header, or an object with the header's `length` and the `environ` keys that it sets. It
                 raises EOFError to wait for more bytes, and PermissionError or ValueError to reject the connection.
@@ -245,7 +243,6 @@ cdef class WSGIServer:
         fc_http_server_init(&l.http, self.reactor.loop, &OPS, <void *>l, &self.settings)
         l.http.drained = on_drained
         l.http.admin = admin
-        l.http.borrows = admin and borrow
         l.http.stalled = on_stalled
         if self.is_proxy is not None:
             l.http.trusts = trusts
