@@ -25,6 +25,7 @@ from fastcore_client.client import Client
 from fastcore_client.handle import Handles
 
 SKIPPED = ("fastcore_client.django", "fastcore.tasks.django")  # Importing these requires Django settings.
+SKIPPED += ("fastcore_client.celery",)  # It follows Celery.
 SKIPPED += ("fastcore.worker.",)  # Applications do not import these modules.
 
 COPIERS = [copy.copy, copy.deepcopy] + [

@@ -17,7 +17,8 @@ from shop import reports, tasks
 from shop.models import Order
 from shop.reports import api
 
-from fastcore_client import JobFailedError
+from fastcore_client import JobFailedError, ReceivedJob
+from fastcore_client._internal.execution import execute
 from fastcore_client.client import Client
 from fastcore_client.django import api_tasks, app
 from fastcore_client.outcome import Failed
@@ -121,9 +122,8 @@ def test_invalid_calls_raise_at_enqueue() -> None:
 @pytest.mark.parametrize(("path", "is_signed"), [("shop.reports.not_a_task", True), ("shop.script.run", False)])
 def test_job_cannot_call_other_functions_or_import_modules(path: str, is_signed: bool) -> None:
     call = {"signed_path": api_tasks.sign(path if is_signed else "shop.reports.echo")}
-    handle = app.external_task(path, track=True, retry=0, custom={"django_task": call}).enqueue()
-    with pytest.raises(JobFailedError, match="unknown task"):
-        handle.get()
+    outcome = execute(app, ReceivedJob("a", path, [], custom={"django_task": call}))
+    assert isinstance(outcome, Failed) and "unknown task" in outcome.message
     assert "shop.script" not in sys.modules
 
 
