@@ -125,7 +125,7 @@ class StoreMachine(RuleBasedStateMachine):
         if not self._report(jid, wid, Report(failed=[Failed(jid, final=final)])):
             return
         job = self.jobs[jid]
-        job |= {"failures": job["failures"] + 1, "ran": self.now - job["claimed"]}
+        job |= {"failures": job["failures"] + 1, "ran": self.now - job["claimed"], "lost_at": -1}
         if job["retry"] == 0 or job.get("cancelled"):
             del self.jobs[jid]
         elif final or job["failures"] > job["retry"]:
@@ -160,6 +160,10 @@ class StoreMachine(RuleBasedStateMachine):
     def _lost(self, wid: str) -> None:
         for jid, job in list(self.jobs.items()):
             if job["state"] == "leased" and job["wid"] == wid:
+                if job.get("enqueued", 0) <= job.get("lost_at", -1) > self.now - 500:
+                    self._released(jid, 0)
+                    continue
+                job["lost_at"] = self.now
                 before, job["ran"] = job.get("ran", 0), self.now - job["claimed"]
                 job["crashes"] += job["crashes"] < 2 or job["ran"] <= before * 1.25 + 1000
                 if job.get("cancelled"):
@@ -224,7 +228,7 @@ class StoreMachine(RuleBasedStateMachine):
         else:
             if job["state"] == "dead":
                 job |= {"failures": 0, "crashes": 0}
-            job |= {"state": "waiting", "run_at": self.now}
+            job |= {"state": "waiting", "run_at": self.now, "enqueued": self.now}
 
     @invariant()
     def store_matches_model(self) -> None:

@@ -318,6 +318,7 @@ class Lifecycle(Contract):
         for number in range(3):
             victim = harness.connect(f"v{number}")
             assert harness.fetch_jid(worker=victim) == "poison"
+            harness.advance(1)
             harness.disconnect(victim)
         assert harness.counts() == {"dead": 1}
         [job] = harness.jobs("dead")

@@ -56,12 +56,20 @@ class Redelivery(Contract):
         harness.rng, delays = lambda: 0.5, []
         for number in range(4):
             harness.fetch_jid(worker=(victim := harness.connect(f"v{number}")))
+            harness.advance(1)
             harness.disconnect(victim)
             job = harness.store.job("a")
             assert job is not None
             delays.append((job.run_at - harness.now) / S)
             harness.advance(delays[-1])
         assert delays == [0, 15, 45, 135]
+
+    def test_processes_that_are_killed_together_count_one_loss(self, harness: StoreHarness) -> None:
+        harness.push("a")
+        for victim in [harness.connect(f"v{number}") for number in range(3)]:
+            harness.fetch_jid(worker=victim)
+            harness.disconnect(victim)
+        assert [job.crashes for job in harness.jobs("ready")] == [1]
 
     @pytest.mark.parametrize("healthy_seconds", [20, 3600])
     def test_only_the_job_that_kills_its_container_dies(self, harness: StoreHarness, healthy_seconds: int) -> None:

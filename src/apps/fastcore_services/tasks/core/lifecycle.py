@@ -42,6 +42,7 @@ WAITING: a PARKED job is set aside by its limit, and a TAKEN one has left its qu
 WORKER_LOST = "WorkerLost"
 LAST_LOSS_DELAY_SECONDS = 270
 """The longest delay before the last attempt of a job that keeps losing its worker. Each earlier one has a third."""
+SAME_LOSS_MS = 500
 
 Attempt = tuple[Job, Literal["done", "failed", "lost"], float | None]
 """A job, how an attempt to run it ended, and the run time in milliseconds if its worker reported the end."""
@@ -191,7 +192,10 @@ class Lifecycle(ABC, Generic[S]):
 
     def lose_worker(self, stored: S) -> None:
         """End the lease of a job whose worker has disconnected or timed out."""
-        if stored.state == TAKEN:
+        failure = stored.job.failure
+        lost_at = failure.at if failure is not None and failure.errtype == WORKER_LOST else -1
+        # When a worker with several processes is killed, the job of one can be sent to the next before that one ends.
+        if stored.state == TAKEN or stored.job.enqueued <= lost_at > self.now - SAME_LOSS_MS:
             self.release(stored)
             return
         self.attempts.append((stored.job, "lost", None))
