@@ -6,7 +6,7 @@ from typing import Any, Self
 
 from fastcore_client import workflow
 from fastcore_client.celery import serialization
-from fastcore_client.celery.app.message import Message, as_list, present
+from fastcore_client.celery.app.message import Message, as_list, enqueue_reusing_ids, present
 from fastcore_client.celery.local import get_current_app
 from fastcore_client.celery.result import GroupResult
 from fastcore_client.errors import TooLargeError
@@ -166,7 +166,7 @@ class _Composite(Signature):
         messages: list[Message] = []
         part, result = self.clone(args, kwargs, **options).compile(messages, None, False)
         if messages:
-            self._enqueue(part, result)
+            enqueue_reusing_ids(self.app, messages, lambda: self._enqueue(part, result))
         for message in messages:
             message.announce()
         return result
@@ -211,7 +211,10 @@ class chain(_Composite):
         steps = self._steps()
         for index, step in enumerate(steps):
             is_header = isinstance(step, group) and step is not steps[-1]
+            first = len(messages)
             part, parent = step.compile(messages, parent, is_awaited or is_header)
+            if index and type(steps[index - 1]) is Signature:  # A task ends its chain by clearing `request.chain`.
+                messages[first - 1].request["chain"] = [message.id for message in messages[first:]]
             if index and isinstance(steps[index - 1], group) and step.options.get("link_error"):
                 request = {"id": parent.id, "task": step.task, "errbacks": as_list(step.options["link_error"])}
                 report = self.app.sdk_task(CHORD_ERROR).options(queue=messages[-1].queue)

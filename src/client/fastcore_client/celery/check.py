@@ -144,6 +144,8 @@ def _check_options(node: ast.AST) -> Iterator[tuple[int, str]]:
         for keyword in node.keywords:
             if keyword.arg in KEYWORDS and function in ({"get"} if keyword.arg == "on_message" else _CALLS):
                 yield keyword.lineno, f"the option {keyword.arg} has no equivalent: {KEYWORDS[keyword.arg]}"
+            elif keyword.arg in ("queue", "priority", "time_limit", "soft_time_limit") and function == "retry":
+                yield keyword.lineno, f"a retry cannot change its {keyword.arg}: send a new task with apply_async"
             elif keyword.arg == "serializer" and function in _CALLS and _is_pickle(keyword.value):
                 yield keyword.lineno, PICKLE
         # The numbers of arguments tell these from the methods of files and process pools.

@@ -106,7 +106,9 @@ class EagerMode(LocalBroker):
                 status = self._status(update["jid"])
                 status.percent, status.desc = update["percent"], update["desc"]
             case ["CHECKPOINT", text]:
-                self._by_id[from_json(text)["jid"]].job.checkpoints.append(from_json(text, type=Checkpoint))
+                if self._status(jid := from_json(text)["jid"]).state != "working":
+                    raise RejectedError.from_reply(f"STALE job {jid} is not running")
+                self._by_id[jid].job.checkpoints.append(from_json(text, type=Checkpoint))
             case ["WORKFLOW", "GET", text]:
                 return (workflow := self._workflow(from_json(text)["id"])) and workflow.describe_steps()
             case ["WORKFLOW", "CANCEL", id]:

@@ -1,6 +1,7 @@
 """What the adapter does that cannot be compared with Celery. tests/tasks/integration/celery compares the rest."""
 
 import dataclasses
+import pickle
 import subprocess
 import sys
 import time
@@ -176,3 +177,26 @@ def test_worker_finds_the_application_like_celery(target: str, tmp_path: Path) -
     (tmp_path / "found/celery.py").write_text("from fastcore_client.celery import Celery\nqueue = Celery('mine')")
     program = f"from fastcore_client import App; app = App.load({target!r}); print(app.name, *app.queues)"
     assert subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True) == "mine celery\n"
+
+
+def test_tasks_signatures_and_results_can_be_pickled(app: Celery) -> None:
+    task = declare(app)
+    values = [task, task.s(1), task.s(1) | task.s(), group(task.s(1)), app.AsyncResult("id")]
+    assert pickle.loads(pickle.dumps(values)) == values  # noqa: S301
+
+
+def test_every_scheme_of_the_sdk_is_a_broker_url(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FASTCORE_TASKS_URL", "tcp://127.0.0.1:1")
+    [address] = Celery(broker="tcp+tls://queue:7419", set_as_current=False).sdk.broker.addresses
+    assert address.host == "queue" and address.tls is not None
+
+
+def test_retries_with_changing_arguments_are_not_limited_like_checkpoints(app: Celery) -> None:
+    def page(self: Any, text: str, number: int) -> int:
+        if number < 30:
+            raise self.retry((text, number + 1), countdown=0)
+        return number
+
+    task = declare(app, page, bind=True, max_retries=None)
+    with Broker(app.load_for_worker()):
+        assert task.delay("x" * 200_000, 0).get() == 30

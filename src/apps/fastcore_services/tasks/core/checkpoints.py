@@ -9,18 +9,17 @@ BYTES_MAX = 4 << 20
 
 
 def add_checkpoint(stored: StoredJob | None, token: int, checkpoint: Checkpoint) -> Job:
-    """Return the job with `checkpoint` added, unless it has one of that name, because the request was resent.
+    """Return the job with `checkpoint`, which replaces any of the same name.
 
     Raises:
-        RejectedError: The lease with the fencing `token` has ended, or the checkpoints would be too large.
+        RejectedError: The job is not leased under `token`, of which 0 means any, or its checkpoints would be too large.
     """
-    if stored is None or not stored.is_leased or stored.token != token:
+    if stored is None or not stored.is_leased or token not in (0, stored.token):
         raise RejectedError(
             "STALE", f"the result of step {checkpoint.name!r} was not stored: the job's lease has ended"
         )
     job = stored.job
-    if all(each.name != checkpoint.name for each in job.checkpoints):
-        job.checkpoints += (checkpoint,)
+    job.checkpoints = (*(each for each in job.checkpoints if each.name != checkpoint.name), checkpoint)
     if (size := sum(len(each.name) + len(each.result) for each in job.checkpoints)) > BYTES_MAX:
         raise RejectedError(
             "TOOLARGE",

@@ -62,9 +62,9 @@ class Step(Struct):
     """The payload of the CHECKPOINT command, with which a job stores the result of a step."""
 
     jid: str
-    token: int
     name: Name
     result: Raw
+    token: int = 0
 
 
 class Scale(Struct):

@@ -7,8 +7,10 @@ import pkgutil
 import threading
 from collections.abc import Callable, Iterable
 from typing import Any, NoReturn
+from zoneinfo import ZoneInfo
 
 import fastcore_client
+from fastcore_client._internal.address import SCHEMES
 from fastcore_client.celery import canvas, exceptions, result, signals
 from fastcore_client.celery.app import worker
 from fastcore_client.celery.app.control import Connection, Control
@@ -18,8 +20,6 @@ from fastcore_client.celery.app.task import Task
 from fastcore_client.celery.local import Proxy, current_apps, get_current_app
 from fastcore_client.commands import TransportAdapter
 from fastcore_client.testing import EagerMode
-
-SCHEMES = ("tcp://", "tls://", "unix://")
 
 
 class Declaration:
@@ -103,6 +103,9 @@ class Celery:
     def __deepcopy__(self, _: object) -> "Celery":
         return self  # Signatures refer to their application, and projects copy them.
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return get_current_app, ()
+
     def set_current(self) -> None:
         """Make this the application of `current_app` and of shared tasks."""
         current_apps[:] = [self]
@@ -122,6 +125,10 @@ class Celery:
         if variable_name in os.environ or not silent:
             self.config_from_object(os.environ[variable_name])
 
+    @property
+    def timezone(self) -> ZoneInfo:
+        return ZoneInfo(str(self.conf.timezone or "UTC"))
+
     def _announce_configuration(self) -> None:
         self.on_configure.send(self)
         self.on_after_configure.send(self, source=self.conf)
@@ -135,7 +142,7 @@ class Celery:
             sdk = worker.CeleryApp(self, None)
             sdk.broker = TransportAdapter(EagerMode(sdk, False, False))
             return sdk
-        if not all(url.startswith(SCHEMES) for url in urls):
+        if not all(url.partition(":")[0] in SCHEMES for url in urls):
             if not os.environ.get("FASTCORE_TASKS_URL"):
                 raise exceptions.ImproperlyConfigured(
                     f"broker_url must be that of a fastcore broker, such as tcp://127.0.0.1:7419, not "

@@ -3,9 +3,11 @@
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from fastcore_client._internal.operation import run
+from fastcore_client._internal.values import to_json
 from fastcore_client.celery import signals
-from fastcore_client.celery.app.trace import read_request
+from fastcore_client.celery.app.trace import REVOKED, read_request
 from fastcore_client.commands import from_json
+from fastcore_client.errors import RejectedError
 
 if TYPE_CHECKING:
     from fastcore_client.celery.app.base import Celery
@@ -18,19 +20,30 @@ class Control:
     def revoke(self, task_id: Any, destination: Any = None, terminate: bool = False, **_: Any) -> None:
         """Cancel the waiting tasks with this id or these ids. With `terminate`, also interrupt running ones.
 
-        The signal `task_revoked` is sent in this process, because no worker receives a cancelled job.
+        Without it, a running task continues, but is not retried. The signal `task_revoked` is sent in this process for
+        a job that no worker will receive.
         """
         if self.app.conf.task_always_eager:
             return
         sdk = self.app.sdk
         for jid in map(str, task_id if isinstance(task_id, list | tuple | set) else [task_id]):
             job = run(sdk.broker.job_op(jid)) if signals.task_revoked.receivers else None
-            if not terminate and sdk.broker.track(jid).state == "working":
+            if not terminate and self._mark_if_running(jid):
                 continue
             if (outcome := sdk.broker.cancel(jid)[jid]) != "unknown" and job is not None:
                 request = read_request(job, *self.app.sdk_task(job.jobtype).signature.decode(job, False))
                 facts = {"terminated": outcome == "told", "signum": None, "expired": False}
                 signals.task_revoked.send(self.app.find_task(job.jobtype), request=request, **facts)
+
+    def _mark_if_running(self, jid: str) -> bool:
+        """Make the next attempt of a job that a worker holds cancel itself. Return False if no worker holds it."""
+        try:
+            self.app.sdk.broker.call("CHECKPOINT", to_json({"jid": jid, "name": REVOKED, "result": True}))
+        except RejectedError as error:
+            if error.code != "STALE":
+                raise
+            return False
+        return True
 
     def terminate(self, task_id: Any, **_: Any) -> None:
         self.revoke(task_id, terminate=True)

@@ -4,7 +4,7 @@ import contextlib
 import inspect
 import math
 import typing
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +15,7 @@ from fastcore_client.celery.app.settings import find_route
 from fastcore_client.celery.local import current_task
 from fastcore_client.celery.result import AsyncResult, IgnoredResult
 from fastcore_client.celery.utils.time import to_datetime
+from fastcore_client.context import running
 from fastcore_client.errors import IdInUseError
 from fastcore_client.job import new_jid
 from fastcore_client.options import INTEGER_RANGES
@@ -58,6 +59,17 @@ def register_annotations(task: Any) -> None:
         task.app.sdk.types.add_annotations(typing.get_type_hints(inspect.unwrap(task.run)).values())
 
 
+def enqueue_reusing_ids(app: "Celery", messages: "Iterable[Message]", enqueue: Callable[[], object]) -> None:
+    """Call `enqueue`. Celery lets a project use the id of a failed task again, so discard such tasks if necessary."""
+    try:
+        enqueue()
+    except IdInUseError:
+        jids = [message.id for message in messages if "task_id" in message.options]
+        if jids:
+            app.sdk.broker.call("MUTATE", to_json({"cmd": "discard", "target": "dead", "filter": {"jids": jids}}))
+        enqueue()
+
+
 class Message:
     """One call of a task, with its routes and defaults applied. Raises EncodeError, ValueError or TypeError."""
 
@@ -73,6 +85,8 @@ class Message:
         queue = options.get("queue") or app.conf.task_default_queue
         self.queue = getattr(queue, "name", queue)
         self.id = str(options.get("task_id") or new_jid())
+        if (context := running()) is not None and context.id == self.id:  # The running job still has its id.
+            self.id = new_jid()
         self.start = to_datetime(start) if (start := options.get("countdown") or options.get("eta")) else None
         self.result = (IgnoredResult if options.get("ignore_result") else AsyncResult)(self.id, app=app)
         parent = current_task.request if current_task else {}
@@ -88,13 +102,7 @@ class Message:
     def send(self) -> None:
         """Enqueue the call on its own."""
         draft = self.publish()
-        try:
-            draft.enqueue(at=self.start)
-        except IdInUseError:
-            # Celery lets a project use the id of a task that has failed again.
-            request = {"cmd": "discard", "target": "dead", "filter": {"jids": [self.id]}}
-            self._app.sdk.broker.call("MUTATE", to_json(request))
-            draft.enqueue(at=self.start)
+        enqueue_reusing_ids(self._app, [self], lambda: draft.enqueue(at=self.start))
         self.announce()
 
     def publish(self, **attributes: Any) -> Draft[Any]:
@@ -133,9 +141,10 @@ class Message:
             "priority": options.get("priority"),
             **request,
         }
-        custom = {MEMBER: serialization.encode(present(request), f"{self._name}: a header or a callback")}
-        if hard and soft:
-            custom["cleanup_for"] = max(1, math.ceil(hard - soft))
+        self.request = serialization.encode(present(request), f"{self._name}: a header or a callback")
+        custom = {MEMBER: self.request}
+        if hard:
+            custom["cleanup_for"] = max(1, math.ceil(hard - (soft or hard)))
         task = self._app.sdk_task(self._name).options(
             queue=self.queue,
             priority=self._priority(),

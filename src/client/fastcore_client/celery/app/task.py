@@ -1,6 +1,8 @@
 """The base class of tasks, and the request that a running task sees."""
 
 import functools
+import logging
+import operator
 from collections.abc import Mapping
 from typing import Any
 
@@ -8,13 +10,16 @@ from fastcore_client._internal.annotations import signature_of
 from fastcore_client._internal.values import to_json
 from fastcore_client.celery import canvas, exceptions, serialization
 from fastcore_client.celery.app import trace
-from fastcore_client.celery.app.message import as_list, encode_call
+from fastcore_client.celery.app.message import as_list, encode_call, present
 from fastcore_client.celery.app.trace import Context as Context
 from fastcore_client.celery.local import calls, current_app
 from fastcore_client.celery.result import AsyncResult, EagerResult
 from fastcore_client.celery.utils.time import get_exponential_backoff_interval
 from fastcore_client.job import new_jid
 
+log = logging.getLogger("fastcore.tasks.worker")
+
+STATE_CHARACTERS_MAX = 65_536
 _SETTINGS = {
     "acks_late": "task_acks_late",
     "ignore_result": "task_ignore_result",
@@ -55,6 +60,9 @@ class Task:
     def __repr__(self) -> str:
         return f"<@task: {self.name}>"
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return operator.methodcaller("find_task", self.name), (self.app,)
+
     def bind(self, app: Any) -> None:
         """Apply the settings of the application that registers the task. Raises ImproperlyConfigured."""
         if getattr(self, "pydantic", False):
@@ -78,6 +86,8 @@ class Task:
         raise NotImplementedError("a task class must define the method run")
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        if self.request.attempt.pop("is_starting", False):  # The attempt must see the changes to its request.
+            return self.run(*args, **kwargs)
         self.push_request(args=args, kwargs=kwargs)
         try:
             return self.run(*args, **kwargs)
@@ -118,9 +128,12 @@ class Task:
         eta: Any = None,
         countdown: float | None = None,
         max_retries: int | None = None,
+        headers: Any = None,
         **_: Any,
     ) -> exceptions.Retry:
         """Run the task again when this attempt has ended, with other arguments if given. Raises Retry if `throw`.
+
+        If an attempt asks for several retries, the last keeps its id, and the others become new tasks.
 
         Raises `exc`, or else MaxRetriesExceededError, if no retry is left. In a direct call, it always raises `exc`.
         """
@@ -130,14 +143,23 @@ class Task:
         if limit is not None and request.retries >= limit:
             raise exc or self.MaxRetriesExceededError(f"{self.name}[{request.id}] has used its {limit} retries")
         retry = exceptions.Retry(exc=exc, when=eta or (self.default_retry_delay if countdown is None else countdown))
-        changes = {name: value for name, value in (("args", args), ("kwargs", kwargs)) if value is not None}
-        request.attempt.update(retry=retry, changes=serialization.encode(changes, f"{self.name}: a retry's argument"))
+        changes = present({"args": args, "kwargs": kwargs, "headers": headers})
+        call = trace.describe_call(self, Context(vars(request) | changes, retries=request.retries + 1))
+        if "retry" in request.attempt:
+            send = self.apply if request.is_eager else self.apply_async
+            options = {"link": request.callbacks, "link_error": request.errbacks, "eta": request.attempt["retry"].when}
+            send(
+                **serialization.decode(request.attempt["next_call"]),
+                queue=(request.get("delivery_info") or {}).get("routing_key"),
+                **options,
+            )
+        request.attempt.update(retry=retry, next_call=call)
         if throw:
             raise retry
         return retry
 
     def update_state(self, task_id: str | None = None, state: str | None = None, meta: Any = None, **_: Any) -> None:
-        """Set the `state` and `info` of a running task's result. `meta` may have up to 64 KB of JSON."""
+        """Set the `state` and `info` of a running task's result. A `meta` of more than 64 KB of JSON is left out."""
         request = self.request
         if isinstance(meta, BaseException):
             meta = repr(meta)
@@ -145,7 +167,10 @@ class Task:
         if task_id in (None, request.id):
             request.attempt["state"] = encoded
         if (task_id := task_id or request.id) and not request.is_eager and self.app.conf.result_backend:
-            self.app.sdk.broker.progress(str(task_id), 0, to_json(encoded).decode())
+            if len(text := to_json(encoded).decode()) > STATE_CHARACTERS_MAX:
+                log.warning("%s %s: the state's meta is too large, and is left out", self.name, task_id)
+                text = to_json([state, None]).decode()
+            self.app.sdk.broker.progress(str(task_id), 0, text)
 
     def before_start(self, task_id: str, args: Any, kwargs: Any) -> None:
         """Override this to act before each attempt. An exception fails the task."""
@@ -241,8 +266,7 @@ class Task:
             state, value, einfo = trace.trace(self, request, propagates)
             if "retry" not in request.attempt:
                 return EagerResult(task_id, value, state, einfo and einfo.traceback)
-            changes = serialization.decode(request.attempt["changes"])
-            request = trace.new_request(vars(request) | changes, retries=request.retries + 1)
+            request = trace.new_request(vars(request) | serialization.decode(request.attempt["next_call"]))
 
     def signature(self, args: Any = None, *others: Any, **options: Any) -> canvas.Signature:
         """Describe a call without sending it. The arguments are those of `Signature` after `task`."""

@@ -12,8 +12,11 @@ from zoneinfo import ZoneInfo
 import fastcore_client
 from fastcore_client._internal import deploys
 from fastcore_client._internal.annotations import signature_of
+from fastcore_client._internal.checkpoints import Steps
+from fastcore_client._internal.operation import run
 from fastcore_client.celery import canvas, exceptions, serialization, signals, states
-from fastcore_client.celery.app.message import MEMBER
+from fastcore_client.celery.app.message import MEMBER, encode_call
+from fastcore_client.celery.local import calls
 from fastcore_client.celery.result import CUSTOM_STATE
 from fastcore_client.celery.utils.time import to_datetime
 
@@ -22,7 +25,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("fastcore.tasks.worker")
 
-_RETRY_STEP = "arguments of retry "  # A job's own arguments cannot change, so new ones are stored as checkpoints.
+NEXT_CALL, REVOKED = "call of the next retry", "revoked"
+"""The names of checkpoints. A stored job cannot change, so these hold what a new Celery message would."""
 
 
 class Context:
@@ -78,33 +82,64 @@ def read_request(job: fastcore_client.ReceivedJob, args: Sequence[Any], kwargs: 
     )
 
 
-def run_job(task: "Task", /, *args: Any, **kwargs: Any) -> Any:
+def describe_call(task: "Task", request: Any) -> dict[str, Any]:
+    """Return a copy of the parts of a request that a retry can change, in the form for `serialization.decode`."""
+    args, kwargs = list(request.args), dict(request.kwargs)
+    if not serialization.keeps_types(task.serializer):
+        args, kwargs = encode_call(task, task.name, args, kwargs)
+    headers = serialization.encode(request.headers, f"{task.name}: a header")
+    return {"args": args, "kwargs": kwargs, "headers": headers, "retries": request.retries}
+
+
+def _load_request(app: fastcore_client.App, job: fastcore_client.ReceivedJob) -> Any:
+    """Return a new request for this attempt of a job, with the changes of its last retry."""
+    request = read_request(job, *app.tasks[job.jobtype].signature.decode(job, False))
+    if any(checkpoint.name == NEXT_CALL for checkpoint in job.checkpoints):
+        call = serialization.decode(Steps(app, job).result(NEXT_CALL))
+        request.update((call["headers"] or {}) | call, retries=call["retries"] + job.failures)
+    return request
+
+
+def _save_next_call(task: "Task", job: fastcore_client.ReceivedJob, call: dict[str, Any], delay: float) -> None:
+    sdk = task.app.sdk
+    if call | {"retries": call["retries"] - 1} != describe_call(task, _load_request(sdk, job)):
+        try:
+            run(Steps(sdk, job).save_op(NEXT_CALL, call | {"retries": call["retries"] - job.failures - 1}))
+        except fastcore_client.TasksError as error:  # The attempt is repeated when the broker is back.
+            raise fastcore_client.Snooze(delay) from error
+
+
+def run_job(task: "Task", /, *_: Any, **__: Any) -> Any:
     """Run the SDK's current job. Return its result, or raise the exception that gives it the task's outcome."""
     context = fastcore_client.current()
-    job, request = context.job, read_request(context.job, args, kwargs)
+    job, request = context.job, _load_request(task.app.sdk, context.job)
     if _is_other_weekday(job):
+        return None
+    if any(checkpoint.name == REVOKED for checkpoint in job.checkpoints):
+        task.app.sdk.broker.cancel(job.jid)
+        signals.task_revoked.send(task, request=request, terminated=False, signum=None, expired=False)
         return None
     # The broker can delay only a whole workflow, not one of its steps or a run of a schedule.
     if (delay := serialization.decode(job.custom.get(MEMBER, {}).get("delay"))) and not job.failures:
         request.eta = context.step("eta", lambda: to_datetime(delay).isoformat())
         if (wait := _seconds_until(request.eta)) > 0:
             raise fastcore_client.Snooze(wait)
-    for checkpoint in job.checkpoints:
-        if checkpoint.name.startswith(_RETRY_STEP) and int(checkpoint.name.removeprefix(_RETRY_STEP)) <= job.failures:
-            request.update(serialization.decode(context.step(checkpoint.name, dict)))
     try:
         task.check_arguments(request.args, request.kwargs)
     except TypeError as error:
+        request.attempt["is_misfit"] = True
         if type(task).__call__.__module__.startswith("fastcore_client."):  # Another may change the arguments.
             deploys.postpone(task.app.sdk, job, error)
     # The broker retries a job whose process was killed at its time limit, so that its failure is handled here.
     was_killed = job.failure is not None and job.failure.errtype in serialization.TIME_LIMITS
-    state, value, _ = trace(task, request, False, was_killed)
+    later_steps = list(request.chain or ())
+    state, value, _einfo = trace(task, request, False, was_killed)
     if (retry := request.attempt.get("retry")) is not None:
-        if changes := request.attempt["changes"]:
-            context.step(f"{_RETRY_STEP}{job.failures + 1}", lambda: changes)
+        _save_next_call(task, job, request.attempt["next_call"], _seconds_until(retry.when))
         serialization.attach_arguments(retry.exc or retry, None)
         raise fastcore_client.Retry(in_=_seconds_until(retry.when)) from retry.exc or retry
+    if later_steps and not request.chain:
+        task.app.sdk.broker.cancel(*later_steps)
     if state == states.SUCCESS:
         return request.attempt["result"]
     if state == states.REJECTED and value.requeue and task.acks_late:
@@ -137,7 +172,7 @@ def trace(task: "Task", request: Any, propagates: bool, was_killed: bool = False
     """
     call = {"task_id": request.id, "task": task, "args": request.args, "kwargs": request.kwargs}
     state = value = einfo = None
-    task.push_request(vars(request))
+    calls.set((*calls.get(), (task, request)))
     try:
         signals.task_prerun.send(task, **call)
         try:
@@ -149,7 +184,7 @@ def trace(task: "Task", request: Any, propagates: bool, was_killed: bool = False
         except exceptions.Reject as error:
             state, value = states.REJECTED, error
         except Exception as error:
-            if propagates:
+            if propagates or isinstance(error, fastcore_client.Snooze):
                 raise
             state = states.RETRY if isinstance(error, exceptions.Retry) else states.FAILURE
             value, einfo = error, ExceptionInfo(error)
@@ -170,14 +205,22 @@ def _call(task: "Task", request: Any) -> Any:
     """Call the task, serialize its result, and send its callbacks."""
     if task.track_started:
         task.update_state(state=states.STARTED, meta={"hostname": request.hostname})
+    hard, soft = request.timelimit or (None, None)
+    started = time.monotonic()
     try:
         task.before_start(request.id, request.args, request.kwargs)
+        request.attempt["is_starting"] = True
         value = task(*request.args, **request.kwargs)
     except exceptions.SoftTimeLimitExceeded as error:
-        hard, soft = request.timelimit or (None, None)
         if hard and not soft:
             raise exceptions.TimeLimitExceeded(hard) from error
         raise
+    except TypeError as error:
+        if request.attempt.get("is_misfit"):
+            deploys.postpone(task.app.sdk, fastcore_client.current().job, error)
+        raise
+    if hard and not soft and time.monotonic() - started >= hard:  # The task has caught what Celery makes a kill.
+        raise exceptions.TimeLimitExceeded(hard)
     if not request.is_eager:
         request.attempt["result"] = _encode_result(task, value)
     for callback in request.callbacks or ():

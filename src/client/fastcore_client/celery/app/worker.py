@@ -88,7 +88,7 @@ def _declare_schedule(app: "Celery", name: str, entry: Mapping[str, Any]) -> Non
     when, request = entry["schedule"], {}
     timing: dict[str, Any]
     if isinstance(when, schedules.crontab) and not hasattr(when, "is_due"):
-        (cron, weekdays), zone = when.to_cron(), str(app.conf.timezone or "UTC")
+        (cron, weekdays), zone = when.to_cron(), app.timezone.key
         timing, request = {"cron": cron, "tz": zone}, {"weekdays": weekdays, "timezone": zone}
     elif type(when) is schedules.schedule or isinstance(when, int | float | timedelta):
         interval = when if isinstance(when, schedules.schedule) else schedules.schedule(when)

@@ -143,6 +143,25 @@ def scenario_retries_with_other_arguments():
     return [get(tasks.count_down.delay(2)), get(tasks.count_down.delay(4))["raised"]]
 
 
+def scenario_retries_take_over_changes_to_the_request():
+    return get(tasks.resume.delay([1, 2, 3, 4]))
+
+
+def scenario_attempt_sends_several_tasks_with_its_id():
+    tasks.retry_each.delay([1, 2, 3]), tasks.send_again.delay(2)
+    journal.until(lambda: len(journal.read("retry_each")) == len(journal.read("send_again")) == 3)
+    return [sorted(journal.read(name)) for name in ("retry_each", "send_again")]
+
+
+def scenario_task_ends_its_chain():
+    first = (tasks.end_chain.s() | tasks.note.si("ended chain", "ran"))().parent
+    return [get(first), first.state, get((add.s(1, 1) | add.s(1))()), journal.read("ended chain")]
+
+
+def scenario_large_state():
+    return get(tasks.large_state.delay())
+
+
 def scenario_states():
     held, started = tasks.hold.delay("states"), tasks.hold_started.delay("states")
     journal.until(lambda: held.state == "PROGRESS" and started.state == "STARTED")
@@ -155,7 +174,10 @@ def scenario_states():
 def scenario_id_of_a_failed_task_is_used_again():
     get(tasks.fail.apply_async(task_id="reused"))
     add.apply_async((1, 2), task_id="reused")
-    return journal.until(lambda: AsyncResult("reused").successful()) and AsyncResult("reused").result
+    get(tasks.fail.apply_async(task_id="reused step"))
+    ids = "reused", (add.s(1, 1).set(task_id="reused step") | add.s(1))().id
+    journal.until(lambda: all(AsyncResult(id).successful() for id in ids))
+    return [AsyncResult(id).result for id in ids]
 
 
 def scenario_canvas():
@@ -271,6 +293,22 @@ def slow_scenario_time_limits():
     handled, unhandled, killed = tasks.overrun.delay(True), tasks.overrun.delay(False), tasks.stubborn.delay()
     error = unhandled.get(SECONDS, propagate=False)
     return [get(handled), isinstance(error, SoftTimeLimitExceeded), get(killed)["raised"], journal.read("stubborn")]
+
+
+def slow_scenario_time_limit_cannot_be_swallowed():
+    return get(tasks.swallow_time_limit.delay())["raised"]
+
+
+def slow_scenario_revoke_ends_retries_and_delayed_members():
+    retrying = tasks.retry_when_told.delay("retrying")
+    journal.wait("retrying", "ran")
+    retrying.revoke()
+    members = group(tasks.note.s("delayed member", "ran") for _ in range(20)).apply_async(countdown=3)
+    members.revoke()
+    journal.until(lambda: all(member.state == "REVOKED" for member in members))
+    Path("retrying").touch()
+    journal.until(lambda: retrying.state == "REVOKED")
+    return [journal.read("retrying"), journal.read("delayed member")]
 
 
 def slow_scenario_revoke():

@@ -49,6 +49,8 @@ class Move(Struct, omit_defaults=True):
     run_at: int | None = None
     failed: bool | None = None
     job: bytes | None = None
+    size: int | None = None
+    """The expected `JobRow.size`."""
 
 
 class Push(Struct, omit_defaults=True):

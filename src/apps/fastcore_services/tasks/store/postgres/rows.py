@@ -18,6 +18,8 @@ class JobRow(StoredJob, gc=False):
     """A row of `fastcore.jobs`."""
 
     lane: int = 0
+    size: int | None = None
+    """The bytes of the stored job. It changes when a checkpoint is added."""
 
     @property
     def reserved_until(self) -> int:
@@ -35,7 +37,7 @@ def decode_job(packed: bytes, run_at: int) -> Job:
 def decode_row(row: Row) -> JobRow:
     """Decode a result row that has the columns in COLUMNS."""
     _, state, token, worker, lane, run_at, id, packed, claimed = row
-    return JobRow(decode_job(packed, run_at), state, run_at, token, worker or "", claimed or 0, id, lane)
+    return JobRow(decode_job(packed, run_at), state, run_at, token, worker or "", claimed or 0, id, lane, len(packed))
 
 
 def encode_status(status: Track, details: bytes) -> str:

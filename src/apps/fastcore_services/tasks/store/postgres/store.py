@@ -44,7 +44,7 @@ from fastcore_services.tasks.store.postgres.maintenance import Maintenance
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.migrations import migrate
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
-from fastcore_services.tasks.store.postgres.rows import COLUMNS, JobRow, decode_row, encode_job, storable
+from fastcore_services.tasks.store.postgres.rows import JobRow, encode_job, storable
 from fastcore_services.tasks.store.postgres.schedules import Schedules
 from fastcore_services.tasks.store.postgres.sessions import check_accepted
 from fastcore_services.tasks.store.postgres.wakeups import Notification, Wakeups
@@ -479,13 +479,15 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
 
     def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> None:
         self._claims.recent.pop(jid, None)
-        while True:  # Concurrent steps of one job must not overwrite each other.
-            rows = self._db.run(f"SELECT {COLUMNS} FROM fastcore.jobs WHERE jid = %s", (storable(jid),))  # noqa: S608
-            job = add_checkpoint(decode_row(rows[0]) if rows else None, token, checkpoint)
+        while True:
+            row = self._lookup.one(jid)
+            job = add_checkpoint(row, token, checkpoint)
+            assert row is not None
+            # The condition on the size keeps concurrent steps of one job from overwriting each other.
             if self._db.run(
                 "UPDATE fastcore.jobs SET job = %s"
-                " WHERE jid = %s AND token = %s AND state IN ('l', 'c') AND job = %s RETURNING jid",
-                (encode_job(job), jid, token, rows[0][COLUMNS.split(", ").index("job")]),
+                " WHERE jid = %s AND token = %s AND state IN ('l', 'c') AND octet_length(job) = %s RETURNING jid",
+                (encode_job(job), jid, row.token, row.size),
             ):
                 return
 

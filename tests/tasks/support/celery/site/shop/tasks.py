@@ -1,3 +1,4 @@
+import contextlib
 import functools
 import time
 from pathlib import Path
@@ -250,3 +251,52 @@ class Multiply(Task):
 
 
 multiply = current_app.register_task(Multiply())
+
+
+@shared_task(bind=True)
+def retry_each(self, items):
+    if self.request.retries:
+        record("retry_each", *items)
+    for item in () if self.request.retries else items:
+        self.retry([[item]], countdown=0, throw=False)
+
+
+@shared_task(bind=True, max_retries=1)
+def resume(self, todo, done=()):
+    """Change the request in every way that a retry takes over."""
+    self.request.kwargs["done"] = done = [*done, [todo.pop(0), self.request.retries, self.request.get("page")]]
+    if todo:
+        self.request.retries = 0
+        raise self.retry(countdown=0, headers={"page": len(todo)})
+    return done
+
+
+@shared_task(bind=True)
+def send_again(self, count):
+    record("send_again", count)
+    if count:
+        self.apply_async((count - 1,), task_id=self.request.id)
+
+
+@shared_task(bind=True)
+def end_chain(self):
+    self.request.chain = None
+
+
+@shared_task(bind=True)
+def large_state(self):
+    self.update_state(state="PROGRESS", meta="x" * 100_000)
+
+
+@shared_task(time_limit=1)
+def swallow_time_limit():
+    for _ in range(3):
+        with contextlib.suppress(Exception):
+            time.sleep(0.6)
+
+
+@shared_task(bind=True)
+def retry_when_told(self, name):
+    record(name, "ran")
+    until(Path(name).exists)
+    raise self.retry(countdown=0)

@@ -12,7 +12,7 @@ CREATE OR REPLACE FUNCTION fastcore.change(
     inbox_snapshot json DEFAULT NULL, -- a snapshot whose visible inbox rows have all been imported
     results json DEFAULT NULL,        -- bid, member, result
     ends json DEFAULT NULL,           -- jid, expected, token, id: deletes jobs
-    moves json DEFAULT NULL,          -- jid, expected, token, state, run_at, failed, job: updates jobs (unless null)
+    moves json DEFAULT NULL,          -- jid, expected, token, state, run_at, failed, job, size: updates jobs
     released_keys json DEFAULT NULL,  -- key, jid: releases unique keys
     counts json DEFAULT NULL,         -- bid, ended, done: increments batch counters
     rules json DEFAULT NULL,          -- name, rule: defines limits
@@ -125,7 +125,8 @@ BEGIN
     END IF;
     IF moves IS NOT NULL THEN
         FOR item IN SELECT * FROM json_to_recordset(moves)
-            AS t (jid text, expected "char", token bigint, state "char", run_at bigint, failed boolean, job text)
+            AS t (jid text, expected "char", token bigint, state "char", run_at bigint, failed boolean, job text,
+                size integer)
         LOOP
             UPDATE fastcore.jobs j SET
                 state = item.state,
@@ -137,7 +138,8 @@ BEGIN
                     coalesce(item.run_at, j.run_at), CASE item.state WHEN 'w' THEN fastcore.floor_of(j.lane) END),
                 broker = CASE WHEN item.state IN ('l', 'c') THEN j.broker END,
                 worker = CASE WHEN item.state IN ('l', 'c') THEN j.worker END
-            WHERE j.jid = item.jid AND j.state = item.expected AND j.token = item.token;
+            WHERE j.jid = item.jid AND j.state = item.expected AND j.token = item.token
+                AND (item.size IS NULL OR octet_length(j.job) = item.size);
             IF NOT FOUND THEN
                 conflicts := conflicts || item.jid;
             ELSIF item.state = 'c' THEN
