@@ -58,8 +58,8 @@ def queues(server: PostgresServer) -> list[Queue]:
     ours = [*loadlib.fastcore_command(), "worker", "perf.load.tasks.noop.with_fastcore:app", "--concurrency"]
     peer = [sys.executable, "-m", "perf.load.tasks.noop.with_pgqueuer"]
     return [
-        Queue("fastcore", "with_fastcore", broker, "tcp://127.0.0.1:{port}", ours, 30_000),
-        Queue("pgqueuer", "with_pgqueuer", database, url, peer, 15_000),
+        Queue("fastcore", "with_fastcore", broker, "tcp://127.0.0.1:{port}", ours, [], 30_000),
+        Queue("pgqueuer", "with_pgqueuer", database, url, peer, [], 15_000),
     ]
 
 
