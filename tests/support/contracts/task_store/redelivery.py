@@ -66,9 +66,12 @@ class Redelivery(Contract):
 
     def test_processes_that_are_killed_together_count_one_loss(self, harness: StoreHarness) -> None:
         harness.push("a")
-        for victim in [harness.connect(f"v{number}") for number in range(3)]:
-            harness.fetch_jid(worker=victim)
-            harness.disconnect(victim)
+        *others, last = (harness.connect(f"v{number}") for number in range(3))
+        for victim in others:
+            harness.fetch(worker=victim)
+            harness.store.disconnect(victim, harness.now)  # Without the time that a remote store allows to reconnect.
+        harness.fetch(worker=last)
+        harness.disconnect(last)
         assert [job.crashes for job in harness.jobs("ready")] == [1]
 
     @pytest.mark.parametrize("healthy_seconds", [20, 3600])
