@@ -1,5 +1,6 @@
 """What the adapter does that cannot be compared with Celery. tests/tasks/integration/celery compares the rest."""
 
+import contextlib
 import dataclasses
 import pickle
 import subprocess
@@ -200,3 +201,32 @@ def test_retries_with_changing_arguments_are_not_limited_like_checkpoints(app: C
     task = declare(app, page, bind=True, max_retries=None)
     with Broker(app.load_for_worker()):
         assert task.delay("x" * 200_000, 0).get() == 30
+
+
+def test_step_that_splits_into_several_retries_fails_instead_of_losing_later_steps(app: Celery) -> None:
+    def split(self: Any, items: list[int]) -> None:
+        for item in () if self.request.retries else items:
+            with contextlib.suppress(Exception):
+                self.retry(([item],), countdown=0)
+
+    task, later = declare(app, split, bind=True), declare(app, name="later")
+    with Broker(app.load_for_worker()):
+        with pytest.raises(NotImplementedError, match="later steps"):
+            (task.s([1, 2]) | later.s())().get()
+        with pytest.raises(exceptions.ChordError):
+            (group(task.s([1, 2]), task.s([])) | later.s())().get()
+        assert (task.s([1, 1]) | later.s())().get() == [None]
+
+
+def test_additional_retries_keep_the_time_limits(app: Celery) -> None:
+    limits = []
+
+    def twice(self: Any) -> None:
+        limits.append(list(self.request.timelimit))
+        for _ in range(0 if self.request.retries else 2):
+            self.retry(countdown=0, throw=False)
+
+    task = declare(app, twice, bind=True)
+    with Broker(app.load_for_worker()):
+        task.apply_async(time_limit=9, soft_time_limit=5).get()
+    assert limits == [[9, 5]] * 3

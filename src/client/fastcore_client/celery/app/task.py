@@ -133,7 +133,8 @@ class Task:
     ) -> exceptions.Retry:
         """Run the task again when this attempt has ended, with other arguments if given. Raises Retry if `throw`.
 
-        If an attempt asks for several retries, the last keeps its id, and the others become new tasks.
+        If an attempt asks for several retries, the last keeps its id, and the others become new tasks. In a step
+        that others follow, they must be equal, or else the step fails with NotImplementedError.
 
         Raises `exc`, or else MaxRetriesExceededError, if no retry is left. In a direct call, it always raises `exc`.
         """
@@ -146,17 +147,27 @@ class Task:
         changes = present({"args": args, "kwargs": kwargs, "headers": headers})
         call = trace.describe_call(self, Context(vars(request) | changes, retries=request.retries + 1))
         if "retry" in request.attempt:
-            send = self.apply if request.is_eager else self.apply_async
-            options = {"link": request.callbacks, "link_error": request.errbacks, "eta": request.attempt["retry"].when}
-            send(
-                **serialization.decode(request.attempt["next_call"]),
-                queue=(request.get("delivery_info") or {}).get("routing_key"),
-                **options,
-            )
+            if (request.chain or request.chord) and call != request.attempt["next_call"]:
+                request.attempt["is_split"] = True  # An exception raised here could be swallowed by the task.
+            else:
+                self._send_earlier_retry(request)
         request.attempt.update(retry=retry, next_call=call)
         if throw:
             raise retry
         return retry
+
+    def _send_earlier_retry(self, request: Any) -> None:
+        """Send the retry that this attempt has already asked for as a new task."""
+        hard, soft = request.timelimit or (None, None)
+        (self.apply if request.is_eager else self.apply_async)(
+            **serialization.decode(request.attempt["next_call"]),
+            eta=request.attempt["retry"].when,
+            queue=(request.get("delivery_info") or {}).get("routing_key"),
+            time_limit=hard,
+            soft_time_limit=soft,
+            link=request.callbacks,
+            link_error=request.errbacks,
+        )
 
     def update_state(self, task_id: str | None = None, state: str | None = None, meta: Any = None, **_: Any) -> None:
         """Set the `state` and `info` of a running task's result. A `meta` of more than 64 KB of JSON is left out."""

@@ -134,7 +134,9 @@ def run_job(task: "Task", /, *_: Any, **__: Any) -> Any:
     was_killed = job.failure is not None and job.failure.errtype in serialization.TIME_LIMITS
     later_steps = list(request.chain or ())
     state, value, _einfo = trace(task, request, False, was_killed)
-    if (retry := request.attempt.get("retry")) is not None:
+    if request.attempt.get("is_split"):
+        state, value = states.FAILURE, NotImplementedError(f"{task.name}: later steps cannot follow different retries")
+    elif (retry := request.attempt.get("retry")) is not None:
         _save_next_call(task, job, request.attempt["next_call"], _seconds_until(retry.when))
         serialization.attach_arguments(retry.exc or retry, None)
         raise fastcore_client.Retry(in_=_seconds_until(retry.when)) from retry.exc or retry
