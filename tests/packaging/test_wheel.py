@@ -79,11 +79,11 @@ def test_wheel_installs_and_runs_without_a_compiler(installed: Installation, tmp
     assert "ok (1 routes, 1 upstreams)" in installed.fastcore("check", "-c", settings, env=bare, cwd=tmp_path)
 
 
-def test_wheel_installs_only_fastcore_and_fastcore_services(built: Path) -> None:
+def test_wheel_installs_only_our_three_packages(built: Path) -> None:
     (wheel,) = built.glob("*.whl")
     with zipfile.ZipFile(wheel) as archive:
         top_level = {name.partition("/")[0] for name in archive.namelist() if ".dist-info/" not in name}
-    assert top_level == {"fastcore", "fastcore_services"}
+    assert top_level == {"fastcore", "fastcore_client", "fastcore_services"}
 
 
 @pytest.mark.parametrize("command", SUMMARIES)
