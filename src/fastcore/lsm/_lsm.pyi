@@ -480,6 +480,12 @@ class Store(Writer):
         """
     def release(self) -> None:
         """Undo one call of `hold()`, which defers write-ahead log syncs. Syncs resume once every hold is released."""
+    def prepare_thread(self) -> None:
+        """Open the file descriptors that this thread's greenlets need to wait for the store. Raises OSError.
+
+        Opening the store does this for its own thread. In other threads it happens on the first wait, which fails if
+        the process has run out of file descriptors by then.
+        """
     def sync(self, timeout: float | None = None) -> None:
         """Block until all previous writes are durable. Raises TimeoutError after `timeout` seconds, if given."""
     def try_sync(self, timeout: float) -> bool:

@@ -181,9 +181,16 @@ cdef class Store(Writer):
         self.scheduler.log.core.generation = core.generation
         self.scheduler.log.core.threaded = core.threaded
         self.scheduler.log.core.display_path = core.display_path
-        hub = current_hub() if core.threaded else None
-        # Create the eventfds that wake waiting greenlets now. Creating them on first use would fail if the process had
-        # run out of file descriptors by then.
+        self.prepare_thread()
+
+    def prepare_thread(self):
+        """Open the file descriptors that this thread's greenlets need to wait for the store. Raises OSError.
+
+        Opening the store does this for its own thread. In other threads it happens on the first wait, which fails if
+        the process has run out of file descriptors by then.
+        """
+        self.core.use()
+        hub = current_hub() if self.core.threaded else None
         if hub is not None:
             self.scheduler.notifier_for(hub)
             self.scheduler.log.notifier_for(hub)

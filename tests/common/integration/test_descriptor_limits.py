@@ -608,15 +608,17 @@ def test_kv_resumes_writing_after_descriptors_ran_out_and_closes_unauthenticated
     assert replies.readline() == b"+PONG\r\n"
 
 
-def test_broker_stores_its_first_job_even_when_file_descriptors_are_exhausted(
+def test_broker_stores_its_first_jobs_even_when_file_descriptors_are_exhausted(
     stack: contextlib.ExitStack, tmp_path: Path
 ) -> None:
-    broker = start(stack, "tasks", tmp_path, f"data: {tmp_path}/data\nlimits: {{connections: 1}}\n", 256)
-    client = stack.enter_context(Peer(broker.port))
+    broker = start(stack, "tasks", tmp_path, f"data: {tmp_path}/data\nlimits: {{connections: 2}}\n", 256)
+    # The broker waits for a sync in its event loop, which needs a descriptor, only if clients take turns.
+    clients = [stack.enter_context(Peer(broker.port)) for _ in range(2)]
     with pytest.raises(OSError, match="UNAVAILABLE too many connections"):
         Peer(broker.port)
     with no_free_descriptors(broker.worker):
-        client.push("first")
+        for number, client in enumerate(clients * 10):
+            client.push(f"job-{number}")
     assert broker.ready()
 
 

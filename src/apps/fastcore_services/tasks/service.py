@@ -156,7 +156,9 @@ class TaskService:
         while True:
             try:
                 # In the event loop's thread, the scan would hand every uncached block to another thread and back.
-                return in_thread(EmbeddedStore, self.settings.data, rules, now_ms())
+                store = in_thread(EmbeddedStore, self.settings.data, rules, now_ms())
+                store.prepare_thread()
+                return store
             except lsm.LockedError:
                 if time.monotonic() > until:
                     raise

@@ -489,6 +489,10 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     def is_disk_full(self) -> bool:
         return self._db.store.stats().log.full
 
+    def prepare_thread(self) -> None:
+        """Call this in the event loop's thread if another has opened the store. See `lsm.Store.prepare_thread`."""
+        self._db.store.prepare_thread()
+
     def sync(self) -> None:
         self._db.sync()
 
