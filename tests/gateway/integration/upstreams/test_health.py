@@ -236,6 +236,8 @@ def test_client_disconnect_releases_half_open_trial_request_slot(start_gateway: 
         client.send(get())
         eventually(lambda: len(target.requests) == 2, "the trial has reached the target")
         assert gateway.request(get()).status == 503, "only one trial request must be allowed"
+        # The other worker publishes its metrics periodically, so `wait_idle` could see those from before the trial.
+        eventually(lambda: gateway.metrics()["active_requests"] == 1)
         client.reset()
     target.hold, target.status = False, "200 OK"
     gateway.wait_idle()
