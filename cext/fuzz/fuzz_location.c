@@ -1,19 +1,19 @@
 /* Rewrites the input as a Location and as a Refresh value. It must stay unchanged or get the public origin. */
 #include <stdlib.h>
 
-#include "proxy/exchange.h"
+#include "proxy/transform/transform.h"
 
-static void check(const fc_exchange *ex, fc_slice name, fc_slice value)
+static void check(fc_exchange *ex, fc_slice name, fc_slice value)
 {
-    size_t before = name.n + value.n + 4, capacity = before + FC_ORIGIN_MAX;
-    fc_text out = fc_text_at(malloc(capacity), capacity);
-    put_named_header(&out, name, value);
-    exchange_rewrite_location(&out, ex, name, value);
-    bool unchanged = fc_text_len(&out) == before && memcmp(out.start + name.n + 2, value.p, value.n) == 0;
-    if (out.overflow || memcmp(out.p - 2, "\r\n", 2) != 0 ||
-        (!unchanged && !memmem(out.start, fc_text_len(&out), "://a.test/", 10)))
+    size_t capacity = name.n + 2 * value.n + FC_ORIGIN_MAX;
+    fc_http1_field field;
+    response r = {.message = {{.fields = &field, .fields_max = 1}, fc_text_at(malloc(capacity), capacity)}};
+    message_add(&r.message, name, value);
+    transform_location(ex, &r);
+    fc_slice result = message_value(&r.message, 0);
+    if (r.message.text.overflow || (!fc_slice_equal(result, value) && !memmem(result.p, result.n, "://a.test/", 10)))
         abort();
-    free(out.start);
+    free(r.message.text.start);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)

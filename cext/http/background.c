@@ -37,13 +37,13 @@ static const fc_transport_ops sink_ops = {
 };
 static fc_transport sink = {&sink_ops};
 
-fc_http_req *fc_http_background(const fc_http_req *original)
+fc_http_req *fc_http_background(const fc_http_req *original, bool optional)
 {
-    fc_http_conn *c = original->server->draining ? NULL : fc_http_conn_new_stream(original->conn);
+    fc_http_conn *c = optional && original->server->draining ? NULL : fc_http_conn_new_stream(original->conn);
     if (!c)
         return NULL;
     c->conn.transport = &sink;
-    c->background = true;
+    c->optional = optional;
     c->state = FC_HTTP_RESPONSE;
     fc_http_req *req = c->req = fc_http_conn_req_new(c);
     if (!req) {

@@ -580,7 +580,7 @@ void fc_http_conn_drain(fc_http_conn *c)
 {
     if (c->h2)
         fc_http_session_drain(c);
-    else if (c->background)
+    else if (c->optional)
         fc_http_conn_kill(c, FC_HTTP_SHUTDOWN);
     else if (c->idle)
         fc_http_conn_read_deadline(c, c->server->settings.drain_idle_ms);

@@ -2,8 +2,10 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "exchange.h"
-#include "file_io.h"
+#include "disk/file_io.h"
+#include "exchange/request.h"
+#include "pipeline.h"
+#include "static/static.h"
 
 static void on_stalled(fc_http_server *server, const fc_addr *peer)
 {
@@ -30,8 +32,10 @@ int fc_proxy_init(fc_proxy *proxy, fc_loop *loop, const fc_proxy_settings *setti
     proxy->settings.name = strdup(settings->name ? settings->name : "");
     proxy->settings.trusted = malloc((settings->trusted_len + 1) * sizeof(fc_net));
     proxy->scratch = fc_router_scratch_new();
+    proxy->messages = malloc(sizeof *proxy->messages);
+    proxy->pipeline = &proxy_pipeline;
     proxy->random = seed;
-    if (!proxy->settings.name || !proxy->settings.trusted || !proxy->scratch) {
+    if (!proxy->settings.name || !proxy->settings.trusted || !proxy->scratch || !proxy->messages) {
         fc_proxy_close(proxy);
         return -ENOMEM;
     }
@@ -47,10 +51,8 @@ int fc_proxy_init(fc_proxy *proxy, fc_loop *loop, const fc_proxy_settings *setti
 
 void fc_proxy_stop(fc_proxy *proxy)
 {
-    exchange_mirrors_end(proxy);
     fc_http_server_stop(&proxy->server);
-    exchange_mirrors_end(proxy);
-    proxy_static_stop(proxy);
+    static_stop(proxy);
     proxy_file_io_stop(proxy);
 }
 
@@ -60,6 +62,7 @@ void fc_proxy_close(fc_proxy *proxy)
         fc_route_table_unref(proxy->table);
     fc_grow_reset(&proxy->last_cache_key, 0);
     fc_router_scratch_free(proxy->scratch);
+    free(proxy->messages);
     free((void *)(uintptr_t)proxy->settings.name);
     free((void *)(uintptr_t)proxy->settings.trusted);
     memset(proxy, 0, sizeof *proxy);

@@ -1,6 +1,7 @@
 /* Request authentication: tries the route's providers in order until one accepts the credential. */
-#include "proxy/auth/access_control.h"
-#include "proxy/exchange.h"
+#include "auth.h"
+#include "proxy/exchange/request.h"
+#include "proxy/exchange/response.h"
 
 /* Error details for clients. They are static, so they cannot leak any part of a credential. */
 static const char *const reasons[FC_AUTH_REASON_COUNT] = {
@@ -27,6 +28,20 @@ static const char *const reasons[FC_AUTH_REASON_COUNT] = {
     [FC_AUTH_LOGIN] = "the auth service requires a login",
     [FC_AUTH_FORBIDDEN] = "the auth service denied the request",
 };
+
+/* How far a request has come in the route's list of providers. */
+typedef struct auth_progress {
+    uint32_t next;
+    fc_auth_reason reason; /* The reason to report if no provider accepts the request. */
+} auth_progress;
+
+/* The context of a request that waits for its credential to be verified. */
+typedef struct auth_context {
+    exchange_context context;
+    fc_exchange *ex;
+    fc_auth_wait wait;
+    auth_progress progress;
+} auth_context;
 
 static void count_auth(const fc_exchange *ex, uint32_t cell)
 {
@@ -84,7 +99,8 @@ static void put_challenges(fc_text *out, const fc_exchange *ex, fc_auth_reason r
 static void reject(fc_exchange *ex, fc_auth_reason reason)
 {
     count_auth(ex, FC_AUTH_CELL_REFUSED + reason);
-    if ((reason == FC_AUTH_LOGIN || reason == FC_AUTH_FORBIDDEN) && exchange_auth_result(ex)->status && !ex->grpc) {
+    if ((reason == FC_AUTH_LOGIN || reason == FC_AUTH_FORBIDDEN) && exchange_auth_result(ex)->status &&
+        !ex->grpc.is_call) {
         exchange_relay_denial(ex);
         return;
     }
@@ -95,19 +111,19 @@ static void reject(fc_exchange *ex, fc_auth_reason reason)
     else
         put_challenges(&out, ex, reason);
     *out.p = 0;
-    proxy_send_error(ex, (enum problem)(PROBLEM_AUTH + reason), reasons[reason], out.overflow ? NULL : lines);
+    exchange_send_error(ex, (enum problem)(PROBLEM_AUTH + reason), reasons[reason], out.overflow ? NULL : lines);
 }
 
 static void reject_ambiguous(fc_exchange *ex)
 {
     count_auth(ex, FC_AUTH_CELL_REFUSED + FC_AUTH_MALFORMED);
-    proxy_send_error(ex, PROBLEM_BAD_REQUEST, "the credential is malformed or was sent more than once",
-                     "WWW-Authenticate: Bearer error=\"invalid_request\"\r\n");
+    exchange_send_error(ex, PROBLEM_BAD_REQUEST, "the credential is malformed or was sent more than once",
+                        "WWW-Authenticate: Bearer error=\"invalid_request\"\r\n");
 }
 
-/* Apply the verification result in ex->identity. Returns true if the credential is valid and has the required
+/* Apply the verification result in ex->identity.result. Returns true if the credential is valid and has the required
  * scopes. */
-static bool apply_result(fc_exchange *ex)
+static bool apply_result(fc_exchange *ex, auth_progress *progress)
 {
     const fc_auth_result *v = exchange_auth_result(ex);
     fc_auth_reason reason = (fc_auth_reason)v->reason;
@@ -115,14 +131,14 @@ static bool apply_result(fc_exchange *ex)
     if (reason == FC_AUTH_OK && (v->scopes & wanted) != wanted)
         reason = FC_AUTH_SCOPE;
     if (reason == FC_AUTH_OK) {
-        const char *text = ex->identity->data + sizeof *v;
-        ex->subject = (fc_slice){text, v->subject_len};
-        ex->identity_fields = (fc_slice){text + v->subject_len, v->fields_len};
+        const char *text = ex->identity.result->data + sizeof *v;
+        ex->identity.subject = (fc_slice){text, v->subject_len};
+        ex->identity.fields = (fc_slice){text + v->subject_len, v->fields_len};
         return true;
     }
     /* Report the first provider's error, unless a later one found a valid credential with insufficient scope. */
-    if (ex->auth_reason == FC_AUTH_MISSING || reason == FC_AUTH_SCOPE)
-        ex->auth_reason = (uint8_t)reason;
+    if (progress->reason == FC_AUTH_MISSING || reason == FC_AUTH_SCOPE)
+        progress->reason = reason;
     return false;
 }
 
@@ -139,18 +155,37 @@ static fc_auth_found find_credential(const fc_auth_provider *provider, fc_http_r
     return credential->n <= FC_AUTH_CREDENTIAL_MAX ? FC_AUTH_FOUND : FC_AUTH_AMBIGUOUS;
 }
 
-/* Suspend the request until `credential` has been verified, or reject it if its share of the queue is full. */
-static void await_verification(fc_exchange *ex, const fc_auth_provider *provider, const unsigned char *key,
-                               fc_slice credential)
+static void end_wait(fc_exchange *ex, exchange_context *context)
 {
-    if (fc_auth_enqueue(proxy_of(ex->req)->auth, &ex->wait, provider, key, credential, exchange_client(ex->req)) < 0) {
+    (void)ex;
+    fc_auth_cancel(&((auth_context *)context)->wait);
+}
+
+static void on_timeout(fc_exchange *ex)
+{
+    exchange_send_error(ex, (enum problem)(PROBLEM_AUTH + FC_AUTH_UNAVAILABLE), "credential verification timed out",
+                        "Retry-After: 1\r\n");
+}
+
+static const context_type auth_type = {.end = end_wait, .timeout = on_timeout};
+
+static void on_complete(fc_auth_wait *wait, const fc_auth_result *result);
+
+/* Suspend the request until `credential` has been verified, or reject it if its share of the queue is full. */
+static void await_verification(fc_exchange *ex, auth_progress progress, const fc_auth_provider *provider,
+                               const unsigned char *key, fc_slice credential)
+{
+    auth_context *c = exchange_attach(ex, &auth_type, sizeof *c);
+    if (!c ||
+        fc_auth_enqueue(proxy_of(ex->req)->auth, &c->wait, provider, key, credential, exchange_client(ex->req)) < 0) {
         reject(ex, FC_AUTH_BUSY);
         return;
     }
+    c->ex = ex;
+    c->progress = progress;
+    c->wait.on_complete = on_complete;
     count_auth(ex, FC_AUTH_CELL_QUEUED);
-    ex->state = EX_AUTH_WAIT;
-    if (!ex->req->body_done)
-        fc_http_pause(ex->req); /* Do not read more of the body until verification completes. */
+    exchange_suspend(ex, &c->context);
 }
 
 /* Write the client's address as a line. An unknown address is 0.0.0.0, because a forward auth service may grant more
@@ -166,7 +201,7 @@ static void put_client(fc_text *out, const fc_exchange *ex)
     FC_TEXT_LIT(out, "\r\n");
 }
 
-static void await_forward_auth(fc_exchange *ex, const fc_auth_provider *provider, fc_text *out)
+static void await_forward_auth(fc_exchange *ex, auth_progress progress, const fc_auth_provider *provider, fc_text *out)
 {
     fc_auth *auth = proxy_of(ex->req)->auth;
     put_client(out, ex);
@@ -175,12 +210,12 @@ static void await_forward_auth(fc_exchange *ex, const fc_auth_provider *provider
     unsigned char key[FC_AUTH_KEY_BYTES];
     auth->requests++;
     fc_auth_key(auth, provider, (fc_slice){(const char *)&auth->requests, sizeof auth->requests}, key);
-    await_verification(ex, provider, key, (fc_slice){out->start, fc_text_len(out)});
+    await_verification(ex, progress, provider, key, (fc_slice){out->start, fc_text_len(out)});
 }
 
 /* Return the reason to report after all providers have failed. The result of forward auth overrides a rejected cookie,
  * because a browser keeps sending an expired token and must still reach the login page. */
-static fc_auth_reason final_reason(const fc_exchange *ex, char *buffer)
+static fc_auth_reason final_reason(const fc_exchange *ex, fc_auth_reason reason, char *buffer)
 {
     const fc_route_auth *auth = ex->route->auth;
     for (uint32_t i = 0; i < auth->providers_len; i++) {
@@ -191,7 +226,7 @@ static fc_auth_reason final_reason(const fc_exchange *ex, char *buffer)
         if (find_credential(&without_cookie, ex->req, buffer, &(fc_slice){NULL, 0}) != FC_AUTH_ABSENT)
             break;
     }
-    return (fc_auth_reason)ex->auth_reason;
+    return reason;
 }
 
 /* Return whether the route's upstream expects verified tokens in the Authorization header. */
@@ -205,19 +240,19 @@ static bool forwards_tokens(const fc_route_auth *auth)
 
 /* Try the remaining providers. Returns true if the request may proceed, or false if it was rejected or is waiting for
  * verification. */
-static bool try_providers(fc_exchange *ex)
+static bool try_providers(fc_exchange *ex, auth_progress progress)
 {
     fc_http_req *req = ex->req;
     fc_auth *auth = proxy_of(req)->auth;
     const fc_route_auth *wanted = ex->route->auth;
     char buffer[FC_BUF_LARGE];
-    for (; ex->auth_next < wanted->providers_len; ex->auth_next++) {
-        const fc_auth_provider *provider = wanted->providers[ex->auth_next];
+    for (; progress.next < wanted->providers_len; progress.next++) {
+        const fc_auth_provider *provider = wanted->providers[progress.next];
         unsigned char key[FC_AUTH_KEY_BYTES];
         fc_slice credential = {NULL, 0};
         fc_text out = fc_text_at(buffer, sizeof buffer);
         if (provider->source == FC_AUTH_REQUEST) {
-            await_forward_auth(ex, provider, &out);
+            await_forward_auth(ex, progress, provider, &out);
             return false;
         }
         fc_auth_found found = find_credential(provider, req, buffer, &credential);
@@ -234,18 +269,18 @@ static bool try_providers(fc_exchange *ex)
         fc_auth_key(auth, provider, credential, key);
         fc_buf *cached = fc_auth_lookup(auth, key);
         if (cached) {
-            fc_buf_clear(&ex->identity);
-            ex->identity = cached;
-            if (apply_result(ex)) {
+            fc_buf_clear(&ex->identity.result);
+            ex->identity.result = cached;
+            if (apply_result(ex, &progress)) {
                 count_auth(ex, FC_AUTH_CELL_CACHE_HITS);
                 return true;
             }
             continue;
         }
-        await_verification(ex, provider, key, credential);
+        await_verification(ex, progress, provider, key, credential);
         return false;
     }
-    if ((ex->auth_reason == FC_AUTH_MISSING || ex->auth_reason == FC_AUTH_LOGIN) && !wanted->required) {
+    if ((progress.reason == FC_AUTH_MISSING || progress.reason == FC_AUTH_LOGIN) && !wanted->required) {
         if (forwards_tokens(wanted) && fc_auth_may_hold_token(&req->head, req->base)) {
             reject_ambiguous(ex);
             return false;
@@ -253,33 +288,29 @@ static bool try_providers(fc_exchange *ex)
         count_auth(ex, FC_AUTH_CELL_ANONYMOUS);
         return true;
     }
-    reject(ex, final_reason(ex, buffer));
+    reject(ex, final_reason(ex, progress.reason, buffer));
     return false;
 }
 
 static void on_complete(fc_auth_wait *wait, const fc_auth_result *result)
 {
-    fc_exchange *ex = FC_CONTAINER_OF(wait, fc_exchange, wait);
-    ex->state = EX_ROUTE;
-    fc_buf_clear(&ex->identity);
-    if (!(ex->identity = exchange_alloc(ex, fc_auth_result_size(result)))) {
-        proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
+    auth_context *c = FC_CONTAINER_OF(wait, auth_context, wait);
+    fc_exchange *ex = c->ex;
+    auth_progress progress = c->progress;
+    ex->state = EX_PHASES;
+    exchange_detach(ex, &c->context);
+    fc_buf_clear(&ex->identity.result);
+    if (!(ex->identity.result = exchange_alloc(ex, fc_auth_result_size(result)))) {
+        exchange_send_no_buffers(ex);
         return;
     }
-    memcpy(ex->identity->data, result, fc_auth_result_size(result));
-    if (apply_result(ex)) {
-        exchange_resume_user_limits(ex);
-        return;
-    }
-    ex->auth_next++;
-    if (try_providers(ex))
-        exchange_resume_user_limits(ex);
+    memcpy(ex->identity.result->data, result, fc_auth_result_size(result));
+    progress.next++;
+    if (apply_result(ex, &progress) || try_providers(ex, progress))
+        exchange_resume(ex);
 }
 
-bool exchange_authenticate(fc_exchange *ex)
+bool auth_verify(fc_exchange *ex)
 {
-    ex->auth_next = 0;
-    ex->auth_reason = FC_AUTH_MISSING;
-    ex->wait.on_complete = on_complete;
-    return try_providers(ex);
+    return !ex->route->auth || try_providers(ex, (auth_progress){.reason = FC_AUTH_MISSING});
 }

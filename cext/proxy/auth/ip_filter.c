@@ -1,6 +1,7 @@
 /* Allow and deny lists of client addresses. */
-#include "proxy/auth/access_control.h"
-#include "proxy/exchange.h"
+#include "auth.h"
+#include "proxy/exchange/request.h"
+#include "proxy/exchange/response.h"
 
 #define KEY_BYTES 17
 #define UNKNOWN_VERSION 1 /* No list contains a key that starts with this byte. */
@@ -26,13 +27,21 @@ static bool permits(fc_slice boundaries, const fc_addr *client)
     return low % 2 == 0;
 }
 
-bool exchange_check_address(fc_exchange *ex, fc_slice filter)
+static bool check_address(fc_exchange *ex, fc_slice filter)
 {
     fc_addr client;
     bool known = exchange_find_client(ex->req, &client);
     if (permits(filter, &client) && (known || permits(filter, NULL)))
         return true;
     count(proxy_of(ex->req), FC_CELL_IP_DENIED, 1);
-    proxy_send_error(ex, PROBLEM_IP_DENIED, "requests from this address are not allowed", NULL);
-    return false;
+    return exchange_send_error(ex, PROBLEM_IP_DENIED, "requests from this address are not allowed", NULL);
+}
+
+bool ip_filter_check_table(fc_exchange *ex)
+{
+    return !ex->table->ip_filter.n || check_address(ex, ex->table->ip_filter);
+}
+bool ip_filter_check_route(fc_exchange *ex)
+{
+    return !ex->route->ip_filter.n || check_address(ex, ex->route->ip_filter);
 }

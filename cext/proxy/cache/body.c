@@ -8,7 +8,6 @@
 
 #include "fc/ds/list.h"
 #include "internal.h"
-#include "proxy/exchange.h"
 
 struct cached_body {
     cached_body *next, **link; /* Links in the list proxy->downloads. `link` is NULL if this copy is not in the list. */

@@ -22,9 +22,14 @@
 #ifndef FC_PROXY_CACHE_INTERNAL_H
 #define FC_PROXY_CACHE_INTERNAL_H
 
+#include "cache.h"
 #include "fc/proxy/freshness.h"
 #include "fc/proxy/proxy.h"
 #include "fc/shm/cache.h"
+#include "proxy/exchange/forward.h"
+#include "proxy/exchange/request.h"
+#include "proxy/exchange/response.h"
+#include "proxy/exchange/route.h"
 
 #define CACHED_KEY_BYTES 16u
 #define CACHED_URL_MAX 8192u /* Longer URLs are not cached. */
@@ -55,16 +60,14 @@ typedef struct cached_head {
     bool declared;
 } cached_head;
 
-struct fc_exchange;
-
-/* Per-request cache state, stored in fc_exchange.cache_mem. */
 typedef struct cached_context {
-    /* The parsed request headers as the upstream will see them, before the cache adds conditional headers. Until
-     * cached_parse_forwarded is called, these are the client's headers. */
+    exchange_context context;
+    body_filter filter; /* Stores the response body. */
+    /* The request headers as the upstream will see them, before the cache adds conditional headers. Until
+     * `sent` is set, these are the client's headers. */
     const fc_http1_head *forwarded;
     const char *forwarded_base;
-    fc_buf *forwarded_text, *forwarded_parsed; /* Storage for `forwarded`; NULL until it is parsed. */
-    uint32_t forwarded_len;
+    upstream_request *sent; /* Holds `forwarded`; NULL until the upstream request is built. */
     uint64_t primary[2], key[2];
     fc_request_info request;
     fc_cache_item item; /* The entry that the lookup found. */
@@ -76,7 +79,7 @@ typedef struct cached_context {
     uint64_t epoch, generation;
     fc_cache_put put;
     uint64_t claimed_until; /* When this request's claim on `key` expires, or 0 if it has none. */
-    struct fc_exchange *exchange;
+    fc_exchange *exchange;
     struct cached_sharing *sharing; /* NULL unless the request missed a cache that is shared with other machines. */
     bool found, validating, storing, hit, waited, unsafe, renewed;
     bool bypass;         /* The response is not stored, because another request is revalidating the entry. */
@@ -89,85 +92,99 @@ typedef struct cached_context {
     fc_timer timer;
     uint64_t body_at, body_left; /* Offset and length of the body bytes still to send. */
     struct cached_body *body;    /* This worker's copy of the cached body that is being sent. */
-    uint64_t range_from, range_len;
-    bool partial, unsatisfiable;
 } cached_context;
+
+extern const context_type cached_type;
+static inline cached_context *cached_of(const fc_exchange *ex) { return exchange_context_of(ex, &cached_type); }
 
 /* --- serve.c: lookup ---------------------------------------------------------------------------------------------- */
 
-/* Return whether the entry in ex->cache->item has been neither purged nor replaced since the lookup. */
-bool cached_entry_exists(const struct fc_exchange *ex);
-/* Delete the entry in ex->cache->item, which was found under `key`, and the copy that other machines can load. */
-void cached_delete_entry(struct fc_exchange *ex, const uint64_t key[2]);
-/* Create ex->cache, whose timer calls `on_timer`. Returns NULL if no buffer is available. */
-cached_context *cached_begin(struct fc_exchange *ex, void (*on_timer)(fc_timer *timer, void *ctx));
+/* Return whether the entry in the context's item has been neither purged nor replaced since the lookup. */
+bool cached_entry_exists(const fc_exchange *ex);
+/* Delete the entry in the context's item, which was found under `key`, and the copy that other machines can load. */
+void cached_delete_entry(fc_exchange *ex, const uint64_t key[2]);
+/* Add the context, whose timer calls `on_timer`. Returns NULL if no buffer is available. */
+cached_context *cached_begin(fc_exchange *ex, void (*on_timer)(fc_timer *timer, void *ctx));
 /* Record the purge counters and add the validators, before the request is sent upstream. */
-void cached_prepare_fetch(struct fc_exchange *ex);
+void cached_prepare_fetch(fc_exchange *ex);
+
+/* Serve a stale response after an upstream error, if stale-if-error allows it. Returns whether it did. */
+bool cached_serve_stale(fc_exchange *ex);
+void cached_count_lookup(fc_exchange *ex, bool hit);
+
+/* --- send.c: hits ------------------------------------------------------------------------------------------------- */
+
+/* Serve the entry that the lookup found. Returns false, having sent nothing, if it can no longer be read or the client
+ * does not accept its content coding. */
+bool cached_serve(fc_exchange *ex);
+void cached_drain(fc_exchange *ex);
+/* Return whether the client accepts every coding in the response's Content-Encoding. */
+bool cached_accepts_coding(const fc_exchange *ex, const char *base, const fc_http1_head *head);
 
 /* --- claim.c: one fetch per entry --------------------------------------------------------------------------------- */
 
-/* Claim ex->cache->key until the monotonic time `until`. Returns the result of fc_cache_claim. */
-int cached_claim(struct fc_exchange *ex, uint64_t until);
+/* Claim the context's key until the monotonic time `until`. Returns the result of fc_cache_claim. */
+int cached_claim(fc_exchange *ex, uint64_t until);
 /* These two functions do nothing unless the request still holds its claim. */
-void cached_extend_claim(struct fc_exchange *ex, uint64_t until);
-void cached_release_claim(struct fc_exchange *ex);
+void cached_extend_claim(fc_exchange *ex, uint64_t until);
+void cached_release_claim(fc_exchange *ex);
 /* Release the claim if a slow client is delaying the response, so that a waiting request can take over. Otherwise set
  * the timer for the next check. */
-void cached_watch_client(struct fc_exchange *ex);
+void cached_watch_client(fc_exchange *ex);
 
 /* --- refresh.c: background revalidation --------------------------------------------------------------------------- */
 
-/* Start to refresh the stale entry that `client` found, unless it is claimed. REQUIRES: cached_parse_forwarded
- * succeeded. */
-void cached_refresh(struct fc_exchange *client);
+/* Start to refresh the stale entry that `client` found, unless it is claimed. REQUIRES: `sent` is set. */
+void cached_refresh(fc_exchange *client);
 /* Return whether `ex` is a refresh, and another request has stored a newer response in the meantime. */
-bool cached_refresh_superseded(const struct fc_exchange *ex);
-void cached_refresh_end(struct fc_exchange *ex);
+bool cached_refresh_superseded(const fc_exchange *ex);
+void cached_refresh_end(fc_exchange *ex);
 
-/* --- request.c: the request as forwarded -------------------------------------------------------------------------- */
+/* --- request.c: revalidation -------------------------------------------------------------------------------------- */
 
-/* Parse the upstream request head ex->head_out into ex->cache->forwarded. Returns false if no buffer is available.
- * REQUIRES: ex->head_out is built. */
-bool cached_parse_forwarded(struct fc_exchange *ex);
-/* Rebuilds the upstream request in ex->head_out. If ex->cache->validating is set, the cached response's validators
- * (ETag, Last-Modified) replace the client's conditional headers; if they do not fit, that flag is cleared. A refresh
- * never sends the client's conditions. REQUIRES: cached_parse_forwarded succeeded. */
-void cached_set_validators(struct fc_exchange *ex);
+/* Set ex->request. While `validating`, the cached response's validators (ETag, Last-Modified) replace the client's
+ * conditional headers; if they do not fit, that flag is cleared. A refresh never sends the client's conditions.
+ * REQUIRES: `sent` is set. */
+void cached_set_validators(fc_exchange *ex);
 
 /* --- key.c: keys and tags ----------------------------------------------------------------------------------------- */
 
 /* Returns whether the route's transforms or hooks can make the upstream request depend on more than the requested
  * URL. */
 bool cached_route_transforms(const fc_route *route);
-/* Compute the request's cache key without Vary, in ex->cache->primary. Returns false if the request is too long to
+/* Compute the request's cache key without Vary, in the context's primary. Returns false if the request is too long to
  * cache, or if the key must name a user and authentication found none. */
-bool cached_primary_key(struct fc_exchange *ex);
-/* Sets ex->cache->key to the cache key for this request's values of the Vary headers. `names` lists those headers, one
- * per line. */
-void cached_variant_key(struct fc_exchange *ex, fc_slice names);
+bool cached_primary_key(fc_exchange *ex);
+/* Sets the context's key to the cache key for this request's values of the Vary headers. `names` lists those headers,
+ * one per line. */
+void cached_variant_key(fc_exchange *ex, fc_slice names);
 /* Initialize `stamp` with tags for the request's URL and its path prefixes. The tags are stored with the response, so
  * that purging the URL or a prefix invalidates it. Returns false if the URL is malformed or exceeds a limit. */
-bool cached_stamp(const struct fc_exchange *ex, fc_cache_stamp *stamp);
+bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp);
 /* Add the values of the response's Cache-Tag headers to `stamp`, so that it can be purged by tag. Returns NULL on
  * success, or the reason for failure: "tag-encoding" or "too-many-tags". */
-const char *cached_stamp_response(const struct fc_exchange *ex, fc_cache_stamp *stamp, const char *base,
+const char *cached_stamp_response(const fc_exchange *ex, fc_cache_stamp *stamp, const char *base,
                                   const fc_http1_head *head);
+
+/* Invalidate the request's URL, and those in the Location and Content-Location of `received`, which may be NULL. */
+void cached_invalidate(fc_exchange *ex, const upstream_response *received);
 
 /* --- peers.c: other machines -------------------------------------------------------------------------------------- */
 
 /* Record a purge for other machines. Call this before applying it. */
 void cached_share_purge(fc_proxy *proxy, const fc_purge_record *record);
-/* Request the entry ex->cache->key from other machines. If this returns true, the request waits for its cache timer. */
-bool cached_await_peers(struct fc_exchange *ex);
+/* Request the entry the context's key from other machines. If this returns true, the request waits for its cache timer.
+ */
+bool cached_await_peers(fc_exchange *ex);
 /* Record which shared purges precede the upstream request. */
-void cached_note_position(struct fc_exchange *ex);
-/* Record tag number `index` of the response being stored. REQUIRES, like the next two: ex->cache->sharing is set. */
-void cached_note_tag(const struct fc_exchange *ex, uint32_t index, const fc_purge_tag *tag);
-/* Keep all machines from loading the shared copy of ex->cache->item. Their local copies are not affected. */
-void cached_withdraw_shared(struct fc_exchange *ex, const uint64_t key[2]);
+void cached_note_position(fc_exchange *ex);
+/* Record tag number `index` of the response being stored. REQUIRES, like the next two: the context's sharing is set. */
+void cached_note_tag(const fc_exchange *ex, uint32_t index, const fc_purge_tag *tag);
+/* Keep all machines from loading the shared copy of the context's item. Their local copies are not affected. */
+void cached_withdraw_shared(fc_exchange *ex, const uint64_t key[2]);
 /* Offer the entry that the request has just stored to other machines. */
-void cached_share_entry(struct fc_exchange *ex);
-void cached_sharing_end(struct fc_exchange *ex);
+void cached_share_entry(fc_exchange *ex);
+void cached_sharing_end(fc_exchange *ex);
 
 /* --- body.c: private copies of bodies ----------------------------------------------------------------------------- */
 

@@ -8,10 +8,7 @@
 #include "fc/proto/utf8.h"
 #include "fc/proxy/path.h"
 #include "internal.h"
-#include "proxy/auth/access_control.h"
-#include "proxy/cache/response_cache.h"
-#include "proxy/exchange.h"
-#include "proxy/url.h"
+#include "proxy/exchange/url.h"
 
 /* --- keys --------------------------------------------------------------------------------------------------------- */
 
@@ -70,10 +67,10 @@ static bool may_identify_user(const fc_exchange *ex, const fc_http1_field *field
     if (describes_hop(field, name))
         return false;
     /* The gateway does not know which headers a hook sets, because the client may have sent the same value. */
-    if (ex->route->hooks && ex->route->hooks->request >= 0)
+    if (route_has_request_hook(ex->route))
         return !exchange_is_condition(name) && !fc_slice_is_nocase(name, "Cache-Control") &&
                !fc_slice_is_nocase(name, "Pragma");
-    return ex->route->request_edits && (exchange_request_header_action(ex->route, name) != FC_ACTION_KEEP ||
+    return ex->route->request_edits && (route_request_header_action(ex->route, name) != FC_ACTION_KEEP ||
                                         !fc_slice_equal(exchange_header(ex->req, name), value));
 }
 
@@ -81,9 +78,9 @@ static bool may_identify_user(const fc_exchange *ex, const fc_http1_field *field
  * key of a front end, may act for many people. Returns false if authentication did not name a user. */
 static bool put_user(fc_text *out, const fc_exchange *ex)
 {
-    const cached_context *use = ex->cache;
+    const cached_context *use = cached_of(ex);
     const fc_auth_result *result = exchange_auth_result(ex);
-    if (!ex->subject.n || !(result->user_id[0] | result->user_id[1]))
+    if (!ex->identity.subject.n || !(result->user_id[0] | result->user_id[1]))
         return false;
     fc_text_put(out, "", 1); /* No request can contain a NUL byte, and so imitate what follows. */
     fc_text_put(out, (const char *)result->user_id, sizeof result->user_id);
@@ -98,7 +95,7 @@ static bool put_user(fc_text *out, const fc_exchange *ex)
 
 bool cached_primary_key(fc_exchange *ex)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     const fc_http_req *req = ex->req;
     bool transforms = cached_route_transforms(ex->route);
     char buffer[3 * CACHED_URL_MAX];
@@ -161,7 +158,7 @@ static bool mix_header(fc_exchange *ex, uint64_t kind, const char *base, const f
             continue;
         /* Some upstreams treat the header X_Name as X-Name and others ignore it, so the two spellings must give
          * different cache keys. */
-        mix(proxy_of(ex->req), ex->cache->key, kind + !fc_slice_equal_nocase(name, wanted),
+        mix(proxy_of(ex->req), cached_of(ex)->key, kind + !fc_slice_equal_nocase(name, wanted),
             fc_slice_at(base, head->fields[i].value));
         found = true;
     }
@@ -186,7 +183,7 @@ static bool route_consumes_header(const fc_exchange *ex, fc_slice name, bool for
 {
     const fc_route *route = ex->route;
     fc_http_field id = fc_http_field_id(name.p, name.n);
-    if (route->auth && exchange_withholds(ex, id, name))
+    if (route_withholds_header(route, id, name))
         return true;
     if (!cached_route_transforms(route))
         return false;
@@ -194,7 +191,7 @@ static bool route_consumes_header(const fc_exchange *ex, fc_slice name, bool for
         return !route->cache->ignore_cookies;
     return id == FC_FIELD_AUTHORIZATION || (route->hooks && !forwarded) ||
            edits_read_header(route->request_edits, name) ||
-           exchange_request_header_action(route, name) == FC_ACTION_RENAME;
+           route_request_header_action(route, name) == FC_ACTION_RENAME;
 }
 
 /* Separate the users of a response that varies on Authorization or Cookie. The upstream cannot know which of these
@@ -205,15 +202,15 @@ static void mix_credentials(fc_exchange *ex, uint64_t kind, fc_slice name)
     if (!fc_slice_equal_nocase(name, authorization) && !fc_slice_equal_nocase(name, cookie))
         return;
     mix_header(ex, kind, ex->req->base, &ex->req->head, authorization);
-    mix(proxy_of(ex->req), ex->cache->key, 1, ex->subject);
-    mix(proxy_of(ex->req), ex->cache->key, 2, ex->identity_fields);
-    if (exchange_auth_reads_cookies(ex))
+    mix(proxy_of(ex->req), cached_of(ex)->key, 1, ex->identity.subject);
+    mix(proxy_of(ex->req), cached_of(ex)->key, 2, ex->identity.fields);
+    if (route_auth_reads_cookies(ex->route))
         mix_header(ex, kind, ex->req->base, &ex->req->head, cookie);
 }
 
 void cached_variant_key(fc_exchange *ex, fc_slice names)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     memcpy(use->key, use->primary, sizeof use->key);
     mix(proxy_of(ex->req), use->key, 0, names);
     for (uint64_t kind = 4; names.n; kind += 4) {
@@ -221,7 +218,7 @@ void cached_variant_key(fc_exchange *ex, fc_slice names)
         bool forwarded = mix_header(ex, kind, use->forwarded_base, use->forwarded, name);
         if (route_consumes_header(ex, name, forwarded))
             mix_header(ex, kind + 2, ex->req->base, &ex->req->head, name);
-        if (ex->identity_fields.p)
+        if (ex->identity.fields.p)
             mix_credentials(ex, kind + 2, name);
     }
 }
@@ -313,7 +310,7 @@ static bool add_tag(const fc_exchange *ex, fc_cache_stamp *stamp, fc_purge kind,
     fc_purge_tag tag = make_tag(kind, text);
     if (fc_cache_stamp_tag(proxy_of(ex->req)->cache, stamp, tag_slice(&tag)) != 0)
         return false;
-    if (ex->cache->sharing)
+    if (cached_of(ex)->sharing)
         cached_note_tag(ex, stamp->len - 1, &tag);
     return true;
 }
@@ -342,8 +339,8 @@ static bool add_url_tags(const fc_exchange *ex, fc_cache_stamp *stamp, url_parts
 
 bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
 {
-    stamp->epoch = ex->cache->epoch;
-    stamp->generation = ex->cache->generation;
+    stamp->epoch = cached_of(ex)->epoch;
+    stamp->generation = cached_of(ex)->generation;
     stamp->len = 0;
     /* Behind another proxy, the URL that the user requested can differ from the one that the gateway received. Tag the
      * response with both, so that purging either URL removes it. */
@@ -444,21 +441,17 @@ static void invalidate_reference(fc_exchange *ex, url_parts request, const canon
         invalidate_tag(proxy_of(ex->req), FC_PURGE_URL, (fc_slice){url.text, url.len}, false);
 }
 
-void exchange_cache_invalidate(fc_exchange *ex, const char *base, const fc_http1_head *head)
+void cached_invalidate(fc_exchange *ex, const upstream_response *received)
 {
-    if (head && head->status < 200)
-        return;
-    ex->invalidates = false;
-    if (head && head->status >= 400)
-        return;
     url_parts request = public_url(ex->req);
     request.prefix.n = 0;
     canonical url;
     if (!canonical_url(ex->table, request, &url))
         return;
     invalidate_tag(proxy_of(ex->req), FC_PURGE_URL, (fc_slice){url.text, url.len}, false);
-    for (uint32_t i = 0; head && i < head->fields_len; i++) {
-        fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value);
+    for (uint32_t i = 0; received && i < received->head->fields_len; i++) {
+        const fc_http1_field *f = &received->head->fields[i];
+        fc_slice name = fc_slice_at(received->base, f->name), value = fc_slice_at(received->base, f->value);
         if (value.n && (fc_slice_is_nocase(name, "Location") || fc_slice_is_nocase(name, "Content-Location")))
             invalidate_reference(ex, request, &url, value);
     }

@@ -3,7 +3,6 @@
 
 #include "fc/ds/list.h"
 #include "internal.h"
-#include "proxy/exchange.h"
 
 #define LOOKUPS_MAX 2 /* One for the list of Vary headers, and one for the variant. */
 
@@ -51,19 +50,19 @@ int fc_purge_outbox_read(const fc_purge_outbox *outbox, uint64_t number, fc_purg
 /* Return the request's state, which no longer waits. Returns NULL if entries are not shared or memory is short. */
 static cached_sharing *sharing_of(fc_exchange *ex)
 {
-    cached_sharing *s = ex->cache->sharing;
+    cached_sharing *s = cached_of(ex)->sharing;
     if (!s && proxy_of(ex->req)->peers.on_miss && (s = malloc(sizeof *s + FC_CACHE_TAGS_MAX * sizeof *s->tags)))
         *s = (cached_sharing){.exchange = ex};
     if (s && s->link)
         FC_LIST_REMOVE(s);
-    return ex->cache->sharing = s;
+    return cached_of(ex)->sharing = s;
 }
 
 void cached_sharing_end(fc_exchange *ex) { free(sharing_of(ex)); }
 
 bool cached_await_peers(fc_exchange *ex)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     fc_cache_peers *peers = &proxy_of(ex->req)->peers;
     cached_sharing *s = sharing_of(ex);
     /* The peers have nothing if another request is already fetching the response, or if it is never fresh. If the
@@ -77,7 +76,7 @@ bool cached_await_peers(fc_exchange *ex)
     if (!peers->on_miss(peers->owner, s->ticket, key_slice(use->key)))
         return false;
     FC_LIST_PUSH(&peers->waiting, s);
-    ex->state = EX_CACHE_WAIT;
+    exchange_suspend(ex, &cached_of(ex)->context);
     fc_loop_timer(exchange_loop(ex), &use->timer, fc_loop_now_ms(exchange_loop(ex)) + peers->wait_ms);
     return true;
 }
@@ -90,8 +89,8 @@ void fc_cache_peers_resume(fc_cache_peers *peers, uint64_t ticket)
             continue;
         FC_LIST_REMOVE(s);
         fc_loop *loop = exchange_loop(s->exchange);
-        if (s->exchange->state == EX_CACHE_WAIT)
-            fc_loop_timer(loop, &s->exchange->cache->timer, fc_loop_now_ms(loop));
+        if (s->exchange->state == EX_SUSPENDED)
+            fc_loop_timer(loop, &cached_of(s->exchange)->timer, fc_loop_now_ms(loop));
     }
 }
 
@@ -106,7 +105,7 @@ void cached_note_position(fc_exchange *ex)
 
 void cached_note_tag(const fc_exchange *ex, uint32_t index, const fc_purge_tag *tag)
 {
-    cached_sharing *s = ex->cache->sharing;
+    cached_sharing *s = cached_of(ex)->sharing;
     s->tags[index] = *tag;
     s->tags_len = index + 1;
 }
@@ -128,7 +127,7 @@ static void report(fc_exchange *ex, const uint64_t key[2], fc_cache_item *item, 
         entry.kind = item->flags;
         entry.meta = (fc_slice){copy, item->meta_len};
         entry.body = (fc_slice){copy + item->meta_len, item->value_len};
-        proxy->peers.on_store(proxy->peers.owner, &entry, &ex->cache->sharing->position);
+        proxy->peers.on_store(proxy->peers.owner, &entry, &cached_of(ex)->sharing->position);
     }
     free(copy);
 }
@@ -139,14 +138,14 @@ void cached_withdraw_shared(fc_exchange *ex, const uint64_t key[2])
     /* The deletion is sent at once, but can be lost. The purge record survives outages and worker crashes.
      * Stale entries are never loaded from Redis, and their routine revalidations would flood the log.
      * An entry whose fresh_until was cleared by update_from_head is stale only on this machine. */
-    if (ex->cache->item.state == FC_CACHE_FRESH || !ex->cache->item.fresh_until)
+    if (cached_of(ex)->item.state == FC_CACHE_FRESH || !cached_of(ex)->item.fresh_until)
         cached_share_purge(proxy, &(fc_purge_record){FC_PURGE_RECORD_HARD, {{UINT64_MAX, key[0], key[1]}}});
     proxy->peers.on_store(proxy->peers.owner, &(fc_peer_entry){.key = key_slice(key)}, &proxy->peers.position);
 }
 
 void cached_share_entry(fc_exchange *ex)
 {
-    const cached_context *use = ex->cache;
+    const cached_context *use = cached_of(ex);
     const cached_sharing *s = use->sharing;
     fc_proxy *proxy = proxy_of(ex->req);
     uint64_t now = exchange_loop(ex)->now_ns;

@@ -1,12 +1,11 @@
 /* Background revalidation (RFC 5861 3).
  *
- * A refresh is an exchange without a client (fc_http_background). It starts with the upstream request of the exchange
+ * A refresh is a subrequest. It starts with the upstream request of the exchange
  * that found the stale entry, so access checks, hooks and mirroring are not repeated, and then takes the normal path.
  *
  * A claim on the entry keeps other workers from refreshing it too. The claim is short and is extended while the refresh
  * runs, so that it expires soon after a worker dies. */
 #include "internal.h"
-#include "proxy/exchange.h"
 
 #define REFRESHES_MAX 64 /* Per worker. */
 #define CLAIM_NS (5 * FC_NS_PER_S)
@@ -18,13 +17,13 @@ static void on_timer(fc_timer *timer, void *ctx)
     fc_loop *loop = ctx;
     cached_context *use = FC_CONTAINER_OF(timer, cached_context, timer);
     fc_exchange *ex = use->exchange;
-    if (ex->response_started && !use->storing) { /* The body turned out to be too large. */
+    if (ex->output.started && !use->storing) { /* The body turned out to be too large. */
         exchange_end(ex);
         return;
     }
     cached_extend_claim(ex, loop->now_ns + CLAIM_NS);
     fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + EXTEND_INTERVAL_MS);
-    if (ex->state == EX_CACHE_WAIT)
+    if (ex->state == EX_SUSPENDED)
         exchange_send_upstream(ex);
 }
 
@@ -33,9 +32,7 @@ static void inherit_lookup(cached_context *use, cached_context *from)
 {
     use->forwarded = from->forwarded;
     use->forwarded_base = from->forwarded_base;
-    use->forwarded_len = from->forwarded_len;
-    use->forwarded_text = fc_buf_ref(from->forwarded_text);
-    use->forwarded_parsed = fc_buf_ref(from->forwarded_parsed);
+    use->sent = upstream_request_ref(from->sent);
     memcpy(use->primary, from->primary, sizeof use->primary);
     memcpy(use->key, from->key, sizeof use->key);
     use->request = from->request;
@@ -49,7 +46,7 @@ static void inherit_lookup(cached_context *use, cached_context *from)
 
 static bool start(fc_exchange *client)
 {
-    fc_exchange *ex = exchange_begin_background(client);
+    fc_exchange *ex = exchange_begin_subrequest(client, client->route, client->request, true);
     if (!ex)
         return false;
     if (!cached_begin(ex, on_timer)) {
@@ -57,12 +54,7 @@ static bool start(fc_exchange *client)
         return false;
     }
     proxy_of(ex->req)->refreshes++;
-    if (client->identity) { /* The key of a variant depends on the user. */
-        ex->identity = fc_buf_ref(client->identity);
-        ex->subject = client->subject;
-        ex->identity_fields = client->identity_fields;
-    }
-    inherit_lookup(ex->cache, client->cache);
+    inherit_lookup(cached_of(ex), cached_of(client));
     cached_prepare_fetch(ex);
     const fc_route *route = ex->route;
     fc_loop *loop = exchange_loop(ex);
@@ -70,8 +62,8 @@ static bool start(fc_exchange *client)
     fc_loop_timer(loop, &ex->total,
                   route->total_ms ? now + route->total_ms : now + route->first_byte_ms + BODY_TIMEOUT_MS);
     /* Contact the upstream only after the client has been served. */
-    ex->state = EX_CACHE_WAIT;
-    fc_loop_timer(loop, &ex->cache->timer, now);
+    exchange_suspend(ex, &cached_of(ex)->context);
+    fc_loop_timer(loop, &cached_of(ex)->timer, now);
     return true;
 }
 
@@ -83,16 +75,16 @@ void cached_refresh(fc_exchange *client)
     bool started = proxy->refreshes < REFRESHES_MAX && start(client);
     count(proxy, started ? FC_CELL_CACHE_REFRESHES : FC_CELL_CACHE_REFRESHES_SKIPPED, 1);
     if (!started) {
-        client->cache->detail = "refresh-skipped";
+        cached_of(client)->detail = "refresh-skipped";
         cached_release_claim(client);
     }
 }
 
 bool cached_refresh_superseded(const fc_exchange *ex)
 {
-    const cached_context *use = ex->cache;
+    const cached_context *use = cached_of(ex);
     fc_cache_item item;
-    return ex->background &&
+    return ex->subrequest &&
            fc_cache_find(proxy_of(ex->req)->cache, key_slice(use->key), ex->req->server->loop->now_ns, &item) !=
                FC_CACHE_MISS &&
            item.flags == CACHED_RESPONSE && item.stored > use->item.stored;
@@ -102,9 +94,8 @@ void cached_refresh_end(fc_exchange *ex)
 {
     fc_proxy *proxy = proxy_of(ex->req);
     proxy->refreshes--;
-    if (!ex->error)
+    if (!ex->report.error)
         return;
     count(proxy, FC_CELL_CACHE_REFRESHES_FAILED, 1);
-    if (proxy->log)
-        proxy_write_access_log(ex);
+    ex->report.unlogged = false;
 }

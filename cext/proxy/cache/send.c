@@ -1,23 +1,13 @@
 /* Sends a stored response to the client, and writes the headers that the cache adds. */
 #include "internal.h"
-#include "proxy/cache/response_cache.h"
-#include "proxy/exchange.h"
-#include "proxy/transform/content_coding.h"
 
 #define PIECES_PER_ITERATION 16
-#define HEAD_EXTRA 512 /* Maximum bytes that exchange_build_reply adds, excluding route and cache headers. */
-
-static bool send_piece(fc_exchange *ex, fc_buf *buf, fc_slice bytes)
-{
-    if (ex->encoder)
-        return exchange_encode(ex, bytes.p, bytes.n, FC_ENCODE_MORE) == 0;
-    return fc_http_send(ex->req, buf, bytes.p, bytes.n) == 0;
-}
+#define SMALL_BODY_MAX 4096 /* A smaller body is copied into the buffer of the head. */
 
 /* Sends pieces of the body while the client accepts them, yielding to other connections in between. */
-void exchange_cache_drain(fc_exchange *ex)
+void cached_drain(fc_exchange *ex)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     fc_loop *loop = exchange_loop(ex);
     for (int pieces = 0;; pieces++) {
         if (!use->body_left)
@@ -32,17 +22,15 @@ void exchange_cache_drain(fc_exchange *ex)
         fc_slice bytes;
         fc_buf *buf = cached_body_piece(use->body, use->body_at, &bytes);
         bytes.n = bytes.n < use->body_left ? bytes.n : use->body_left;
-        if (!send_piece(ex, buf, bytes)) {
-            exchange_abort(ex);
+        int rc = exchange_write_body(ex, ex->output.filters, buf, bytes.p, bytes.n);
+        if (rc < 0) {
+            exchange_fail_output(ex, rc);
             return;
         }
         use->body_at += bytes.n;
         use->body_left -= bytes.n;
     }
-    if (ex->encoder && exchange_end_encoded(ex) < 0)
-        exchange_abort(ex);
-    else
-        exchange_end(ex);
+    exchange_end_body(ex, NULL, NULL);
 }
 
 static bool stays_in_304(fc_slice name)
@@ -72,138 +60,100 @@ static void keep_headers(fc_http1_head *head, const char *base, bool (*stays)(fc
     head->fields_len = kept;
 }
 
-/* Selects the whole stored response, a range of it or a 304 for this request, and adjusts `head` to match. */
-static void apply_conditions(fc_exchange *ex, fc_http1_head *head, const char *base)
+/* Select the whole stored response, a range of it or a 304 for this request, and adjust `r` to match. */
+static void apply_conditions(cached_context *use, response *r)
 {
-    cached_context *use = ex->cache;
+    message *m = &r->message;
     const fc_http1_head *q = use->forwarded;
-    fc_slice etag = {base + use->head.etag_at, use->head.etag_len};
-    fc_slice modified = {base + use->head.modified_at, use->head.modified_len};
-    uint64_t n = use->item.value_len;
+    fc_slice etag = {m->text.start + use->head.etag_at, use->head.etag_len};
+    fc_slice modified = {m->text.start + use->head.modified_at, use->head.modified_len};
+    uint64_t size = use->item.value_len, from, length;
     use->body_at = 0;
-    use->body_left = n;
-    if (head->status != 200)
+    use->body_left = size;
+    if (m->head.status != 200)
         return;
     /* Without Last-Modified, If-Modified-Since is compared with Date (RFC 9111 4.3.2). */
     if (fc_not_modified(q, use->forwarded_base, etag, modified.n ? use->head.last_modified : use->head.date)) {
-        keep_headers(head, base, stays_in_304);
-        head->has_length = false;
-        head->status = 304;
-        head->reason = (fc_span){0, 0};
+        keep_headers(&m->head, m->text.start, stays_in_304);
+        m->head.has_length = false;
         use->body_left = 0;
+        response_set_status(r, 304);
         return;
     }
-    fc_range_result range = fc_range_of(q, use->forwarded_base, etag, modified, n, &use->range_from, &use->range_len);
-    switch (range) {
-    case FC_RANGE_NONE:
+    fc_range_result range = fc_range_of(q, use->forwarded_base, etag, modified, size, &from, &length);
+    if (range == FC_RANGE_NONE)
         return;
-    case FC_RANGE_PART:
-        head->status = 206;
-        use->partial = true;
-        use->body_at = use->range_from;
-        use->body_left = head->content_length = use->range_len;
-        break;
-    case FC_RANGE_UNSATISFIABLE:
-        keep_headers(head, base, stays_in_416);
-        head->status = 416;
-        use->unsatisfiable = true;
-        use->body_left = head->content_length = 0;
-        break;
+    response_set_status(r, range == FC_RANGE_PART ? 206 : 416);
+    const char *value = m->text.p;
+    if (range == FC_RANGE_PART) {
+        use->body_at = from;
+        put_content_range(&m->text, from, length, size);
+    } else {
+        keep_headers(&m->head, m->text.start, stays_in_416);
+        length = 0;
+        FC_TEXT_LIT(&m->text, "bytes */");
+        fc_text_u64(&m->text, size);
     }
-    head->reason = (fc_span){0, 0};
+    message_add_written(m, SLICE("Content-Range"), value);
+    message_set_length(m, use->body_left = length);
 }
 
-bool exchange_cache_serve(fc_exchange *ex)
+/* Begin the response with the stored head. Returns NULL if the client cannot use it. */
+static response *load_head(fc_exchange *ex, cached_context *use)
 {
-    cached_context *use = ex->cache;
-    fc_http_req *req = ex->req;
-    fc_proxy *proxy = proxy_of(req);
     fc_http1_field fields[CACHED_FIELDS_MAX];
     fc_http1_head head = {.fields = fields, .fields_max = CACHED_FIELDS_MAX};
-    const char *base = use->text->data + sizeof(cached_head);
-    if (fc_http1_parse_response(base, use->head.text_len, 0, &proxy->settings.http.parse, FC_METHOD_GET, &head) <= 0)
-        return false;
+    fc_slice text = {use->text->data + sizeof(cached_head), use->head.text_len};
     /* The key does not cover Accept-Encoding if the upstream has omitted Vary, or if the route sets that header. */
-    if (!exchange_accepts_content_encoding(ex, base, &head))
-        return false;
-    head.framing = FC_BODY_LENGTH;
-    head.has_length = head.status != 204;
-    head.content_length = use->item.value_len;
+    if (fc_http1_parse_response(text.p, text.n, 0, &proxy_of(ex->req)->settings.http.parse, FC_METHOD_GET, &head) <=
+            0 ||
+        !cached_accepts_coding(ex, text.p, &head))
+        return NULL;
+    response *r = exchange_load_response(ex, FROM_CACHE, text, &head);
+    message_set_length(&r->message, use->item.value_len);
     /* A 206 or 304 has the Vary header of the whole response (RFC 9110 15.3.7 and 15.4.5). */
-    bool varies = ex->route->coding && exchange_may_compress(ex, base, &head);
-    apply_conditions(ex, &head, base);
-    if (req->head.method_id == FC_METHOD_HEAD)
+    r->varies_by_coding = ex->route->coding && route_compresses(ex->route, r->message.text.start, &r->message.head);
+    apply_conditions(use, r);
+    if (ex->req->head.method_id == FC_METHOD_HEAD)
         use->body_left = 0;
-    size_t capacity = use->head.text_len + HEAD_EXTRA + exchange_cache_headers_size(ex) +
-                      exchange_route_headers_size(ex) + (ex->limit_state ? exchange_limit_headers_size(ex) : 0);
-    if (varies)
-        exchange_select_encoding(ex, base, &head);
-    ex->coding_varies = varies;
-    size_t inline_len = !ex->encoder && use->body_left + capacity <= fc_conn_read_size(&req->conn->conn, FC_BUF_LARGE)
-                            ? (size_t)use->body_left
-                            : 0;
-    fc_buf *buf = exchange_alloc(ex, capacity + inline_len < FC_BUF_LARGE ? capacity + inline_len : FC_BUF_LARGE);
-    if (!buf) {
-        proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
-        return true;
-    }
-    use->hit = true;
-    ex->status = head.status;
-    ex->reply_chunked = ex->encoder;
-    ex->keep_client = fc_http_can_keep_alive(req) && req->body_done;
-    fc_text out = fc_text_at(buf->data, buf->cap);
-    exchange_build_reply(ex, base, &head, &out);
+    return r;
+}
+
+bool cached_serve(fc_exchange *ex)
+{
+    cached_context *use = cached_of(ex);
+    response *r = load_head(ex, use);
+    if (!r)
+        return false;
     /* The body is copied before the head is sent, because the entry may be replaced or evicted at any moment. */
-    bool ready = !out.overflow && (size_t)(out.end - out.p) >= inline_len;
-    if (ready && inline_len)
-        ready = fc_cache_read(proxy->cache, &use->item, (uint32_t)use->body_at, out.p, (uint32_t)inline_len);
-    else if (ready && use->body_left)
+    char small[SMALL_BODY_MAX];
+    bool ready = true;
+    if (use->body_left > sizeof small)
         ready = (use->body = cached_body_open(ex, &use->item, use->body_at, use->body_left)) != NULL;
+    else if (use->body_left)
+        ready = fc_cache_read(proxy_of(ex->req)->cache, &use->item, (uint32_t)use->body_at, small,
+                              (uint32_t)use->body_left);
     if (use->withdrawn)
         cached_delete_entry(ex, use->key);
-    if (!ready) {
-        use->hit = use->partial = use->unsatisfiable = false;
-        if (ex->encoder)
-            exchange_encode_free(ex);
-        fc_buf_unref(buf);
+    if (!ready)
         return false;
+    use->hit = true;
+    use->found = false; /* An error from here on must not serve the entry again. */
+    cached_count_lookup(ex, true);
+    exchange_admit_end(ex);
+    if (!use->body) {
+        exchange_respond(ex, r, (fc_slice){small, use->body_left});
+    } else if (exchange_filter_response(ex, r) && exchange_send_head(ex, r, SLICE(""))) {
+        ex->state = EX_LOCAL;
+        ex->owner = &use->context;
+        cached_drain(ex);
     }
-    out.p += inline_len;
-    int rc = fc_http_send(req, buf, buf->data, fc_text_len(&out));
-    fc_buf_unref(buf);
-    ex->response_started = true;
-    if (rc < 0) {
-        exchange_abort(ex);
-        return true;
-    }
-    count_cache_lookup(ex, true);
-    use->body_left -= inline_len;
-    ex->state = EX_CACHED;
-    if (ex->admitted_ns)
-        exchange_admit_end(ex);
-    exchange_cache_drain(ex);
     return true;
 }
 
-#define CACHE_FIELDS_BYTES 320 /* Upper bound for Age, Content-Range and Cache-Status, without the proxy's name. */
-
-size_t exchange_cache_headers_size(const fc_exchange *ex) { return CACHE_FIELDS_BYTES + proxy_of(ex->req)->name_len; }
-
-void exchange_put_cache_headers(const fc_exchange *ex, fc_text *out)
+/* Write the parameters of Cache-Status (RFC 9211). */
+static void put_status(fc_text *out, const cached_context *use)
 {
-    const cached_context *use = ex->cache;
-    const fc_proxy *proxy = proxy_of(ex->req);
-    if (use->hit)
-        put_number_header(out, "Age: ", use->age);
-    if (use->partial) {
-        FC_TEXT_LIT(out, "Content-Range: ");
-        put_content_range(out, use->range_from, use->range_len, use->item.value_len);
-        FC_TEXT_LIT(out, "\r\n");
-    } else if (use->unsatisfiable) {
-        put_number_header(out, "Content-Range: bytes */", use->item.value_len);
-    }
-    FC_TEXT_LIT(out, "Cache-Status: "); /* The format is defined in RFC 9211. */
-    fc_text_put(out, proxy->settings.name, proxy->name_len);
     if (use->forward) {
         FC_TEXT_LIT(out, "; fwd=");
         fc_text_put(out, use->forward, strlen(use->forward));
@@ -228,5 +178,19 @@ void exchange_put_cache_headers(const fc_exchange *ex, fc_text *out)
         FC_TEXT_LIT(out, "; detail=");
         fc_text_put(out, use->detail, strlen(use->detail));
     }
-    FC_TEXT_LIT(out, "\r\n");
+}
+
+bool cached_add_headers(fc_exchange *ex, response *r)
+{
+    const cached_context *use = cached_of(ex);
+    if (!use)
+        return true;
+    message *m = &r->message;
+    if (use->hit)
+        message_add_number(m, SLICE("Age"), use->age);
+    const char *value = m->text.p;
+    fc_text_put(&m->text, proxy_of(ex->req)->settings.name, proxy_of(ex->req)->name_len);
+    put_status(&m->text, use);
+    message_add_written(m, SLICE("Cache-Status"), value);
+    return true;
 }

@@ -1,8 +1,6 @@
 /* Serves responses from the cache: lookup, freshness checks and request collapsing. store.c writes the entries, and
  * send.c sends them. */
 #include "internal.h"
-#include "proxy/cache/response_cache.h"
-#include "proxy/exchange.h"
 
 /* While another request is fetching the same response, a request polls the cache. The interval starts at WAIT_STEP_MS
  * and doubles up to WAIT_STEP_MAX_MS. */
@@ -11,20 +9,20 @@
 
 static uint64_t now_ns(const fc_exchange *ex) { return ex->req->server->loop->now_ns; }
 
-cached_context *cached_begin(fc_exchange *ex, void (*on_timer)(fc_timer *timer, void *ctx))
+static const char *log_status(const fc_exchange *ex)
 {
-    if (!(ex->cache_mem = exchange_alloc(ex, sizeof(cached_context))))
-        return NULL;
-    cached_context *use = ex->cache = (cached_context *)(void *)ex->cache_mem->data;
-    memset(use, 0, sizeof *use);
-    use->exchange = ex;
-    use->timer.fn = on_timer;
-    return use;
+    const cached_context *use = cached_of(ex);
+    if (ex->subrequest)
+        return "refresh";
+    if (use->hit)
+        return use->renewed ? "revalidated" : use->age >= use->head.lifetime ? "stale" : "hit";
+    return use->unsafe ? NULL : "miss";
 }
 
-void exchange_cache_end(fc_exchange *ex)
+static void end_context(fc_exchange *ex, exchange_context *context)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = (cached_context *)context;
+    ex->report.cache = log_status(ex);
     fc_cache *cache = proxy_of(ex->req)->cache;
     fc_loop_timer_cancel(exchange_loop(ex), &use->timer);
     if (use->withdrawn)
@@ -35,43 +33,63 @@ void exchange_cache_end(fc_exchange *ex)
         fc_cache_put_abort(cache, &use->put);
     if (use->claimed_until)
         cached_release_claim(ex);
-    if (ex->background)
+    if (ex->subrequest)
         cached_refresh_end(ex);
     fc_buf_clear(&use->text);
     if (use->body)
         cached_body_close(use->body);
-    fc_buf_clear(&use->forwarded_text);
-    fc_buf_clear(&use->forwarded_parsed);
-    fc_buf_clear(&ex->cache_mem);
-    ex->cache = NULL;
+    upstream_request_clear(&use->sent);
+}
+
+const context_type cached_type = {.end = end_context, .drain = cached_drain};
+
+cached_context *cached_begin(fc_exchange *ex, void (*on_timer)(fc_timer *timer, void *ctx))
+{
+    cached_context *use = exchange_attach(ex, &cached_type, sizeof *use);
+    if (use) {
+        use->exchange = ex;
+        use->timer.fn = on_timer;
+    }
+    return use;
+}
+
+void cached_count_lookup(fc_exchange *ex, bool hit)
+{
+    fc_proxy *proxy = proxy_of(ex->req);
+    fc_cache_count(proxy->cache, hit);
+    count(proxy, hit ? FC_CELL_CACHE_HITS : FC_CELL_CACHE_MISSES, 1);
+    if (proxy->metrics.row) {
+        const fc_route *route = metered_route(ex);
+        proxy->metrics.row[hit ? route->cache_hits : route->cache_misses]++;
+    }
 }
 
 bool cached_entry_exists(const fc_exchange *ex)
 {
     const fc_cache *cache = proxy_of(ex->req)->cache;
     fc_cache_item item;
-    return fc_cache_find(cache, key_slice(ex->cache->key), now_ns(ex), &item) != FC_CACHE_MISS &&
-           fc_cache_unchanged(cache, &ex->cache->item);
+    return fc_cache_find(cache, key_slice(cached_of(ex)->key), now_ns(ex), &item) != FC_CACHE_MISS &&
+           fc_cache_unchanged(cache, &cached_of(ex)->item);
 }
 
 void cached_delete_entry(fc_exchange *ex, const uint64_t key[2])
 {
     fc_proxy *proxy = proxy_of(ex->req);
-    ex->cache->withdrawn = false;
-    if (ex->cache->sharing)
+    cached_of(ex)->withdrawn = false;
+    if (cached_of(ex)->sharing)
         cached_withdraw_shared(ex, key);
-    if (!fc_cache_unchanged(proxy->cache, &ex->cache->item))
+    if (!fc_cache_unchanged(proxy->cache, &cached_of(ex)->item))
         return;
     /* The shared copy is deleted asynchronously. A marker keeps other requests from loading it in the meantime. */
     uint64_t until = now_ns(ex) + CACHED_PASS_NS;
     fc_cache_new marker = {.key = key_slice(key), .flags = CACHED_PASS, .fresh_until = until, .keep_until = until};
-    if (!ex->cache->sharing || fc_cache_set(proxy->cache, &marker, false, now_ns(ex)) != 1)
+    if (!cached_of(ex)->sharing || fc_cache_set(proxy->cache, &marker, false, now_ns(ex)) != 1)
         fc_cache_delete(proxy->cache, key_slice(key), now_ns(ex));
 }
 
 static uint32_t current_age(const fc_exchange *ex)
 {
-    const cached_head *h = &ex->cache->head;
+    const cached_head *h = &cached_of(ex)->head;
     /* Another worker may have stored the entry after this worker last read the clock, so guard against a negative
      * age. */
     uint64_t resident_ns = now_ns(ex) > h->stored_ns ? now_ns(ex) - h->stored_ns : 0,
@@ -79,11 +97,11 @@ static uint32_t current_age(const fc_exchange *ex)
     return age < FC_DELTA_MAX ? (uint32_t)age : FC_DELTA_MAX;
 }
 
-bool exchange_cache_serve_stale(fc_exchange *ex, const char *why)
+bool cached_serve_stale(fc_exchange *ex)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     const cached_head *h = &use->head;
-    if (!use->found || !use->text || ex->response_started || ex->background)
+    if (!use->found || !use->text || ex->output.started || ex->subrequest)
         return false;
     use->age = current_age(ex); /* The upstream may have taken long to fail. */
     fc_stored_info info = {.lifetime = h->lifetime,
@@ -93,12 +111,17 @@ bool exchange_cache_serve_stale(fc_exchange *ex, const char *why)
                            .no_cache = h->no_cache};
     if (!fc_may_reuse_on_error(&info) || !cached_entry_exists(ex))
         return false;
-    use->detail = why;
+    use->detail = "stale-if-error";
     count(proxy_of(ex->req), FC_CELL_CACHE_STALE, 1);
-    if (ex->lease.conn) /* Discard the upstream's response. */
-        fc_lease_release(&ex->lease, false, 0, false);
+    exchange_discard_response(ex, false);
     exchange_drop_input(ex);
-    return exchange_cache_serve(ex);
+    return cached_serve(ex);
+}
+
+bool cached_replace_error(fc_exchange *ex, enum problem problem)
+{
+    (void)problem;
+    return !cached_of(ex) || !cached_serve_stale(ex);
 }
 
 /* --- looking up --------------------------------------------------------------------------------------------------- */
@@ -113,7 +136,7 @@ enum lookup_result {
 /* Copy the entry's metadata to use->text and use->head. Returns false if it cannot be read. */
 static bool read_head(fc_exchange *ex)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     fc_buf_clear(&use->text);
     if (use->item.meta_len < sizeof(cached_head) || use->item.meta_len > FC_BUF_LARGE ||
         !(use->text = exchange_alloc(ex, use->item.meta_len)))
@@ -124,24 +147,26 @@ static bool read_head(fc_exchange *ex)
     return use->head.text_len == use->item.meta_len - sizeof(cached_head);
 }
 
-/* Builds and parses the request for the upstream. Returns false after responding with an error. */
-static bool build_forwarded(fc_exchange *ex, const fc_router_match *match)
+/* Build the request for the upstream. The cache reads this final request, so it does not need to know how transforms
+ * and hooks changed the client's original. Returns false after responding with an error. */
+static bool build_forwarded(fc_exchange *ex)
 {
-    if (ex->cache->forwarded_text)
+    cached_context *use = cached_of(ex);
+    if (use->sent)
         return true;
-    if (!exchange_prepare(ex, match))
+    if (!exchange_prepare(ex))
         return false;
-    if (cached_parse_forwarded(ex))
-        return true;
-    proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
-    return false;
+    use->sent = upstream_request_ref(ex->request);
+    use->forwarded = &use->sent->message.head;
+    use->forwarded_base = use->sent->message.text.start;
+    return true;
 }
 
-/* Look up the cached response that matches this request's Vary headers. On entry, ex->cache->item is the cache entry
- * that lists those headers' names; on return, it is the response that was found. */
+/* Look up the cached response that matches this request's Vary headers. On entry, cached_of(ex)->item is the cache
+ * entry that lists those headers' names; on return, it is the response that was found. */
 static fc_cache_state find_variant(fc_exchange *ex)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     const fc_cache *cache = proxy_of(ex->req)->cache;
     char names[1024];
     if (use->item.meta_len > sizeof names || !fc_cache_read_meta(cache, &use->item, names))
@@ -168,46 +193,46 @@ static bool forwards_any(const cached_context *use, bool (*is_wanted)(fc_slice n
  * identify the gateway rather than a user. */
 static void detect_identity(fc_exchange *ex)
 {
-    ex->cache->request.has_identity =
-        ex->hook_changed_headers || has_any(&ex->req->head, ex->req->base, fc_header_name_suggests_credential);
+    cached_of(ex)->request.has_identity =
+        ex->personalized || has_any(&ex->req->head, ex->req->base, fc_header_name_suggests_credential);
 }
 
 /* Return whether the cached entry must be skipped, because the request identifies a user and the upstream did not
  * explicitly allow reuse. */
 static bool may_differ_for_user(fc_exchange *ex)
 {
-    if (ex->cache->head.declared)
+    if (cached_of(ex)->head.declared)
         return false;
     detect_identity(ex);
-    return fc_request_is_personal(&ex->cache->request, ex->route->cache);
+    return fc_request_is_personal(&cached_of(ex)->request, ex->route->cache);
 }
 
 /* Return whether the response to this request could be stored at all. */
 static bool may_fill(const fc_exchange *ex)
 {
     return ex->req->head.method_id == FC_METHOD_GET &&
-           (!ex->cache->request.cc.no_store || ex->route->cache->ignore_client);
+           (!cached_of(ex)->request.cc.no_store || ex->route->cache->ignore_client);
 }
 
 /* Return whether this request may share one upstream fetch with concurrent requests for the same response (request
  * collapsing). */
 static bool may_claim(const fc_exchange *ex)
 {
-    const cached_context *use = ex->cache;
+    const cached_context *use = cached_of(ex);
     return may_fill(ex) && !use->request.authorized && (use->validating || !forwards_any(use, exchange_is_condition));
 }
 
 static enum lookup_result forward_to_origin(fc_exchange *ex, const char *why)
 {
-    ex->cache->forward = why;
-    count_cache_lookup(ex, false);
+    cached_of(ex)->forward = why;
+    cached_count_lookup(ex, false);
     return CACHE_FORWARD;
 }
 
 /* Fetches the response, or waits for the request that is already fetching it. */
 static enum lookup_result fetch(fc_exchange *ex, const char *why)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     fc_loop *loop = exchange_loop(ex);
     if (cached_await_peers(ex))
         return CACHE_WAITING;
@@ -229,7 +254,7 @@ static enum lookup_result fetch(fc_exchange *ex, const char *why)
         count(proxy_of(ex->req), FC_CELL_CACHE_COLLAPSED, 1);
     }
     use->waited = true;
-    ex->state = EX_CACHE_WAIT;
+    exchange_suspend(ex, &cached_of(ex)->context);
     fc_loop_timer(loop, &use->timer, fc_loop_now_ms(loop) + use->wait_step_ms);
     use->wait_step_ms = use->wait_step_ms < WAIT_STEP_MAX_MS ? use->wait_step_ms * 2 : WAIT_STEP_MAX_MS;
     return CACHE_WAITING;
@@ -238,12 +263,12 @@ static enum lookup_result fetch(fc_exchange *ex, const char *why)
 /* Return whether the client forbids contacting the upstream (RFC 9111 5.2.1.7). */
 static bool only_if_cached(const fc_exchange *ex)
 {
-    return ex->cache->request.cc.only_if_cached && !ex->route->cache->ignore_client;
+    return cached_of(ex)->request.cc.only_if_cached && !ex->route->cache->ignore_client;
 }
 
-static enum lookup_result decide(fc_exchange *ex, const fc_router_match *match, fc_cache_state state)
+static enum lookup_result decide(fc_exchange *ex, fc_cache_state state)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     const cached_head *h = &use->head;
     const fc_cache_policy *policy = ex->route->cache;
     use->age = current_age(ex);
@@ -258,15 +283,15 @@ static enum lookup_result decide(fc_exchange *ex, const fc_router_match *match, 
     switch (fc_may_reuse(&info, &use->request.cc, policy->ignore_client)) {
     case FC_REUSE_FRESH:
     case FC_REUSE_STALE:
-        return exchange_cache_serve(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
+        return cached_serve(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
     case FC_REUSE_WHILE_REVALIDATE:
         if (may_fill(ex) && !only_if_cached(ex)) {
-            if (!build_forwarded(ex, match))
+            if (!build_forwarded(ex))
                 return CACHE_HANDLED;
             cached_refresh(ex);
         }
         count(proxy_of(ex->req), FC_CELL_CACHE_STALE, 1);
-        return exchange_cache_serve(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
+        return cached_serve(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
     case FC_REUSE_VALIDATE:
         if (only_if_cached(ex))
             return CACHE_UNUSABLE;
@@ -286,14 +311,14 @@ static bool is_present(fc_cache_state state) { return state == FC_CACHE_FRESH ||
  * response. */
 static enum lookup_result miss(fc_exchange *ex, bool coalesce)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     const char *why = memcmp(use->key, use->primary, sizeof use->key) ? "vary-miss" : "uri-miss";
     use->found = use->validating = false;
     if (only_if_cached(ex)) {
         if (cached_await_peers(ex))
             return CACHE_WAITING;
-        proxy_send_error(ex, PROBLEM_NOT_CACHED,
-                         "the request specifies only-if-cached, but no usable response is cached", NULL);
+        exchange_send_error(ex, PROBLEM_NOT_CACHED,
+                            "the request specifies only-if-cached, but no usable response is cached", NULL);
         return CACHE_HANDLED;
     }
     return coalesce ? fetch(ex, why) : forward_to_origin(ex, why);
@@ -304,22 +329,22 @@ void cached_prepare_fetch(fc_exchange *ex)
     fc_cache_stamp stamp;
     detect_identity(ex);
     fc_cache_stamp_now(proxy_of(ex->req)->cache, &stamp);
-    ex->cache->epoch = stamp.epoch;
-    ex->cache->generation = stamp.generation;
+    cached_of(ex)->epoch = stamp.epoch;
+    cached_of(ex)->generation = stamp.generation;
     cached_note_position(ex);
     cached_set_validators(ex);
 }
 
 /* Look up the request in the cache. Returns true if a response was sent or the request is waiting, or false if
- * ex->head_out must be sent upstream. */
-static bool lookup(fc_exchange *ex, const fc_router_match *match)
+ * ex->request must be sent upstream. */
+static bool lookup(fc_exchange *ex)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     const fc_cache *cache = proxy_of(ex->req)->cache;
     memcpy(use->key, use->primary, sizeof use->key);
     fc_cache_state state = fc_cache_find(cache, key_slice(use->key), now_ns(ex), &use->item);
     if (is_present(state) && use->item.flags == CACHED_VARIES) {
-        if (!build_forwarded(ex, match))
+        if (!build_forwarded(ex))
             return true;
         state = find_variant(ex);
     }
@@ -328,13 +353,11 @@ static bool lookup(fc_exchange *ex, const fc_router_match *match)
     if (!is_present(state))
         result = miss(ex, true);
     else if (use->item.flags != CACHED_RESPONSE || !read_head(ex) || use->request.has_precondition ||
-             may_differ_for_user(ex) || (result = decide(ex, match, state)) == CACHE_UNUSABLE)
+             may_differ_for_user(ex) || (result = decide(ex, state)) == CACHE_UNUSABLE)
         result = miss(ex, false);
     if (result == CACHE_HANDLED)
         return true;
-    /* Build the upstream request now, even if this request must wait: `match` points to scratch memory that the next
-     * route lookup overwrites. */
-    if (!build_forwarded(ex, match) || result == CACHE_WAITING)
+    if (result == CACHE_WAITING || !build_forwarded(ex))
         return true;
     cached_prepare_fetch(ex);
     return false;
@@ -344,48 +367,36 @@ static void on_timer(fc_timer *timer, void *ctx)
 {
     (void)ctx;
     fc_exchange *ex = FC_CONTAINER_OF(timer, cached_context, timer)->exchange;
-    if (ex->state == EX_CACHED) {
-        exchange_cache_drain(ex);
+    if (ex->state == EX_LOCAL) {
+        cached_drain(ex);
         return;
     }
-    if (ex->state != EX_CACHE_WAIT) {
+    if (ex->state != EX_SUSPENDED) {
         cached_watch_client(ex);
         return;
     }
-    ex->state = EX_ROUTE;
-    if (!lookup(ex, NULL))
-        exchange_send_upstream(ex);
+    ex->state = EX_PHASES;
+    if (!lookup(ex))
+        exchange_resume(ex);
 }
 
-bool exchange_is_unsafe(const fc_http_req *req)
+bool cached_lookup(fc_exchange *ex)
 {
-    switch (req->head.method_id) {
-    case FC_METHOD_GET:
-    case FC_METHOD_HEAD:
-    case FC_METHOD_OPTIONS:
-    case FC_METHOD_TRACE:
-    case FC_METHOD_QUERY:
-        return false;
-    default:
+    if (!ex->route->cache)
         return true;
-    }
-}
-
-bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
-{
     fc_http_req *req = ex->req;
     const fc_http1_head *head = &req->head;
     bool reads = (head->method_id == FC_METHOD_GET || head->method_id == FC_METHOD_HEAD) && req->body_done &&
-                 !ex->upgrade && head->framing == FC_BODY_NONE && !ex->body;
+                 !ex->upgrade && head->framing == FC_BODY_NONE && !ex->upload.spool;
     if (!reads && !exchange_is_unsafe(req))
-        return false;
+        return true;
     cached_context *use = cached_begin(ex, on_timer);
     if (!use)
-        return false; /* The request can still be served without the cache. */
+        return true; /* The request can still be served without the cache. */
     use->unsafe = !reads;
     if (use->unsafe) {
         use->forward = "method";
-        return false;
+        return true;
     }
     use->forwarded = head;
     use->forwarded_base = req->base;
@@ -394,8 +405,8 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
      * the upstream request first and use its headers for the cache lookup. Otherwise use the client's headers. */
     if (cached_route_transforms(ex->route) || head->connection_names || ex->route->cache->per_user) {
         fc_request_info client = use->request;
-        if (!build_forwarded(ex, match))
-            return true;
+        if (!build_forwarded(ex))
+            return false;
         fc_request_info_parse(use->forwarded, use->forwarded_base, &use->request);
         /* Also count the client's original Authorization and Cookie headers. A transform may have renamed them, but the
          * response can still be user-specific. */
@@ -404,36 +415,15 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
     }
     if (!ex->route->cache->per_user) {
         use->request.authorized |= ex->route->auth != NULL;
-    } else if (ex->identity) {
+    } else if (ex->identity.result) {
         /* For one user's entries, the gateway is a private cache, to which RFC 9111 3.5 does not apply. */
         use->request.keyed_by_user = true;
         use->request.authorized = false;
     }
     /* Skip the cache if there is a method override header, because the upstream may not treat the request as a GET. */
     if (!forwards_any(use, fc_header_name_overrides_method) && cached_primary_key(ex))
-        return lookup(ex, match);
-    exchange_cache_end(ex);
-    return false;
-}
-
-const char *exchange_cache_log_status(const fc_exchange *ex)
-{
-    const cached_context *use = ex->cache;
-    if (ex->background)
-        return "refresh";
-    if (use->hit)
-        return use->renewed ? "revalidated" : use->age >= use->head.lifetime ? "stale" : "hit";
-    return use->unsafe ? NULL : "miss";
-}
-
-bool exchange_cache_storing(const fc_exchange *ex) { return ex->cache->storing; }
-
-bool exchange_is_condition(fc_slice name)
-{
-    static const char *const names[] = {"If-None-Match",       "If-Modified-Since", "If-Match",
-                                        "If-Unmodified-Since", "If-Range",          "Range"};
-    for (size_t i = 0; i < FC_ARRAY_LEN(names); i++)
-        if (fc_slice_is_nocase(name, names[i]))
-            return true;
-    return false;
+        return !lookup(ex);
+    exchange_detach(ex, &use->context);
+    ex->report.cache = NULL;
+    return true;
 }

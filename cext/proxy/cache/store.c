@@ -1,8 +1,6 @@
 /* Storing an upstream's response while it is relayed, and renewing a stored response after a 304. */
 #include "fc/base/slice.h"
 #include "internal.h"
-#include "proxy/cache/response_cache.h"
-#include "proxy/exchange.h"
 
 /* How long a stale response with a validator is kept, so that a conditional request can revalidate it. */
 #define KEEP_S 600u
@@ -53,7 +51,7 @@ static void fill_head(fc_exchange *ex, const fc_response_info *info, cached_head
     const fc_cache_policy *policy = ex->route->cache;
     const fc_cache_control *cc = &info->cc;
     uint64_t now = exchange_loop(ex)->now_ns;
-    uint32_t delay_s = (uint32_t)((now - ex->leased_ns) / FC_NS_PER_S);
+    uint32_t delay_s = (uint32_t)((now - ex->upstream.leased_ns) / FC_NS_PER_S);
     memset(h, 0, sizeof *h);
     h->stored_ns = now;
     h->last_modified = info->last_modified;
@@ -78,7 +76,7 @@ static void fill_head(fc_exchange *ex, const fc_response_info *info, cached_head
  * request's values of those headers. Returns false if the names cannot be stored. */
 static bool set_vary(fc_exchange *ex, const fc_response_info *info, const fc_cache_stamp *stamp)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     fc_cache *cache = proxy_of(ex->req)->cache;
     char names[1024];
     fc_text out = fc_text_at(names, sizeof names);
@@ -112,7 +110,7 @@ static bool set_vary(fc_exchange *ex, const fc_response_info *info, const fc_cac
  * key. Other requests then go directly to the upstream instead of waiting. */
 static void mark_uncacheable(fc_exchange *ex)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     uint64_t now = exchange_loop(ex)->now_ns;
     fc_cache_stamp stamp;
     fc_cache_new n = {.key = key_slice(use->key),
@@ -132,7 +130,7 @@ static void mark_uncacheable(fc_exchange *ex)
 static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, const fc_cache_stamp *stamp,
                       uint64_t length)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     fc_cache *cache = proxy_of(ex->req)->cache;
     uint64_t now = exchange_loop(ex)->now_ns;
     uint64_t left = h->lifetime > h->initial_age ? h->lifetime - h->initial_age : 0;
@@ -190,41 +188,9 @@ static const char *begin(fc_exchange *ex, const char *base, const fc_http1_head 
     return begin_put(ex, (fc_slice){text->data, sizeof h + h.text_len}, &h, &stamp, length) ? NULL : "no-space";
 }
 
-static void store(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len)
+static void commit(fc_exchange *ex)
 {
-    cached_context *use = ex->cache;
-    fc_response_info info;
-    fc_response_info_parse(head, base, wall_s(), &info);
-    /* The body length, or 0 if the response has no Content-Length. */
-    uint64_t length = head->framing == FC_BODY_LENGTH ? head->content_length : 0;
-    if (fc_may_store(&use->request, &info, ex->route->cache, &use->detail)) {
-        fc_buf *text = make_metadata(ex, base, head, head_len, &info);
-        use->detail = text ? begin(ex, base, head, &info, text, length) : "no-space";
-        fc_buf_clear(&text);
-    }
-    if (!use->storing)
-        mark_uncacheable(ex);
-    else if (!ex->background)
-        cached_watch_client(ex);
-}
-
-void exchange_cache_store(fc_exchange *ex, const char *p, size_t n)
-{
-    cached_context *use = ex->cache;
-    fc_cache *cache = proxy_of(ex->req)->cache;
-    if (use->put.length + n > ex->route->cache->item_max ||
-        fc_cache_put_write(cache, &use->put, p, n, exchange_loop(ex)->now_ns) != 0) {
-        use->storing = false;
-        fc_cache_put_abort(cache, &use->put);
-        mark_uncacheable(ex);
-        if (ex->background) /* The timer ends the refresh. */
-            fc_loop_timer(exchange_loop(ex), &use->timer, fc_loop_now_ms(exchange_loop(ex)));
-    }
-}
-
-void exchange_cache_commit(fc_exchange *ex)
-{
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     use->storing = false;
     if (cached_refresh_superseded(ex)) {
         fc_cache_put_abort(proxy_of(ex->req)->cache, &use->put);
@@ -234,6 +200,51 @@ void exchange_cache_commit(fc_exchange *ex)
         if (use->sharing)
             cached_share_entry(ex);
     }
+}
+
+static int store_body(fc_exchange *ex, body_filter *self, fc_buf *buf, const char *p, size_t n)
+{
+    cached_context *use = cached_of(ex);
+    fc_cache *cache = proxy_of(ex->req)->cache;
+    if (use->storing && (use->put.length + n > ex->route->cache->item_max ||
+                         fc_cache_put_write(cache, &use->put, p, n, exchange_loop(ex)->now_ns) != 0)) {
+        use->storing = false;
+        fc_cache_put_abort(cache, &use->put);
+        mark_uncacheable(ex);
+        if (ex->subrequest) /* The timer ends the refresh. */
+            fc_loop_timer(exchange_loop(ex), &use->timer, fc_loop_now_ms(exchange_loop(ex)));
+    }
+    return exchange_write_body(ex, self->next, buf, p, n);
+}
+
+static int end_body(fc_exchange *ex, body_filter *self)
+{
+    if (FC_CONTAINER_OF(self, cached_context, filter)->storing)
+        commit(ex);
+    return 0;
+}
+
+static const body_filter_ops store_ops = {.write = store_body, .end = end_body};
+
+static void store(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len)
+{
+    cached_context *use = cached_of(ex);
+    fc_response_info info;
+    fc_response_info_parse(head, base, wall_s(), &info);
+    /* The body length, or 0 if the response has no Content-Length. */
+    uint64_t length = head->framing == FC_BODY_LENGTH ? head->content_length : 0;
+    if (fc_may_store(&use->request, &info, ex->route->cache, &use->detail)) {
+        fc_buf *text = make_metadata(ex, base, head, head_len, &info);
+        use->detail = text ? begin(ex, base, head, &info, text, length) : "no-space";
+        fc_buf_clear(&text);
+    }
+    if (!use->storing) {
+        mark_uncacheable(ex);
+        return;
+    }
+    exchange_add_body_filter(ex, &use->filter, &store_ops);
+    if (!ex->subrequest)
+        cached_watch_client(ex);
 }
 
 /* --- revalidation ------------------------------------------------------------------------------------------------- */
@@ -297,7 +308,7 @@ static bool merge(const fc_http1_head *old, const char *old_base, const fc_http1
 /* Copy the old entry's body into the entry being written. Aborts the write and returns false on failure. */
 static bool copy_body(fc_exchange *ex)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     fc_cache *cache = proxy_of(ex->req)->cache;
     char piece[4096];
     for (uint32_t done = 0, n; done < use->item.value_len; done += n) {
@@ -316,7 +327,7 @@ static bool copy_body(fc_exchange *ex)
 static bool request_prevents_storing(const fc_exchange *ex, const fc_response_info *info)
 {
     const fc_cache_policy *policy = ex->route->cache;
-    fc_request_info request = ex->cache->request;
+    fc_request_info request = cached_of(ex)->request;
     const char *why;
     if (fc_may_store(&request, info, policy, &why))
         return false;
@@ -329,7 +340,7 @@ static bool request_prevents_storing(const fc_exchange *ex, const fc_response_in
 static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
                     const fc_response_info *info)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     uint64_t now = exchange_loop(ex)->now_ns;
     fc_buf *text = make_metadata(ex, base, head, head_len, info);
     if (!text)
@@ -347,10 +358,10 @@ static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head
     if (!copied) {
         /* An entry that cannot be updated must not stay in use with its old headers (RFC 9111 4.3.4). If the cause is
          * this request, the entry stays for other clients, unless it would be refreshed in the background again. */
-        use->withdrawn = ex->background || !request_prevents_storing(ex, info);
+        use->withdrawn = ex->subrequest || !request_prevents_storing(ex, info);
         return true;
     }
-    exchange_cache_commit(ex);
+    commit(ex);
     fc_cache_item item;
     fc_cache_state state = fc_cache_find(proxy_of(ex->req)->cache, key_slice(use->key), now, &item);
     /* Use the entry only if it is the one just stored. Another worker may have replaced it with a body that does not
@@ -365,7 +376,7 @@ static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head
  * be served. */
 static bool renew(fc_exchange *ex, const char *base, const fc_http1_head *fresh, size_t fresh_len)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     fc_proxy *proxy = proxy_of(ex->req);
     fc_http1_field old_fields[CACHED_FIELDS_MAX], merged[CACHED_FIELDS_MAX];
     fc_http1_head old = {.fields = old_fields, .fields_max = CACHED_FIELDS_MAX};
@@ -406,17 +417,17 @@ static bool confirms_entry(const cached_context *use, const char *base, const fc
 static void serve_revalidated(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
                               bool reusable)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     fc_proxy *proxy = proxy_of(ex->req);
     bool usable = confirms_entry(use, base, head) && cached_entry_exists(ex) && renew(ex, base, head, head_len);
     count(proxy, FC_CELL_CACHE_REVALIDATED, 1);
-    fc_lease_release(&ex->lease, reusable, exchange_loop(ex)->now_ns - ex->leased_ns, false);
+    fc_lease_release(&ex->upstream.lease, reusable, exchange_loop(ex)->now_ns - ex->upstream.leased_ns, false);
     exchange_drop_input(ex);
-    if (ex->background && (usable || !cached_entry_exists(ex))) {
+    if (ex->subrequest && (usable || !cached_entry_exists(ex))) {
         exchange_end(ex);
         return;
     }
-    if (usable && exchange_cache_serve(ex))
+    if (usable && cached_serve(ex))
         return;
     use->validating = use->found = use->renewed = false;
     cached_set_validators(ex);
@@ -427,7 +438,7 @@ static void serve_revalidated(fc_exchange *ex, const char *base, const fc_http1_
  * if its validator shows that they do not. */
 static void update_from_head(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     const cached_head *h = &use->head;
     uint64_t now = exchange_loop(ex)->now_ns;
     fc_response_info info;
@@ -451,23 +462,23 @@ static bool is_transient(unsigned status)
 static bool on_refresh_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
                              bool reusable)
 {
-    ex->status = head->status;
-    ex->first_byte_ns = exchange_loop(ex)->now_ns;
+    ex->output.status = head->status;
+    ex->upstream.first_byte_ns = exchange_loop(ex)->now_ns;
     if (is_transient(head->status))
-        ex->error = "refresh_status";
+        ex->report.error = "refresh_status";
     else if (!cached_refresh_superseded(ex))
         store(ex, base, head, head_len);
-    if (ex->cache->storing)
+    if (cached_of(ex)->storing)
         return false;
-    fc_lease_release(&ex->lease, reusable, ex->latency_ns, false);
+    fc_lease_release(&ex->upstream.lease, reusable, ex->upstream.latency_ns, false);
     exchange_end(ex);
     return true;
 }
 
-bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
-                             bool reusable)
+/* Returns true if the cache has responded or has sent the request again. */
+static bool on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len, bool reusable)
 {
-    cached_context *use = ex->cache;
+    cached_context *use = cached_of(ex);
     if (use->unsafe)
         return false;
     use->forward_status = use->found ? head->status : 0;
@@ -475,14 +486,14 @@ bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_h
         serve_revalidated(ex, base, head, head_len, reusable);
         return true;
     }
-    if (ex->background)
+    if (ex->subrequest)
         return on_refresh_reply(ex, base, head, head_len, reusable);
-    if (use->found && is_failure(head->status) && exchange_cache_serve_stale(ex, "stale-if-error"))
+    if (use->found && is_failure(head->status) && cached_serve_stale(ex))
         return true;
-    if (!ex->lease.conn) {
+    if (!ex->upstream.lease.conn) {
         /* The upstream's error response was discarded in favor of the stale entry, which then could not be read. */
-        proxy_send_error(ex, PROBLEM_BAD_RESPONSE,
-                         "the upstream returned an error, and the cached fallback response could not be read", NULL);
+        exchange_send_error(ex, PROBLEM_BAD_RESPONSE,
+                            "the upstream returned an error, and the cached fallback response could not be read", NULL);
         return true;
     }
     if (ex->req->head.method_id == FC_METHOD_GET && !use->bypass)
@@ -490,4 +501,9 @@ bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_h
     else if (!use->bypass && use->found && head->status == 200 && cached_entry_exists(ex))
         update_from_head(ex, base, head, head_len);
     return false;
+}
+
+bool cached_handle_response(fc_exchange *ex, const upstream_response *received)
+{
+    return !cached_of(ex) || !on_reply(ex, received->base, received->head, received->head_len, received->reusable);
 }

@@ -81,11 +81,6 @@ void fc_limit_put_headers(fc_text *out, const fc_limit_use *uses, uint32_t n, bo
     FC_TEXT_LIT(out, "\r\n");
 }
 
-size_t fc_limit_headers_size(uint32_t n)
-{
-    return 64 + n * (FC_LIMIT_POLICY_MAX + FC_LIMIT_NAME_MAX + sizeof ", \"\";r=;t=" + 2 * 16);
-}
-
 uint64_t fc_limit_retry_after(const fc_limit_use *uses, uint32_t n)
 {
     uint64_t wait = 1;

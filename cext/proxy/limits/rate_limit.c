@@ -1,23 +1,24 @@
 /* Enforces a route's rate and concurrency limits: key computation, charging, refunds and waiting for Redis.
  * fc/proxy/limit.h describes the semantics. */
-#include "proxy/auth/access_control.h"
-#include "proxy/exchange.h"
+#include "limits.h"
+#include "proxy/exchange/request.h"
+#include "proxy/exchange/response.h"
 
 /* When a query parameter or cookie is part of a rate limit key, its decoded value is truncated to this many bytes. */
 #define DECODED_MAX 4096
 /* Maximum Redis round trips per request. Several are needed only at the limit, when Redis grants fewer units than the
  * waiting requests need. */
 #define ROUNDS_MAX 3
+/* Upper bound on the size of the Retry-After and RateLimit header lines. */
+#define HEADERS_MAX (128 + FC_LIMITS_MAX * (FC_LIMIT_POLICY_MAX + FC_LIMIT_NAME_MAX + 48))
 
 struct fc_limit_state {
-    /* `n` is the number of limits in `uses`. `reported` is how many of them appear in the RateLimit response headers if
-     * the request is admitted. */
-    uint32_t n, reported;
+    exchange_context context;
+    uint32_t n; /* The number of limits in `uses`. */
     /* Limits are checked in two phases, before and after authentication. This is the index in `uses` at which the
      * current phase starts. */
     uint32_t first;
-    uint32_t rounds; /* Redis round trips made for the limits that are currently being checked. */
-    bool after_auth;
+    uint32_t rounds;                  /* Redis round trips made for the limits that are currently being checked. */
     fc_quota_wait *wait;              /* Set while waiting for Redis. */
     const fc_limit *refused;          /* The first limit that rejected the request. */
     const fc_limit *dry_run_exceeded; /* The first dry-run limit that was exceeded. */
@@ -27,10 +28,17 @@ struct fc_limit_state {
 _Static_assert(sizeof(struct fc_limit_state) <= FC_BUF_SMALL, "fc_limit_state must fit in a small buffer");
 _Static_assert(FC_QUOTA_REQUESTS_MAX >= FC_LIMITS_MAX, "a quota waiter must be able to hold all limits of a route");
 
-static struct fc_limit_state *state_of(const fc_exchange *ex)
+static void end_limits(fc_exchange *ex, exchange_context *context);
+
+static void on_timeout(fc_exchange *ex)
 {
-    return (struct fc_limit_state *)(void *)ex->limit_state->data;
+    exchange_send_error(ex, PROBLEM_TOTAL_TIMEOUT, "the route's total timeout expired during the rate limit check",
+                        NULL);
 }
+
+static const context_type limit_type = {.end = end_limits, .timeout = on_timeout};
+
+static struct fc_limit_state *state_of(const fc_exchange *ex) { return exchange_context_of(ex, &limit_type); }
 
 static void count_limit(fc_proxy *proxy, const fc_limit *limit, fc_limit_cell cell)
 {
@@ -47,7 +55,7 @@ struct scratch {
 
 static bool is_identity_part(const fc_exchange *ex, const fc_limit_part *part)
 {
-    return part->by == FC_LIMIT_HEADER && exchange_is_identity_header(ex->table, part->name);
+    return part->by == FC_LIMIT_HEADER && table_is_identity_header(ex->table, part->name);
 }
 
 /* Return whether the limit's key is known only after authentication. */
@@ -69,7 +77,7 @@ static fc_slice part_value(const fc_exchange *ex, const fc_limit *limit, const f
         fc_limit_mask(limit, &s->client);
         return (fc_slice){(const char *)s->client.ip, sizeof s->client.ip};
     case FC_LIMIT_USER:
-        return ex->subject;
+        return ex->identity.subject;
     case FC_LIMIT_ROUTE:
         return ex->route->limit_key;
     case FC_LIMIT_HOST:
@@ -265,7 +273,7 @@ static void check_dry_run(struct fc_limit_state *state, fc_limit_use *use, uint6
 
 static void reject(fc_exchange *ex, struct fc_limit_state *state)
 {
-    char lines[64 + FC_LIMITS_MAX * (FC_LIMIT_POLICY_MAX + FC_LIMIT_NAME_MAX + 48)];
+    char lines[HEADERS_MAX];
     char members[64 + FC_LIMITS_MAX * (FC_LIMIT_NAME_MAX + 4)];
     fc_text out = fc_text_at(lines, sizeof lines - 1), json = fc_text_at(members, sizeof members - 1);
     FC_TEXT_LIT(&json, ",\"violated-policies\":[");
@@ -288,7 +296,7 @@ static void reject(fc_exchange *ex, struct fc_limit_state *state)
     put_number_header(&out, "Retry-After: ", fc_limit_retry_after(state->uses, state->n));
     fc_limit_put_headers(&out, state->uses, state->n, true);
     *out.p = *json.p = 0;
-    proxy_send_error_with(ex, PROBLEM_QUOTA, "a rate or concurrency limit was exceeded", lines, members);
+    exchange_send_error_with(ex, PROBLEM_QUOTA, "a rate or concurrency limit was exceeded", lines, members);
 }
 
 /* --- waiting for Redis -------------------------------------------------------------------------------------------- */
@@ -354,15 +362,13 @@ static void wait_for_quota(fc_exchange *ex, struct fc_limit_state *state)
         if (wait)
             fc_quota_cancel(wait, false);
         refund_all(ex, state, exchange_loop(ex)->now_ns);
-        proxy_send_error(ex, PROBLEM_OVERLOADED, "too many requests are waiting for a distributed rate limit check",
-                         "Retry-After: 1\r\n");
+        exchange_send_error(ex, PROBLEM_OVERLOADED, "too many requests are waiting for a distributed rate limit check",
+                            "Retry-After: 1\r\n");
         return;
     }
     state->wait = wait;
     state->rounds++;
-    ex->state = EX_QUOTA;
-    if (!req->body_done)
-        fc_http_pause(req);
+    exchange_suspend(ex, &state->context);
     fc_quota_submit(wait);
 }
 
@@ -415,63 +421,52 @@ static void on_complete(fc_quota_wait *wait)
         if (needs_quota(&state->uses[i]) && request++->granted)
             accept_grant(&state->uses[i], request - 1, exchange_loop(ex)->now_ns);
     state->wait = NULL;
-    ex->state = EX_ROUTE;
-    if (!decide(ex, state))
-        return;
-    if (state->after_auth)
-        exchange_resume_forward(ex);
-    else
-        exchange_resume_auth(ex);
+    ex->state = EX_PHASES;
+    if (decide(ex, state))
+        exchange_resume(ex);
 }
 
-bool exchange_limit(fc_exchange *ex, bool after_auth)
+static bool check_limits(fc_exchange *ex, bool after_auth)
 {
     const fc_route_limits *set = ex->route->limits;
-    if (!ex->limit_state) {
-        ex->limit_state = exchange_alloc(ex, sizeof(struct fc_limit_state));
-        if (!ex->limit_state) {
-            proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
-            return false;
-        }
-        *state_of(ex) = (struct fc_limit_state){0};
-    }
     struct fc_limit_state *state = state_of(ex);
+    if (!state && !(state = exchange_attach(ex, &limit_type, sizeof *state)))
+        return exchange_send_no_buffers(ex);
     state->first = state->n;
     state->rounds = 0;
-    state->after_auth = after_auth;
     for (uint32_t i = 0; i < set->len; i++) {
         const fc_limit *limit = set->limits[i];
         if (needs_identity(ex, limit) != after_auth)
             continue;
         fc_limit_use *use = &state->uses[state->n++];
-        state->reported += limit->send_headers && !limit->dry_run;
         *use = (fc_limit_use){
             .limit = limit, .fingerprint = key_fingerprint(ex, limit), .permit = -1, .result = {.allowed = true}};
     }
     return decide(ex, state);
 }
 
-size_t exchange_limit_headers_size(const fc_exchange *ex) { return fc_limit_headers_size(state_of(ex)->reported); }
+bool limit_before_auth(fc_exchange *ex) { return !ex->route->limits || check_limits(ex, false); }
+bool limit_after_auth(fc_exchange *ex) { return !ex->route->limits || check_limits(ex, true); }
 
-void exchange_put_limit_headers(const fc_exchange *ex, fc_text *out)
+bool limit_add_headers(fc_exchange *ex, response *r)
 {
     const struct fc_limit_state *state = state_of(ex);
-    fc_limit_put_headers(out, state->uses, state->n, false);
+    if (state) {
+        char lines[HEADERS_MAX];
+        fc_text out = fc_text_at(lines, sizeof lines);
+        fc_limit_put_headers(&out, state->uses, state->n, false);
+        message_add_lines(&r->message, (fc_slice){lines, fc_text_len(&out)});
+    }
+    return true;
 }
 
-const fc_limit *exchange_rejecting_limit(const fc_exchange *ex)
+static void end_limits(fc_exchange *ex, exchange_context *context)
 {
-    return ex->limit_state ? state_of(ex)->refused : NULL;
-}
-
-const fc_limit *exchange_dry_run_limit(const fc_exchange *ex)
-{
-    return ex->limit_state ? state_of(ex)->dry_run_exceeded : NULL;
-}
-
-void exchange_limit_end(fc_exchange *ex)
-{
-    struct fc_limit_state *state = state_of(ex);
+    struct fc_limit_state *state = (struct fc_limit_state *)context;
+    if (state->refused)
+        ex->report.limit = state->refused->name;
+    if (state->dry_run_exceeded)
+        ex->report.limit_dry_run = state->dry_run_exceeded->name;
     if (state->wait) {
         fc_quota_cancel(state->wait, true);
         for (uint32_t i = 0; i < state->n; i++)
@@ -486,5 +481,4 @@ void exchange_limit_end(fc_exchange *ex)
             continue;
         count_limit(proxy_of(ex->req), use->limit, use->result.allowed ? FC_LIMIT_ADMITTED : FC_LIMIT_DRY);
     }
-    fc_buf_clear(&ex->limit_state);
 }

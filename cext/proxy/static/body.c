@@ -6,7 +6,6 @@
 #include <unistd.h>
 
 #include "internal.h"
-#include "proxy/transform/content_coding.h"
 
 #define WINDOW_BYTES (2u << 20)
 #define WINDOW_MS 1000
@@ -18,13 +17,13 @@ static uint64_t smaller(uint64_t a, uint64_t b) { return a < b ? a : b; }
 
 static bool covers_next_byte(fc_exchange *ex, static_window window)
 {
-    uint64_t at = ex->transfer->at;
+    uint64_t at = transfer_of(ex)->at;
     return window.from <= at && at < window.to && fc_loop_now_ms(exchange_loop(ex)) < window.until_ms;
 }
 
 static void confirm_window(fc_exchange *ex)
 {
-    static_transfer *t = ex->transfer;
+    static_transfer *t = transfer_of(ex);
     t->resident.until_ms = fc_loop_now_ms(exchange_loop(ex)) + WINDOW_MS;
     t->file->resident = t->resident;
 }
@@ -32,7 +31,7 @@ static void confirm_window(fc_exchange *ex)
 /* Move the transfer's window to its next byte. Returns false if the window must be prefetched. */
 static bool advance_window(fc_exchange *ex)
 {
-    static_transfer *t = ex->transfer;
+    static_transfer *t = transfer_of(ex);
     if (!covers_next_byte(ex, t->resident))
         t->resident = t->file->resident;
     if (covers_next_byte(ex, t->resident))
@@ -42,7 +41,7 @@ static bool advance_window(fc_exchange *ex)
     if (covers_next_byte(ex, t->resident))
         t->file->resident = t->resident;
     t->resident = (static_window){.from = t->at, .to = smaller(t->end, t->at + WINDOW_BYTES)};
-    if (!t->file->handle.content && !static_is_resident(t->file->handle.fd, t->resident.from, t->resident.to))
+    if (!static_is_resident(t->file->handle.fd, t->resident.from, t->resident.to))
         return false;
     confirm_window(ex);
     return true;
@@ -61,19 +60,19 @@ static void on_prefetched(fc_exchange *ex, int result)
         return;
     }
     confirm_window(ex);
-    exchange_static_drain(ex);
+    static_drain(ex);
 }
 
 static int copy_piece(fc_exchange *ex, size_t n)
 {
-    const static_transfer *t = ex->transfer;
+    const static_transfer *t = transfer_of(ex);
     fc_buf *buf = exchange_alloc(ex, n);
     if (!buf)
         return -ENOMEM;
     ssize_t got = pread(t->file->handle.fd, buf->data, n, (off_t)t->at);
     int rc = got < 0 ? -errno : (size_t)got < n || static_is_overwritten(&t->file->handle) ? -ESTALE : 0;
     if (rc == 0)
-        rc = ex->encoder ? exchange_encode(ex, buf->data, n, FC_ENCODE_MORE) : fc_http_send(ex->req, buf, buf->data, n);
+        rc = exchange_write_body(ex, ex->output.filters, buf, buf->data, n);
     fc_buf_unref(buf);
     return rc;
 }
@@ -81,13 +80,11 @@ static int copy_piece(fc_exchange *ex, size_t n)
 /* Queue the next bytes of the window. Returns 0 or -errno. */
 static int send_piece(fc_exchange *ex)
 {
-    static_transfer *t = ex->transfer;
+    static_transfer *t = transfer_of(ex);
     const static_handle *handle = &t->file->handle;
     size_t n = smaller(t->end, t->resident.to) - t->at;
     int rc;
-    if (handle->content) /* Without compression, the content was sent with the head. */
-        rc = exchange_encode(ex, handle->content + t->at, n, FC_ENCODE_MORE);
-    else if (ex->encoder || ex->req->conn->conn.transport)
+    if (ex->output.filters || ex->req->conn->conn.transport)
         rc = copy_piece(ex, n = fc_conn_read_size(&ex->req->conn->conn, n));
     else if (t->at && static_is_overwritten(handle))
         rc = -ESTALE;
@@ -97,12 +94,12 @@ static int send_piece(fc_exchange *ex)
     return rc;
 }
 
-void exchange_static_drain(fc_exchange *ex)
+void static_drain(fc_exchange *ex)
 {
-    static_transfer *t = ex->transfer;
+    static_transfer *t = transfer_of(ex);
     if (t->busy)
         return;
-    uint64_t yield_at = t->at + (ex->encoder ? COMPRESS_BUDGET : SEND_BUDGET);
+    uint64_t yield_at = t->at + (ex->output.filters ? COMPRESS_BUDGET : SEND_BUDGET);
     int rc = 0;
     while (rc == 0 && t->at < t->end) {
         if (fc_http_blocked(ex->req))
@@ -119,8 +116,8 @@ void exchange_static_drain(fc_exchange *ex)
         }
         rc = send_piece(ex);
     }
-    if (rc < 0 || (ex->encoder && (rc = exchange_end_encoded(ex)) < 0))
+    if (rc < 0)
         static_fail(ex, rc);
     else
-        exchange_end(ex);
+        exchange_end_body(ex, NULL, NULL);
 }

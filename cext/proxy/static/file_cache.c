@@ -87,7 +87,7 @@ void static_cache_release(fc_proxy *proxy, static_file *file)
         remove_file(cache, file);
 }
 
-void proxy_static_stop(fc_proxy *proxy)
+void static_stop(fc_proxy *proxy)
 {
     static_cache *cache = proxy->static_cache;
     if (!cache)

@@ -5,8 +5,11 @@
 
 #include <sys/stat.h>
 
-#include "proxy/exchange.h"
-#include "proxy/file_io.h"
+#include "proxy/disk/file_io.h"
+#include "proxy/exchange/request.h"
+#include "proxy/exchange/response.h"
+#include "proxy/exchange/route.h"
+#include "static.h"
 
 /* Files up to this size are read when they are opened, and copied into the buffer of the response head. */
 #define STATIC_INLINE_MAX 16384
@@ -69,18 +72,17 @@ void static_cache_release(fc_proxy *proxy, static_file *file);
 
 /* The state of one request. It outlives the exchange if `op` is still running. */
 typedef struct static_transfer {
+    exchange_context context;
     proxy_file_op op; /* op.owner is the exchange. */
     bool busy;        /* Whether `op` is running. */
     int result;       /* The result of `op`. */
     void (*resume)(fc_exchange *ex, int result);
-    fc_buf *mem; /* Contains this struct. */
     fc_proxy *proxy;
     static_handle opened; /* A file that is not in the cache yet, if its descriptor is not -1. */
     static_file *file;
     fc_slice type;
     fc_coding coding; /* The coding of the precompressed file that is being opened or sent. */
     uint32_t tried_codings;
-    uint32_t rank; /* The router's rank of the request's route. */
     bool may_redirect, is_fallback;
     uint64_t at, end; /* The bytes that remain to be sent. */
     static_window resident;
@@ -89,7 +91,9 @@ typedef struct static_transfer {
     char key[];   /* The root, a NUL and the path. */
 } static_transfer;
 
-/* Set ex->transfer, with capacity for a path of `path_max` bytes. Returns false if out of memory. */
+extern const context_type static_type;
+static inline static_transfer *transfer_of(const fc_exchange *ex) { return exchange_context_of(ex, &static_type); }
+/* Add the context, with capacity for a path of `path_max` bytes. Returns false if out of memory. */
 bool static_transfer_begin(fc_exchange *ex, size_t path_max);
 static inline static_transfer *static_transfer_of(proxy_file_op *op)
 {
@@ -102,7 +106,12 @@ void static_fail(fc_exchange *ex, int error);
 
 /* --- response.c --------------------------------------------------------------------------------------------------- */
 
-/* Respond with ex->transfer->file. */
+/* Respond with the transfer's file. */
 void static_respond(fc_exchange *ex);
+
+/* --- body.c ------------------------------------------------------------------------------------------------------- */
+
+/* Send more of the file. */
+void static_drain(fc_exchange *ex);
 
 #endif

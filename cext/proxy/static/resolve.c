@@ -4,9 +4,8 @@
 #include <limits.h>
 
 #include "internal.h"
-#include "proxy/auth/access_control.h"
+#include "proxy/exchange/url.h"
 #include "proxy/percent.h"
-#include "proxy/transform/content_coding.h"
 
 #define SUFFIX_LEN 3
 #define DEFAULT_TYPE "application/octet-stream"
@@ -45,7 +44,7 @@ static void put_encoded_path(fc_text *out, fc_slice path)
 }
 
 /* Return whether the URL of the file `name` belongs to a route with an access check that the route of this request
- * lacks. This overwrites the router's scratch memory. */
+ * lacks. */
 static bool is_protected(fc_exchange *ex, fc_slice name)
 {
     char buffer[3 * PATH_MAX];
@@ -55,8 +54,7 @@ static bool is_protected(fc_exchange *ex, fc_slice name)
     put_encoded_path(&url, name);
     fc_router_request q = exchange_router_request(ex);
     q.path = (fc_slice){buffer, fc_text_len(&url)};
-    return url.overflow ||
-           !fc_router_grants_access(ex->table->router, &q, ex->transfer->rank, proxy_of(ex->req)->scratch);
+    return url.overflow || !fc_router_grants_access(ex->table->router, &q, ex->match.rank, proxy_of(ex->req)->scratch);
 }
 
 static bool has_coding_suffix(fc_slice path)
@@ -84,10 +82,11 @@ static bool has_protected_alias(fc_exchange *ex, fc_slice name)
 
 /* Set the transfer's path from the canonical form of the request's path, which is the one that routes match. Returns
  * false if it names nothing that may be served. */
-static bool map_path(fc_exchange *ex, const fc_router_match *match)
+static bool map_path(fc_exchange *ex)
 {
+    const fc_router_match *match = &ex->match;
     const fc_static_files *files = ex->route->files;
-    static_transfer *t = ex->transfer;
+    static_transfer *t = transfer_of(ex);
     char buffer[PATH_MAX];
     if (match->path.n > sizeof buffer)
         return false;
@@ -132,48 +131,44 @@ static fc_slice media_type_of(const fc_static_files *files, fc_slice path)
 /* Redirect to the directory's canonical path. That has no repeated slash or raw backslash, so it cannot name a host. */
 static void redirect_to_directory(fc_exchange *ex)
 {
-    fc_slice prefix = ex->route->files->prefix, path = path_of(ex->transfer);
-    fc_slice query = fc_http_slice(ex->req, ex->req->head.query), forwarded = exchange_forwarded_prefix(ex->req);
-    fc_buf *buf = proxy_alloc_response(ex, 256 + forwarded.n + 3 * (prefix.n + path.n) + query.n +
-                                               exchange_route_headers_size(ex));
-    if (!buf)
-        return;
-    fc_text out = fc_text_at(buf->data, buf->cap);
-    FC_TEXT_LIT(&out, "HTTP/1.1 301 Moved Permanently\r\nContent-Length: 0\r\nLocation: ");
-    fc_text_slice(&out, forwarded);
-    put_encoded_path(&out, prefix);
+    fc_slice path = path_of(transfer_of(ex));
+    response *r = exchange_new_response(ex, FROM_GATEWAY, 301);
+    fc_text *out = &r->message.text;
+    const char *location = out->p;
+    fc_text_slice(out, exchange_forwarded_prefix(ex->req));
+    put_encoded_path(out, ex->route->files->prefix);
     if (!fc_slice_is_nocase(path, ".")) {
-        FC_TEXT_LIT(&out, "/");
-        put_encoded_path(&out, path);
+        FC_TEXT_LIT(out, "/");
+        put_encoded_path(out, path);
     }
-    FC_TEXT_LIT(&out, "/");
-    if (query.n)
-        exchange_put_public_query(&out, ex->req, ex->route);
-    FC_TEXT_LIT(&out, "\r\n");
-    proxy_send_response(ex, buf, &out, 301, (fc_slice){NULL, 0});
+    FC_TEXT_LIT(out, "/");
+    if (ex->req->head.query.len)
+        route_put_public_query(out, ex->route, ex->req);
+    message_add_written(&r->message, SLICE("Location"), location);
+    exchange_respond(ex, r, SLICE(""));
 }
 
 static void on_missing(fc_exchange *ex)
 {
-    static_transfer *t = ex->transfer;
+    static_transfer *t = transfer_of(ex);
     fc_slice fallback = ex->route->files->fallback;
     if (has_upstream(ex->route)) {
-        exchange_static_end(ex);
-        exchange_resume_upstream(ex);
+        exchange_detach(ex, &t->context);
+        exchange_resume(ex);
     } else if (fallback.n && !t->is_fallback && !is_protected(ex, fallback) && !has_protected_alias(ex, fallback)) {
         t->is_fallback = true;
         t->may_redirect = false;
         t->path.p = fc_slice_write(t->path.start, fallback);
         open_file(ex);
     } else {
-        proxy_send_error(ex, PROBLEM_NO_FILE, "no file exists at this path", NULL);
+        exchange_send_error(ex, PROBLEM_NO_FILE, "no file exists at this path", NULL);
     }
 }
 
 /* Open the best precompressed file that has not been tried, or respond with the original if there is none. */
 static void try_precompressed(fc_exchange *ex)
 {
-    static_transfer *t = ex->transfer;
+    static_transfer *t = transfer_of(ex);
     if (ex->route->files->precompressed) {
         fc_accept_coding accepted = exchange_accepted_codings(ex);
         t->coding = fc_accept_coding_best(&accepted, PRECOMPRESSED & ~(t->tried_codings | t->file->absent_codings));
@@ -189,7 +184,7 @@ static void try_precompressed(fc_exchange *ex)
 
 static void on_found(fc_exchange *ex, static_file *file)
 {
-    static_transfer *t = ex->transfer;
+    static_transfer *t = transfer_of(ex);
     static_cache_release(t->proxy, t->file);
     t->file = file;
     if (t->coding != FC_CODING_IDENTITY) {
@@ -202,7 +197,7 @@ static void on_found(fc_exchange *ex, static_file *file)
 
 static void on_opened(fc_exchange *ex, int result)
 {
-    static_transfer *t = ex->transfer;
+    static_transfer *t = transfer_of(ex);
     static_file *file = result == 0 ? static_cache_add(ex->req, key_of(t), &t->opened) : NULL;
     if (file) {
         on_found(ex, file);
@@ -227,7 +222,7 @@ static void run_open(proxy_file_op *op)
 
 static void open_file(fc_exchange *ex)
 {
-    static_transfer *t = ex->transfer;
+    static_transfer *t = transfer_of(ex);
     static_file *file = static_cache_find(t->proxy, key_of(t));
     if (file) {
         on_found(ex, file);
@@ -241,25 +236,23 @@ static void open_file(fc_exchange *ex)
         on_opened(ex, result);
 }
 
-void exchange_serve_static(fc_exchange *ex, const fc_router_match *match)
+bool static_serve(fc_exchange *ex)
 {
     const fc_static_files *files = ex->route->files;
-    const fc_http1_head *head = &ex->req->head;
-    bool reads = head->method_id == FC_METHOD_GET || head->method_id == FC_METHOD_HEAD;
-    size_t path_max = match->path.n + files->index.n + files->fallback.n + files->file.n + SUFFIX_LEN;
-    if (has_upstream(ex->route) && (!reads || ex->upgrade || !ex->req->body_done)) {
-        exchange_resume_upstream(ex);
-    } else if (!reads) {
-        proxy_send_error(ex, PROBLEM_METHOD, "static files allow only GET and HEAD", "Allow: GET, HEAD\r\n");
-    } else if (!static_transfer_begin(ex, path_max)) {
+    bool reads = ex->req->head.method_id == FC_METHOD_GET || ex->req->head.method_id == FC_METHOD_HEAD;
+    if (!files || (has_upstream(ex->route) && (!reads || ex->upgrade || !ex->req->body_done)))
+        return true;
+    if (!reads)
+        return exchange_send_error(ex, PROBLEM_METHOD, "static files allow only GET and HEAD", "Allow: GET, HEAD\r\n");
+    if (!static_transfer_begin(ex,
+                               ex->match.path.n + files->index.n + files->fallback.n + files->file.n + SUFFIX_LEN)) {
         static_fail(ex, -ENOMEM);
-    } else {
-        ex->state = EX_ROUTE;
-        ex->transfer->rank = match->rank;
-        fc_text_slice(&ex->transfer->path, files->file);
-        if (files->file.n || map_path(ex, match))
-            open_file(ex);
-        else
-            on_missing(ex);
+        return false;
     }
+    fc_text_slice(&transfer_of(ex)->path, files->file);
+    if (files->file.n || map_path(ex))
+        open_file(ex);
+    else
+        on_missing(ex);
+    return false;
 }

@@ -10,7 +10,7 @@ static void free_transfer(static_transfer *t)
 {
     static_close(&t->opened);
     static_cache_release(t->proxy, t->file);
-    fc_buf_unref(t->mem);
+    fc_buf_unref(t->context.mem);
 }
 
 static void on_done(proxy_file_op *op)
@@ -28,30 +28,13 @@ static void on_done(proxy_file_op *op)
 static void on_yield(fc_timer *timer, void *loop)
 {
     (void)loop;
-    exchange_static_drain(FC_CONTAINER_OF(timer, static_transfer, yield)->op.owner);
+    static_drain(FC_CONTAINER_OF(timer, static_transfer, yield)->op.owner);
 }
 
-bool static_transfer_begin(fc_exchange *ex, size_t path_max)
+static void end_transfer(fc_exchange *ex, exchange_context *context)
 {
-    fc_slice root = ex->route->files->directory;
-    fc_buf *mem = exchange_alloc(ex, sizeof(static_transfer) + root.n + path_max + 2);
-    if (!mem)
-        return false;
-    static_transfer *t = ex->transfer = (static_transfer *)(void *)mem->data;
-    *t = (static_transfer){.op = {.done = on_done, .owner = ex},
-                           .mem = mem,
-                           .proxy = proxy_of(ex->req),
-                           .opened.fd = -1,
-                           .yield.fn = on_yield,
-                           .path = fc_text_at(t->key + root.n + 1, path_max)};
-    *fc_slice_write(t->key, root) = 0;
-    return true;
-}
-
-void exchange_static_end(fc_exchange *ex)
-{
-    static_transfer *t = ex->transfer;
-    ex->transfer = t->op.owner = NULL;
+    static_transfer *t = (static_transfer *)context;
+    t->op.owner = NULL;
     fc_loop_timer_cancel(exchange_loop(ex), &t->yield);
     if (t->busy)
         t->proxy->static_abandoned++;
@@ -59,13 +42,31 @@ void exchange_static_end(fc_exchange *ex)
         free_transfer(t);
 }
 
+const context_type static_type = {.end = end_transfer, .drain = static_drain};
+
+bool static_transfer_begin(fc_exchange *ex, size_t path_max)
+{
+    fc_slice root = ex->route->files->directory;
+    static_transfer *t = exchange_attach(ex, &static_type, sizeof *t + root.n + path_max + 2);
+    if (!t)
+        return false;
+    fc_buf_ref(t->context.mem);
+    t->op = (proxy_file_op){.done = on_done, .owner = ex};
+    t->proxy = proxy_of(ex->req);
+    t->opened.fd = -1;
+    t->yield.fn = on_yield;
+    t->path = fc_text_at(t->key + root.n + 1, path_max);
+    fc_slice_write(t->key, root);
+    return true;
+}
+
 void static_run_blocking(fc_exchange *ex, void (*run)(proxy_file_op *op), void (*resume)(fc_exchange *ex, int result))
 {
-    static_transfer *t = ex->transfer;
+    static_transfer *t = transfer_of(ex);
     t->op.run = run;
     t->resume = resume;
-    t->busy = (ex->response_started || t->proxy->static_abandoned < ABANDONED_MAX) &&
-              proxy_file_submit(t->proxy, &t->op) == 0;
+    t->busy =
+        (ex->output.started || t->proxy->static_abandoned < ABANDONED_MAX) && proxy_file_submit(t->proxy, &t->op) == 0;
     if (t->busy)
         count(t->proxy, FC_CELL_STATIC_DISK_WAITS, 1);
     else
@@ -76,16 +77,17 @@ void static_fail(fc_exchange *ex, int error)
 {
     fc_http_req *req = ex->req;
     count(proxy_of(req), FC_CELL_STATIC_ERRORS, 1);
-    if (ex->response_started) {
-        ex->error = error == -ESTALE ? "file_changed" : error == -ENOMEM ? "overload" : "file_error";
+    if (ex->output.started) {
+        ex->report.error = error == -ESTALE ? "file_changed" : error == -ENOMEM ? "overload" : "file_error";
         exchange_finish(ex);
         fc_http_abort(req);
     } else if (error == -EACCES || error == -EPERM) {
-        proxy_send_error(ex, PROBLEM_FILE_DENIED, "the gateway's user has no permission to read the file", NULL);
+        exchange_send_error(ex, PROBLEM_FILE_DENIED, "the gateway's user has no permission to read the file", NULL);
     } else if (error == -EMFILE || error == -ENFILE || error == -ENOMEM || error == -EAGAIN) {
-        proxy_send_error(ex, PROBLEM_OVERLOADED,
-                         "the disk is busy, or the gateway is out of file descriptors or memory", "Retry-After: 1\r\n");
+        exchange_send_error(ex, PROBLEM_OVERLOADED,
+                            "the disk is busy, or the gateway is out of file descriptors or memory",
+                            "Retry-After: 1\r\n");
     } else {
-        proxy_send_error(ex, PROBLEM_FILE_ERROR, "the file could not be read", NULL);
+        exchange_send_error(ex, PROBLEM_FILE_ERROR, "the file could not be read", NULL);
     }
 }

@@ -1,97 +1,62 @@
-/* Content encoding negotiation (RFC 9110 8.4) and streaming compression of upstream and cached responses. See also
- * decompress.c. */
+/* Content encoding negotiation (RFC 9110 8.4) and streaming compression of responses. */
 #include <errno.h>
-#include <string.h>
 
-#include "fc/base/slice.h"
-#include "proxy/exchange.h"
-#include "proxy/transform/content_coding.h"
-#include "proxy/url.h"
+#include "proxy/exchange/request.h"
+#include "proxy/exchange/response.h"
+#include "proxy/exchange/route.h"
+#include "transform.h"
 
-/* Return whether a Content-Type is compressible under the policy. Parameters are ignored, and an entry such as "text/"
- * matches all subtypes. */
-static bool is_listed(const fc_coding_policy *policy, fc_slice type)
+typedef struct compressor {
+    exchange_context context;
+    body_filter filter;
+    fc_encoder *encoder;
+    uint64_t memory; /* Bytes charged to the client. */
+} compressor;
+
+static void free_encoder(fc_exchange *ex, exchange_context *context)
 {
-    const char *semicolon = memchr(type.p, ';', type.n);
-    size_t n = semicolon ? (size_t)(semicolon - type.p) : type.n;
-    while (n && (type.p[n - 1] == ' ' || type.p[n - 1] == '\t'))
-        n--;
-    for (uint32_t i = 0; i < policy->types_len; i++) {
-        fc_slice want = policy->types[i];
-        bool whole = want.n == n || (want.n < n && want.p[want.n - 1] == '/');
-        if (whole && fc_slice_equal_nocase((fc_slice){type.p, want.n}, want))
-            return true;
+    compressor *c = (compressor *)context;
+    if (c->encoder)
+        fc_encoder_free(c->encoder);
+    fc_budget_release(exchange_memory(ex), fc_http_account(ex->req), c->memory);
+}
+
+static const context_type compressor_type = {.end = free_encoder};
+
+static int encode(fc_exchange *ex, body_filter *self, const char *p, size_t n, fc_encode_op op)
+{
+    int rc = 0;
+    for (bool more = true; more && rc == 0;) {
+        fc_buf *buf = exchange_alloc(ex, FC_BUF_MEDIUM);
+        if (!buf)
+            return -ENOMEM;
+        char *start = buf->data + CHUNK_PADDING, *out = start;
+        size_t capacity = buf->cap - CHUNK_PADDING - 2;
+        more = fc_encoder_step(FC_CONTAINER_OF(self, compressor, filter)->encoder, &p, &n, &out, &capacity, op);
+        buf->used = (uint32_t)(out - buf->data);
+        rc = exchange_write_body(ex, self->next, buf, start, (size_t)(out - start));
+        fc_buf_unref(buf);
     }
-    return false;
+    return rc;
 }
 
-static fc_coding coding_of(fc_slice name)
+static int write_body(fc_exchange *ex, body_filter *self, fc_buf *buf, const char *p, size_t n)
 {
-    return fc_slice_is_nocase(name, "gzip") || fc_slice_is_nocase(name, "x-gzip") ? FC_CODING_GZIP
-           : fc_slice_is_nocase(name, "br")                                       ? FC_CODING_BR
-                                                                                  : FC_CODING_IDENTITY;
+    (void)buf;
+    return encode(ex, self, p, n, FC_ENCODE_MORE);
 }
 
-bool exchange_may_compress(const fc_exchange *ex, const char *base, const fc_http1_head *head)
+static int flush_body(fc_exchange *ex, body_filter *self) { return encode(ex, self, NULL, 0, FC_ENCODE_FLUSH); }
+
+static int end_body(fc_exchange *ex, body_filter *self)
 {
-    const fc_coding_policy *policy = ex->route->coding;
-    if (ex->grpc || head->status < 200 || head->status == 204 || head->status == 206 || head->status == 304 ||
-        (head->has_length && head->content_length < policy->min_bytes) ||
-        (!policy->gzip_level && policy->br_quality < 0))
-        return false;
-    bool listed = false;
-    for (uint32_t i = 0; i < head->fields_len; i++) {
-        fc_slice name = fc_slice_at(base, head->fields[i].name), value = fc_slice_at(base, head->fields[i].value);
-        if (head->fields[i].id == FC_FIELD_CONTENT_TYPE)
-            listed = is_listed(policy, value);
-        else if (fc_slice_is_nocase(name, "Content-Encoding") || fc_slice_is_nocase(name, "Content-Range") ||
-                 (fc_slice_is_nocase(name, "Cache-Control") && fc_http_list_has(value.p, value.n, "no-transform", 12)))
-            return false;
-    }
-    return listed;
+    int rc = encode(ex, self, NULL, 0, FC_ENCODE_END);
+    if (rc == 0) /* A slow client must not keep the encoder's memory. */
+        exchange_detach(ex, &FC_CONTAINER_OF(self, compressor, filter)->context);
+    return rc;
 }
 
-fc_accept_coding exchange_accepted_codings(const fc_exchange *ex)
-{
-    const fc_http1_head *q = &ex->req->head;
-    fc_accept_coding accepted = {0};
-    for (uint32_t i = 0; i < q->fields_len; i++)
-        if (fc_slice_is_nocase(fc_slice_at(ex->req->base, q->fields[i].name), "Accept-Encoding"))
-            fc_accept_coding_read(&accepted, fc_slice_at(ex->req->base, q->fields[i].value));
-    return accepted;
-}
-
-/* Return the weight that the request's Accept-Encoding headers give to `name`, or -1 if they do not list it. */
-static int listed_weight(const fc_http_req *req, fc_slice name)
-{
-    int weight = -1;
-    for (uint32_t i = 0; i < req->head.fields_len; i++)
-        if (fc_slice_is_nocase(fc_slice_at(req->base, req->head.fields[i].name), "Accept-Encoding"))
-            fc_accept_coding_find(fc_slice_at(req->base, req->head.fields[i].value), name, &weight);
-    return weight;
-}
-
-/* A client that sends no Accept-Encoding is assumed to support no compression, which is true in practice although
- * RFC 9110 12.5.3 would allow any. */
-static bool client_accepts(const fc_http_req *req, fc_slice coding)
-{
-    if (!coding.n || fc_slice_is_nocase(coding, "identity"))
-        return true;
-    int weight = listed_weight(req, coding_of(coding) == FC_CODING_GZIP ? (fc_slice){"gzip", 4} : coding);
-    return (weight < 0 ? listed_weight(req, (fc_slice){"*", 1}) : weight) > 0;
-}
-
-bool exchange_accepts_content_encoding(const fc_exchange *ex, const char *base, const fc_http1_head *head)
-{
-    for (uint32_t i = 0; i < head->fields_len; i++) {
-        if (!fc_slice_is_nocase(fc_slice_at(base, head->fields[i].name), "Content-Encoding"))
-            continue;
-        for (fc_slice list = fc_slice_at(base, head->fields[i].value); list.n;)
-            if (!client_accepts(ex->req, take_member(&list, ",")))
-                return false;
-    }
-    return true;
-}
+static const body_filter_ops compress_ops = {.write = write_body, .flush = flush_body, .end = end_body};
 
 /* Return roughly how much memory a compressor takes. Brotli's hash table doubles with each quality level. */
 static uint64_t encoder_bytes(const fc_coding_policy *policy, fc_coding coding)
@@ -101,7 +66,8 @@ static uint64_t encoder_bytes(const fc_coding_policy *policy, fc_coding coding)
     return (2u << 20) + (32u << 10 << (policy->br_quality < 9 ? policy->br_quality : 9));
 }
 
-static void encode_begin(fc_exchange *ex)
+/* Return the best coding that the client accepts and has memory for. */
+static fc_coding select_coding(const fc_exchange *ex)
 {
     const fc_coding_policy *policy = ex->route->coding;
     fc_accept_coding accepted = exchange_accepted_codings(ex);
@@ -111,48 +77,10 @@ static void encode_begin(fc_exchange *ex)
     bool br =
         policy->br_quality >= 0 && memory >= encoder_bytes(policy, FC_CODING_BR) + exchange_memory(ex)->total / 32;
     uint32_t allowed = (gzip ? 1u << FC_CODING_GZIP : 0) | (br ? 1u << FC_CODING_BR : 0);
-    fc_coding coding = ex->req->head.minor ? fc_accept_coding_best(&accepted, allowed) : FC_CODING_IDENTITY;
-    if (coding == FC_CODING_IDENTITY)
-        return;
-    ex->encoder = fc_encoder_new(coding, coding == FC_CODING_GZIP ? policy->gzip_level : policy->br_quality);
-    ex->coding = (uint8_t)coding;
-    if (ex->encoder)
-        fc_budget_charge(exchange_memory(ex), fc_http_account(ex->req), encoder_bytes(policy, coding));
+    return ex->req->head.minor ? fc_accept_coding_best(&accepted, allowed) : FC_CODING_IDENTITY;
 }
 
-void exchange_select_encoding(fc_exchange *ex, const char *base, const fc_http1_head *head)
-{
-    ex->coding_varies = exchange_may_compress(ex, base, head);
-    bool has_body = ex->req->head.method_id != FC_METHOD_HEAD &&
-                    (head->framing == FC_BODY_CHUNKED || head->framing == FC_BODY_CLOSE || head->content_length);
-    if (!ex->coding_varies || !has_body || ex->background)
-        return;
-    encode_begin(ex);
-    count(proxy_of(ex->req), FC_CELL_COMPRESSED, ex->encoder != NULL);
-}
-
-bool exchange_select_request_decoding(fc_exchange *ex)
-{
-    const fc_http1_head *q = &ex->req->head;
-    /* Do not decompress the body if the route has a request hook, because hooks receive the original encoding. */
-    bool hooked = ex->route->hooks && ex->route->hooks->request >= 0;
-    if (ex->request_decoder || ex->request_done || ex->upgrade || ex->grpc || hooked)
-        return true;
-    unsigned codings = 0;
-    fc_coding coding = FC_CODING_IDENTITY;
-    for (uint32_t i = 0; i < q->fields_len; i++)
-        if (fc_slice_is_nocase(fc_slice_at(ex->req->base, q->fields[i].name), "Content-Encoding")) {
-            codings++;
-            coding = coding_of(fc_slice_at(ex->req->base, q->fields[i].value));
-        }
-    if (codings != 1 || coding == FC_CODING_IDENTITY)
-        return true;
-    exchange_decode_request_begin(ex, coding);
-    count(proxy_of(ex->req), FC_CELL_DECOMPRESSED_REQUESTS, ex->request_decoder != NULL);
-    return ex->request_decoder;
-}
-
-bool exchange_is_encoding_header(fc_slice name)
+bool coding_invalidates_header(fc_slice name)
 {
     /* These headers refer to the body's exact bytes, so they become wrong when it is compressed or decompressed. */
     return fc_slice_is_nocase(name, "Accept-Ranges") || fc_slice_is_nocase(name, "Content-Encoding") ||
@@ -160,56 +88,48 @@ bool exchange_is_encoding_header(fc_slice name)
            fc_slice_is_nocase(name, "Digest");
 }
 
-void exchange_put_encoding_headers(const fc_exchange *ex, fc_text *out)
+/* Make the ETag weak, because a strong one is invalid once the content encoding changes (RFC 9110 8.8.1). */
+static void weaken_etag(message *m)
 {
-    if (ex->encoder) {
-        const char *name = fc_coding_name((fc_coding)ex->coding);
-        put_header(out, "Content-Encoding: ", (fc_slice){name, strlen(name)});
+    for (uint32_t i = 0; i < m->head.fields_len; i++) {
+        fc_slice value = message_value(m, i);
+        if (!fc_slice_is_nocase(message_name(m, i), "ETag") || !value.n || *value.p != '"')
+            continue;
+        const char *start = m->text.p;
+        FC_TEXT_LIT(&m->text, "W/");
+        fc_text_slice(&m->text, value);
+        m->head.fields[i].value = message_span_from(m, start);
     }
-    FC_TEXT_LIT(out, "Vary: Accept-Encoding\r\n");
 }
 
-/* Send a block of the response body to the client. The data starts at offset FC_CHUNK_HEAD_MAX of `buf`, which leaves
- * space for a chunk header if the response is chunked. REQUIRES: 2 bytes are free after the data, for a CRLF. */
-static int send_block(fc_exchange *ex, fc_buf *buf)
+/* Compression is optional, so the response stays as it is if memory is short. */
+static void begin(fc_exchange *ex, message *m)
 {
-    char head[FC_CHUNK_HEAD_MAX], *data = buf->data + FC_CHUNK_HEAD_MAX;
-    size_t n = buf->used - FC_CHUNK_HEAD_MAX, head_len = fc_chunk_head(head, n);
-    if (!n || !ex->reply_chunked)
-        return n ? exchange_send(ex, buf, data, n) : 0;
-    memcpy(data - head_len, head, head_len);
-    memcpy(data + n, "\r\n", 2);
-    return exchange_send(ex, buf, data - head_len, head_len + n + 2);
+    const fc_coding_policy *policy = ex->route->coding;
+    fc_coding coding = select_coding(ex);
+    compressor *c = coding == FC_CODING_IDENTITY ? NULL : exchange_attach(ex, &compressor_type, sizeof *c);
+    if (!c ||
+        !(c->encoder = fc_encoder_new(coding, coding == FC_CODING_GZIP ? policy->gzip_level : policy->br_quality)))
+        return;
+    fc_budget_charge(exchange_memory(ex), fc_http_account(ex->req), c->memory = encoder_bytes(policy, coding));
+    count(proxy_of(ex->req), FC_CELL_COMPRESSED, 1);
+    exchange_add_body_filter(ex, &c->filter, &compress_ops);
+    message_remove_named(m, coding_invalidates_header);
+    weaken_etag(m);
+    message_add(m, SLICE("Content-Encoding"), slice_of(fc_coding_name(coding)));
+    m->head.framing = FC_BODY_CHUNKED;
 }
 
-int exchange_encode(fc_exchange *ex, const char *p, size_t n, fc_encode_op op)
+bool coding_compress_response(fc_exchange *ex, response *r)
 {
-    for (bool more = true; more;) {
-        fc_buf *buf = exchange_alloc(ex, FC_BUF_MEDIUM);
-        if (!buf)
-            return -ENOMEM;
-        char *out = buf->data + FC_CHUNK_HEAD_MAX;
-        size_t capacity = buf->cap - FC_CHUNK_HEAD_MAX - 2;
-        more = fc_encoder_step(ex->encoder, &p, &n, &out, &capacity, op);
-        buf->used = (uint32_t)(out - buf->data);
-        int rc = send_block(ex, buf);
-        fc_buf_unref(buf);
-        if (rc < 0)
-            return rc;
-    }
-    return 0;
-}
-
-int exchange_encode_end(fc_exchange *ex)
-{
-    int rc = exchange_encode(ex, NULL, 0, FC_ENCODE_END);
-    exchange_encode_free(ex);
-    return rc;
-}
-
-void exchange_encode_free(fc_exchange *ex)
-{
-    fc_encoder_free(ex->encoder);
-    ex->encoder = NULL;
-    fc_budget_release(exchange_memory(ex), fc_http_account(ex->req), encoder_bytes(ex->route->coding, ex->coding));
+    message *m = &r->message;
+    bool compresses =
+        ex->route->coding && !ex->grpc.is_call && !r->verbatim && route_compresses(ex->route, m->text.start, &m->head);
+    bool has_body = ex->req->head.method_id != FC_METHOD_HEAD &&
+                    (m->head.framing == FC_BODY_CHUNKED || m->head.framing == FC_BODY_CLOSE || m->head.content_length);
+    if (compresses && has_body)
+        begin(ex, m);
+    if (compresses || r->varies_by_coding)
+        message_add(m, SLICE("Vary"), SLICE("Accept-Encoding"));
+    return true;
 }

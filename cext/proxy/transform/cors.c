@@ -1,6 +1,8 @@
 /* CORS response headers and preflight requests. Handling CORS in the gateway also covers its own error responses: a
  * script cannot read a 401 without these headers. */
-#include "proxy/exchange.h"
+#include "proxy/exchange/request.h"
+#include "proxy/exchange/response.h"
+#include "transform.h"
 
 static const fc_slice ORIGIN = {"Origin", 6};
 static const fc_slice REQUEST_METHOD = {"Access-Control-Request-Method", 29};
@@ -39,54 +41,72 @@ bool fc_cors_allows(const fc_cors *cors, fc_slice origin)
 
 static fc_slice origin_of(const fc_exchange *ex) { return exchange_unique_header(ex->req, ORIGIN); }
 
-/* Return the maximum size of the CORS headers, including the values echoed from the request. */
-size_t exchange_cors_size(const fc_exchange *ex)
+static bool is_cors(fc_slice name) { return name.n > 15 && fc_slice_starts_with_nocase(name, "access-control-"); }
+
+bool cors_remove_upstream_headers(fc_exchange *ex, response *r)
 {
-    const fc_cors *cors = ex->route->cors;
-    return 400 + origin_of(ex).n + cors->methods.n + cors->headers.n + cors->expose.n +
-           exchange_header(ex->req, REQUEST_HEADERS).n;
+    if (ex->route->cors)
+        message_remove_named(&r->message, is_cors);
+    return true;
 }
 
-void exchange_put_cors_headers(const fc_exchange *ex, fc_text *out)
+bool cors_add_headers(fc_exchange *ex, response *r)
 {
-    const fc_cors *cors = ex->route->cors;
+    const fc_cors *cors = ex->route ? ex->route->cors : NULL;
+    if (!cors)
+        return true;
+    message *m = &r->message;
     fc_slice origin = origin_of(ex);
     bool star = cors->any && !cors->credentials;
+    /* Send Vary even if the request has no Origin, so that caches do not reuse the response for cross-origin
+     * requests. */
     if (!star)
-        /* Send Vary even if the request has no Origin, so that caches do not reuse the response for cross-origin
-         * requests. */
-        FC_TEXT_LIT(out, "Vary: Origin\r\n");
+        message_add(m, SLICE("Vary"), ORIGIN);
     if (!fc_cors_allows(cors, origin))
-        return;
-    put_header(out, "Access-Control-Allow-Origin: ", star ? (fc_slice){"*", 1} : origin);
+        return true;
+    message_add(m, SLICE("Access-Control-Allow-Origin"), star ? SLICE("*") : origin);
     if (cors->credentials)
-        FC_TEXT_LIT(out, "Access-Control-Allow-Credentials: true\r\n");
+        message_add(m, SLICE("Access-Control-Allow-Credentials"), SLICE("true"));
     if (cors->expose.n)
-        put_header(out, "Access-Control-Expose-Headers: ", cors->expose);
+        message_add(m, SLICE("Access-Control-Expose-Headers"), cors->expose);
+    return true;
 }
 
-bool exchange_wants_preflight(const fc_http_req *req, fc_slice *method)
+/* If the request is a preflight, return the route that the actual request would match, provided that it has a policy.
+ */
+static const fc_route *find_preflight_route(fc_exchange *ex)
 {
-    if (req->head.method_id != FC_METHOD_OPTIONS)
-        return false;
-    *method = exchange_unique_header(req, REQUEST_METHOD);
-    return method->n && exchange_unique_header(req, ORIGIN).n;
-}
-
-void exchange_preflight(fc_exchange *ex, fc_slice method)
-{
-    const fc_cors *cors = ex->route->cors;
-    fc_slice headers = exchange_header(ex->req, REQUEST_HEADERS);
-    fc_buf *buf = proxy_alloc_response(ex, 256 + exchange_route_headers_size(ex));
-    if (!buf)
-        return;
-    fc_text out = fc_text_at(buf->data, buf->cap);
-    FC_TEXT_LIT(&out, "HTTP/1.1 204 No Content\r\n");
-    if (fc_cors_allows(cors, origin_of(ex))) {
-        put_header(&out, "Access-Control-Allow-Methods: ", cors->methods.n ? cors->methods : method);
-        if (cors->headers.n || headers.n)
-            put_header(&out, "Access-Control-Allow-Headers: ", cors->headers.n ? cors->headers : headers);
-        put_number_header(&out, "Access-Control-Max-Age: ", cors->max_age_s);
+    if (ex->req->head.method_id != FC_METHOD_OPTIONS || !ex->table->has_cors || !origin_of(ex).n)
+        return NULL;
+    fc_router_request q = exchange_router_request(ex);
+    q.method = exchange_unique_header(ex->req, REQUEST_METHOD);
+    const fc_route *route = NULL;
+    if (q.method.n) {
+        q.method_id = fc_http_method_id(q.method.p, q.method.n);
+        route = exchange_find_route(ex, &q);
     }
-    proxy_send_response(ex, buf, &out, 204, (fc_slice){NULL, 0});
+    return route && route->cors ? route : NULL;
+}
+
+bool cors_route_preflight(fc_exchange *ex)
+{
+    ex->route = find_preflight_route(ex);
+    return true;
+}
+
+bool cors_answer_preflight(fc_exchange *ex)
+{
+    if (!find_preflight_route(ex))
+        return true;
+    const fc_cors *cors = ex->route->cors;
+    fc_slice headers = cors->headers.n ? cors->headers : exchange_header(ex->req, REQUEST_HEADERS);
+    response *r = exchange_new_response(ex, FROM_GATEWAY, 204);
+    if (fc_cors_allows(cors, origin_of(ex))) {
+        message_add(&r->message, SLICE("Access-Control-Allow-Methods"),
+                    cors->methods.n ? cors->methods : exchange_header(ex->req, REQUEST_METHOD));
+        if (headers.n)
+            message_add(&r->message, SLICE("Access-Control-Allow-Headers"), headers);
+        message_add_number(&r->message, SLICE("Access-Control-Max-Age"), cors->max_age_s);
+    }
+    return exchange_respond(ex, r, SLICE(""));
 }

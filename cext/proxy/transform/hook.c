@@ -3,89 +3,133 @@
 #include <errno.h>
 #include <string.h>
 
-#include "proxy/exchange.h"
+#include "proxy/exchange/forward.h"
+#include "proxy/exchange/request.h"
+#include "proxy/exchange/response.h"
+#include "proxy/exchange/route.h"
+#include "transform.h"
+
+#define FIELDS_MAX 256
 
 static const fc_http1_limits limits = {.head_bytes_max = FC_BUF_LARGE - 1024,
                                        .target_bytes_max = FC_BUF_LARGE,
                                        .flags = FC_HTTP1_LENIENT_MISSING_HOST | FC_HTTP1_LENIENT_STATUS};
 
-static void fail_hook(fc_exchange *ex, const char *detail) { proxy_send_error(ex, PROBLEM_HOOK, detail, NULL); }
+typedef struct hook_context {
+    exchange_context context;
+    body_filter filter; /* Collects the response body. */
+    fc_hook_call *call;
+    bool submitted;
+} hook_context;
 
-static void detach_call(fc_exchange *ex)
+static void end_call(fc_exchange *ex, exchange_context *context)
 {
-    fc_budget_release(exchange_memory(ex), fc_http_account(ex->req), ex->hook->body.len);
-    ex->hook = NULL;
-    ex->hook_buffering = false;
-}
-
-void exchange_hook_cancel(fc_exchange *ex)
-{
-    fc_hook_call *call = ex->hook;
-    bool submitted = ex->state == EX_HOOK && !ex->hook_buffering;
-    detach_call(ex);
-    if (!call->done)
-        fc_hook_cancel(call, submitted);
+    hook_context *c = (hook_context *)context;
+    if (!c->call)
+        return;
+    fc_budget_release(exchange_memory(ex), fc_http_account(ex->req), c->call->body.len);
+    if (c->call->done)
+        c->call->owner = NULL;
     else
-        call->owner = NULL;
+        fc_hook_cancel(c->call, c->submitted);
 }
 
-static fc_hook_call *create_call(fc_exchange *ex, bool response, void (*on_complete)(fc_hook_call *call))
+static void collect_request_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n);
+static void end_request_body(fc_exchange *ex);
+
+static const context_type hook_type = {.end = end_call, .body = collect_request_body, .body_end = end_request_body};
+
+static hook_context *context_of(const fc_exchange *ex) { return exchange_context_of(ex, &hook_type); }
+static fc_slice slice_of_grow(const fc_grow *text) { return (fc_slice){text->p, text->len}; }
+static void fail_hook(fc_exchange *ex, const char *detail) { exchange_send_error(ex, PROBLEM_HOOK, detail, NULL); }
+
+/* Give the hook the head as HTTP/1.1 text. */
+static bool put_head(fc_grow *to, const message *m)
+{
+    char buffer[FC_BUF_LARGE];
+    fc_text out = fc_text_at(buffer, sizeof buffer);
+    if (m->head.status) {
+        put_status_line(&out, m->head.status, message_slice(m, m->head.reason));
+    } else {
+        fc_text_slice(&out, message_slice(m, m->head.method));
+        FC_TEXT_LIT(&out, " ");
+        fc_text_slice(&out, message_slice(m, m->head.target));
+        FC_TEXT_LIT(&out, " HTTP/1.1\r\n");
+    }
+    message_put_headers(&out, m);
+    message_put_framing(&out, &m->head);
+    FC_TEXT_LIT(&out, "\r\n");
+    return !out.overflow && !m->text.overflow && fc_grow_add(to, buffer, fc_text_len(&out));
+}
+
+/* Returns NULL if the client has too many calls or memory is short. */
+static hook_context *create_call(fc_exchange *ex, const message *m, void (*on_complete)(fc_hook_call *call))
 {
     const fc_route_hooks *hooks = ex->route->hooks;
-    fc_addr client = exchange_client(ex->req);
-    uint32_t body_max = response ? hooks->response_body_max : hooks->request_body_max;
-    fc_hook_call *call = fc_hook_new(proxy_of(ex->req)->hooks, ex, on_complete,
-                                     response ? hooks->response : hooks->request, body_max, fc_http_account(ex->req));
-    if (!call)
+    bool is_response = m->head.status;
+    uint32_t body_max = is_response ? hooks->response_body_max : hooks->request_body_max;
+    hook_context *c = exchange_attach(ex, &hook_type, sizeof *c);
+    if (!c ||
+        !(c->call = fc_hook_new(proxy_of(ex->req)->hooks, ex, on_complete,
+                                is_response ? hooks->response : hooks->request, body_max, fc_http_account(ex->req))))
         return NULL;
-    call->response = response;
+    fc_hook_call *call = c->call;
+    fc_addr client = exchange_client(ex->req);
+    call->response = is_response;
     call->has_body = body_max > 0;
     call->client_len = (uint8_t)fc_addr_text(&client, call->client);
     memcpy(call->request_id, ex->request_id, ex->request_id_len);
     exchange_trace_id(ex, call->trace_id);
-    ex->hook = call;
-    ex->hook_buffering = call->has_body;
-    if (fc_grow_add(&call->subject, ex->subject.p, ex->subject.n))
-        return call;
-    exchange_hook_cancel(ex);
-    return NULL;
+    return fc_grow_add(&call->subject, ex->identity.subject.p, ex->identity.subject.n) && put_head(&call->head, m)
+               ? c
+               : NULL;
 }
 
-static void submit(fc_exchange *ex)
+static void submit(hook_context *c)
 {
-    ex->hook_buffering = false;
-    ex->state = EX_HOOK;
-    fc_hook_submit(ex->hook);
+    c->submitted = true;
+    fc_hook_submit(c->call);
+}
+
+/* Buffer body bytes. Returns 0, -E2BIG at the hook's limit, or -ENOMEM at the client's share of memory. */
+static int collect(fc_exchange *ex, fc_hook_call *call, const char *p, size_t n)
+{
+    if (!fc_conn_admits(&ex->req->conn->conn))
+        return -ENOMEM;
+    if (!fc_grow_add(&call->body, p, n))
+        return -E2BIG;
+    fc_budget_charge(exchange_memory(ex), fc_http_account(ex->req), n);
+    return 0;
+}
+
+/* Return whether the exchange fails. `changed` is whether the hook returned a valid replacement. */
+static bool has_failed(const fc_exchange *ex, const fc_hook_call *call, bool changed)
+{
+    return (call->result == FC_HOOK_FAILED || (call->result == FC_HOOK_CHANGED && !changed)) &&
+           !ex->route->hooks->fail_open;
+}
+
+static bool parse_response(const fc_grow *text, fc_http_method method, fc_http1_head *head)
+{
+    int rc = fc_http1_parse_response(text->p, text->len, 0, &limits, method, head);
+    return rc > 0 && (size_t)rc == text->len && head->status >= 200;
 }
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
 
-/* Validate the request headers that the hook returned, and store them in ex->head_out. If the hook received the body,
- * Content-Length must match the body that it returned. Otherwise Content-Length and Transfer-Encoding must be
- * unchanged. Returns false on failure. */
-static bool apply_request_head(fc_exchange *ex, fc_hook_call *call)
+/* Parse and validate the request head that the hook returned. If the hook received the body, Content-Length must match
+ * the body that it returned. Otherwise Content-Length and Transfer-Encoding must be unchanged. */
+static bool parse_request(const fc_exchange *ex, const fc_hook_call *call, fc_http1_head *head)
 {
-    fc_http1_field fields[256];
-    fc_http1_head head = {.fields = fields, .fields_max = 256};
-    bool add_host = ex->route->host_mode == FC_HOST_UPSTREAM;
-    int rc = fc_http1_parse_request(call->new_head.p, call->new_head.len, 0, &limits, &head);
-    if (rc <= 0 || (size_t)rc != call->new_head.len || (add_host && head.authority.len) ||
-        (!add_host && !head.authority.len))
+    const fc_http1_head *before = &ex->req->head;
+    int rc = fc_http1_parse_request(call->new_head.p, call->new_head.len, 0, &limits, head);
+    if (rc <= 0 || (size_t)rc != call->new_head.len ||
+        (ex->route->host_mode == FC_HOST_UPSTREAM) != !head->authority.len)
         return false;
-    if (call->has_body ? head.framing == FC_BODY_CHUNKED || head.content_length != call->new_body.len
-                       : head.framing != ex->req->head.framing ||
-                             (head.framing == FC_BODY_LENGTH && head.content_length != ex->req->head.content_length))
-        return false;
-    fc_buf *buf =
-        exchange_alloc(ex, call->new_head.len + 1024 < FC_BUF_LARGE ? call->new_head.len + 1024 : FC_BUF_LARGE);
-    if (!buf)
-        return false;
-    size_t n = call->new_head.len - (add_host ? 2 : 0);
-    memcpy(buf->data, call->new_head.p, n);
-    fc_buf_unref(ex->head_out);
-    ex->head_out = buf;
-    ex->head_out_len = (uint32_t)n;
-    return true;
+    if (call->has_body)
+        return head->framing != FC_BODY_CHUNKED && head->content_length == call->new_body.len;
+    return head->framing == before->framing &&
+           (head->framing != FC_BODY_LENGTH || head->content_length == before->content_length);
 }
 
 /* Return the path in the request line of a valid head. */
@@ -118,12 +162,12 @@ static bool changes_headers(const fc_hook_call *call)
     return !fc_slice_equal(header_lines(&call->head), header_lines(&call->new_head));
 }
 
-/* Store the complete request body in ex->body. Returns false after responding with an error. */
+/* Store the complete request body in ex->upload.spool. Returns false after responding with an error. */
 static bool keep_body(fc_exchange *ex, const fc_grow *body)
 {
     if (!body->len && ex->req->head.framing == FC_BODY_NONE)
         return true;
-    if (exchange_open_body(ex, SPOOL_MEMORY) && spool_append(ex->body, NULL, body->p, body->len) == 0)
+    if (exchange_open_body(ex, SPOOL_MEMORY) && spool_append(ex->upload.spool, NULL, body->p, body->len) == 0)
         return exchange_seal_body(ex);
     exchange_fail_no_buffers(ex);
     return false;
@@ -131,157 +175,160 @@ static bool keep_body(fc_exchange *ex, const fc_grow *body)
 
 static void send_hook_response(fc_exchange *ex, fc_hook_call *call)
 {
-    fc_http1_field fields[256];
-    fc_http1_head head = {.fields = fields, .fields_max = 256};
-    bool no_body = ex->req->head.method_id == FC_METHOD_HEAD;
-    int rc = fc_grow_add(&call->new_head, "\r\n", 2)
-                 ? fc_http1_parse_response(call->new_head.p, call->new_head.len, 0, &limits, FC_METHOD_GET, &head)
-                 : FC_HTTP1_ERROR;
-    if (rc <= 0 || (size_t)rc != call->new_head.len || head.status < 200 || head.framing == FC_BODY_CHUNKED ||
-        head.content_length != call->new_body.len) {
+    fc_http1_field fields[FIELDS_MAX];
+    fc_http1_head head = {.fields = fields, .fields_max = FIELDS_MAX};
+    if (!fc_grow_add(&call->new_head, "\r\n", 2) || !parse_response(&call->new_head, FC_METHOD_GET, &head) ||
+        head.framing == FC_BODY_CHUNKED || head.content_length != call->new_body.len)
         fail_hook(ex, "the request hook returned an invalid response");
-        return;
-    }
-    fc_buf *buf = proxy_alloc_response(ex, call->new_head.len + 1024 + exchange_route_headers_size(ex));
-    if (!buf)
-        return;
-    fc_text out = fc_text_at(buf->data, buf->cap);
-    fc_text_put(&out, call->new_head.p, call->new_head.len - 2);
-    proxy_send_response(ex, buf, &out, head.status,
-                        no_body ? (fc_slice){NULL, 0} : (fc_slice){call->new_body.p, call->new_body.len});
+    else
+        exchange_respond(ex, exchange_load_response(ex, FROM_GATEWAY, slice_of_grow(&call->new_head), &head),
+                         slice_of_grow(&call->new_body));
+}
+
+static bool replace_request(fc_exchange *ex, const fc_hook_call *call, const fc_http1_head *head)
+{
+    if (adds_dot_segment(call))
+        return exchange_send_error(ex, PROBLEM_BAD_REQUEST,
+                                   "a request hook must not add a '.' or '..' segment to the path", NULL);
+    message m = scratch_message(ex);
+    message_load(&m, slice_of_grow(&call->new_head), head);
+    ex->personalized = changes_headers(call);
+    return exchange_set_request(ex, &m);
 }
 
 static void on_request_hook_done(fc_hook_call *call)
 {
     fc_exchange *ex = call->owner;
-    detach_call(ex);
-    if (call->result == FC_HOOK_RESPOND) {
+    ex->state = EX_PHASES;
+    exchange_detach(ex, &context_of(ex)->context);
+    fc_http1_field fields[FIELDS_MAX];
+    fc_http1_head head = {.fields = fields, .fields_max = FIELDS_MAX};
+    bool changed = call->result == FC_HOOK_CHANGED && parse_request(ex, call, &head);
+    if (call->result == FC_HOOK_RESPOND)
         send_hook_response(ex, call);
-        return;
-    }
-    bool changed = call->result == FC_HOOK_CHANGED && apply_request_head(ex, call);
-    if ((call->result == FC_HOOK_FAILED || (call->result == FC_HOOK_CHANGED && !changed)) &&
-        !ex->route->hooks->fail_open) {
+    else if (has_failed(ex, call, changed))
         fail_hook(ex, "the route's request hook failed");
-        return;
-    }
-    if (changed && adds_dot_segment(call)) {
-        proxy_send_error(ex, PROBLEM_BAD_REQUEST, "a request hook must not add a '.' or '..' segment to the path",
-                         NULL);
-        return;
-    }
-    if (call->has_body && !keep_body(ex, changed ? &call->new_body : &call->body))
-        return;
-    ex->hook_changed_headers = changed && ex->route->cache && changes_headers(call);
-    ex->state = EX_ROUTE;
-    exchange_after_request_hook(ex);
+    else if ((!changed || replace_request(ex, call, &head)) &&
+             (!call->has_body || keep_body(ex, changed ? &call->new_body : &call->body)))
+        exchange_resume(ex);
 }
 
-void exchange_hook_request(fc_exchange *ex)
+static void collect_request_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
 {
-    fc_http_req *req = ex->req;
-    fc_hook_call *call = create_call(ex, false, on_request_hook_done);
-    bool add_host = ex->route->host_mode == FC_HOST_UPSTREAM;
-    if (!call || !fc_grow_add(&call->head, ex->head_out->data, ex->head_out_len) ||
-        (add_host && !fc_grow_add(&call->head, "\r\n", 2))) {
-        proxy_send_error(ex, PROBLEM_OVERLOADED, "too many requests are queued for Python hooks", "Retry-After: 1\r\n");
-        return;
+    (void)buf;
+    int rc = collect(ex, context_of(ex)->call, p, n);
+    if (rc == -ENOMEM)
+        exchange_fail_no_buffers(ex);
+    else if (rc < 0)
+        exchange_send_error(ex, PROBLEM_BODY_TOO_LARGE,
+                            "the request body exceeds the size limit of the route's request hook", NULL);
+}
+
+/* Trailers are dropped. */
+static void end_request_body(fc_exchange *ex)
+{
+    ex->upload.done = true;
+    ex->upload.filter = NULL;
+    submit(context_of(ex));
+}
+
+bool hook_request(fc_exchange *ex)
+{
+    if (!route_has_request_hook(ex->route))
+        return true;
+    if (!exchange_prepare(ex))
+        return false;
+    hook_context *c = create_call(ex, &ex->request->message, on_request_hook_done);
+    if (!c)
+        return exchange_send_error(ex, PROBLEM_OVERLOADED, "too many requests are queued for Python hooks",
+                                   "Retry-After: 1\r\n");
+    if (!c->call->has_body || ex->upload.done) {
+        exchange_suspend(ex, &c->context);
+        submit(c);
+        return false;
     }
-    ex->state = EX_HOOK;
-    if (!ex->hook_buffering || ex->request_done) {
-        if (!req->body_done)
-            fc_http_pause(req);
-        submit(ex);
-        return;
-    }
+    ex->state = EX_SUSPENDED;
+    ex->owner = ex->upload.filter = &c->context;
     /* Send 100 Continue from here if the client expects it, because the hook needs the body before the upstream is
      * contacted. */
-    fc_http_send_continue(req);
-    fc_http_resume(req); /* Reading may have been paused during authentication. */
-}
-
-int exchange_hook_body(fc_exchange *ex, const char *p, size_t n)
-{
-    if (!fc_conn_admits(&ex->req->conn->conn))
-        return -ENOMEM;
-    if (!fc_grow_add(&ex->hook->body, p, n))
-        return -E2BIG;
-    fc_budget_charge(exchange_memory(ex), fc_http_account(ex->req), n);
-    return 0;
-}
-
-void exchange_hook_body_end(fc_exchange *ex)
-{
-    if (ex->hook->response) { /* Release the upstream connection while the hook runs. */
-        exchange_release_upstream(ex);
-        exchange_drop_input(ex);
-    }
-    submit(ex);
+    fc_http_send_continue(ex->req);
+    fc_http_resume(ex->req); /* Reading may have been paused during authentication. */
+    return false;
 }
 
 /* --- responses ---------------------------------------------------------------------------------------------------- */
 
-static bool is_valid_response(const fc_exchange *ex, fc_hook_call *call)
+static bool is_valid_response(const fc_hook_call *call, const fc_http1_head *before, const fc_http1_head *after)
 {
-    fc_http1_field fields[256];
-    fc_http1_head head = {.fields = fields, .fields_max = 256};
-    fc_http_method method = (fc_http_method)ex->req->head.method_id;
-    int rc = fc_http1_parse_response(call->new_head.p, call->new_head.len, 0, &limits, method, &head);
-    if (rc <= 0 || (size_t)rc != call->new_head.len || head.status < 200)
-        return false;
-    if (call->has_body)
-        return head.framing != FC_BODY_CHUNKED &&
-               (head.framing == FC_BODY_NONE ? call->new_body.len == 0 : head.content_length == call->new_body.len);
-    fc_http1_head before = {.fields = fields, .fields_max = 256};
-    return fc_http1_parse_response(call->head.p, call->head.len, 0, &limits, method, &before) > 0 &&
-           before.framing == head.framing && before.content_length == head.content_length;
+    if (!call->has_body)
+        return before->framing == after->framing && before->content_length == after->content_length;
+    return after->framing != FC_BODY_CHUNKED &&
+           (after->framing == FC_BODY_NONE ? 0 : after->content_length) == call->new_body.len;
 }
 
 static void on_response_hook_done(fc_hook_call *call)
 {
     fc_exchange *ex = call->owner;
-    detach_call(ex);
-    bool changed = call->result == FC_HOOK_CHANGED && is_valid_response(ex, call);
-    if ((call->result == FC_HOOK_FAILED || (call->result == FC_HOOK_CHANGED && !changed)) &&
-        !ex->route->hooks->fail_open) {
+    ex->state = EX_RELAY;
+    exchange_detach(ex, &context_of(ex)->context);
+    fc_http1_field fields[2][FIELDS_MAX + 128];
+    fc_http1_head before = {.fields = fields[0], .fields_max = FC_ARRAY_LEN(fields[0])}, after = before;
+    after.fields = fields[1];
+    fc_http_method method = (fc_http_method)ex->req->head.method_id;
+    bool parsed = parse_response(&call->head, method, &before);
+    bool changed = call->result == FC_HOOK_CHANGED && parse_response(&call->new_head, method, &after) &&
+                   is_valid_response(call, &before, &after);
+    if (!parsed || has_failed(ex, call, changed)) {
         fail_hook(ex, "the route's response hook failed");
         return;
     }
-    const fc_grow *head = changed ? &call->new_head : &call->head, *body = changed ? &call->new_body : &call->body;
-    bool chunked = call->has_body && !changed && ex->reply_chunked;
-    char chunk[FC_CHUNK_HEAD_MAX];
-    int rc = fc_http_send_copy(ex->req, head->p, head->len);
-    if (rc < 0) {
-        proxy_send_error(ex, PROBLEM_OVERLOADED, "the gateway is out of buffers for network I/O", NULL);
+    response *r = exchange_load_response(ex, FROM_UPSTREAM, slice_of_grow(changed ? &call->new_head : &call->head),
+                                         changed ? &after : &before);
+    r->verbatim = call->has_body;
+    if (!exchange_resume_filters(ex, r))
         return;
-    }
-    if (chunked && body->len)
-        rc = fc_http_send_copy(ex->req, chunk, fc_chunk_head(chunk, body->len));
-    if (rc == 0 && call->has_body && ex->req->head.method_id != FC_METHOD_HEAD)
-        rc = fc_http_send_copy(ex->req, body->p, body->len);
-    if (rc == 0 && chunked)
-        rc = fc_http_send_copy(ex->req, body->len ? "\r\n0\r\n\r\n" : "0\r\n\r\n", body->len ? 7 : 5);
-    ex->response_started = true;
-    if (rc < 0) {
-        exchange_abort(ex);
-        return;
-    }
-    if (changed)
-        ex->status = (uint16_t)((head->p[9] - '0') * 100 + (head->p[10] - '0') * 10 + head->p[11] - '0');
-    exchange_after_response_hook(ex, call->has_body);
+    if (call->has_body)
+        exchange_send_response(ex, r, slice_of_grow(changed ? &call->new_body : &call->body));
+    else if (exchange_send_head(ex, r, SLICE("")))
+        exchange_relay_body(ex);
 }
 
-bool exchange_hook_reply(fc_exchange *ex, const char *head, size_t n)
+static int collect_response_body(fc_exchange *ex, body_filter *self, fc_buf *buf, const char *p, size_t n)
 {
-    fc_hook_call *call = create_call(ex, true, on_response_hook_done);
-    if (!call || !fc_grow_add(&call->head, head, n)) {
-        proxy_send_error(ex, PROBLEM_OVERLOADED, "too many responses are queued for Python hooks", NULL);
-        return false;
-    }
-    if (ex->hook_buffering)
+    (void)buf;
+    int rc = collect(ex, FC_CONTAINER_OF(self, hook_context, filter)->call, p, n);
+    if (rc != -E2BIG)
+        return rc;
+    fail_hook(ex, "the response body exceeds the size limit of the route's response hook");
+    return -ECANCELED;
+}
+
+/* Trailers are dropped. */
+static int end_response_body(fc_exchange *ex, body_filter *self)
+{
+    hook_context *c = FC_CONTAINER_OF(self, hook_context, filter);
+    exchange_hold_response(ex, &c->context);
+    submit(c);
+    return -ECANCELED;
+}
+
+static const body_filter_ops collect_ops = {.write = collect_response_body, .end = end_response_body};
+
+bool hook_response(fc_exchange *ex, response *r)
+{
+    if (!ex->route->hooks || ex->route->hooks->response < 0)
         return true;
-    fc_conn_pause(exchange_upstream(ex));
-    exchange_set_timeout(ex, 0); /* Time in the hook does not count toward the upstream timeout. */
-    submit(ex);
+    if (r->message.head.framing == FC_BODY_CLOSE)
+        r->message.head.framing = FC_BODY_CHUNKED;
+    hook_context *c = create_call(ex, &r->message, on_response_hook_done);
+    if (!c)
+        return exchange_send_error(ex, PROBLEM_OVERLOADED, "too many responses are queued for Python hooks", NULL);
+    exchange_hold_response(ex, &c->context);
+    if (c->call->has_body) {
+        exchange_add_body_filter(ex, &c->filter, &collect_ops);
+        exchange_relay_body(ex);
+    } else {
+        submit(c);
+    }
     return false;
 }

@@ -97,7 +97,7 @@ static bool fields_are(const fc_limit_use *uses, uint32_t n, bool all, const cha
         !out.overflow && fc_text_len(&out) == strlen(expected) && memcmp(text, expected, strlen(expected)) == 0;
     if (!matches)
         fprintf(stderr, "got %.*s\n", (int)fc_text_len(&out), text);
-    return matches && fc_text_len(&out) <= fc_limit_headers_size(n);
+    return matches;
 }
 
 static void test_ratelimit_headers_list_enforced_limits_and_omit_dry_runs(void)

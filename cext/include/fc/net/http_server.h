@@ -218,7 +218,7 @@ struct fc_http_conn {
     bool idle_extended;
     bool secure;       /* the client's bytes came over TLS */
     bool stream;       /* An HTTP/2 stream, which carries a single request. */
-    bool background;   /* A stream without a client; see fc_http_background. */
+    bool optional;     /* A stream without a client that ends on drain; see fc_http_background. */
     bool extra_stream; /* This HTTP/2 stream was opened while another stream was active on the same connection. */
     /* This admin connection uses a file descriptor from the range meant for ordinary clients, and is closed if they
      * need it. */
@@ -303,10 +303,10 @@ void fc_http_abort(fc_http_req *req);
  * The request must use HTTP/1, its body must be complete, and its response must not have begun. With TLS, `transport`
  * must not be NULL. Otherwise the result is -EOPNOTSUPP. */
 int fc_http_release(fc_http_req *req, fc_grow *rest, fc_transport **transport);
-/* Return a copy of the request that has no body and no client, or NULL if memory is short or the server is draining.
- * Its response is discarded. ops->request is not called, but it ends like any other request. When the server begins to
- * drain, it fails with FC_HTTP_SHUTDOWN. */
-fc_http_req *fc_http_background(const fc_http_req *original);
+/* Return a copy of the request that has no body and no client, or NULL if memory is short. Its response is discarded.
+ * ops->request is not called, but it ends like any other request. An `optional` request fails with FC_HTTP_SHUTDOWN
+ * when the server begins to drain, and cannot begin afterwards. */
+fc_http_req *fc_http_background(const fc_http_req *original, bool optional);
 /* Switch to tunnel mode after a 101 response. ops->body then delivers raw bytes, and ops->body_end the client's FIN. */
 void fc_http_tunnel(fc_http_req *req);
 

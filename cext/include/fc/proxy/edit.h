@@ -75,10 +75,6 @@ typedef enum fc_edit_target {
 typedef struct fc_edits {
     const fc_edit *edits;
     uint32_t len; /* Number of transforms; at most FC_EDITS_MAX. */
-    /* Upper bound on the bytes that these transforms add for header or parameter names and constant text. */
-    uint32_t static_size;
-    /* Number of placeholders, such as the client's IP address, that these transforms fill in for each request. */
-    uint32_t dynamic;
     fc_edit_target target;
 } fc_edits;
 

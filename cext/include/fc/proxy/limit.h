@@ -129,8 +129,6 @@ uint64_t fc_limit_fingerprint(const fc_limit *limit, const uint64_t *hashes);
  * limits are skipped, as are limits without `send_headers` unless `all` is true. Writes nothing if no limit remains.
  * See fastcore.limiter.headers for the meaning of the values. */
 void fc_limit_put_headers(fc_text *out, const fc_limit_use *uses, uint32_t n, bool all);
-/* Return the maximum number of bytes that fc_limit_put_headers writes for `n` limits. */
-size_t fc_limit_headers_size(uint32_t n);
 /* Return the Retry-After value for a rejected request, in seconds and at least 1. */
 uint64_t fc_limit_retry_after(const fc_limit_use *uses, uint32_t n);
 

@@ -1,21 +1,8 @@
 /* HTTP reverse proxy.
  *
- * The proxy receives requests from an fc_http_server, looks up their route, leases a connection to an upstream
- * endpoint, and relays both bodies in bounded memory, with buffering or backpressure. It never calls the Python
- * interpreter. An exchange (one request and its response) has the following main states, and a client or upstream error
- * can end it in any of them:
- *
- *    ROUTE --no route, invalid path, rate limit--> error response (error_response.c)
- *      |  \  uncached credential: AUTH_WAIT until it is verified (fc/proxy/auth.h)
- *    BUFFER receives the whole request body, unless the route streams it (buffering/request.c)
- *      |
- *    LEASE --busy, unreachable--> 502/503/504
- *      |
- *    AWAIT  sends the request, forwards 1xx responses and waits for the final response head
- *      |  \  retryable failure: back to LEASE, if the route and the retry budget allow it (upstream/retry.c)
- *    RELAY  streams the response body to the client; after a 101: TUNNEL
- *      |  \  the upstream has finished, but part of the response is still spooled: BACKLOG
- *    DONE   writes the access log, updates metrics and releases the connection
+ * The proxy receives requests from an fc_http_server, passes each through the phases in proxy/pipeline.c, leases a
+ * connection to an upstream endpoint, and relays both bodies in bounded memory, with buffering or backpressure. It
+ * never calls the Python interpreter. proxy/exchange/exchange.h describes an exchange: one request and its response.
  *
  * Message framing is always regenerated from parsed values, never copied (RFC 9112 6, 11.2). Route tables are immutable
  * and reference-counted, so an exchange finishes on the table that it started with.
@@ -164,7 +151,6 @@ typedef struct fc_location_rule {
 /* A route's rewriting of the Location and Refresh headers. */
 typedef struct fc_location_policy {
     bool enabled, upstream_tls;
-    uint32_t growth; /* Upper bound on the bytes that rewriting adds to both headers. */
     uint32_t rules_len;
     const fc_location_rule *rules;
     fc_location_rule prefixes; /* Applies to the path of a URL that names the upstream, if no rule matches. */
@@ -340,7 +326,9 @@ struct fc_proxy {
     fc_http_server server;
     fc_proxy_settings settings;
     fc_route_table *table;
+    const struct fc_pipeline *pipeline;
     fc_router_scratch *scratch;
+    struct fc_proxy_scratch *messages;
     fc_logfile *log;
     fc_cache *cache;          /* The response cache. Required if any route uses caching. */
     fc_hash_key cache_secret; /* The secret with which cache keys are hashed. Required with `cache`. */
@@ -361,9 +349,8 @@ struct fc_proxy {
     fc_hash_key hash_key;
     size_t name_len;
     fc_date date;
-    uint32_t active;                 /* Number of proxied requests in progress. */
-    struct exchange_mirror *mirrors; /* List of in-flight mirrored requests. */
-    uint32_t mirrors_len;
+    uint32_t active;                   /* Number of proxied requests in progress. */
+    uint32_t mirrors;                  /* Number of mirrored requests in progress. */
     struct static_cache *static_cache; /* Open static files, or NULL before the first. */
     uint32_t static_abandoned;         /* Running operations on static files whose clients have left. */
     /* This worker's copies of the large cached bodies that it is currently sending to clients. */

@@ -177,7 +177,7 @@ cdef extern from "fc/proxy/edit.h" nogil:
         FC_EDIT_QUERY
     ctypedef struct fc_edits:
         const fc_edit *edits
-        uint32_t len, static_size, dynamic
+        uint32_t len
         fc_edit_target target
     ctypedef struct fc_origin:
         fc_slice text, after
@@ -328,13 +328,11 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         const fc_media_type *types
         uint32_t types_len
         bint precompressed, dotfiles
-    enum: FC_ORIGIN_MAX
-    enum: FC_FORWARDED_PREFIX_MAX
     ctypedef struct fc_location_rule:
         fc_slice upstream, client
     ctypedef struct fc_location_policy:
         bint enabled, upstream_tls
-        uint32_t growth, rules_len
+        uint32_t rules_len
         const fc_location_rule *rules
         fc_location_rule prefixes
     ctypedef struct fc_mirror:

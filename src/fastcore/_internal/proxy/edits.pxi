@@ -120,7 +120,7 @@ cdef class _Policies:
         """Convert the header or query transforms in `spec` to a C fc_edits struct. Return NULL if there are none."""
         cdef fc_edits *edits
         cdef fc_edit *items
-        cdef uint32_t i, k
+        cdef uint32_t i
         if not spec:
             return NULL
         if len(spec) > FC_EDITS_MAX:
@@ -135,10 +135,6 @@ cdef class _Policies:
             items[i].name = self.slice(edit.name)
             items[i].secure_only = edit.secure_only
             self.value(&items[i].value, edit.value)
-            edits.static_size += <uint32_t>items[i].name.n + 4
-            for k in range(items[i].value.parts_len):
-                edits.static_size += <uint32_t>items[i].value.parts[k].text.n
-                edits.dynamic += items[i].value.parts[k].kind != FC_VALUE_LITERAL
         edits.edits = items
         edits.len = len(spec)
         edits.target = target
@@ -152,7 +148,6 @@ cdef class _Policies:
         for i, (prefix, replacement) in enumerate((*spec.rules, spec.prefixes)):
             rules[i].upstream = self.slice(prefix.rstrip("/"))
             rules[i].client = self.slice(replacement.rstrip("/"))
-            out.growth = max(out.growth, 2 * <uint32_t>(FC_ORIGIN_MAX + FC_FORWARDED_PREFIX_MAX + rules[i].client.n))
         out.enabled = True
         out.upstream_tls = spec.upstream_tls
         out.rules = rules

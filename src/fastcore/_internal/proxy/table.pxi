@@ -71,12 +71,14 @@ cdef class _Table:
             if maybe_yield is not None:
                 maybe_yield()
         for i in branching:
-            if routes[i].split is not None:
-                self.table.routes[i].split = self.split(routes[i], &self.table.routes[next_branch])
-                next_branch += len(routes[i].split.shares)
             if routes[i].mirror is not None:
                 self.table.routes[i].mirror = self.mirror(routes[i], &self.table.routes[next_mirror])
                 next_mirror += 1
+            if routes[i].split is not None:
+                self.table.routes[i].split = self.split(routes[i], &self.table.routes[next_branch])
+                for _ in routes[i].split.shares:
+                    self.table.routes[next_branch].mirror = self.table.routes[i].mirror
+                    next_branch += 1
             if maybe_yield is not None:
                 maybe_yield()
         return 0

@@ -1,0 +1,57 @@
+/* Replaces credentials with the verified identity in forwarded headers. */
+#include "auth.h"
+#include "fc/proxy/cookie.h"
+#include "proxy/exchange/request.h"
+
+static bool withholds_cookie(const fc_route_auth *auth, fc_slice name)
+{
+    for (uint32_t i = 0; i < auth->providers_len; i++) {
+        const fc_auth_provider *p = auth->providers[i];
+        if (!p->forward && p->cookie.n && fc_query_equals(name, p->cookie))
+            return true;
+    }
+    return false;
+}
+
+/* Remove the token cookies from a Cookie header, in place. Returns false if no other cookie remains. */
+static bool withhold_cookies(const fc_route_auth *auth, message *m, fc_span *value)
+{
+    fc_slice cookies = message_slice(m, *value);
+    char *start = m->text.start + value->off, *end = start;
+    bool removed = false;
+    for (fc_cookie cookie; fc_cookie_next(&cookies, &cookie);) {
+        size_t n = (size_t)(cookies.p - cookie.pair.p); /* The pair together with its semicolon. */
+        if (withholds_cookie(auth, cookie.name))
+            removed = true;
+        else
+            end = (char *)memmove(end, cookie.pair.p, n) + n;
+    }
+    if (!removed)
+        return true;
+    value->len = (uint32_t)(end - start) - (end > start && end[-1] == ';');
+    return value->len;
+}
+
+bool auth_withhold_cookies(fc_exchange *ex, message *request)
+{
+    fc_http1_field *fields = request->head.fields;
+    for (uint32_t i = ex->route->auth ? request->head.fields_len : 0; i-- > 0;)
+        if (fields[i].id == FC_FIELD_COOKIE && !withhold_cookies(ex->route->auth, request, &fields[i].value))
+            message_remove(request, i);
+    return true;
+}
+
+bool auth_add_identity(fc_exchange *ex, message *request)
+{
+    if (ex->identity.fields.n)
+        message_add_lines(request, ex->identity.fields);
+    return true;
+}
+
+bool auth_add_cookies(fc_exchange *ex, response *r)
+{
+    fc_slice fields = ex->identity.fields;
+    if (fields.p)
+        message_add_lines(&r->message, (fc_slice){fields.p + fields.n, exchange_auth_result(ex)->reply_len});
+    return true;
+}

@@ -1,0 +1,116 @@
+/* The order in which features see a request and its response. exchange/exchange.h defines the kinds of stages. */
+#include "pipeline.h"
+#include "auth/auth.h"
+#include "cache/cache.h"
+#include "exchange/forward.h"
+#include "exchange/response.h"
+#include "limits/limits.h"
+#include "routing/routing.h"
+#include "static/static.h"
+#include "telemetry/telemetry.h"
+#include "transform/transform.h"
+
+/* clang-format off */
+
+/* Each phase passes the request on, responds, or suspends the exchange until it calls exchange_resume. */
+static request_phase *const request_phases[] = {
+    /* Find the route. */
+    routing_check_request,
+    routing_serve_acme_challenge,
+    routing_answer_last_hop,
+    routing_select_table,
+    ip_filter_check_table,
+    cors_route_preflight,
+    routing_redirect_to_https,
+    routing_find_route,
+    /* Decide on access. Nothing before this group may reveal content or contact an upstream. */
+    ip_filter_check_route,
+    cors_answer_preflight,
+    routing_apply_settings,
+    limit_before_auth,
+    auth_verify,
+    limit_after_auth,
+    /* Respond without the upstream, if possible. The request hook precedes the cache, because it may deny access. */
+    routing_respond_directly,
+    static_serve,
+    routing_split_traffic,
+    hook_request,
+    cached_lookup,
+    /* Forward the request. The client is checked again after its upload, which may take long. */
+    exchange_prepare,
+    exchange_check_client,
+    exchange_check_unread,
+    exchange_buffer_request,
+    exchange_check_client,
+    exchange_check_unread,
+    exchange_admit,
+    cached_watch_write,
+    routing_mirror,
+    exchange_connect,
+    NULL,
+};
+
+/* These turn the client's end-to-end headers into the upstream request, when exchange_prepare is first called. */
+static request_filter *const request_filters[] = {
+    transform_target,
+    auth_withhold_cookies,
+    coding_decompress_request,
+    transform_request_headers,
+    forwarding_describe_client,
+    auth_add_identity,
+    forwarding_describe_hop,
+    trace_propagate,
+    NULL,
+};
+
+/* These see the upstream's final response head before it is filtered, and may replace the response. */
+static upstream_phase *const upstream_phases[] = {
+    cached_complete_write,
+    cached_handle_response,
+    NULL,
+};
+
+/* These may respond instead of an error, if the upstream has failed before its response began. */
+static error_phase *const upstream_error_phases[] = {
+    cached_replace_error,
+    NULL,
+};
+
+#define FROM_ORIGIN (FROM_UPSTREAM | FROM_CACHE | FROM_UPGRADE)
+#define FROM_ANY (FROM_ORIGIN | FROM_FILE | FROM_GATEWAY | FROM_ERROR)
+
+/* These edit the head of a response from the given sources. Those that transform its body add a body filter, so the
+ * body passes them in the same order. The route's edits do not apply to the headers that later filters add. */
+static const response_filter_row response_filters[] = {
+    {forwarding_add_date, FROM_ANY & ~FROM_UPGRADE},
+    {transform_location, FROM_ORIGIN | FROM_INTERIM},
+    {cors_remove_upstream_headers, FROM_ORIGIN | FROM_INTERIM},
+    {transform_response_headers, FROM_ANY | FROM_INTERIM},
+    {forwarding_add_via, FROM_ORIGIN},
+    {limit_add_headers, FROM_UPSTREAM | FROM_CACHE | FROM_FILE | FROM_GATEWAY},
+    {auth_add_cookies, FROM_ANY},
+    {cors_add_headers, FROM_ANY},
+    {cached_add_headers, FROM_UPSTREAM | FROM_CACHE},
+    {hook_response, FROM_UPSTREAM},
+    {coding_compress_response, FROM_UPSTREAM | FROM_CACHE | FROM_FILE},
+    {NULL, 0},
+};
+
+/* These run when an exchange has ended. */
+static exchange_observer *const observers[] = {
+    metrics_record,
+    access_log_write,
+    trace_export,
+    NULL,
+};
+
+/* clang-format on */
+
+const struct fc_pipeline proxy_pipeline = {
+    .request_phases = request_phases,
+    .request_filters = request_filters,
+    .upstream_phases = upstream_phases,
+    .upstream_error_phases = upstream_error_phases,
+    .response_filters = response_filters,
+    .observers = observers,
+};

@@ -1,0 +1,31 @@
+/* Changes to requests and responses on their way through the gateway. */
+#ifndef FC_PROXY_TRANSFORM_TRANSFORM_H
+#define FC_PROXY_TRANSFORM_TRANSFORM_H
+
+#include "proxy/exchange/exchange.h"
+
+/* Write the path and the query of the upstream request. */
+request_filter transform_target;
+/* Apply the route's header transforms. */
+request_filter transform_request_headers;
+response_filter transform_response_headers;
+/* Add the headers that describe the client and this hop. */
+request_filter forwarding_describe_client, forwarding_describe_hop;
+response_filter forwarding_add_date, forwarding_add_via;
+/* Rewrite the upstream's URLs in Location and Refresh. */
+response_filter transform_location;
+
+/* Set the route of a CORS preflight to the one that the actual request would match, and answer it with that policy. */
+request_phase cors_route_preflight, cors_answer_preflight;
+response_filter cors_remove_upstream_headers, cors_add_headers;
+
+request_filter coding_decompress_request;
+response_filter coding_compress_response;
+/* Return whether a header becomes invalid when the content encoding changes. */
+bool coding_invalidates_header(fc_slice name);
+
+/* Call the route's Python hooks. */
+request_phase hook_request;
+response_filter hook_response;
+
+#endif
