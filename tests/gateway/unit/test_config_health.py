@@ -2,12 +2,11 @@
 
 import pytest
 
-from fastcore._internal.proxy.resilience import Breaker, Health, Outlier, Retry, RetryBudget
+from fastcore._internal.proxy.resilience import Breaker, Health, Outlier, RetryBudget
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.health import status_codes
 from fastcore_services.gateway.config.model import Gateway
-from fastcore_services.gateway.data.routing import RouteDependencies, RouteFactory
-from fastcore_services.gateway.reload.compiled import no_yield
+from fastcore_services.gateway.data.routing import RouteSource
 from fastcore_services.gateway.upstreams.health import engine_health
 
 
@@ -22,16 +21,15 @@ def settings(upstream: str, route: str = "{path: /, upstream: u}") -> Gateway:
     return loaded.settings
 
 
-def engine_route(gateway: Gateway):
-    (route,) = RouteFactory().make(gateway, RouteDependencies(lambda name: None), maybe_yield=no_yield)
-    return route
+def first_byte(gateway: Gateway, grpc: bool = False) -> int:
+    return RouteSource(gateway, lambda name: None).timeout(gateway.routes[0], "first_byte", grpc=grpc)
 
 
 def test_health_tracking_is_disabled_by_default() -> None:
     gateway = settings("keepalive: 1")
     assert engine_health(gateway.upstreams["u"]) is None
-    route = engine_route(gateway)
-    assert (route.attempts, route.retry, route.first_byte_timeout) == (2, Retry(on=("reset",)), 60.0)
+    retries = gateway.upstreams["u"].retries
+    assert (retries.attempts, retries.on, retries.statuses(), first_byte(gateway)) == (1, ("reset",), (), 60_000)
 
 
 def test_every_health_and_retry_setting_is_converted_to_the_matching_proxy_option() -> None:
@@ -56,9 +54,8 @@ health_check: {path: "/h?full=1", statuses: [200, 3xx], interval: 1s, timeout: 5
         panic_percent=24,
         slow_start=25.0,
     )
-    route = engine_route(gateway)
-    assert route.retry == Retry(on=("timeout",), statuses=(502, 503), any_method=True)
-    assert (route.attempts, route.first_byte_timeout) == (4, 1.5)
+    retries = gateway.upstreams["u"].retries
+    assert (retries.attempts, retries.statuses(), first_byte(gateway)) == (3, (502, 503), 1500)
 
 
 def test_outlier_breaker_and_retry_budget_defaults_are_the_same_in_the_config_and_the_proxy_library() -> None:
@@ -69,8 +66,7 @@ def test_outlier_breaker_and_retry_budget_defaults_are_the_same_in_the_config_an
 
 
 def test_route_timeout_can_exceed_global_timeout() -> None:
-    route = engine_route(settings("keepalive: 1", "{path: /, upstream: u, timeouts: {first_byte: 5m}}"))
-    assert route.first_byte_timeout == 300.0
+    assert first_byte(settings("keepalive: 1", "{path: /, upstream: u, timeouts: {first_byte: 5m}}")) == 300_000
 
 
 def test_status_code_list_expands_patterns_like_2xx_and_removes_duplicates() -> None:
@@ -145,17 +141,8 @@ def test_grpc_settings_that_cannot_work_are_rejected(upstream: str) -> None:
 
 def test_per_try_timeout_applies_when_first_byte_is_unlimited() -> None:
     retries = "http2: true\n    grpc: true\n    retries: {on: [timeout], per_try_timeout: 2s}"
-    route = engine_route(settings(retries, "{path: /, upstream: u, timeouts: {first_byte: 0}}"))
-    assert route.first_byte_timeout == route.grpc.first_byte_timeout == 2
-
-
-def test_reload_that_states_the_default_body_limit_applies_it_to_grpc_calls() -> None:
-    implicit = settings("http2: true\n    grpc: true")
-    limits = implicit.limits.model_copy(update={"body_bytes": implicit.limits.body_bytes})
-    explicit = implicit.model_copy(update={"limits": limits})  # As in a reload, the route objects stay the same.
-    factory, dependencies = RouteFactory(), RouteDependencies(lambda name: None)
-    routes = [factory.make(each, dependencies, maybe_yield=no_yield)[0] for each in (implicit, explicit, implicit)]
-    assert [route.grpc.unlimited_body for route in routes] == [True, False, True]
+    gateway = settings(retries, "{path: /, upstream: u, timeouts: {first_byte: 0}}")
+    assert first_byte(gateway) == first_byte(gateway, grpc=True) == 2000
 
 
 def test_health_check_port_is_rejected_for_a_unix_socket() -> None:

@@ -38,7 +38,7 @@ def test_invalid_route_is_rejected_with_its_line(route: str, message: str) -> No
 
 
 def test_only_extensions_known_from_nginx_get_a_type_that_can_run_scripts() -> None:
-    types = Static(directory=".").engine("/").types
+    types = Static(directory=".").media_types()
     active = {extension for extension, name in types if name.endswith(("/html", "/xml", "+xml", "/rfc822"))}
     assert active == {"atom", "htm", "html", "rss", "svg", "xhtml", "xml"}
 

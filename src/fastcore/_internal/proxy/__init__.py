@@ -6,7 +6,7 @@ Requests are forwarded entirely in C (cext/proxy). The gateway is this engine pl
     proxy = Proxy(reactor)
     hello = proxy.upstream("hello")
     hello.set_endpoints([Endpoint(("127.0.0.1", 9100))])
-    proxy.set_routes(router, [Route(name="all", upstream=hello)])
+    proxy.set_routes(router, source)
     proxy.listen(sock)
 """
 
@@ -19,29 +19,14 @@ from fastcore._internal.proxy._proxy import (
     Adaptive,
     Authenticator,
     CachePeers,
-    CachePolicy,
-    Compression,
-    Cors,
     Credential,
-    Edit,
     Endpoint,
-    FixedResponse,
-    GrpcPolicy,
     HookCall,
     Hooks,
-    Literal,
-    LocationRewrite,
-    Mirror,
-    Parameter,
-    Part,
     Proxy,
-    Route,
     RouteAuth,
     RouteHooks,
-    Split,
     SpoolLimits,
-    StaticFiles,
-    Tail,
     Upstream,
     pack_auth_result,
 )
@@ -55,29 +40,14 @@ __all__ = [
     "Adaptive",
     "Authenticator",
     "CachePeers",
-    "CachePolicy",
-    "Compression",
-    "Cors",
     "Credential",
-    "Edit",
     "Endpoint",
-    "FixedResponse",
-    "GrpcPolicy",
     "HookCall",
     "Hooks",
-    "Literal",
-    "LocationRewrite",
-    "Mirror",
-    "Parameter",
-    "Part",
     "Proxy",
-    "Route",
     "RouteAuth",
     "RouteHooks",
-    "Split",
     "SpoolLimits",
-    "StaticFiles",
-    "Tail",
     "Upstream",
     "pack_auth_result",
 ]

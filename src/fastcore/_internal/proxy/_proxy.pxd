@@ -135,7 +135,6 @@ cdef extern from "fc/proxy/auth.h" nogil:
 cdef extern from "fc/proxy/edit.h" nogil:
     enum:
         FC_EDITS_MAX
-        FC_DIRECT_BODY_MAX
     ctypedef enum fc_value_kind:
         FC_VALUE_LITERAL
         FC_VALUE_PARAM
@@ -320,7 +319,6 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint8_t gzip_level
         signed char br_quality
         bint decompress_requests
-    enum: FC_STATIC_VALUE_MAX
     ctypedef struct fc_media_type:
         fc_slice extension, type
     ctypedef struct fc_static_files:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any, Final, final
 
 from fastcore._internal.proxy.limits import Limits, QuotaQueue
-from fastcore._internal.proxy.resilience import Health, Retry
+from fastcore._internal.proxy.resilience import Health
 from fastcore._internal.proxy.router import Router
 from fastcore._internal.proxy.spans import SpanQueue
 from fastcore._internal.tls import Context
@@ -25,89 +25,8 @@ REASONS: Final[tuple[str, ...]]
 SOURCES: Final[dict[str, int]]
 VALUE_PARTS: Final[dict[str, int]]
 EDITS: Final[dict[str, int]]
-
-@dataclass(frozen=True)
-class CachePolicy:
-    """Response caching settings of a route. Durations are in seconds.
-
-    Attributes:
-        route_id: 16 bytes that are part of every cache key. Routes share entries only if their IDs are equal.
-        default_ttl: Lifetime of responses without an explicit one.
-        heuristic_max: Maximum lifetime derived from Last-Modified (RFC 9111, section 4.2.2).
-        stale_while_revalidate: Default for responses without that directive (RFC 5861).
-        stale_if_error: Default for responses without that directive (RFC 5861).
-        ignore_client: Ignore Cache-Control in requests.
-        store_cookies: Allow storing responses with Set-Cookie.
-        ignore_cookies: Use responses without an explicit lifetime even for requests with cookies.
-        per_user: Keep separate entries for each authenticated user, and store private responses in them.
-        wait: How long a request waits for another one to fetch the same response.
-        item_max: Maximum body size in bytes.
-    """
-
-    route_id: bytes
-    default_ttl: float = 0.0
-    heuristic_max: float = 0.0
-    stale_while_revalidate: float = 0.0
-    stale_if_error: float = 0.0
-    ignore_client: bool = False
-    store_cookies: bool = False
-    ignore_cookies: bool = False
-    per_user: bool = False
-    wait: float = 5.0
-    item_max: int = 1 << 20
-
-@dataclass(frozen=True)
-class Part:
-    """One part of the template for a header or query parameter value: literal text, or a value from the request.
-
-    Attributes:
-        kind: The source of the value, such as "literal", "header" or "client.ip". VALUE_PARTS lists all kinds.
-        text: The literal text, or the name of the header, cookie, parameter or claim to look up.
-    """
-
-    kind: str
-    text: str = ""
-
-@dataclass(frozen=True)
-class Edit:
-    """A change that the proxy makes to the header or query parameter called `name`.
-
-    Attributes:
-        kind: "remove", "rename", "set" (replace all values), "add" (append a value) or "default" (set if absent).
-        value: Template of the value, or of the new name for "rename".
-        secure_only: Apply the change only over TLS.
-    """
-
-    kind: str
-    name: str
-    value: tuple[Part, ...] = ()
-    secure_only: bool = False
-
-@dataclass(frozen=True)
-class Cors:
-    """The CORS policy of a route.
-
-    Attributes:
-        origins: Allowed origins: exact values, "https://*.example.com" for subdomains, or "*" for all.
-        methods: Allowed methods. None allows any method.
-        headers: Allowed request headers. None allows any header.
-    """
-
-    origins: tuple[str, ...]
-    credentials: bool = False
-    methods: tuple[str, ...] | None = None
-    headers: tuple[str, ...] | None = None
-    expose: tuple[str, ...] = ()
-    max_age: int = 600
-
-@dataclass(frozen=True)
-class FixedResponse:
-    """A response or redirect that the proxy sends without contacting an upstream."""
-
-    status: int
-    content_type: str = ""
-    body: bytes = b""
-    location: tuple[Part, ...] = ()
+PATH_PARTS: Final[dict[str, int]]
+IMPORTANCE_PERCENT: Final[dict[str, int]]
 
 @dataclass(frozen=True)
 class Endpoint:
@@ -127,27 +46,6 @@ class Endpoint:
         """Return the endpoint's name for logs and metrics: its `label` if set, and otherwise its address."""
     def host_name(self) -> str:
         """Return the Host header value for this endpoint."""
-
-@dataclass(frozen=True)
-class Literal:
-    """Literal text in a rewritten path."""
-
-    text: str
-
-@dataclass(frozen=True)
-class Parameter:
-    """Part of a rewritten path that is taken from a parameter of the route's template or a group of its regex."""
-
-    name: str
-
-@dataclass(frozen=True)
-class Tail:
-    """Inserts the original request path into a rewritten path, after removing `prefix` from its start.
-
-    Only whole segments are removed: the prefix "/api" turns "/api/users" into "/users", but leaves "/apis" unchanged.
-    """
-
-    prefix: str
 
 @dataclass(frozen=True)
 class Credential:
@@ -256,172 +154,6 @@ class Authenticator:
     @property
     def waiting(self) -> int:
         """The number of credentials that await verification."""
-
-@dataclass(frozen=True)
-class Split:
-    """Weighted traffic splitting for a route.
-
-    Attributes:
-        shares: (weight, route) pairs. Give each route an upstream and the name of the route being split.
-        on: The sticky key: ("random",), ("client_ip",), ("user",), ("header", name), ("cookie", name) or ("query",
-            name). Requests with the same key take the same branch while the weights are unchanged. Requests without a
-            key are assigned randomly.
-    """
-
-    shares: tuple[tuple[int, Route], ...]
-    on: tuple[str, ...] = ("random",)
-
-@dataclass(frozen=True)
-class Compression:
-    """Compression and decompression settings of a route.
-
-    Attributes:
-        types: Media types to compress if the client accepts it, such as "text/html", or "text/" for all text.
-        min_bytes: Responses that are known to be shorter are not compressed.
-        gzip: gzip level; 0 disables gzip.
-        br: Brotli quality; -1 disables Brotli.
-        decompress_requests: Decompress request bodies before forwarding them.
-    """
-
-    types: tuple[str, ...]
-    min_bytes: int = 1024
-    gzip: int = 5
-    br: int = 4
-    decompress_requests: bool = False
-
-@dataclass(frozen=True)
-class GrpcPolicy:
-    """Settings for the gRPC calls on a route. The timeouts replace the route's, and 0 disables one.
-
-    Attributes:
-        failures: gRPC status codes that count for circuit breakers and outlier ejection.
-        unlimited_body: Exempt calls that use these timeouts from the route's `body_bytes_max`.
-    """
-
-    failures: tuple[int, ...]
-    first_byte_timeout: float = 0.0
-    between_bytes_timeout: float = 0.0
-    unlimited_body: bool = False
-
-@dataclass(frozen=True)
-class StaticFiles:
-    """The files that a route serves. Exactly one of `directory` and `file` must be set.
-
-    Attributes:
-        prefix: The decoded path prefix to remove before looking in `directory`.
-        index: The file name for paths that end with a slash.
-        fallback: The path in `directory` to serve in place of a missing file.
-        types: (extension, Content-Type) pairs. Extensions are in lower case and have no dot.
-        precompressed: Serve NAME.br or NAME.gz in place of NAME if the client accepts it.
-        dotfiles: Serve names that start with a dot. `.well-known` is always served.
-    """
-
-    directory: str = ""
-    file: str = ""
-    prefix: bytes = b""
-    index: str = ""
-    fallback: str = ""
-    cache_control: str = ""
-    types: tuple[tuple[str, str], ...] = ()
-    precompressed: bool = False
-    dotfiles: bool = False
-
-@dataclass(frozen=True)
-class LocationRewrite:
-    """Rewriting of the upstream's Location and Refresh headers. Prefixes match whole path segments.
-
-    Attributes:
-        rules: (prefix, replacement) pairs of URLs or paths. The first match applies.
-        prefixes: The (prefix, replacement) pair for the path of any other URL that names the upstream.
-        upstream_tls: Whether the upstream's own URLs start with https.
-    """
-
-    rules: tuple[tuple[str, str], ...] = ()
-    prefixes: tuple[str, str] = ("", "")
-    upstream_tls: bool = False
-
-@dataclass(frozen=True)
-class Mirror:
-    """Settings for sending copies of a route's requests to a second upstream, whose responses are discarded.
-
-    Attributes:
-        route: The Route that forwards the copies. Give it an upstream and the name of the route being mirrored.
-        percent: Percentage of requests to mirror.
-        max_concurrent: Maximum mirrored requests in flight per process. Further requests are not mirrored.
-    """
-
-    route: Route
-    percent: float = 100.0
-    max_concurrent: int = 100
-
-@dataclass(frozen=True)
-class Route:
-    """Settings for the requests that match one route.
-
-    Exactly one of `upstream`, `fixed` and `split` must be set, unless the route only serves `files`. Timeouts are in
-    seconds; 0 disables them.
-
-    Attributes:
-        path: Parts of the rewritten path. None forwards the original path without dot segments.
-        host: The Host header to send: "preserve", "upstream" or a literal value.
-        hash_on: Key for consistent hashing: ("client_ip",), ("path",), ("header", name), ("cookie", name) or ("query",
-            name).
-        share: Percentage of the upstream's adaptive concurrency limit that this route may use. Routes with a lower
-            value are shed first.
-        attempts: Maximum number of endpoints to try for one request.
-        retry: The failures that cause another attempt.
-        grpc: Settings for gRPC calls. None if the upstream does not serve gRPC.
-        allows_http: Exempts the route from the redirect to HTTPS.
-        ignore_client_abort: Keep waiting for the upstream after the client has left.
-        buffer_requests: Receive the whole request body before contacting the upstream.
-        buffer_responses: Store the part of a response that the client has not read, instead of pausing the upstream.
-        limits: Names of the rate and concurrency limits that apply.
-        limit_key: Identifies the route in limits that are keyed by route. The default is `name`.
-        auth: Authentication requirements. None allows all clients.
-        ip_filter: A result of `fastcore._internal.proxy.ip_filter.compile_ip_filter`. The default allows all addresses.
-        request_edits: Transforms of the request headers.
-        query_edits: Transforms of the query parameters.
-        reply_edits: Transforms of the response headers.
-        fixed: A response to send without contacting an upstream.
-        files: Static files. With `upstream` or `split`, requests for anything else are forwarded.
-        split: Distributes the requests over several upstreams.
-    """
-
-    name: str
-    upstream: Upstream | None
-    path: tuple[Literal | Parameter | Tail, ...] | None = None
-    host: str = "preserve"
-    hash_on: tuple[str, ...] = ("client_ip",)
-    first_byte_timeout: float = 60.0
-    between_bytes_timeout: float = 60.0
-    total_timeout: float = 0.0
-    tunnel_idle_timeout: float = 3600.0
-    body_bytes_max: int = 0
-    share: int = 100
-    attempts: int = 1
-    retry: Retry = ...
-    grpc: GrpcPolicy | None = None
-    ignore_client_abort: bool = False
-    log: bool = True
-    allows_http: bool = False
-    buffer_requests: bool = False
-    buffer_responses: bool = False
-    limits: tuple[str, ...] = ()
-    limit_key: str = ""
-    auth: RouteAuth | None = None
-    ip_filter: bytes = b""
-    request_edits: tuple[Edit, ...] = ()
-    query_edits: tuple[Edit, ...] = ()
-    reply_edits: tuple[Edit, ...] = ()
-    cors: Cors | None = None
-    fixed: FixedResponse | None = None
-    files: StaticFiles | None = None
-    split: Split | None = None
-    mirror: Mirror | None = None
-    location: LocationRewrite | None = None
-    cache: CachePolicy | None = None
-    coding: Compression | None = None
-    hooks: RouteHooks | None = None
 
 @dataclass(frozen=True)
 class RouteHooks:
@@ -701,11 +433,11 @@ class Proxy:
     def set_routes(
         self,
         router: Router,
-        routes: Sequence[Route],
+        source: Any,
         limits: Limits | None = None,
         *,
-        identity_headers: Iterable[str] = (),
-        secret_parameters: Iterable[str] = (),
+        identity_headers: Sequence[str] = (),
+        secret_parameters: Sequence[str] = (),
         https_redirect: tuple[int, int] | None = None,
         ip_filter: bytes = b"",
         maybe_yield: Callable[[], object] | None = None,
@@ -716,7 +448,8 @@ class Proxy:
         upstreams that are no longer used.
 
         Args:
-            router: Maps each request to an index into `routes`.
+            router: Maps each request to an index into the routes.
+            source: The gateway's `RouteSource`, whose settings must have passed validation.
             limits: The limits that the routes refer to by name.
             identity_headers: Headers that identify the user to upstreams. They are removed from client requests on
                 every route.

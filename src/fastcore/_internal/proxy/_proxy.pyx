@@ -4,6 +4,7 @@ import os
 import re
 import sys
 from dataclasses import dataclass
+from urllib.parse import unquote_to_bytes
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
@@ -39,7 +40,6 @@ from fastcore._internal.proxy.spans cimport SpanQueue
 from fastcore._internal.tls cimport Context
 
 from fastcore._internal.proxy.balance import POLICIES as _POLICIES
-from fastcore._internal.proxy.resilience import Retry
 from fastcore.shm import RegionError
 
 
@@ -59,6 +59,8 @@ cdef uint32_t BUFFER_BYTES = 128 * 1024
 # The ratio of current to baseline latency above which an adaptive concurrency limit falls.
 cdef double LATENCY_TOLERANCE = 1.1
 
+cdef dict PURGE_KINDS = {"url": FC_PURGE_URL, "prefix": FC_PURGE_PREFIX, "tag": FC_PURGE_TAG, "all": FC_PURGE_ALL}
+
 HASH_ON = {
     "client_ip": FC_HASH_CLIENT_IP,
     "path": FC_HASH_PATH,
@@ -70,10 +72,8 @@ HASH_ON = {
 include "sockaddr.pxi"
 include "counters.pxi"
 include "route_metrics.pxi"
+include "memory.pxi"
 include "auth.pxi"
-include "edits.pxi"
-include "cache.pxi"
-include "route.pxi"
 
 
 @dataclass(frozen=True)
@@ -95,7 +95,7 @@ cdef uint32_t _ms(object seconds, str name) except? 0xffffffff:
     value = float(seconds) * 1000
     if not 0 <= value <= INT32_MAX:
         raise ValueError(f"{name} must be between 0 and {INT32_MAX // 1000} seconds, not {seconds!r}")
-    return <uint32_t>value
+    return <uint32_t>round(value)
 
 
 cdef uint32_t _count(object value, str name) except? 0xffffffff:
@@ -106,7 +106,8 @@ cdef uint32_t _count(object value, str name) except? 0xffffffff:
 
 include "hooks.pxi"
 include "upstream.pxi"
-include "static.pxi"
+include "policies.pxi"
+include "route.pxi"
 include "table.pxi"
 include "cache_peers.pxi"
 
@@ -420,7 +421,7 @@ cdef class Proxy:
         self.handle.tracing.sample = UINT64_MAX if sample == 1 else <uint64_t>(sample * 18446744073709551616.0)
         self.handle.tracing.spans = &queue.q if queue is not None else NULL
 
-    def set_routes(self, Router router, routes, Limits limits=None, *, identity_headers=(), secret_parameters=(),
+    def set_routes(self, Router router, source, Limits limits=None, *, identity_headers=(), secret_parameters=(),
                    https_redirect=None, bytes ip_filter=b"", maybe_yield=None):
         """Activate a new route table.
 
@@ -428,7 +429,8 @@ cdef class Proxy:
         upstreams that are no longer used.
 
         Args:
-            router: Maps each request to an index into `routes`.
+            router: Maps each request to an index into the routes.
+            source: The gateway's `RouteSource`, whose settings must have passed validation.
             limits: The limits that the routes refer to by name.
             identity_headers: Headers that identify the user to upstreams. They are removed from client requests on
                 every route.
@@ -443,18 +445,18 @@ cdef class Proxy:
             RuntimeError: A limit is distributed, and `use_quotas` has not been called.
         """
         cdef _Table table = _Table.__new__(_Table)
-        routes = list(routes)
-        for route in routes:
-            self.check_features(route)
-            if maybe_yield is not None:
-                maybe_yield()
         if limits is not None and limits.has_shared and self.quotas is None:
             raise RuntimeError(
                 "a rate limit is distributed, but distributed limits are not enabled on this proxy; call "
                 "use_quotas() before set_routes()"
             )
-        table.fill(router, routes, list(identity_headers), list(secret_parameters), self, limits, maybe_yield)
-        table.table.ip_filter = table.policies.bytes_of(ip_filter)
+        table.table.router = fc_router_ref(router.table)
+        table.fill(source, self, limits, maybe_yield or (lambda: None))
+        table.table.identity_headers = table.memory.slices(identity_headers)
+        table.table.identity_headers_len = len(identity_headers)
+        table.table.secret_parameters = table.memory.slices(secret_parameters)
+        table.table.secret_parameters_len = len(secret_parameters)
+        table.table.ip_filter = table.memory.bytes_of(ip_filter)
         table.retired = self.retired
         table.table.https_redirect_status, table.table.https_port = https_redirect or (0, 0)
         if self.route_metrics is not None:
@@ -463,23 +465,6 @@ cdef class Proxy:
             raise MemoryError
         Py_INCREF(table)
         table.table.refs = 1
-
-    cdef int check_features(self, object route) except -1:
-        """Raise ValueError if `route` needs a feature that has not been enabled."""
-        if self.authenticator is None and route.auth is not None:
-            raise ValueError(
-                "a route requires authentication, but this proxy has no authenticator; call use_auth() before "
-                "set_routes()"
-            )
-        if self.hooks is None and route.hooks is not None:
-            raise ValueError(
-                "a route has hooks, but hooks are not enabled on this proxy; call use_hooks() before set_routes()"
-            )
-        if self.cache is None and route.cache is not None:
-            raise ValueError(
-                "a route has a cache policy, but this proxy has no cache; call use_cache() before set_routes()"
-            )
-        return 0
 
     def sweep(self):
         """Free the old route tables that no request uses any more.

@@ -55,6 +55,39 @@ class RouteAuth:
     scope_text: str = ""
 
 
+cdef const fc_auth_provider *_provider(_Memory memory, object credential) except NULL:
+    cdef fc_auth_provider *provider
+    if credential in memory.shared:
+        return <const fc_auth_provider *><size_t>memory.shared[credential]
+    if len(credential.fingerprint) != 16:
+        raise ValueError(f"Credential.fingerprint must have 16 bytes, not {len(credential.fingerprint)}")
+    provider = <fc_auth_provider *>memory.allocate(sizeof(fc_auth_provider))
+    provider.id = credential.id
+    memcpy(provider.fingerprint, PyBytes_AS_STRING(credential.fingerprint), 16)
+    provider.source = <fc_auth_source><int>SOURCES[credential.source]
+    provider.name = memory.bytes_of(credential.name.encode())
+    provider.cookie = memory.slice(credential.cookie)
+    provider.query = memory.slice(credential.query)
+    provider.forward = credential.forward
+    memory.shared[credential] = <size_t>provider
+    return provider
+
+
+cdef const fc_route_auth *_auth(_Memory memory, object spec) except NULL:
+    cdef fc_route_auth *auth
+    cdef const fc_auth_provider **providers
+    auth = <fc_route_auth *>memory.allocate(sizeof(fc_route_auth))
+    providers = <const fc_auth_provider **>memory.allocate(len(spec.credentials) * sizeof(fc_auth_provider *))
+    for i, credential in enumerate(spec.credentials):
+        providers[i] = _provider(memory, credential)
+    auth.providers = providers
+    auth.providers_len = len(spec.credentials)
+    auth.required = spec.required
+    auth.scopes = spec.scopes
+    auth.scope_text = memory.bytes_of(spec.scope_text.encode("ascii"))
+    return auth
+
+
 def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fields=b"", bytes user_id=b"",
                      status=0, bytes reply=b"", bytes body=b""):
     """Serialize the result of verifying a credential, for caching and for `Authenticator.complete`.

@@ -20,6 +20,19 @@ class RouteHooks:
     fail_open: bool = False
 
 
+cdef const fc_route_hooks *_hooks(_Memory memory, object spec) except? NULL:
+    cdef fc_route_hooks *hooks
+    if spec is None:
+        return NULL
+    hooks = <fc_route_hooks *>memory.allocate(sizeof(fc_route_hooks))
+    hooks.request = -1 if spec.request is None else spec.request
+    hooks.response = -1 if spec.response is None else spec.response
+    hooks.request_body_max = _count(spec.request_body, "request_body")
+    hooks.response_body_max = _count(spec.response_body, "response_body")
+    hooks.fail_open = spec.fail_open
+    return hooks
+
+
 cdef struct owned_hooks:
     fc_hooks hooks
     PyObject *owner

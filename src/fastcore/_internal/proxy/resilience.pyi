@@ -5,7 +5,7 @@ The algorithms are described in cext/include/fc/proxy/{probe,outlier,breaker,ret
 
 from dataclasses import dataclass
 
-__all__ = ["Breaker", "Health", "Outlier", "Retry", "RetryBudget"]
+__all__ = ["Breaker", "Health", "Outlier", "RetryBudget"]
 
 @dataclass(frozen=True)
 class Breaker:
@@ -79,18 +79,3 @@ class Health:
     failures: tuple[int, ...] = ...
     panic_percent: int = 50
     slow_start: float = 0.0
-
-@dataclass(frozen=True)
-class Retry:
-    """Conditions for retrying a request on another target after it has been sent.
-
-    Attributes:
-        on: "reset" (connection lost before the first response byte), "timeout" (first-byte timeout) and/or
-            "unavailable" (that gRPC status in a Trailers-Only response).
-        statuses: Response statuses to retry.
-        any_method: Also retry methods that are not idempotent.
-    """
-
-    on: tuple[str, ...] = ("reset",)
-    statuses: tuple[int, ...] = ()
-    any_method: bool = False

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from libc.stdint cimport INT32_MAX, int64_t, uint32_t, uint64_t
 from libc.string cimport memset
 
-__all__ = ["Breaker", "Health", "Outlier", "Retry", "RetryBudget"]
+__all__ = ["Breaker", "Health", "Outlier", "RetryBudget"]
 
 
 @dataclass(frozen=True)
@@ -87,22 +87,6 @@ class Health:
     failures: tuple[int, ...] = (500, 502, 503, 504, *range(506, 600))
     panic_percent: int = 50
     slow_start: float = 0.0
-
-
-@dataclass(frozen=True)
-class Retry:
-    """Conditions for retrying a request on another target after it has been sent.
-
-    Attributes:
-        on: "reset" (connection lost before the first response byte), "timeout" (first-byte timeout) and/or
-            "unavailable" (that gRPC status in a Trailers-Only response).
-        statuses: Response statuses to retry.
-        any_method: Also retry methods that are not idempotent.
-    """
-
-    on: tuple[str, ...] = ("reset",)
-    statuses: tuple[int, ...] = ()
-    any_method: bool = False
 
 
 cdef uint32_t _ms(object seconds, str name) except? 0xffffffff:

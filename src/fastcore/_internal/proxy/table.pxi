@@ -1,4 +1,17 @@
-# Conversion of Route objects to a C route table.
+# Builds a C route table from the gateway's routes.
+
+SPLIT_ON = {
+    "random": FC_SPLIT_RANDOM,
+    "client_ip": FC_SPLIT_CLIENT_IP,
+    "user": FC_SPLIT_USER,
+    "header": FC_SPLIT_HEADER,
+    "cookie": FC_SPLIT_COOKIE,
+    "query": FC_SPLIT_QUERY,
+}
+
+# Maximum mirrored requests of a route in flight per worker, which limits the cost of a slow mirror.
+cdef uint32_t MIRRORED_MAX = 100
+
 
 cdef struct owned_table:
     fc_route_table table
@@ -14,198 +27,101 @@ cdef class _Table:
 
     cdef owned_table owned
     cdef fc_route_table *table
-    cdef list references
     cdef set route_names
     # The proxy's list of route tables that can be freed. This table adds itself once no request uses it.
     cdef list retired
-    cdef _Policies policies
+    cdef _Memory memory
 
     def __cinit__(self):
         memset(&self.owned, 0, sizeof(owned_table))
         self.owned.owner = <PyObject *>self
         self.table = &self.owned.table
+        self.table.release = _release_table
+        self.memory = _Memory()
+        self.route_names = set()
 
     def __dealloc__(self):
         if self.table.router is not NULL:
             fc_router_unref(self.table.router)
 
-    cdef fc_slice slice(self, str text):
-        return self.policies.bytes_of(text.encode())
-
-    cdef int fill(self, Router router, list routes, list identity_headers, list secret, Proxy proxy, Limits limits,
-                  object maybe_yield) except -1:
-        cdef uint32_t i, n, next_branch, next_mirror, matchable = len(routes)
-        self.references = [limits]
-        self.route_names = set()
-        # Put all routes into one C array: first those that the router matches, then the branches of traffic splits, and
-        # then the routes for mirrored requests.
-        branches, mirrored, branching = [], [], []
+    cdef int fill(self, object source, Proxy proxy, Limits limits, object maybe_yield) except -1:
+        cdef fc_route *r
+        cdef size_t capacity = 1
+        routes = source.settings.routes
+        self.memory.references.append(limits)
+        # One C array holds all routes: first those that the router matches, and then the branches of their traffic
+        # splits and the routes for their mirrored requests.
+        for route in routes:
+            capacity += 1 + bool(route.mirror) + (len(route.split.shares) if route.split else 0)
+            maybe_yield()
+        self.table.routes = <fc_route *>self.memory.allocate(capacity * sizeof(fc_route))
+        self.table.routes_len = len(routes)
         for i, route in enumerate(routes):
-            self.route_names.add(route.name)
-            if route.split is not None:
-                branches += [share for _, share in route.split.shares]
-            if route.mirror is not None:
-                mirrored.append(route.mirror.route)
-            if route.split is not None or route.mirror is not None:
-                branching.append(i)
-            if maybe_yield is not None:
-                maybe_yield()
-        next_branch, next_mirror = matchable, matchable + len(branches)
-        routes = routes + branches + mirrored
-        n = len(routes)
-        self.table.router = fc_router_ref(router.table)
-        self.table.release = _release_table
-        self.policies = _Policies.__new__(_Policies)
-        self.table.routes = <fc_route *>self.policies.allocate((n + 1) * sizeof(fc_route))
-        self.table.routes_len = n
-        self.table.identity_headers = self.names(identity_headers)
-        self.table.identity_headers_len = len(identity_headers)
-        self.table.secret_parameters = self.names(secret)
-        self.table.secret_parameters_len = len(secret)
-        for i in range(n):
-            self.route(i, routes[i])
-            if limits is not None:
-                self.table.routes[i].limits = limits.for_route(routes[i].limits)
-            if proxy.metrics is not None:
-                proxy.register_route_metrics(&self.table.routes[i], routes[i].name, routes[i].upstream)
-            if maybe_yield is not None:
-                maybe_yield()
-        for i in branching:
-            if routes[i].mirror is not None:
-                self.table.routes[i].mirror = self.mirror(routes[i], &self.table.routes[next_mirror])
-                next_mirror += 1
-            if routes[i].split is not None:
-                self.table.routes[i].split = self.split(routes[i], &self.table.routes[next_branch])
-                for _ in routes[i].split.shares:
-                    self.table.routes[next_branch].mirror = self.table.routes[i].mirror
-                    next_branch += 1
-            if maybe_yield is not None:
-                maybe_yield()
+            r, name = &self.table.routes[<size_t>i], source.name(i)
+            self.route_names.add(name)
+            if route.mirror:
+                r.mirror = self.mirror(route.mirror, self.append(name, source.mirrored(route), source, proxy, limits))
+            if route.split:
+                self.split(r, name, route, source, proxy, limits)
+            else:
+                self.route(r, name, route, source, proxy, limits)
+            maybe_yield()
         return 0
 
-    cdef fc_mirror *mirror(self, object route, fc_route *target) except NULL:
-        cdef fc_mirror *mirror = <fc_mirror *>self.policies.allocate(sizeof(fc_mirror))
-        spec = route.mirror
-        if spec.route.upstream is None or not 0 <= spec.percent <= 100:
-            raise ValueError(f"route {route.name}: a mirror must have an upstream and a percentage between 0 and 100")
+    cdef fc_route *append(self, str name, object route, object source, Proxy proxy, Limits limits) except NULL:
+        cdef fc_route *r = &self.table.routes[self.table.routes_len]
+        self.table.routes_len += 1
+        self.route(r, name, route, source, proxy, limits)
+        return r
+
+    cdef fc_mirror *mirror(self, object spec, fc_route *target) except NULL:
+        cdef fc_mirror *mirror = <fc_mirror *>self.memory.allocate(sizeof(fc_mirror))
         mirror.route = target
         mirror.share = <uint64_t>(spec.percent / 100 * 4294967296.0)
-        mirror.max_concurrent = _count(spec.max_concurrent, "max_concurrent")
+        mirror.max_concurrent = MIRRORED_MAX
         return mirror
 
-    cdef fc_split *split(self, object route, fc_route *targets) except NULL:
-        cdef fc_split *split = <fc_split *>self.policies.allocate(sizeof(fc_split))
-        cdef fc_split_branch *branches
-        cdef uint32_t i
-        spec = route.split
-        split.on = <fc_split_on><int>SPLIT_ON[spec.on[0]]
-        if len(spec.on) > 1:
-            split.name = self.slice(spec.on[1])
-        branches = <fc_split_branch *>self.policies.allocate(len(spec.shares) * sizeof(fc_split_branch))
-        for i, (weight, share) in enumerate(spec.shares):
-            if share.split is not None or share.upstream is None:
-                raise ValueError(
-                    f"route {route.name}: each branch of a traffic split must have an upstream and must not contain "
-                    "another traffic split"
-                )
-            branches[i].weight = _count(weight, "weight")
-            branches[i].route = &targets[i]
-            split.total += branches[i].weight
-        if split.total == 0:
-            raise ValueError(f"route {route.name}: at least one traffic split branch must have a positive weight")
+    cdef int split(self, fc_route *r, str name, object route, object source, Proxy proxy, Limits limits) except -1:
+        cdef fc_split *split = <fc_split *>self.memory.allocate(sizeof(fc_split))
+        cdef fc_split_branch *branches = <fc_split_branch *>self.memory.allocate(
+            len(route.split.shares) * sizeof(fc_split_branch)
+        )
+        cdef fc_route *branch
+        kind, _, key = route.split.by.partition(":")
+        split.on = <fc_split_on><int>SPLIT_ON[kind]
+        split.name = self.memory.slice(key)
         split.shares = branches
-        return split
+        for i, share in enumerate(route.split.shares):
+            branch = self.append(name, source.branch(route, share.upstream), source, proxy, limits)
+            branch.mirror = r.mirror
+            branches[i].route = branch
+            branches[i].weight = share.weight
+            split.total += branches[i].weight
+        # The phases that run before a branch is chosen need the same policies.
+        r[0] = branches[0].route[0]
+        r.upstream, r.upstream_us, r.location.enabled = NULL, 0, False
+        r.split = split
+        return 0
 
-    cdef fc_slice *names(self, list names) except NULL:
-        cdef fc_slice *slices = <fc_slice *>self.policies.allocate(len(names) * sizeof(fc_slice))
-        for i, name in enumerate(names):
-            slices[i] = self.slice(name)
-        return slices
-
-    cdef int route(self, uint32_t i, object spec) except -1:
-        cdef fc_route *r = &self.table.routes[i]
-        cdef Upstream upstream = spec.upstream
-        cdef fc_path_part *parts
-        cdef uint32_t k
-        r.name = self.slice(spec.name)
-        r.limit_key = self.slice(spec.limit_key) if spec.limit_key else r.name
-        if spec.files is not None:
-            if spec.fixed is not None or spec.hooks is not None:
-                raise ValueError(f"route {spec.name}: files cannot be combined with a direct response or hooks")
-            r.files = _static_files(self.policies, spec.files)
-        actions = (upstream is not None) + (spec.fixed is not None) + (spec.split is not None)
-        if actions > 1 or (actions == 0 and spec.files is None):
-            raise ValueError(
-                f"route {spec.name}: exactly one of upstream, fixed (a direct response) and split (a traffic split) "
-                "must be set"
-            )
-        if upstream is not None:
-            self.references.append(upstream)
+    cdef int route(self, fc_route *r, str name, object route, object source, Proxy proxy, Limits limits) except -1:
+        cdef Upstream upstream = None
+        r.name = self.memory.slice(name)
+        _fill_route(self.memory, r, route, source)
+        if route.upstream:
+            upstream = source.upstream(route.upstream)
+            self.memory.references.append(upstream)
             r.upstream = upstream.handle
-            if spec.location is not None:
-                self.policies.location(&r.location, spec.location)
-        r.fixed = self.policies.fixed(spec.fixed)
-        r.request_edits = self.policies.edits(spec.request_edits, FC_EDIT_REQUEST_HEADERS)
-        r.query_edits = self.policies.edits(spec.query_edits, FC_EDIT_QUERY)
-        r.reply_edits = self.policies.edits(spec.reply_edits, FC_EDIT_RESPONSE_HEADERS)
-        r.cors = self.policies.cors(spec.cors)
-        r.cache = self.policies.policy(spec.cache)
-        r.coding = self.policies.coding(spec.coding)
-        r.hooks = self.policies.hooks(spec.hooks)
-        if spec.hooks is not None and spec.hooks.response is not None and spec.cache is not None:
-            raise ValueError(
-                f"route {spec.name}: a response hook cannot be combined with cache, because the hook would not run "
-                "for cached responses"
-            )
+            _fill_forwarding(self.memory, r, route, source.settings.upstreams[route.upstream], source)
+        if limits is not None:
+            r.limits = limits.for_route(source.limits(route))
+        r.limit_key = self.memory.slice(source.limit_key(route)) if r.limits else r.name
         self.table.has_cors |= r.cors is not NULL
-        if spec.path is not None:
-            parts = <fc_path_part *>self.policies.allocate((len(spec.path) + 1) * sizeof(fc_path_part))
-            for k, piece in enumerate(spec.path):
-                if isinstance(piece, Literal):
-                    parts[k].kind = FC_PART_LITERAL
-                    parts[k].text = self.slice(piece.text)
-                elif isinstance(piece, Parameter):
-                    parts[k].kind = FC_PART_PARAM
-                    parts[k].text = self.slice(piece.name)
-                else:
-                    parts[k].kind = FC_PART_TAIL
-                    parts[k].text = self.slice(piece.prefix)
-            r.parts = parts
-            r.parts_len = len(spec.path)
-        if spec.host == "preserve":
-            r.host_mode = FC_HOST_PRESERVE
-        elif spec.host == "upstream":
-            r.host_mode = FC_HOST_UPSTREAM
-        else:
-            r.host_mode = FC_HOST_LITERAL
-            r.host = self.slice(spec.host)
-        r.hash_on = <fc_hash_on><int>HASH_ON[spec.hash_on[0]]
-        if len(spec.hash_on) > 1:
-            r.hash_name = self.slice(spec.hash_on[1])
-        r.first_byte_ms = _ms(spec.first_byte_timeout, "first_byte_timeout")
-        r.between_bytes_ms = _ms(spec.between_bytes_timeout, "between_bytes_timeout")
-        r.total_ms = _ms(spec.total_timeout, "total_timeout")
-        r.tunnel_idle_ms = _ms(spec.tunnel_idle_timeout, "tunnel_idle_timeout")
-        r.body_bytes_max = spec.body_bytes_max
-        r.share_percent = _count(spec.share, "share")
-        r.attempts = _count(spec.attempts, "attempts")
-        for word in spec.retry.on:
-            r.retry.on |= <uint32_t>RETRY_ON[word]
-        fill_statuses(&r.retry.statuses, spec.retry.statuses)
-        r.retry.any_method = spec.retry.any_method
-        if spec.grpc is not None:
-            r.grpc.enabled = True
-            r.grpc.unlimited_body = spec.grpc.unlimited_body
-            r.grpc.first_byte_ms = _ms(spec.grpc.first_byte_timeout, "grpc.first_byte_timeout")
-            r.grpc.between_bytes_ms = _ms(spec.grpc.between_bytes_timeout, "grpc.between_bytes_timeout")
-            r.grpc.failures = sum({1 << status for status in spec.grpc.failures})
-        r.ignore_client_abort = spec.ignore_client_abort
-        r.log = spec.log
-        r.allows_http = spec.allows_http
-        r.buffer_requests = spec.buffer_requests
-        r.buffer_responses = spec.buffer_responses
-        r.auth = self.policies.auth(spec.auth)
-        r.ip_filter = self.policies.bytes_of(spec.ip_filter)
+        if (r.auth and proxy.authenticator is None) or (r.hooks and proxy.hooks is None) or (
+            r.cache and proxy.cache is None
+        ):
+            raise ValueError(f"route {name} requires a call of use_auth, use_hooks or use_cache before set_routes")
+        if proxy.metrics is not None:
+            proxy.register_route_metrics(r, name, upstream)
         return 0
 
 

@@ -11,6 +11,8 @@ from fastcore._internal import proxy
 from fastcore._internal.proxy.router import RouterBuilder
 from fastcore.reactor import Reactor
 from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.config.transforms import Respond
+from fastcore_services.gateway.data.routing import RouteSource
 from tests.gateway.support.process import Gateway
 from tests.support.http1 import Message, Wire, get
 from tests.support.upstream import RawUpstream
@@ -378,11 +380,12 @@ def test_admin_api_lists_static_response_routes(gateway: Gateway) -> None:
     assert next(route for route in routes if route.get("exact") == "/gone")["respond"]["status"] == 410
 
 
-def test_error_for_an_invalid_header_transform_does_not_reveal_the_header_value() -> None:
-    edit = proxy.Edit("set", "Authorization", (proxy.Part("literal", "hunter2\n"),))
-    route = proxy.Route("r", None, fixed=proxy.FixedResponse(200), request_edits=(edit,))
+def test_error_for_an_invalid_header_does_not_reveal_the_header_value() -> None:
+    settings = load_settings("g.yaml", text="routes: [{path: /, respond: a}]", environ={}).settings
+    route = settings.routes[0].model_copy(update={"respond": Respond(body="a", content_type="hunter2\n")})
+    source = RouteSource(settings.model_copy(update={"routes": (route,)}), lambda name: None)
     with pytest.raises(ValueError, match="CR, LF or NUL") as error:
-        proxy.Proxy(Reactor()).set_routes(RouterBuilder().build(), [route])
+        proxy.Proxy(Reactor()).set_routes(RouterBuilder().build(), source)
     assert "hunter2" not in str(error.value)
 
 

@@ -5,7 +5,6 @@ from typing import Annotated
 
 from pydantic import Field
 
-from fastcore._internal.proxy import CachePolicy
 from fastcore_services.common.config.base import Finding, Section, TrueAsDefaults
 from fastcore_services.common.config.units import Duration, Size
 from fastcore_services.common.config.yaml_source import Path
@@ -53,25 +52,6 @@ class RouteCache(Section):
     """Also cache responses that have a Set-Cookie header. Every client then receives the same cookie."""
     wait: Duration = 5_000
     """After a miss, how long a request waits for the response to an identical one before it is forwarded too."""
-
-    def policy(self, route_id: bytes) -> CachePolicy:
-        """Convert these settings to the proxy engine's cache policy.
-
-        `route_id` is a hash of the route's settings, which becomes part of its cache keys.
-        """
-        return CachePolicy(
-            route_id=route_id,
-            default_ttl=self.default_ttl / 1000,
-            heuristic_max=self.heuristic_max / 1000,
-            stale_while_revalidate=self.stale_while_revalidate / 1000,
-            stale_if_error=self.stale_if_error / 1000,
-            ignore_client=self.ignore_client,
-            store_cookies=self.store_set_cookie,
-            ignore_cookies=self.ignore_cookies,
-            per_user=self.per_user,
-            wait=self.wait / 1000,
-            item_max=self.max_body,
-        )
 
 
 RouteCacheOrTrue = Annotated[RouteCache, TrueAsDefaults]

@@ -5,7 +5,6 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field
 
-from fastcore._internal.proxy import Compression
 from fastcore_services.common.config.base import Finding, Listed, Section, TrueAsDefaults
 from fastcore_services.common.config.units import Size, Whole
 from fastcore_services.common.config.yaml_source import Path
@@ -51,9 +50,6 @@ class Compress(Section):
 
     decompress_requests: bool = False
     """Decompress gzip and br request bodies for the upstream. `body_bytes` limits the decompressed size."""
-
-    def coding(self) -> Compression:
-        return Compression(self.types, self.min_bytes, self.gzip, self.br, self.decompress_requests)
 
 
 CompressOrSwitch = Annotated[Compress | Literal[False], OrFalse, TrueAsDefaults]

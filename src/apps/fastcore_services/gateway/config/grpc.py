@@ -54,6 +54,10 @@ class Grpc(Section):
     disconnect a client that pings more often than every 5m.
     """
 
+    def failure_mask(self) -> int:
+        """Return a mask with the bit `1 << code` set for each of `failure_statuses`."""
+        return sum({1 << GRPC_STATUSES.index(name) for name in self.failure_statuses})
+
 
 GrpcOrSwitch = Annotated[Grpc | Literal[False], OrFalse, TrueAsDefaults]
 

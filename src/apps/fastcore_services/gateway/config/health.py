@@ -174,6 +174,10 @@ class Retries(Section):
     budget: RetryBudget | None = None
     """Limit on the retry rate, shared by all workers. Without it, only `attempts` limits retries."""
 
+    def statuses(self) -> tuple[int, ...]:
+        """Return the response statuses that `on` names."""
+        return failure_status_codes(word for word in self.on if word[0].isdigit())
+
 
 def check_health(
     at: Path, check: HealthCheck | None, outlier: Outlier | None, breaker: Breaker | None, http2: bool

@@ -34,7 +34,7 @@ class IpFilter(Section):
         self._table = compile_ip_filter(self.allow, self.deny)
         return self
 
-
-def filter_table(settings: IpFilter | None) -> bytes:
-    """Return the proxy engine's form of an IP filter, which is empty if all clients are admitted."""
-    return settings._table if settings else b""
+    @property
+    def table(self) -> bytes:
+        """The proxy engine's form of the filter."""
+        return self._table

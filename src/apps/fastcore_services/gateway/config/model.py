@@ -56,6 +56,7 @@ from fastcore_services.gateway.config.tracing import Tracing
 from fastcore_services.gateway.config.transforms import (
     Cors,
     HeaderTransforms,
+    Part,
     QueryTransforms,
     RedirectOrText,
     RespondOrText,
@@ -272,6 +273,16 @@ class Rewrite(Section):
     tried in order. By default, URLs that name a target or the rewritten host get the public scheme, host and
     path prefix.
     """
+
+    def path_parts(self) -> list[Part]:
+        """Return the parts of the upstream path, or none if it is unchanged. A "tail" is the path without a prefix."""
+        if self.path is not None:
+            texts = enumerate(re.split(r"\{([^{}]*?)\*?\}", self.path))
+            return [Part("param" if position % 2 else "literal", text) for position, text in texts if text]
+        if self.strip_prefix is None and self.add_prefix is None:
+            return []
+        tail = Part("tail", self.strip_prefix or "")
+        return [Part("literal", self.add_prefix), tail] if self.add_prefix else [tail]
 
 
 class RouteTimeouts(Section):

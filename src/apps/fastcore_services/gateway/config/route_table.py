@@ -7,12 +7,10 @@ from collections.abc import Callable, Hashable, Iterator, Mapping
 from fastcore._internal.proxy.router import RouterBuilder
 from fastcore._internal.regex import Regex
 from fastcore_services.common.config.yaml_source import Path
-from fastcore_services.gateway.config.ip_filter import filter_table
 from fastcore_services.gateway.config.model import Condition, Gateway, Route
 from fastcore_services.gateway.config.overlaps import find_overlaps
 from fastcore_services.gateway.config.patterns import respell_path, respell_regex
 from fastcore_services.gateway.config.reachability import find_fallbacks, find_shadows
-from fastcore_services.gateway.config.transforms import edits_of
 
 MATCH_KEYS = {
     "host",
@@ -38,7 +36,7 @@ def route_limit_key(route: Route) -> str:
 
     An unnamed route is identified by its match conditions, because its index changes when another route is added.
     """
-    if route.name and not route.name.startswith("#"):  # A sub-route of an unnamed route is named after the index.
+    if route.name:
         return route.name
     conditions = route.model_dump_json(include=MATCH_KEYS, exclude_defaults=True)
     return "#" + hashlib.sha256(conditions.encode()).hexdigest()[:32]
@@ -63,8 +61,8 @@ def access_guards_of(route: Route) -> set[Hashable]:
     The checks are an IP filter, authentication, required scopes, a request hook and a static error response.
     """
     guards: set[Hashable] = set()
-    if table := filter_table(route.ip_filter):
-        guards.add(("ip_filter", table))
+    if route.ip_filter and route.ip_filter.table:
+        guards.add(("ip_filter", route.ip_filter.table))
     if route.auth is not None:
         guards.add(("auth", frozenset(route.auth.providers)))
         guards.update(("scope", scope) for scope in route.auth.scopes)
@@ -93,7 +91,8 @@ def guards_of(route: Route, default_limits: tuple[str, ...]) -> set[Hashable]:
             guards.add((key, section.model_dump_json()))
     for key in ("request_headers", "request_query", "response_headers"):
         kinds = ("remove",) if key == "response_headers" else ("remove", "rename", "set")
-        guards.update((key, edit) for edit in edits_of(getattr(route, key)) if edit.kind in kinds)
+        if transforms := getattr(route, key):
+            guards.update((key, edit) for edit in transforms.edits() if edit.kind in kinds)
     return guards
 
 

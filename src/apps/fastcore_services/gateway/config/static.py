@@ -7,11 +7,9 @@ import re
 import stat
 from collections.abc import Callable, Iterator
 from typing import Annotated, Any
-from urllib.parse import unquote_to_bytes
 
 from pydantic import AfterValidator, BeforeValidator, Field, ValidationInfo
 
-from fastcore._internal.proxy import StaticFiles
 from fastcore_services.common.config.base import Finding, Section
 from fastcore_services.common.config.yaml_source import Path
 
@@ -103,19 +101,9 @@ class Static(Section):
     types: Annotated[dict[Extension, ContentType], Field(max_length=2000)] = {}
     """Additions and overrides for the media types by extension, as in `{txt: "text/plain; charset=utf-8"}`."""
 
-    def engine(self, prefix: str | None) -> StaticFiles:
-        """Return the proxy engine's settings for a route whose `path` is `prefix`."""
-        return StaticFiles(
-            directory=self.directory or "",
-            file=self.file or "",
-            prefix=unquote_to_bytes(prefix or ""),
-            index=self.index,
-            fallback=self.fallback or "",
-            cache_control=self.cache_control or "",
-            types=_media_types(tuple(self.types.items())),
-            precompressed=self.precompressed,
-            dotfiles=self.dotfiles,
-        )
+    def media_types(self) -> tuple[tuple[str, str], ...]:
+        """Return all (extension, Content-Type) pairs."""
+        return _media_types(tuple(self.types.items()))
 
 
 def _expand(value: Any, route: ValidationInfo) -> Any:

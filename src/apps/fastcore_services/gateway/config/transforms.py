@@ -1,14 +1,14 @@
 """Route settings for header and query transforms, CORS, security headers, redirects and static responses."""
 
+import functools
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, NamedTuple
 
 from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr
 
-from fastcore._internal import proxy as engine
-from fastcore._internal.proxy import VALUE_PARTS, Edit, FixedResponse, Part
+from fastcore._internal.proxy import VALUE_PARTS
 from fastcore.hooks import fold_header_name
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import FieldToken, Finding, Listed, Section, TrueAsDefaults, short_for
@@ -34,6 +34,23 @@ _PLACEHOLDER_TYPO = re.compile(r"[a-z_.]{0,24}")
 _ORIGIN = re.compile(r"[a-z][a-z0-9+.-]*://(?:\*\.)?[a-z0-9.-]+(?::[0-9]{1,5})?|null")
 
 
+class Part(NamedTuple):
+    """One part of a template: its kind, such as "literal" or "header", and the literal text or the name to look up."""
+
+    kind: str
+    text: str = ""
+
+
+class Edit(NamedTuple):
+    """A change to a header or query parameter. For the kind "rename", `value` is the new name."""
+
+    kind: str
+    name: str
+    value: tuple[Part, ...] = ()
+    secure_only: bool = False
+
+
+@functools.lru_cache(maxsize=1024)
 def parse_template(text: str) -> tuple[Part, ...]:
     """Parse a template into literals and placeholders. Raises ValueError if it is invalid."""
     if any((ord(c) < 32 and c != "\t") or ord(c) == 127 for c in text):
@@ -103,7 +120,17 @@ ParameterName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_.~\[\]-]{1,64}$")]
 Origin = Annotated[str, AfterValidator(_origin)]
 
 
-class HeaderTransforms(Section):
+class _Transforms(Section):
+    def edits(self: Any) -> list[Edit]:
+        """Return the changes in the order in which they are applied."""
+        edits = [Edit("remove", name) for name in self.remove]
+        edits += [Edit("rename", old, (Part("literal", new),)) for old, new in self.rename.items()]
+        for kind in ("set", "add", "default"):
+            edits += [Edit(kind, name, parse_template(value)) for name, value in getattr(self, kind).items()]
+        return edits
+
+
+class HeaderTransforms(_Transforms):
     set: dict[HeaderName, SecretTemplate] = {}
     """Headers to set, replacing any existing values. A header is omitted if its template expands to an empty string."""
     add: dict[HeaderName, SecretTemplate] = {}
@@ -116,7 +143,7 @@ class HeaderTransforms(Section):
     """Headers to rename, as a mapping from old name to new name."""
 
 
-class QueryTransforms(Section):
+class QueryTransforms(_Transforms):
     set: dict[ParameterName, SecretTemplate] = {}
     """Parameters to set, replacing any existing values. Inserted values are percent-encoded."""
     add: dict[ParameterName, SecretTemplate] = {}
@@ -142,11 +169,6 @@ class Cors(Section):
     """Allow cookies and other credentials. Cannot be combined with the origin `*`."""
     max_age: Duration = 600_000
     """How long browsers may cache a preflight response."""
-
-    def engine(self) -> engine.Cors:
-        return engine.Cors(
-            self.origins, self.credentials, self.methods, self.headers, self.expose, max_age=self.max_age // 1000
-        )
 
 
 class SecurityHeaders(Section):
@@ -191,11 +213,11 @@ class Redirect(Section):
     query: bool = True
     """Append the request's query string, unless `to` has its own."""
 
-    def fixed(self) -> FixedResponse:
+    def location(self) -> tuple[Part, ...]:
         location = parse_template(self.to)
         if self.query and "?" not in self.to and not any(part.kind.startswith("request.query") for part in location):
             location = (*location, Part("request.query_tail"))
-        return FixedResponse(self.status, location=location)
+        return location
 
 
 class Respond(Section):
@@ -230,11 +252,7 @@ class Respond(Section):
                 raise ValueError(f"a static response must be at most 256KB, not {len(self._content)} bytes")
         return self._content
 
-    def fixed(self) -> FixedResponse:
-        content = self.content()
-        return FixedResponse(self.status, self._type() if content else "", content)
-
-    def _type(self) -> str:
+    def media_type(self) -> str:
         if self.content_type is not None:
             return self.content_type
         if self.json_body is not None:
@@ -250,17 +268,6 @@ class Respond(Section):
 RedirectOrText = Annotated[Redirect, short_for("to")]
 RespondOrText = Annotated[Respond, short_for("body")]
 SecurityOrSwitch = Annotated[SecurityHeaders | Literal[False], OrFalse, TrueAsDefaults]
-
-
-def edits_of(transforms: HeaderTransforms | QueryTransforms | None) -> list[Edit]:
-    """Convert header or query transforms to the proxy engine's representation."""
-    if transforms is None:
-        return []
-    edits = [Edit("remove", name) for name in transforms.remove]
-    edits += [Edit("rename", old, (Part("literal", new),)) for old, new in transforms.rename.items()]
-    for kind, values in (("set", transforms.set), ("add", transforms.add), ("default", transforms.default)):
-        edits += [Edit(kind, name, parse_template(value)) for name, value in values.items()]
-    return edits
 
 
 def check_transforms(
@@ -297,7 +304,7 @@ def check_transforms(
             for name in names:
                 if fold_header_name(name) in _FORWARDING:
                     yield (*at, key), f"{name} is written by the gateway and must be changed with set or remove"
-    if len(edits_of(transforms)) > EDITS_MAX:
+    if len(transforms.edits()) > EDITS_MAX:
         yield at, f"at most {EDITS_MAX} transforms are allowed"
 
 

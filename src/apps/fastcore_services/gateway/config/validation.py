@@ -8,7 +8,6 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from fastcore._internal.proxy import Part
 from fastcore_client._shared.units import Address
 from fastcore_services.common.config.base import Finding, did_you_mean
 from fastcore_services.common.config.referenced_files import find_problem
@@ -22,6 +21,7 @@ from fastcore_services.gateway.config.model import Condition, Route, Upstream
 from fastcore_services.gateway.config.patterns import regex_parameters, rewrite_parameters, template_parameters
 from fastcore_services.gateway.config.tls import check_upstream_tls
 from fastcore_services.gateway.config.transforms import (
+    Part,
     check_cors,
     check_parts,
     check_respond,

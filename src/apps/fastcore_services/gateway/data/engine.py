@@ -5,7 +5,6 @@ from typing import Any
 from fastcore._internal.proxy import Proxy
 from fastcore.reactor import Reactor
 from fastcore_services.common.config import masking
-from fastcore_services.gateway.config.ip_filter import filter_table
 from fastcore_services.gateway.config.listeners import https_redirect_of
 from fastcore_services.gateway.config.model import Gateway
 
@@ -40,5 +39,5 @@ def table_options(settings: Gateway) -> dict[str, Any]:
         "identity_headers": sorted({name for provider in providers for name in provider.identity_headers}),
         "secret_parameters": [*masking.SECRET_PARAMETERS, *settings.auth.key_parameters],
         "https_redirect": https_redirect_of(settings),
-        "ip_filter": filter_table(settings.ip_filter),
+        "ip_filter": settings.ip_filter.table if settings.ip_filter else b"",
     }

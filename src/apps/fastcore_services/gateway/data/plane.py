@@ -31,7 +31,7 @@ from fastcore_services.gateway.config.route_table import router_of
 from fastcore_services.gateway.data.caching import open_cache, purge, statistics
 from fastcore_services.gateway.data.engine import create_proxy, table_options
 from fastcore_services.gateway.data.hooks import HookRunner
-from fastcore_services.gateway.data.routing import RouteDependencies, RouteFactory, describe_routes
+from fastcore_services.gateway.data.routing import RouteSource, describe_routes
 from fastcore_services.gateway.data.tls import ListenerTls
 from fastcore_services.gateway.metrics import EngineMetrics
 from fastcore_services.gateway.ratelimit.limits import RouteLimits
@@ -99,7 +99,6 @@ class DataPlane:
         self._shares_health = False
         self._is_starting = worker.generation == 1
         self._upstreams = UpstreamSet(self.proxy, self.metrics_registry, PREFIX)
-        self._routes = RouteFactory()
         self._engine_metrics = EngineMetrics(self.proxy, self._upstreams, self.metrics_registry, PREFIX)
         self._spool = SpoolMonitor(self.proxy, settings.buffering.engine().directory, self.metrics_registry, PREFIX)
         self._limits = RouteLimits(settings, self._region, self.metrics_registry, PREFIX)
@@ -307,15 +306,12 @@ class DataPlane:
         try:
             self._upstreams.wait_for_dns(members, RESOLVE_WAIT_SECONDS)
             router = in_thread(router_of(settings, maybe_yield).build)
-            routes = self._routes.make(
+            routes = RouteSource(
                 settings,
-                RouteDependencies(
-                    lambda name: members[name].engine,
-                    self.auth.route if self.auth else None,
-                    lambda route: self._hook_runner(settings).route(route),
-                ),
+                lambda name: members[name].engine,
+                self.auth.route if self.auth else None,
+                lambda route: self._hook_runner(settings).route(route),
                 has_cache=self.cache is not None,
-                maybe_yield=maybe_yield,
             )
             self.proxy.set_routes(router, routes, limits.engine, maybe_yield=maybe_yield, **table_options(settings))
         except BaseException:

@@ -10,8 +10,7 @@ import os
 import socket
 import tempfile
 import time
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -23,8 +22,9 @@ from fastcore_services.gateway.auth.authenticator import credential
 from fastcore_services.gateway.config.auth import RouteAuth
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.route_table import router_of
+from fastcore_services.gateway.config.transforms import Respond
 from fastcore_services.gateway.data.engine import create_proxy, table_options
-from fastcore_services.gateway.data.routing import RouteDependencies, RouteFactory
+from fastcore_services.gateway.data.routing import RouteSource
 from fastcore_services.gateway.explain.request import Request
 from fastcore_services.gateway.reload.compiled import no_yield
 
@@ -81,10 +81,8 @@ class DryRun(contextlib.ExitStack):
 
     def run(self) -> Outcome:
         """Send the request with the configured routes. Call this only once, before `matches`."""
-        settings = self._settings
-        dependencies = RouteDependencies(self._upstream, self._auth)
-        routes = RouteFactory().make(settings, dependencies, maybe_yield=no_yield)
-        self._set_routes(settings, [_for_dry_run(route) for route in routes])
+        routes = tuple(map(_for_dry_run, self._settings.routes))
+        self._set_routes(self._settings, routes)
         log = self._directory / "access.log"
         self._proxy.open_log(str(log))
         message = self._send()
@@ -96,12 +94,14 @@ class DryRun(contextlib.ExitStack):
     def matches(self, route: Route) -> bool:
         """Return whether the request would match `route` if that were the only one."""
         alone = {"routes": (route,), "https_redirect": None, "ip_filter": None, "default_rate_limits": ()}
-        probe = engine.Route(name="probe", upstream=None, fixed=engine.FixedResponse(PROBE_STATUS))
-        self._set_routes(self._settings.model_copy(update=alone), [probe])
+        probe = Route(respond=Respond(status=PROBE_STATUS))
+        self._set_routes(self._settings.model_copy(update=alone), (probe,))
         return self._send().startswith(b"HTTP/1.1 %d" % PROBE_STATUS)
 
-    def _set_routes(self, settings: Gateway, routes: Sequence[engine.Route]) -> None:
-        self._proxy.set_routes(router_of(settings, no_yield).build(), routes, **table_options(settings))
+    def _set_routes(self, settings: Gateway, routes: tuple[Route, ...]) -> None:
+        """Select among the routes of `settings`, and handle the request with the one of `routes` at the same index."""
+        source = RouteSource(settings.model_copy(update={"routes": routes}), self._upstream, self._auth)
+        self._proxy.set_routes(router_of(settings, no_yield).build(), source, **table_options(settings))
         self._proxy.sweep()
 
     def _listen(self, name: str) -> socket.socket:
@@ -160,11 +160,15 @@ class DryRun(contextlib.ExitStack):
         self._accept_credentials()
 
 
-def _for_dry_run(route: engine.Route) -> engine.Route:
-    if route.split is not None:
-        shares = tuple((weight, _for_dry_run(share)) for weight, share in route.split.shares)
-        route = replace(route, split=replace(route.split, shares=shares))
+def _for_dry_run(route: Route) -> Route:
     # The request has no body, so the engine must not wait for one.
-    return replace(
-        route, buffer_requests=False, limits=(), mirror=None, attempts=1, log=True, ignore_client_abort=False
+    buffering = route.buffering.model_copy(update={"requests": False})
+    return route.model_copy(
+        update={
+            "buffering": buffering,
+            "mirror": None,
+            "retries": False,
+            "access_log": True,
+            "ignore_client_abort": False,
+        }
     )

@@ -1,0 +1,163 @@
+# Fills the C struct of each route policy from its validated section of the gateway's settings.
+
+VALUE_PARTS = {
+    "literal": FC_VALUE_LITERAL, "param": FC_VALUE_PARAM, "client.ip": FC_VALUE_CLIENT_IP,
+    "request.id": FC_VALUE_REQUEST_ID, "request.scheme": FC_VALUE_SCHEME, "request.host": FC_VALUE_HOST,
+    "request.method": FC_VALUE_METHOD, "request.path": FC_VALUE_PATH, "request.query": FC_VALUE_QUERY,
+    "request.query_tail": FC_VALUE_QUERY_TAIL,
+    "query": FC_VALUE_PARAMETER, "header": FC_VALUE_FIELD, "cookie": FC_VALUE_COOKIE, "user": FC_VALUE_USER,
+    "claim": FC_VALUE_CLAIM, "target": FC_VALUE_ENDPOINT, "status": FC_VALUE_STATUS,
+}
+EDITS = {"remove": FC_EDIT_REMOVE, "rename": FC_EDIT_RENAME, "set": FC_EDIT_SET, "add": FC_EDIT_ADD,
+         "default": FC_EDIT_DEFAULT}
+PATH_PARTS = {"literal": FC_PART_LITERAL, "param": FC_PART_PARAM, "tail": FC_PART_TAIL}
+
+
+cdef int _value(_Memory memory, fc_value *out, object parts) except -1:
+    cdef fc_value_part *items = <fc_value_part *>memory.allocate(len(parts) * sizeof(fc_value_part))
+    for i, part in enumerate(parts):
+        items[i].kind = <fc_value_kind><int>VALUE_PARTS[part.kind]
+        items[i].text = memory.slice(part.text)
+    out.parts = items
+    out.parts_len = len(parts)
+    return 0
+
+
+cdef const fc_edits *_edits(_Memory memory, object spec, fc_edit_target target) except? NULL:
+    if not spec:
+        return NULL
+    if len(spec) > FC_EDITS_MAX:  # Validation counts only the route's own transforms.
+        raise ValueError(
+            f"a route's list of header or query transforms must have at most {FC_EDITS_MAX} entries, not {len(spec)}"
+        )
+    cdef fc_edits *edits = <fc_edits *>memory.allocate(sizeof(fc_edits))
+    cdef fc_edit *items = <fc_edit *>memory.allocate(len(spec) * sizeof(fc_edit))
+    for i, edit in enumerate(spec):
+        items[i].kind = <fc_edit_kind><int>EDITS[edit.kind]
+        items[i].name = memory.slice(edit.name)
+        items[i].secure_only = edit.secure_only
+        _value(memory, &items[i].value, edit.value)
+    edits.edits = items
+    edits.len = len(spec)
+    edits.target = target
+    return edits
+
+
+cdef int _rewrite(_Memory memory, fc_route *r, object rewrite) except -1:
+    cdef fc_path_part *items
+    if parts := rewrite.path_parts():
+        items = <fc_path_part *>memory.allocate((len(parts) + 1) * sizeof(fc_path_part))
+        for i, part in enumerate(parts):
+            items[i].kind = <fc_part_kind><int>PATH_PARTS[part.kind]
+            items[i].text = memory.slice(part.text)
+        r.parts = items
+        r.parts_len = len(parts)
+    if rewrite.host == "preserve":
+        r.host_mode = FC_HOST_PRESERVE
+    elif rewrite.host == "upstream":
+        r.host_mode = FC_HOST_UPSTREAM
+    else:
+        r.host_mode = FC_HOST_LITERAL
+        r.host = memory.slice(rewrite.host)
+    return 0
+
+
+cdef int _location(_Memory memory, fc_location_policy *out, object rewrite, bint upstream_tls) except -1:
+    pairs = [(rule.from_, rule.to) for rule in rewrite.location]
+    pairs.append((rewrite.add_prefix or "", rewrite.strip_prefix or ""))
+    cdef fc_location_rule *rules = <fc_location_rule *>memory.allocate(len(pairs) * sizeof(fc_location_rule))
+    for i, (prefix, replacement) in enumerate(pairs):
+        rules[i].upstream = memory.slice(prefix.rstrip("/"))
+        rules[i].client = memory.slice(replacement.rstrip("/"))
+    out.enabled = True
+    out.upstream_tls = upstream_tls
+    out.rules = rules
+    out.rules_len = len(pairs) - 1
+    out.prefixes = rules[out.rules_len]
+    return 0
+
+
+cdef const fc_cors *_cors(_Memory memory, object spec) except NULL:
+    cdef fc_cors *cors = <fc_cors *>memory.allocate(sizeof(fc_cors))
+    cdef fc_origin *origins = <fc_origin *>memory.allocate(len(spec.origins) * sizeof(fc_origin))
+    for origin in spec.origins:
+        if origin == "*":
+            cors.any = True
+            continue
+        before, star, after = origin.partition("*")
+        origins[cors.origins_len].text = memory.slice(before)
+        origins[cors.origins_len].after = memory.slice(after)
+        origins[cors.origins_len].pattern = bool(star)
+        cors.origins_len += 1
+    cors.origins = origins
+    cors.credentials = spec.credentials
+    cors.methods = memory.slice(", ".join(spec.methods or ()))
+    cors.headers = memory.slice(", ".join(spec.headers or ()))
+    cors.expose = memory.slice(", ".join(spec.expose))
+    cors.max_age_s = _count(spec.max_age // 1000, "max_age")
+    return cors
+
+
+cdef const fc_coding_policy *_coding(_Memory memory, object spec) except NULL:
+    cdef fc_coding_policy *coding = <fc_coding_policy *>memory.allocate(sizeof(fc_coding_policy))
+    coding.types = memory.slices(spec.types)
+    coding.types_len = len(spec.types)
+    coding.min_bytes = spec.min_bytes
+    coding.gzip_level = spec.gzip
+    coding.br_quality = spec.br
+    coding.decompress_requests = spec.decompress_requests
+    return coding
+
+
+cdef const fc_cache_policy *_cache(_Memory memory, object spec, bytes route_id) except NULL:
+    cdef fc_cache_policy *p = <fc_cache_policy *>memory.allocate(sizeof(fc_cache_policy))
+    memcpy(p.route_id, PyBytes_AS_STRING(route_id), min(<size_t>len(route_id), sizeof(p.route_id)))
+    p.default_ttl_s = _count(spec.default_ttl // 1000, "default_ttl")
+    p.heuristic_max_s = _count(spec.heuristic_max // 1000, "heuristic_max")
+    p.while_revalidate_s = _count(spec.stale_while_revalidate // 1000, "stale_while_revalidate")
+    p.if_error_s = _count(spec.stale_if_error // 1000, "stale_if_error")
+    p.ignore_client = spec.ignore_client
+    p.store_cookies = spec.store_set_cookie
+    p.ignore_cookies = spec.ignore_cookies
+    p.per_user = spec.per_user
+    p.wait_ms = _ms(spec.wait / 1000, "wait")
+    p.item_max = spec.max_body
+    return p
+
+
+cdef const fc_direct_response *_direct_response(_Memory memory, object route) except NULL:
+    cdef fc_direct_response *fixed = <fc_direct_response *>memory.allocate(sizeof(fc_direct_response))
+    fixed.status = (route.redirect or route.respond).status
+    body = route.respond.content() if route.respond else b""
+    fixed.body = memory.bytes_of(body)
+    fixed.type = memory.slice(route.respond.media_type() if body else "")
+    _value(memory, &fixed.location, route.redirect.location() if route.redirect else ())
+    return fixed
+
+
+cdef const fc_static_files *_static_files(_Memory memory, object spec, object prefix) except NULL:
+    cdef fc_static_files *files = <fc_static_files *>memory.allocate(sizeof(fc_static_files))
+    segments = unquote_to_bytes(prefix or "").split(b"/")
+    files.prefix = memory.bytes_of(b"".join([b"/" + segment for segment in segments if segment]))
+    files.directory = memory.slice(spec.directory)
+    files.file = memory.slice(spec.file)
+    files.index = memory.slice(spec.index)
+    files.fallback = memory.slice((spec.fallback or "").lstrip("/"))
+    files.cache_control = memory.slice(spec.cache_control)
+    types = spec.media_types()
+    files.types = _media_types(memory, types)
+    files.types_len = len(types)
+    files.precompressed = spec.precompressed
+    files.dotfiles = spec.dotfiles
+    return files
+
+
+cdef const fc_media_type *_media_types(_Memory memory, tuple pairs) except NULL:
+    cdef fc_media_type *types
+    if pairs not in memory.shared:
+        types = <fc_media_type *>memory.allocate(len(pairs) * sizeof(fc_media_type))
+        for i, (extension, media_type) in enumerate(sorted(pairs)):
+            types[i].extension = memory.slice(extension)
+            types[i].type = memory.slice(media_type)
+        memory.shared[pairs] = <size_t>types
+    return <const fc_media_type *><size_t>memory.shared[pairs]
