@@ -8,8 +8,8 @@
 request_phase ip_filter_check_table, ip_filter_check_route;
 /* Verify the request's credential, and set ex->identity. */
 request_phase auth_verify;
-/* Remove the token cookies that must not be forwarded. */
-request_filter auth_withhold_cookies;
+/* Remove the token cookies and the bearer key that must not be forwarded. */
+request_filter auth_withhold_credentials;
 request_filter auth_add_identity;
 /* Add the cookies that a forward auth service set when it admitted the request. They bypass the cache. */
 response_filter auth_add_cookies;

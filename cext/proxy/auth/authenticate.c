@@ -20,7 +20,8 @@ static const char *const reasons[FC_AUTH_REASON_COUNT] = {
     [FC_AUTH_UNKNOWN] = "the API key is invalid",
     [FC_AUTH_INACTIVE] = "the token is not active",
     [FC_AUTH_REVOKED] = "the credential has been revoked",
-    [FC_AUTH_SCOPE] = "the credential lacks a scope that this route requires",
+    [FC_AUTH_SCOPE] = "the credential lacks a scope or claim that this route requires",
+    [FC_AUTH_PLAN] = "the consumer's plan is not configured",
     [FC_AUTH_UNAVAILABLE] = "credential verification is temporarily unavailable",
     [FC_AUTH_BUSY] = "the credential verification queue is full",
     [FC_AUTH_TOO_LARGE] = "the credential's subject or claims are too large to forward",
@@ -33,6 +34,8 @@ static const char *const reasons[FC_AUTH_REASON_COUNT] = {
 typedef struct auth_progress {
     uint32_t next;
     fc_auth_reason reason; /* The reason to report if no provider accepts the request. */
+    bool may_be_token;     /* `reason` says only that a bearer token is not an API key. */
+    bool is_key;           /* The bearer token is a valid API key, so no other provider may see it. */
 } auth_progress;
 
 /* The context of a request that waits for its credential to be verified. */
@@ -90,6 +93,7 @@ static void put_challenges(fc_text *out, const fc_exchange *ex, fc_auth_reason r
     }
     const char *scheme = first[FC_AUTH_BEARER]                           ? "Bearer"
                          : first[FC_AUTH_HEADER] || first[FC_AUTH_QUERY] ? "ApiKey"
+                         : first[FC_AUTH_BEARER_KEY]                     ? "Bearer"
                          : first[FC_AUTH_CERTIFICATE]                    ? "Certificate"
                                                                          : NULL;
     if (scheme)
@@ -108,7 +112,7 @@ static void reject(fc_exchange *ex, fc_auth_reason reason)
     fc_text out = fc_text_at(lines, sizeof lines - 1);
     if (reason == FC_AUTH_UNAVAILABLE || reason == FC_AUTH_BUSY)
         FC_TEXT_LIT(&out, "Retry-After: 1\r\n");
-    else
+    else if (reason != FC_AUTH_PLAN)
         put_challenges(&out, ex, reason);
     *out.p = 0;
     exchange_send_error(ex, (enum problem)(PROBLEM_AUTH + reason), reasons[reason], out.overflow ? NULL : lines);
@@ -121,24 +125,60 @@ static void reject_ambiguous(fc_exchange *ex)
                         "WWW-Authenticate: Bearer error=\"invalid_request\"\r\n");
 }
 
-/* Apply the verification result in ex->identity.result. Returns true if the credential is valid and has the required
- * scopes. */
+static bool has_grants(fc_slice granted, fc_slice wanted)
+{
+    for (size_t i = 0; i < wanted.n; i++)
+        if (wanted.p[i] & ~(i < granted.n ? granted.p[i] : 0))
+            return false;
+    return true;
+}
+
+/* Apply the result in ex->identity.result, which is that of the provider progress->next. Returns true if the credential
+ * is valid and meets the route's rules. */
 static bool apply_result(fc_exchange *ex, auth_progress *progress)
 {
+    const fc_auth_provider *provider = ex->route->auth->providers[progress->next];
     const fc_auth_result *v = exchange_auth_result(ex);
     fc_auth_reason reason = (fc_auth_reason)v->reason;
-    uint64_t wanted = ex->route->auth->scopes;
-    if (reason == FC_AUTH_OK && (v->scopes & wanted) != wanted)
+    fc_slice subject = {ex->identity.result->data + sizeof *v, v->subject_len};
+    fc_slice grants = {subject.p + subject.n, v->grants_len};
+    if (reason == FC_AUTH_OK && !has_grants(grants, ex->route->auth->grants))
         reason = FC_AUTH_SCOPE;
+    if (provider->source == FC_AUTH_BEARER_KEY && v->reason == FC_AUTH_OK) {
+        progress->is_key = true;
+        ex->identity.withholds_key = !provider->forward;
+    }
     if (reason == FC_AUTH_OK) {
-        const char *text = ex->identity.result->data + sizeof *v;
-        ex->identity.subject = (fc_slice){text, v->subject_len};
-        ex->identity.fields = (fc_slice){text + v->subject_len, v->fields_len};
+        ex->identity.subject = subject;
+        ex->identity.claims = (fc_slice){grants.p + grants.n, v->claims_len};
+        ex->identity.fields = (fc_slice){grants.p + grants.n + v->claims_len, v->fields_len};
         return true;
     }
     /* Report the first provider's error, unless a later one found a valid credential with insufficient scope. */
-    if (progress->reason == FC_AUTH_MISSING || reason == FC_AUTH_SCOPE)
+    if (progress->reason == FC_AUTH_MISSING || reason == FC_AUTH_SCOPE ||
+        (progress->may_be_token && reason != FC_AUTH_MALFORMED)) {
         progress->reason = reason;
+        progress->may_be_token = provider->source == FC_AUTH_BEARER_KEY && reason == FC_AUTH_UNKNOWN;
+    }
+    return false;
+}
+
+/* Return whether a provider after the one at `index` has accepted the bearer token with the cache key `key`. Rejections
+ * are cached only briefly, so such a token would otherwise be looked up as an API key again and again. */
+static bool is_known_token(const fc_exchange *ex, uint32_t index, const unsigned char key[FC_AUTH_KEY_BYTES])
+{
+    const fc_route_auth *auth = ex->route->auth;
+    while (++index < auth->providers_len) {
+        const fc_auth_provider *p = auth->providers[index];
+        unsigned char other[FC_AUTH_KEY_BYTES];
+        fc_cache_item item;
+        memcpy(other, key, sizeof other);
+        memcpy(other + sizeof other - sizeof p->fingerprint, p->fingerprint, sizeof p->fingerprint);
+        if (p->source == FC_AUTH_BEARER &&
+            fc_cache_find(proxy_of(ex->req)->auth->verified, (fc_slice){(const char *)other, sizeof other},
+                          exchange_loop(ex)->now_ns, &item) == FC_CACHE_FRESH)
+            return true;
+    }
     return false;
 }
 
@@ -256,7 +296,7 @@ static bool try_providers(fc_exchange *ex, auth_progress progress)
             return false;
         }
         fc_auth_found found = find_credential(provider, req, buffer, &credential);
-        if (found == FC_AUTH_ABSENT)
+        if (found == FC_AUTH_ABSENT || (progress.is_key && provider->source == FC_AUTH_BEARER))
             continue;
         if (found == FC_AUTH_AMBIGUOUS && provider->source == FC_AUTH_BASIC) {
             reject(ex, FC_AUTH_PASSWORD);
@@ -277,6 +317,8 @@ static bool try_providers(fc_exchange *ex, auth_progress progress)
             }
             continue;
         }
+        if (provider->source == FC_AUTH_BEARER_KEY && is_known_token(ex, progress.next, key))
+            continue;
         await_verification(ex, progress, provider, key, credential);
         return false;
     }
@@ -305,8 +347,9 @@ static void on_complete(fc_auth_wait *wait, const fc_auth_result *result)
         return;
     }
     memcpy(ex->identity.result->data, result, fc_auth_result_size(result));
+    bool accepted = apply_result(ex, &progress);
     progress.next++;
-    if (apply_result(ex, &progress) || try_providers(ex, progress))
+    if (accepted || try_providers(ex, progress))
         exchange_resume(ex);
 }
 

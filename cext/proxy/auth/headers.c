@@ -32,11 +32,12 @@ static bool withhold_cookies(const fc_route_auth *auth, message *m, fc_span *val
     return value->len;
 }
 
-bool auth_withhold_cookies(fc_exchange *ex, message *request)
+bool auth_withhold_credentials(fc_exchange *ex, message *request)
 {
     fc_http1_field *fields = request->head.fields;
     for (uint32_t i = ex->route->auth ? request->head.fields_len : 0; i-- > 0;)
-        if (fields[i].id == FC_FIELD_COOKIE && !withhold_cookies(ex->route->auth, request, &fields[i].value))
+        if (fields[i].id == FC_FIELD_COOKIE ? !withhold_cookies(ex->route->auth, request, &fields[i].value)
+                                            : fields[i].id == FC_FIELD_AUTHORIZATION && ex->identity.withholds_key)
             message_remove(request, i);
     return true;
 }

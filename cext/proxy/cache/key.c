@@ -204,6 +204,7 @@ static void mix_credentials(fc_exchange *ex, uint64_t kind, fc_slice name)
     mix_header(ex, kind, ex->req->base, &ex->req->head, authorization);
     mix(proxy_of(ex->req), cached_of(ex)->key, 1, ex->identity.subject);
     mix(proxy_of(ex->req), cached_of(ex)->key, 2, ex->identity.fields);
+    mix(proxy_of(ex->req), cached_of(ex)->key, 3, ex->identity.claims);
     if (route_auth_reads_cookies(ex->route))
         mix_header(ex, kind, ex->req->base, &ex->req->head, cookie);
 }

@@ -115,7 +115,9 @@ typedef struct exchange_identity {
     /* The fc_auth_result of the last provider, followed by its text. NULL if the request had no credential. */
     fc_buf *result;
     fc_slice subject;
-    fc_slice fields; /* "Name: value\r\n" lines for the upstream. */
+    fc_slice claims;    /* Read them with exchange_claim. */
+    bool withholds_key; /* Authorization holds an API key that must not be forwarded. */
+    fc_slice fields;    /* "Name: value\r\n" lines for the upstream. */
 } exchange_identity;
 
 /* The request body, on its way to the upstream (upload.c). */

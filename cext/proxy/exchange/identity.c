@@ -1,5 +1,17 @@
-/* The verified identity, as the headers that carry it to the upstream. */
+/* The verified identity: its claims, and the headers that carry it to the upstream. */
 #include "request.h"
+
+fc_slice exchange_claim(const fc_exchange *ex, fc_slice path)
+{
+    fc_slice rest = ex->identity.claims;
+    for (const char *end; rest.n && (end = memchr(rest.p, '\n', rest.n));) {
+        size_t n = (size_t)(end - rest.p);
+        if (n > path.n && rest.p[path.n] == '\t' && memcmp(rest.p, path.p, path.n) == 0)
+            return (fc_slice){rest.p + path.n + 1, n - path.n - 1};
+        rest = (fc_slice){end + 1, rest.n - n - 1};
+    }
+    return (fc_slice){NULL, 0};
+}
 
 bool table_is_identity_header(const fc_route_table *table, fc_slice name)
 {

@@ -81,6 +81,9 @@ static inline const fc_auth_result *exchange_auth_result(const fc_exchange *ex)
 {
     return (const void *)ex->identity.result->data;
 }
+/* Return a claim, encoded as in a header. It is empty if the credential lacks it or the configuration does not name it.
+ */
+fc_slice exchange_claim(const fc_exchange *ex, fc_slice path);
 /* Return whether any auth provider sets this header, in which case clients may not send it on any route. */
 bool table_is_identity_header(const fc_route_table *table, fc_slice name);
 /* Return the verified value of an identity header. It is empty before authentication and for anonymous requests. */

@@ -11,7 +11,8 @@ bool route_withholds_header(const fc_route *route, fc_http_field id, fc_slice na
     const fc_route_auth *auth = route->auth;
     for (uint32_t i = 0; auth && i < auth->providers_len; i++) {
         const fc_auth_provider *p = auth->providers[i];
-        if (p->forward || p->source == FC_AUTH_QUERY || p->source == FC_AUTH_CERTIFICATE)
+        if (p->forward || p->source == FC_AUTH_QUERY || p->source == FC_AUTH_CERTIFICATE ||
+            p->source == FC_AUTH_BEARER_KEY)
             continue;
         if (p->source == FC_AUTH_HEADER ? fc_header_name_same(p->name, name) : id == FC_FIELD_AUTHORIZATION)
             return true;

@@ -53,7 +53,7 @@ static fc_slice part_of(const fc_exchange *ex, const fc_value_part *part, char b
     case FC_VALUE_USER:
         return ex->identity.subject;
     case FC_VALUE_CLAIM:
-        return exchange_identity_header(ex, part->text);
+        return exchange_claim(ex, part->text);
     case FC_VALUE_ENDPOINT:
         return (fc_slice){ex->upstream.lease.label, strlen(ex->upstream.lease.label)};
     case FC_VALUE_STATUS: {

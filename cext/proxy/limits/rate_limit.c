@@ -55,16 +55,36 @@ struct scratch {
 
 static bool is_identity_part(const fc_exchange *ex, const fc_limit_part *part)
 {
-    return part->by == FC_LIMIT_HEADER && table_is_identity_header(ex->table, part->name);
+    return part->by == FC_LIMIT_USER || part->by == FC_LIMIT_CLAIM ||
+           (part->by == FC_LIMIT_HEADER && table_is_identity_header(ex->table, part->name));
 }
 
 /* Return whether the limit's key is known only after authentication. */
 static bool needs_identity(const fc_exchange *ex, const fc_limit *limit)
 {
     for (uint32_t i = 0; i < limit->parts_len; i++)
-        if (limit->parts[i].by == FC_LIMIT_USER || is_identity_part(ex, &limit->parts[i]))
+        if (is_identity_part(ex, &limit->parts[i]))
             return true;
     return false;
+}
+
+static fc_slice client_value(const fc_exchange *ex, const fc_limit *limit, struct scratch *s)
+{
+    s->client = exchange_client(ex->req);
+    fc_limit_mask(limit, &s->client);
+    return (fc_slice){(const char *)s->client.ip, sizeof s->client.ip};
+}
+
+/* Return `value`, or else the user, or else the client's address. A substitute starts with a control character, which
+ * no claim contains, so it never shares a counter with a real value. */
+static fc_slice identity_value(const fc_exchange *ex, const fc_limit *limit, fc_slice value, struct scratch *s)
+{
+    if (value.n)
+        return value;
+    fc_text out = fc_text_at(s->decoded, sizeof s->decoded);
+    fc_text_put(&out, ex->identity.subject.n ? "\1" : "\2", 1);
+    fc_text_slice(&out, ex->identity.subject.n ? ex->identity.subject : client_value(ex, limit, s));
+    return (fc_slice){s->decoded, fc_text_len(&out)};
 }
 
 static fc_slice part_value(const fc_exchange *ex, const fc_limit *limit, const fc_limit_part *part, struct scratch *s)
@@ -73,11 +93,11 @@ static fc_slice part_value(const fc_exchange *ex, const fc_limit *limit, const f
     fc_slice value = {NULL, 0};
     switch (part->by) {
     case FC_LIMIT_IP:
-        s->client = exchange_client(req);
-        fc_limit_mask(limit, &s->client);
-        return (fc_slice){(const char *)s->client.ip, sizeof s->client.ip};
+        return client_value(ex, limit, s);
     case FC_LIMIT_USER:
-        return ex->identity.subject;
+        return identity_value(ex, limit, ex->identity.subject, s);
+    case FC_LIMIT_CLAIM:
+        return identity_value(ex, limit, exchange_claim(ex, part->name), s);
     case FC_LIMIT_ROUTE:
         return ex->route->limit_key;
     case FC_LIMIT_HOST:
@@ -85,7 +105,7 @@ static fc_slice part_value(const fc_exchange *ex, const fc_limit *limit, const f
         value.n -= value.n && value.p[value.n - 1] == '.';
         return value;
     case FC_LIMIT_HEADER:
-        return is_identity_part(ex, part) ? exchange_identity_header(ex, part->name)
+        return is_identity_part(ex, part) ? identity_value(ex, limit, exchange_identity_header(ex, part->name), s)
                                           : exchange_unique_header(req, part->name);
     case FC_LIMIT_COOKIE:
         value = exchange_unique_cookie(req, part->name);

@@ -10,7 +10,7 @@ import pytest
 
 from fastcore_services.cli.main import main
 from fastcore_services.common.jwt.config import static_keys
-from fastcore_services.gateway.auth.authenticator import credential, scope_bits
+from fastcore_services.gateway.auth.authenticator import credential, demands_of
 from fastcore_services.gateway.config import load_settings
 from tests.support.tokens import SECRET, b64, jwk, pem, private, rsa_key
 
@@ -84,7 +84,6 @@ def test_valid_auth_providers_are_accepted() -> None:
         ("api_keys: {header: X-Key, keys: []}", "keys"),
         ("api_keys: {header: X-Key, keys: [{sha256: abc, subject: a}]}", "SHA-256 hash of 64 hex digits"),
         (f"api_keys: {{header: X-Key, keys: [{{sha256: '{DIGEST}', subject: ''}}]}}", "subject"),
-        (f"api_keys: {{keys: [{{sha256: '{DIGEST}', subject: a}}]}}", "one of header, query"),
         (f"api_keys: {{header: X-K, query: k, keys: [{{sha256: '{DIGEST}', subject: a}}]}}", "one of header, query"),
         (f"api_keys: {{query: 'a=b', keys: [{{sha256: '{DIGEST}', subject: a}}]}}", "must be 1 to 64 letters"),
         (f"api_keys: {{header: Cookie, keys: [{{sha256: '{DIGEST}', subject: a}}]}}", "is a reserved header"),
@@ -162,7 +161,7 @@ def test_invalid_route_auth_settings_are_rejected() -> None:
         == []
     )
     many = "".join(f"- {{path: /{n}, upstream: u, auth: {{providers: p, scopes: s{n}}}}}\n" for n in range(65))
-    assert any("at most 64" in problem for problem in problems(base + many))
+    assert problems(base + many) == []
 
 
 def test_route_and_provider_errors_are_reported_together() -> None:
@@ -203,7 +202,7 @@ def test_provider_fingerprint_changes_only_with_settings_that_affect_auth_result
             f"{ROUTES}- {{path: /, upstream: u, auth: {{providers: p, scopes: [{scopes}]}}}}",
             KEY=key.decode(),
         )
-        return credential(0, name, config.auth.providers["p"], scope_bits(config)).fingerprint
+        return credential(0, name, config.auth.providers["p"], demands_of(config)).fingerprint
 
     plain = fingerprint()
     assert plain == fingerprint() == fingerprint(", forward: true")

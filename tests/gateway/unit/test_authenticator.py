@@ -66,7 +66,7 @@ def service(region: Region | None = None, text: str = TEXT) -> tuple[AuthService
 
 
 def reason(result: bytes) -> str:
-    return REASONS[result[36]]
+    return REASONS[result[34]]
 
 
 def test_valid_and_invalid_credentials_are_cached_in_separate_tables() -> None:

@@ -26,7 +26,7 @@ routes:
 default_rate_limits: one
 rate_limits:
   one: {rate: 100, period: 60s, burst: 20, by: [ip]}
-  two: {concurrent: 10, by: [user, "header:X-Api-Key"]}
+  two: {concurrent: 10, by: [host, "header:X-Api-Key"]}
 """
 
 
@@ -48,7 +48,7 @@ def test_rate_limit_settings_are_converted_to_limit_objects_and_assigned_to_rout
     one = settings.rate_limits["one"].limit("one")
     assert one == Limit("one", rate=100, period=60, burst=20, by=("ip",), on_table_full="admit")
     two = settings.rate_limits["two"].limit("two")
-    assert two == Limit("two", max_concurrent=10, by=("user", "header:x-api-key"))
+    assert two == Limit("two", max_concurrent=10, by=("host", "header:x-api-key"))
     assert [limits_of(settings, route) for route in settings.routes] == [("one",), ("two", "one"), ()]
 
 
@@ -275,7 +275,7 @@ def test_admin_api_lists_limits_without_a_running_data_plane() -> None:
     assert client().simulate_get("/limits").json == {
         "limits": [
             {"name": "one", "rate": 100, "period": "1m", "burst": 20, "by": ["ip"], "routes": ["#0", "#1"]},
-            {"name": "two", "concurrent": 10, "by": ["user", "header:x-api-key"], "routes": ["#1"]},
+            {"name": "two", "concurrent": 10, "by": ["host", "header:x-api-key"], "routes": ["#1"]},
         ],
         "table": None,
     }

@@ -6,13 +6,13 @@
  * cannot evict valid ones.
  *
  *     key    16 bytes of fc_hash128(credential), then the provider's 16-byte fingerprint
- *     value  fc_auth_result, then the subject, then header lines for the upstream
+ *     value  fc_auth_result, then the subject, the grants, the claims, and header lines for the upstream
  *
  * Comparing hashes is safe because fc_hash128 is a keyed pseudo-random function (SipHash-2-4 with 128-bit output). Its
  * random key is created with the shared region, and neither the key nor the hashes are ever exposed. A forged token
  * matches one of N cached entries with probability N / 2^128, about 2^-108 for a million tokens. SHA-256 would need no
  * secret, but costs ten times as much for a 1 KB token without hardware support. The fingerprint covers all settings
- * that affect the result, so a reload that changes a key, an audience or the scope numbering does not reuse old
+ * that affect the result, so a reload that changes a key, an audience or the routes' rules does not reuse old
  * results.
  *
  * Invariants
@@ -43,6 +43,7 @@
 
 typedef enum fc_auth_source {
     FC_AUTH_BEARER,      /* Authorization: Bearer, RFC 6750 2.1 */
+    FC_AUTH_BEARER_KEY,  /* Authorization: Bearer, if it holds an API key. It may be another provider's token. */
     FC_AUTH_HEADER,      /* The credential is the value of a configured header, such as X-API-Key. */
     FC_AUTH_QUERY,       /* A query parameter. Its value must not be percent-encoded. */
     FC_AUTH_CERTIFICATE, /* The client certificate that was verified in the TLS handshake. */
@@ -98,7 +99,8 @@ typedef enum fc_auth_reason {
     FC_AUTH_UNKNOWN,  /* no such API key */
     FC_AUTH_INACTIVE, /* Token introspection (RFC 7662) reported the token as inactive. */
     FC_AUTH_REVOKED,
-    FC_AUTH_SCOPE,       /* The credential is valid but lacks a required scope. */
+    FC_AUTH_SCOPE,       /* The credential is valid but lacks a required scope or claim. */
+    FC_AUTH_PLAN,        /* The consumer's plan is not configured. */
     FC_AUTH_UNAVAILABLE, /* The provider's keys could not be fetched. */
     FC_AUTH_BUSY,        /* The verification queue is full. */
     FC_AUTH_TOO_LARGE,   /* The subject or the identity headers exceed their size limit. */
@@ -110,13 +112,13 @@ typedef enum fc_auth_reason {
 
 typedef struct fc_auth_result {
     uint64_t expires_s; /* Unix time in seconds at which this verification result expires. */
-    /* Bitmask of the scopes that the credential grants. Only scopes that some route requires are assigned a bit. */
-    uint64_t scopes;
     /* Digest of the identity for per-user cache keys, the same on every node. All zeros if the user is unknown. */
     uint64_t user_id[2];
-    uint16_t subject_len, fields_len;
+    /* The grants are a bit mask of the scopes and claim rules that the credential meets, among those that some route
+     * requires. The claims are "PATH\tVALUE\n" for each one that a template or a rate limit names. */
+    uint16_t subject_len, grants_len, claims_len, fields_len;
+    uint16_t plan;  /* The number of the consumer's plan, from 1, or 0 for other credentials. */
     uint8_t reason; /* An fc_auth_reason. Only FC_AUTH_OK results have a subject and headers. */
-    uint8_t zero[5];
     /* Forward auth only: the status of a denial, and the sizes of the text for the client, which follows the header
      * lines for the upstream. The reply consists of header lines, preceded by the status line in a denial. */
     uint16_t status, reply_len, body_len;
@@ -125,7 +127,7 @@ typedef struct fc_auth_result {
 /* Return the size of a result together with the text that follows it. */
 static inline size_t fc_auth_result_size(const fc_auth_result *v)
 {
-    return sizeof *v + v->subject_len + v->fields_len + v->reply_len + v->body_len;
+    return sizeof *v + v->subject_len + v->grants_len + v->claims_len + v->fields_len + v->reply_len + v->body_len;
 }
 
 /* --- pending verifications ---------------------------------------------------------------------------------------- */

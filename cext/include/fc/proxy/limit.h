@@ -1,14 +1,15 @@
 /* Per-route rate limits (fc/shm/limiter.h, fc/shm/window.h) and concurrency limits (fc/shm/inflight.h).
  *
- * A limit is keyed by any combination of client address, user, route, host, header, query parameter and cookie; with no
- * key parts it is global. A request must pass every limit of its route, and a rejected request is charged to none of
- * them. Limits keyed by identity run after authentication. The others run before it, so that they also limit credential
- * guessing.
+ * A limit is keyed by any combination of client address, user, claim, route, host, header, query parameter and cookie;
+ * with no key parts it is global. A request must pass every limit of its route, and a rejected request is charged to
+ * none of them. Limits keyed by identity run after authentication. The others run before it, so that they also limit
+ * credential guessing.
  *
  * Each key part is hashed with the table's secret key, and the hashes are then hashed together with the limit's scope.
  * Values can thus have any length, and clients cannot construct collisions. A repeated header, parameter or cookie
  * counts as absent, because the upstream might read any of its values and a client could otherwise get a fresh quota by
- * adding a random one. Requests without a value share one key, so omitting it does not bypass the limit.
+ * adding a random one. Requests without a value share one key, so omitting it does not bypass the limit. The
+ * exception is the identity: a missing claim is replaced by the user, and a missing user by the client address.
  *
  * Dry-run limits are evaluated after the enforced limits have admitted a request. They are charged and counted, but
  * never reject a request or appear in response headers.
@@ -44,6 +45,7 @@
 typedef enum fc_limit_by {
     FC_LIMIT_IP, /* The client's IP address, truncated to the limit's prefix length. */
     FC_LIMIT_USER,
+    FC_LIMIT_CLAIM,
     FC_LIMIT_ROUTE,
     FC_LIMIT_HOST, /* The request's host, in lower case and without the port. */
     FC_LIMIT_HEADER,
@@ -53,7 +55,7 @@ typedef enum fc_limit_by {
 
 typedef struct fc_limit_part {
     fc_limit_by by;
-    fc_slice name; /* Header, query parameter or cookie name. */
+    fc_slice name; /* Header, query parameter, cookie or claim name. */
 } fc_limit_part;
 
 typedef enum fc_limit_cell { FC_LIMIT_ADMITTED, FC_LIMIT_REFUSED, FC_LIMIT_DRY, FC_LIMIT_CELLS } fc_limit_cell;

@@ -65,7 +65,7 @@ typedef struct fc_route_auth {
     const fc_auth_provider *const *providers; /* Providers are tried in this order. */
     uint32_t providers_len;
     bool required;       /* If false, requests without a credential proceed anonymously. */
-    uint64_t scopes;     /* Bitmask of required scopes. */
+    fc_slice grants;     /* The bits that the grants of an fc_auth_result must have. */
     fc_slice scope_text; /* Names of the required scopes, for WWW-Authenticate. */
 } fc_route_auth;
 

@@ -101,6 +101,7 @@ cdef extern from "fc/proxy/auth.h" nogil:
     size_t FC_AUTH_RESULT_MAX
     ctypedef enum fc_auth_source:
         FC_AUTH_BEARER
+        FC_AUTH_BEARER_KEY
         FC_AUTH_HEADER
         FC_AUTH_QUERY
         FC_AUTH_CERTIFICATE
@@ -115,9 +116,9 @@ cdef extern from "fc/proxy/auth.h" nogil:
         fc_slice name, cookie, query
         bint forward
     ctypedef struct fc_auth_result:
-        uint64_t expires_s, scopes
+        uint64_t expires_s
         uint64_t user_id[2]
-        uint16_t subject_len, fields_len, status, reply_len, body_len
+        uint16_t subject_len, grants_len, claims_len, fields_len, plan, status, reply_len, body_len
         uint8_t reason
     ctypedef struct fc_auth:
         uint64_t pending_len "clients.used"
@@ -234,8 +235,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         const fc_auth_provider **providers
         uint32_t providers_len
         bint required
-        uint64_t scopes
-        fc_slice scope_text
+        fc_slice grants, scope_text
     ctypedef enum fc_host_mode:
         FC_HOST_PRESERVE
         FC_HOST_UPSTREAM

@@ -54,7 +54,7 @@ class Credential:
     Attributes:
         id: A number that identifies the provider. `Authenticator.take` returns it with each credential to verify.
         fingerprint: A 16-byte hash of all settings that affect the auth result.
-        source: "bearer", "header", "query", "certificate", "basic", or "request" for forward auth.
+        source: "bearer", "bearer_key", "header", "query", "certificate", "basic", or "request" for forward auth.
         name: Name of the header or query parameter, or the realm for "basic".
         forward: Pass the credential on to the upstream.
         cookie: A cookie that may also carry the "bearer" token.
@@ -76,23 +76,25 @@ class RouteAuth:
     Attributes:
         credentials: Accepted credentials, in the order in which they are tried.
         required: Reject requests without a credential.
-        scopes: Bitmask of the required scopes.
+        grants: The bits that the credential's grants must have.
         scope_text: The space-separated scope names for the WWW-Authenticate challenge.
     """
 
     credentials: tuple[Credential, ...]
     required: bool = True
-    scopes: int = 0
+    grants: bytes = b""
     scope_text: str = ""
 
 def pack_auth_result(
     reason: str,
     *,
     expires: float = 0,
-    scopes: int = 0,
     subject: bytes = b"",
+    grants: bytes = b"",
+    claims: bytes = b"",
     fields: bytes = b"",
     user_id: bytes = b"",
+    plan: int = 0,
     status: int = 0,
     reply: bytes = b"",
     body: bytes = b"",
@@ -102,8 +104,10 @@ def pack_auth_result(
     Args:
         reason: "ok", or the reason for rejecting the credential, such as "expired". See REASONS.
         expires: Expiry as Unix time in seconds.
-        scopes: Bitmask of the granted scopes.
         subject: The authenticated user.
+        grants: A bit mask of the rules that the credential meets.
+        claims: For each claim that templates and rate limits may use, its path, a tab, its value and a line feed.
+        plan: The number of the consumer's plan, from 1.
         fields: Header lines for the upstream, each ending with CRLF.
         status: The status of a forward auth denial.
         reply: Header lines for the client. In a denial, the status line precedes them.
@@ -448,8 +452,7 @@ class Proxy:
         upstreams that are no longer used.
 
         Args:
-            router: Maps each request to an index into the routes.
-            source: The gateway's `RouteSource`, whose settings must have passed validation.
+            router: Maps each request to an index into `routes`.
             limits: The limits that the routes refer to by name.
             identity_headers: Headers that identify the user to upstreams. They are removed from client requests on
                 every route.

@@ -4,14 +4,14 @@
 # The possible results of authenticating a request, in the order of the C enum fc_auth_reason. They are also the values
 # of the `reason` label in metrics.
 REASONS = ("ok", "missing", "malformed", "algorithm", "unknown_key", "signature", "critical", "issuer", "audience",
-           "expired", "early", "claim", "unknown", "inactive", "revoked", "scope", "unavailable", "busy",
+           "expired", "early", "claim", "unknown", "inactive", "revoked", "scope", "plan", "unavailable", "busy",
            "too_large", "password", "login", "forbidden")
 
 _HEADER_LINES = re.compile(rb"(?:[^\x00-\x1f\x7f]+\r\n)*")
 
 SOURCES = {
     "bearer": FC_AUTH_BEARER, "header": FC_AUTH_HEADER, "query": FC_AUTH_QUERY, "certificate": FC_AUTH_CERTIFICATE,
-    "basic": FC_AUTH_BASIC, "request": FC_AUTH_REQUEST,
+    "basic": FC_AUTH_BASIC, "request": FC_AUTH_REQUEST, "bearer_key": FC_AUTH_BEARER_KEY,
 }
 
 
@@ -22,7 +22,7 @@ class Credential:
     Attributes:
         id: A number that identifies the provider. `Authenticator.take` returns it with each credential to verify.
         fingerprint: A 16-byte hash of all settings that affect the auth result.
-        source: "bearer", "header", "query", "certificate", "basic", or "request" for forward auth.
+        source: "bearer", "bearer_key", "header", "query", "certificate", "basic", or "request" for forward auth.
         name: Name of the header or query parameter, or the realm for "basic".
         forward: Pass the credential on to the upstream.
         cookie: A cookie that may also carry the "bearer" token.
@@ -45,13 +45,13 @@ class RouteAuth:
     Attributes:
         credentials: Accepted credentials, in the order in which they are tried.
         required: Reject requests without a credential.
-        scopes: Bitmask of the required scopes.
+        grants: The bits that the credential's grants must have.
         scope_text: The space-separated scope names for the WWW-Authenticate challenge.
     """
 
     credentials: tuple[Credential, ...]
     required: bool = True
-    scopes: int = 0
+    grants: bytes = b""
     scope_text: str = ""
 
 
@@ -83,20 +83,22 @@ cdef const fc_route_auth *_auth(_Memory memory, object spec) except NULL:
     auth.providers = providers
     auth.providers_len = len(spec.credentials)
     auth.required = spec.required
-    auth.scopes = spec.scopes
+    auth.grants = memory.bytes_of(spec.grants)
     auth.scope_text = memory.bytes_of(spec.scope_text.encode("ascii"))
     return auth
 
 
-def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fields=b"", bytes user_id=b"",
-                     status=0, bytes reply=b"", bytes body=b""):
+def pack_auth_result(reason, *, expires=0, bytes subject=b"", bytes grants=b"", bytes claims=b"", bytes fields=b"",
+                     bytes user_id=b"", plan=0, status=0, bytes reply=b"", bytes body=b""):
     """Serialize the result of verifying a credential, for caching and for `Authenticator.complete`.
 
     Args:
         reason: "ok", or the reason for rejecting the credential, such as "expired". See REASONS.
         expires: Expiry as Unix time in seconds.
-        scopes: Bitmask of the granted scopes.
         subject: The authenticated user.
+        grants: A bit mask of the rules that the credential meets.
+        claims: For each claim that templates and rate limits may use, its path, a tab, its value and a line feed.
+        plan: The number of the consumer's plan, from 1.
         fields: Header lines for the upstream, each ending with CRLF.
         status: The status of a forward auth denial.
         reply: Header lines for the client. In a denial, the status line precedes them.
@@ -108,7 +110,7 @@ def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fi
     """
     cdef fc_auth_result v
     memset(&v, 0, sizeof(v))
-    text = subject + fields + reply + body
+    text = subject + grants + claims + fields + reply + body
     if len(text) + sizeof(v) > FC_AUTH_RESULT_MAX:
         raise ValueError(
             "the authentication result is too large: its user name, headers and body total "
@@ -121,7 +123,7 @@ def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fi
         )
     v.reason = REASONS.index(reason)
     v.expires_s = max(0, int(expires))
-    v.scopes = scopes
+    v.grants_len, v.claims_len, v.plan = len(grants), len(claims), plan
     if len(user_id) not in (0, <Py_ssize_t>sizeof(v.user_id)):
         raise ValueError(f"user_id must be empty or have 16 bytes, not {len(user_id)}")
     memcpy(v.user_id, PyBytes_AS_STRING(user_id), len(user_id))

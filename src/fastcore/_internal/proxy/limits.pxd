@@ -77,6 +77,7 @@ cdef extern from "fc/proxy/limit.h" nogil:
     ctypedef enum fc_limit_by:
         FC_LIMIT_IP
         FC_LIMIT_USER
+        FC_LIMIT_CLAIM
         FC_LIMIT_ROUTE
         FC_LIMIT_HOST
         FC_LIMIT_HEADER

@@ -74,11 +74,13 @@ cdef enum:
 # The request attributes by which a limit can group requests. Those marked True take a name, as in "header:X-Api-Key".
 SOURCES = {
     "ip": False, "user": False, "route": False, "host": False, "header": True, "query": True, "cookie": True,
+    "claim": True,
 }
 
 cdef dict BY = {
     "ip": FC_LIMIT_IP,
     "user": FC_LIMIT_USER,
+    "claim": FC_LIMIT_CLAIM,
     "route": FC_LIMIT_ROUTE,
     "host": FC_LIMIT_HOST,
     "header": FC_LIMIT_HEADER,
@@ -318,7 +320,7 @@ cdef class Limits:
             if kind not in SOURCES or SOURCES[kind] != bool(name):
                 raise ValueError(
                     f"{spec.name}: invalid key source {source!r}: it must be ip, user, route, host, "
-                    "header:NAME, query:NAME or cookie:NAME"
+                    "claim:PATH, header:NAME, query:NAME or cookie:NAME"
                 )
             limit.parts[i].by = <fc_limit_by><int>BY[kind]
             limit.parts[i].name = self.slice(name)

@@ -75,7 +75,7 @@ def test_auth_failures_have_correct_status_problem_type_and_challenge(shared: tu
     assert (status, kind) == (403, "insufficient-scope")
     assert challenge == (
         'Bearer realm="fastcore", error="insufficient_scope", '
-        'error_description="the credential lacks a scope that this route requires", '
+        'error_description="the credential lacks a scope or claim that this route requires", '
         'scope="read write"'
     )
     for lines in (

@@ -57,12 +57,13 @@ def gateway(start_shared_gateway: Callable[..., Gateway], serving: RawUpstream) 
   host: {rate: 1, period: 60s, by: [host, route]}
   costly: {rate: 10, period: 60s, cost: 4, by: [route], send_headers: always}
   everybody: {rate: 1, period: 60s}
+auth: {providers: {nobody: {basic: {users: {ann: '$apr1$fastcore$muf5hFdubV.rx8nDalaM8.'}}}}}
 """,
             """
   - {name: basic, path: /basic, upstream: u, rate_limits: basic}
   - {name: two, path: /two, upstream: u, rate_limits: [burst, wide]}
   - {name: none, path: /one-of-two, upstream: u, rate_limits: [wide, narrow]}
-  - {name: user, path: /user, upstream: u, rate_limits: [by_user, wide]}
+  - {name: user, path: /user, upstream: u, rate_limits: [by_user, wide], auth: {providers: nobody, required: false}}
   - {name: network, path: /network, upstream: u, rate_limits: [network]}
   - {name: dry, path: /dry, upstream: u, rate_limits: [dry, wide]}
   - {name: header, path: /header, upstream: u, rate_limits: [header]}

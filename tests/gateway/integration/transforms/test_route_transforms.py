@@ -70,7 +70,7 @@ routes:
   - path: /private
     upstream: u
     auth: keys
-    request_headers: {{set: {{X-Who: "{{user}}", X-May: "{{claim.X-Scope}}"}}}}
+    request_headers: {{set: {{X-Who: "{{user}}", X-May: "{{claim.scope}}"}}}}
     cors: {{origins: ["https://app.test"], credentials: true, expose: [X-Total]}}
   - {{path: /get, methods: [GET], upstream: u, cors: {{origins: ["https://*.pages.test", "http://localhost:3000"],
       methods: [GET], headers: [X-A, X-B], max_age: 5m}}}}

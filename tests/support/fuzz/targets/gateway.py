@@ -281,6 +281,8 @@ class Gateway(Target):
         for field in (f"Authorization: Bearer {token}", f"Cookie: a=b; token={token}", "X-Key: key", basic):
             yield exchange(request("/auth", field)), b"hello"
         yield exchange(request("/auth?a&key=key")), b"hello"
+        yield exchange(request("/auth", "Authorization: Bearer key")), b"hello"
+        yield exchange(request("/claims", "X-Key: key")), b"hello"
         yield exchange(request("/auth"), client="t"), b"hello"
         yield steps("c", request("/auth?token=eyJhbGciOiJIUzI1NiJ9.e30.AAAA")), b" 401 "
         forward = steps("c", request("/forward", "Cookie: a=b", "Accept: text/html"))

@@ -81,5 +81,6 @@ routes:
     hooks: {on_request: "hook_functions:uppercase_body", on_response: "hook_functions:rewrite", request_body: 32KB, response_body: 32KB, timeout: 1m}
   - {path: /auth, upstream: http1, auth: {providers: [jwt, key, query, basic, certificate]}, cache: {per_user: true}}
   - {path: /admin/, upstream: http1, auth: {providers: [key]}}
+  - {path: /claims, upstream: http1, auth: {providers: [jwt, key], claims: {sub: [user]}}, request_headers: {set: {X-Sub: "{claim.sub}"}}}
   - {path: /forward, upstream: http1, auth: {providers: [forward]}}
   - {path: /introspect, upstream: http1, auth: {providers: [introspect], scopes: [read]}}

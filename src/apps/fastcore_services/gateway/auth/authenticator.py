@@ -10,7 +10,7 @@ import itertools
 import json
 import logging
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -35,6 +35,7 @@ from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.auth.background_thread import BackgroundThread
 from fastcore_services.gateway.auth.basic_verifier import BasicVerifier, PasswordHasher
 from fastcore_services.gateway.auth.certificate_verifier import CertificateVerifier
+from fastcore_services.gateway.auth.claims import Demands
 from fastcore_services.gateway.auth.forward_verifier import ForwardVerifier
 from fastcore_services.gateway.auth.introspection import Introspector
 from fastcore_services.gateway.auth.jwt_verifier import JwtVerifier, Keys, StaticKeys
@@ -49,6 +50,7 @@ from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, INDEX_MEMO
 from fastcore_services.gateway.auth.verifiers import ApiKeyVerifier, KeysNeededError, Verifier
 from fastcore_services.gateway.config.auth import KINDS, Jwt, Provider, RouteAuth
 from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.config.route_claims import claims_read
 from fastcore_services.gateway.time_slicing import TimeSlicer
 
 log = logging.getLogger("fastcore.gateway")
@@ -67,7 +69,7 @@ DEFAULT_REVOCATION_SECONDS = 86_400.0  # Default lifetime of a revocation by `jt
 RETRY_SECONDS = 1.0  # Delay between attempts to read the revocation file.
 MAX_REVOCATION_SECONDS = 366 * 86_400.0
 # Version of the format of cached auth results. It is hashed into the cache keys, so raising it invalidates old entries.
-FORMAT = 3
+FORMAT = 4
 
 
 @dataclass(slots=True)
@@ -80,7 +82,7 @@ class ProviderState:
     number: int
     name: str
     provider: Provider
-    scopes: dict[str, int]
+    demands: Demands
     verifier: Verifier
     remote: RemoteKeys | None
     credential: Credential
@@ -157,10 +159,10 @@ class AuthService:
         Unchanged providers keep their keys and cached results.
         """
         self._previous = self._providers, self._by_number
-        scopes = scope_bits(settings)
+        demands = self._demands = demands_of(settings)
         before, self._providers = self._providers, {}
         for name, provider in settings.auth.providers.items():
-            self._providers[name] = self._build_state(name, provider, scopes, before.get(name))
+            self._providers[name] = self._build_state(name, provider, demands, before.get(name))
         # Keep the previous configuration's providers too, because credentials that are queued for verification may
         # still refer to them by number.
         self._by_number = {state.number: state for state in (*before.values(), *self._providers.values())}
@@ -180,15 +182,13 @@ class AuthService:
             if state.remote and id(state.remote) not in used:
                 state.remote.stop()
 
-    def _build_state(
-        self, name: str, provider: Provider, scopes: dict[str, int], old: ProviderState | None
-    ) -> ProviderState:
-        if old is not None and old.provider == provider and old.scopes == scopes:
+    def _build_state(self, name: str, provider: Provider, demands: Demands, old: ProviderState | None) -> ProviderState:
+        if old is not None and old.provider == provider and old.demands == demands:
             return old
         number = next(self._numbers)
-        source = credential(number, name, provider, scopes)
+        source = credential(number, name, provider, demands)
         if old is not None and old.provider == provider:
-            return replace(old, number=number, scopes=scopes, credential=source)
+            return replace(old, number=number, demands=demands, credential=source)
         verifier, remote = self._create_verifier(name, provider)
         if remote and self._started:
             remote.start()
@@ -200,16 +200,16 @@ class AuthService:
             if provider.basic
             else Permits(INTROSPECTION_PERMITS if provider.introspection else PERMITS)
         )
-        return ProviderState(number, name, provider, scopes, verifier, remote, source, verified, permits)
+        return ProviderState(number, name, provider, demands, verifier, remote, source, verified, permits)
 
     # --- Route table ---
 
     def route(self, required: RouteAuth) -> engine.RouteAuth:
         """Convert a route's auth settings to the proxy engine's representation."""
         return engine.RouteAuth(
-            credentials=tuple(self._providers[name].credential for name in required.providers),
+            credentials=with_bearer_keys([self._providers[name].credential for name in required.providers]),
             required=required.required,
-            scopes=sum(1 << self._providers[required.providers[0]].scopes[scope] for scope in set(required.scopes)),
+            grants=self._demands.required(required.scopes, required.claims),
             scope_text=" ".join(required.scopes),
         )
 
@@ -378,7 +378,7 @@ class AuthService:
     def _verify(self, state: ProviderState, key: bytes, presented: bytes) -> AuthResult | None:
         """Verify a credential. Return None if the signing keys must be fetched first."""
         try:
-            return self.results.verify(state.name, state.provider, state.scopes, state.verifier, key, presented)
+            return self.results.verify(state.name, state.provider, state.demands, state.verifier, key, presented)
         except KeysNeededError:
             return None
 
@@ -440,25 +440,46 @@ def kind_of(provider: Provider) -> str:
     return next(kind for kind in KINDS if getattr(provider, kind) is not None)
 
 
-def scope_bits(settings: Gateway) -> dict[str, int]:
-    """Number the OAuth scopes that the routes require, so that a set of scopes can be stored as a bit mask."""
-    required: Iterable[str] = {scope for route in settings.routes if route.auth for scope in route.auth.scopes}
-    return {scope: number for number, scope in enumerate(sorted(required))}
+def demands_of(settings: Gateway) -> Demands:
+    """Collect the scopes, claim rules and claims that the routes use. Their order does not depend on the routes'."""
+    routes = [(route, route.auth) for route in settings.routes if route.auth]
+    scopes = sorted({scope for _, auth in routes for scope in auth.scopes})
+    rules = {repr(rule): rule for _, auth in routes for rule in auth.claims.items()}
+    return Demands(
+        {scope: bit for bit, scope in enumerate(scopes)},
+        {key: (bit, *rules[key]) for bit, key in enumerate(sorted(rules), len(scopes))},
+        tuple(sorted({claim for route, _ in routes for claim in claims_read(settings, route)})),
+    )
 
 
-def credential(number: int, name: str, provider: Provider, scopes: dict[str, int]) -> Credential:
+def with_bearer_keys(sources: list[Credential]) -> tuple[Credential, ...]:
+    """Return a route's credentials, with the Authorization header as a further source of each kind of API key.
+
+    Keys are tried before tokens, so that a valid key is never sent to an introspection endpoint.
+    """
+    ordered: list[Credential] = []
+    for source in sources:
+        if source.source != "bearer_key":
+            ordered.append(source)
+        if source.source in ("header", "query", "bearer_key"):
+            at = next((at for at, each in enumerate(ordered) if each.source == "bearer"), len(ordered))
+            ordered.insert(at, replace(source, source="bearer_key", name=""))
+    return tuple(ordered)
+
+
+def credential(number: int, name: str, provider: Provider, demands: Demands) -> Credential:
     """Return a Credential that tells the proxy engine where requests carry this provider's token, key or certificate.
 
     It includes a hash of every setting that affects verification, so changing one invalidates the cached auth results.
 
-    `number` identifies the provider to the proxy engine. The keys of `scopes` are the scopes that routes require.
+    `number` identifies the provider to the proxy engine.
     """
     inputs = {
         "format": FORMAT,
         "name": name,
         "settings": provider.model_dump(mode="json", exclude={"forward"}),
         "keys": [key.thumbprint for key in static_keys(provider.jwt)] if provider.jwt else [],
-        "scopes": sorted(scopes),
+        "demands": demands.digest,
         "users": provider.basic._hashes if provider.basic else {},
     }
     fingerprint = hashlib.sha256(json.dumps(inputs, sort_keys=True).encode()).digest()[:16]
@@ -472,6 +493,7 @@ def credential(number: int, name: str, provider: Provider, scopes: dict[str, int
         cookie, query = tokens.cookie or "", tokens.query or ""
         return Credential(number, fingerprint, "bearer", forward=provider.forward, cookie=cookie, query=query)
     assert provider.api_keys is not None
-    source = "header" if provider.api_keys.header else "query"
-    carrier = provider.api_keys.header or provider.api_keys.query or ""
-    return Credential(number, fingerprint, source, carrier, forward=provider.forward)
+    if provider.api_keys.query:
+        return Credential(number, fingerprint, "query", provider.api_keys.query, forward=provider.forward)
+    source = "bearer_key" if provider.api_keys.header.lower() == "authorization" else "header"
+    return Credential(number, fingerprint, source, provider.api_keys.header, forward=provider.forward)

@@ -5,6 +5,7 @@ from urllib.parse import quote_plus, urlencode
 
 from fastcore_services.common.jwt.issuer_http import PostForm, form_poster
 from fastcore_services.common.jwt.parser import CredentialError, json_object, numeric_date
+from fastcore_services.gateway.auth.claims import get_claim
 from fastcore_services.gateway.auth.verifiers import (
     Identity,
     audience_matches,
@@ -56,7 +57,7 @@ class Introspector:
         if not settings.allow_bound_tokens:
             reject_bound_token(document)
         check_required_claims(document, settings.required_claims)
-        subject, jti = document.get(settings.subject), document.get("jti")
+        subject, jti = get_claim(document, settings.subject), document.get("jti")
         if not isinstance(subject, str) or not subject or not isinstance(jti, str | None):
             raise CredentialError("claim", settings.subject)
         until = now + settings.cache_ttl / 1000

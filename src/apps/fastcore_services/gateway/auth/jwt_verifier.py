@@ -9,6 +9,7 @@ from typing import Any, Protocol
 
 from fastcore_services.common.jwt.jwk import Key, KeySet
 from fastcore_services.common.jwt.parser import CredentialError, Token, numeric_date, parse
+from fastcore_services.gateway.auth.claims import get_claim
 from fastcore_services.gateway.auth.verifiers import (
     Identity,
     KeysNeededError,
@@ -82,12 +83,12 @@ class JwtVerifier:
         if not settings.allow_bound_tokens:
             reject_bound_token(claims)
         check_required_claims(claims, settings.required_claims)
-        subject, jti = claims.get(settings.subject), claims.get("jti")
+        subject, jti = get_claim(claims, settings.subject), claims.get("jti")
         if isinstance(subject, int) and not isinstance(subject, bool):
             subject = str(subject)
         if not isinstance(subject, str) or not subject or not isinstance(jti, str | None):
             raise CredentialError("claim", settings.subject)
-        scopes = parse_scopes(claims.get(settings.scopes))
+        scopes = parse_scopes(get_claim(claims, settings.scopes))
         return Identity(subject, scopes, claims, expires + self._leeway, jti, issued, key.thumbprint)
 
 

@@ -10,12 +10,13 @@ table and then invalidates the tag. Either the check sees the revocation, or the
 import hashlib
 import json
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from fastcore._internal import proxy as engine
 from fastcore.sharedcache import SharedCache
 from fastcore_services.common.jwt.parser import CredentialError
+from fastcore_services.gateway.auth.claims import Demands
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, Revocations, tag, token_tag
 from fastcore_services.gateway.auth.verifiers import (
     DenialError,
@@ -51,20 +52,19 @@ class AuthResultCache:
         self.verified, self.refused, self.revocations = verified, refused, revocations
 
     def verify(
-        self, name: str, provider: Provider, scopes: Mapping[str, int], verifier: Verifier, key: bytes, presented: bytes
+        self, name: str, provider: Provider, demands: Demands, verifier: Verifier, key: bytes, presented: bytes
     ) -> AuthResult:
         """Verify the credential `presented`, and cache the result under `key`.
 
         Args:
             name: The provider's name.
-            scopes: Maps each OAuth scope to its position in the bit mask that records a credential's scopes.
 
         Raises:
             KeysNeededError: The signing keys must be fetched first. Nothing was cached.
         """
         now = time.time()
         try:
-            return self._accept(name, provider, scopes, key, presented, verifier.verify(presented, now), now)
+            return self._accept(name, provider, demands, key, presented, verifier.verify(presented, now), now)
         except CredentialError as refused:
             return self.refuse(key, refused.reason, REFUSED_SECONDS)
         except DenialError as denial:
@@ -91,7 +91,7 @@ class AuthResultCache:
         self,
         name: str,
         provider: Provider,
-        scopes: Mapping[str, int],
+        demands: Demands,
         key: bytes,
         presented: bytes,
         identity: Identity,
@@ -99,6 +99,7 @@ class AuthResultCache:
     ) -> AuthResult:
         subject = subject_bytes(identity.subject)
         fields = header_lines(provider.headers, identity.claims) + identity.request_lines
+        claims = header_lines({path: path for path in demands.claims}, identity.claims, b"%b\t%b\n")
         marks = [token_tag(presented)]
         if identity.jti is not None:
             marks += [tag("jti", each, identity.jti) for each in (name, ALL_PROVIDERS)]
@@ -113,11 +114,12 @@ class AuthResultCache:
         packed = engine.pack_auth_result(
             "ok",
             expires=int(identity.expires),
-            scopes=sum(1 << scopes[scope] for scope in identity.scopes if scope in scopes),
+            grants=demands.granted(identity.scopes, identity.claims, provider.jwt.scopes if provider.jwt else "scope"),
+            claims=claims,
             subject=subject,
             fields=fields,
             reply=identity.response_lines,
-            user_id=user_id(name, identity, fields, presented if provider.forward else b""),
+            user_id=user_id(name, identity, claims + fields, presented if provider.forward else b""),
         )
         seconds = min(int(identity.expires) - now, VERIFIED_SECONDS)
         cache_error = None

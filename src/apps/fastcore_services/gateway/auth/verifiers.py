@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from fastcore_services.common.jwt.parser import CredentialError
+from fastcore_services.gateway.auth.claims import Accepted, claim_matches, get_claim
 from fastcore_services.gateway.config.auth import ApiKey, ApiKeys
 
 SUBJECT_BYTES_MAX = 256
@@ -76,23 +77,20 @@ class ApiKeyVerifier:
         return Identity(key.subject, frozenset(key.scopes), claims, NEVER)
 
 
-def header_lines(headers: Mapping[str, str], claims: Mapping[str, Any]) -> bytes:
+def header_lines(headers: Mapping[str, str], claims: Mapping[str, Any], form: bytes = b"%b: %b\r\n") -> bytes:
     """Encode token claims as HTTP header lines for the upstream request.
 
     A claim is skipped unless it is a string, a number, a boolean or a flat list of those.
 
     Args:
-        headers: Maps header names to claim names.
+        headers: Maps header names to the paths of claims.
+        form: The format of one name and its value.
 
     Raises:
         CredentialError: The lines exceed HEADER_BYTES_MAX.
     """
-    lines = []
-    for name, claim in headers.items():
-        text = _encode_claim(get_claim(claims, claim))
-        if text is not None:
-            lines.append(name.encode("ascii") + b": " + text + b"\r\n")
-    joined = b"".join(lines)
+    values = ((name, _encode_claim(get_claim(claims, claim))) for name, claim in headers.items())
+    joined = b"".join(form % (name.encode(), text) for name, text in values if text is not None)
     if len(joined) > HEADER_BYTES_MAX:
         raise CredentialError("too_large", "the claims are too long for header fields")
     return joined
@@ -121,23 +119,11 @@ def reject_bound_token(claims: Mapping[str, Any]) -> None:
         raise CredentialError("claim", "cnf")
 
 
-def check_required_claims(claims: Mapping[str, Any], required: Mapping[str, tuple[str | int | bool, ...]]) -> None:
+def check_required_claims(claims: Mapping[str, Any], required: Mapping[str, Accepted]) -> None:
     """Raise CredentialError unless each claim in `required` has one of its accepted values."""
     for name, accepted in required.items():
-        if not _claim_matches(claims, name, accepted):
+        if not claim_matches(get_claim(claims, name), accepted):
             raise CredentialError("claim", name)
-
-
-def _claim_matches(claims: Mapping[str, Any], name: str, accepted: tuple[str | int | bool, ...]) -> bool:
-    """Return whether the claim `name` equals one of `accepted`. For a list claim, one matching element suffices.
-
-    An empty `accepted` only requires the claim to exist. Types must match too, so `true` does not equal 1.
-    """
-    value = get_claim(claims, name)
-    if value is None:
-        return False
-    values = value if isinstance(value, list) else [value]
-    return not accepted or any(type(item) is type(wanted) and item == wanted for item in values for wanted in accepted)
 
 
 def parse_scopes(value: Any) -> frozenset[str]:
@@ -147,16 +133,6 @@ def parse_scopes(value: Any) -> frozenset[str]:
     if isinstance(value, list):
         return frozenset(item for item in value if isinstance(item, str))
     return frozenset()
-
-
-def get_claim(claims: Mapping[str, Any], name: str) -> Any:
-    """Look up a claim by its exact name, or else as a dotted path. Return None if it is missing."""
-    if name in claims:
-        return claims[name]
-    value: Any = claims
-    for step in name.split("."):
-        value = value.get(step) if isinstance(value, Mapping) else None
-    return value
 
 
 def _encode_claim(value: Any) -> bytes | None:

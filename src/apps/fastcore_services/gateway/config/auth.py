@@ -18,7 +18,6 @@ from fastcore_services.gateway.config.forward_auth import ForwardAuth
 from fastcore_services.gateway.config.tls import CertificateAuth
 
 KINDS = ("jwt", "introspection", "api_keys", "certificates", "basic", "forward_auth")
-SCOPES_MAX = 64  # Maximum number of distinct scopes in all routes. An auth result has one bit per scope.
 
 _SCOPE = re.compile(r"[\x21\x23-\x5b\x5d-\x7e]{1,128}")
 
@@ -40,9 +39,16 @@ def _accepted_values(value: Any) -> Any:
     return () if value is None else value if isinstance(value, list | tuple) else (value,)
 
 
+def _not_empty(value: Any) -> Any:
+    if value in ([], ()):
+        raise ValueError("a claim rule must list at least one value; null accepts any value")
+    return value
+
+
 Scope = Annotated[str, AfterValidator(_scope)]
-Claim = Annotated[str, Field(min_length=1, max_length=256)]
-RequiredClaims = dict[Claim, Annotated[tuple[str | int | bool, ...], BeforeValidator(_accepted_values)]]
+Claim = Annotated[str, Field(min_length=1, max_length=256, pattern=r"^[^\x00-\x1f]*$")]
+Accepted = Annotated[tuple[str | int | bool, ...], BeforeValidator(_accepted_values)]
+RequiredClaims = dict[Claim, Accepted]
 
 
 class BearerTokens(Section):
@@ -116,10 +122,10 @@ class ApiKey(Section):
 
 
 class ApiKeys(Section):
-    header: FieldToken | None = None
-    """The request header that carries the key, such as X-API-Key."""
+    header: FieldToken = "X-API-Key"
+    """The request header that carries the key. `Authorization: Bearer KEY` is always accepted too."""
     query: Parameter | None = None
-    """The query parameter that carries the key. Keys in URLs can leak into browser histories and third-party logs."""
+    """A query parameter that carries the key instead of `header`. URLs can leak into browser histories and logs."""
     keys: Annotated[tuple[ApiKey, ...], Field(min_length=1, max_length=100_000)]
     """The keys that are accepted."""
 
@@ -145,6 +151,13 @@ class Provider(Section):
     issuer, serial and fingerprint. Basic auth has sub, and forward auth has sub and its service's response headers.
     Client-supplied headers with these names are removed on every route.
     """
+
+    @property
+    def claims(self) -> tuple[str, ...]:
+        """The claims that this provider's credentials can have, or () if the issuer decides that."""
+        if self.certificates:
+            return "sub", "cn", "dns", "uri", "email", "dn", "issuer", "serial", "fingerprint"
+        return ("sub", "scope") if self.api_keys else ("sub",) if self.basic else ()
 
     @property
     def upstream_headers(self) -> tuple[str, ...]:
@@ -190,6 +203,10 @@ class RouteAuth(Section):
     """
     scopes: Annotated[tuple[Scope, ...], Listed] = ()
     """Scopes that the credential must have. All of them are required."""
+    claims: dict[Claim, Annotated[Accepted, BeforeValidator(_not_empty)]] = {}
+    """Claims that the credential must have, each with its accepted values, as in `{realm_access.roles: [admin,
+    editor]}`. One matching value per claim is enough, and null accepts any value. Other requests receive 403.
+    """
 
 
 def _expand_shorthand(value: Any) -> Any:

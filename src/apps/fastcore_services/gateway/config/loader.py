@@ -27,6 +27,7 @@ from fastcore_services.gateway.config.limits import RateLimit, check_limit, chec
 from fastcore_services.gateway.config.listeners import check_listeners
 from fastcore_services.gateway.config.model import Gateway, Route, Upstream
 from fastcore_services.gateway.config.redis import check_redis
+from fastcore_services.gateway.config.route_claims import check_route_claims
 from fastcore_services.gateway.config.route_table import check_table
 from fastcore_services.gateway.config.static import check_static
 from fastcore_services.gateway.config.tls import GatewayTls, check_gateway_tls
@@ -73,6 +74,7 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
     if settings:
         yield from check_control_tls(settings.control_tls, settings.control)
         yield from provider_keys.check_forward_auth_routes(settings)
+        yield from check_route_claims(settings)
         yield from check_header_policies(settings)
         yield from check_tracing(settings.tracing)
         yield from check_listeners(settings)
@@ -85,7 +87,7 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
     defined = set(raw_upstreams)
     for index, route in routes.items():
         yield from validation.check_route(index, route, defined)
-        yield from validation.check_route_transforms(index, route, providers)
+        yield from validation.check_route_transforms(index, route)
         if route.static is not None:
             yield from check_static(("routes", index, "static"), route.static, warn)
         if settings:
@@ -114,7 +116,6 @@ def _auth_findings(
     for index, route in routes.items():
         if route.auth is not None:
             yield from provider_keys.check_route_auth(("routes", index, "auth"), route.auth, defined)
-    yield from provider_keys.check_scopes(route.auth for route in routes.values() if route.auth)
 
 
 def _limit_findings(loaded: Loaded[Gateway], routes: Mapping[int, Route]) -> Iterator[Finding]:

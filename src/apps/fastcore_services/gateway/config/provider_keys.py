@@ -6,7 +6,7 @@ from fastcore_services.common.config.base import Finding
 from fastcore_services.common.config.referenced_files import find_problem
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.jwt.config import check_https, check_sources, issuer_url
-from fastcore_services.gateway.config.auth import KINDS, SCOPES_MAX, Introspection, Jwt, Provider, RouteAuth
+from fastcore_services.gateway.config.auth import KINDS, Introspection, Jwt, Provider, RouteAuth
 from fastcore_services.gateway.config.basic_auth import load_users
 from fastcore_services.gateway.config.forward_auth import ForwardAuth
 from fastcore_services.gateway.config.model import Gateway
@@ -37,9 +37,9 @@ def check_provider(name: str, provider: Provider, warn: Callable[[Path, str], No
             yield from _check_discovery((*at, "jwt"), provider.jwt)
     keys = provider.api_keys
     if keys is not None:
-        if (keys.header is None) == (keys.query is None):
-            yield (*at, "api_keys"), "api_keys must have exactly one of header, query"
-        if keys.header is not None and keys.header.lower() in ("authorization", "host", "cookie", "connection"):
+        if keys.query is not None and "header" in keys.model_fields_set:
+            yield (*at, "api_keys"), "api_keys must have at most one of header, query"
+        if keys.header.lower() in ("host", "cookie", "connection"):
             yield (*at, "api_keys", "header"), f"{keys.header} is a reserved header; choose a name like X-API-Key"
         seen: set[str] = set()
         for index, key in enumerate(keys.keys):
@@ -105,17 +105,10 @@ def check_route_auth(at: Path, settings: RouteAuth, known: set[str]) -> Iterator
         yield (*at, "providers"), "a provider is listed twice"
 
 
-def check_scopes(routes: Iterator[RouteAuth]) -> Iterator[Finding]:
-    """Yield an error if the routes require more than SCOPES_MAX distinct scopes."""
-    scopes = {scope for settings in routes for scope in settings.scopes}
-    if len(scopes) > SCOPES_MAX:
-        yield ("routes",), f"routes require {len(scopes)} different scopes, but at most {SCOPES_MAX} are supported"
-
-
 def check_claim_headers(providers: Mapping[str, Provider]) -> Iterator[Finding]:
     """Yield an error for each header that is configured both to carry API keys and to forward a token claim."""
     key_headers = {
-        p.api_keys.header.lower().replace("_", "-") for p in providers.values() if p.api_keys and p.api_keys.header
+        p.api_keys.header.lower().replace("_", "-") for p in providers.values() if p.api_keys and not p.api_keys.query
     }
     for name, provider in providers.items():
         for header in provider.identity_headers:

@@ -12,7 +12,6 @@ from fastcore_client._shared.units import Address
 from fastcore_services.common.config.base import Finding, did_you_mean
 from fastcore_services.common.config.referenced_files import find_problem
 from fastcore_services.common.config.yaml_source import Path
-from fastcore_services.gateway.config.auth import Provider
 from fastcore_services.gateway.config.compression import check_compress
 from fastcore_services.gateway.config.grpc import check_grpc
 from fastcore_services.gateway.config.health import check_health, check_retries
@@ -89,22 +88,16 @@ def check_route_shape(index: int, raw: Mapping[str, Any]) -> Iterator[Finding]:
             yield (*at, key), f"{key} conflicts with {given[0]}; a route must have only one of {', '.join(choices)}"
 
 
-def check_route_transforms(index: int, route: Route, providers: Mapping[str, Provider]) -> Iterator[Finding]:
+def check_route_transforms(index: int, route: Route) -> Iterator[Finding]:
     """Yield the errors in a route's transforms and their template placeholders."""
     at = ("routes", index)
     parameters = _path_parameters(route)
-    provider_names = route.auth.providers if route.auth else ()
-    claims = {
-        field.lower() for name in provider_names if name in providers for field in providers[name].identity_headers
-    }
 
     def placeholder_error(part: Part) -> str | None:
         if part.kind == "param" and part.text not in parameters:
             return _unknown_parameter(f"param.{part.text}", parameters)
-        if part.kind in ("user", "claim") and not provider_names:
+        if part.kind in ("user", "claim") and not route.auth:
             return f"{{{part.kind}}} requires `auth` on this route"
-        if part.kind == "claim" and part.text.lower() not in claims:
-            return f"{{claim.{part.text}}}: no provider of this route lists {part.text} in its `headers`"
         return None
 
     yield from check_transforms((*at, "request_headers"), route.request_headers, False, placeholder_error)

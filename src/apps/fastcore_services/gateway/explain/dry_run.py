@@ -18,7 +18,8 @@ from fastcore._internal import proxy as engine
 from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
-from fastcore_services.gateway.auth.authenticator import credential
+from fastcore_services.gateway.auth.authenticator import credential, demands_of, with_bearer_keys
+from fastcore_services.gateway.auth.claims import Demands
 from fastcore_services.gateway.config.auth import RouteAuth
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.route_table import router_of
@@ -119,17 +120,20 @@ class DryRun(contextlib.ExitStack):
 
     def _auth(self, auth: RouteAuth) -> engine.RouteAuth:
         providers = self._settings.auth.providers
-        sources = [credential(list(providers).index(name), name, providers[name], {}) for name in auth.providers]
+        sources = [credential(list(providers).index(name), name, providers[name], Demands()) for name in auth.providers]
         if auth.required:
             # This source needs no credential, so a request without one is treated as a user of the first provider.
             sources.append(engine.Credential(sources[0].id, sources[0].fingerprint, "request"))
-        return engine.RouteAuth(tuple(sources), auth.required)
+        return engine.RouteAuth(with_bearer_keys(sources), auth.required)
 
     def _accept_credentials(self) -> None:
         while queued := self._authenticator.take():
             provider = list(self._settings.auth.providers.values())[queued[0]]
             lines = "".join(f"{name}: <{provider.headers.get(name, name)}>\r\n" for name in provider.identity_headers)
-            result = engine.pack_auth_result("ok", subject=b"<user>", fields=lines.encode(), user_id=USER_ID)
+            claims = "".join(f"{path}\t<{path}>\n" for path in demands_of(self._settings).claims).encode()
+            result = engine.pack_auth_result(
+                "ok", subject=b"<user>", claims=claims, fields=lines.encode(), user_id=USER_ID
+            )
             self._authenticator.complete(queued[1], result)
 
     def _send(self) -> bytes:

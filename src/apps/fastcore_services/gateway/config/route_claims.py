@@ -1,0 +1,44 @@
+"""The claims that a route names in its rules, templates and rate limits, and their validation."""
+
+from collections.abc import Iterable, Iterator
+
+from fastcore_services.common.config.base import Finding
+from fastcore_services.gateway.config.model import Gateway, Route
+from fastcore_services.gateway.config.transforms import parse_template
+
+
+def claims_read(settings: Gateway, route: Route) -> set[str]:
+    """Return the claims whose values the route's templates and rate limits use."""
+    transforms = filter(None, (route.request_headers, route.request_query, route.response_headers))
+    parts = [part for each in transforms for edit in each.edits() for part in edit.value]
+    parts += parse_template(route.redirect.to) if route.redirect else ()
+    keys = (source.partition(":") for _, source in _limit_sources(settings, _limits(settings, route)))
+    return {part.text for part in parts if part.kind == "claim"} | {name for kind, _, name in keys if kind == "claim"}
+
+
+def check_route_claims(settings: Gateway) -> Iterator[Finding]:
+    """Yield errors for routes that depend on a user or a claim that they cannot have."""
+    for index, route in enumerate(settings.routes):
+        at = ("routes", index)
+        if route.auth is None:
+            for name, source in _limit_sources(settings, _limits(settings, route)):
+                if source == "user" or source.startswith("claim:"):
+                    yield (*at, "rate_limits"), f"{name} counts by {source}, which requires `auth` on this route"
+            continue
+        if route.auth.claims and not route.auth.required:
+            yield (*at, "auth", "claims"), "claims cannot be combined with `required: false`, which admits everyone"
+        offered = [each.claims for name in route.auth.providers if (each := settings.auth.providers.get(name))]
+        if offered and all(offered):
+            known = {claim for claims in offered for claim in claims}
+            for claim in sorted({*route.auth.claims, *claims_read(settings, route)} - known):
+                yield at, f"no provider of this route has the claim {claim!r}; they have {', '.join(sorted(known))}"
+
+
+def _limits(settings: Gateway, route: Route) -> tuple[str, ...]:
+    return settings.default_rate_limits if route.rate_limits is None else route.rate_limits
+
+
+def _limit_sources(settings: Gateway, names: Iterable[str]) -> list[tuple[str, str]]:
+    return [
+        (name, source) for name in names if name in settings.rate_limits for source in settings.rate_limits[name].by
+    ]
