@@ -81,6 +81,7 @@ nav:
           - gateway/http2.md
           - gateway/cache.md
           - gateway/static.md
+          - gateway/internal-redirects.md
           - gateway/compression.md
           - gateway/transformations.md
           - gateway/json-transforms.md

@@ -66,13 +66,21 @@ static request_filter *const request_filters[] = {
 /* These see the upstream's final response head before it is filtered, and may replace the response. */
 static upstream_phase *const upstream_phases[] = {
     cached_complete_write,
+    routing_follow_accel_redirect,
     cached_handle_response,
+    routing_intercept_error,
     NULL,
 };
 
 /* These may respond instead of an error, if the upstream has failed before its response began. */
-static error_phase *const upstream_error_phases[] = {
+static upstream_error_phase *const upstream_error_phases[] = {
     cached_replace_error,
+    NULL,
+};
+
+/* These may respond instead of any error that the gateway generates. */
+static error_phase *const error_phases[] = {
+    routing_show_error_page,
     NULL,
 };
 
@@ -85,6 +93,8 @@ static const response_filter_row response_filters[] = {
     {forwarding_add_date, FROM_ANY & ~FROM_UPGRADE},
     {transform_location, FROM_ORIGIN | FROM_INTERIM},
     {cors_remove_upstream_headers, FROM_ORIGIN | FROM_INTERIM},
+    {routing_add_accel_headers, FROM_ANY},
+    {routing_restore_error_status, FROM_ANY & ~FROM_ERROR},
     {transform_response_headers, FROM_ANY | FROM_INTERIM},
     {forwarding_add_via, FROM_ORIGIN},
     {limit_add_headers, FROM_UPSTREAM | FROM_CACHE | FROM_FILE | FROM_GATEWAY},
@@ -111,6 +121,8 @@ const struct fc_pipeline proxy_pipeline = {
     .request_filters = request_filters,
     .upstream_phases = upstream_phases,
     .upstream_error_phases = upstream_error_phases,
+    .error_phases = error_phases,
     .response_filters = response_filters,
     .observers = observers,
+    .restart = routing_find_route,
 };

@@ -355,5 +355,9 @@ static void on_complete(fc_auth_wait *wait, const fc_auth_result *result)
 
 bool auth_verify(fc_exchange *ex)
 {
-    return !ex->route->auth || try_providers(ex, (auth_progress){.reason = FC_AUTH_MISSING});
+    if (!ex->route->auth)
+        return true;
+    fc_buf_clear(&ex->identity.result); /* An internal redirect does not carry over another route's result. */
+    ex->identity = (exchange_identity){0};
+    return try_providers(ex, (auth_progress){.reason = FC_AUTH_MISSING});
 }

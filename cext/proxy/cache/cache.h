@@ -9,7 +9,7 @@ request_phase cached_lookup;
 /* Store the upstream's response, renew the entry after a 304, or replace an error with a stale response. */
 upstream_phase cached_handle_response;
 /* Serve a stale response if stale-if-error allows it. */
-error_phase cached_replace_error;
+upstream_error_phase cached_replace_error;
 /* Add Age and Cache-Status. */
 response_filter cached_add_headers;
 

@@ -118,9 +118,8 @@ bool cached_serve_stale(fc_exchange *ex)
     return cached_serve(ex);
 }
 
-bool cached_replace_error(fc_exchange *ex, enum problem problem)
+bool cached_replace_error(fc_exchange *ex)
 {
-    (void)problem;
     return !cached_of(ex) || !cached_serve_stale(ex);
 }
 
@@ -386,8 +385,7 @@ bool cached_lookup(fc_exchange *ex)
         return true;
     fc_http_req *req = ex->req;
     const fc_http1_head *head = &req->head;
-    bool reads = (head->method_id == FC_METHOD_GET || head->method_id == FC_METHOD_HEAD) && req->body_done &&
-                 !ex->upgrade && head->framing == FC_BODY_NONE && !ex->upload.spool;
+    bool reads = (head->method_id == FC_METHOD_GET || head->method_id == FC_METHOD_HEAD) && !ex->upgrade && !ex->upload.spool && (ex->upload.ignored || (req->body_done && head->framing == FC_BODY_NONE));
     if (!reads && !exchange_is_unsafe(req))
         return true;
     cached_context *use = cached_begin(ex, on_timer);
@@ -414,7 +412,7 @@ bool cached_lookup(fc_exchange *ex)
         use->request.has_cookie |= client.has_cookie;
     }
     if (!ex->route->cache->per_user) {
-        use->request.authorized |= ex->route->auth != NULL;
+        use->request.authorized |= ex->route->auth || ex->identity.result;
     } else if (ex->identity.result) {
         /* For one user's entries, the gateway is a private cache, to which RFC 9111 3.5 does not apply. */
         use->request.keyed_by_user = true;

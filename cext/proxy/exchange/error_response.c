@@ -1,5 +1,6 @@
-/* The errors that the gateway generates, as RFC 9457 problem details or as gRPC statuses. */
+/* The errors that the gateway generates, as RFC 9457 problem details, as HTML or as gRPC statuses. */
 #include "forward.h"
+#include "request.h"
 #include "response.h"
 
 /* Fits the largest JSON body, which lists FC_LIMITS_MAX exceeded limits. */
@@ -44,6 +45,9 @@ static const struct {
     [PROBLEM_PRECONDITION] = {412, "precondition-failed", "Precondition Failed", "precondition"},
     [PROBLEM_RANGE] = {416, "range-not-satisfiable", "Range Not Satisfiable", "range"},
     [PROBLEM_HOOK] = {500, "hook-failed", "Internal Server Error", "hook"},
+    [PROBLEM_REDIRECT_LOOP] = {500, "redirect-loop", "Internal Server Error", "redirect_loop"},
+    [PROBLEM_BAD_REDIRECT] = {502, "bad-response", "Bad Gateway", "bad_redirect"},
+    [PROBLEM_FILE_LINK] = {404, "no-file", "Not Found", "file_link"},
 #define UNAUTHENTICATED(reason, log_code) [PROBLEM_AUTH + reason] = {401, "unauthenticated", "Unauthorized", log_code}
     UNAUTHENTICATED(FC_AUTH_MISSING, "no_credential"),
     UNAUTHENTICATED(FC_AUTH_MALFORMED, "token_malformed"),
@@ -68,6 +72,8 @@ static const struct {
     [PROBLEM_AUTH + FC_AUTH_UNAVAILABLE] = {503, "auth-unavailable", "Service Unavailable", "auth_unavailable"},
     [PROBLEM_AUTH + FC_AUTH_BUSY] = {503, "auth-unavailable", "Service Unavailable", "auth_busy"},
 };
+
+uint16_t problem_status(enum problem problem) { return problems[problem].status; }
 
 enum problem problem_for_status(int status)
 {
@@ -99,42 +105,67 @@ static void put_problem(fc_text *out, const fc_exchange *ex, enum problem proble
     FC_TEXT_LIT(out, "}\n");
 }
 
-/* Begin the head of an error response. A gRPC client gets a Trailers-Only response. */
-static response *begin_error(fc_exchange *ex, enum problem problem, const char *detail, const char *extra,
-                             size_t length)
+/* Return whether a browser is loading a page. Scripts and API clients do not ask for HTML by name. */
+static bool wants_html(const fc_exchange *ex)
 {
-    response *r = exchange_new_response(ex, FROM_ERROR, problems[problem].status);
+    fc_slice accept = ex->req->head_len ? exchange_header(ex->req, SLICE("Accept")) : SLICE("");
+    return fc_slice_starts_with_nocase(accept, "text/html");
+}
+
+static void put_page(fc_text *out, const fc_exchange *ex, const exchange_error *error)
+{
+    FC_TEXT_LIT(out, "<!doctype html>\n<html lang=\"en\"><meta name=\"viewport\" content=\"width=device-width\">\n");
+    for (int i = 0; i < 2; i++) {
+        fc_text_slice(out, i ? SLICE("<h1>") : SLICE("<title>"));
+        fc_text_u64(out, problems[error->problem].status);
+        FC_TEXT_LIT(out, " ");
+        fc_text_slice(out, slice_of(problems[error->problem].title));
+        fc_text_slice(out, i ? SLICE("</h1>\n<p>Reason: ") : SLICE("</title>\n"));
+    }
+    fc_text_slice(out, slice_of(error->detail));
+    FC_TEXT_LIT(out, ".</p>\n<p>Request ID: ");
+    for (const char *p = ex->request_id; p < ex->request_id + ex->request_id_len; p++) /* A proxy may have chosen it. */
+        fc_text_slice(out, *p == '<' ? SLICE("&lt;") : *p == '&' ? SLICE("&amp;") : (fc_slice){p, 1});
+    FC_TEXT_LIT(out, "</p></html>\n");
+}
+
+/* Begin the head of an error response. A gRPC client gets a Trailers-Only response. */
+static response *begin_error(fc_exchange *ex, const exchange_error *error, size_t length)
+{
+    response *r = exchange_new_response(ex, FROM_ERROR, problems[error->problem].status);
     message *m = &r->message;
     if (ex->grpc.is_call) {
         message_add(m, SLICE("Content-Type"), SLICE("application/grpc"));
-        exchange_add_grpc_status(ex, problem, detail, m);
+        exchange_add_grpc_status(ex, error->problem, error->detail, m);
         m->head.framing = FC_BODY_CHUNKED;
     } else {
-        m->head.reason = message_store(m, slice_of(problems[problem].title));
-        message_add(m, SLICE("Content-Type"), SLICE("application/problem+json"));
+        m->head.reason = message_store(m, slice_of(problems[error->problem].title));
+        message_add(m, SLICE("Content-Type"),
+                    wants_html(ex) ? SLICE("text/html; charset=utf-8") : SLICE("application/problem+json"));
         message_add(m, SLICE("Cache-Control"), SLICE("no-store"));
         message_set_length(m, length);
     }
-    if (extra)
-        message_add_lines(m, slice_of(extra));
+    if (error->extra)
+        message_add_lines(m, slice_of(error->extra));
     return r;
 }
 
-bool exchange_send_error_with(fc_exchange *ex, enum problem problem, const char *detail, const char *extra,
-                              const char *members)
+bool exchange_send_plain_error(fc_exchange *ex, const exchange_error *error)
 {
-    uint16_t status = ex->output.status = problems[problem].status;
-    ex->report.error = problems[problem].log_code;
+    uint16_t status = ex->output.status = problems[error->problem].status;
+    ex->report.error = problems[error->problem].log_code;
     fc_lease_cancel(&ex->upstream.lease);
     char buffer[PROBLEM_BYTES];
     fc_text body = fc_text_at(buffer, sizeof buffer);
-    if (!ex->grpc.is_call)
-        put_problem(&body, ex, problem, detail, members);
-    response *r = begin_error(ex, problem, detail, extra, fc_text_len(&body));
+    if (!ex->grpc.is_call && wants_html(ex))
+        put_page(&body, ex, error);
+    else if (!ex->grpc.is_call)
+        put_problem(&body, ex, error->problem, error->detail, error->members);
+    response *r = begin_error(ex, error, fc_text_len(&body));
     if (!exchange_filter_response(ex, r))
         return false;
     if (!response_fits(r)) /* Omit the route's headers instead of the response. */
-        r = begin_error(ex, problem, detail, extra, fc_text_len(&body));
+        r = begin_error(ex, error, fc_text_len(&body));
     if (ex->grpc.is_call)
         response_set_status(r, 200);
     if (!exchange_send_head(ex, r,
@@ -143,6 +174,17 @@ bool exchange_send_error_with(fc_exchange *ex, enum problem problem, const char 
     ex->output.status = status; /* Logs and metrics use the problem's status for gRPC too. */
     exchange_end_body(ex, NULL, NULL);
     return false;
+}
+
+bool exchange_send_error_with(fc_exchange *ex, enum problem problem, const char *detail, const char *extra,
+                              const char *members)
+{
+    const exchange_error error = {problem, detail, extra, members};
+    ex->report.error = problems[problem].log_code;
+    for (error_phase *const *phase = proxy_of(ex->req)->pipeline->error_phases; *phase && !ex->subrequest; phase++)
+        if (!(*phase)(ex, &error))
+            return false;
+    return exchange_send_plain_error(ex, &error);
 }
 
 bool exchange_send_error(fc_exchange *ex, enum problem problem, const char *detail, const char *extra)

@@ -51,6 +51,8 @@ void exchange_finish(fc_exchange *ex)
     if (ex->grpc.is_call)
         exchange_grpc_end(ex);
     exchange_admit_end(ex);
+    if (ex->redirects.count)
+        exchange_restore_request(ex);
     for (exchange_observer *const *observe = proxy->pipeline->observers; *observe; observe++)
         (*observe)(ex);
     upstream_request_clear(&ex->request);
@@ -118,8 +120,8 @@ void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, co
         abort_response(ex, problem);
         return;
     }
-    for (error_phase *const *phase = proxy_of(ex->req)->pipeline->upstream_error_phases; *phase; phase++)
-        if (!(*phase)(ex, problem))
+    for (upstream_error_phase *const *phase = proxy_of(ex->req)->pipeline->upstream_error_phases; *phase; phase++)
+        if (!(*phase)(ex))
             return;
     count(proxy_of(ex->req), FC_CELL_UPSTREAM_FAILURES, !ex->subrequest);
     exchange_send_error(ex, problem, detail, extra);
@@ -185,7 +187,9 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
     count(proxy_of(req), FC_CELL_CLIENT_ABORTS, !ex->subrequest);
     fc_lease_cancel(&ex->upstream.lease);
     if (failures[why].text && !ex->output.started && !req->ended) {
-        exchange_send_error(ex, failures[why].problem, failures[why].text, NULL);
+        /* The server requires the response before this callback returns, so there is no time for an error page. */
+        exchange_send_plain_error(ex,
+                                  &(exchange_error){.problem = failures[why].problem, .detail = failures[why].text});
         return;
     }
     if (!ex->output.started)

@@ -43,12 +43,19 @@ typedef struct upstream_response {
     bool reusable; /* The whole response has arrived, so the connection can be pooled even if it is discarded. */
 } upstream_response;
 
+/* An error that the gateway generates; see exchange_send_error_with. */
+typedef struct exchange_error {
+    enum problem problem;
+    const char *detail, *extra, *members;
+} exchange_error;
+
 /* Each stage returns true to continue with the next one. It returns false if it has ended the exchange or will resume
  * it later. */
 typedef bool request_phase(fc_exchange *ex);
 typedef bool request_filter(fc_exchange *ex, message *request);
 typedef bool upstream_phase(fc_exchange *ex, const upstream_response *received);
-typedef bool error_phase(fc_exchange *ex, enum problem problem);
+typedef bool upstream_error_phase(fc_exchange *ex);
+typedef bool error_phase(fc_exchange *ex, const exchange_error *error);
 typedef bool response_filter(fc_exchange *ex, response *r);
 typedef void exchange_observer(const fc_exchange *ex);
 
@@ -62,9 +69,11 @@ struct fc_pipeline {
     request_phase *const *request_phases;
     request_filter *const *request_filters;
     upstream_phase *const *upstream_phases;
-    error_phase *const *upstream_error_phases;
+    upstream_error_phase *const *upstream_error_phases;
+    error_phase *const *error_phases;
     const response_filter_row *response_filters;
     exchange_observer *const *observers;
+    request_phase *restart; /* The phase with which an internal redirect continues. */
 };
 
 /* --- the state of features ---------------------------------------------------------------------------------------- */
@@ -84,6 +93,7 @@ typedef struct context_type {
     void (*body_end)(fc_exchange *ex);
     /* While the context is upload.filter: pass on more of the body, because its destination has space again. */
     void (*resume_body)(fc_exchange *ex);
+    bool survives_redirect; /* An internal redirect ends the context only if the exchange is waiting for it. */
 } context_type;
 
 /* The first member of a feature's state. */
@@ -129,6 +139,7 @@ typedef struct exchange_upload {
     bool buffered;            /* The whole body was received before the upstream was contacted. */
     bool done;                /* The whole request has been queued for the upstream. */
     bool lost;                /* The request cannot be retried, because part of its body is not in `spool`. */
+    bool ignored;             /* An internal redirect has turned the request into a GET. */
     bool half_closed;         /* The client has closed its side of the tunnel. */
 } exchange_upload;
 
@@ -186,6 +197,23 @@ typedef struct exchange_report {
     bool unlogged;
 } exchange_report;
 
+/* Internal redirects (redirect.c). */
+typedef enum redirect_kind {
+    REDIRECT_NONE,
+    REDIRECT_FALLBACK, /* The route has no such file. The request keeps its method and body. */
+    REDIRECT_UPSTREAM, /* The upstream's X-Accel-Redirect, which must name an internal route. */
+    REDIRECT_ERROR,    /* An error page. */
+} redirect_kind;
+
+typedef struct exchange_redirects {
+    uint8_t count;
+    uint8_t kind; /* The redirect_kind of the latest one. */
+    /* The route under which the request is logged and counted, if that is no longer ex->route. */
+    const fc_route *route;
+    fc_span method, path, query; /* The request line as the client sent it. */
+    bool has_query;
+} exchange_redirects;
+
 struct fc_exchange {
     fc_http_req *req;
     fc_route_table *table; /* Owned reference. */
@@ -202,6 +230,7 @@ struct fc_exchange {
     uint8_t request_id_len;
     fc_trace trace; /* trace.span is 0 if tracing is off. */
     exchange_identity identity;
+    exchange_redirects redirects;
     struct upstream_request *request; /* NULL until exchange_prepare has built it. */
     exchange_upload upload;
     exchange_upstream_state upstream;
@@ -291,6 +320,13 @@ void exchange_suspend(fc_exchange *ex, exchange_context *owner);
 void exchange_resume(fc_exchange *ex);
 /* End the exchange if the client has closed its side of the connection, which cannot be told from having left. */
 request_phase exchange_check_client;
+
+/* Handle the request again from routing on, as one for `uri`: a path with an optional query, which need not be fully
+ * percent-encoded. Any response of the upstream is abandoned. The identity is kept, but the new route's access checks
+ * apply. Returns false, so that a phase can return its result. REQUIRES: the response has not started. */
+bool exchange_redirect(fc_exchange *ex, fc_slice uri, redirect_kind kind);
+/* Undo the redirects' changes to the request line and the route, for the observers. */
+void exchange_restore_request(fc_exchange *ex);
 
 /* Begin an exchange without a client, which sends `request` to the upstream of `route` after exchange_connect. It runs
  * the upstream phases and its body filters, but no request phase or response filter. Its contexts learn the outcome

@@ -181,6 +181,8 @@ bool exchange_grpc_abort(fc_exchange *ex, enum problem problem);
 /* --- relay.c ------------------------------------------------------------------------------------------------------ */
 
 extern const fc_lease_ops exchange_lease_ops;
+/* Record the status and the latency of the final response. An upstream phase that replaces it calls this too. */
+void exchange_accept_response(fc_exchange *ex, const upstream_response *received);
 /* Release the upstream connection, if any, without reading the rest of its response. */
 void exchange_discard_response(fc_exchange *ex, bool reusable);
 void exchange_drop_input(fc_exchange *ex);

@@ -36,10 +36,14 @@ enum problem {
     PROBLEM_PRECONDITION,
     PROBLEM_RANGE,
     PROBLEM_HOOK,
+    PROBLEM_REDIRECT_LOOP,
+    PROBLEM_BAD_REDIRECT,
+    PROBLEM_FILE_LINK,
     PROBLEM_AUTH, /* First of the authentication errors, one per fc_auth_reason. */
 };
 
 /* Return the PROBLEM_* error code for an HTTP error status, or PROBLEM_BAD_REQUEST if the status has none. */
 enum problem problem_for_status(int status);
+uint16_t problem_status(enum problem problem);
 
 #endif

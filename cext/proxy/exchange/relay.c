@@ -226,6 +226,14 @@ static void begin_input(fc_exchange *ex, const fc_http1_head *head)
     }
 }
 
+void exchange_accept_response(fc_exchange *ex, const upstream_response *received)
+{
+    ex->output.status = received->head->status;
+    ex->upstream.first_byte_ns = exchange_loop(ex)->now_ns;
+    /* The latency is known now, and the duration of the body says nothing about the upstream's load. */
+    exchange_admit_end(ex);
+}
+
 static bool begin_reply(fc_exchange *ex, const upstream_response *received)
 {
     const fc_http1_head *head = received->head;
@@ -233,10 +241,7 @@ static bool begin_reply(fc_exchange *ex, const upstream_response *received)
     for (upstream_phase *const *phase = proxy_of(ex->req)->pipeline->upstream_phases; *phase; phase++)
         if (!(*phase)(ex, received))
             return false;
-    ex->output.status = head->status;
-    ex->upstream.first_byte_ns = exchange_loop(ex)->now_ns;
-    /* The latency is known now, and the duration of the body says nothing about the upstream's load. */
-    exchange_admit_end(ex);
+    exchange_accept_response(ex, received);
     if (ex->upload.spool && (ex->upload.done || !ex->upload.buffered)) /* No retry can follow. */
         spool_close(&ex->upload.spool);
     begin_input(ex, head);

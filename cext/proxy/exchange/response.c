@@ -29,12 +29,16 @@ static fc_slice reason_phrase(unsigned status)
         {403, "Forbidden"},
         {404, "Not Found"},
         {405, "Method Not Allowed"},
+        {408, "Request Timeout"},
         {410, "Gone"},
+        {413, "Content Too Large"},
         {429, "Too Many Requests"},
         {451, "Unavailable For Legal Reasons"},
         {500, "Internal Server Error"},
         {501, "Not Implemented"},
+        {502, "Bad Gateway"},
         {503, "Service Unavailable"},
+        {504, "Gateway Timeout"},
     };
     for (size_t i = 0; i < FC_ARRAY_LEN(reasons); i++)
         if (reasons[i].status == status)

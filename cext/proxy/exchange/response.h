@@ -37,6 +37,8 @@ bool exchange_send_error(fc_exchange *ex, enum problem problem, const char *deta
 bool exchange_send_error_with(fc_exchange *ex, enum problem problem, const char *detail, const char *extra,
                               const char *members);
 bool exchange_send_no_buffers(fc_exchange *ex);
+/* Send an error response without running the error phases. */
+bool exchange_send_plain_error(fc_exchange *ex, const exchange_error *error);
 
 /* --- output.c: the body ------------------------------------------------------------------------------------------- */
 

@@ -85,6 +85,8 @@ static void pass_tunnel(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
 void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
 {
     fc_exchange *ex = exchange_of(req);
+    if (ex->upload.ignored)
+        return;
     /* Save the body for a possible retry even if writing to the upstream has failed. Whether to retry is decided later,
      * when reading from the upstream fails too. */
     if (ex->upstream.lease.conn)

@@ -101,6 +101,13 @@ bool exchange_prepare(fc_exchange *ex)
         return true;
     const fc_http_req *req = ex->req;
     message *m = load(ex, (fc_slice){req->base, req->head_len}, &req->head);
+    if (ex->upload.ignored) {
+        m->head.framing = FC_BODY_NONE;
+        m->head.has_length = m->head.expect_continue = false;
+        m->head.content_length = 0;
+    }
+    if (ex->redirects.count) /* Forget the attempts of the previous route. Its `flush` task may still be queued. */
+        ex->upstream = (exchange_upstream_state){.flush = ex->upstream.flush, .req_mem = ex->upstream.req_mem};
     uint32_t kept = 0;
     for (uint32_t i = 0; i < m->head.fields_len; i++)
         if (exchange_forwards_header(ex, m->head.fields[i].id, message_name(m, i)))

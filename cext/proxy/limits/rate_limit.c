@@ -36,7 +36,7 @@ static void on_timeout(fc_exchange *ex)
                         NULL);
 }
 
-static const context_type limit_type = {.end = end_limits, .timeout = on_timeout};
+static const context_type limit_type = {.end = end_limits, .timeout = on_timeout, .survives_redirect = true};
 
 static struct fc_limit_state *state_of(const fc_exchange *ex) { return exchange_context_of(ex, &limit_type); }
 
@@ -446,6 +446,15 @@ static void on_complete(fc_quota_wait *wait)
         exchange_resume(ex);
 }
 
+/* Return whether the request was counted against the limit before an internal redirect. */
+static bool is_checked(const struct fc_limit_state *state, const fc_limit *limit)
+{
+    for (uint32_t i = 0; i < state->first; i++)
+        if (state->uses[i].limit == limit)
+            return true;
+    return state->n == FC_LIMITS_MAX;
+}
+
 static bool check_limits(fc_exchange *ex, bool after_auth)
 {
     const fc_route_limits *set = ex->route->limits;
@@ -456,7 +465,7 @@ static bool check_limits(fc_exchange *ex, bool after_auth)
     state->rounds = 0;
     for (uint32_t i = 0; i < set->len; i++) {
         const fc_limit *limit = set->limits[i];
-        if (needs_identity(ex, limit) != after_auth)
+        if (needs_identity(ex, limit) != after_auth || is_checked(state, limit))
             continue;
         fc_limit_use *use = &state->uses[state->n++];
         *use = (fc_limit_use){

@@ -110,7 +110,7 @@ static void reject_unrouted(fc_exchange *ex, fc_router_result result, const fc_r
                             fc_path_error_text(match->path_error), NULL);
     else if (result != FC_ROUTER_AMBIGUOUS)
         exchange_send_error(ex, PROBLEM_NO_ROUTE, "no route matches this host and path", NULL);
-    else if (!redirect_to_slash(ex, match->rank))
+    else if (ex->redirects.count || !redirect_to_slash(ex, match->rank))
         exchange_send_error(
             ex, PROBLEM_BAD_REQUEST,
             "the request is ambiguous: an upstream could match it to a route with stricter access rules; "
@@ -125,6 +125,12 @@ bool routing_find_route(fc_exchange *ex)
     fc_router_match *match = &ex->match;
     fc_router_request q = exchange_router_request(ex);
     fc_router_result result = fc_router_find(ex->table->router, &q, match, proxy_of(ex->req)->scratch);
+    bool internal = result == FC_ROUTER_FOUND && ex->table->routes[match->index].internal;
+    if (!internal && ex->redirects.kind == REDIRECT_UPSTREAM)
+        return exchange_send_error(ex, PROBLEM_BAD_REDIRECT,
+                                   "the upstream's X-Accel-Redirect must name a route with internal: true", NULL);
+    if (internal && !ex->redirects.count)
+        result = FC_ROUTER_NONE;
     if (result != FC_ROUTER_FOUND) {
         reject_unrouted(ex, result, match);
         return false;
@@ -168,13 +174,13 @@ static bool may_upgrade(const fc_http_req *req)
 bool routing_apply_settings(fc_exchange *ex)
 {
     fc_http_req *req = ex->req;
-    uint64_t max = ex->route->body_bytes_max;
+    uint64_t max = ex->upload.ignored ? 0 : ex->route->body_bytes_max;
     if (max && req->head.framing == FC_BODY_LENGTH && req->head.content_length > max) {
         exchange_fail_body_limit(ex);
         return false;
     }
     req->ignore_reset = ex->route->ignore_client_abort;
-    ex->upgrade = may_upgrade(req);
+    ex->upgrade = !ex->upload.ignored && may_upgrade(req);
     uint32_t total_ms = ex->route->total_ms, grpc_ms = ex->grpc.is_call ? exchange_grpc_timeout(req) : 0;
     if (grpc_ms && (!total_ms || grpc_ms < total_ms))
         total_ms = grpc_ms;

@@ -23,4 +23,13 @@ request_phase routing_respond_directly;
 request_phase routing_split_traffic;
 request_phase routing_mirror;
 
+/* Follow the upstream's X-Accel-Redirect, and add the upstream's headers to the response of the internal route. */
+upstream_phase routing_follow_accel_redirect;
+response_filter routing_add_accel_headers;
+/* Replace the gateway's error, or the upstream's, with the route's error page, and give that page the error's status.
+ */
+error_phase routing_show_error_page;
+upstream_phase routing_intercept_error;
+response_filter routing_restore_error_status;
+
 #endif

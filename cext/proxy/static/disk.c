@@ -57,17 +57,17 @@ static int open_by_segments(int root, const char *path)
 }
 
 /* The root is opened each time, because it may be a symbolic link that a deployment replaces. */
-static int open_beneath(const char *root, const char *path, bool may_block)
+static int open_beneath(const char *root, const char *path, bool follows_links, bool may_block)
 {
     int directory = open_trusted(root, DIRECTORY_FLAGS, may_block), fd, retries = may_block ? RENAME_RETRIES : 0;
     if (directory < 0)
         return directory;
-    uint64_t resolve = RESOLVE_BENEATH | RESOLVE_NO_MAGICLINKS | (may_block ? 0 : RESOLVE_CACHED);
+    uint64_t resolve = (follows_links ? 0 : RESOLVE_BENEATH) | RESOLVE_NO_MAGICLINKS | (may_block ? 0 : RESOLVE_CACHED);
     do /* The kernel also returns EAGAIN if a rename races with a ".." in a symbolic link. */
         fd = open_resolving(directory, path, FILE_FLAGS, resolve);
     while (fd == -EAGAIN && retries--);
     if (may_block && (fd == -ENOSYS || fd == -EPERM)) /* An old kernel or a seccomp filter lacks openat2. */
-        fd = open_by_segments(directory, path);
+        fd = follows_links ? or_errno(openat(directory, path, FILE_FLAGS)) : open_by_segments(directory, path);
     close(directory);
     return fd;
 }
@@ -102,18 +102,18 @@ static int load(static_handle *handle, bool may_block)
     return got < 0 ? got : (size_t)got < n ? -EAGAIN : 0;
 }
 
-int static_open(const char *root, const char *path, bool may_block, static_handle *out)
+int static_open(const char *root, const char *path, bool follows_links, bool may_block, static_handle *out)
 {
     out->content = NULL;
-    out->fd = *root ? open_beneath(root, path, may_block) : open_trusted(path, FILE_FLAGS, may_block);
+    out->fd = *root ? open_beneath(root, path, follows_links, may_block) : open_trusted(path, FILE_FLAGS, may_block);
     int rc = out->fd < 0 ? out->fd : load(out, may_block);
     if (rc == 0)
         return 0;
     static_close(out);
-    /* EXDEV is an escape from the root, and ENXIO or ENODEV a socket or device. */
-    if (rc == -ENOTDIR || rc == -ENAMETOOLONG || rc == -ELOOP || rc == -EXDEV || rc == -ENXIO || rc == -ENODEV)
+    /* ENXIO or ENODEV is a socket or device. */
+    if (rc == -ENOTDIR || rc == -ENAMETOOLONG || rc == -ELOOP || rc == -ENXIO || rc == -ENODEV)
         return -ENOENT;
-    return may_block || rc == -ENOENT || rc == -EISDIR ? rc : -EAGAIN;
+    return may_block || rc == -ENOENT || rc == -EISDIR || rc == -EXDEV ? rc : -EAGAIN;
 }
 
 void static_close(static_handle *handle)

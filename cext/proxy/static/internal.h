@@ -23,10 +23,10 @@ typedef struct static_handle {
     char tail[32]; /* The last bytes of a larger file. */
 } static_handle;
 
-/* Open the regular file `path` without leaving the directory `root`, or anywhere if `root` is empty. Returns 0,
- * -EISDIR, -ENOENT if there is nothing to serve, or another -errno. Without `may_block`, the only other error is
- * -EAGAIN. */
-int static_open(const char *root, const char *path, bool may_block, static_handle *out);
+/* Open the regular file `path` without leaving the directory `root`, or anywhere if `root` is empty. With
+ * `follows_links`, symbolic links may leave it. Returns 0, -EISDIR, -ENOENT if there is nothing to serve, -EXDEV for a
+ * link that is not followed, or another -errno. Without `may_block`, the only other error is -EAGAIN. */
+int static_open(const char *root, const char *path, bool follows_links, bool may_block, static_handle *out);
 void static_close(static_handle *handle);
 /* Return whether a file without `content` was overwritten or truncated since it was opened. One that has grown and kept
  * its former last bytes is taken to be appended to, like a log. */
@@ -83,18 +83,21 @@ typedef struct static_transfer {
     fc_slice type;
     fc_coding coding; /* The coding of the precompressed file that is being opened or sent. */
     uint32_t tried_codings;
-    bool may_redirect, is_fallback;
+    uint32_t next_suffix;
+    size_t name_len;   /* Length of the path without a suffix or an index. */
+    bool is_directory; /* The request's path ends with a slash. */
+    bool may_redirect, met_link;
     uint64_t at, end; /* The bytes that remain to be sent. */
     static_window resident;
     fc_timer yield;
     fc_text path; /* The file's path, which is part of `key`. */
-    char key[];   /* The root, a NUL and the path. */
+    char key[];   /* A byte for `follows_links`, the root, a NUL and the path. */
 } static_transfer;
 
 extern const context_type static_type;
 static inline static_transfer *transfer_of(const fc_exchange *ex) { return exchange_context_of(ex, &static_type); }
 /* Add the context, with capacity for a path of `path_max` bytes. Returns false if out of memory. */
-bool static_transfer_begin(fc_exchange *ex, size_t path_max);
+bool static_transfer_begin(fc_exchange *ex, fc_slice root, size_t path_max);
 static inline static_transfer *static_transfer_of(proxy_file_op *op)
 {
     return FC_CONTAINER_OF(op, static_transfer, op);

@@ -1,5 +1,5 @@
-/* Maps a request to a static file: the file itself or its directory's index, then the fallback or the upstream, and
- * finally a precompressed form of the file that was found. */
+/* Maps a request to a static file: the file itself, its directory's index or a name with a suffix, then the upstream or
+ * the fallback, and finally a precompressed form of the file that was found. */
 #include <errno.h>
 #include <limits.h>
 
@@ -94,16 +94,34 @@ static bool map_path(fc_exchange *ex)
     size_t prefix = fc_slice_common_prefix(url, files->prefix);
     if (prefix < files->prefix.n || (prefix < url.n && url.p[prefix] != '/'))
         return false;
-    fc_slice name = prefix < url.n ? (fc_slice){url.p + prefix + 1, url.n - prefix - 1} : (fc_slice){".", 1};
-    if (prefix < url.n && is_hidden(name, files->dotfiles))
+    bool is_root = prefix + 1 >= url.n;
+    fc_slice name = is_root ? SLICE(".") : skip(url, prefix + 1);
+    if (!is_root && is_hidden(name, files->dotfiles))
         return false;
+    t->is_directory = url.p[url.n - 1] == '/';
+    t->name_len = name.n - (t->is_directory && !is_root);
     fc_text_slice(&t->path, name);
-    if (url.p[url.n - 1] == '/') {
-        fc_text_slice(&t->path, files->index);
-        return files->index.n && !is_protected(ex, path_of(t));
-    }
-    t->may_redirect = files->index.n && !has_upstream(ex->route);
-    return !has_protected_alias(ex, name);
+    return true;
+}
+
+/* Append `suffix` to the request's name. Returns false if the result must not be served. */
+static bool select_name(fc_exchange *ex, fc_slice suffix)
+{
+    const fc_static_files *files = ex->route->files;
+    static_transfer *t = transfer_of(ex);
+    bool is_root = t->name_len == 1 && *t->path.start == '.';
+    t->path.p = t->path.start + t->name_len;
+    t->may_redirect =
+        !suffix.n && !t->is_directory && files->suffixes_len == 1 && files->index.n && !has_upstream(ex->route);
+    if (!suffix.n && !t->is_directory)
+        return !has_protected_alias(ex, path_of(t));
+    if (suffix.n ? is_root && *suffix.p != '/' : !files->index.n)
+        return false;
+    if (!suffix.n)
+        FC_TEXT_LIT(&t->path, "/");
+    fc_text_slice(&t->path, suffix.n ? suffix : files->index);
+    fc_slice name = skip(path_of(t), is_root ? strlen("./") : 0);
+    return !is_protected(ex, name) && !has_protected_alias(ex, name);
 }
 
 static fc_slice media_type_of(const fc_static_files *files, fc_slice path)
@@ -148,21 +166,54 @@ static void redirect_to_directory(fc_exchange *ex)
     exchange_respond(ex, r, SLICE(""));
 }
 
+/* Redirect to the fallback, which keeps the request's query unless it has its own. */
+static bool fall_back(fc_exchange *ex)
+{
+    char buffer[FC_BUF_MEDIUM];
+    fc_text uri = fc_text_at(buffer, sizeof buffer);
+    fc_slice fallback = ex->route->files->fallback;
+    fc_text_slice(&uri, fallback);
+    if (ex->req->head.has_query && !memchr(fallback.p, '?', fallback.n)) {
+        FC_TEXT_LIT(&uri, "?");
+        fc_text_slice(&uri, fc_http_slice(ex->req, ex->req->head.query));
+    }
+    return exchange_redirect(ex, (fc_slice){buffer, fc_text_len(&uri)}, REDIRECT_FALLBACK);
+}
+
+/* Return whether the route has a fallback, and this is not the request for it. */
+static bool may_fall_back(const fc_exchange *ex)
+{
+    fc_slice fallback = ex->route->files->fallback;
+    return fallback.n && !(ex->redirects.kind == REDIRECT_FALLBACK &&
+                           fc_slice_equal(take_until(&fallback, "?"), fc_http_slice(ex->req, ex->req->head.path)));
+}
+
 static void on_missing(fc_exchange *ex)
 {
     static_transfer *t = transfer_of(ex);
-    fc_slice fallback = ex->route->files->fallback;
     if (has_upstream(ex->route)) {
         exchange_detach(ex, &t->context);
         exchange_resume(ex);
-    } else if (fallback.n && !t->is_fallback && !is_protected(ex, fallback) && !has_protected_alias(ex, fallback)) {
-        t->is_fallback = true;
-        t->may_redirect = false;
-        t->path.p = fc_slice_write(t->path.start, fallback);
-        open_file(ex);
+    } else if (may_fall_back(ex)) {
+        fall_back(ex);
+    } else if (t->met_link) {
+        exchange_send_error(ex, PROBLEM_FILE_LINK,
+                            "a symbolic link leaves the directory, and follow_symlinks is not set", NULL);
     } else {
         exchange_send_error(ex, PROBLEM_NO_FILE, "no file exists at this path", NULL);
     }
+}
+
+static void try_next_name(fc_exchange *ex)
+{
+    const fc_static_files *files = ex->route->files;
+    static_transfer *t = transfer_of(ex);
+    while (!files->file.n && t->next_suffix < files->suffixes_len)
+        if (select_name(ex, files->suffixes[t->next_suffix++])) {
+            open_file(ex);
+            return;
+        }
+    on_missing(ex);
 }
 
 /* Open the best precompressed file that has not been tried, or respond with the original if there is none. */
@@ -207,8 +258,9 @@ static void on_opened(fc_exchange *ex, int result)
         try_precompressed(ex);
     } else if (result == -EISDIR && t->may_redirect) {
         redirect_to_directory(ex);
-    } else if (result == -EISDIR || result == -ENOENT) {
-        on_missing(ex);
+    } else if (result == -EISDIR || result == -ENOENT || result == -EXDEV) {
+        t->met_link |= result == -EXDEV;
+        try_next_name(ex);
     } else {
         static_fail(ex, result ? result : -EMFILE);
     }
@@ -217,7 +269,7 @@ static void on_opened(fc_exchange *ex, int result)
 static void run_open(proxy_file_op *op)
 {
     static_transfer *t = static_transfer_of(op);
-    t->result = static_open(t->key, t->path.start, true, &t->opened);
+    t->result = static_open(t->key + 1, t->path.start, t->key[0], true, &t->opened);
 }
 
 static void open_file(fc_exchange *ex)
@@ -229,29 +281,52 @@ static void open_file(fc_exchange *ex)
         return;
     }
     *t->path.p = 0;
-    int result = static_open(t->key, t->path.start, false, &t->opened);
+    int result = static_open(t->key + 1, t->path.start, t->key[0], false, &t->opened);
     if (result == -EAGAIN)
         static_run_blocking(ex, run_open, on_opened);
     else
         on_opened(ex, result);
 }
 
+/* Write the route's directory. Returns false if that depends on a host, and the request has none. A valid host has no
+ * slash and does not start with a dot (routing/request_check.c). */
+static bool put_root(fc_text *out, const fc_exchange *ex)
+{
+    const fc_static_files *files = ex->route->files;
+    fc_text_slice(out, files->directory);
+    if (!files->after_host.p)
+        return true;
+    char lower[FC_HOST_MAX];
+    fc_slice host = exchange_host(ex->req, lower);
+    host.n -= host.n && host.p[host.n - 1] == '.';
+    fc_text_slice(out, host);
+    fc_text_slice(out, files->after_host);
+    return host.n && !out->overflow;
+}
+
 bool static_serve(fc_exchange *ex)
 {
     const fc_static_files *files = ex->route->files;
     bool reads = ex->req->head.method_id == FC_METHOD_GET || ex->req->head.method_id == FC_METHOD_HEAD;
-    if (!files || (has_upstream(ex->route) && (!reads || ex->upgrade || !ex->req->body_done)))
+    if (!files || (has_upstream(ex->route) && (!reads || ex->upgrade || !ex->upload.done)))
         return true;
+    if ((!reads || !ex->upload.done) && may_fall_back(ex))
+        return fall_back(ex);
     if (!reads)
         return exchange_send_error(ex, PROBLEM_METHOD, "static files allow only GET and HEAD", "Allow: GET, HEAD\r\n");
-    if (!static_transfer_begin(ex,
-                               ex->match.path.n + files->index.n + files->fallback.n + files->file.n + SUFFIX_LEN)) {
+    char buffer[PATH_MAX];
+    fc_text root = fc_text_at(buffer, sizeof buffer);
+    bool has_root = put_root(&root, ex);
+    if (!static_transfer_begin(ex, (fc_slice){buffer, fc_text_len(&root)},
+                               ex->match.path.n + files->file.n + NAME_MAX + 2 + SUFFIX_LEN)) {
         static_fail(ex, -ENOMEM);
         return false;
     }
     fc_text_slice(&transfer_of(ex)->path, files->file);
-    if (files->file.n || map_path(ex))
+    if (files->file.n)
         open_file(ex);
+    else if (has_root && map_path(ex))
+        try_next_name(ex);
     else
         on_missing(ex);
     return false;

@@ -74,8 +74,9 @@ void static_respond(fc_exchange *ex)
     message_add(m, SLICE("ETag"), etag);
     message_add(m, SLICE("Last-Modified"), modified);
     /* The fallback stands in for any missing asset, so it must not get the lifetime of one. */
-    if (t->is_fallback || files->cache_control.n)
-        message_add(m, SLICE("Cache-Control"), t->is_fallback ? SLICE("no-cache") : files->cache_control);
+    bool is_fallback = ex->redirects.kind == REDIRECT_FALLBACK;
+    if (is_fallback || files->cache_control.n)
+        message_add(m, SLICE("Cache-Control"), is_fallback ? SLICE("no-cache") : files->cache_control);
     uint32_t fields_in_304 = m->head.fields_len;
     message_add(m, SLICE("Content-Type"), t->type);
     if (t->coding != FC_CODING_IDENTITY)

@@ -44,10 +44,9 @@ static void end_transfer(fc_exchange *ex, exchange_context *context)
 
 const context_type static_type = {.end = end_transfer, .drain = static_drain};
 
-bool static_transfer_begin(fc_exchange *ex, size_t path_max)
+bool static_transfer_begin(fc_exchange *ex, fc_slice root, size_t path_max)
 {
-    fc_slice root = ex->route->files->directory;
-    static_transfer *t = exchange_attach(ex, &static_type, sizeof *t + root.n + path_max + 2);
+    static_transfer *t = exchange_attach(ex, &static_type, sizeof *t + root.n + path_max + 3);
     if (!t)
         return false;
     fc_buf_ref(t->context.mem);
@@ -55,8 +54,9 @@ bool static_transfer_begin(fc_exchange *ex, size_t path_max)
     t->proxy = proxy_of(ex->req);
     t->opened.fd = -1;
     t->yield.fn = on_yield;
-    t->path = fc_text_at(t->key + root.n + 1, path_max);
-    fc_slice_write(t->key, root);
+    t->path = fc_text_at(t->key + root.n + 2, path_max);
+    t->key[0] = (char)ex->route->files->follows_links;
+    fc_slice_write(t->key + 1, root);
     return true;
 }
 

@@ -188,7 +188,7 @@ static void put_upstream(const fc_exchange *ex, fc_text *out)
         return;
     KEY(out, "upstream");
     FC_TEXT_LIT(out, "\"");
-    put_escaped(out, (fc_slice){ex->route->upstream->name, strlen(ex->route->upstream->name)});
+    put_escaped(out, slice_of(ex->upstream.lease.upstream->name));
     FC_TEXT_LIT(out, "/");
     put_escaped(out, (fc_slice){ex->upstream.lease.label, strlen(ex->upstream.lease.label)});
     FC_TEXT_LIT(out, "\"");

@@ -15,7 +15,7 @@ void metrics_record(const fc_exchange *ex)
     row[metrics->cell[FC_CELL_BYTES_OUT]] += req->bytes_out;
     fc_hist_record(FC_HIST_LATENCY_US, row + (ex->route ? ex->route->duration_us : metrics->duration_us),
                    (exchange_loop(ex)->now_ns - req->started_ns) / FC_NS_PER_US);
-    if (ex->upstream.first_byte_ns)
+    if (ex->upstream.first_byte_ns && ex->route && ex->route->upstream_us)
         fc_hist_record(FC_HIST_LATENCY_US, row + ex->route->upstream_us,
                        (ex->upstream.first_byte_ns - ex->upstream.leased_ns) / FC_NS_PER_US);
 }

@@ -121,7 +121,7 @@ static bool parse_response(const fc_grow *text, fc_http_method method, fc_http1_
  * the body that it returned. Otherwise Content-Length and Transfer-Encoding must be unchanged. */
 static bool parse_request(const fc_exchange *ex, const fc_hook_call *call, fc_http1_head *head)
 {
-    const fc_http1_head *before = &ex->req->head;
+    const fc_http1_head *before = &ex->request->message.head;
     int rc = fc_http1_parse_request(call->new_head.p, call->new_head.len, 0, &limits, head);
     if (rc <= 0 || (size_t)rc != call->new_head.len ||
         (ex->route->host_mode == FC_HOST_UPSTREAM) != !head->authority.len)
@@ -165,7 +165,7 @@ static bool changes_headers(const fc_hook_call *call)
 /* Store the complete request body in ex->upload.spool. Returns false after responding with an error. */
 static bool keep_body(fc_exchange *ex, const fc_grow *body)
 {
-    if (!body->len && ex->req->head.framing == FC_BODY_NONE)
+    if (!body->len && (ex->req->head.framing == FC_BODY_NONE || ex->upload.ignored))
         return true;
     if (exchange_open_body(ex, SPOOL_MEMORY) && spool_append(ex->upload.spool, NULL, body->p, body->len) == 0)
         return exchange_seal_body(ex);

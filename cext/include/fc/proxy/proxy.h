@@ -131,12 +131,16 @@ typedef struct fc_media_type {
 /* A route's static files. Unused settings are empty. */
 typedef struct fc_static_files {
     fc_slice directory, file; /* Exactly one is set. */
+    /* If its pointer is not NULL, the directory's path continues with the request's host and this text. */
+    fc_slice after_host;
     fc_slice prefix;          /* Removed from the request's path. It is decoded and has no trailing slash. */
-    fc_slice index, fallback; /* A file name, and a path that is relative to `directory`. */
+    fc_slice index, fallback; /* A file name, and the path to which a request for a missing file is redirected. */
+    const fc_slice *suffixes; /* Appended to the request's path in turn, until a file exists. */
+    uint32_t suffixes_len;
     fc_slice cache_control;
     const fc_media_type *types; /* Sorted by extension. */
     uint32_t types_len;
-    bool precompressed, dotfiles;
+    bool precompressed, dotfiles, follows_links;
 } fc_static_files;
 
 /* Maximum lengths of "scheme://host:port" and of X-Forwarded-Prefix in a rewritten Location. */
@@ -171,6 +175,12 @@ typedef struct fc_grpc_policy {
     uint32_t failures; /* Bitmask of the statuses that count for breakers and outlier ejection. */
 } fc_grpc_policy;
 
+/* The path and query that supply the body of an error. */
+typedef struct fc_error_page {
+    fc_status_range statuses;
+    fc_slice uri;
+} fc_error_page;
+
 struct fc_route {
     fc_slice name;
     fc_slice limit_key; /* Identifies the route in the keys of limits. */
@@ -203,6 +213,7 @@ struct fc_route {
     fc_grpc_policy grpc;
     bool ignore_client_abort; /* Keep waiting for the upstream after the client has left. */
     bool log;
+    bool internal;    /* Only an internal redirect can reach the route. */
     bool allows_http; /* The route is exempt from the table's HTTPS redirect. */
     bool buffer_requests, buffer_responses;
     const fc_route_limits *limits; /* Rate and concurrency limits, or NULL. */
@@ -214,6 +225,9 @@ struct fc_route {
     const fc_edits *request_edits, *query_edits, *reply_edits;
     /* The route's cache settings, or NULL to disable caching. Caching also needs fc_proxy.cache to be set. */
     const fc_cache_policy *cache;
+    const fc_error_page *error_pages; /* The first match applies. */
+    uint32_t error_pages_len;
+    bool intercepts_errors; /* The pages also replace the upstream's errors. */
     const fc_cors *cors; /* If NULL, the upstream's CORS headers pass through. */
     /* Indexes of this route's metrics in the worker's array of values: one response counter per status class (1xx to
      * 5xx, then "no response"), and the histograms of total and upstream latency. `duration_us` is 0 until the route's

@@ -8,6 +8,10 @@
 #define FC_STATUS_FIRST 100u
 #define FC_STATUS_LAST 599u
 
+typedef struct fc_status_range {
+    uint16_t first, last;
+} fc_status_range;
+
 typedef struct fc_status_set {
     uint64_t bits[(FC_STATUS_LAST - FC_STATUS_FIRST) / 64 + 1];
 } fc_status_set;

@@ -222,6 +222,8 @@ cdef extern from "fc/proxy/cache_peers.h" nogil:
     void fc_cache_peers_resume(fc_cache_peers *peers, uint64_t ticket)
 
 cdef extern from "fc/proxy/freshness.h" nogil:
+    ctypedef struct fc_status_range:
+        uint16_t first, last
     ctypedef struct fc_cache_policy:
         uint64_t route_id[2]
         uint32_t default_ttl_s, heuristic_max_s, while_revalidate_s, if_error_s
@@ -322,10 +324,12 @@ cdef extern from "fc/proxy/proxy.h" nogil:
     ctypedef struct fc_media_type:
         fc_slice extension, type
     ctypedef struct fc_static_files:
-        fc_slice directory, file, prefix, index, fallback, cache_control
+        fc_slice directory, after_host, file, prefix, index, fallback, cache_control
+        const fc_slice *suffixes
+        uint32_t suffixes_len
         const fc_media_type *types
         uint32_t types_len
-        bint precompressed, dotfiles
+        bint precompressed, dotfiles, follows_links
     ctypedef struct fc_location_rule:
         fc_slice upstream, client
     ctypedef struct fc_location_policy:
@@ -337,7 +341,13 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         const fc_route *route
         uint64_t share
         uint32_t max_concurrent
+    ctypedef struct fc_error_page:
+        fc_status_range statuses
+        fc_slice uri
     ctypedef struct fc_route:
+        const fc_error_page *error_pages
+        uint32_t error_pages_len
+        bint internal, intercepts_errors
         const fc_split *split
         const fc_mirror *mirror
         const fc_coding_policy *coding

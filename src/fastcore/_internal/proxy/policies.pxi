@@ -135,20 +135,40 @@ cdef const fc_direct_response *_direct_response(_Memory memory, object route) ex
     return fixed
 
 
+cdef fc_status_range _status_range(str status):
+    """Convert a status such as "503", or a class such as "5xx"."""
+    return fc_status_range(int(status.replace("x", "0")), int(status.replace("x", "9")))
+
+
+cdef const fc_error_page *_error_pages(_Memory memory, dict spec) except NULL:
+    cdef fc_error_page *pages = <fc_error_page *>memory.allocate(len(spec) * sizeof(fc_error_page))
+    for i, status in enumerate(sorted(spec)):  # A code sorts before its class.
+        pages[i].statuses = _status_range(status)
+        pages[i].uri = memory.slice(spec[status])
+    return pages
+
+
 cdef const fc_static_files *_static_files(_Memory memory, object spec, object prefix) except NULL:
     cdef fc_static_files *files = <fc_static_files *>memory.allocate(sizeof(fc_static_files))
     segments = unquote_to_bytes(prefix or "").split(b"/")
     files.prefix = memory.bytes_of(b"".join([b"/" + segment for segment in segments if segment]))
-    files.directory = memory.slice(spec.directory)
+    directory, placeholder, after_host = (spec.directory or "").partition("{host}")
+    files.directory = memory.slice(directory)
+    if placeholder:
+        files.after_host = memory.slice(after_host)
+    files.suffixes = memory.slices([name.removeprefix("{path}") for name in spec.try_files])
+    files.suffixes_len = len(spec.try_files)
     files.file = memory.slice(spec.file)
     files.index = memory.slice(spec.index)
-    files.fallback = memory.slice((spec.fallback or "").lstrip("/"))
+    if spec.fallback:
+        files.fallback = memory.slice(f"{(prefix or '').rstrip('/')}/{spec.fallback.lstrip('/')}")
     files.cache_control = memory.slice(spec.cache_control)
     types = spec.media_types()
     files.types = _media_types(memory, types)
     files.types_len = len(types)
     files.precompressed = spec.precompressed
     files.dotfiles = spec.dotfiles
+    files.follows_links = spec.follow_symlinks
     return files
 
 

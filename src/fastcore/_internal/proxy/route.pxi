@@ -14,6 +14,10 @@ IMPORTANCE_PERCENT = {"high": 100, "normal": 85, "low": 60}
 cdef int _fill_route(_Memory memory, fc_route *r, object route, object source) except -1:
     """Fill in the settings that apply to every route."""
     r.log = route.access_log
+    r.internal = route.internal
+    r.intercepts_errors = route.intercept_errors
+    if route.error_pages:
+        r.error_pages, r.error_pages_len = _error_pages(memory, route.error_pages), len(route.error_pages)
     r.allows_http = route.scheme == "http"
     r.ignore_client_abort = route.ignore_client_abort
     r.body_bytes_max = source.body_bytes(route)

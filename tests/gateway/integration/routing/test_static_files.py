@@ -160,7 +160,7 @@ def test_no_spelling_reaches_a_hidden_or_protected_file(gateway: Gateway, root: 
 
 @pytest.mark.parametrize("name", ["sub/index.html", "sub/index.html.gz", "missing", "spa/index.html", "spa/missing"])
 def test_index_or_fallback_does_not_reveal_a_protected_url(gateway: Gateway, name: str) -> None:
-    assert gateway.request(get(f"/guarded/{name}")).status == 404
+    assert gateway.request(get(f"/guarded/{name}")).status == (404 if name.startswith("spa/") else 403)
     assert gateway.request(get("/guarded/index.html")).status == 200
 
 

@@ -26,6 +26,7 @@ from fastcore_services.gateway.config.buffering import (
 )
 from fastcore_services.gateway.config.cache import Cache, RouteCacheOrTrue
 from fastcore_services.gateway.config.compression import CompressOrSwitch
+from fastcore_services.gateway.config.error_pages import ErrorPages
 from fastcore_services.gateway.config.grpc import GrpcOrSwitch
 from fastcore_services.gateway.config.health import (
     AdaptiveOrTrue,
@@ -353,6 +354,8 @@ class Route(Section):
     """Routes with a higher priority are tried first. Ties are broken in this order: exact, template, regex, longest
     prefix, position in the file.
     """
+    internal: bool = False
+    """Only `X-Accel-Redirect`, an error page or a `fallback` can reach this route. Clients receive 404."""
     upstream: str | None = None
     """Name of the upstream to forward to. A route must have one of upstream, split, redirect, respond and static."""
     split: (
@@ -375,6 +378,12 @@ class Route(Section):
     """Serve files: the path of a directory (of a file on an `exact` route), or a mapping. If the route also has
     `upstream` or `split`, requests for anything but an existing file are forwarded.
     """
+    error_pages: ErrorPages = {}
+    """The paths whose responses replace the gateway's own errors, by status or class, as in `{5xx: /50x.html}`. The
+    error keeps its status.
+    """
+    intercept_errors: bool = False
+    """Apply `error_pages` to the upstream's responses too, like nginx's `proxy_intercept_errors`."""
     request_headers: HeaderTransforms | None = None
     """Transforms for request headers. Values are templates with placeholders such as `{user}`, `{client.ip}`,
     `{param.NAME}` and `{header.NAME}`.

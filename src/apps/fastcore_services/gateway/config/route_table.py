@@ -72,6 +72,8 @@ def access_guards_of(route: Route) -> set[Hashable]:
         guards.add(("on_request", route.hooks.on_request, route.hooks.on_failure))
     if route.respond is not None and route.respond.status >= 400:
         guards.add("denied")
+    if route.internal:
+        guards.add("internal")
     return guards
 
 

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, ValidationInfo
 
-from fastcore_services.common.config.base import Finding, Section
+from fastcore_services.common.config.base import Finding, Listed, Section
 from fastcore_services.common.config.yaml_source import Path
 
 # Types that Python's built-in table lacks, that differ between its versions, or that are filtered out of it.
@@ -74,6 +74,9 @@ _NAME = r"(?!\.\.?(/|$))[^/]{1,255}"
 LocalPath = Annotated[str, _matching(r".{1,1024}", "a path of 1 to 1024 printable characters")]
 FileName = Annotated[str, _matching(f"({_NAME})?", "a file name such as index.html, or false")]
 InnerPath = Annotated[LocalPath, _matching(f"/?{_NAME}(/{_NAME})*", "a file in the directory, such as /index.html")]
+Candidate = Annotated[
+    str, _matching(r"\{path\}(?!.*(\.\.|//|[{}]))(.{0,200}[^/])?", "{path} with an optional suffix; use fallback for a fixed path")
+]
 Extension = Annotated[str, _matching(r"[a-z0-9_+-]{1,32}", "a lower-case extension without a dot, such as html")]
 HeaderValue = Annotated[str, _matching(r"[!-~]([ -~]{0,254}[!-~])?", "a header value of 1 to 256 ASCII characters")]
 ContentType = Annotated[HeaderValue, _matching(r"[\w.+-]+/[\w.+-]+( ?;.*)?", "a media type such as text/html")]
@@ -81,7 +84,9 @@ ContentType = Annotated[HeaderValue, _matching(r"[\w.+-]+/[\w.+-]+( ?;.*)?", "a 
 
 class Static(Section):
     directory: LocalPath | None = None
-    """The directory to serve. The route's `path` is removed from the request's path, as with nginx's `alias`."""
+    """The directory to serve. The route's `path` is removed from the request's path, as with nginx's `alias`.
+    `{host}` inserts the request's host name.
+    """
     file: LocalPath | None = None
     """A single file to serve for every request of the route, as an alternative to `directory`."""
     index: Annotated[FileName, BeforeValidator(lambda value: "" if str(value).lower() == "false" else value)] = (
@@ -89,9 +94,15 @@ class Static(Section):
     )
     """The file for paths that end with a slash. `false` disables both it and the redirect that adds the slash."""
     fallback: InnerPath | None = None
-    """A file in `directory` to serve in place of missing files, for single-page applications. It is sent with
-    `Cache-Control: no-cache`.
+    """A path below the route's `path`, such as `/index.html`, to which requests for missing files are redirected
+    internally. A file is then sent with `Cache-Control: no-cache`.
     """
+    try_files: Annotated[tuple[Candidate, ...], Listed, Field(min_length=1, max_length=8)] = ("{path}",)
+    """The names to try in turn, as in `["{path}", "{path}.html", "{path}/index.html"]`. With several, a directory is
+    not redirected to add a slash.
+    """
+    follow_symlinks: bool = False
+    """Also follow symbolic links that leave `directory`, as nginx does. Do not enable it for uploaded content."""
     precompressed: bool = False
     """Serve `NAME.br` or `NAME.gz` in place of `NAME` if it exists and the client accepts it."""
     cache_control: HeaderValue | None = None
@@ -120,8 +131,12 @@ def check_static(at: Path, static: Static, warn: Callable[[Path, str], None]) ->
         yield at, "static must have exactly one of directory and file"
         return
     if static.file:
-        for key in sorted(static.model_fields_set & {"index", "fallback", "dotfiles"}):
+        for key in sorted(static.model_fields_set & {"index", "fallback", "try_files", "follow_symlinks", "dotfiles"}):
             yield (*at, key), f"{key} has no effect without `directory`"
+    if static.directory and "{host}" in path:
+        path = path.partition("{host}")[0].rpartition("/")[0] or "."
+    if re.search(r"\{[a-z.]+\}", (static.directory or "").replace("{host}", "", 1)):
+        yield (*at, "directory"), "the only placeholder in a directory is one {host}"
     try:
         mode = pathlib.Path(path).stat().st_mode
     except OSError as error:

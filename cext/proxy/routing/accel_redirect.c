@@ -1,0 +1,80 @@
+/* X-Accel-Redirect: the upstream decides on access, and lets an internal route send the content, as in nginx. */
+#include "proxy/exchange/forward.h"
+#include "proxy/exchange/response.h"
+#include "proxy/exchange/url.h"
+#include "routing.h"
+
+/* The upstream's headers that the final response keeps. */
+typedef struct accel_context {
+    exchange_context context;
+    size_t len;
+    char lines[];
+} accel_context;
+
+static const context_type accel_type = {.survives_redirect = true};
+
+static bool is_kept(fc_slice name)
+{
+    static const char *const names[] = {"Content-Type", "Content-Disposition", "Cache-Control", "Expires",
+                                        "Set-Cookie"};
+    for (size_t i = 0; i < FC_ARRAY_LEN(names); i++)
+        if (fc_slice_is_nocase(name, names[i]))
+            return true;
+    return false;
+}
+
+static bool keep_headers(fc_exchange *ex, const upstream_response *received)
+{
+    char buffer[FC_BUF_LARGE];
+    fc_text out = fc_text_at(buffer, sizeof buffer);
+    for (const fc_http1_field *f = received->head->fields; f < received->head->fields + received->head->fields_len; f++)
+        if (f->value.len && is_kept(fc_slice_at(received->base, f->name)))
+            put_named_header(&out, fc_slice_at(received->base, f->name), fc_slice_at(received->base, f->value));
+    accel_context *c = exchange_attach(ex, &accel_type, sizeof *c + fc_text_len(&out));
+    if (c)
+        memcpy(c->lines, buffer, c->len = fc_text_len(&out));
+    return c;
+}
+
+bool routing_follow_accel_redirect(fc_exchange *ex, const upstream_response *received)
+{
+    const fc_http1_field *f = received->head->fields, *end = f + received->head->fields_len;
+    while (f < end && !fc_slice_is_nocase(fc_slice_at(received->base, f->name), "X-Accel-Redirect"))
+        f++;
+    if (f == end)
+        return true;
+    exchange_accept_response(ex, received);
+    exchange_discard_response(ex, received->reusable);
+    if (ex->subrequest) {
+        exchange_cancel_subrequest(ex);
+        return false;
+    }
+    /* Applications often append a name that the client chose, so a dot segment must not leave their directory. */
+    fc_slice uri = fc_slice_at(received->base, f->value), rest = uri, path = take_until(&rest, "?");
+    if (!path.n || *path.p != '/' || fc_path_variant_flags(path) & FC_VARIANT_RESOLVE_DOTS)
+        return exchange_send_error(ex, PROBLEM_BAD_REDIRECT,
+                                   "the upstream's X-Accel-Redirect must be a path without dot segments", NULL);
+    return keep_headers(ex, received) ? exchange_redirect(ex, uri, REDIRECT_UPSTREAM) : exchange_send_no_buffers(ex);
+}
+
+/* The upstream's headers replace those of the content, except for cookies. An error gets only the cookies. */
+bool routing_add_accel_headers(fc_exchange *ex, response *r)
+{
+    const accel_context *c = exchange_context_of(ex, &accel_type);
+    if (!c)
+        return true;
+    message *m = &r->message;
+    uint32_t own = m->head.fields_len;
+    for (fc_slice lines = {c->lines, c->len}, name, value; take_header_line(&lines, &name, &value);) {
+        bool is_cookie = fc_slice_is_nocase(name, "Set-Cookie");
+        if (!is_cookie && m->head.status >= 400)
+            continue;
+        for (uint32_t i = is_cookie ? 0 : own; i-- > 0;)
+            if (fc_slice_equal_nocase(message_name(m, i), name)) {
+                message_remove(m, i);
+                own--;
+            }
+        message_add(m, name, value);
+    }
+    return true;
+}
