@@ -65,6 +65,7 @@ static request_filter *const request_filters[] = {
 
 /* These see the upstream's final response head before it is filtered, and may replace the response. */
 static upstream_phase *const upstream_phases[] = {
+    auth_read_service_response,
     cached_complete_write,
     routing_follow_accel_redirect,
     cached_handle_response,

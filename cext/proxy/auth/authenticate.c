@@ -1,5 +1,6 @@
 /* Request authentication: tries the route's providers in order until one accepts the credential. */
 #include "auth.h"
+#include "forward_auth.h"
 #include "proxy/exchange/request.h"
 #include "proxy/exchange/response.h"
 
@@ -103,9 +104,8 @@ static void put_challenges(fc_text *out, const fc_exchange *ex, fc_auth_reason r
 static void reject(fc_exchange *ex, fc_auth_reason reason)
 {
     count_auth(ex, FC_AUTH_CELL_REFUSED + reason);
-    if ((reason == FC_AUTH_LOGIN || reason == FC_AUTH_FORBIDDEN) && exchange_auth_result(ex)->status &&
-        !ex->grpc.is_call) {
-        exchange_relay_denial(ex);
+    if ((reason == FC_AUTH_LOGIN || reason == FC_AUTH_FORBIDDEN) && !ex->grpc.is_call) {
+        forward_auth_relay_denial(ex);
         return;
     }
     char lines[2048];
@@ -186,6 +186,10 @@ static fc_auth_found find_credential(const fc_auth_provider *provider, fc_http_r
                                      fc_slice *credential)
 {
     fc_conn *conn = &req->conn->conn;
+    if (provider->source == FC_AUTH_REQUEST) {
+        *credential = SLICE("");
+        return FC_AUTH_FOUND;
+    }
     if (provider->source != FC_AUTH_CERTIFICATE)
         return fc_auth_find_token(provider, &req->head, req->base, buffer, credential);
     if (conn->transport)
@@ -228,31 +232,6 @@ static void await_verification(fc_exchange *ex, auth_progress progress, const fc
     exchange_suspend(ex, &c->context);
 }
 
-/* Write the client's address as a line. An unknown address is 0.0.0.0, because a forward auth service may grant more
- * access to that of the trusted proxy. */
-static void put_client(fc_text *out, const fc_exchange *ex)
-{
-    char text[FC_ADDR_TEXT_MAX];
-    fc_addr client;
-    if (exchange_find_client(ex->req, &client))
-        fc_text_put(out, text, fc_addr_text(&client, text));
-    else
-        FC_TEXT_LIT(out, "0.0.0.0");
-    FC_TEXT_LIT(out, "\r\n");
-}
-
-static void await_forward_auth(fc_exchange *ex, auth_progress progress, const fc_auth_provider *provider, fc_text *out)
-{
-    fc_auth *auth = proxy_of(ex->req)->auth;
-    put_client(out, ex);
-    if (!exchange_describe_request(ex, out))
-        return;
-    unsigned char key[FC_AUTH_KEY_BYTES];
-    auth->requests++;
-    fc_auth_key(auth, provider, (fc_slice){(const char *)&auth->requests, sizeof auth->requests}, key);
-    await_verification(ex, progress, provider, key, (fc_slice){out->start, fc_text_len(out)});
-}
-
 /* Return the reason to report after all providers have failed. The result of forward auth overrides a rejected cookie,
  * because a browser keeps sending an expired token and must still reach the login page. */
 static fc_auth_reason final_reason(const fc_exchange *ex, fc_auth_reason reason, char *buffer)
@@ -278,21 +257,44 @@ static bool forwards_tokens(const fc_route_auth *auth)
     return false;
 }
 
+typedef enum check_result { ACCEPTED, REFUSED, WAITING } check_result;
+
+/* Apply the cached result for a credential of the current provider, or wait for its verification. */
+static check_result check_credential(fc_exchange *ex, auth_progress *progress, fc_slice credential)
+{
+    fc_auth *auth = proxy_of(ex->req)->auth;
+    const fc_auth_provider *provider = ex->route->auth->providers[progress->next];
+    unsigned char key[FC_AUTH_KEY_BYTES];
+    fc_auth_key(auth, provider, credential, key);
+    fc_buf *cached = fc_auth_lookup(auth, key);
+    if (!cached && provider->source == FC_AUTH_BEARER_KEY && is_known_token(ex, progress->next, key))
+        return REFUSED;
+    if (!cached) {
+        await_verification(ex, *progress, provider, key, credential);
+        return WAITING;
+    }
+    fc_buf_clear(&ex->identity.result);
+    ex->identity.result = cached;
+    if (!apply_result(ex, progress))
+        return REFUSED;
+    count_auth(ex, FC_AUTH_CELL_CACHE_HITS);
+    return ACCEPTED;
+}
+
+static forward_auth_callback on_service_result;
+
 /* Try the remaining providers. Returns true if the request may proceed, or false if it was rejected or is waiting for
  * verification. */
 static bool try_providers(fc_exchange *ex, auth_progress progress)
 {
     fc_http_req *req = ex->req;
-    fc_auth *auth = proxy_of(req)->auth;
     const fc_route_auth *wanted = ex->route->auth;
     char buffer[FC_BUF_LARGE];
     for (; progress.next < wanted->providers_len; progress.next++) {
         const fc_auth_provider *provider = wanted->providers[progress.next];
-        unsigned char key[FC_AUTH_KEY_BYTES];
         fc_slice credential = {NULL, 0};
-        fc_text out = fc_text_at(buffer, sizeof buffer);
-        if (provider->source == FC_AUTH_REQUEST) {
-            await_forward_auth(ex, progress, provider, &out);
+        if (provider->service) {
+            forward_auth_begin(ex, provider->service, on_service_result, progress.reason);
             return false;
         }
         fc_auth_found found = find_credential(provider, req, buffer, &credential);
@@ -306,21 +308,9 @@ static bool try_providers(fc_exchange *ex, auth_progress progress)
             reject_ambiguous(ex);
             return false;
         }
-        fc_auth_key(auth, provider, credential, key);
-        fc_buf *cached = fc_auth_lookup(auth, key);
-        if (cached) {
-            fc_buf_clear(&ex->identity.result);
-            ex->identity.result = cached;
-            if (apply_result(ex, &progress)) {
-                count_auth(ex, FC_AUTH_CELL_CACHE_HITS);
-                return true;
-            }
-            continue;
-        }
-        if (provider->source == FC_AUTH_BEARER_KEY && is_known_token(ex, progress.next, key))
-            continue;
-        await_verification(ex, progress, provider, key, credential);
-        return false;
+        check_result result = check_credential(ex, &progress, credential);
+        if (result != REFUSED)
+            return result == ACCEPTED;
     }
     if ((progress.reason == FC_AUTH_MISSING || progress.reason == FC_AUTH_LOGIN) && !wanted->required) {
         if (forwards_tokens(wanted) && fc_auth_may_hold_token(&req->head, req->base)) {
@@ -334,13 +324,9 @@ static bool try_providers(fc_exchange *ex, auth_progress progress)
     return false;
 }
 
-static void on_complete(fc_auth_wait *wait, const fc_auth_result *result)
+/* Continue with the current provider's result. */
+static void continue_with(fc_exchange *ex, auth_progress progress, const fc_auth_result *result)
 {
-    auth_context *c = FC_CONTAINER_OF(wait, auth_context, wait);
-    fc_exchange *ex = c->ex;
-    auth_progress progress = c->progress;
-    ex->state = EX_PHASES;
-    exchange_detach(ex, &c->context);
     fc_buf_clear(&ex->identity.result);
     if (!(ex->identity.result = exchange_alloc(ex, fc_auth_result_size(result)))) {
         exchange_send_no_buffers(ex);
@@ -350,6 +336,30 @@ static void on_complete(fc_auth_wait *wait, const fc_auth_result *result)
     bool accepted = apply_result(ex, &progress);
     progress.next++;
     if (accepted || try_providers(ex, progress))
+        exchange_resume(ex);
+}
+
+static void on_complete(fc_auth_wait *wait, const fc_auth_result *result)
+{
+    auth_context *c = FC_CONTAINER_OF(wait, auth_context, wait);
+    fc_exchange *ex = c->ex;
+    auth_progress progress = c->progress;
+    ex->state = EX_PHASES;
+    exchange_detach(ex, &c->context);
+    continue_with(ex, progress, result);
+}
+
+/* Forward auth is always a route's last provider. */
+static void on_service_result(fc_exchange *ex, uint32_t earlier_reason, fc_auth_reason reason, fc_slice credential)
+{
+    auth_progress progress = {.next = ex->route->auth->providers_len - 1, .reason = (fc_auth_reason)earlier_reason};
+    if (reason != FC_AUTH_OK) {
+        continue_with(ex, progress, &(fc_auth_result){.reason = (uint8_t)reason});
+        return;
+    }
+    check_result result = check_credential(ex, &progress, credential);
+    progress.next++;
+    if (result == ACCEPTED || (result == REFUSED && try_providers(ex, progress)))
         exchange_resume(ex);
 }
 

@@ -48,11 +48,3 @@ bool auth_add_identity(fc_exchange *ex, message *request)
         message_add_lines(request, ex->identity.fields);
     return true;
 }
-
-bool auth_add_cookies(fc_exchange *ex, response *r)
-{
-    fc_slice fields = ex->identity.fields;
-    if (fields.p)
-        message_add_lines(&r->message, (fc_slice){fields.p + fields.n, exchange_auth_result(ex)->reply_len});
-    return true;
-}

@@ -48,8 +48,7 @@ typedef enum fc_auth_source {
     FC_AUTH_QUERY,       /* A query parameter. Its value must not be percent-encoded. */
     FC_AUTH_CERTIFICATE, /* The client certificate that was verified in the TLS handshake. */
     FC_AUTH_BASIC,       /* Authorization: Basic, RFC 7617 */
-    /* Forward auth. The verifier receives a description of each request (auth/forward_auth.c), and nothing is cached.
-     */
+    /* Every request has a credential: the headers that the provider's `service` returns, or else an empty one. */
     FC_AUTH_REQUEST,
 } fc_auth_source;
 
@@ -59,6 +58,15 @@ typedef enum fc_auth_found {
     FC_AUTH_AMBIGUOUS, /* The credential is repeated, empty or malformed (invalid_request in RFC 6750 3.1). */
 } fc_auth_found;
 
+/* A forward auth service. */
+typedef struct fc_forward_auth {
+    const void *route; /* The fc_route with its upstream and timeouts. */
+    fc_slice target, host;
+    const fc_slice *headers; /* The response headers that form the credential. */
+    uint32_t headers_len;
+    fc_slice login_url; /* Ends with the name of the return address parameter and '='. May be empty. */
+} fc_forward_auth;
+
 /* An authentication provider: where its credential is found, and which verifier checks it. */
 typedef struct fc_auth_provider {
     uint32_t id; /* Identifies the provider to the verifier. */
@@ -67,6 +75,7 @@ typedef struct fc_auth_provider {
     fc_slice name;          /* Header or query parameter name, or the realm for FC_AUTH_BASIC. */
     fc_slice cookie, query; /* Optional further sources of an FC_AUTH_BEARER token. */
     bool forward;           /* Whether to forward the credential to the upstream. */
+    const fc_forward_auth *service;
 } fc_auth_provider;
 
 /* Extract the provider's credential from a request head. On FC_AUTH_FOUND, *credential points into `base`. The body and
@@ -119,15 +128,12 @@ typedef struct fc_auth_result {
     uint16_t subject_len, grants_len, claims_len, fields_len;
     uint16_t plan;  /* The number of the consumer's plan, from 1, or 0 for other credentials. */
     uint8_t reason; /* An fc_auth_reason. Only FC_AUTH_OK results have a subject and headers. */
-    /* Forward auth only: the status of a denial, and the sizes of the text for the client, which follows the header
-     * lines for the upstream. The reply consists of header lines, preceded by the status line in a denial. */
-    uint16_t status, reply_len, body_len;
 } fc_auth_result;
 
 /* Return the size of a result together with the text that follows it. */
 static inline size_t fc_auth_result_size(const fc_auth_result *v)
 {
-    return sizeof *v + v->subject_len + v->grants_len + v->claims_len + v->fields_len + v->reply_len + v->body_len;
+    return sizeof *v + v->subject_len + v->grants_len + v->claims_len + v->fields_len;
 }
 
 /* --- pending verifications ---------------------------------------------------------------------------------------- */
@@ -159,7 +165,6 @@ struct fc_auth {
     fc_hash_key key;
     uint32_t mask;
     fc_budget providers, clients; /* Both count the pending credentials. */
-    uint64_t requests;            /* Counts forward auth requests, to give each one its own key. */
     fc_auth_pending **buckets;
     fc_auth_pending *queue, **queue_end;         /* Credentials that the verifier has not dequeued yet. */
     fc_auth_pending *completed, **completed_end; /* Results to deliver in the next loop iteration. */

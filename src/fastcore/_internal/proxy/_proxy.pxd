@@ -109,7 +109,13 @@ cdef extern from "fc/proxy/auth.h" nogil:
         FC_AUTH_REQUEST
     ctypedef enum fc_auth_cell:
         FC_AUTH_CELL_REFUSED
+    ctypedef struct fc_forward_auth:
+        const void *route
+        fc_slice target, host, login_url
+        const fc_slice *headers
+        uint32_t headers_len
     ctypedef struct fc_auth_provider:
+        const fc_forward_auth *service
         uint32_t id
         unsigned char *fingerprint
         fc_auth_source source
@@ -118,7 +124,7 @@ cdef extern from "fc/proxy/auth.h" nogil:
     ctypedef struct fc_auth_result:
         uint64_t expires_s
         uint64_t user_id[2]
-        uint16_t subject_len, grants_len, claims_len, fields_len, plan, status, reply_len, body_len
+        uint16_t subject_len, grants_len, claims_len, fields_len, plan
         uint8_t reason
     ctypedef struct fc_auth:
         uint64_t pending_len "clients.used"

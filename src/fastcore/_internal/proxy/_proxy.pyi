@@ -68,6 +68,9 @@ class Credential:
     forward: bool = True
     cookie: str = ""
     query: str = ""
+    service: object = None
+    upstream: str = ""
+    headers: tuple[str, ...] = ()
 
 @dataclass(frozen=True)
 class RouteAuth:
@@ -95,9 +98,6 @@ def pack_auth_result(
     fields: bytes = b"",
     user_id: bytes = b"",
     plan: int = 0,
-    status: int = 0,
-    reply: bytes = b"",
-    body: bytes = b"",
 ) -> bytes:
     """Serialize the result of verifying a credential, for caching and for `Authenticator.complete`.
 

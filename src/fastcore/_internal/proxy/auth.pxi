@@ -27,6 +27,9 @@ class Credential:
         forward: Pass the credential on to the upstream.
         cookie: A cookie that may also carry the "bearer" token.
         query: A query parameter that may also carry the "bearer" token.
+        service: The provider's `ForwardAuth` settings. Without them, the "request" credential is empty.
+        upstream: The name of the upstream that reaches the service.
+        headers: The service's response headers that form the credential.
     """
 
     id: int
@@ -36,6 +39,9 @@ class Credential:
     forward: bool = True
     cookie: str = ""
     query: str = ""
+    service: object = None
+    upstream: str = ""
+    headers: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -55,7 +61,24 @@ class RouteAuth:
     scope_text: str = ""
 
 
-cdef const fc_auth_provider *_provider(_Memory memory, object credential) except NULL:
+cdef const fc_forward_auth *_service(_Memory memory, object credential, Upstream upstream) except NULL:
+    cdef fc_forward_auth *service = <fc_forward_auth *>memory.allocate(sizeof(fc_forward_auth))
+    cdef fc_route *route = <fc_route *>memory.allocate(sizeof(fc_route))
+    spec = credential.service
+    memory.references.append(upstream)
+    route.name = memory.slice(upstream.name)
+    route.upstream = upstream.handle
+    route.first_byte_ms = route.between_bytes_ms = route.total_ms = _ms(spec.timeout / 1000, "timeout")
+    route.attempts = 2
+    route.retry.on = FC_RETRY_RESET
+    service.route = route
+    service.host, service.target = memory.slice(spec.host), memory.slice(spec.target)
+    service.login_url = memory.slice(spec.login_prefix)
+    service.headers, service.headers_len = memory.slices(credential.headers), len(credential.headers)
+    return service
+
+
+cdef const fc_auth_provider *_provider(_Memory memory, object credential, object source) except NULL:
     cdef fc_auth_provider *provider
     if credential in memory.shared:
         return <const fc_auth_provider *><size_t>memory.shared[credential]
@@ -69,17 +92,19 @@ cdef const fc_auth_provider *_provider(_Memory memory, object credential) except
     provider.cookie = memory.slice(credential.cookie)
     provider.query = memory.slice(credential.query)
     provider.forward = credential.forward
+    if credential.service is not None:
+        provider.service = _service(memory, credential, source.upstream(credential.upstream))
     memory.shared[credential] = <size_t>provider
     return provider
 
 
-cdef const fc_route_auth *_auth(_Memory memory, object spec) except NULL:
+cdef const fc_route_auth *_auth(_Memory memory, object spec, object source) except NULL:
     cdef fc_route_auth *auth
     cdef const fc_auth_provider **providers
     auth = <fc_route_auth *>memory.allocate(sizeof(fc_route_auth))
     providers = <const fc_auth_provider **>memory.allocate(len(spec.credentials) * sizeof(fc_auth_provider *))
     for i, credential in enumerate(spec.credentials):
-        providers[i] = _provider(memory, credential)
+        providers[i] = _provider(memory, credential, source)
     auth.providers = providers
     auth.providers_len = len(spec.credentials)
     auth.required = spec.required
@@ -89,7 +114,7 @@ cdef const fc_route_auth *_auth(_Memory memory, object spec) except NULL:
 
 
 def pack_auth_result(reason, *, expires=0, bytes subject=b"", bytes grants=b"", bytes claims=b"", bytes fields=b"",
-                     bytes user_id=b"", plan=0, status=0, bytes reply=b"", bytes body=b""):
+                     bytes user_id=b"", plan=0):
     """Serialize the result of verifying a credential, for caching and for `Authenticator.complete`.
 
     Args:
@@ -100,9 +125,6 @@ def pack_auth_result(reason, *, expires=0, bytes subject=b"", bytes grants=b"", 
         claims: For each claim that templates and rate limits may use, its path, a tab, its value and a line feed.
         plan: The number of the consumer's plan, from 1.
         fields: Header lines for the upstream, each ending with CRLF.
-        status: The status of a forward auth denial.
-        reply: Header lines for the client. In a denial, the status line precedes them.
-        body: The body of a denial.
         user_id: 16 bytes that identify the user in per-user cache keys. Without them, such a cache is bypassed.
 
     Raises:
@@ -110,15 +132,15 @@ def pack_auth_result(reason, *, expires=0, bytes subject=b"", bytes grants=b"", 
     """
     cdef fc_auth_result v
     memset(&v, 0, sizeof(v))
-    text = subject + grants + claims + fields + reply + body
+    text = subject + grants + claims + fields
     if len(text) + sizeof(v) > FC_AUTH_RESULT_MAX:
         raise ValueError(
-            "the authentication result is too large: its user name, headers and body total "
+            "the authentication result is too large: its user name and headers total "
             f"{len(text)} bytes, and the maximum is {FC_AUTH_RESULT_MAX - sizeof(v)}"
         )
-    if not (_HEADER_LINES.fullmatch(fields) and _HEADER_LINES.fullmatch(reply)):
+    if not _HEADER_LINES.fullmatch(fields):
         raise ValueError(
-            "the `fields` and `reply` of an authentication result must be HTTP header lines that end with CRLF and "
+            "the `fields` of an authentication result must be HTTP header lines that end with CRLF and "
             "contain no control characters"
         )
     v.reason = REASONS.index(reason)
@@ -129,7 +151,6 @@ def pack_auth_result(reason, *, expires=0, bytes subject=b"", bytes grants=b"", 
     memcpy(v.user_id, PyBytes_AS_STRING(user_id), len(user_id))
     v.subject_len = len(subject)
     v.fields_len = len(fields)
-    v.status, v.reply_len, v.body_len = status, len(reply), len(body)
     return (<char *>&v)[:sizeof(v)] + text
 
 

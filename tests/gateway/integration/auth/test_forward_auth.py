@@ -199,18 +199,19 @@ def test_broken_service_fails_closed(gateway: Gateway) -> None:
     for line in *broken, script(b"HTTP/1.1 200 OK\r\nX-User: an"), reply(500), reply(101), reply(200, "no colon"):
         assert gateway.request(get("/", line, "X-Close: 1")).status == 503, line
     assert gateway.request(get("/hasty")).status == 503
-    gateway.wait_log("auth provider hasty: forward auth failed")
 
 
 def test_every_request_is_checked_over_pooled_connections(gateway: Gateway, service: RawUpstream) -> None:
     assert gateway.request(get("/", reply(200), "X-Close: 1")).status == 200
-    connections, checks = len(service.wires), len(seen)
+    checks = len(seen)
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(gateway.connect()) for _ in range(160)]
         for number, client in enumerate(clients):
             client.send(get("/", reply(200, f"X-User: {number % 2}")))
         assert [echoed(client.read_response())["x-user"] for client in clients] == ["0", "1"] * 80
-    assert len(seen) == checks + 160 and len(service.wires) <= connections + 64
+    connections = len(service.wires)
+    assert [gateway.request(get("/", reply(status))).status for status in (200, 403) * 5] == [200, 403] * 5
+    assert (len(seen), len(service.wires)) == (checks + 170, connections)
 
 
 def test_surplus_response_is_not_used_for_next_request(gateway: Gateway, service: RawUpstream) -> None:

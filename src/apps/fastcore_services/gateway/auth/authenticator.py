@@ -49,6 +49,7 @@ from fastcore_services.gateway.auth.revocation_file import (
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, INDEX_MEMORY, MEMORY, Revocations, tag, token_tag
 from fastcore_services.gateway.auth.verifiers import ApiKeyVerifier, KeysNeededError, Verifier
 from fastcore_services.gateway.config.auth import KINDS, Jwt, Provider, RouteAuth
+from fastcore_services.gateway.config.forward_auth import service_upstream_name
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.route_claims import claims_read
 from fastcore_services.gateway.time_slicing import TimeSlicer
@@ -60,7 +61,7 @@ log = logging.getLogger("fastcore.gateway")
 NEGATIVE_CACHE_DIVISOR = 4  # The negative cache's size is `auth.memory` divided by this.
 TAG_SLOTS = 65_536
 TIME_SLICE_SECONDS = 0.0005  # How long a worker verifies credentials before it yields to the event loop.
-QUEUE_SECONDS = 30.0  # How long a credential waits for its turn. Forward auth has its own timeout.
+QUEUE_SECONDS = 30.0  # How long a credential waits for its turn.
 # Concurrent verifications per provider and worker. This many tokens keep the background thread busy while the hub
 # serves requests. An authorization server gets fewer, because its responses are cached.
 PERMITS = 64
@@ -336,7 +337,7 @@ class AuthService:
         # the queue through two reloads, its provider may no longer exist, so reject it.
         if (state := self._by_number.get(number)) is None:
             self.authenticator.complete(key, self.results.refuse(key, "unavailable", 0.0).packed)
-        elif isinstance(state.verifier, ApiKeyVerifier | CertificateVerifier):  # These never wait.
+        elif isinstance(state.verifier, ApiKeyVerifier | CertificateVerifier | ForwardVerifier):  # These never wait.
             self._resolve(state, key, client)
         else:
             gevent.spawn_raw(self._resolve, state, key, client)
@@ -361,8 +362,7 @@ class AuthService:
 
     def _verify_in_turn(self, state: ProviderState, key: bytes, client: int) -> AuthResult | None:
         """Wait for a permit and call `_verify`, unless all requests with the credential have ended by then."""
-        service = state.provider.forward_auth
-        if not state.permits.acquire(client, service.timeout / 1000 if service else QUEUE_SECONDS):
+        if not state.permits.acquire(client, QUEUE_SECONDS):
             return self.results.refuse(key, "busy", 0.0)
         try:
             if (presented := self.authenticator.credential(key)) is None:
@@ -390,7 +390,7 @@ class AuthService:
         if provider.basic is not None:
             return BasicVerifier(provider.basic, self._hasher), None
         if provider.forward_auth is not None:
-            return ForwardVerifier(name, provider), None
+            return ForwardVerifier(provider), None
         if provider.jwt is None:
             assert provider.api_keys is not None
             return ApiKeyVerifier(provider.api_keys), None
@@ -488,7 +488,15 @@ def credential(number: int, name: str, provider: Provider, demands: Demands) -> 
     if provider.basic is not None:
         return Credential(number, fingerprint, "basic", provider.basic.realm, forward=provider.forward)
     if service := provider.forward_auth:
-        return Credential(number, fingerprint, "request", forward="Authorization" not in service.response_headers)
+        return Credential(
+            number,
+            fingerprint,
+            "request",
+            forward="Authorization" not in service.response_headers,
+            service=service,
+            upstream=service_upstream_name(name),
+            headers=ForwardVerifier(provider).headers,
+        )
     if tokens := provider.jwt or provider.introspection:
         cookie, query = tokens.cookie or "", tokens.query or ""
         return Credential(number, fingerprint, "bearer", forward=provider.forward, cookie=cookie, query=query)

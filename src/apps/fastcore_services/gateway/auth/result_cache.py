@@ -19,7 +19,6 @@ from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth.claims import Demands
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, Revocations, tag, token_tag
 from fastcore_services.gateway.auth.verifiers import (
-    DenialError,
     Identity,
     KeysNeededError,
     Verifier,
@@ -67,8 +66,6 @@ class AuthResultCache:
             return self._accept(name, provider, demands, key, presented, verifier.verify(presented, now), now)
         except CredentialError as refused:
             return self.refuse(key, refused.reason, REFUSED_SECONDS)
-        except DenialError as denial:
-            return AuthResult(denial.packed, False)
         except KeysNeededError:
             raise
         except Exception as error:
@@ -118,7 +115,6 @@ class AuthResultCache:
             claims=claims,
             subject=subject,
             fields=fields,
-            reply=identity.response_lines,
             user_id=user_id(name, identity, claims + fields, presented if provider.forward else b""),
         )
         seconds = min(int(identity.expires) - now, VERIFIED_SECONDS)

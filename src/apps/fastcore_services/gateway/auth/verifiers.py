@@ -22,14 +22,6 @@ class KeysNeededError(Exception):
     """The token's signing key is not loaded. Fetch the keys and retry."""
 
 
-class DenialError(Exception):
-    """A forward auth service denied the request. `packed` holds its response in the proxy engine's format."""
-
-    def __init__(self, packed: bytes):
-        super().__init__()
-        self.packed = packed
-
-
 @dataclass(frozen=True, slots=True)
 class Identity:
     """The identity that a valid credential proves. `expires` and `issued` are Unix times."""
@@ -44,8 +36,6 @@ class Identity:
     """Thumbprint of the key that signed the token. If the issuer removes that key, the token must be verified again."""
     request_lines: bytes = b""
     """Header lines for the upstream, in addition to those from claims."""
-    response_lines: bytes = b""
-    """Header lines for the client."""
 
 
 class Verifier(Protocol):

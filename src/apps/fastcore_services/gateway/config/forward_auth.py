@@ -45,9 +45,37 @@ class ForwardAuth(Section):
     ca_file: str | None = None
     """PEM file with the CAs that may sign the service's certificate. The default is the system's trust store."""
     timeout: Timeout = 5_000
-    """Total timeout of one request to the service. A request that has been queued for this long is not sent."""
+    """Total timeout of one request to the service."""
 
     @property
     def subject_header(self) -> str | None:
         """The value of `subject`, or else its default."""
         return self.subject or next(filter(_USER_HEADER.fullmatch, self.response_headers), None)
+
+    @property
+    def host(self) -> str:
+        """The Host header of requests to the service."""
+        return split_url(self.url).netloc
+
+    @property
+    def target(self) -> str:
+        """The path and query of requests to the service."""
+        parts = split_url(self.url)
+        return (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+
+    @property
+    def login_prefix(self) -> str:
+        """The Location for clients that must log in, up to the return address. It is empty without `login_url`."""
+        return f"{self.login_url}{'&' if '?' in self.login_url else '?'}{self.return_parameter}=" if self.login_url else ""
+
+    def upstream(self) -> dict[str, object]:
+        """Return the settings of the upstream through which the service is reached."""
+        parts = split_url(self.url)
+        secure = parts.scheme == "https"
+        address = parts.netloc if parts.port else f"{parts.netloc.rstrip(':')}:{443 if secure else 80}"
+        return {"targets": [address], "tls": {"ca_file": self.ca_file} if secure else None}
+
+
+def service_upstream_name(provider: str) -> str:
+    """Return the name of a provider's upstream in logs and metrics. No configured upstream can have it."""
+    return f"auth:{provider}"

@@ -5,6 +5,7 @@ credential is accepted, and rate limits, hooks, JSON transforms and mirroring ar
 """
 
 import contextlib
+import dataclasses
 import json
 import os
 import socket
@@ -121,6 +122,7 @@ class DryRun(contextlib.ExitStack):
     def _auth(self, auth: RouteAuth) -> engine.RouteAuth:
         providers = self._settings.auth.providers
         sources = [credential(list(providers).index(name), name, providers[name], Demands()) for name in auth.providers]
+        sources = [dataclasses.replace(source, service=None) for source in sources]
         if auth.required:
             # This source needs no credential, so a request without one is treated as a user of the first provider.
             sources.append(engine.Credential(sources[0].id, sources[0].fingerprint, "request"))

@@ -13,6 +13,7 @@ import gevent
 
 from fastcore._internal.proxy import Endpoint, Proxy, Upstream
 from fastcore.metrics import Metrics
+from fastcore_services.gateway.config.forward_auth import service_upstream_name
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.model import Upstream as UpstreamModel
 from fastcore_services.gateway.config.tls import upstream_context
@@ -60,7 +61,7 @@ class UpstreamSet:
         The current upstreams keep serving until the result is passed to `commit`.
         """
         members = {}
-        for name, model in settings.upstreams.items():
+        for name, model in (settings.upstreams | _service_upstreams(settings)).items():
             members[name] = self._member(settings, name, model)
             maybe_yield()
         return members
@@ -165,6 +166,15 @@ class UpstreamSet:
         assert model.health_check is not None
         tls = HealthCheckTls(model.tls, model.http2) if model.tls else None
         return HealthChecker(engine, model.health_check, count, tls, model.http2)
+
+
+def _service_upstreams(settings: Gateway) -> dict[str, UpstreamModel]:
+    """Return the upstreams through which forward auth reaches its services."""
+    return {
+        service_upstream_name(name): UpstreamModel.model_validate(provider.forward_auth.upstream())
+        for name, provider in settings.auth.providers.items()
+        if provider.forward_auth
+    }
 
 
 def _without_resolver_settings(model: UpstreamModel) -> UpstreamModel:
