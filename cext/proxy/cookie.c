@@ -35,3 +35,9 @@ fc_slice fc_cookie_unquote(fc_slice value)
      * upstreams do not. */
     return memchr(value.p, '\\', value.n) ? (fc_slice){NULL, 0} : (fc_slice){value.p + 1, value.n - 2};
 }
+
+bool fc_cookie_name_matches(fc_slice name, fc_slice pattern)
+{
+    bool is_prefix = pattern.n && pattern.p[pattern.n - 1] == '*';
+    return is_prefix ? fc_slice_common_prefix(name, pattern) >= pattern.n - 1 : fc_slice_equal(name, pattern);
+}

@@ -100,7 +100,7 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
             set_delta(cc, &cc->has_s_maxage, &cc->s_maxage, value);
         else if (fc_slice_is_nocase(name, "min-fresh"))
             set_delta(cc, &cc->has_min_fresh, &cc->min_fresh, value);
-        else if (fc_slice_is_nocase(name, "stale-while-revalidate"))
+        else if (fc_slice_is_nocase(name, "stale-while-revalidate") && equals) /* Next.js 14 omits the value. */
             set_delta(cc, &cc->has_while_revalidate, &cc->while_revalidate, value);
         else if (fc_slice_is_nocase(name, "stale-if-error"))
             set_delta(cc, &cc->has_if_error, &cc->if_error, value);
@@ -389,6 +389,23 @@ bool fc_reuse_declared(const fc_response_info *r, const fc_cache_policy *policy)
     return (has_explicit_lifetime(r) || r->cc.is_public) && !r->cc.no_cache && fc_lifetime(r, policy) > 0;
 }
 
+static const fc_status_ttl *find_ttl(const fc_response_info *r, const fc_cache_policy *policy)
+{
+    for (uint32_t i = 0; i < policy->ttls_len; i++)
+        if (policy->ttls[i].statuses.first <= r->status && r->status <= policy->ttls[i].statuses.last)
+            return &policy->ttls[i];
+    return NULL;
+}
+
+void fc_apply_override(fc_response_info *r, const fc_cache_policy *policy)
+{
+    if (!policy->overrides || !find_ttl(r, policy))
+        return;
+    r->cc = (fc_cache_control){0};
+    r->expires = -1;
+    r->age = 0;
+}
+
 bool fc_request_is_personal(const fc_request_info *q, const fc_cache_policy *policy)
 {
     return !q->keyed_by_user && (q->authorized || q->has_identity || (q->has_cookie && !policy->ignore_cookies));
@@ -422,7 +439,7 @@ bool fc_may_store(const fc_request_info *q, const fc_response_info *r, const fc_
     else if (r->event_stream && !has_explicit_lifetime(r))
         /* Other subscribers would wait for the stream to end, and then receive old events. */
         *why = "event-stream";
-    else if (!has_explicit_lifetime(r) && !cc->is_public && !cacheable_by_default(r->status))
+    else if (!has_explicit_lifetime(r) && !cc->is_public && !cacheable_by_default(r->status) && !find_ttl(r, policy))
         *why = "no-lifetime";
     /* A response without a freshness lifetime is revalidated on every use, and may be specific to one user.
      * Revalidation alone does not keep users apart, because their documents can have the same date or ETag. Store such
@@ -446,8 +463,8 @@ uint32_t fc_lifetime(const fc_response_info *r, const fc_cache_policy *policy)
         s = cc->max_age;
     else if (r->expires >= 0)
         s = r->expires > r->date ? (uint64_t)(r->expires - r->date) : 0;
-    else if (policy->default_ttl_s)
-        s = policy->default_ttl_s;
+    else if (find_ttl(r, policy))
+        s = find_ttl(r, policy)->seconds;
     else if (r->last_modified >= 0 && r->last_modified < r->date &&
              (cacheable_by_default(r->status) || cc->is_public)) {
         s = (uint64_t)(r->date - r->last_modified) / 10;

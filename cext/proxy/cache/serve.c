@@ -1,5 +1,6 @@
 /* Serves responses from the cache: lookup, freshness checks and request collapsing. store.c writes the entries, and
  * send.c sends them. */
+#include "fc/proxy/cookie.h"
 #include "internal.h"
 
 /* While another request is fetching the same response, a request polls the cache. The interval starts at WAIT_STEP_MS
@@ -118,10 +119,7 @@ bool cached_serve_stale(fc_exchange *ex)
     return cached_serve(ex);
 }
 
-bool cached_replace_error(fc_exchange *ex)
-{
-    return !cached_of(ex) || !cached_serve_stale(ex);
-}
+bool cached_replace_error(fc_exchange *ex) { return !cached_of(ex) || !cached_serve_stale(ex); }
 
 /* --- looking up --------------------------------------------------------------------------------------------------- */
 
@@ -379,13 +377,36 @@ static void on_timer(fc_timer *timer, void *ctx)
         exchange_resume(ex);
 }
 
+static bool has_session_cookie(const fc_http_req *req, const fc_cache_policy *policy)
+{
+    for (uint32_t i = 0; policy->session_cookies_len && i < req->head.fields_len; i++) {
+        if (req->head.fields[i].id != FC_FIELD_COOKIE)
+            continue;
+        fc_slice text = fc_http_slice(req, req->head.fields[i].value);
+        for (fc_cookie cookie; fc_cookie_next(&text, &cookie);)
+            for (uint32_t k = 0; k < policy->session_cookies_len; k++)
+                if (fc_cookie_name_matches(cookie.name, policy->session_cookies[k]))
+                    return true;
+    }
+    return false;
+}
+
+/* Return whether authentication makes the request personal. A forward auth service that names nobody, such as a bot
+ * check, does not. */
+static bool is_authenticated(const fc_exchange *ex)
+{
+    const fc_route_auth *auth = ex->route->auth;
+    return ex->identity.subject.n || ex->identity.fields.n || (auth && auth->providers[0]->source != FC_AUTH_REQUEST);
+}
+
 bool cached_lookup(fc_exchange *ex)
 {
-    if (!ex->route->cache)
+    if (!ex->route->cache || has_session_cookie(ex->req, ex->route->cache))
         return true;
     fc_http_req *req = ex->req;
     const fc_http1_head *head = &req->head;
-    bool reads = (head->method_id == FC_METHOD_GET || head->method_id == FC_METHOD_HEAD) && !ex->upgrade && !ex->upload.spool && (ex->upload.ignored || (req->body_done && head->framing == FC_BODY_NONE));
+    bool reads = (head->method_id == FC_METHOD_GET || head->method_id == FC_METHOD_HEAD) && !ex->upgrade &&
+                 !ex->upload.spool && (ex->upload.ignored || (req->body_done && head->framing == FC_BODY_NONE));
     if (!reads && !exchange_is_unsafe(req))
         return true;
     cached_context *use = cached_begin(ex, on_timer);
@@ -412,7 +433,7 @@ bool cached_lookup(fc_exchange *ex)
         use->request.has_cookie |= client.has_cookie;
     }
     if (!ex->route->cache->per_user) {
-        use->request.authorized |= ex->route->auth || ex->identity.result;
+        use->request.authorized |= is_authenticated(ex);
     } else if (ex->identity.result) {
         /* For one user's entries, the gateway is a private cache, to which RFC 9111 3.5 does not apply. */
         use->request.keyed_by_user = true;

@@ -64,7 +64,9 @@ static void fill_head(fc_exchange *ex, const fc_response_info *info, cached_head
                           : h->lifetime            ? policy->while_revalidate_s
                                                    : 0;
     h->if_error = cc->has_if_error ? cc->if_error : h->lifetime ? policy->if_error_s : 0;
-    h->must_revalidate = cc->must_revalidate || cc->proxy_revalidate || cc->has_s_maxage;
+    /* s-maxage implies proxy-revalidate (RFC 9111 5.2.2.10), but yields to an explicit permission to serve stale. */
+    h->must_revalidate =
+        cc->must_revalidate || cc->proxy_revalidate || (cc->has_s_maxage && !h->while_revalidate && !h->if_error);
     h->no_cache = cc->no_cache;
     h->declared = fc_reuse_declared(info, policy);
     h->status = info->status;
@@ -231,6 +233,7 @@ static void store(fc_exchange *ex, const char *base, const fc_http1_head *head, 
     cached_context *use = cached_of(ex);
     fc_response_info info;
     fc_response_info_parse(head, base, wall_s(), &info);
+    fc_apply_override(&info, ex->route->cache);
     /* The body length, or 0 if the response has no Content-Length. */
     uint64_t length = head->framing == FC_BODY_LENGTH ? head->content_length : 0;
     if (fc_may_store(&use->request, &info, ex->route->cache, &use->detail)) {
@@ -393,6 +396,7 @@ static bool renew(fc_exchange *ex, const char *base, const fc_http1_head *fresh,
         head.fields = merged;
         if (merge(&old, both->data, fresh, base, (uint32_t)old_len, &head)) {
             fc_response_info_parse(&head, both->data, wall_s(), &info);
+            fc_apply_override(&info, ex->route->cache);
             usable = replace(ex, both->data, &head, old_len + fresh_len, &info);
         }
     }

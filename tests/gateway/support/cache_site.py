@@ -37,6 +37,7 @@ routes:
   - {path: /tenant, upstream: a, cache: {heuristic_max: 1d}, hooks: {on_request: "hook_functions:select_tenant", timeout: 1m}}
   - {path: /host, upstream: a, cache: true, rewrite: {host: upstream}}
   - {path: /ttl, upstream: a, cache: {default_ttl: 10m}}
+  - {path: /forced, upstream: a, cache: {default_ttl: {2xx: 10m, 202: 0, 302: 1m}, override: true, session_cookies: s_*}}
   - {path: /heuristic, upstream: a, cache: {heuristic_max: 1d}}
   - {path: /assets, upstream: a, cache: {default_ttl: 10m, ignore_cookies: true}}
   - {path: /stale, upstream: a, cache: {stale_if_error: 1h}}

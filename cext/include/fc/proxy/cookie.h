@@ -15,4 +15,7 @@ bool fc_cookie_next(fc_slice *header, fc_cookie *cookie);
 /* Trim and unquote a cookie's value. Returns a NULL slice if upstreams would disagree about the result. */
 fc_slice fc_cookie_unquote(fc_slice value);
 
+/* Return whether `name` is `pattern`, or starts like a `pattern` that ends with '*'. */
+bool fc_cookie_name_matches(fc_slice name, fc_slice pattern);
+
 #endif

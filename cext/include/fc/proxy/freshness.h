@@ -7,6 +7,7 @@
 #define FC_PROXY_FRESHNESS_H
 
 #include "fc/proto/http1.h"
+#include "fc/proxy/status_set.h"
 
 #define FC_DELTA_MAX 2147483648u /* Larger delta-seconds values are clamped to this (RFC 9111 1.2.2). */
 #define FC_VARY_MAX 16u          /* Maximum number of names in the Vary header of a storable response. */
@@ -60,12 +61,22 @@ typedef struct fc_request_info {
 /* Extract the caching-related headers of a request. */
 void fc_request_info_parse(const fc_http1_head *head, const char *base, fc_request_info *info);
 
+typedef struct fc_status_ttl {
+    fc_status_range statuses;
+    uint32_t seconds;
+} fc_status_ttl;
+
 /* A route's cache configuration. */
 typedef struct fc_cache_policy {
     /* Identifies the route. It is part of every cache key, so routes with different IDs never share responses. */
     uint64_t route_id[2];
-    /* Lifetime of responses without an explicit one. If 0, the Last-Modified heuristic applies. */
-    uint32_t default_ttl_s;
+    /* Lifetimes of responses without an explicit one. The first match applies, or else the Last-Modified heuristic. */
+    const fc_status_ttl *ttls;
+    uint32_t ttls_len;
+    bool overrides; /* A matching lifetime also replaces the response's own caching rules. */
+    /* Requests with one of these cookies bypass the cache. A name that ends with '*' is a prefix. */
+    const fc_slice *session_cookies;
+    uint32_t session_cookies_len;
     /* Maximum heuristic lifetime (RFC 9111 4.2.2); 0 disables the heuristic. */
     uint32_t heuristic_max_s;
     uint32_t while_revalidate_s, if_error_s; /* Default stale-while-revalidate and stale-if-error (RFC 5861). */
@@ -77,6 +88,9 @@ typedef struct fc_cache_policy {
     uint32_t wait_ms;
     uint64_t item_max; /* Size in bytes of the largest response body that is cached. */
 } fc_cache_policy;
+
+/* Remove the response's own caching rules if the policy overrides them. */
+void fc_apply_override(fc_response_info *reply, const fc_cache_policy *policy);
 
 /* Return whether the upstream explicitly allowed caching: the response has an explicit lifetime or `public`, and stays
  * fresh for some time.
@@ -102,7 +116,7 @@ uint32_t fc_initial_age(const fc_response_info *reply, int64_t now, uint32_t del
 typedef struct fc_stored_info {
     uint32_t lifetime, age; /* Freshness lifetime and current age, in seconds. */
     uint32_t while_revalidate, if_error;
-    /* The response must not be served stale, as with must-revalidate, proxy-revalidate or s-maxage (RFC 9111 5.2.2). */
+    /* The response must not be served stale, as with must-revalidate or proxy-revalidate (RFC 9111 5.2.2). */
     bool must_revalidate;
     bool no_cache;    /* Every reuse requires validation. */
     bool invalidated; /* Soft-purged, and so stale regardless of age. */

@@ -230,9 +230,15 @@ cdef extern from "fc/proxy/cache_peers.h" nogil:
 cdef extern from "fc/proxy/freshness.h" nogil:
     ctypedef struct fc_status_range:
         uint16_t first, last
+    ctypedef struct fc_status_ttl:
+        fc_status_range statuses
+        uint32_t seconds
     ctypedef struct fc_cache_policy:
+        const fc_status_ttl *ttls
+        const fc_slice *session_cookies
+        bint overrides
         uint64_t route_id[2]
-        uint32_t default_ttl_s, heuristic_max_s, while_revalidate_s, if_error_s
+        uint32_t ttls_len, session_cookies_len, heuristic_max_s, while_revalidate_s, if_error_s
         bint ignore_client, store_cookies, ignore_cookies, per_user
         uint32_t wait_ms
         uint64_t item_max

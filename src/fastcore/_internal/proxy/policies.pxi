@@ -111,14 +111,20 @@ cdef const fc_coding_policy *_coding(_Memory memory, object spec) except NULL:
 
 cdef const fc_cache_policy *_cache(_Memory memory, object spec, bytes route_id) except NULL:
     cdef fc_cache_policy *p = <fc_cache_policy *>memory.allocate(sizeof(fc_cache_policy))
+    cdef fc_status_ttl *ttls = <fc_status_ttl *>memory.allocate(len(spec.default_ttl) * sizeof(fc_status_ttl))
     memcpy(p.route_id, PyBytes_AS_STRING(route_id), min(<size_t>len(route_id), sizeof(p.route_id)))
-    p.default_ttl_s = _count(spec.default_ttl // 1000, "default_ttl")
+    for i, status in enumerate(sorted(spec.default_ttl)):  # A code sorts before its class.
+        ttls[i].statuses = _status_range(status)
+        ttls[i].seconds = _count(spec.default_ttl[status] // 1000, "default_ttl")
+    p.ttls, p.ttls_len = ttls, len(spec.default_ttl)
+    p.overrides = spec.override
+    p.session_cookies, p.session_cookies_len = memory.slices(spec.session_cookies), len(spec.session_cookies)
     p.heuristic_max_s = _count(spec.heuristic_max // 1000, "heuristic_max")
     p.while_revalidate_s = _count(spec.stale_while_revalidate // 1000, "stale_while_revalidate")
     p.if_error_s = _count(spec.stale_if_error // 1000, "stale_if_error")
     p.ignore_client = spec.ignore_client
     p.store_cookies = spec.store_set_cookie
-    p.ignore_cookies = spec.ignore_cookies
+    p.ignore_cookies = spec.ignore_cookies or bool(spec.session_cookies)
     p.per_user = spec.per_user
     p.wait_ms = _ms(spec.wait / 1000, "wait")
     p.item_max = spec.max_body

@@ -108,6 +108,16 @@ def test_stale_response_is_immediate_and_one_refresh_outlives_the_client(site: S
     assert manual.server.no_pending_connection()
 
 
+def test_s_maxage_yields_to_the_origins_permission_to_serve_stale(site: Site, manual: ManualUpstream) -> None:
+    with site.send("/x") as client:
+        control = "Cache-Control: s-maxage=3, stale-while-revalidate=600"
+        manual.respond(build_response(b"old", control, "Age: 5", "Connection: close"))
+        client.read_response()
+    assert site.request("/x").body == b"old"
+    manual.respond(build_response(b"new", "Cache-Control: s-maxage=60, stale-while-revalidate", "Connection: close"))
+    assert cached(site) == b"new"
+
+
 def test_refresh_has_the_identity_and_variant_but_not_the_conditions_of_its_client(
     site: Site, manual: ManualUpstream
 ) -> None:

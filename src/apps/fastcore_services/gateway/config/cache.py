@@ -1,13 +1,17 @@
 """Response cache settings: the memory size and the policy of each route."""
 
 from collections.abc import Iterator
-from typing import Annotated
+from typing import Annotated, Any
 
-from pydantic import Field
+from pydantic import BeforeValidator, Field, TypeAdapter
 
-from fastcore_services.common.config.base import Finding, Section, TrueAsDefaults
+from fastcore_services.common.config.base import FieldToken, Finding, Listed, Section, TrueAsDefaults
 from fastcore_services.common.config.units import Duration, Size
 from fastcore_services.common.config.yaml_source import Path
+from fastcore_services.gateway.config.health import Status
+
+
+_DURATION = TypeAdapter(Duration)
 
 
 class Cache(Section):
@@ -21,10 +25,25 @@ class Cache(Section):
     """
 
 
+def _by_status(value: Any) -> Any:
+    if isinstance(value, dict):
+        return value
+    return dict.fromkeys(("200", "203", "204", "301", "308"), value) if _DURATION.validate_python(value) else {}
+
+
 class RouteCache(Section):
-    default_ttl: Duration = 0
-    """The lifetime of responses that do not declare one. Set it only with `per_user`, or on routes that do not
-    personalize responses.
+    default_ttl: Annotated[dict[Status, Duration], BeforeValidator(_by_status)] = {}
+    """The lifetime of responses that do not declare one, by status or class, as in `{200: 1h, 404: 1m}`. A single
+    duration applies to 200, 203, 204, 301 and 308. Set it only with `per_user`, or on routes that do not personalize
+    responses.
+    """
+    override: bool = False
+    """Let `default_ttl` replace the upstream's `Cache-Control` and `Expires`, even `private` and `no-store`. Requests
+    with credentials or cookies still bypass the cache. Clients receive the original headers.
+    """
+    session_cookies: Annotated[tuple[FieldToken, ...], Listed, Field(max_length=64)] = ()
+    """The cookies that identify a user, such as `sessionid` or `wordpress_logged_in_*`. Requests with one of them
+    bypass the cache, and other cookies are ignored.
     """
     per_user: bool = False
     """Keep separate entries for each authenticated user. `default_ttl` then applies to their requests, and `private`
@@ -59,5 +78,7 @@ RouteCacheOrTrue = Annotated[RouteCache, TrueAsDefaults]
 
 def check_cache(at: Path, cache: RouteCache | None, memory: int) -> Iterator[Finding]:
     """Yield an error if the route's `max_body` is too large for a cache of `memory` bytes."""
+    if cache is not None and cache.override and not cache.default_ttl:
+        yield (*at, "override"), "override needs default_ttl, which replaces the upstream's lifetime"
     if cache is not None and cache.max_body > memory // 8:
         yield at, f"max_body ({cache.max_body} bytes) must not exceed an eighth of cache.memory"
