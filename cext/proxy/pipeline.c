@@ -95,6 +95,7 @@ static const response_filter_row response_filters[] = {
     {transform_location, FROM_ORIGIN | FROM_INTERIM},
     {cors_remove_upstream_headers, FROM_ORIGIN | FROM_INTERIM},
     {routing_add_accel_headers, FROM_ANY},
+    {transform_cookies, FROM_ANY},
     {routing_restore_error_status, FROM_ANY & ~FROM_ERROR},
     {transform_response_headers, FROM_ANY | FROM_INTERIM},
     {forwarding_add_via, FROM_ORIGIN},

@@ -14,6 +14,8 @@ request_filter forwarding_describe_client, forwarding_describe_hop;
 response_filter forwarding_add_date, forwarding_add_via;
 /* Rewrite the upstream's URLs in Location and Refresh. */
 response_filter transform_location;
+/* Change the attributes of the upstream's cookies. */
+response_filter transform_cookies;
 
 /* Set the route of a CORS preflight to the one that the actual request would match, and answer it with that policy. */
 request_phase cors_route_preflight, cors_answer_preflight;

@@ -78,6 +78,13 @@ typedef struct fc_edits {
     fc_edit_target target;
 } fc_edits;
 
+/* A change to one attribute of the cookies that an upstream sets. */
+typedef struct fc_cookie_edit {
+    fc_slice cookie;    /* A name, or a prefix that ends with '*'. */
+    fc_slice attribute; /* Such as "SameSite". */
+    fc_slice text;      /* Such as "SameSite=Lax", or empty to remove the attribute. */
+} fc_cookie_edit;
+
 /* --- CORS (the Fetch standard, 3.2) ------------------------------------------------------------------------------- */
 
 typedef struct fc_origin {

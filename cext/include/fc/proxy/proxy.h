@@ -223,6 +223,8 @@ struct fc_route {
     fc_slice ip_filter;
     /* Transforms of request headers, the query and response headers; each may be NULL. */
     const fc_edits *request_edits, *query_edits, *reply_edits;
+    const fc_cookie_edit *cookie_edits; /* A later one overrides an earlier one. */
+    uint32_t cookie_edits_len;
     /* The route's cache settings, or NULL to disable caching. Caching also needs fc_proxy.cache to be set. */
     const fc_cache_policy *cache;
     const fc_error_page *error_pages; /* The first match applies. */

@@ -185,6 +185,8 @@ cdef extern from "fc/proxy/edit.h" nogil:
         const fc_edit *edits
         uint32_t len
         fc_edit_target target
+    ctypedef struct fc_cookie_edit:
+        fc_slice cookie, attribute, text
     ctypedef struct fc_origin:
         fc_slice text, after
         bint pattern
@@ -390,6 +392,8 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         const fc_edits *request_edits
         const fc_edits *query_edits
         const fc_edits *reply_edits
+        const fc_cookie_edit *cookie_edits
+        uint32_t cookie_edits_len
         const fc_cors *cors
         const fc_cache_policy *cache
         uint32_t *cells

@@ -146,6 +146,17 @@ cdef fc_status_range _status_range(str status):
     return fc_status_range(int(status.replace("x", "0")), int(status.replace("x", "9")))
 
 
+cdef int _cookie_edits(_Memory memory, fc_route *r, dict spec) except -1:
+    cdef fc_cookie_edit *edits = <fc_cookie_edit *>memory.allocate(sum(map(len, spec.values())) * sizeof(fc_cookie_edit))
+    r.cookie_edits = edits
+    for cookie in sorted(spec, key=lambda name: (not name.endswith("*"), len(name))):  # The most specific is last.
+        for attribute, value in spec[cookie].items():
+            text = attribute if value is True else "" if value is False else f"{attribute}={value}"
+            edits[r.cookie_edits_len] = fc_cookie_edit(memory.slice(cookie), memory.slice(attribute), memory.slice(text))
+            r.cookie_edits_len += 1
+    return 0
+
+
 cdef const fc_error_page *_error_pages(_Memory memory, dict spec) except NULL:
     cdef fc_error_page *pages = <fc_error_page *>memory.allocate(len(spec) * sizeof(fc_error_page))
     for i, status in enumerate(sorted(spec)):  # A code sorts before its class.

@@ -23,6 +23,8 @@ cdef int _fill_route(_Memory memory, fc_route *r, object route, object source) e
     r.body_bytes_max = source.body_bytes(route)
     r.ip_filter = memory.bytes_of(route.ip_filter.table if route.ip_filter else b"")
     r.reply_edits = _edits(memory, source.reply_edits(route), FC_EDIT_RESPONSE_HEADERS)
+    if route.response_cookies:
+        _cookie_edits(memory, r, route.response_cookies)
     if route.auth:
         r.auth = _auth(memory, source.auth(route.auth), source)
     if route.cors:

@@ -26,6 +26,7 @@ from fastcore_services.gateway.config.buffering import (
 )
 from fastcore_services.gateway.config.cache import Cache, RouteCacheOrTrue
 from fastcore_services.gateway.config.compression import CompressOrSwitch
+from fastcore_services.gateway.config.cookies import ResponseCookies
 from fastcore_services.gateway.config.error_pages import ErrorPages
 from fastcore_services.gateway.config.grpc import GrpcOrSwitch
 from fastcore_services.gateway.config.health import (
@@ -392,6 +393,10 @@ class Route(Section):
     """Transforms for query parameters."""
     response_headers: HeaderTransforms | None = None
     """Transforms for response headers. They also apply to responses that the gateway generates."""
+    response_cookies: ResponseCookies = {}
+    """Attributes to set in the upstream's cookies, by cookie name or prefix, as in `{"*": {Secure: true}, sessionid:
+    {SameSite: Strict, Domain: false}}`. `false` removes an attribute.
+    """
     security_headers: SecurityOrSwitch | None = None
     """Browser security headers. Overrides the top-level `security_headers`; false disables them."""
     compress: CompressOrSwitch | None = None

@@ -1,0 +1,40 @@
+"""Settings that change the attributes of the cookies that upstreams set (RFC 6265, section 4.1)."""
+
+import re
+from typing import Annotated, Any
+
+from pydantic import BeforeValidator, Field
+
+from fastcore_services.common.config.base import FieldToken
+
+# The values that each attribute may have. A flag has none.
+ATTRIBUTES = {
+    "Secure": None,
+    "HttpOnly": None,
+    "Partitioned": None,
+    "SameSite": "Strict|Lax|None",
+    "Domain": r"[A-Za-z0-9._-]{1,255}",
+    "Path": r"/[!-:<-~]{0,255}",
+}
+
+
+def _attributes(given: Any) -> dict[str, bool | str]:
+    if not isinstance(given, dict):
+        raise ValueError("the attributes must be a mapping, as in `{Secure: true, SameSite: Lax}`")
+    attributes: dict[str, bool | str] = {}
+    for name, value in given.items():
+        if name not in ATTRIBUTES:
+            raise ValueError(f"unknown cookie attribute {name!r}: must be one of {', '.join(ATTRIBUTES)}")
+        pattern, text = ATTRIBUTES[name], str(value)
+        if text.lower() == "false" or (text.lower() == "true" and not pattern):
+            attributes[name] = text.lower() == "true"
+        elif pattern and text.lower() != "true" and re.fullmatch(pattern, text):
+            attributes[name] = text
+        else:
+            raise ValueError(f"{name} must be false or {f'match {pattern}' if pattern else 'true'}, not {value!r}")
+    return attributes
+
+
+ResponseCookies = Annotated[
+    dict[FieldToken, Annotated[dict[str, bool | str], BeforeValidator(_attributes)]], Field(max_length=64)
+]
