@@ -32,7 +32,6 @@ typedef struct response {
     message message;
     response_source source;
     bool varies_by_coding; /* The response depends on Accept-Encoding, even if it is not compressed now. */
-    bool verbatim;         /* The body must not be compressed. */
 } response;
 
 /* The upstream's final response head, as it was received. */

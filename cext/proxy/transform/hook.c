@@ -20,6 +20,7 @@ typedef struct hook_context {
     body_filter filter; /* Collects the response body. */
     fc_hook_call *call;
     bool submitted;
+    bool body_ended; /* The upstream's response is complete. */
 } hook_context;
 
 static void end_call(fc_exchange *ex, exchange_context *context)
@@ -62,12 +63,37 @@ static bool put_head(fc_grow *to, const message *m)
     return !out.overflow && !m->text.overflow && fc_grow_add(to, buffer, fc_text_len(&out));
 }
 
+static bool is_streamed_type(fc_slice type)
+{
+    static const char *const prefixes[] = {"image/", "audio/", "video/", "font/", "text/event-stream"};
+    for (size_t i = 0; i < FC_ARRAY_LEN(prefixes); i++)
+        if (fc_slice_starts_with_nocase(type, prefixes[i]))
+            return true;
+    return false;
+}
+
+static bool wants_body(const message *m, fc_hook_bodies bodies)
+{
+    bool is_streamed = bodies == FC_HOOK_JSON_BODIES;
+    for (uint32_t i = 0; bodies != FC_HOOK_ALL_BODIES && i < m->head.fields_len; i++) {
+        if (m->head.fields[i].id != FC_FIELD_CONTENT_TYPE)
+            continue;
+        is_streamed |= is_streamed_type(message_value(m, i));
+        for (fc_slice type = message_value(m, i); type.n; type.p++, type.n--)
+            if (fc_slice_starts_with_nocase(type, "json"))
+                return true;
+    }
+    return !is_streamed;
+}
+
 /* Returns NULL if the client has too many calls or memory is short. */
 static hook_context *create_call(fc_exchange *ex, const message *m, void (*on_complete)(fc_hook_call *call))
 {
     const fc_route_hooks *hooks = ex->route->hooks;
     bool is_response = m->head.status;
     uint32_t body_max = is_response ? hooks->response_body_max : hooks->request_body_max;
+    if (!wants_body(m, is_response ? hooks->response_bodies : hooks->request_bodies))
+        body_max = 0;
     hook_context *c = exchange_attach(ex, &hook_type, sizeof *c);
     if (!c ||
         !(c->call = fc_hook_new(proxy_of(ex->req)->hooks, ex, on_complete,
@@ -260,7 +286,7 @@ bool hook_request(fc_exchange *ex)
 
 static bool is_valid_response(const fc_hook_call *call, const fc_http1_head *before, const fc_http1_head *after)
 {
-    if (!call->has_body)
+    if (!call->has_body || call->truncated)
         return before->framing == after->framing && before->content_length == after->content_length;
     return after->framing != FC_BODY_CHUNKED &&
            (after->framing == FC_BODY_NONE ? 0 : after->content_length) == call->new_body.len;
@@ -269,7 +295,9 @@ static bool is_valid_response(const fc_hook_call *call, const fc_http1_head *bef
 static void on_response_hook_done(fc_hook_call *call)
 {
     fc_exchange *ex = call->owner;
+    bool body_ended = context_of(ex)->body_ended;
     ex->state = EX_RELAY;
+    ex->output.filters = NULL;
     exchange_detach(ex, &context_of(ex)->context);
     fc_http1_field fields[2][FIELDS_MAX + 128];
     fc_http1_head before = {.fields = fields[0], .fields_max = FC_ARRAY_LEN(fields[0])}, after = before;
@@ -284,19 +312,35 @@ static void on_response_hook_done(fc_hook_call *call)
     }
     response *r = exchange_load_response(ex, FROM_UPSTREAM, slice_of_grow(changed ? &call->new_head : &call->head),
                                          changed ? &after : &before);
-    r->verbatim = call->has_body;
     if (!exchange_resume_filters(ex, r))
         return;
-    if (call->has_body)
-        exchange_send_response(ex, r, slice_of_grow(changed ? &call->new_body : &call->body));
-    else if (exchange_send_head(ex, r, SLICE("")))
+    if (body_ended) {
+        exchange_send_response(ex, r, slice_of_grow(changed && !call->truncated ? &call->new_body : &call->body));
+        return;
+    }
+    if (!exchange_send_head(ex, r, SLICE("")))
+        return;
+    int rc = exchange_write_body_copy(ex, ex->output.filters, slice_of_grow(&call->body));
+    if (rc < 0)
+        exchange_fail_output(ex, rc);
+    else
         exchange_relay_body(ex);
 }
 
 static int collect_response_body(fc_exchange *ex, body_filter *self, fc_buf *buf, const char *p, size_t n)
 {
     (void)buf;
-    int rc = collect(ex, FC_CONTAINER_OF(self, hook_context, filter)->call, p, n);
+    hook_context *c = FC_CONTAINER_OF(self, hook_context, filter);
+    fc_grow *body = &c->call->body;
+    if (n > body->max - body->len && ex->route->hooks->response_bodies == FC_HOOK_POSSIBLE_JSON) {
+        body->max = body->len + n;
+        c->call->truncated = true;
+    }
+    int rc = collect(ex, c->call, p, n);
+    if (rc == 0 && c->call->truncated) {
+        exchange_hold_response(ex, &c->context);
+        submit(c);
+    }
     if (rc != -E2BIG)
         return rc;
     fail_hook(ex, "the response body exceeds the size limit of the route's response hook");
@@ -307,8 +351,10 @@ static int collect_response_body(fc_exchange *ex, body_filter *self, fc_buf *buf
 static int end_response_body(fc_exchange *ex, body_filter *self)
 {
     hook_context *c = FC_CONTAINER_OF(self, hook_context, filter);
+    c->body_ended = true;
     exchange_hold_response(ex, &c->context);
-    submit(c);
+    if (!c->submitted)
+        submit(c);
     return -ECANCELED;
 }
 

@@ -24,12 +24,21 @@
 typedef struct fc_hooks fc_hooks;
 typedef struct fc_hook_call fc_hook_call;
 
+/* The bodies that a hook receives. For others it gets only the head, and the body is streamed. */
+typedef enum fc_hook_bodies {
+    FC_HOOK_ALL_BODIES,
+    FC_HOOK_JSON_BODIES, /* Those whose Content-Type mentions JSON. */
+    /* All responses but media and event streams. A body that exceeds the limit is passed as `truncated`. */
+    FC_HOOK_POSSIBLE_JSON,
+} fc_hook_bodies;
+
 /* A route's hook configuration. */
 typedef struct fc_route_hooks {
     /* IDs of the route's request hook and response hook; -1 if there is no such hook. */
     int32_t request, response;
     /* Maximum size in bytes of a body passed to each hook. If 0, the hook gets only the start line and headers. */
     uint32_t request_body_max, response_body_max;
+    fc_hook_bodies request_bodies, response_bodies;
     bool fail_open; /* If a hook fails, forward the message unchanged instead of responding with an error. */
 } fc_route_hooks;
 
@@ -51,6 +60,7 @@ struct fc_hook_call {
     void (*on_complete)(fc_hook_call *call);
     int32_t function;
     bool response, has_body, done;
+    bool truncated; /* `body` is only the start of the body. The hook must not change it. */
     fc_grow head, body;
     fc_grow subject;
     char client[FC_ADDR_TEXT_MAX];

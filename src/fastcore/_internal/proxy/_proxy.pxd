@@ -302,7 +302,12 @@ cdef extern from "fc/proxy/proxy.h" nogil:
     ctypedef struct fc_grow:
         char *p
         size_t len, max
+    ctypedef enum fc_hook_bodies:
+        FC_HOOK_ALL_BODIES
+        FC_HOOK_JSON_BODIES
+        FC_HOOK_POSSIBLE_JSON
     ctypedef struct fc_route_hooks:
+        fc_hook_bodies request_bodies, response_bodies
         int32_t request, response
         uint32_t request_body_max, response_body_max
         bint fail_open
@@ -314,7 +319,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
     ctypedef struct fc_hook_call:
         void *owner
         int32_t function
-        bint response, has_body
+        bint response, has_body, truncated
         fc_grow head, body, subject
         char *client
         uint8_t client_len

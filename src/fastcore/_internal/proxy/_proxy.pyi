@@ -176,6 +176,8 @@ class RouteHooks:
     request_body: int = 0
     response_body: int = 0
     fail_open: bool = False
+    request_types: str = "all"
+    response_types: str = "all"
 
 @final
 class HookCall:
@@ -214,6 +216,8 @@ class HookCall:
     @property
     def body(self) -> bytes | None:
         """The body of the request or response, or None if the proxy did not buffer it for the hook."""
+    @property
+    def body_start(self) -> bytes | None: ...
     @property
     def client(self) -> str:
         """The client's IP address, taking trusted proxies into account."""

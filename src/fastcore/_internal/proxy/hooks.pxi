@@ -11,6 +11,9 @@ class RouteHooks:
         request_body: Maximum request body to buffer for the hook, in bytes. With 0, the hook sees no body.
         response_body: The same limit for response bodies.
         fail_open: Forward the request or response unchanged if the hook fails.
+        request_types: The bodies to buffer: "all", or "json" for those whose Content-Type mentions JSON.
+        response_types: Likewise, or "possible_json" for all but media and event streams. Of a larger body, the hook
+            then gets the start.
     """
 
     request: int | None = None
@@ -18,6 +21,11 @@ class RouteHooks:
     request_body: int = 0
     response_body: int = 0
     fail_open: bool = False
+    request_types: str = "all"
+    response_types: str = "all"
+
+
+HOOK_BODIES = {"all": FC_HOOK_ALL_BODIES, "json": FC_HOOK_JSON_BODIES, "possible_json": FC_HOOK_POSSIBLE_JSON}
 
 
 cdef const fc_route_hooks *_hooks(_Memory memory, object spec) except? NULL:
@@ -30,6 +38,8 @@ cdef const fc_route_hooks *_hooks(_Memory memory, object spec) except? NULL:
     hooks.request_body_max = _count(spec.request_body, "request_body")
     hooks.response_body_max = _count(spec.response_body, "response_body")
     hooks.fail_open = spec.fail_open
+    hooks.request_bodies = <fc_hook_bodies><int>HOOK_BODIES[spec.request_types]
+    hooks.response_bodies = <fc_hook_bodies><int>HOOK_BODIES[spec.response_types]
     return hooks
 
 
@@ -131,7 +141,13 @@ cdef class HookCall:
     def body(self):
         """The body of the request or response, or None if the proxy did not buffer it for the hook."""
         cdef fc_hook_call *call = self.waiting()
-        return _buffer_bytes(&call.body) if call.has_body else None
+        return _buffer_bytes(&call.body) if call.has_body and not call.truncated else None
+
+    @property
+    def body_start(self):
+        """The start of a response body that is too large to buffer, or else None."""
+        cdef fc_hook_call *call = self.waiting()
+        return _buffer_bytes(&call.body) if call.truncated else None
 
     @property
     def client(self):

@@ -1,6 +1,7 @@
 """JSON transforms change only the configured members, and cannot be bypassed with unusual headers or documents."""
 
 import gzip
+import random
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -20,6 +21,7 @@ routes:
   - {path: /request, upstream: u, request_json: {remove: /secret}}
   - {path: /lenient, upstream: u, request_json: {remove: /secret, other_types: pass}}
   - {path: /response, upstream: u, response_json: {remove: /secret}}
+  - {path: /compressed, upstream: u, response_json: {remove: /secret}, compress: {min_bytes: 1}}
   - {path: /projected, upstream: u, response_json: {project: /n}}
   - path: /hooked
     upstream: u
@@ -174,3 +176,34 @@ def test_json_transform_still_applies_when_a_failed_hook_is_skipped(gateway: Gat
 def test_large_document_is_transformed(gateway: Gateway, origin: Origin) -> None:
     body = b"[%b]" % (b"{}," * 340_000 + DOCUMENT)
     assert forwarded(gateway, origin, body, JSON) == body.replace(DOCUMENT, TRANSFORMED)
+
+
+def test_large_upload_of_another_type_is_forwarded(gateway: Gateway, origin: Origin) -> None:
+    body = bytes(1_200_000)
+    assert forwarded(gateway, origin, body, "Content-Type: image/png", path="/lenient") == body
+
+
+@pytest.mark.parametrize("media_type", ["image/png", "application/octet-stream", "text/html"])
+@pytest.mark.parametrize("size", [(1 << 20) + 1, 3_000_000])
+def test_large_response_without_json_is_streamed(gateway: Gateway, origin: Origin, media_type: str, size: int) -> None:
+    body, header = random.Random(1).randbytes(size), f"Content-Type: {media_type}"
+    chunked = f"HTTP/1.1 200 OK\r\n{header}\r\nTransfer-Encoding: chunked\r\n\r\n{size:x}\r\n".encode()
+    for response in build_response(body, header), chunked + body + b"\r\n0\r\n\r\n":
+        assert returned(gateway, origin, response) == body
+
+
+def test_large_page_that_embeds_a_removed_member_is_refused(gateway: Gateway, origin: Origin) -> None:
+    page = UNPARSABLE["HTML view"] + bytes(1 << 20)
+    assert returned(gateway, origin, build_response(page, "Content-Type: text/html")) == 500
+
+
+def test_event_arrives_before_its_stream_ends(gateway: Gateway, origin: Origin) -> None:
+    origin.response = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\ndata: first\n\n"
+    with gateway.connect() as client:
+        client.send(get("/response"))
+        assert client.read_until(b"data: first\n\n")
+
+
+def test_transformed_response_is_compressed(gateway: Gateway, origin: Origin) -> None:
+    origin.response = build_response(DOCUMENT, JSON)
+    assert gzip.decompress(gateway.request(get("/compressed", "Accept-Encoding: gzip")).body) == TRANSFORMED

@@ -53,13 +53,13 @@ class JsonTransforms(Section):
     ] = {}
     """Members to set, with any JSON value. Missing parent objects are created, and `-` appends to an array."""
     max_bytes: Annotated[Size, Field(ge=1, le=BODY_MAX)] = 1 << 20
-    """Maximum body size to buffer. Larger requests receive 413, and larger responses are replaced with 500."""
+    """Maximum size of a body to transform. Larger requests receive 413, and larger responses are replaced with 500."""
     other_types: Literal["refuse", "detect", "pass"] | None = None
     """How to handle a body whose Content-Type is absent or not JSON. `refuse`, the default for requests, responds with
     415 for a request and 500 for a response. `pass` forwards the body unchanged, which lets its sender skip the
     transform. `detect`, the default for responses, inspects the body. It transforms valid JSON. It refuses embedded
     JSON such as JSONP, and XML, YAML, CSV, MessagePack, CBOR or BSON that may have a member to remove. It forwards
-    anything else.
+    anything else, and does not inspect media and event streams.
     """
 
     def has_operations(self) -> bool:

@@ -29,10 +29,14 @@ from fastcore_services.gateway.data.json_threads import JsonThreads
 log = logging.getLogger("fastcore.gateway")
 
 
-Step = tuple[str, Callable[[Any], Any]]
+Step = tuple[str, Callable[..., Any]]
 # Names of the pipeline steps that transform JSON. `hooks.timeout` does not apply to them, because they may have to wait
 # for a thread that other requests are using.
 JSON_STEPS = ("request_json", "response_json")
+
+
+# The response bodies that a JSON transform must see, by its `other_types`.
+RESPONSE_TYPES = {None: "possible_json", "detect": "possible_json", "pass": "json", "refuse": "all"}
 
 
 class HookTimeoutError(Exception):
@@ -106,6 +110,8 @@ class HookRunner:
             request_body=max(hooks.request_body, requests.max_bytes if requests else 0),
             response_body=max(hooks.response_body, responses.max_bytes if responses else 0),
             fail_open=hooks.on_failure == "pass" and not falls_back,
+            request_types="json" if requests and requests.other_types == "pass" and not hooks.request_body else "all",
+            response_types=RESPONSE_TYPES[responses.other_types] if responses and not hooks.response_body else "all",
         )
 
     def _steps(self, name: str | None) -> list[Step]:
@@ -178,8 +184,10 @@ class HookRunner:
         message_type = Response if call.response else Request
         message = message_type(call.head, call.body, client=call.client, user=call.subject.decode("latin-1") or None)
         for name, step in pipeline.steps:
-            if name in JSON_STEPS:
-                returned = step(message)
+            if name == "response_json" and (start := call.body_start) is not None:
+                returned = step(Response(call.head, start), is_complete=False)
+            elif name in JSON_STEPS:
+                returned = None if call.body is None else step(message)
             else:
                 # Wait until the hook is below its concurrency limit. Waiting and running have separate timeouts. With a
                 # shared timeout, calls would use it up in the queue under overload, and none would finish.

@@ -65,13 +65,18 @@ class JsonEditor:
             return DirectResponse(400, f"invalid JSON body: {error}\n")
         return None
 
-    def response(self, response: Response) -> None:
-        """Transform the JSON response body in place. If this raises ValueError, do not forward the response."""
+    def response(self, response: Response, *, is_complete: bool = True) -> None:
+        """Transform the JSON response body in place. If this raises ValueError, do not forward the response.
+
+        Unless `is_complete`, the body is the start of one that exceeds `max_bytes`, and is only inspected.
+        """
         if response.status == 206:
             raise ValueError(
                 "a partial response cannot be transformed: status 206 carries only a part of the JSON document"
             )
-        if self._transform_body(response, self._response_transform, self._other_types or "detect"):
+        if not is_complete:
+            self._check_start(response)
+        elif self._transform_body(response, self._response_transform, self._other_types or "detect"):
             for name in DIGEST_HEADERS:
                 response.headers.pop(name, None)
 
@@ -109,6 +114,17 @@ class JsonEditor:
             return False
         message.headers.pop("content-encoding", None)
         return True
+
+    def _check_start(self, response: Response) -> None:
+        """Raise ValueError unless the start of a large body shows that it needs no transform."""
+        content_type = response.headers.get("content-type", "").lower()
+        if (
+            "json" in content_type
+            or "content-encoding" in response.headers
+            or OTHER_DATA_TYPE.match(content_type)
+            or self._contains_json(response.body)
+        ):
+            raise TooLargeError(f"the response body must not exceed max_bytes, which is {self._bytes_max}")
 
     def _may_need_transform(self, body: bytes) -> bool:
         """Return whether a non-JSON body, such as XML, may contain a field that the JSON transform would remove or
