@@ -123,8 +123,7 @@ static void begin(fc_exchange *ex, message *m)
 bool coding_compress_response(fc_exchange *ex, response *r)
 {
     message *m = &r->message;
-    bool compresses =
-        ex->route->coding && !ex->grpc.is_call && route_compresses(ex->route, m->text.start, &m->head);
+    bool compresses = ex->route->coding && !ex->grpc.is_call && route_compresses(ex->route, m->text.start, &m->head);
     bool has_body = ex->req->head.method_id != FC_METHOD_HEAD &&
                     (m->head.framing == FC_BODY_CHUNKED || m->head.framing == FC_BODY_CLOSE || m->head.content_length);
     if (compresses && has_body)

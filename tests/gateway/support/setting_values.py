@@ -397,6 +397,10 @@ changes(
 changes(
     "routes.0",
     name="named",
+    internal=True,
+    error_pages={"4xx": "/"},
+    intercept_errors=True,
+    response_cookies={"*": {"Secure": True}},
     host=["b.test", "c.test"],
     path="/elsewhere",
     exact=Also("/probe", path=None),
@@ -481,6 +485,8 @@ changes(
 changes(
     "routes.0.cache",
     default_ttl="1m",
+    override=Also(True, default_ttl={"200": "1m"}),
+    session_cookies=["session"],
     heuristic_max="1h",
     stale_while_revalidate="1m",
     stale_if_error="1m",
@@ -507,6 +513,8 @@ changes(
     file=Also("$dir/jwks.json", directory=None),
     index=False,
     fallback="/jwks.json",
+    try_files=["{path}", "{path}/jwks.json"],
+    follow_symlinks=True,
     precompressed=True,
     cache_control="max-age=60",
     dotfiles=True,

@@ -230,7 +230,7 @@ struct fc_route {
     const fc_error_page *error_pages; /* The first match applies. */
     uint32_t error_pages_len;
     bool intercepts_errors; /* The pages also replace the upstream's errors. */
-    const fc_cors *cors; /* If NULL, the upstream's CORS headers pass through. */
+    const fc_cors *cors;    /* If NULL, the upstream's CORS headers pass through. */
     /* Indexes of this route's metrics in the worker's array of values: one response counter per status class (1xx to
      * 5xx, then "no response"), and the histograms of total and upstream latency. `duration_us` is 0 until the route's
      * metrics are registered; see fc_proxy_metrics.register_route. */

@@ -59,6 +59,9 @@ class Credential:
         forward: Pass the credential on to the upstream.
         cookie: A cookie that may also carry the "bearer" token.
         query: A query parameter that may also carry the "bearer" token.
+        service: The provider's `ForwardAuth` settings. Without them, the "request" credential is empty.
+        upstream: The name of the upstream that reaches the service.
+        headers: The service's response headers that form the credential.
     """
 
     id: int
@@ -109,9 +112,6 @@ def pack_auth_result(
         claims: For each claim that templates and rate limits may use, its path, a tab, its value and a line feed.
         plan: The number of the consumer's plan, from 1.
         fields: Header lines for the upstream, each ending with CRLF.
-        status: The status of a forward auth denial.
-        reply: Header lines for the client. In a denial, the status line precedes them.
-        body: The body of a denial.
         user_id: 16 bytes that identify the user in per-user cache keys. Without them, such a cache is bypassed.
 
     Raises:
@@ -169,6 +169,9 @@ class RouteHooks:
         request_body: Maximum request body to buffer for the hook, in bytes. With 0, the hook sees no body.
         response_body: The same limit for response bodies.
         fail_open: Forward the request or response unchanged if the hook fails.
+        request_types: The bodies to buffer: "all", or "json" for those whose Content-Type mentions JSON.
+        response_types: Likewise, or "possible_json" for all but media and event streams. Of a larger body, the hook
+            then gets the start.
     """
 
     request: int | None = None
@@ -217,7 +220,8 @@ class HookCall:
     def body(self) -> bytes | None:
         """The body of the request or response, or None if the proxy did not buffer it for the hook."""
     @property
-    def body_start(self) -> bytes | None: ...
+    def body_start(self) -> bytes | None:
+        """The start of a response body that is too large to buffer, or else None."""
     @property
     def client(self) -> str:
         """The client's IP address, taking trusted proxies into account."""

@@ -288,6 +288,13 @@ class Gateway(Target):
         forward = steps("c", request("/forward", "Cookie: a=b", "Accept: text/html"))
         yield forward + steps("x", response("X-User: user", "Set-Cookie: a=c", body="")) + steps("u", OK), b"hello"
         yield forward + steps("x", response(status=401)), b"login.test"
+        variants = steps("c", request("/forward/a%2Fb;c%20", "X-HTTP-Method: put"), request("/forward/%255Ca%2Fb"))
+        yield variants + steps("x", response(status=403)), b" 403 "
+        accel = response("X-Accel-Redirect: /private/a?b c", "Set-Cookie: a=1; Domain=a; path=/a", "Content-Type: a/b")
+        yield exchange(request("/pages"), accel), b"Secure; Path=/"
+        yield exchange(request("/pages"), response("Retry-After: 1", status=503)) + steps("x", OK), b" 503 "
+        yield steps("c", request("/pages", CHUNKED) + CHUNKS, request("/hosts/a", "Accept: text/html")), b" 413 "
+        yield exchange(request("/json"), response("Content-Type: text/html", body="page " * 60)), b"page page"
         active = response(JSON, body='{"active":true,"sub":"user","scope":"read","exp":9999999999}')
         yield (
             steps("c", request("/introspect", "Authorization: Bearer abc")) + steps("x", active) + steps("u", OK),

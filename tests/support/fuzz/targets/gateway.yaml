@@ -57,7 +57,7 @@ routes:
   - {path: /down, upstream: down}
   - {path: /mirror, upstream: http1, mirror: {upstream: side}}
   - {path: /split, split: {by: "cookie:session", shares: [{upstream: http1}, {upstream: retry}]}}
-  - {path: /cache, upstream: http1, compress: {min_bytes: 1}, cache: {stale_if_error: 1m, heuristic_max: 1s}}
+  - {path: /cache, upstream: http1, compress: {min_bytes: 1}, cache: {stale_if_error: 1m, heuristic_max: 1s, session_cookies: s*}}
   - {path: /compress, upstream: http1, compress: {min_bytes: 1, decompress_requests: true}}
   - {path: /cors, upstream: http1, security_headers: {}, cors: {origins: ["https://*.a.test"], credentials: true, expose: [X-A]}}
   - {path: /limit, upstream: http1, rate_limits: [rate, busy], limits: {body_bytes: 8}, ip_filter: {deny: [192.0.2.0/24]}}
@@ -74,7 +74,7 @@ routes:
   - path: /json
     upstream: http1
     request_json: {remove: [/a/b], set: {/added: 1}}
-    response_json: {project: [/a/b, /c], rename: {/c: renamed}}
+    response_json: {project: [/a/b, /c], rename: {/c: renamed}, max_bytes: 256}
   - {path: /hook, upstream: http1, hooks: {on_request: "hook_functions:noop", on_response: "hook_functions:sign", timeout: 1m}}
   - path: /hook/body
     upstream: http1
@@ -83,4 +83,13 @@ routes:
   - {path: /admin/, upstream: http1, auth: {providers: [key]}}
   - {path: /claims, upstream: http1, auth: {providers: [jwt, key], claims: {sub: [user]}}, request_headers: {set: {X-Sub: "{claim.sub}"}}}
   - {path: /forward, upstream: http1, auth: {providers: [forward]}}
+  - {path: /private, internal: true, static: {directory: site, try_files: ["{path}", "{path}.txt"]}}
+  - {path: /storage, internal: true, upstream: side}
+  - path: /pages
+    upstream: http1
+    error_pages: {4xx: /private/a, 5xx: /storage}
+    intercept_errors: true
+    limits: {body_bytes: 8}
+    response_cookies: {"*": {Secure: true, Path: /}, a*: {Domain: false}}
+  - {path: /hosts, static: "site/{host}"}
   - {path: /introspect, upstream: http1, auth: {providers: [introspect], scopes: [read]}}

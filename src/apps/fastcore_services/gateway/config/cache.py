@@ -10,7 +10,6 @@ from fastcore_services.common.config.units import Duration, Size
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.health import Status
 
-
 _DURATION = TypeAdapter(Duration)
 
 

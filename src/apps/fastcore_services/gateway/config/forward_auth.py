@@ -66,7 +66,9 @@ class ForwardAuth(Section):
     @property
     def login_prefix(self) -> str:
         """The Location for clients that must log in, up to the return address. It is empty without `login_url`."""
-        return f"{self.login_url}{'&' if '?' in self.login_url else '?'}{self.return_parameter}=" if self.login_url else ""
+        return (
+            f"{self.login_url}{'&' if '?' in self.login_url else '?'}{self.return_parameter}=" if self.login_url else ""
+        )
 
     def upstream(self) -> dict[str, object]:
         """Return the settings of the upstream through which the service is reached."""

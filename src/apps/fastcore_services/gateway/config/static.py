@@ -75,7 +75,10 @@ LocalPath = Annotated[str, _matching(r".{1,1024}", "a path of 1 to 1024 printabl
 FileName = Annotated[str, _matching(f"({_NAME})?", "a file name such as index.html, or false")]
 InnerPath = Annotated[LocalPath, _matching(f"/?{_NAME}(/{_NAME})*", "a file in the directory, such as /index.html")]
 Candidate = Annotated[
-    str, _matching(r"\{path\}(?!.*(\.\.|//|[{}]))(.{0,200}[^/])?", "{path} with an optional suffix; use fallback for a fixed path")
+    str,
+    _matching(
+        r"\{path\}(?!.*(\.\.|//|[{}]))(.{0,200}[^/])?", "{path} with an optional suffix; use fallback for a fixed path"
+    ),
 ]
 Extension = Annotated[str, _matching(r"[a-z0-9_+-]{1,32}", "a lower-case extension without a dot, such as html")]
 HeaderValue = Annotated[str, _matching(r"[!-~]([ -~]{0,254}[!-~])?", "a header value of 1 to 256 ASCII characters")]

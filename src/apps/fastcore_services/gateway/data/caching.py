@@ -28,7 +28,15 @@ ITEM_MAX_BYTES = 1 << 30
 # includes response transforms, which are applied after a response is read from the cache.
 NOT_IN_ROUTE_ID = frozenset(
     {"name", "priority", "mirror", "timeouts", "limits", "rate_limits", "importance", "access_log", "retries"}
-    | {"retry_any_method", "response_headers", "security_headers", "compress", "cors", "error_pages", "response_cookies"}
+    | {
+        "retry_any_method",
+        "response_headers",
+        "security_headers",
+        "compress",
+        "cors",
+        "error_pages",
+        "response_cookies",
+    }
 )
 
 
