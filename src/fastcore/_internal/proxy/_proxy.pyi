@@ -460,7 +460,8 @@ class Proxy:
         upstreams that are no longer used.
 
         Args:
-            router: Maps each request to an index into `routes`.
+            router: Maps each request to an index into the routes.
+            source: The gateway's `RouteSource`, whose settings must have passed validation.
             limits: The limits that the routes refer to by name.
             identity_headers: Headers that identify the user to upstreams. They are removed from client requests on
                 every route.

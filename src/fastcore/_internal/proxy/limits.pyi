@@ -1,7 +1,7 @@
 """Rate and concurrency limits for the proxy, enforced exactly across all processes that share a region.
 
     limits = Limits(region, [Limit("per_ip", rate=100, period=60, burst=20, by=("ip",))])
-    proxy.set_routes(router, [Route(name="all", upstream=hello, limits=("per_ip",))], limits)
+    proxy.set_routes(router, source, limits)
 
 cext/include/fc/proxy/limit.h defines how keys are built and how rejected requests are charged. An unchanged limit keeps
 its state when it is recreated on the same region, as in a reload. Changing its quota or key resets the state.
