@@ -411,44 +411,51 @@ bool fc_request_is_personal(const fc_request_info *q, const fc_cache_policy *pol
     return !q->keyed_by_user && (q->authorized || q->has_identity || (q->has_cookie && !policy->ignore_cookies));
 }
 
-bool fc_may_store(const fc_request_info *q, const fc_response_info *r, const fc_cache_policy *policy, const char **why)
+/* Return why the directives of the request or the response forbid storing, or NULL. */
+static const char *find_prohibition(const fc_request_info *q, const fc_response_info *r, const fc_cache_policy *policy)
+{
+    const fc_cache_control *cc = &r->cc;
+    if (q->cc.no_store && !policy->ignore_client)
+        return "request-no-store";
+    if (is_request_specific(r->status))
+        return "status";
+    /* no-store yields to must-understand with a status that this cache knows (RFC 9111 5.2.2.3). */
+    if (cc->no_store && !(cc->must_understand && understood(r->status)))
+        return "no-store";
+    if (cc->must_understand && !understood(r->status))
+        return "not-understood";
+    if (cc->malformed || (cc->is_private && !q->keyed_by_user))
+        return "private";
+    if (q->authorized && !cc->is_public && !cc->must_revalidate && !cc->has_s_maxage) /* RFC 9111 3.5 */
+        return "authorization";
+    return r->vary_any ? "vary" : NULL;
+}
+
+/* Return why storing the response would be useless or could mix up users, or NULL. */
+static const char *find_risk(const fc_request_info *q, const fc_response_info *r, const fc_cache_policy *policy)
 {
     const fc_cache_control *cc = &r->cc;
     bool has_rules = has_explicit_lifetime(r) || cc->is_public || cc->no_cache;
-    *why = NULL;
-    if (q->cc.no_store && !policy->ignore_client)
-        *why = "request-no-store";
-    else if (is_request_specific(r->status))
-        *why = "status";
-    else if (cc->no_store && !(cc->must_understand && understood(r->status)))
-        /* Obey no-store. The condition exempts a response that also has must-understand and a status that this cache
-         * knows (RFC 9111 5.2.2.3). */
-        *why = "no-store";
-    else if (cc->must_understand && !understood(r->status))
-        *why = "not-understood";
-    else if (cc->malformed || (cc->is_private && !q->keyed_by_user))
-        *why = "private";
-    else if (q->authorized && !cc->is_public && !cc->must_revalidate && !cc->has_s_maxage)
-        /* The request has an Authorization header, so a shared cache may store the response only if it is marked
-         * public, must-revalidate or s-maxage (RFC 9111 3.5). */
-        *why = "authorization";
-    else if (r->vary_any)
-        *why = "vary";
-    else if (r->set_cookie && !policy->store_cookies)
-        *why = "set-cookie";
-    else if (r->event_stream && !has_explicit_lifetime(r))
-        /* Other subscribers would wait for the stream to end, and then receive old events. */
-        *why = "event-stream";
-    else if (!has_explicit_lifetime(r) && !cc->is_public && !cacheable_by_default(r->status) && !find_ttl(r, policy))
-        *why = "no-lifetime";
+    if (r->set_cookie && !policy->store_cookies)
+        return "set-cookie";
+    /* Other subscribers would wait for the stream to end, and then receive old events. */
+    if (r->event_stream && !has_explicit_lifetime(r))
+        return "event-stream";
+    if (!has_explicit_lifetime(r) && !cc->is_public && !cacheable_by_default(r->status) && !find_ttl(r, policy))
+        return "no-lifetime";
     /* A response without a freshness lifetime is revalidated on every use, and may be specific to one user.
      * Revalidation alone does not keep users apart, because their documents can have the same date or ETag. Store such
      * a response only if it has an ETag and the upstream also sent explicit caching directives. */
-    else if (fc_lifetime(r, policy) == 0 && !(r->has_etag && has_rules))
-        *why = "no-lifetime";
-    else if (!fc_reuse_declared(r, policy) && fc_request_is_personal(q, policy))
-        *why = q->authorized || q->has_identity ? "authorization" : "cookie";
-    return *why == NULL;
+    if (fc_lifetime(r, policy) == 0 && !(r->has_etag && has_rules))
+        return "no-lifetime";
+    if (!fc_reuse_declared(r, policy) && fc_request_is_personal(q, policy))
+        return q->authorized || q->has_identity ? "authorization" : "cookie";
+    return NULL;
+}
+
+bool fc_may_store(const fc_request_info *q, const fc_response_info *r, const fc_cache_policy *policy, const char **why)
+{
+    return !(*why = find_prohibition(q, r, policy)) && !(*why = find_risk(q, r, policy));
 }
 
 uint32_t fc_lifetime(const fc_response_info *r, const fc_cache_policy *policy)
