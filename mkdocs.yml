@@ -96,6 +96,7 @@ nav:
       - Reference:
           - gateway/configuration.md
           - gateway/routing.md
+          - gateway/groups.md
           - gateway/protocol.md
       - Guarantees: gateway/guarantees.md
   - Task queue:

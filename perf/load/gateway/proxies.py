@@ -210,7 +210,7 @@ control: "127.0.0.1:{control}"
 workers: {workers}
 access_log: "{directory / f"{name}-access.log" if access_log else "off"}"
 timeouts: {{{timeouts}}}
-limits: {{body_bytes: 0}}
+defaults: {{limits: {{body_bytes: 0}}}}
 {settings}
 upstreams:
   backend: {{targets: ["127.0.0.1:{target}"], keepalive: 256{backend}}}

@@ -266,8 +266,9 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Futu
         reader.listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32768)
         gateway = Gateway(
             directory,
-            f"timeouts: {{write: {limit}, idle: {limit}, first_byte: {limit}, between_bytes: {limit}}}\n"
-            f"tls: {pki.block(f'listen: 127.0.0.1:{tls_port}')}\nlimits: {{body_bytes: 20MB}}\n"
+            f"timeouts: {{write: {limit}, idle: {limit}}}\n"
+            f"defaults: {{timeouts: {{first_byte: {limit}, between_bytes: {limit}}}, limits: {{body_bytes: 20MB}}}}\n"
+            f"tls: {pki.block(f'listen: 127.0.0.1:{tls_port}')}\n"
             f"upstreams: {{sized: {{targets: [{sized.address}]}}, reader: {{targets: [{reader.address}]}}}}\n"
             "routes: [{path: /big, upstream: sized}, {path: /upload, upstream: reader}]\n",
         )

@@ -45,7 +45,7 @@ def test_inserted_values_are_not_interpreted(written, expected):
 
 def test_value_takes_the_type_of_its_setting():
     settings = load(
-        "workers: ${N}\ncompress: ${ON}\nserver_name: ${ON}\ntrusted_proxies: ${NETWORKS}\n"
+        "workers: ${N}\ndefaults:\n  compress: ${ON}\nserver_name: ${ON}\ntrusted_proxies: ${NETWORKS}\n"
         "routes: [{path: /, redirect: {to: /x, status: '${STATUS}'}}]",
         N="3",
         ON="true",
@@ -53,7 +53,7 @@ def test_value_takes_the_type_of_its_setting():
         STATUS="307",
     )
     assert (settings.workers, settings.server_name, settings.routes[0].redirect.status) == (3, "true", 307)
-    assert settings.compress == load("compress: true").compress
+    assert settings.defaults.compress == load("defaults: {compress: true}").defaults.compress
     assert len(settings.trusted_proxies) == 2
 
 

@@ -87,6 +87,9 @@ class FixedConfiguration:
     def __init__(self, loaded: Loaded[Gateway]):
         self._loaded = loaded
 
+    def editable(self, number: int) -> Any:
+        return {}
+
     def describe(self, number: int | None = None) -> dict[str, Any]:
         if number:
             raise KeyError(number)

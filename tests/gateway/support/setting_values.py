@@ -92,7 +92,7 @@ changes(
     pid_file="$own/pid",
     server_name="renamed",
     trusted_proxies=["127.0.0.0/8"],
-    default_rate_limits=["wide"],
+    defaults={"rate_limits": ["wide"]},
     rate_limit_keys=200_000,
     metric_series=8192,
     underscores_in_headers=True,
@@ -145,16 +145,12 @@ changes(
     body="20s",
     write="20s",
     connect="20s",
-    first_byte="20s",
-    between_bytes="20s",
-    total="20s",
     upstream_idle="10s",
     drain="20s",
 )
 changes(
     "limits",
     header_bytes="16KB",
-    body_bytes=4,
     connections=1000,
 )
 changes(
@@ -297,7 +293,7 @@ changes("statsd", {"statsd.address": "$closed"}, address="$closed", prefix="othe
 changes("statsd", {"statsd.address": "$closed", "statsd.format": "dogstatsd"}, tags={"env": "test"})
 changes("reload", watch=False, directory="$own/history")
 changes(
-    "security_headers",
+    "defaults.security_headers",
     hsts="1d",
     hsts_subdomains=True,
     frame_options="sameorigin",
@@ -306,7 +302,7 @@ changes(
     permissions_policy="camera=()",
 )
 changes(
-    "compress",
+    "defaults.compress",
     types=["text/"],
     min_bytes=1,
     gzip=1,
@@ -315,8 +311,6 @@ changes(
 )
 changes(
     "buffering",
-    requests=False,
-    responses=False,
     directory="$dir",
     total_memory_bytes="8MB",
     total_disk_bytes="1MB",

@@ -64,7 +64,7 @@ control: "0.0.0.0:8080"
 worker: 3
 workers: yes
 timeouts: {conect: 5s, idle: soon, header: 0}
-limits: {connections: 1.5, body_bytes: 10XB, connections: 3}
+limits: {connections: 1.5, header_bytes: 10XB, connections: 3}
 trusted_proxies: [10.0.0.0/99, 10.0.0.0/8]
 upstreams:
   hello: {targets: ["127.0.0.1:9100", {address: "http://x:80", weight: -1}], balance: rond_robin}
@@ -86,8 +86,8 @@ routes:
         "5:24: timeouts.idle: 'soon' is not a valid duration",
         "5:36: timeouts.header: the duration must be more than 0",
         "6:10: limits.connections: expected a whole number, not 1.5",
-        "6:28: limits.body_bytes: '10XB' is not a valid size",
-        "6:46: limits.connections: duplicate key",
+        "6:28: limits.header_bytes: '10XB' is not a valid size",
+        "6:48: limits.connections: duplicate key",
         "7:19: trusted_proxies[0]: invalid network '10.0.0.0/99'",
         "9:40: upstreams.hello.targets[1].address: 'http://x:80' is a URL",
         "9:64: upstreams.hello.targets[1].weight: must be at least 0, not -1",

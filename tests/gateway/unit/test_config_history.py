@@ -5,6 +5,7 @@ import pickle
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -13,7 +14,7 @@ from fastcore_services.common.runtime import file_watch
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.restart_required import changes_needing_new_workers
 from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_yield
-from fastcore_services.gateway.reload.compiler import handle_request
+from fastcore_services.gateway.reload.compiler import _describe, _Launch
 from fastcore_services.gateway.reload.history import History
 from tests.support.forks import run_in_child
 
@@ -117,9 +118,13 @@ def test_config_digest_is_independent_of_hash_seed() -> None:
     assert digests == {f"{compiled().digest}\n"}
 
 
+def describe(text: str, file: str | None) -> dict[str, Any]:
+    return _describe(_Launch(file, None), Compiled(text, b"", (), ""))
+
+
 def test_empty_config_file_gives_the_same_settings_as_no_config_file() -> None:
-    described = handle_request("describe", "", "g.yaml", None)
-    assert described and described == handle_request("describe", "", None, None)
+    described = describe("", "g.yaml")
+    assert described and described == describe("", None)
 
 
 def test_config_digest_ignores_comments_but_not_values() -> None:
@@ -149,15 +154,15 @@ def test_invalid_config_reports_at_most_100_errors_with_their_line_and_column() 
     [
         ("", []),
         ("rate_limits: {a: {rate: 1}}\n", []),
-        ("timeouts: {connect: 1s, total: 9s}\n", []),
+        ("timeouts: {connect: 1s}\n", []),
         ("timeouts: {connect: 1s, idle: 9s, drain: 5s}\n", ["timeouts.idle", "timeouts.drain"]),
-        ("limits: {body_bytes: 1MB}\n", []),
+        ("defaults: {limits: {body_bytes: 1MB}}\n", []),
         ("limits: {header_bytes: 16KB}\n", ["limits.header_bytes"]),
         ("access_log: /dev/null\n", []),
         ("access_log: {path: /dev/null, sample: 0.5}\n", ["access_log.sample"]),
         ("server_name: x\nworkers: 3\n", ["workers", "server_name"]),
         ("auth: {memory: 2MB}\n", ["auth.memory"]),
-        ("cache: {memory: 32MB}\n", ["cache"]),
+        ("cache: {memory: 32MB}\n", ["cache.memory"]),
     ],
 )
 def test_config_changes_that_require_restarting_the_workers_are_detected(more: str, names: list[str]) -> None:
@@ -182,8 +187,8 @@ def test_saved_config_whose_pickle_refers_to_an_unknown_module_is_not_loaded(his
 
 
 def test_showing_a_saved_config_with_an_unknown_key_is_an_error_that_names_the_key() -> None:
-    error = handle_request("describe", TEXT + "hooks: {folder: .}\n", "g.yaml", None)
-    assert isinstance(error, InvalidSettingsError) and "hooks.folder: unknown key" in str(error)
+    with pytest.raises(InvalidSettingsError, match=r"hooks\.folder: unknown key"):
+        describe(TEXT + "hooks: {folder: .}\n", "g.yaml")
 
 
 def test_master_reloads_once_if_workers_ignore_a_proposal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,6 @@ from fastcore.metrics import Metrics
 from fastcore.shm import Region
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.control.app import create_app
-from fastcore_services.gateway.data.routing import limits_of
 from fastcore_services.gateway.ratelimit.limits import RouteLimits
 from fastcore_services.gateway.ratelimit.quota_client import apply_reply
 from tests.gateway.support.control_stubs import ControlOnly, FixedConfiguration
@@ -23,7 +22,7 @@ routes:
   - {path: /a, upstream: u}
   - {path: /b, upstream: u, rate_limits: [two, one]}
   - {path: /c, upstream: u, rate_limits: []}
-default_rate_limits: one
+defaults: {rate_limits: one}
 rate_limits:
   one: {rate: 100, period: 60s, burst: 20, by: [ip]}
   two: {concurrent: 10, by: [host, "header:X-Api-Key"]}
@@ -49,7 +48,7 @@ def test_rate_limit_settings_are_converted_to_limit_objects_and_assigned_to_rout
     assert one == Limit("one", rate=100, period=60, burst=20, by=("ip",), on_table_full="admit")
     two = settings.rate_limits["two"].limit("two")
     assert two == Limit("two", max_concurrent=10, by=("host", "header:x-api-key"))
-    assert [limits_of(settings, route) for route in settings.routes] == [("one",), ("two", "one"), ()]
+    assert [route.rate_limits for route in settings.routes] == [("one",), ("two", "one"), ()]
 
 
 def test_invalid_shared_limit_settings_are_rejected() -> None:
@@ -131,7 +130,7 @@ def test_every_rate_limit_error_is_reported_with_location() -> None:
   full: {rate: 5, on_table_full: wait}
   "bad name": {rate: 5}""",
         """\
-default_rate_limits: [dear, deer]
+defaults: {rate_limits: [dear, deer]}
 rate_limit_keys: 1
 upstreams: {u: {targets: ["a:1"]}}
 routes:
@@ -158,7 +157,7 @@ routes:
         "15:19: rate_limits.year.period: the duration '400d' must not be longer than a year",
         "16:19: rate_limits.full.on_table_full: 'wait' is not one of admit, refuse; did you mean admit?",
         "17:3: rate_limits['bad name']: 'bad name' is not a valid name: it must have 1 to 64 letters, digits, '_', '-' or '.', and start",
-        "18:29: default_rate_limits[1]: unknown rate limit 'deer'; did you mean dear?",
+        "18:32: defaults.rate_limits[1]: unknown rate limit 'deer'; did you mean dear?",
         "19:1: rate_limit_keys: must be at least 1024, not 1",
         "22:56: routes[0].rate_limits[2]: dear is listed twice",
         "22:62: routes[0].rate_limits[3]: unknown rate limit 'zzz'",
@@ -171,7 +170,7 @@ routes:
 def test_config_rejects_more_than_16_default_rate_limits_or_a_limit_keyed_by_more_than_8_attributes() -> None:
     names = ", ".join(f"l{i}" for i in range(LIMITS_MAX + 1))
     limits = "\n".join(f"  l{i}: {{rate: 1}}" for i in range(LIMITS_MAX + 1))
-    assert [line for line in problems(limits, f"default_rate_limits: [{names}]") if "at most 16" in line]
+    assert [line for line in problems(limits, f"defaults: {{rate_limits: [{names}]}}") if "at most 16" in line]
     parts = ", ".join(f"'query:q{i}'" for i in range(PARTS_MAX + 1))
     assert [line for line in problems(f"  a: {{rate: 1, by: [{parts}]}}") if "at most 8" in line]
 

@@ -60,13 +60,14 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
     with acting_as(account) as files:
         verify_installation(launch)
         result, settings, history = _plan(launch, drops_root=True)
+        versions |= result.included_versions
     watched = versions | files.versions if settings.reload.watch else {}
     tls_files = watched_tls_files(settings, files)
     watched |= tls_files
 
     def propose(changed: set[str]) -> bool:
         """Pass an edit of the config file to the running workers, if it needs nothing else from root."""
-        if launch.file is None or changed != {launch.file}:
+        if launch.file is None or not changed <= versions.keys():
             return False
         proposed = None
         # After any failure, the master falls back to a full reload, which reports the cause.
@@ -78,13 +79,14 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
             new = compiled.general_settings()
             if (
                 not changes_needing_new_workers(settings, new)
+                and compiled.versions.keys() == result.included_versions.keys()
                 and new_files.contents | {launch.file: b""} == files.contents | {launch.file: b""}
                 and watched_tls_files(new, new_files).keys() == tls_files.keys()
             ):
                 history.propose(compiled)
                 proposed = compiled
         if proposed is not None:
-            accepted_files.save({launch.file: proposed.text.encode()})
+            accepted_files.save(proposed.files(launch.file))
         return proposed is not None
 
     result = replace(result, restart_only={**result.restart_only, "auth.revocations": settings.auth.revocations})
@@ -97,8 +99,9 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
     file, flags = launch.file, launch.flags
     if launch.is_reload:
         forget_imports()
-    fingerprint = file_version(file) if file else ""
+    versions = {file: file_version(file)} if file else {}
     compiled = compile_text(read_settings(file) if file else "", file, flags)
+    versions |= compiled.versions
     settings, route_cache = compiled.settings({}, no_yield)
     cpus = available_cpus()
     workers, source = (settings.workers, "configured") if settings.workers else (cpus.usable, "one per CPU")
@@ -107,7 +110,7 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
     directory = FilePath(settings.reload.directory) if settings.reload.directory else launch.directory
     with _history_errors():
         history = History(directory) if directory else _private_history()
-        history.record_fingerprint(fingerprint)
+        history.record_versions(versions)
         history.remove_proposal()
         # During a reload, do not add the new configuration to the history yet, because the reload may still fail. The
         # `on_commit` callback adds it once the reload has succeeded.
@@ -131,15 +134,17 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
             "gateway", cpus, workers, source, settings.limits, "connections", connection_limit(proxied=True)
         ).log,
         restart_only=values_of(settings, RESTART_ONLY),
-        on_commit=functools.partial(_record_reload, history, compiled, fingerprint),
+        on_commit=functools.partial(_record_reload, history, compiled, versions),
         on_refusal=history.record_refusal,
+        included=frozenset(compiled.included),
+        included_versions=compiled.versions,
     )
     return result, settings, history
 
 
-def _record_reload(history: History, compiled: Compiled, fingerprint: str) -> None:
+def _record_reload(history: History, compiled: Compiled, versions: dict[str, str]) -> None:
     with _history_errors():
-        history.record_fingerprint(fingerprint)
+        history.record_versions(versions)
         history.activate(compiled, source="reload")
 
 

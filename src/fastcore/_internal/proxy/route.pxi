@@ -20,7 +20,7 @@ cdef int _fill_route(_Memory memory, fc_route *r, object route, object source) e
         r.error_pages, r.error_pages_len = _error_pages(memory, route.error_pages), len(route.error_pages)
     r.allows_http = route.scheme == "http"
     r.ignore_client_abort = route.ignore_client_abort
-    r.body_bytes_max = source.body_bytes(route)
+    r.body_bytes_max = route.limits.body_bytes
     r.ip_filter = memory.bytes_of(route.ip_filter.table if route.ip_filter else b"")
     r.reply_edits = _edits(memory, source.reply_edits(route), FC_EDIT_RESPONSE_HEADERS)
     if route.response_cookies:
@@ -29,8 +29,8 @@ cdef int _fill_route(_Memory memory, fc_route *r, object route, object source) e
         r.auth = _auth(memory, source.auth(route.auth), source)
     if route.cors:
         r.cors = _cors(memory, route.cors)
-    if compress := source.compress(route):
-        r.coding = _coding(memory, compress)
+    if route.compress:
+        r.coding = _coding(memory, route.compress)
     if route.static:
         r.files = _static_files(memory, route.static, route.path)
     if route.redirect or route.respond:
@@ -53,8 +53,8 @@ cdef int _fill_forwarding(_Memory memory, fc_route *r, object route, object upst
     r.first_byte_ms = _timeout(source, route, "first_byte", False)
     r.between_bytes_ms = _timeout(source, route, "between_bytes", False)
     r.total_ms = _timeout(source, route, "total", False)
-    r.buffer_requests = source.buffers(route, "requests")
-    r.buffer_responses = source.buffers(route, "responses")
+    r.buffer_requests = route.buffering.requests
+    r.buffer_responses = route.buffering.responses
     r.attempts = 1 + (upstream.retries.attempts if route.retries else 0)
     for word in upstream.retries.on:
         r.retry.on |= <uint32_t>RETRY_ON.get(word, 0)
@@ -62,7 +62,7 @@ cdef int _fill_forwarding(_Memory memory, fc_route *r, object route, object upst
     r.retry.any_method = route.retry_any_method
     if upstream.grpc:
         r.grpc.enabled = True
-        r.grpc.unlimited_body = not source.states_body_limit(route)
+        r.grpc.unlimited_body = "body_bytes" not in route.limits.model_fields_set
         r.grpc.first_byte_ms = _timeout(source, route, "first_byte", True)
         r.grpc.between_bytes_ms = _timeout(source, route, "between_bytes", True)
         r.grpc.failures = upstream.grpc.failure_mask()

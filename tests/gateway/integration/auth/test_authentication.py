@@ -16,7 +16,10 @@ from tests.support.upstream import RawUpstream
 def shared(start_shared_gateway: Callable[..., Gateway]) -> Iterator[tuple[Gateway, RawUpstream]]:
     """Yield a gateway and its upstream, for tests that neither check counters nor change state."""
     issuer, upstream = Issuer(), RawUpstream().serve()
-    yield start_shared_gateway("buffering: {requests: false}\n" + settings(issuer, upstream), workers=2), upstream
+    yield (
+        start_shared_gateway("defaults: {buffering: {requests: false}}\n" + settings(issuer, upstream), workers=2),
+        upstream,
+    )
     issuer.close()
     upstream.close()
 

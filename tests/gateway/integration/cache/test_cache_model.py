@@ -212,7 +212,7 @@ def test_responses_through_the_cache_are_indistinguishable_from_upstream_respons
     rng, origin = random.Random(SEED + steps), Origin()
     a, b = (make_upstream().serve(origin.handler(name)).address for name in "ab")
     settings = (
-        f"trusted_proxies: [{PROXY}]\nhooks: {{directory: '{HOOKS_DIRECTORY}'}}\ncompress: true\n{AUTH}"
+        f"trusted_proxies: [{PROXY}]\nhooks: {{directory: '{HOOKS_DIRECTORY}'}}\ndefaults: {{compress: true}}\n{AUTH}"
         f"upstreams: {{a: {{targets: ['{a}']}}, b: {{targets: ['{b}']}}}}\nroutes:\n"
         f"  - {{path: /plain, headers: {{X-Version: '2'}}, upstream: b, auth: users{CACHE}}}\n"
     ) + "".join(

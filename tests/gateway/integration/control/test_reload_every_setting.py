@@ -25,7 +25,7 @@ from pydantic import BaseModel
 
 from fastcore_services.common.config.loader import describe_settings
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.restart_required import RESTART_ONLY, changes_needing_new_workers
 from fastcore_services.gateway.explain.report import explain_active
 from fastcore_services.gateway.explain.request import build_request, parse_url
@@ -241,6 +241,10 @@ def schema_settings(annotation: Any) -> set[str]:
     if not (isinstance(annotation, type) and issubclass(annotation, BaseModel)):
         return {name for argument in typing.get_args(annotation) for name in schema_settings(argument)}
     fields = annotation.model_fields
+    # Groups are flattened when they are loaded. test_groups.py and test_includes.py cover them.
+    fields = {
+        name: field for name, field in fields.items() if annotation is not Route or name not in ("routes", "include")
+    }
     own = {f"{annotation.__name__}.{name}" for name in fields}
     return own.union(*(schema_settings(field.annotation) for field in fields.values()))
 
@@ -289,7 +293,7 @@ def test_every_setting_can_be_shown_and_explained_if_it_comes_from_a_reference(p
         assert loaded.settings, loaded.problems
         assert describe_settings(loaded)["control"]["value"] in values.values()
         request = build_request(loaded.settings, "GET", parse_url("/probe/1?a=1"), HEADERS, None, None)
-        assert explain_active(loaded.settings, request).sections, change.path
+        assert explain_active(loaded.settings, request, loaded.layout.origins()).sections, change.path
 
 
 @pytest.mark.full

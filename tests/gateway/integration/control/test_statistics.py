@@ -124,7 +124,8 @@ def test_explanation_and_route_list_mask_every_value_that_config_masks(gateway: 
     status, signed = post(gateway, "/explain", url="/signed/1", headers=["X-Beta: no"])
     assert (status, signed["route"]) == (200, "signed")
     assert "X-Path: /signed/1" in signed["sections"]["Request to upstream app"]
-    assert "beta: does not match headers {X-Beta: {equals: **********}}" in signed["sections"]["Routes not selected"]
+    (beta,) = [line for line in signed["sections"]["Routes not selected"] if line.startswith("beta (")]
+    assert beta.endswith("): does not match headers {X-Beta: {equals: **********}}")
     assert len(signed["sections"]["Routes not selected"]) <= 101
     local = post(gateway, "/explain", url="/local")[1]
     assert "X-Site: **********" in local["sections"]["Response"]

@@ -46,7 +46,8 @@ def small() -> Iterator[RawUpstream]:
 def gateway(start_shared_gateway: Callable[..., Gateway], bulk: RawUpstream, small: RawUpstream) -> Gateway:
     gateway = start_shared_gateway(
         f"""
-limits: {{body_bytes: 0, connections: 20000}}
+limits: {{connections: 20000}}
+defaults: {{limits: {{body_bytes: 0}}}}
 timeouts: {{idle: 10m, header: 10m}}
 upstreams:
   bulk: {{targets: ['{bulk.address}'], keepalive: 0}}

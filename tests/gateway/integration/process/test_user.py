@@ -100,6 +100,19 @@ def test_workers_and_helpers_drop_root_and_root_only_files_still_reload(home: Pa
 
 
 @pytest.mark.full
+def test_included_files_are_watched_and_must_not_be_writable_by_the_user(home: Path) -> None:
+    (directory := home / "routes.d").mkdir()
+    with running(home, "user: nobody\nroutes: [{include: routes.d/*.yaml}]") as gateway:
+        workers = children(gateway.process.pid)
+        (directory / "a.yaml").write_text("- {path: /, respond: included}")
+        eventually(lambda: gateway.request(get()).body == b"included", "the added file is active")
+        assert children(gateway.process.pid) == workers
+        os.chown(directory / "a.yaml", NOBODY.pw_uid, -1)
+        gateway.process.send_signal(signal.SIGHUP)
+        gateway.wait_log("cannot be included, because the workers' user can modify")
+
+
+@pytest.mark.full
 def test_half_written_config_file_is_not_loaded(home: Path) -> None:
     with running(home, "user: nobody") as gateway:
         with gateway.file.open("a") as file:
@@ -263,7 +276,7 @@ def test_edit_applies_while_an_old_worker_is_draining(home: Path, user: str) -> 
     with socket.create_server(("127.0.0.1", 0)) as backend:
         backend.settimeout(SECONDS)
         settings = (
-            f"{user}\ntimeouts: {{drain: 1h, first_byte: 1h}}\n"
+            f"{user}\ntimeouts: {{drain: 1h}}\ndefaults: {{timeouts: {{first_byte: 1h}}}}\n"
             f"upstreams: {{u: {{targets: '127.0.0.1:{backend.getsockname()[1]}'}}}}\n"
             "routes: [{path: /, respond: BODY}, {path: /slow, upstream: u}]"
         )

@@ -52,7 +52,7 @@ def test_http2_upload_receives_an_early_error_response(
     start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream], tmp_path: Path
 ) -> None:
     [port], body = free_ports(1), tmp_path / "body"
-    start_gateway(settings(tmp_path, make_upstream(), port, "limits: {body_bytes: 1KB}"))
+    start_gateway(settings(tmp_path, make_upstream(), port, "defaults: {limits: {body_bytes: 1KB}}"))
     body.write_bytes(bytes(2_000_000))
     command = [*CURL, "--http2", "-o", "/dev/null", "-w", "%{http_code}", "--data-binary", f"@{body}"]
     statuses = [subprocess.run([*command, f"https://127.0.0.1:{port}/"], capture_output=True).stdout for _ in range(10)]

@@ -37,7 +37,7 @@ def start(start_gateway: Callable[..., Gateway]) -> Iterator[Start]:
         target = stack.enter_context(contextlib.closing(Http2Target(handler)))
         settings = f"""
 access_log: '-'
-timeouts: {{{timeouts}}}
+{timeouts}
 upstreams: {{u: {{targets: ['{target.address}'], http2: true, {upstream}}}}}
 routes: [{{path: /, upstream: u}}]
 """
@@ -60,7 +60,7 @@ def paths(target: Http2Target) -> list[str | None]:
 
 
 def test_claimed_call_to_a_web_server_is_buffered_and_times_out(start: Start) -> None:
-    gateway, target = start(web, timeouts="body: 300ms, first_byte: 300ms")
+    gateway, target = start(web, timeouts="timeouts: {body: 300ms}\ndefaults: {timeouts: {first_byte: 300ms}}")
     with h2.Client(gateway.connect()) as client:
         call(client, "/first", ends=False)
         assert gateway.access_of("/first")["error"] == "body_timeout"

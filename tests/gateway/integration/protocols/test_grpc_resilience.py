@@ -70,7 +70,8 @@ def site(start_shared_gateway: Callable[..., Gateway], tmp_path_factory: pytest.
         gateway = start_shared_gateway(f"""
 access_log: {{path: '-', sample: 0}}
 tls: {pki.block(f"listen: 127.0.0.1:{port}")}
-timeouts: {{body: 200ms, first_byte: 200ms, between_bytes: 200ms}}
+timeouts: {{body: 200ms}}
+defaults: {{timeouts: {{first_byte: 200ms, between_bytes: 200ms}}}}
 hooks: {{directory: '{HOOKS_DIRECTORY}'}}
 upstreams: {{{", ".join(f"{name}: {{{settings}}}" for name, settings in upstreams.items())}}}
 routes: [
@@ -184,7 +185,7 @@ def test_quiet_calls_give_up_their_adaptive_permits_and_stay_open(start_gateway:
     with contextlib.closing(Http2Target(stall)) as target:
         gateway = start_gateway(f"""
 access_log: '-'
-timeouts: {{first_byte: 0}}
+defaults: {{timeouts: {{first_byte: 0}}}}
 upstreams: {{u: {{targets: ['{target.address}'], http2: true, grpc: true, adaptive: true}}}}
 routes: [{{path: /, upstream: u}}]
 """)

@@ -79,7 +79,7 @@ def shared(start_shared_gateway: Callable[..., Gateway], upstreams: dict[str, Ra
     targets = ", ".join(f"u{raw.port}: {{targets: ['{raw.address}']}}" for raw in upstreams.values())
     routes = ", ".join(f"{{path: {path}, upstream: u{raw.port}}}" for path, raw in reversed(upstreams.items()))
     return start_shared_gateway(
-        f'access_log: "-"\nbuffering: {{requests: false}}\nupstreams: {{{targets}}}\nroutes: [{routes}]\n'
+        f'access_log: "-"\ndefaults: {{buffering: {{requests: false}}}}\nupstreams: {{{targets}}}\nroutes: [{routes}]\n'
     )
 
 
@@ -199,7 +199,7 @@ def test_early_response_is_followed_by_rst_stream_no_error(
 ) -> None:
     """See RFC 9113, section 8.1. Other streams must be unaffected."""
     upstream = make_upstream()
-    gateway = start_gateway(f"limits: {{body_bytes: 1KB}}\n{ROUTES % upstream.address}")
+    gateway = start_gateway(f"defaults: {{limits: {{body_bytes: 1KB}}}}\n{ROUTES % upstream.address}")
     with Client(gateway.connect()) as client:
         stream = client.send_request(request("/", ("content-length", "9999"), method="POST"), ends=False)
         response = client.read_response(stream)

@@ -90,7 +90,7 @@ def gateway(start_shared_gateway: Callable[..., Gateway], nginx: int, script: Sc
         f"upstreams:\n  nginx: {{targets: ['127.0.0.1:{nginx}'], http2: true}}\n"
         f"  script: {{targets: ['{script.target.address}'], http2: true}}\n"
         "routes: [{path: /script, upstream: script}, {path: /, upstream: nginx}]\naccess_log: 'off'\n"
-        "buffering: false\n"
+        "defaults: {buffering: false}\n"
     )
 
 

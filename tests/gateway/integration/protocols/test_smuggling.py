@@ -43,7 +43,8 @@ def gateway(start_shared_gateway: Callable[..., Gateway], echo: RawUpstream, scr
     return start_shared_gateway(
         f"""
 access_log: "-"
-timeouts: {{header: 2s, body: 2s, first_byte: 2s, between_bytes: 2s}}
+timeouts: {{header: 2s, body: 2s}}
+defaults: {{timeouts: {{first_byte: 2s, between_bytes: 2s}}}}
 upstreams:
   echo: {{targets: ['{echo.address}']}}
   scripted: {{targets: ['{scripted.address}']}}

@@ -75,7 +75,7 @@ auth: {providers: {nobody: {basic: {users: {ann: '$apr1$fastcore$muf5hFdubV.rx8n
   - {name: free, path: /free, upstream: u, rate_limits: []}
   - {name: default, path: /, upstream: u}
 """,
-            f"default_rate_limits: everybody\ntrusted_proxies: [{TRUSTED}]",
+            f"defaults: {{rate_limits: everybody}}\ntrusted_proxies: [{TRUSTED}]",
         )
     )
 

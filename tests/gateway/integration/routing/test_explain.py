@@ -148,7 +148,8 @@ def test_no_server_is_contacted_and_no_secret_is_printed(explain, upstream, monk
 redis: {url: "redis://:CANARY@127.0.0.1:PORT"}
 auth: {providers: {sso: {forward_auth: {url: "http://127.0.0.1:PORT/", response_headers: [X-User]}}}}
 rate_limits: {all: {rate: 1, shared: true}}
-default_rate_limits: [all]
+defaults:
+  rate_limits: [all]
 upstreams: {a: &target {targets: ["127.0.0.1:PORT"], health_check: {}}, b: *target}
 routes:
   - path: /

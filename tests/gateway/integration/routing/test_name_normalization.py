@@ -14,7 +14,7 @@ from tests.support.upstream import OK_RESPONSE, RawUpstream
 TRUSTED = "127.0.0.2"
 SETTINGS = """\
 access_log: "off"
-buffering: {{requests: false}}
+defaults: {{buffering: {{requests: false}}}}
 underscores_in_headers: {underscores}
 trusted_proxies: [{trusted}]
 hooks: {{directory: "{hooks}"}}

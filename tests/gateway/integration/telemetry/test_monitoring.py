@@ -26,7 +26,8 @@ tracing: {{export: 'http://127.0.0.1:{closed_port}/v1/traces', sample: 1}}
 auth: {{providers: {{main: {{jwt: {{issuer: '{issuer}', audience: api, jwks_url: '{url}'}}}}}}}}
 redis: {{url: 'redis://127.0.0.1:{closed_port}/0', wait_for_revocations: false}}
 rate_limits: {{few: {{rate: 1000, by: ip}}, everywhere: {{rate: 1000, shared: true}}}}
-default_rate_limits: [few]
+defaults:
+  rate_limits: [few]
 upstreams:
   calls: {{targets: ['127.0.0.1:{closed_port}'], http2: true, grpc: true}}
   u:

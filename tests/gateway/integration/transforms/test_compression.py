@@ -22,7 +22,7 @@ TEXT = (b"All work and no play makes Jack a dull boy. " * 400)[:16_000]
 HTML_HEADERS = ["Content-Type: text/html; charset=utf-8"]
 
 SETTINGS = """\
-compress: true
+defaults: {{compress: true}}
 cache: {{memory: 16MB}}
 upstreams: {{u: {{targets: ['{address}']}}}}
 routes:
@@ -286,7 +286,7 @@ def test_compressed_event_stream_is_flushed_after_each_event(
 ) -> None:
     upstream = make_upstream()
     gateway = start_gateway(
-        f"compress: true\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\nroutes: [{{path: /, upstream: u}}]\n"
+        f"defaults: {{compress: true}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\nroutes: [{{path: /, upstream: u}}]\n"
     )
     with gateway.connect() as wire:
         wire.send(get("/", "Accept-Encoding: gzip"))
@@ -328,7 +328,7 @@ def test_slow_client_applies_backpressure_to_compression(
 
     upstream = make_upstream().serve(serve)
     gateway = start_gateway(
-        f"compress: {{gzip: 1, br: -1}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\nroutes: [{{path: /, upstream: u}}]\n"
+        f"defaults: {{compress: {{gzip: 1, br: -1}}}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\nroutes: [{{path: /, upstream: u}}]\n"
     )
     before = gateway.resident(gateway.worker)
     with gateway.connect(receive_buffer=4096) as wire:
@@ -351,7 +351,7 @@ def test_response_is_sent_uncompressed_at_compression_concurrency_limit(
 ) -> None:
     upstream = make_upstream()
     gateway = start_gateway(
-        f"compress: true\nbuffering: {{total_memory_bytes: 10MB}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
+        f"defaults: {{compress: true}}\nbuffering: {{total_memory_bytes: 10MB}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
         "routes: [{path: /, upstream: u}]\n"
     )
     with contextlib.ExitStack() as stack:
@@ -375,10 +375,10 @@ def test_response_is_sent_uncompressed_at_compression_concurrency_limit(
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("compress: {gzip: 0, br: -1}", "gzip, br and decompression are all disabled"),
-        ("compress: {gzip: 10}", "compress.gzip"),
-        ("compress: {types: [html]}", "invalid media type"),
-        ("compress: {types: ['text/html; charset=utf-8']}", "invalid media type"),
+        ("defaults: {compress: {gzip: 0, br: -1}}", "gzip, br and decompression are all disabled"),
+        ("defaults: {compress: {gzip: 10}}", "compress.gzip"),
+        ("defaults: {compress: {types: [html]}}", "invalid media type"),
+        ("defaults: {compress: {types: ['text/html; charset=utf-8']}}", "invalid media type"),
     ],
 )
 def test_invalid_compression_settings_are_rejected(text: str, message: str) -> None:

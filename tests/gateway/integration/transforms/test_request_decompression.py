@@ -22,7 +22,7 @@ TEXT = (b"All work and no play makes Jack a dull boy. " * 400)[:16_000]
 
 SETTINGS = """\
 access_log: "-"
-buffering: {{requests: false}}
+defaults: {{buffering: {{requests: false}}}}
 upstreams: {{u: {{targets: ['{address}']}}}}
 routes:
   - {{path: /off, upstream: u}}
@@ -170,7 +170,7 @@ def test_slow_target_applies_backpressure_to_decompression(
     body = gzip.compress(bytes(size), 1) if coding == "gzip" else compressor.process(bytes(size)) + compressor.finish()
     upstream = make_upstream()
     gateway = start_gateway(
-        f"buffering: false\nlimits: {{body_bytes: 1GB}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
+        f"defaults: {{buffering: false, limits: {{body_bytes: 1GB}}}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
         "routes: [{path: /ok, respond: fine}, {path: /, upstream: u, compress: {decompress_requests: true}}]\n"
     )
     gateway.request(get("/ok"))
@@ -202,7 +202,7 @@ def test_request_decompression_stops_if_the_target_responds_or_resets_during_the
 ) -> None:
     upstream = make_upstream()
     gateway = start_gateway(
-        f"limits: {{body_bytes: 1GB}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
+        f"defaults: {{limits: {{body_bytes: 1GB}}}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
         "routes: [{path: /, upstream: u, compress: {decompress_requests: true}}]\n"
     )
     body = gzip.compress(bytes(100_000_000), 1)
@@ -251,7 +251,9 @@ def test_target_reset_during_decompression_gives_502_not_400(
 ) -> None:
     """The test repeats many times, because the reset must arrive while the gateway is writing to the target."""
     upstream = make_upstream()
-    gateway = start_gateway("limits: {body_bytes: 1GB}\n" + SETTINGS.format(address=upstream.address))
+    gateway = start_gateway(
+        SETTINGS.format(address=upstream.address).replace("defaults: {", "defaults: {limits: {body_bytes: 1GB}, ")
+    )
     request = post("/", gzip.compress(bytes(12_000_000)), "Content-Encoding: gzip")
     for _ in range(200):
         with gateway.connect() as wire:

@@ -31,7 +31,8 @@ SPECIAL_RESPONSES = {
 
 SETTINGS = """\
 access_log: "-"
-security_headers: {{hsts: 1h, content_security_policy: "default-src 'self'"}}
+defaults:
+  security_headers: {{hsts: 1h, content_security_policy: "default-src 'self'"}}
 auth:
   providers:
     keys:

@@ -16,7 +16,7 @@ from tests.support.waiting import SECONDS, eventually
 
 SETTINGS = """\
 access_log: "-"
-timeouts: {{first_byte: 30s}}
+defaults: {{timeouts: {{first_byte: 30s}}}}
 upstreams:
   four: {{targets: ['{address}'], retries: {{attempts: 0}}, adaptive: {{maximum: 4}}}}
   free: {{targets: ['{address}'], adaptive: {{maximum: 22, window: 20ms}}}}

@@ -214,7 +214,7 @@ def gateway(start_shared_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
     }
     timed = [each.__name__ for each in (*WAITING_FOR_THE_DEADLINE, *UPSTREAM_FAULTS)]
     yield start_shared_gateway(
-        "buffering: false\nupstreams:\n"
+        "defaults: {buffering: false}\nupstreams:\n"
         + "".join(f"  {name}:\n    targets: {rest}\n" for name, rest in upstreams.items())
         + "routes:\n  - {path: /mirrored, upstream: plain, mirror: shadow}\n"
         + "".join(

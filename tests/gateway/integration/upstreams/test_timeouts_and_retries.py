@@ -23,12 +23,11 @@ from tests.support.waiting import SECONDS, eventually
 HEADER, IDLE, BODY, WRITE, CONNECT, FIRST, BETWEEN, POOLED = 0.2, 0.3, 0.8, 0.3, 0.2, 0.2, 0.2, 0.2
 TOTAL = PAUSE = 0.8  # Like BODY, these must not expire when the test is descheduled for half a second.
 SHORT_TIMEOUTS = f"""
-timeouts: {{header: {HEADER}, idle: {IDLE}, body: {BODY}, write: {WRITE}, connect: {CONNECT}, first_byte: {FIRST},
-  between_bytes: {BETWEEN}, upstream_idle: {POOLED}}}"""
+defaults: {{buffering: false, timeouts: {{first_byte: {FIRST}, between_bytes: {BETWEEN}}}}}
+timeouts: {{header: {HEADER}, idle: {IDLE}, body: {BODY}, write: {WRITE}, connect: {CONNECT}, upstream_idle: {POOLED}}}"""
 
 SETTINGS = """
 access_log: "-"
-buffering: false
 upstreams:
   one: {{targets: ['{one}'], keepalive: 0}}
   pool: {{targets: ['{pool}']}}
@@ -108,7 +107,7 @@ def settings(targets: dict[str, RawUpstream], full_backlog: None) -> str:
 
 @pytest.fixture(scope="module")
 def gateway(start_shared_gateway: Callable[..., Gateway], settings: str) -> Gateway:
-    return start_shared_gateway("timeouts: {connect: 1m}" + settings)
+    return start_shared_gateway("timeouts: {connect: 1m}\ndefaults: {buffering: false}" + settings)
 
 
 @pytest.fixture(scope="module")

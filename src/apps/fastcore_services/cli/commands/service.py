@@ -61,7 +61,7 @@ def _plan(service: ServiceDescriptor[Any], launch: Launch, umask: int) -> Plan:
     with accepted_files.recording() as files:
         plan = service.plan(launch)
     if service.watches_files:  # Copies of the other files would become stale, and could bring back revoked credentials.
-        files = {file: data for file, data in files.items() if file == launch.file}
+        files = {file: data for file, data in files.items() if file == launch.file or file in plan.included}
     if not launch.is_reload:
         accepted_files.save(files)
 

@@ -19,7 +19,7 @@ _PUBLIC = re.compile(
       | (?:\w+_)?(?:file|directory|env|schema) | certificate | data | storage | revocations  # locations
       | audit_log | access_log\.path | index | fallback
       | (?:\w+_)?name | user | group | zone | master | prefix  # names
-      | upstream | listeners | (?:default_)?rate_limits | providers | header | cookie | query
+      | upstream | listeners | rate_limits | providers | header | cookie | query
       | remove | rename  # header and parameter names, without which /explain would show the wrong request
       | methods | by | hash_on | on | (?:failure_)?statuses  # keywords
     )""",

@@ -10,7 +10,7 @@ is recorded:
 
 import difflib
 import types
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar, Union, get_args, get_origin
 
@@ -32,11 +32,25 @@ SHOWN_MAX = 100  # Maximum number of errors shown per file. A broken template ca
 class InvalidSettingsError(Exception):
     """The settings are invalid. The message lists one problem per line."""
 
+    versions: Mapping[str, str] = {}
+    """`Loaded.versions`, if the settings are watched."""
+
     @classmethod
     def of(cls, problems: list[Problem]) -> "InvalidSettingsError":
         """Return an error whose message lists `problems`."""
         more = [f"and {len(problems) - SHOWN_MAX} more"] if len(problems) > SHOWN_MAX else []
         return cls("\n".join([*map(str, problems[:SHOWN_MAX]), *more]))
+
+
+class Layout:
+    """The structure of a file whose settings are not all written where the model has them. This one changes nothing."""
+
+    def flatten(self) -> None:
+        """Move the values in `Loaded.data` to their places in the model."""
+
+    def written_path(self, path: Path) -> Path:
+        """Return where the value at `path` of the model is written."""
+        return path
 
 
 @dataclass(slots=True)
@@ -54,24 +68,35 @@ class Loaded(Generic[Model]):
     """The settings with a `${...}` reference that could not be expanded."""
     secret_texts: dict[Path, list[Expanded]] = field(default_factory=dict)
     """The expanded strings that errors must not quote, under the path of their setting and of each of its parents."""
+    layout: Layout = field(default_factory=Layout)
+    included: dict[str, bytes] = field(default_factory=dict)
+    """The contents of the included files and of their listings (see `referenced_files.LISTING`)."""
+    versions: dict[str, str] = field(default_factory=dict)
+    """The `file_version` of each of those listings before it was read."""
 
     def add_problems(self, problems: Iterable[Problem]) -> None:
-        """Record `problems`, except for those that merely follow from an unresolved reference."""
-        self.problems += [problem for problem in problems if self.unresolved.isdisjoint(_prefixes(problem.path))]
+        """Record `problems`, except for repetitions and those that merely follow from an unresolved reference."""
+        new = [problem for problem in problems if self.unresolved.isdisjoint(_prefixes(problem.path))]
+        self.problems = list(dict.fromkeys([*self.problems, *new]))
 
     def problem(self, path: Path, message: str) -> Problem:
         """Return a Problem for `path`, attributed to the file position, environment variable or flag that set it."""
-        source = self.override(path)
         # A short form, such as `redirect: URL`, makes `path` longer than the path of the string in the file.
         in_file = next((prefix for prefix in _prefixes(path) if _value_at(self.data, prefix) is not None), ())
         for text in self.secret_texts.get(in_file, ()):
             message = inserted_values.mask_message(message, text)
+        return self.written_problem(self.layout.written_path(path), message)
+
+    def written_problem(self, path: Path, message: str) -> Problem:
+        """Like `problem`, but for a path in the file. `message` must not contain inserted values."""
+        source = self.written_override(path)
         return Problem(path, message, None if source else self.document.position(path), source or self.document.file)
 
     def origin(self, path: Path) -> str:
         """Return the source of the value at `path`: a file position, an environment variable, a flag or "default"."""
         if override := self.override(path):
             return override
+        path = self.layout.written_path(path)
         for end in range(len(path), 0, -1):
             if path[:end] in self.document.positions:
                 # The file defines the setting if it has the full path, or gives a parent as a single value or a list.
@@ -82,6 +107,9 @@ class Loaded(Generic[Model]):
 
     def override(self, path: Path) -> str:
         """Return the flag or environment variable that overrides the file's value at `path`, or ""."""
+        return self.written_override(self.layout.written_path(path))
+
+    def written_override(self, path: Path) -> str:
         return next((self.overrides[prefix] for prefix in _prefixes(path) if prefix in self.overrides), "")
 
 
@@ -109,6 +137,7 @@ def load(
     file: str = "",
     environ: Mapping[str, str] | None = None,
     flags: Mapping[Path, tuple[str, Any]] | None = None,
+    layout: Callable[[Loaded[Model]], Layout] | None = None,
 ) -> Loaded[Model]:
     """Merge the sources and validate them against `model`. Invalid input is reported in `Loaded.problems`.
 
@@ -118,20 +147,24 @@ def load(
         file: The file name to use in error messages.
         flags: Maps the path of a setting to the name and value of the flag that overrides it. The value may be
             a function of the unvalidated settings, which raises ValueError to reject them.
+        layout: Called once the file has been parsed. It may insert other files into the document.
     """
     if file and (damage := find_damage(text)):
         return Loaded(model, problems=[Problem((), damage, source=file)], document=Document(file))
     loaded = Loaded(model, document=yaml_source.parse(text, file))
     loaded.problems.extend(loaded.document.problems)
-    data = loaded.document.data
+    if layout:
+        loaded.layout = layout(loaded)
+    data = without_extensions(loaded.document.data)
     if data is None:
         data = {}
     if not isinstance(data, dict):
         loaded.problems.append(loaded.problem((), "the file must be a mapping of settings, as in `listen: [...]`"))
         data = {}
-    if masking.MASK in text:
+    if masking.MASK in text or loaded.included:
         message = "this is the mask that /config shows in place of a secret; write the real value"
-        loaded.problems.extend(loaded.problem(path, message) for path in _masked_values(data))
+        masked = (path for path, value in leaves(data) if isinstance(value, str) and masking.is_masked(value))
+        loaded.problems.extend(loaded.problem(path, message) for path in masked)
     # Expanding also copies the data. YAML aliases share one dict, so an override could otherwise change several keys.
     expander = Expander(environ or {})
     loaded.data = expander.expand(data)
@@ -144,19 +177,24 @@ def load(
         loaded.overrides[path] = f"flag {flag}"
     _apply_otel_environment(loaded, environ or {})
     _apply_up_environment(loaded, environ or {})
-    inserted = {path: text for path, text in expander.expanded.items() if text.inserted and not loaded.override(path)}
-    for path, expanded in inserted.items():
-        if not _is_public(model, path):
-            for ancestor in _prefixes(path):
-                loaded.secret_texts.setdefault(ancestor, []).append(expanded)
     # A flag or variable that overrides a setting makes the references in the file's value unnecessary.
     unresolved = [loaded.problem(path, message) for path, message in expander.errors if not loaded.override(path)]
     loaded.problems += unresolved
     loaded.unresolved = {problem.path for problem in unresolved}
+    loaded.layout.flatten()
+    found = leaves(loaded.data) if expander.expanded else ()
+    texts = {path: text for path, text in found if isinstance(text, Expanded) and not loaded.override(path)}
+    inserted = {path: text for path, text in texts.items() if text.inserted}
+    for path, expanded in inserted.items():
+        if not _is_public(model, path):
+            for ancestor in _prefixes(path):
+                loaded.secret_texts.setdefault(ancestor, []).append(expanded)
     try:
-        settings = _validate(loaded, expander.expanded)
+        settings = _validate(loaded, texts)
     except ValidationError as error:
-        loaded.add_problems(_to_problems(loaded, error))
+        loaded.add_problems(
+            loaded.problem(*describe_invalid(model, entry)) for entry in error.errors(include_url=False)
+        )
     else:
         for path, expanded in inserted.items():
             if _value_at(loaded.data, path) is expanded:  # It has not been converted to a number or boolean.
@@ -189,12 +227,18 @@ def _validate(loaded: Loaded[Model], expanded: Mapping[Path, str]) -> Model:
     return loaded.model.model_validate(loaded.data)
 
 
-def _masked_values(data: Any, path: Path = ()) -> Iterator[Path]:
+def without_extensions(data: Any) -> Any:
+    """Remove the top-level keys that start with `x-`, which exist to hold YAML anchors."""
+    return {key: value for key, value in data.items() if not key.startswith("x-")} if isinstance(data, dict) else data
+
+
+def leaves(data: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
+    """Yield the path and the value of every scalar in `data`."""
     if isinstance(data, dict | list):
         for key, value in data.items() if isinstance(data, dict) else enumerate(data):
-            yield from _masked_values(value, (*path, key))
-    elif isinstance(data, str) and masking.is_masked(data):
-        yield path
+            yield from leaves(value, (*path, key))
+    else:
+        yield path, data
 
 
 def _put(data: dict[str, Any], path: Path, value: Any) -> None:
@@ -291,15 +335,14 @@ def model_at(annotation: Any, path: Path) -> type[BaseModel] | None:
     return model_at(arguments[0], path) if hasattr(annotation, "__metadata__") else None
 
 
-def _to_problems(loaded: Loaded[Any], error: ValidationError) -> Iterator[Problem]:
-    for entry in error.errors(include_url=False):
-        path = tuple(step for step in entry["loc"] if step != "[key]")
-        if entry["type"] == "missing":
-            yield loaded.problem(path[:-1], f"required key {path[-1]} is missing")
-        elif entry["type"] == "extra_forbidden":
-            yield loaded.problem(path, _unknown_key(str(path[-1]), model_at(loaded.model, path[:-1])))
-        else:
-            yield loaded.problem(path, _format_error(entry["type"], entry["msg"], entry["input"], entry.get("ctx", {})))
+def describe_invalid(model: type[BaseModel], entry: Mapping[str, Any]) -> tuple[Path, str]:
+    """Return the path and the message for one `entry` of a pydantic error from validating `model`."""
+    path = tuple(step for step in entry["loc"] if step != "[key]")
+    if entry["type"] == "missing":
+        return path[:-1], f"required key {path[-1]} is missing"
+    if entry["type"] == "extra_forbidden":
+        return path, _unknown_key(str(path[-1]), model_at(model, path[:-1]))
+    return path, _format_error(entry["type"], entry["msg"], entry["input"], entry.get("ctx", {}))
 
 
 def _unknown_key(key: str, known: type[BaseModel] | None) -> str:
@@ -345,16 +388,18 @@ def _format_error(kind: str, message: str, value: Any, context: Mapping[str, Any
 def describe_settings(loaded: Loaded[Any]) -> dict[str, Any]:
     """Return the effective settings as {dotted path: {value, origin}}, in model order and with secrets masked."""
     plain = {} if loaded.settings is None else masking.dump(loaded.settings)
-    return {dotted(path): {"value": _value_at(plain, path), "origin": loaded.origin(path)} for path in _leaves(plain)}
+    return {
+        dotted(path): {"value": _value_at(plain, path), "origin": loaded.origin(path)} for path in _setting_paths(plain)
+    }
 
 
-def _leaves(plain: Any, path: Path = ()) -> Iterator[Path]:
+def _setting_paths(plain: Any, path: Path = ()) -> Iterator[Path]:
     """Yield the path of every scalar and every list of scalars."""
     if isinstance(plain, dict) and (plain or not path):
         for key, value in plain.items():
-            yield from _leaves(value, (*path, key))
+            yield from _setting_paths(value, (*path, key))
     elif isinstance(plain, list) and any(isinstance(item, dict) for item in plain):
         for index, item in enumerate(plain):
-            yield from _leaves(item, (*path, index))
+            yield from _setting_paths(item, (*path, index))
     else:
         yield path

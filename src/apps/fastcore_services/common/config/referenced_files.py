@@ -4,12 +4,16 @@ import contextlib
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 from fastcore._internal import durable
 from fastcore_services.common.config.damage import EMPTY_FILE, is_blank
 
 BYTES_MAX = 1 << 20
+LISTING = "files matching "
+"""With a path that has wildcards appended, this names a pseudo-file that lists the matches, each followed by NUL. It is
+recorded, restored and watched like a file."""
 
 _to_sync: ContextVar[set[str] | None] = ContextVar("to_sync", default=None)
 
@@ -36,6 +40,16 @@ def syncing_reads() -> Iterator[None]:
     finally:
         _to_sync.reset(token)
     sync_files(files)
+
+
+@contextlib.contextmanager
+def reading_from(contents: Mapping[str, bytes] | None) -> Iterator[None]:
+    """Make the block read these earlier `contents` in place of the files."""
+    token = restored_files.set(contents)
+    try:
+        yield
+    finally:
+        restored_files.reset(token)
 
 
 def sync_files(files: Iterable[str]) -> None:
@@ -67,7 +81,18 @@ def read_prefix(file: str, size: int) -> bytes:
     return data
 
 
+def files_of(file: str) -> list[str]:
+    """Return the sorted files of a listing, without hidden ones, or else `file` itself. Raises OSError."""
+    if not file.startswith(LISTING):
+        return [file]
+    pattern = Path(file.removeprefix(LISTING))
+    matches = (path for path in pattern.parent.iterdir() if fnmatchcase(path.name, pattern.name))
+    return sorted(str(path) for path in matches if not path.name.startswith("."))
+
+
 def _read_from_disk(file: str, size: int) -> bytes:
+    if file.startswith(LISTING):
+        return b"".join(os.fsencode(name) + b"\0" for name in files_of(file))[:size]
     if (files := _to_sync.get()) is not None:
         files.add(file)
     try:
@@ -118,6 +143,8 @@ def file_version(file: str, *, ctime: bool = False) -> str:
     if file in (restored_files.get() or {}):  # What has been read is not the version on disk.
         return ""
     try:
+        if file.startswith(LISTING):
+            return repr([(name, file_version(name, ctime=ctime)) for name in files_of(file)])
         # stat() follows symbolic links, so pointing a link at another file also counts as a change.
         stat = os.stat(file)  # noqa: PTH116
     except OSError:

@@ -6,7 +6,7 @@ another file. `$${` stands for a literal `${`. Any other dollar sign, as in a pa
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from fastcore_services.common.config.base import Finding
@@ -29,6 +29,18 @@ class Expanded(str):
     """The values that came from variables or files, by their references. Defaults are not included."""
     template: str
     """The same text with the braces of inserted values doubled, so that they are not taken for placeholders."""
+
+
+def join(*pieces: tuple[str, Callable[[str], str]]) -> str:
+    """Concatenate strings, each after applying its function. The result remembers the references of all of them."""
+    text = "".join(convert(piece) for piece, convert in pieces)
+    if not any(isinstance(piece, Expanded) for piece, _ in pieces):
+        return text
+    result = Expanded(text)
+    result.written = "".join(getattr(piece, "written", piece) for piece, _ in pieces)
+    result.template = "".join(convert(getattr(piece, "template", piece)) for piece, convert in pieces)
+    result.inserted = {key: value for piece, _ in pieces for key, value in getattr(piece, "inserted", {}).items()}
+    return result
 
 
 def file_reference(path: str | os.PathLike[str]) -> str:

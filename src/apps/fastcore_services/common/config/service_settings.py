@@ -11,7 +11,7 @@ from fastcore._internal.logformat import LogFormat, LogLevel
 from fastcore_services.common.config.base import NULL_SECRET, Finding, Listed, Section, short_for
 from fastcore_services.common.config.console import INSTANCES_MAX, Instance, check_console
 from fastcore_services.common.config.credentials import WEAK, is_weak
-from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, load
+from fastcore_services.common.config.loader import InvalidSettingsError, Layout, Loaded, load
 from fastcore_services.common.config.referenced_files import root_reader
 from fastcore_services.common.config.settings_file import read_settings
 from fastcore_services.common.config.statsd import Statsd
@@ -70,6 +70,7 @@ class ServiceSettings(Generic[Model]):
         secrets: Names of the settings with which clients log in, which must not be empty and should not be weak.
             A setting in a section is written as `section.name`. The control plane's tokens are always included.
         partial_findings: Like `findings`, but called with the `Loaded` result even if some settings are invalid.
+        layout: See `load`.
     """
 
     def __init__(
@@ -79,8 +80,9 @@ class ServiceSettings(Generic[Model]):
         findings: Callable[[Model, Mapping[str, str]], Iterable[Finding]] = lambda settings, environ: (),
         secrets: Sequence[str] = (),
         partial_findings: Callable[[Loaded[Model], Mapping[str, str]], Iterable[Finding]] = lambda loaded, environ: (),
+        layout: Callable[[Loaded[Model]], Layout] | None = None,
     ):
-        self._partial_findings = partial_findings
+        self._partial_findings, self._layout = partial_findings, layout
         self._model, self._prefix, self._findings = model, prefix, findings
         self._secrets = "control_token", "control_token_alternate", "metrics_token", *secrets
 
@@ -110,7 +112,9 @@ class ServiceSettings(Generic[Model]):
         if text is None:
             text = read_settings(file) if file else ""
         name = file or ("<text>" if text else "")
-        loaded = load(self._model, self._prefix, text=text, file=name, environ=environment, flags=flags)
+        loaded = load(
+            self._model, self._prefix, text=text, file=name, environ=environment, flags=flags, layout=self._layout
+        )
         findings = [
             *self._check_secrets(loaded.data),
             *_check_account(loaded),
@@ -184,5 +188,5 @@ def _check_account(loaded: Loaded[Any]) -> Iterator[Finding]:
             yield from check_created_files(account, loaded.settings)
 
 
-def _position(problem: Problem) -> tuple[int, int]:
-    return (problem.position.line, problem.position.column) if problem.position else (0, 0)
+def _position(problem: Problem) -> tuple[str, int, int]:
+    return (at.file, at.line, at.column) if (at := problem.position) else ("", 0, 0)

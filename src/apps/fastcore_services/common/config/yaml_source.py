@@ -1,7 +1,8 @@
 """A YAML reader that returns plain data and records the source position of each value.
 
 It supports only the core types of YAML 1.2 (null, bool, int, float, string, list and mapping), so `off`, `yes` and `no`
-are strings. It rejects tags and duplicate keys, and reports errors with line and column.
+are strings. It applies `<<` merge keys, rejects tags and duplicate keys, and reports errors with line and
+column.
 
 File size, nesting depth, value count and alias count are limited. The reader consumes parser events instead of a
 composed tree, so it enforces the limits before it builds the data, and it does not recurse.
@@ -126,6 +127,7 @@ class _OpenContainer:
     path: Path
     key: str | None = None
     skip: bool = False  # Discard the next value, because its key is a duplicate.
+    merges: bool = False  # The mapping has an unquoted `<<` key.
 
 
 class _Reader:
@@ -133,7 +135,7 @@ class _Reader:
         self.document = document
         self.bounds = bounds
         self.stack: list[_OpenContainer] = []
-        self.anchors: dict[str, Any] = {}
+        self.anchors: dict[str, tuple[Any, Path]] = {}
         self.values = 0
         self.aliases = 0
         self.documents = 0
@@ -154,7 +156,7 @@ class _Reader:
                 case events.AliasEvent():
                     self.alias(event)
                 case events.MappingEndEvent() | events.SequenceEndEvent():
-                    self.stack.pop()
+                    self.close(self.stack.pop())
 
     def problem(self, event: Any, path: Path, message: str) -> None:
         self.document.problems.append(Problem(path, message, self.position(event)))
@@ -213,13 +215,14 @@ class _Reader:
         plain = not event.style and event.tag is None
         value = plain_scalar(event.value) if plain else event.value
         if event.anchor:
-            self.anchors[event.anchor] = value
+            self.anchors[event.anchor] = value, self.next_path()
         self.put(event, value)
 
     def key(self, event: Any) -> None:
         top = self.stack[-1]
         assert isinstance(top.value, dict)
         top.key = event.value
+        top.merges |= event.value == "<<" and not event.style
         path = (*top.path, event.value)
         self.reject_tag(event, path)
         if event.value in top.value:
@@ -240,7 +243,31 @@ class _Reader:
         self.put(event, value)
         self.stack.append(_OpenContainer(value, path))
         if event.anchor:
-            self.anchors[event.anchor] = value
+            self.anchors[event.anchor] = value, path
+
+    def close(self, container: _OpenContainer) -> None:
+        """Apply a merge key (yaml.org/type/merge). The mapping's own keys win, and then the earlier merged ones."""
+        if not container.merges or not isinstance(container.value, dict):
+            return
+        at, merged = (*container.path, "<<"), container.value.pop("<<")
+        for index, mapping in enumerate(merged if isinstance(merged, list) else [merged]):
+            if not isinstance(mapping, dict):
+                message = "<< must be a mapping or a list of mappings, as in `<<: *name`"
+                self.document.problems.append(Problem(at, message, self.document.position(at)))
+                continue
+            added = {key: value for key, value in mapping.items() if key not in container.value}
+            container.value.update(added)
+            self.copy_positions(added, (*at, index) if isinstance(merged, list) else at, container.path)
+
+    def copy_positions(self, value: Any, source: Path, target: Path) -> None:
+        """Give the members of `value` at `target` the positions that they have at `source`."""
+        pending = [(value, source, target)]
+        while pending:
+            value, source, target = pending.pop()
+            for key in value if isinstance(value, dict) else range(len(value)) if isinstance(value, list) else ():
+                if position := self.document.positions.get((*source, key)):
+                    self.document.positions[(*target, key)] = position
+                    pending.append((value[key], (*source, key), (*target, key)))
 
     def alias(self, event: Any) -> None:
         self.aliases += 1
@@ -251,7 +278,7 @@ class _Reader:
         path = self.next_path()
         if event.anchor not in self.anchors:
             self.abort(event, path, "this alias names no anchor above; quote a value that starts with *")
-        value = self.anchors[event.anchor]
+        value, source = self.anchors[event.anchor]
         if any(entry.value is value for entry in self.stack):
             self.abort(
                 event,
@@ -259,6 +286,7 @@ class _Reader:
                 f"*{event.anchor} contains itself; a YAML alias must not appear inside the value that it refers to",
             )
         self.count(event, count_values(value, self.bounds.values))
+        self.copy_positions(value, source, path)
         self.put(event, value)
 
 

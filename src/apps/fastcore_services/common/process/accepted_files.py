@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from fastcore._internal import durable
-from fastcore_services.common.config.referenced_files import read_prefix, recorded_files, restored_files
+from fastcore_services.common.config.referenced_files import read_prefix, reading_from, recorded_files
 
 VARIABLE = "FASTCORE_UP_ACCEPTED_FILES"
 """Names the file that has the saved contents. Without it, nothing is saved or restored."""
@@ -50,11 +50,8 @@ def restoring() -> Iterator[list[str]]:
         with contextlib.suppress(FileNotFoundError):
             saved = msgspec.msgpack.decode(Path(path).read_bytes())
     changed = {file: data for name, data in saved.items() if not _has_contents(file := os.fsdecode(name), data)}
-    token = restored_files.set(changed)
-    try:
+    with reading_from(changed):
         yield list(changed)
-    finally:
-        restored_files.reset(token)
 
 
 def _has_contents(file: str, data: bytes) -> bool:

@@ -70,6 +70,10 @@ class Plan:
     """Called on the active plan, with the error message, when a reload fails and is rolled back."""
     needs_reload: Callable[[], bool | None] = _ignore
     """Polled by the master of the `fastcore` command, which reloads if the result is true."""
+    included: frozenset[str] = frozenset()
+    """The files that the config file includes, and their listings."""
+    included_versions: Mapping[str, str] = field(default_factory=dict)
+    """The `file_version` of those listings."""
 
     @property
     def addresses(self) -> list[Address]:

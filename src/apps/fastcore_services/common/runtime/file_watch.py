@@ -8,7 +8,7 @@ import signal
 import time
 from collections.abc import Callable, Iterable
 
-from fastcore_services.common.config.referenced_files import file_version
+from fastcore_services.common.config.referenced_files import file_version, files_of
 
 log = logging.getLogger("fastcore")
 
@@ -80,6 +80,8 @@ def _has_writer(file: str) -> bool:
     """Return whether the file is open for writing, in which case the kernel refuses a read lease (fcntl(2))."""
     age = math.inf
     try:
+        if (listed := files_of(file)) != [file]:
+            return any(map(_has_writer, listed))
         with open(file, "rb", opener=lambda path, flags: os.open(path, flags | os.O_NONBLOCK)) as stream:
             age = abs(time.time() - os.fstat(stream.fileno()).st_mtime)
             # A writer that arrives during the lease causes a signal. Unlike the default, SIGIO, this one is ignored.

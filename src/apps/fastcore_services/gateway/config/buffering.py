@@ -24,10 +24,6 @@ def _writable_directory(path: str) -> str:
 
 
 class Buffering(Section):
-    requests: bool = True
-    """Receive the whole request body before contacting the upstream, and send it with `Content-Length`."""
-    responses: bool = True
-    """Store the part of a response that a slow client has not read, so that the upstream can finish."""
     directory: Annotated[str, Field(min_length=1), AfterValidator(_writable_directory)] | None = None
     """Directory for temporary files. The default is the first writable one of `$TMPDIR`, `/var/tmp` and `/tmp`."""
     total_memory_bytes: Annotated[Size, Field(ge=4 << 20, le=768 << 20)] = 512 << 20
@@ -47,14 +43,13 @@ class Buffering(Section):
 
 
 class RouteBuffering(Section):
-    requests: bool | None = None
-    """Overrides `buffering.requests`."""
-    responses: bool | None = None
-    """Overrides `buffering.responses`."""
+    requests: bool = True
+    """Receive the whole request body before contacting the upstream, and send it with `Content-Length`."""
+    responses: bool = True
+    """Store the part of a response that a slow client has not read, so that the upstream can finish."""
 
 
 BoolAsBoth = BeforeValidator(
     lambda value: {"requests": value, "responses": value} if isinstance(value, bool) else value
 )
-BufferingOrSwitch = Annotated[Buffering, BoolAsBoth]
 RouteBufferingOrSwitch = Annotated[RouteBuffering, BoolAsBoth]

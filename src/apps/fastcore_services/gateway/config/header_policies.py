@@ -12,6 +12,7 @@ from fastcore_services.common.config.base import Finding
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.transforms import parse_template
+from fastcore_services.gateway.config.validation import Inapplicable
 
 _FORWARDING = re.compile(r"forwarded|x-forwarded-.+|x-real-ip")
 
@@ -31,7 +32,8 @@ def check_header_policies(settings: Gateway) -> Iterator[Finding]:
             reads.append((at := ("routes", index, *key), header))
             providers = setters.get(folded := fold_header_name(header))
             if providers and (problem := _identity_problem(route, key, header, providers)):
-                yield at, f"{header} is set by the auth provider {min(providers)!r}, {problem}"
+                message = f"{header} is set by the auth provider {min(providers)!r}, {problem}"
+                yield at, Inapplicable(message) if key[1:2] in (("set",), ("add",), ("default",)) else message
             elif folded == "authorization" and key[0] != "headers" and _replaces_authorization(route, settings):
                 yield at, "this route's auth provider replaces Authorization, so a policy must not read the client's"
     for at, header in reads:
@@ -58,7 +60,7 @@ def _identity_problem(route: Route, key: Path, header: str, providers: set[str])
 
 
 def _route_reads(route: Route, settings: Gateway) -> _Reads:
-    for name in settings.default_rate_limits if route.rate_limits is None else route.rate_limits:
+    for name in route.rate_limits:
         if limit := settings.rate_limits.get(name):
             yield from _key_reads(("rate_limits",), *limit.by)
     for header in route.headers:

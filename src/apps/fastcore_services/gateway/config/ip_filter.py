@@ -1,5 +1,6 @@
 """Settings for allow and deny lists of client addresses."""
 
+import functools
 from typing import Annotated, Self
 
 from pydantic import AfterValidator, Field, PrivateAttr, model_validator
@@ -8,10 +9,14 @@ from fastcore._internal.proxy.ip_filter import address_range, compile_ip_filter
 from fastcore_services.common.config.base import Listed, Section
 
 
+# The routes that inherit a filter each validate it.
+@functools.lru_cache(maxsize=65_536)
 def _network(value: str) -> str:
     address_range(value)
     return value
 
+
+_compile_filter = functools.lru_cache(maxsize=16)(compile_ip_filter)
 
 Networks = Annotated[tuple[Annotated[str, AfterValidator(_network)], ...], Listed, Field(max_length=200_000)]
 
@@ -31,7 +36,7 @@ class IpFilter(Section):
     def _compile(self) -> Self:
         if not self.allow and self.model_fields_set != {"deny"}:
             raise ValueError("an IP filter must have `allow` or `deny`, and `allow` must not be empty")
-        self._table = compile_ip_filter(self.allow, self.deny)
+        self._table = _compile_filter(self.allow, self.deny)
         return self
 
     @property

@@ -1,5 +1,6 @@
 """Loads the gateway's settings and runs all validation checks."""
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path as FilePath
 from typing import Any, TypeVar
@@ -21,6 +22,7 @@ from fastcore_services.gateway.config.acme import check_acme
 from fastcore_services.gateway.config.auth import Provider
 from fastcore_services.gateway.config.cache import check_cache
 from fastcore_services.gateway.config.compression import check_compress
+from fastcore_services.gateway.config.groups import RouteTree
 from fastcore_services.gateway.config.header_policies import check_header_policies
 from fastcore_services.gateway.config.hooks import check_hooks, check_imports
 from fastcore_services.gateway.config.limits import RateLimit, check_limit, check_limit_names
@@ -37,16 +39,41 @@ Kind = TypeVar("Kind", bound=Section)
 PREFIX = "FASTCORE_GATEWAY_"
 
 
-def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[Finding]:
+def _located_findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[Finding]:
+    """Yield the results of `_findings` in terms of the groups and files that the user has written."""
+    tree = loaded.layout
+    if not isinstance(tree, RouteTree):  # The file is damaged.
+        return
+
+    def located(at: Path, text: str) -> str:
+        if len(at) > 2 and at[0] == "routes" and tree.is_inherited(at) and not text.startswith("unknown"):
+            text += f" (inherited by routes[{at[1]}], which can switch it off with `{at[2]}: false`)"
+        return re.sub(r"routes\[(\d+)\]", lambda found: tree.describe_route(int(found[1])), text)
+
+    def warn(at: Path, text: str) -> None:
+        loaded.warnings.append(str(loaded.problem(at, located(at, text))))
+
+    reported = set()
+    for at, text in _findings(loaded, environ, warn):
+        is_ignored = isinstance(text, validation.Inapplicable) and tree.is_inherited(at)
+        if not is_ignored and (written := (tree.written_path(at), text)) not in reported:
+            reported.add(written)
+            yield at, located(at, text)
+    # Timeouts that are meant for all routes must not end quiet gRPC streams, to which only stated ones apply.
+    for index, route in enumerate(loaded.settings.routes if loaded.settings else ()):
+        for name in list(route.timeouts.model_fields_set):
+            if tree.written_path(("routes", index, "timeouts", name))[0] == "defaults":
+                route.timeouts.model_fields_set.remove(name)
+
+
+def _findings(
+    loaded: Loaded[Gateway], environ: Mapping[str, str], warn: Callable[[Path, str], None]
+) -> Iterator[Finding]:
     """Yield (config path, message) for errors that involve several settings, such as a reference to an unknown
     upstream.
 
     Sections that failed schema validation are skipped, because their errors have already been reported.
     """
-
-    def warn(at: Path, text: str) -> None:
-        loaded.warnings.append(str(loaded.problem(at, text)))
-
     data = loaded.data
     raw_upstreams, raw_routes = _as_dict(data.get("upstreams")), _as_list(data.get("routes"))
     raw_providers = _as_dict(_as_dict(data.get("auth")).get("providers"))
@@ -78,7 +105,7 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
         yield from check_header_policies(settings)
         yield from check_tracing(settings.tracing)
         yield from check_listeners(settings)
-        yield from check_compress(("compress",), settings.compress)
+        yield from check_compress(("defaults", "compress"), settings.defaults.compress)
     for name, upstream in upstreams.items():
         yield from validation.check_upstream(name, upstream)
     for index, raw in enumerate(raw_routes):
@@ -122,12 +149,10 @@ def _limit_findings(loaded: Loaded[Gateway], routes: Mapping[int, Route]) -> Ite
     known = _as_dict(loaded.data.get("rate_limits"))
     for name, limit in _valid_sections(RateLimit, known.items()).items():
         yield from check_limit(name, limit, has_redis=loaded.data.get("redis") is not None)
-    defaults = listed(loaded.data.get("default_rate_limits"))
-    yield from check_limit_names(
-        ("default_rate_limits",), [name for name in _as_list(defaults) if isinstance(name, str)], known
-    )
+    defaults = _as_list(listed(_as_dict(loaded.data.get("defaults")).get("rate_limits")))
+    yield from check_limit_names(("defaults", "rate_limits"), [str(name) for name in defaults], known)
     for index, route in routes.items():
-        yield from check_limit_names(("routes", index, "rate_limits"), route.rate_limits or (), known)
+        yield from check_limit_names(("routes", index, "rate_limits"), route.rate_limits, known)
 
 
 def _as_dict(value: Any) -> dict[str, Any]:
@@ -164,5 +189,5 @@ def _address(value: Any) -> Address | None:
         return None
 
 
-_settings = ServiceSettings(Gateway, PREFIX, partial_findings=_findings)
+_settings = ServiceSettings(Gateway, PREFIX, partial_findings=_located_findings, layout=RouteTree)
 load_settings, checked = _settings.load, _settings.checked

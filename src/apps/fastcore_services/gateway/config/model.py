@@ -6,9 +6,9 @@ are in `validation`.
 
 import re
 from collections.abc import Callable
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, BeforeValidator, Field
+from pydantic import AfterValidator, BeforeValidator, Field, GetJsonSchemaHandler
 
 from fastcore_client._shared.units import Address, is_host_name
 from fastcore_services.common.config import masking
@@ -20,7 +20,6 @@ from fastcore_services.common.config.units import Duration, Size, SocketAddress,
 from fastcore_services.gateway.config.auth import Auth, RouteAuthOrName
 from fastcore_services.gateway.config.buffering import (
     Buffering,
-    BufferingOrSwitch,
     RouteBuffering,
     RouteBufferingOrSwitch,
 )
@@ -156,14 +155,6 @@ class Timeouts(Section):
     """Maximum time for which a client may stop reading a response."""
     connect: Timeout = 5_000
     """Timeout for connecting to a target."""
-    first_byte: Duration = 60_000
-    """Maximum time from sending the last request byte to receiving the first response byte. 0 means no limit. It does
-    not apply to gRPC calls.
-    """
-    between_bytes: Duration = 60_000
-    """Maximum time between two reads of an upstream response. 0 means no limit. It does not apply to gRPC calls."""
-    total: Duration = 0
-    """Maximum time from the end of the request headers to the last response byte. 0 means no limit."""
     upstream_idle: Timeout = 60_000
     """Time after which an idle pooled connection is closed. Keep it below the target's own idle timeout."""
     drain: Timeout = 30_000
@@ -174,10 +165,6 @@ class Limits(Section):
     header_bytes: Annotated[Size, Field(ge=1024, le=1 << 20)] = 32 * 1024
     """Maximum size of the request line and headers, from 1KB to 1MB. Larger requests receive 431, and a URL that
     exceeds a quarter of it receives 414. Upstream responses with larger headers are replaced with 502.
-    """
-    body_bytes: Size = 100 << 20
-    """Maximum request body size, or 0 for no limit. Larger requests receive 413. The default does not apply to gRPC
-    calls.
     """
     connections: Annotated[int, Field(ge=1, le=10_000_000), Whole] = 65_536
     """Maximum client connections per worker. At the limit, the worker stops accepting until one closes. The limit on
@@ -288,17 +275,23 @@ class Rewrite(Section):
 
 
 class RouteTimeouts(Section):
-    first_byte: Duration | None = None
-    """Overrides `timeouts.first_byte`, and also applies to gRPC calls. 0 means no limit."""
-    between_bytes: Duration | None = None
-    """Overrides `timeouts.between_bytes`, and also applies to gRPC calls. 0 means no limit."""
-    total: Duration | None = None
-    """Overrides `timeouts.total`. 0 means no limit."""
+    first_byte: Duration = 60_000
+    """Maximum time from sending the last request byte to receiving the first response byte. 0 means no limit. It
+    applies to gRPC calls only if a route or a group sets it.
+    """
+    between_bytes: Duration = 60_000
+    """Maximum time between two reads of an upstream response. 0 means no limit. It applies to gRPC calls only if a
+    route or a group sets it.
+    """
+    total: Duration = 0
+    """Maximum time from the end of the request headers to the last response byte. 0 means no limit."""
 
 
 class RouteLimits(Section):
-    body_bytes: Size | None = None
-    """Overrides `limits.body_bytes`. 0 means no limit."""
+    body_bytes: Size = 100 << 20
+    """Maximum request body size, or 0 for no limit. Larger requests receive 413. It applies to gRPC calls only if it is
+    set.
+    """
 
 
 class Share(Section):
@@ -328,6 +321,10 @@ class Mirror(Section):
 
 
 class Route(Section):
+    routes: "tuple[Route, ...]" = ()
+    """Makes this entry a [group](groups.md) of these routes. They inherit its conditions and policies."""
+    include: str | None = None
+    """Makes this entry a [group](groups.md) of the routes in these files, such as `routes.d/*.yaml`."""
     name: Name | None = None
     """Unique name for logs, metrics and /routes. The default is the route's index, such as `#3`."""
     host: Annotated[tuple[HostPattern, ...], Listed] = ()
@@ -398,9 +395,9 @@ class Route(Section):
     {SameSite: Strict, Domain: false}}`. `false` removes an attribute.
     """
     security_headers: SecurityOrSwitch | None = None
-    """Browser security headers. Overrides the top-level `security_headers`; false disables them."""
+    """Browser security headers. `true` selects the defaults."""
     compress: CompressOrSwitch | None = None
-    """Compression of responses. Overrides the top-level `compress`; false disables it."""
+    """Compression of responses: `true` or a mapping."""
     cache: RouteCacheOrTrue | None = None
     """Cache responses according to RFC 9111: `true` or a mapping. Disabled by default."""
     cors: Cors | None = None
@@ -410,19 +407,17 @@ class Route(Section):
     rewrite: Rewrite = Rewrite()
     """Rewrites the path and host before the request is forwarded."""
     timeouts: RouteTimeouts = RouteTimeouts()
-    """Overrides of `timeouts` for this route."""
+    """Timeouts for the upstream's response."""
     buffering: RouteBufferingOrSwitch = RouteBuffering()
-    """Overrides of `buffering` for this route. `false` streams both requests and responses."""
+    """Buffering of bodies, which protects upstreams from slow clients. `false` streams requests and responses."""
     limits: RouteLimits = RouteLimits()
-    """Overrides of `limits` for this route."""
-    rate_limits: Names | None = None
-    """Names of the rate limits that every request must pass. The default is `default_rate_limits`; `[]` disables
-    them.
-    """
+    """Limits on the size of requests."""
+    rate_limits: Names = ()
+    """Names of the rate limits that every request must pass."""
     ip_filter: IpFilter | None = None
     """Client addresses that may use this route. Clients must also pass the top-level `ip_filter`."""
     auth: RouteAuthOrName | None = None
-    """Required authentication: a provider name, a list of names, or a mapping. By default the route is public."""
+    """Required authentication: a provider name, a list of names, or a mapping. `false` makes the route public."""
     importance: Literal["high", "normal", "low"] = "normal"
     """Load-shedding priority for upstreams with `adaptive`. High may use 100% of the concurrency limit, normal 85% and
     low 60%.
@@ -437,6 +432,14 @@ class Route(Section):
     """Let a complete request continue when its client disconnects or half-closes, like nginx's
     `proxy_ignore_client_abort`. By default, the upstream request is cancelled.
     """
+
+    @classmethod
+    def __get_pydantic_json_schema__(cls, core_schema: Any, handler: GetJsonSchemaHandler) -> dict[str, Any]:
+        # The loader removes a policy that `false` switches off, so only the schema for editors has to allow that.
+        schema = super().__get_pydantic_json_schema__(core_schema, handler)
+        for info in handler.resolve_ref_schema(schema)["properties"].values() if handler.mode == "validation" else ():
+            info.get("anyOf", []).append({"const": False})
+        return schema
 
 
 class Gateway(ProcessSettings):
@@ -476,14 +479,12 @@ class Gateway(ProcessSettings):
     as in nginx, because WSGI and CGI servers read `X_User` as `X-User`."""
     timeouts: Timeouts = Timeouts()
     """Timeouts for client and upstream connections."""
-    buffering: BufferingOrSwitch = Buffering()
-    """Buffering of bodies, which protects upstreams from slow clients. `false` streams requests and responses."""
+    buffering: Buffering = Buffering()
+    """Storage for buffered bodies."""
     limits: Limits = Limits()
-    """Limits on request sizes and connections."""
+    """Limits on header sizes and connections."""
     rate_limits: Annotated[dict[Name, RateLimit], Field(max_length=1000)] = {}
     """Rate and concurrency limits by name. A route selects limits with its `rate_limits` key."""
-    default_rate_limits: Names = ()
-    """Rate limits for routes that do not set `rate_limits`."""
     redis: Annotated[Redis, short_for("url")] | None = None
     """The Redis through which gateways share purges, revocations, `shared` rate limits and the `shared` cache."""
     rate_limit_keys: TableKeys = DEFAULT_KEYS
@@ -504,14 +505,12 @@ class Gateway(ProcessSettings):
     """Distributed tracing (W3C Trace Context). By default, `traceparent` and `tracestate` are forwarded unchanged."""
     reload: Reload = Reload()
     """Live reload and configuration history."""
-    security_headers: SecurityOrSwitch | None = None
-    """Default browser security headers for all routes: `true` or a mapping."""
-    compress: CompressOrSwitch | None = None
-    """Default compression for all routes: `true` or a mapping."""
     hooks: HookSettings = HookSettings()
     """Module directory and concurrency limit for Python hooks."""
     upstreams: Annotated[dict[Name, Upstream], Field(max_length=10_000)] = {}
     """The upstreams by name. Each is a load-balanced group of backend servers to which routes forward requests."""
+    defaults: Route = Route()
+    """Policies that every route [inherits](groups.md): any key of a route except its name, conditions and response."""
     routes: Annotated[tuple[Route, ...], Field(max_length=100_000)] = ()
     """The route table. Requests that match no route receive 404."""
 

@@ -11,9 +11,7 @@ LIVE = frozenset(
         "routes",
         "upstreams",
         "rate_limits",
-        "default_rate_limits",
-        "security_headers",
-        "compress",
+        "defaults",
         "https_redirect",
         "control_token",
         "control_token_alternate",
@@ -24,13 +22,7 @@ LIVE = frozenset(
         "auth.providers",
         "ip_filter",
         "access_log.path",
-        "buffering.requests",
-        "buffering.responses",
-        "limits.body_bytes",
         "timeouts.connect",
-        "timeouts.first_byte",
-        "timeouts.between_bytes",
-        "timeouts.total",
         "timeouts.upstream_idle",
         "tls.certificate",
         "tls.key",
@@ -59,7 +51,7 @@ def _differing(old: Section, new: Section, prefix: str) -> list[str]:
         after: Any = getattr(new, name)
         if path in LIVE or before == after:
             continue
-        if isinstance(before, Section) and isinstance(after, Section) and any(n.startswith(f"{path}.") for n in LIVE):
+        if isinstance(before, Section) and isinstance(after, Section):
             paths += _differing(before, after, f"{path}.")
         else:
             paths.append(path)

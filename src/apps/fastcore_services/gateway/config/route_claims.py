@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator
 from fastcore_services.common.config.base import Finding
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.transforms import parse_template
+from fastcore_services.gateway.config.validation import Inapplicable
 
 
 def claims_read(settings: Gateway, route: Route) -> set[str]:
@@ -12,7 +13,7 @@ def claims_read(settings: Gateway, route: Route) -> set[str]:
     transforms = filter(None, (route.request_headers, route.request_query, route.response_headers))
     parts = [part for each in transforms for edit in each.edits() for part in edit.value]
     parts += parse_template(route.redirect.to) if route.redirect else ()
-    keys = (source.partition(":") for _, source in _limit_sources(settings, _limits(settings, route)))
+    keys = (source.partition(":") for _, source in _limit_sources(settings, route.rate_limits))
     return {part.text for part in parts if part.kind == "claim"} | {name for kind, _, name in keys if kind == "claim"}
 
 
@@ -21,9 +22,12 @@ def check_route_claims(settings: Gateway) -> Iterator[Finding]:
     for index, route in enumerate(settings.routes):
         at = ("routes", index)
         if route.auth is None:
-            for name, source in _limit_sources(settings, _limits(settings, route)):
+            for name, source in _limit_sources(settings, route.rate_limits):
                 if source == "user" or source.startswith("claim:"):
-                    yield (*at, "rate_limits"), f"{name} counts by {source}, which requires `auth` on this route"
+                    yield (
+                        (*at, "rate_limits"),
+                        Inapplicable(f"{name} counts by {source}, which requires `auth` on this route"),
+                    )
             continue
         if route.auth.claims and not route.auth.required:
             yield (*at, "auth", "claims"), "claims cannot be combined with `required: false`, which admits everyone"
@@ -32,10 +36,6 @@ def check_route_claims(settings: Gateway) -> Iterator[Finding]:
             known = {claim for claims in offered for claim in claims}
             for claim in sorted({*route.auth.claims, *claims_read(settings, route)} - known):
                 yield at, f"no provider of this route has the claim {claim!r}; they have {', '.join(sorted(known))}"
-
-
-def _limits(settings: Gateway, route: Route) -> tuple[str, ...]:
-    return settings.default_rate_limits if route.rate_limits is None else route.rate_limits
 
 
 def _limit_sources(settings: Gateway, names: Iterable[str]) -> list[tuple[str, str]]:

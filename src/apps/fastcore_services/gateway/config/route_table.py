@@ -50,7 +50,7 @@ def router_of(settings: Gateway, maybe_yield: Callable[[], None]) -> RouterBuild
     """
     builder = RouterBuilder()
     for index, route in enumerate(settings.routes):
-        add_rule(builder, index, route, guards_of(route, settings.default_rate_limits))
+        add_rule(builder, index, route, guards_of(route))
         maybe_yield()
     return builder
 
@@ -77,16 +77,15 @@ def access_guards_of(route: Route) -> set[Hashable]:
     return guards
 
 
-def guards_of(route: Route, default_limits: tuple[str, ...]) -> set[Hashable]:
+def guards_of(route: Route) -> set[Hashable]:
     """Return a set with one value for each protection of the route, such as authentication or a rate limit.
 
     The router compares these sets to stop a client from bypassing a protection with an ambiguous path. If a path
     matches route A, but an upstream could read it as a path of route B, it is rejected unless A has all of B's
     protections.
     """
-    limits = default_limits if route.rate_limits is None else route.rate_limits
-    guards = access_guards_of(route) | {("rate_limit", name) for name in limits}
-    if route.limits.body_bytes:
+    guards = access_guards_of(route) | {("rate_limit", name) for name in route.rate_limits}
+    if route.limits.body_bytes and route.limits.model_fields_set:
         guards.add(("body_bytes", route.limits.body_bytes))
     for key in ("respond", "redirect", "hooks", "request_json", "response_json"):
         if (section := getattr(route, key)) is not None:
@@ -107,7 +106,6 @@ def check_table(
     protections, such as authentication. Other shadowed routes are reported through `warn`. `settings` is None if
     they are invalid.
     """
-    default_limits = settings.default_rate_limits if settings else ()
     builder = RouterBuilder()
     added, protected = {}, set()
     for index, route in routes.items():
@@ -139,8 +137,8 @@ def check_table(
     advice, reported = "give this route a higher priority", set()
     for shadow in find_shadows(added, router, settings):
         at, route = ("routes", shadow.index), routes[shadow.index]
-        guards = guards_of(route, default_limits)
-        unprotected = any(not guards <= guards_of(routes[index], default_limits) for index in shadow.winners)
+        guards = guards_of(route)
+        unprotected = any(not guards <= guards_of(routes[index]) for index in shadow.winners)
         winners = " or ".join(f"routes[{index}]" for index in sorted(shadow.winners))
         if unprotected:
             reported.add(shadow.index)

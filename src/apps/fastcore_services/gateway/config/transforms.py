@@ -4,7 +4,7 @@ import functools
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import Annotated, Any, ClassVar, Literal, NamedTuple
 
 from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr
 
@@ -120,7 +120,10 @@ ParameterName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_.~\[\]-]{1,64}$")]
 Origin = Annotated[str, AfterValidator(_origin)]
 
 
-class _Transforms(Section):
+class Transforms(Section):
+    fold: ClassVar[Callable[[str], str]] = str
+    """Maps names that are equivalent to the same string."""
+
     def edits(self: Any) -> list[Edit]:
         """Return the changes in the order in which they are applied."""
         edits = [Edit("remove", name) for name in self.remove]
@@ -130,7 +133,9 @@ class _Transforms(Section):
         return edits
 
 
-class HeaderTransforms(_Transforms):
+class HeaderTransforms(Transforms):
+    fold = str.lower
+
     set: dict[HeaderName, SecretTemplate] = {}
     """Headers to set, replacing any existing values. A header is omitted if its template expands to an empty string."""
     add: dict[HeaderName, SecretTemplate] = {}
@@ -143,7 +148,7 @@ class HeaderTransforms(_Transforms):
     """Headers to rename, as a mapping from old name to new name."""
 
 
-class QueryTransforms(_Transforms):
+class QueryTransforms(Transforms):
     set: dict[ParameterName, SecretTemplate] = {}
     """Parameters to set, replacing any existing values. Inserted values are percent-encoded."""
     add: dict[ParameterName, SecretTemplate] = {}
@@ -283,11 +288,10 @@ def check_transforms(
     """
     if transforms is None:
         return
-    fold: Callable[[str], str] = str.lower if isinstance(transforms, HeaderTransforms) else str
     first: dict[str, str] = {}
     for key in ("remove", "rename", "set", "add", "default"):
         for name in getattr(transforms, key):
-            other = first.setdefault(fold(name), key)
+            other = first.setdefault(type(transforms).fold(name), key)
             if other != key:
                 yield (*at, key), f"{name} is already listed under {other}"
     for key in ("set", "add", "default"):

@@ -46,6 +46,12 @@ UPSTREAM_ONLY_KEYS = (
 ACTIONS = ("upstream", "split", "redirect", "respond", "static")
 
 
+class Inapplicable(str):
+    """The error for a policy that needs a user on a public route. It is ignored if the policy is inherited."""
+
+    __slots__ = ()
+
+
 def check_upstream(name: str, upstream: Upstream) -> Iterator[Finding]:
     """Yield the errors that involve several keys of an upstream."""
     at = ("upstreams", name)
@@ -97,7 +103,7 @@ def check_route_transforms(index: int, route: Route) -> Iterator[Finding]:
         if part.kind == "param" and part.text not in parameters:
             return _unknown_parameter(f"param.{part.text}", parameters)
         if part.kind in ("user", "claim") and not route.auth:
-            return f"{{{part.kind}}} requires `auth` on this route"
+            return Inapplicable(f"{{{part.kind}}} requires `auth` on this route")
         return None
 
     yield from check_transforms((*at, "request_headers"), route.request_headers, False, placeholder_error)

@@ -42,6 +42,7 @@ class Configuration(Protocol):
     @property
     def number(self) -> int: ...
     def describe(self, number: int | None = None) -> dict[str, Any]: ...
+    def editable(self, number: int) -> Any: ...
     def entries(self) -> Sequence[Entry]: ...
     def running(self) -> dict[int, int]: ...
     def compare(self, before: int, after: int) -> dict[str, dict[str, Any]]: ...
@@ -62,7 +63,7 @@ class ConfigViews:
             Endpoint(
                 "/config",
                 "Show the active settings and their sources, with secrets masked. The ETag is the configuration "
-                "number.",
+                "number. To edit the settings, use /config/source.",
                 self.show,
                 query={"number": "number of an earlier configuration to show"},
                 responses={200: "settings by dotted path", 404: "the configuration is not in the history"},
@@ -77,6 +78,12 @@ class ConfigViews:
                 body_bytes=Bounds().file_bytes,
                 query={"save": "false leaves the config file unchanged, so the change lasts only until a restart"},
                 responses=CHANGE_RESPONSES,
+            ),
+            Endpoint(
+                "/config/source",
+                "Show the config file as JSON that PUT /config accepts. Placeholders stand for its secrets. The ETag "
+                "is the configuration number.",
+                self.source,
             ),
             Endpoint(
                 "/config/history",
@@ -107,6 +114,11 @@ class ConfigViews:
     def show(self, req: falcon.Request, resp: falcon.Response) -> None:
         number = req.get_param_as_int("number", default=self._configuration.number)
         resp.media = _with_http_errors(lambda: self._configuration.describe(number))
+        resp.etag = str(number)
+
+    def source(self, req: falcon.Request, resp: falcon.Response) -> None:
+        number = self._configuration.number
+        resp.media = _with_http_errors(lambda: self._configuration.editable(number))
         resp.etag = str(number)
 
     def history(self, req: falcon.Request, resp: falcon.Response) -> None:

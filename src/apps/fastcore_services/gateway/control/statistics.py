@@ -12,7 +12,7 @@ from fastcore_services.common.control.time_series import SPANS, requested_span
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.route_table import route_name
-from fastcore_services.gateway.data.routing import describe_route, limits_of, upstreams_of
+from fastcore_services.gateway.data.routing import describe_route, upstreams_of
 from fastcore_services.gateway.statistics.counts import COLUMNS, COUNTERS, OTHER_ROUTES, UNROUTED, Counts
 from fastcore_services.gateway.statistics.history import TrafficHistory
 
@@ -96,7 +96,7 @@ class StatisticsViews:
             rates = dict(zip(COUNTERS, map(_number, latest.get(route_id or "", history.counts.zero)), strict=False))
             return {
                 "route": describe_route(index, route),
-                "rate_limits": limits_of(settings, route),
+                "rate_limits": route.rate_limits,
                 "totals": None if "requests" in unknown else totals(counts.get(name)) | unknown,
                 "rates": None if "requests" in unknown else rates | unknown,
             }
@@ -128,7 +128,7 @@ class StatisticsViews:
         missing = shared - source.measured(name)
         if "requests" in missing:
             return set(COLUMNS)
-        applies = {"cache_hits": route.cache, "cache_misses": route.cache, "rate_limited": limits_of(settings, route)}
+        applies = {"cache_hits": route.cache, "cache_misses": route.cache, "rate_limited": route.rate_limits}
         return {column for column in missing if applies.get(column)}
 
 
@@ -157,4 +157,4 @@ def _search_text(settings: Gateway, index: int, route: Route) -> str:
     # Searching a masked path would reveal it one character at a time.
     paths = [getattr(route, key) for key in ("path", "exact", "template", "regex") if (key,) not in route.masks]
     words = (route_name(index, route), *route.host, *paths, *upstreams_of(route))
-    return "\n".join(filter(None, (*words, *limits_of(settings, route)))).lower()
+    return "\n".join(filter(None, (*words, *route.rate_limits))).lower()

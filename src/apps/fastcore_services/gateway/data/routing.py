@@ -8,7 +8,6 @@ from fastcore._internal import proxy as engine
 from fastcore_services.common.config import masking
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.gateway.config.auth import RouteAuth
-from fastcore_services.gateway.config.compression import CompressOrSwitch
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.route_table import route_limit_key, route_name
 from fastcore_services.gateway.config.transforms import Edit, Part
@@ -27,11 +26,6 @@ def describe_route(index: int, route: Route) -> dict[str, Any]:
     """Return a route's name and non-default settings, with secrets masked. May yield to the event loop."""
     checkpoint()
     return {"name": route_name(index, route), **masking.dump(route, exclude_defaults=True, exclude={"name"})}
-
-
-def limits_of(settings: Gateway, route: Route) -> tuple[str, ...]:
-    """Return the names of the rate limits that apply to a route."""
-    return settings.default_rate_limits if route.rate_limits is None else route.rate_limits
 
 
 def upstreams_of(route: Route) -> tuple[str, ...]:
@@ -62,9 +56,6 @@ class RouteSource:
     def name(self, index: int) -> str:
         return route_name(index, self.settings.routes[index])
 
-    def limits(self, route: Route) -> tuple[str, ...]:
-        return limits_of(self.settings, route)
-
     def limit_key(self, route: Route) -> str:
         return route_limit_key(route)
 
@@ -87,26 +78,12 @@ class RouteSource:
             update={"auth": None, "cache": None, **WITHOUT_HOOKS}
         )
 
-    def body_bytes(self, route: Route) -> int:
-        return self.settings.limits.body_bytes if route.limits.body_bytes is None else route.limits.body_bytes
-
-    def states_body_limit(self, route: Route) -> bool:
-        return route.limits.body_bytes is not None or "body_bytes" in self.settings.limits.model_fields_set
-
-    def compress(self, route: Route) -> CompressOrSwitch | None:
-        return self.settings.compress if route.compress is None else route.compress
-
-    def buffers(self, route: Route, direction: str) -> bool:
-        own = getattr(route.buffering, direction)
-        return bool(getattr(self.settings.buffering, direction) if own is None else own)
-
     def timeout(self, route: Route, name: str, *, grpc: bool = False) -> int:
         """Return one of the `timeouts` of a route that has an upstream, in milliseconds. 0 means no limit."""
         assert route.upstream is not None
-        value: int | None = getattr(route.timeouts, name)
-        if value is None:
-            # With ignore_client_abort, only a timeout can end a quiet call whose client has left.
-            value = 0 if grpc and not route.ignore_client_abort else getattr(self.settings.timeouts, name)
+        # With ignore_client_abort, only a timeout can end a quiet call whose client has left.
+        applies = not grpc or route.ignore_client_abort or name in route.timeouts.model_fields_set
+        value: int = getattr(route.timeouts, name) if applies else 0
         per_try = self.settings.upstreams[route.upstream].retries.per_try_timeout if name == "first_byte" else None
         return min(filter(None, (value, per_try)), default=0)
 
@@ -126,10 +103,9 @@ class RouteSource:
     def reply_edits(self, route: Route) -> list[Edit]:
         """Return the response header transforms. The route's own transforms override defaults for the same header."""
         own = route.response_headers.edits() if route.response_headers else []
-        security = self.settings.security_headers if route.security_headers is None else route.security_headers
         named = {edit.name.lower() for edit in own}
         defaults = [
-            *(security.edits() if security else []),
+            *(route.security_headers.edits() if route.security_headers else []),
             *([Edit("remove", "Accept-Ranges")] if route.response_json else []),
         ]
         return [*own, *(edit for edit in defaults if edit.name.lower() not in named)]

@@ -95,7 +95,7 @@ class DryRun(contextlib.ExitStack):
 
     def matches(self, route: Route) -> bool:
         """Return whether the request would match `route` if that were the only one."""
-        alone = {"routes": (route,), "https_redirect": None, "ip_filter": None, "default_rate_limits": ()}
+        alone = {"routes": (route,), "https_redirect": None, "ip_filter": None}
         probe = Route(respond=Respond(status=PROBE_STATUS))
         self._set_routes(self._settings.model_copy(update=alone), (probe,))
         return self._send().startswith(b"HTTP/1.1 %d" % PROBE_STATUS)

@@ -10,11 +10,12 @@ from typing import Any
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import Section
 from fastcore_services.common.config.loader import Loaded
-from fastcore_services.common.config.yaml_source import Path
+from fastcore_services.common.config.yaml_source import Path, dotted
+from fastcore_services.gateway.config.groups import Origins, RouteTree
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.route_table import route_name
 from fastcore_services.gateway.config.transforms import Respond, mask_literals
-from fastcore_services.gateway.data.routing import WITHOUT_HOOKS, limits_of
+from fastcore_services.gateway.data.routing import WITHOUT_HOOKS
 from fastcore_services.gateway.explain.dry_run import DryRun, Outcome
 from fastcore_services.gateway.explain.request import Request
 
@@ -61,22 +62,16 @@ def explain_file(loaded: Loaded[Gateway], request: Request) -> Explanation:
     credential.
     """
     assert loaded.settings is not None
-    return _explain(
-        loaded.settings,
-        request,
-        lambda name: bool(_SECRET_NAME.search(name)),
-        lambda index: f" ({loaded.origin(('routes', index))})",
-    )
+    assert isinstance(loaded.layout, RouteTree)
+    return _explain(loaded.settings, request, lambda name: bool(_SECRET_NAME.search(name)), loaded.layout.origins())
 
 
-def explain_active(settings: Gateway, request: Request) -> Explanation:
+def explain_active(settings: Gateway, request: Request, origins: Origins) -> Explanation:
     """Explain `request` to a client of the admin API. As in /config, every literal that a transform sets is masked."""
-    return _explain(settings, request, lambda name: True, lambda index: "")
+    return _explain(settings, request, lambda name: True, origins)
 
 
-def _explain(
-    settings: Gateway, request: Request, is_secret: Callable[[str], bool], origin: Callable[[int], str]
-) -> Explanation:
+def _explain(settings: Gateway, request: Request, is_secret: Callable[[str], bool], origins: Origins) -> Explanation:
     settings = _mask_inserted_values(settings)
     routes = tuple(_mask_secrets(route, is_secret) for route in settings.routes)
     settings = settings.model_copy(update={"routes": routes})
@@ -85,16 +80,17 @@ def _explain(
         outcome = dry_run.run()
         selected = names.index(outcome.route) if outcome.route in names else None
         reasons = _other_routes(dry_run, routes, selected, _closest_routes(routes, request))
-        others = [f"{names[index]}{origin(index)}: {reason}" for index, reason in reasons]
+        others = [f"{names[index]} ({origins[index][()]}): {reason}" for index, reason in reasons]
     if others and len(routes) > EXAMINED_ROUTES_MAX:
         others.append(
             f"Of {len(routes)} routes, only the {EXAMINED_ROUTES_MAX} with the most similar paths were examined."
         )
     route = None if selected is None else routes[selected]
     sections = {
-        "Route": ["none" if selected is None else names[selected] + origin(selected)],
+        "Route": ["none" if selected is None else f"{names[selected]} ({origins[selected][()]})"],
         "Routes not selected": others,
         "Policies": list(_policies(settings, route)),
+        "Origins": [] if selected is None else list(_origins(routes[selected], origins[selected])),
         "Cache key": _cache_key(route, outcome) if route else [],
         f"Request to upstream {outcome.upstream}" if outcome.upstream else "Response": _message(outcome.message),
         "Notes": list(_notes(settings, route, outcome)) if route else [],
@@ -190,19 +186,22 @@ def _policies(settings: Gateway, route: Route | None) -> Iterator[str]:
             yield f"{key} (top level): {_format(section)}"
     if route is None:
         return
-    values = {key: section for key in ("security_headers", "compress") if (section := getattr(settings, key))}
-    values |= masking.dump(route, exclude_defaults=True, exclude={"name", "priority", *CONDITIONS})
-    if limits := limits_of(settings, route):
-        values["rate_limits"] = {name: settings.rate_limits[name] for name in limits}
+    values = masking.dump(route, exclude_defaults=True, exclude={"name", "priority", *CONDITIONS})
+    if route.rate_limits:
+        values["rate_limits"] = {name: settings.rate_limits[name] for name in route.rate_limits}
     if route.upstream:
         values["upstream"] = {route.upstream: settings.upstreams[route.upstream]}
     for key in ("limits", "timeouts", "buffering") if route.upstream or route.split else ():
-        shared, own = getattr(settings, key), getattr(route, key)
-        inherited = masking.dump(shared, include=set(type(own).model_fields))
-        values[key] = inherited | masking.dump(own, exclude_none=True)
+        values[key] = masking.dump(getattr(route, key))
     for key in dict.fromkeys([*STAGES, *values]):
         if key in values:
             yield f"{key}: {_format(values[key])}"
+
+
+def _origins(route: Route, origins: dict[Path, str]) -> Iterator[str]:
+    for path in sorted(filter(None, origins), key=dotted):
+        is_off = len(path) == 1 and Route.field_name(path[0]) not in route.model_fields_set
+        yield f"{dotted(path)}: {'switched off by ' * is_off}{origins[path]}"
 
 
 def _format(value: Any) -> str:
@@ -240,7 +239,7 @@ def _lines(data: bytes) -> list[str]:
 def _notes(settings: Gateway, route: Route, outcome: Outcome) -> Iterator[str]:
     if route.auth:
         yield "Authentication is assumed to succeed. Values in <> come from the user's identity."
-    if limits_of(settings, route):
+    if route.rate_limits:
         yield "Rate limits are assumed to admit the request."
     if any(getattr(route, key) for key in WITHOUT_HOOKS):
         yield "Hooks and JSON transforms were not run. They can change or reject the request, and extend its cache key."

@@ -16,7 +16,6 @@ from fastcore_services.common.config import masking
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.route_table import route_limit_key, route_name
-from fastcore_services.gateway.data.routing import limits_of
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -27,7 +26,7 @@ def describe_limits(settings: Gateway) -> list[dict[str, Any]]:
     """Return each rate limit as plain data, with the names of the routes that it applies to."""
     routes: dict[str, list[str]] = {name: [] for name in settings.rate_limits}
     for index, route in enumerate(settings.routes):
-        for name in limits_of(settings, route):
+        for name in route.rate_limits:
             routes[name].append(route_name(index, route))
         checkpoint()
     return [

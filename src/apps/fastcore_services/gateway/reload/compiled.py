@@ -9,7 +9,7 @@ import hashlib
 import os
 import pickle
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from fastcore_services.common.config.loader import InvalidSettingsError
@@ -17,6 +17,7 @@ from fastcore_services.common.config.referenced_files import syncing_reads
 from fastcore_services.common.config.service_settings import Flags
 from fastcore_services.gateway.auth.revocation_file import RevocationFile
 from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.config.groups import RouteTree
 from fastcore_services.gateway.config.model import Gateway, Route
 
 PROTOCOL = 5
@@ -38,6 +39,8 @@ class Compiled:
         general: The pickled settings, without routes.
         routes: The individually pickled routes.
         digest: A hash of the settings that does not depend on the formatting of `text`.
+        included, versions: The included files, as in `Loaded`.
+        origins: The pickled result of `RouteTree.origins`.
     """
 
     text: str
@@ -45,6 +48,13 @@ class Compiled:
     routes: tuple[bytes, ...]
     digest: str
     warnings: tuple[str, ...] = ()
+    included: dict[str, bytes] = field(default_factory=dict)
+    versions: dict[str, str] = field(default_factory=dict)
+    origins: bytes = b""
+
+    def files(self, file: str) -> dict[str, bytes]:
+        """Return the contents of the config file, which is named `file`, and of what it includes."""
+        return {file: self.text.encode(), **self.included}
 
     def general_settings(self) -> Gateway:
         """Return the settings without routes. The cost does not depend on the number of routes."""
@@ -89,7 +99,9 @@ def compile_text(text: str, file: str | None, flags: Flags | None = None) -> Com
     """
     loaded = load_settings(file, text=text, flags=flags)
     if loaded.problems:
-        raise InvalidSettingsError.of(loaded.problems)
+        error = InvalidSettingsError.of(loaded.problems)
+        error.versions = loaded.versions
+        raise error
     assert loaded.settings is not None
     _check_access_log(loaded.settings.access_log.path)
     if loaded.settings.auth.revocations:
@@ -99,7 +111,11 @@ def compile_text(text: str, file: str | None, flags: Flags | None = None) -> Com
     digest = hashlib.sha256(general)
     for route in routes:
         digest.update(route)
-    return Compiled(text, general, routes, digest.hexdigest(), tuple(loaded.warnings))
+    assert isinstance(loaded.layout, RouteTree)
+    origins = pickle.dumps(loaded.layout.origins(), PROTOCOL)
+    return Compiled(
+        text, general, routes, digest.hexdigest(), tuple(loaded.warnings), loaded.included, loaded.versions, origins
+    )
 
 
 def _check_revocations(path: str, history: str | None) -> None:

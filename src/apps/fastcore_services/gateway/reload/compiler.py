@@ -10,7 +10,8 @@ import os
 import pickle
 import sys
 import time
-from typing import Any
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
 
 import gevent
 import gevent.event
@@ -18,16 +19,18 @@ import gevent.lock
 from gevent import subprocess
 
 from fastcore_services.common.config.damage import is_empty
-from fastcore_services.common.config.loader import InvalidSettingsError, describe_settings
-from fastcore_services.common.config.referenced_files import root_only_files
+from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, describe_settings
+from fastcore_services.common.config.referenced_files import reading_from, root_only_files
 from fastcore_services.common.config.service_settings import Flags
 from fastcore_services.common.process.helper_process import (
     HelperProcess,
     configure_helper_logging,
 )
 from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.explain.request import Request
 from fastcore_services.gateway.reload.compiled import PROTOCOL, Compiled, compile_text, no_yield
+from fastcore_services.gateway.reload.editable import hide_secrets, restore_secrets
 from fastcore_services.gateway.reload.idle_priority import StarvedError, idle_priority
 
 TIMEOUT_SECONDS = 60.0
@@ -49,35 +52,37 @@ class Compiler:
         self._idle_timer: Any = None
         self._normal_priority_until = 0.0
 
-    def compile(self, text: str) -> Compiled:
-        """Validate and serialize the settings in `text`.
+    def compile(self, text: str, included: Mapping[str, bytes] | None = None) -> Compiled:
+        """Validate and serialize the settings in `text`. The `included` contents take the place of the files.
 
         Raises:
             InvalidSettingsError: The settings are invalid.
             OSError: The helper process died or timed out.
         """
-        compiled: Compiled = self._call("compile", text)
+        compiled: Compiled = self._call(_compile, text, included)
         return compiled
 
-    def describe(self, text: str) -> dict[str, Any]:
-        """Return the value and source of each setting in the YAML `text`, with secrets masked.
-
-        Raises the same errors as `compile`.
-        """
-        description: dict[str, Any] = self._call("describe", text)
+    def describe(self, compiled: Compiled) -> dict[str, Any]:
+        """Return the value and source of each setting, with secrets masked. Raises the same errors as `compile`."""
+        description: dict[str, Any] = self._call(_describe, compiled)
         return description
 
-    def compare(self, before: str, after: str) -> dict[str, dict[str, Any]]:
-        """Return the settings that differ between two YAML texts, with secrets masked.
-
-        Raises the same errors as `compile`.
-        """
-        changes: dict[str, dict[str, Any]] = self._call("compare", (before, after))
+    def compare(self, before: Compiled, after: Compiled) -> dict[str, dict[str, Any]]:
+        """Return the settings that differ, with secrets masked. Raises the same errors as `compile`."""
+        changes: dict[str, dict[str, Any]] = self._call(_compare, before, after)
         return changes
+
+    def editable(self, compiled: Compiled) -> Any:
+        """Return the data of the config file, with placeholders for secrets. Raises the same errors as `compile`."""
+        return self._call(_editable, compiled)
+
+    def restore_secrets(self, text: str, active: Compiled) -> str:
+        """Undo `editable` in a modified copy of its result. Raises the same errors as `compile`."""
+        return str(self._call(_restore_secrets, text, active))
 
     def explain(self, compiled: Compiled, request: Request) -> dict[str, Any]:
         """Return how `compiled` would handle `request`. Raises OSError if the helper process died or timed out."""
-        explanation: dict[str, Any] = self._call("explain", (compiled, request))
+        explanation: dict[str, Any] = self._call(_explain, compiled, request)
         return explanation
 
     def stop(self) -> None:
@@ -87,7 +92,7 @@ class Compiler:
         if self._process is not None:
             self._process.kill()
 
-    def _call(self, operation: str, text: Any) -> Any:
+    def _call(self, operation: Callable[..., Any], *arguments: Any) -> Any:
         with self._lock:
             if self._idle_timer is not None:
                 self._idle_timer.kill(block=False)
@@ -95,7 +100,7 @@ class Compiler:
                 with gevent.Timeout(
                     TIMEOUT_SECONDS, TimeoutError(f"config validation timed out after {TIMEOUT_SECONDS:g} s")
                 ):
-                    response = self._execute((operation, text, self._file, self._flags))
+                    response = self._execute((operation, _Launch(self._file, self._flags), *arguments))
             except BaseException:
                 # Kill the validation process, because the next call could otherwise read the rest of this call's
                 # response.
@@ -147,33 +152,30 @@ def _stop(process: HelperProcess) -> None:
     process.stdout.close()
 
 
-def handle_request(operation: str, text: Any, file: str | None, flags: Flags | None) -> object:
-    """Execute the `Compiler` method `operation` for the argument or arguments in `text`, and return the result.
+class _Launch(NamedTuple):
+    file: str | None
+    flags: Flags | None
 
-    This runs in a worker's child process. InvalidSettingsError is returned instead of raised, so that it can be sent
-    back to the worker.
-    """
-    try:
-        if operation == "compile":
-            return compile_text(text, file, flags)
-        if operation == "explain":
-            return _explain(*text)
-        if operation == "compare":
-            return _compare(*(_describe(one, file, flags) for one in text))
-        return _describe(text, file, flags)
-    except InvalidSettingsError as error:
-        return error
+    def load(self, compiled: Compiled) -> Loaded[Gateway]:
+        # If the gateway started without a config file, the text is empty, which means the default settings.
+        with reading_from(compiled.included):
+            loaded = load_settings(self.file, text="{}" if is_empty(compiled.text) else compiled.text, flags=self.flags)
+        if loaded.settings is None:
+            raise InvalidSettingsError.of(loaded.problems)
+        return loaded
 
 
-def _describe(text: str, file: str | None, flags: Flags | None) -> dict[str, Any]:
-    # If the gateway started without a config file, the history holds an empty text, which means the default settings.
-    loaded = load_settings(file, text="{}" if is_empty(text) else text, flags=flags)
-    if loaded.settings is None:
-        raise InvalidSettingsError.of(loaded.problems)
-    return describe_settings(loaded)
+def _compile(launch: _Launch, text: str, included: Mapping[str, bytes] | None) -> Compiled:
+    with reading_from(included):
+        return compile_text(text, *launch)
 
 
-def _compare(old: dict[str, Any], new: dict[str, Any]) -> dict[str, dict[str, Any]]:
+def _describe(launch: _Launch, compiled: Compiled) -> dict[str, Any]:
+    return describe_settings(launch.load(compiled))
+
+
+def _compare(launch: _Launch, before: Compiled, after: Compiled) -> dict[str, dict[str, Any]]:
+    old, new = _describe(launch, before), _describe(launch, after)
     absent: dict[str, Any] = {"value": None}
     changes = {
         path: {"from": old.get(path, absent)["value"], "to": new.get(path, absent)["value"]} for path in {**old, **new}
@@ -181,11 +183,20 @@ def _compare(old: dict[str, Any], new: dict[str, Any]) -> dict[str, dict[str, An
     return {path: change for path, change in changes.items() if change["from"] != change["to"]}
 
 
-def _explain(compiled: Compiled, request: Request) -> dict[str, Any]:
+def _editable(launch: _Launch, compiled: Compiled) -> Any:
+    return hide_secrets(launch.load(compiled), compiled.text, compiled.digest)
+
+
+def _restore_secrets(launch: _Launch, text: str, active: Compiled) -> str:
+    return restore_secrets(text, active.text, active.digest)
+
+
+def _explain(launch: _Launch, compiled: Compiled, request: Request) -> dict[str, Any]:
     # Imported lazily, because validation does not need the proxy engine.
     from fastcore_services.gateway.explain.report import explain_active
 
-    return dataclasses.asdict(explain_active(compiled.settings({}, no_yield)[0], request))
+    origins = pickle.loads(compiled.origins)  # noqa: S301
+    return dataclasses.asdict(explain_active(compiled.settings({}, no_yield)[0], request, origins))
 
 
 def main() -> None:
@@ -198,9 +209,13 @@ def main() -> None:
     with contextlib.suppress(EOFError, KeyboardInterrupt):
         while True:
             # The data comes from the parent worker, so it is safe to unpickle.
-            files, request = pickle.load(requests)  # noqa: S301
+            files, (operation, *arguments) = pickle.load(requests)  # noqa: S301
             root_only_files.update(files)
-            pickle.dump(handle_request(*request), responses, PROTOCOL)
+            try:
+                response = operation(*arguments)
+            except InvalidSettingsError as error:
+                response = error
+            pickle.dump(response, responses, PROTOCOL)
             responses.flush()
 
 

@@ -4,7 +4,7 @@
     12.settings    Compiled configuration number 12.
     running-4711   The configuration number and start time of worker 4711.
     draining       Exists while the gateway is draining.
-    seen           The fingerprint of the config file when it was last read.
+    seen           The versions of the config file and its includes when they were last read.
     refusal        The reason why the master refused the last reload.
     proposal       An edit of the config file that a root master has compiled, until a worker has handled it.
 
@@ -24,6 +24,7 @@ import pickle
 import shutil
 import stat
 import time
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import IO
@@ -172,19 +173,16 @@ class History:
             raise KeyError(number) from None
         return compiled
 
-    def record_fingerprint(self, fingerprint: str) -> None:
-        """Record which version of the config file was last read, so that the file watcher does not reload it again.
+    def record_versions(self, versions: Mapping[str, str]) -> None:
+        """Record the `file_version` of the config files that were last read, so that they are not reloaded again."""
+        self._write(SEEN, json.dumps(versions).encode())
 
-        `fingerprint` consists of the file's device, inode, modification time and size.
-        """
-        self._write(SEEN, fingerprint.encode())
-
-    def last_fingerprint(self) -> str:
-        """Return the string that identifies the last-read version of the config file, or "" if none is recorded."""
+    def last_versions(self) -> dict[str, str]:
+        """Return what `record_versions` has recorded."""
         try:
-            return (self.directory / SEEN).read_text()
-        except FileNotFoundError:
-            return ""
+            return dict(json.loads((self.directory / SEEN).read_bytes()))
+        except (FileNotFoundError, ValueError):
+            return {}
 
     def record_refusal(self, reason: str) -> None:
         """Save the reason why the master refused a reload, so that the requesting worker can read it. Never raises."""

@@ -12,7 +12,7 @@ import logging
 import os
 import signal
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +20,6 @@ import gevent
 import gevent.lock
 from gevent.socket import wait_read
 
-from fastcore._internal import durable
 from fastcore._internal.filewatch import DirectoryWatch
 from fastcore.metrics import Metrics
 from fastcore.shm import RegionError
@@ -40,8 +39,10 @@ from fastcore_services.gateway.data.plane import PREFIX, DataPlane
 from fastcore_services.gateway.explain.request import Request
 from fastcore_services.gateway.reload.compiled import Compiled, verify_revocations_move
 from fastcore_services.gateway.reload.compiler import Compiler
+from fastcore_services.gateway.reload.editable import PLACEHOLDER
 from fastcore_services.gateway.reload.history import ConfigConflictError, Entry, NeedsReloadError, TokenRequiredError
 from fastcore_services.gateway.reload.htpasswd import find_changed_files, refresh_users
+from fastcore_services.gateway.reload.saving import contents_to_save, read_if_exists, write_changed
 from fastcore_services.gateway.reload.source import ConfigSource
 from fastcore_services.gateway.time_slicing import TimeSlicer
 
@@ -54,6 +55,7 @@ RELOAD_SECONDS = 60.0
 POLL_SECONDS = 5.0  # Polling interval for file systems without change notifications, such as NFS.
 RETRY_SECONDS = 1.0
 HTPASSWD_POLL_SECONDS = 1.0
+INCLUDE_POLL_SECONDS = 0.5
 WRITER_POLL_SECONDS = 0.1
 # Changing these settings rebuilds the control plane.
 CONTROL_SETTINGS = (
@@ -145,21 +147,22 @@ class Reloader:
             NeedsReloadError: The change needs new workers, which cannot be started.
             OSError: A write or the validation process failed.
         """
-        return self._change(text, "put", by, save, expect)
+        if PLACEHOLDER in text and self._plane.settings.control_token is not None:
+            text = self._compiler.restore_secrets(text, self._active())
+        return self._change(text, {}, "put", by, save, expect)
 
     def roll_back(self, number: int, *, by: str, save: bool = True, expect: int | None = None) -> dict[str, Any]:
         """Apply the earlier configuration `number` in all workers. Raises KeyError if it is not in the history.
 
         Args:
             by: The address of the requesting client, which is recorded in the history.
-            save: Also write the restored configuration to the config file.
+            save: Also write the restored configuration to the config file and to the files that it includes.
             expect: Apply the change only if this configuration number is active.
         """
-        text = in_thread(self._history.load, number).text
+        compiled = in_thread(self._history.load, number)
         # An empty text means that the gateway started without a config file, so restore the default settings.
-        if is_empty(text):
-            text = "{}\n"
-        return self._change(text, f"rollback to {number}", by, save, expect)
+        text = "{}\n" if is_empty(compiled.text) else compiled.text
+        return self._change(text, compiled.included, f"rollback to {number}", by, save, expect)
 
     def entries(self) -> list[Entry]:
         return in_thread(self._history.entries)
@@ -179,8 +182,11 @@ class Reloader:
 
         `number` defaults to this worker's configuration. Raises KeyError if it is not in the history.
         """
-        text = in_thread(self._history.load, self.number if number is None else number).text
-        return self._compiler.describe(text)
+        return self._compiler.describe(in_thread(self._history.load, self.number if number is None else number))
+
+    def editable(self, number: int) -> Any:
+        """Return the config file of configuration `number` in the form that `put` accepts. Raises KeyError."""
+        return self._compiler.editable(in_thread(self._history.load, number))
 
     def compare(self, before: int, after: int) -> dict[str, dict[str, Any]]:
         """Return the settings that differ between the configurations numbered `before` and `after`.
@@ -189,7 +195,7 @@ class Reloader:
 
         Raises KeyError if either configuration is not in the history.
         """
-        return self._compiler.compare(*(in_thread(self._history.load, number).text for number in (before, after)))
+        return self._compiler.compare(*(in_thread(self._history.load, number) for number in (before, after)))
 
     def explain(self, request: Request) -> dict[str, Any]:
         """Return how the active configuration would handle `request`. Raises OSError if the helper process fails."""
@@ -197,7 +203,9 @@ class Reloader:
 
     # --- Making changes ---
 
-    def _change(self, text: str, source: str, by: str, save: bool, expect: int | None) -> dict[str, Any]:
+    def _change(
+        self, text: str, included: dict[str, bytes], source: str, by: str, save: bool, expect: int | None
+    ) -> dict[str, Any]:
         # A configuration can read files and load code, so not every local user may change it.
         if self._plane.settings.control_token is None:
             raise TokenRequiredError(
@@ -213,7 +221,7 @@ class Reloader:
             # every route.
             if is_empty(text):
                 raise InvalidSettingsError("the settings must not be empty; send {} to use the defaults")
-            compiled = self._compiler.compile(text)
+            compiled = self._compiler.compile(text, included)
             with in_thread(self._history.lock_changes):
                 current = self._history.current()
                 if expect is not None and current and expect != current.number:
@@ -222,7 +230,7 @@ class Reloader:
                         "active; fetch the active one with GET /config and retry"
                     )
                 restart_keys = self._verify_change(compiled, has_file=file is not None)
-                with self._saved(file, text):
+                with self._saved(in_thread(contents_to_save, file, text, included) if file else {}):
                     entry = (
                         self._reload_master(compiled, restart_keys)
                         if restart_keys
@@ -284,24 +292,23 @@ class Reloader:
         return restart_keys
 
     @contextlib.contextmanager
-    def _saved(self, file: Path | None, text: str) -> Iterator[None]:
-        """Write `text` to the config file, if one is given, and restore the previous text if the block fails."""
-        if file is None:
-            yield
-            return
-        previous = in_thread(_read_if_exists, file)
+    def _saved(self, contents: dict[Path, bytes | None]) -> Iterator[None]:
+        """Write `contents` to the config files, and restore the previous ones if the block fails."""
+        previous = {file: in_thread(read_if_exists, file) for file in contents}
         try:
-            in_thread(durable.write, file, text.encode())
+            in_thread(write_changed, contents)
             yield
         except Exception:
-            # The change failed, so put the previous config file back. Skip this if the write failed before it replaced
-            # the file.
-            if previous is not None and in_thread(_read_if_exists, file) != previous:
+            if any(in_thread(read_if_exists, file) != data for file, data in previous.items()):
                 try:
-                    in_thread(durable.write, file, previous)
+                    in_thread(write_changed, previous)
                 finally:
-                    in_thread(self._history.record_fingerprint, file_version(str(file)))
+                    in_thread(self._record_current_versions, self._history.last_versions())
             raise
+
+    def _record_current_versions(self, listings: Iterable[str]) -> None:
+        if (file := self._config_source.file) is not None:
+            self._history.record_versions({each: file_version(each) for each in (file, *listings)})
 
     def _apply(self, compiled: Compiled, source: str, by: str) -> Entry:
         """Apply a change in this worker, and then publish it to the others. The caller holds the history's change lock.
@@ -318,15 +325,14 @@ class Reloader:
                 except (ValueError, RegionError) as error:
                     raise InvalidSettingsError(str(error)) from None
             try:
-                if self._config_source.file is not None:
-                    in_thread(self._history.record_fingerprint, file_version(self._config_source.file))
+                in_thread(self._record_current_versions, compiled.versions)
                 entry = in_thread(self._history.activate, compiled, source=source, by=by)
             except OSError:
                 if is_applied:
                     self._switch_to(previous)
                 raise
             if self._config_source.file is not None and not self._config_source.drops_root:
-                in_thread(accepted_files.save, {self._config_source.file: compiled.text.encode()})
+                in_thread(accepted_files.save, compiled.files(self._config_source.file))
             if is_applied:
                 self._loaded = entry, compiled
                 self._record_applied(entry)
@@ -395,60 +401,71 @@ class Reloader:
     def _watch_file(self, file: Path) -> None:
         watch: DirectoryWatch | None = None
         while True:
+            seconds = POLL_SECONDS
             try:
                 watch = watch or DirectoryWatch(file.parent)
                 if watch.read() is None:
                     watch = None
-                while self._is_edited(file) and self._handles_edits() and not self._check_file(file):
+                while in_thread(self._is_edited) and self._handles_edits() and not self._check_file():
                     gevent.sleep(WRITER_POLL_SECONDS)
+                if len(self._history.last_versions()) > 1:
+                    seconds = INCLUDE_POLL_SECONDS
             except OSError as error:  # The error may be transient, such as EMFILE, so retry later.
                 log.error("cannot watch the config file: %s", error)
                 watch = None
             if watch is None:
-                gevent.sleep(POLL_SECONDS)
+                gevent.sleep(seconds)
             else:
                 with contextlib.suppress(TimeoutError):
-                    wait_read(watch.fileno(), timeout=POLL_SECONDS)
+                    wait_read(watch.fileno(), timeout=seconds)
 
-    def _is_edited(self, file: Path) -> bool:
-        return file_version(str(file)) != self._history.last_fingerprint()
+    def _is_edited(self) -> bool:
+        versions = self._history.last_versions()
+        return not versions or _differ(versions)
 
     def _handles_edits(self) -> bool:
         """Return whether this worker applies edits of the config file. The metrics leader may be draining."""
         return min(self.running(), default=os.getpid()) == os.getpid()
 
-    def _check_file(self, file: Path) -> bool:
-        """Reload the config file if it has changed. Return False if it is still being written.
+    def _check_file(self) -> bool:
+        """Reload the config file if it or an included file has changed. Return False if one is still being written.
 
-        The file's last fingerprint is stored in the history, so that another worker can take over watching it.
+        The files' last versions are stored in the history, so that another worker can take over watching them.
         """
+        file = self._config_source.file
+        assert file is not None
         with in_thread(self._history.lock_changes):
-            fingerprint = file_version(str(file))
-            if fingerprint and fingerprint != self._history.last_fingerprint():
-                if self._writers.must_wait([str(file)]):
+            versions = {each: file_version(each) for each in (file, *self._history.last_versions())}
+            if versions[file] and versions != self._history.last_versions():
+                if self._writers.must_wait(versions):
                     return False
-                self._reload_file(file, fingerprint)
-                in_thread(self._history.record_fingerprint, fingerprint)
+                self._reload_file(file, versions)
+                in_thread(self._history.record_versions, versions)
         return True
 
-    def _reload_file(self, file: Path, fingerprint: str) -> None:
+    def _reload_file(self, file: str, versions: dict[str, str]) -> None:
+        """Apply the files, which have these `versions`. Adds the versions of files that were not included before."""
         try:
-            text = in_thread(read_settings, str(file))
-            if file_version(str(file)) != fingerprint:  # Another write has begun, which the next check will find.
+            text = in_thread(read_settings, file)
+            if _differ(versions):  # Another write has begun, which the next check will find.
                 return
             if is_empty(text):  # An editor may have truncated the file; its next write triggers another reload.
                 log.error(REFUSAL_MESSAGE, f"{file}: {EMPTY_CONFIG}")
                 return
-            in_thread(sync_files, [str(file)])
+            in_thread(sync_files, [file])
             compiled = self._compiler.compile(text)
-            # Skip this version of the config file, because the master process has just loaded it after a SIGHUP.
-            if self._history.last_fingerprint() == fingerprint:
+            is_stale = any(versions.setdefault(key, version) != version for key, version in compiled.versions.items())
+            for key in versions.keys() - {file, *compiled.versions}:
+                del versions[key]
+            # Skip these versions if a write has begun, or if the master has just loaded them after a SIGHUP.
+            if is_stale or self._history.last_versions() == versions:
                 return
             if restart_keys := self._verify_change(compiled, has_file=True):
                 self._start_workers(restart_keys)
             else:
                 self._apply(compiled, "file", "")
         except (InvalidSettingsError, FileError, NeedsReloadError) as error:
+            versions.update({**getattr(error, "versions", {}), **versions})  # Correcting these must cause a reload.
             self._rejected.inc()
             log.error(REFUSAL_MESSAGE, error)
         except OSError as error:
@@ -560,5 +577,5 @@ def _freeze_gc() -> None:
     gc.freeze()
 
 
-def _read_if_exists(file: Path) -> bytes | None:
-    return file.read_bytes() if file.exists() else None
+def _differ(versions: dict[str, str]) -> bool:
+    return any(file_version(file) != version for file, version in versions.items())

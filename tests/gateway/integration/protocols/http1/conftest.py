@@ -15,7 +15,7 @@ from tests.support.upstream import RawUpstream
 
 SETTINGS = """
 server_name: gw1
-buffering: {{requests: false}}
+defaults: {{buffering: {{requests: false}}}}
 access_log: "-"
 trusted_proxies: [127.0.0.2]
 forwarded: true

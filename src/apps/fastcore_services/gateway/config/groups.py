@@ -1,0 +1,200 @@
+"""Flattens `defaults` and nested route groups into a list of complete routes, before the settings are validated."""
+
+import re
+from collections.abc import Iterator
+from fnmatch import fnmatchcase
+from typing import Any
+from urllib.parse import unquote
+
+from pydantic import ValidationError
+
+from fastcore_services.common.config.base import Finding, listed
+from fastcore_services.common.config.loader import Layout, Loaded, describe_invalid
+from fastcore_services.common.config.references import Expanded, join
+from fastcore_services.common.config.yaml_source import Path, dotted
+from fastcore_services.gateway.config.includes import DEPTH_MAX, Includes
+from fastcore_services.gateway.config.inheritance import Policies
+from fastcore_services.gateway.config.model import Gateway, Route
+from fastcore_services.gateway.config.patterns import respell_regex
+from fastcore_services.gateway.config.validation import MATCHERS
+
+CONDITIONS = ("host", "methods", "scheme", "listeners", "headers", "query")
+ROUTE_ONLY = ("exact", "template", "regex", "redirect", "respond", "static")
+NOT_POLICIES = frozenset({"name", "routes", "include", *MATCHERS, *CONDITIONS})
+# The sections that exist both at the top level and in a route.
+SHARED_SECTIONS = ("timeouts", "buffering", "limits")
+
+Origins = list[dict[Path, str]]
+
+
+class RouteTree(Layout):
+    """The routes as they are written, and the origin of each value of the flat routes."""
+
+    def __init__(self, loaded: Loaded[Gateway]):
+        self._loaded = loaded
+        self._routes: list[Any] = []
+        self._places: list[tuple[Path, dict[Path, Path]]] = []  # Each flat route's written path and origins.
+        self._groups: dict[Path, str] = {("defaults",): "defaults"}
+        self._findings: list[Finding] = []
+        Includes(loaded).insert()
+
+    def flatten(self) -> None:
+        loaded, data = self._loaded, self._loaded.data
+        self._findings += _misplaced_defaults(data)
+        policies = Policies()
+        if isinstance(defaults := data.get("defaults"), dict):
+            for key in sorted(defaults.keys() & {*NOT_POLICIES, *ROUTE_ONLY}):
+                self._findings.append((("defaults", key), f"{key} is not a policy; set it on a route or a group"))
+                del defaults[key]
+            policies = policies.nested(defaults, ("defaults",))
+            data["defaults"] = policies.values
+        if isinstance(data.get("routes"), list):
+            self._add(data["routes"], ("routes",), Policies(), policies)
+            data["routes"] = self._routes
+        loaded.add_problems(loaded.written_problem(*finding) for finding in self._findings)
+
+    def written_path(self, path: Path) -> Path:
+        if len(path) < 2 or path[0] != "routes" or not isinstance(path[1], int) or path[1] >= len(self._places):
+            return path
+        (at, origins), inner = self._places[path[1]], path[2:]
+        for end in range(len(inner), 0, -1):
+            if origin := origins.get(inner[:end]):
+                return (*origin, *inner[end:])
+        return (*at, *inner)
+
+    def is_inherited(self, path: Path) -> bool:
+        """Return whether the value at `path` of a flat route is written outside that route."""
+        at = self.written_path(path[:2])
+        return self.written_path(path)[: len(at)] != at
+
+    def describe_route(self, index: int) -> str:
+        """Return how a message refers to the flat route `index`."""
+        at = self.written_path(("routes", index))
+        return dotted(at) if len(at) == 2 else f"{dotted(at)} ({self._loaded.origin(('routes', index))})"
+
+    def origins(self) -> Origins:
+        """Return for each flat route where its values are written. The empty path stands for the route itself."""
+        result = []
+        for at, origins in self._places:
+            texts: dict[Path, str] = {(): self._position(at)}
+            for path, origin in origins.items():
+                level = "route" if origin[: len(at)] == at else self._groups[origin[: -len(path)]]
+                texts[path] = f"{level} ({self._position(origin)})"
+            result.append(texts)
+        return result
+
+    def _position(self, written: Path) -> str:
+        return self._loaded.written_override(written) or str(self._loaded.document.position(written))
+
+    def _add(self, entries: list[Any], at: Path, conditions: Policies, policies: Policies) -> None:
+        for index, entry in enumerate(entries):
+            here = (*at, index)
+            if not isinstance(entry, dict):
+                self._routes.append(entry)
+                self._places.append((here, {}))
+                continue
+            own = policies.nested({key: value for key, value in entry.items() if key not in NOT_POLICIES}, here)
+            matching = self._narrowed(conditions, entry, here)
+            if "routes" in entry or "include" in entry:
+                if self._check_group(entry, here):
+                    self._groups[here] = f"group {entry.get('name') or dotted(here)}"
+                    self._add(entry["routes"], (*here, "routes"), matching, own)
+                continue
+            own.drop_inapplicable(entry)
+            name = {"name": entry["name"]} if "name" in entry else {}
+            self._routes.append(name | matching.values | own.values)
+            self._places.append((here, matching.origins | own.origins))
+
+    def _check_group(self, group: dict[str, Any], at: Path) -> bool:
+        """Record the errors of a group, even in values that no member uses. Return whether it can be flattened."""
+        errors = [
+            ((*at, key), f"{key} cannot be set on a group; set it on a route") for key in ROUTE_ONLY if key in group
+        ]
+        if len(at) > 2 * DEPTH_MAX:
+            errors.append((at, f"groups and includes must not be nested deeper than {DEPTH_MAX} levels"))
+        elif "include" in group:
+            errors.append(((*at, "include"), "include is allowed only in a config file"))
+        elif not isinstance(group["routes"], list):
+            errors.append(((*at, "routes"), "expected a list"))
+        if isinstance(path := group.get("path"), str) and re.search("[{}*]", path):
+            errors.append(((*at, "path"), "the path of a group must be a literal prefix"))
+        try:
+            Route.model_validate(Policies().nested({**group, "routes": None}, at).values)
+        except ValidationError as error:
+            for entry in error.errors(include_url=False):
+                # Members can complete a mapping, and references are converted to numbers only in the flat routes.
+                if entry["type"] != "missing" and not isinstance(entry["input"], Expanded | None):
+                    inner, message = describe_invalid(Route, entry)
+                    self._findings.append(((*at, *inner), message))
+        self._findings += errors
+        return not errors
+
+    def _narrowed(self, outer: Policies, entry: dict[str, Any], at: Path) -> Policies:
+        """Return the match conditions of `entry` combined with the `outer` ones, which it can only narrow."""
+        result = Policies(dict(outer.values), dict(outer.origins))
+        prefix = outer.values.get("path")
+        if matchers := [key for key in MATCHERS if entry.get(key) is not None]:
+            result.drop("path")
+        for key in matchers:
+            value = entry[key]
+            if isinstance(prefix, str) and isinstance(value, str):
+                if key == "regex" and respell_regex(value) != value:
+                    self._findings.append(((*at, key), "a regex must match the whole path after the group's prefix"))
+                    value = respell_regex(value)
+                value = _under_prefix(prefix, key, value)
+            result.values[key], result.origins[key,] = value, (*at, key)
+        for key in CONDITIONS:
+            value, inherited = entry.get(key), outer.values.get(key)
+            if value is None or (inherited and value in ([], {})):
+                continue
+            if inherited and not _is_within(key, value, inherited):
+                self._findings.append(
+                    ((*at, key), f"{key} must not match more than, or differ from, that of its group")
+                )
+            if isinstance(value, dict) and isinstance(inherited, dict):
+                result.values[key] = inherited | value
+                result.origins |= {(key, name): (*at, key, name) for name in value}
+            else:
+                result.values[key], result.origins[key,] = value, (*at, key)
+        return result
+
+
+def _under_prefix(prefix: str, key: str, value: str) -> str:
+    def stem(text: str) -> str:
+        return text.rstrip("/")
+
+    if key == "regex":
+        start, end = ("(?:", ")") if "|" in value else ("", "")
+        return join(
+            (prefix, lambda text: re.escape(unquote(stem(text))) + start),
+            (value, lambda text: re.sub(r"(^(?:\(\?\w+\))?|\|)\^", r"\1", text) + end),
+        )
+    if not value.startswith("/"):
+        return value  # Validation reports it.
+    return prefix if (key, value) == ("path", "/") else join((prefix, stem), (value, str))
+
+
+def _is_within(key: str, inner: Any, outer: Any) -> bool:
+    if isinstance(inner, dict) and isinstance(outer, dict):
+        return all(inner[name] == outer[name] for name in inner.keys() & outer.keys())
+    if not isinstance(inner := listed(inner), list) or not isinstance(outer := listed(outer), list):
+        return True  # Validation reports it.
+    if key == "host":
+        return all(any(fnmatchcase(str(own).lower(), str(other).lower()) for other in outer) for own in inner)
+    return all(own in outer or (own == "HEAD" and "GET" in outer) for own in inner)
+
+
+def _misplaced_defaults(data: dict[str, Any]) -> Iterator[Finding]:
+    """Remove the route policies from the top level of the settings, and yield an error for each."""
+    advice = "this is a route policy; to apply it to all routes, write `defaults: {%s}`"
+    for key in list(data):
+        policy = key.removeprefix("default_")
+        is_policy = policy in Route.model_fields and policy not in (*NOT_POLICIES, *ROUTE_ONLY, "upstream")
+        if (is_policy and key not in Gateway.model_fields) or (key == "buffering" and isinstance(data[key], bool)):
+            yield (key,), advice % f"{policy}: ..."
+            del data[key]
+    for key in SHARED_SECTIONS:
+        section: Any = Route.model_fields[key].annotation
+        for name in [name for name in section.model_fields if isinstance(data.get(key), dict) and name in data[key]]:
+            yield (key, name), advice % f"{key}: {{{name}: ...}}"
+            del data[key][name]

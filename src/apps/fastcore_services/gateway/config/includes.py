@@ -1,0 +1,116 @@
+"""Reads the files that entries of `routes` include, and inserts their routes into the parsed config file."""
+
+import os
+from pathlib import Path as FilePath
+from typing import Any
+
+from fastcore_services.common.config import yaml_source
+from fastcore_services.common.config.damage import find_damage
+from fastcore_services.common.config.loader import Loaded, without_extensions
+from fastcore_services.common.config.referenced_files import (
+    LISTING,
+    describe_error,
+    file_version,
+    read_prefix,
+    root_reader,
+)
+from fastcore_services.common.config.yaml_source import Bounds, Path
+from fastcore_services.common.process.privileges import find_writable
+
+SUFFIXES = (".yaml", ".yml", ".json")
+DEPTH_MAX = 8  # Of groups and includes together.
+FILES_MAX = 10_000
+
+
+class Includes:
+    """Turns each entry with `include` into a group, whose `routes` are the contents of the files.
+
+    The files and their listings are recorded in `loaded.included`, and the listings' versions in `loaded.versions`.
+    """
+
+    def __init__(self, loaded: Loaded[Any]):
+        self._loaded, self._document = loaded, loaded.document
+        self._bytes = self._files = self._values = 0
+
+    def insert(self) -> None:
+        data = self._document.data
+        if isinstance(data, dict) and "routes" in data:
+            data["routes"] = self._entries(data["routes"], ("routes",), (os.path.normpath(self._document.file),))
+
+    def _entries(self, entries: Any, at: Path, files: tuple[str, ...]) -> Any:
+        if not isinstance(entries, list):
+            return entries
+        return [self._entry(entry, (*at, index), files) for index, entry in enumerate(entries)]
+
+    def _entry(self, entry: Any, at: Path, files: tuple[str, ...]) -> Any:
+        """Return `entry` with its includes resolved. `files` is the chain of files that leads to it."""
+        if not isinstance(entry, dict) or not entry.keys() & {"routes", "include"} or len(at) > 2 * DEPTH_MAX:
+            return entry
+        members = self._entries(entry.get("routes", []), (*at, "routes"), files)
+        if "include" in entry and isinstance(members, list):
+            try:
+                for file in self._find(entry["include"], files[-1]):
+                    if file in files:
+                        raise ValueError(f"{file} must not include itself, directly or through other files")
+                    for member in self._parse(file, (*at, "routes"), len(members)):
+                        members.append(self._entry(member, (*at, "routes", len(members)), (*files, file)))
+            except (OSError, ValueError) as error:
+                self._loaded.problems.append(self._loaded.problem((*at, "include"), describe_error(error)))
+        return {key: value for key, value in entry.items() if key != "include"} | {"routes": members}
+
+    def _find(self, pattern: Any, including: str) -> list[str]:
+        if not isinstance(pattern, str) or not pattern.endswith(SUFFIXES) or "${" in pattern:
+            raise ValueError("include must be a path without references that ends with .yaml, .yml or .json")
+        if self._document.file == "<text>":
+            raise ValueError("include requires a config file, to whose directory it is relative")
+        path = FilePath(os.path.normpath(FilePath(including).parent / pattern))
+        # Whoever may send PUT /config must not be able to read other files through the error messages.
+        root = FilePath(os.path.normpath(FilePath(self._document.file).absolute())).parent
+        if not FilePath(os.path.normpath(path.absolute())).is_relative_to(root):
+            raise ValueError(f"{pattern} must be in the directory of the main config file, or below it")
+        if "*" in str(FilePath(pattern).parent):
+            raise ValueError(f"{pattern} must have wildcards only in its file name")
+        listing = f"{LISTING}{path}"
+        self._loaded.versions.setdefault(listing, file_version(listing))
+        _verify_trusted(str(path.parent))
+        names = self._read(listing).split(b"\0")[:-1]
+        if not names and "*" not in path.name:
+            raise ValueError(f"{path}: No such file or directory")
+        return [os.fsdecode(name) for name in names]
+
+    def _read(self, file: str) -> bytes:
+        self._files += 1
+        data = self._loaded.included[file] = read_prefix(file, max(0, Bounds().file_bytes - self._bytes) + 1)
+        self._bytes += len(data)
+        if self._bytes > Bounds().file_bytes or self._files > FILES_MAX:
+            raise ValueError(f"at most {FILES_MAX} files with a total of {Bounds().file_bytes} bytes can be included")
+        return data
+
+    def _parse(self, file: str, at: Path, first: int) -> list[Any]:
+        """Return the entries of `file`, and record their positions as those of the list `at` from index `first`."""
+        _verify_trusted(file)
+        try:
+            text = self._read(file).decode()
+        except UnicodeDecodeError as error:
+            raise ValueError(f"{file} is not UTF-8 at byte {error.start}") from None
+        document = yaml_source.parse(text, file, Bounds(values=Bounds().values - self._values))
+        self._values += yaml_source.count_values(document.data, Bounds().values)
+        # An empty file may have been truncated, and lack routes that protect a path.
+        if document.data is None and not document.problems:
+            raise ValueError(f"{file} must not be empty; write [] if it has no routes")
+        if damage := find_damage(text):
+            raise ValueError(f"{file}: {damage}")
+        self._loaded.problems += document.problems
+        if document.problems:
+            return []
+        is_list = isinstance(document.data, list)
+        for path, position in document.positions.items():
+            if inner := (path if is_list else (0, *path)):
+                self._document.positions[(*at, first + int(inner[0]), *inner[1:])] = position
+        return list(document.data) if is_list else [without_extensions(document.data)]
+
+
+def _verify_trusted(path: str) -> None:
+    # Root reads the files that the settings name, so the workers' user must not be able to write any settings.
+    if root_reader.get() and (writable := find_writable(path)):
+        raise ValueError(f"{path} cannot be included, because the workers' user can modify {writable}")

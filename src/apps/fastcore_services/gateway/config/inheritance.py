@@ -1,0 +1,169 @@
+"""Combines the unvalidated policies of a route with those of its groups and of `defaults`.
+
+Every key of `Route` that is not listed here is a policy, so a new one is inherited without further code.
+"""
+
+import functools
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any, get_args
+
+from pydantic import BeforeValidator
+
+from fastcore_services.common.config.base import listed
+from fastcore_services.common.config.loader import model_at
+from fastcore_services.common.config.references import Expanded
+from fastcore_services.common.config.yaml_source import Path, plain_scalar
+from fastcore_services.gateway.config.model import Route
+from fastcore_services.gateway.config.transforms import Transforms
+from fastcore_services.gateway.config.validation import ACTIONS, UPSTREAM_ONLY_KEYS
+
+# Lists that restrict or hide something. A nearer one extends the inherited one, unless it is empty.
+ACCUMULATED = ("scopes", "deny", "remove")
+
+
+@dataclass
+class Policies:
+    """The policies at one level of nesting.
+
+    Attributes:
+        origins: The path at which each value is written, by its path in a route. A merged mapping has an entry for each
+            member. A policy that is switched off has an origin, but no value.
+    """
+
+    values: dict[str, Any] = field(default_factory=dict)
+    origins: dict[Path, Path] = field(default_factory=dict)
+
+    def nested(self, own: dict[str, Any], at: Path) -> "Policies":
+        """Return these policies, overridden by the `own` ones of the group or route that is written at `at`."""
+        result = Policies(dict(self.values), dict(self.origins))
+        # An empty value, as in a forgotten `auth:`, must not switch a policy off.
+        own = {key: value for key, value in own.items() if value is not None}
+        if own.keys() & ACTIONS:
+            result.drop(*ACTIONS)
+        for key, value in own.items():
+            if _boolean(value) is False and _can_be_off(key):
+                result.drop(key)
+                result.origins[key,] = (*at, key)
+            elif key in result.values:
+                outer, inner = _expanded(key, result.values[key]), _expanded(key, value)
+                if isinstance(outer, dict) and isinstance(inner, dict):
+                    outer, inner = _without_conflicts(key, outer, inner)
+                result.values[key] = result._merge(outer, inner, (key,), at)
+            else:
+                result.values[key], result.origins[key,] = value, (*at, key)
+        return result
+
+    def drop(self, *keys: str) -> None:
+        for key in self.values.keys() & keys:
+            del self.values[key]
+            self._forget((key,))
+
+    def drop_inapplicable(self, own: dict[str, Any]) -> None:
+        """Remove the inherited policies that make no sense for a route. `own` is the route as it is written."""
+        values, unused = self.values, set()
+        hooks, cache = (value if isinstance(value := values.get(key), dict) else {} for key in ("hooks", "cache"))
+        if "static" in values and not hooks.get("on_request"):
+            unused.add("hooks")
+        if not values.keys() & {"upstream", "split"}:
+            # A request hook may control access, so a route with files has to switch it off explicitly.
+            unused |= set(UPSTREAM_ONLY_KEYS) - ({"compress", "hooks"} if "static" in values else set())
+        if "response_json" in values or hooks.get("on_response") or (cache.get("per_user") and "auth" not in values):
+            unused.add("cache")
+        self.drop(*unused - own.keys())
+
+    def _merge(self, outer: Any, inner: Any, path: Path, at: Path) -> Any:
+        if isinstance(outer, dict) and isinstance(inner, dict):
+            self._split_origin(path, outer)
+            for old in [old for old in self.origins if old[: len(path)] == path and old[len(path)] not in outer]:
+                del self.origins[old]
+            nearer = {
+                key: self._merge(outer.get(key), value, (*path, key), at)
+                for key, value in inner.items()
+                if value is not None or key not in outer or len(path) > 1
+            }
+            return outer | nearer
+        if len(path) == 2 and path[1] in ACCUMULATED:
+            first, second = listed(outer), listed(inner)
+            if isinstance(first, list) and isinstance(second, list) and second:
+                self._split_origin(path, range(len(first)))
+                added = [index for index, item in enumerate(second) if item not in first]
+                self.origins |= {(*path, len(first) + n): (*at, *path, index) for n, index in enumerate(added)}
+                return first + [second[index] for index in added]
+        self._forget(path)
+        self.origins[path] = (*at, *path)
+        return inner
+
+    def _split_origin(self, path: Path, keys: Any) -> None:
+        if origin := self.origins.pop(path, None):
+            self.origins |= {(*path, key): (*origin, key) for key in keys}
+
+    def _forget(self, path: Path) -> None:
+        self.origins = {old: origin for old, origin in self.origins.items() if old[: len(path)] != path}
+
+
+def _without_conflicts(key: str, outer: dict[str, Any], inner: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Remove the inherited members of the policy `key` that the nearer ones replace under another name."""
+    replaced: tuple[str, ...] = ()
+    if key == "auth":
+        replaced = ("required",)  # A route that states its own authentication must not admit anonymous clients.
+    elif key == "rewrite":
+        replaced = ("strip_prefix", "add_prefix") * ("path" in inner) + ("path",) * any("prefix" in k for k in inner)
+    elif (model := model_at(Route, (key,))) and issubclass(model, Transforms):
+        return _without_same_names(model, outer, inner)
+    return {name: value for name, value in outer.items() if name not in replaced}, inner
+
+
+def _without_same_names(
+    model: type[Transforms], outer: dict[str, Any], inner: dict[str, Any]
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Remove the inherited transforms of each name that `inner` has. A null value only removes the inherited one."""
+
+    def names(transforms: dict[str, Any]) -> set[str]:
+        groups = (group for group in map(listed, transforms.values()) if isinstance(group, dict | list))
+        return {model.fold(str(name)) for group in groups for name in group}
+
+    def kept(group: Any, is_kept: Any) -> Any:
+        if isinstance(group := listed(group), dict):
+            return {name: value for name, value in group.items() if is_kept(model.fold(name), value)}
+        return [name for name in group if is_kept(model.fold(str(name)), name)] if isinstance(group, list) else group
+
+    inherited, own = names(outer), names(inner)
+    return (
+        {action: kept(group, lambda name, _: name not in own) for action, group in outer.items()},
+        {
+            action: kept(group, lambda name, value: value is not None or name not in inherited)
+            for action, group in inner.items()
+            if group != []
+        },
+    )
+
+
+def _boolean(value: Any) -> Any:
+    return flag if isinstance(value, Expanded) and isinstance(flag := plain_scalar(value), bool) else value
+
+
+@functools.cache
+def _can_be_off(key: str) -> bool:
+    return key in Route.model_fields and Route.model_fields[key].default in (None, (), {})
+
+
+def _expanded(key: str, value: Any) -> Any:
+    """Return a policy with its short form, such as `auth: NAME` or `compress: true`, replaced by the full one."""
+    value = _boolean(value)
+    for expand in _short_forms(key):
+        value = expand(value)
+    return value
+
+
+@functools.cache
+def _short_forms(key: str) -> list[Any]:
+    def annotations(kind: Any) -> Iterator[Any]:
+        yield from getattr(kind, "__metadata__", ())
+        if type(None) in get_args(kind):
+            for option in get_args(kind):
+                yield from annotations(option)
+
+    info = Route.model_fields.get(key)
+    found = [*info.metadata, *annotations(info.annotation)] if info and key not in ACTIONS else []
+    return [each.func for each in found if isinstance(each, BeforeValidator)]

@@ -1,0 +1,88 @@
+"""The config file in a form that a client can read, edit and send back, without seeing the secrets in it."""
+
+import io
+import json
+import re
+from collections.abc import Callable
+from typing import Any
+
+from ruamel.yaml import YAML
+
+from fastcore_services.common.config import masking, yaml_source
+from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, leaves, without_extensions
+from fastcore_services.common.config.yaml_source import Path, dotted
+from fastcore_services.gateway.config.model import Gateway
+
+PLACEHOLDER = "<secret of configuration "
+# These are changed when groups are flattened, so the validated settings do not show whether they are public.
+_STRUCTURE = ("name", "include", "path", "exact", "template", "regex", "host", "methods", "listeners")
+_REFERENCE = re.compile(r"\$\{(\w+|file:[^{}]+)\}")
+
+
+def hide_secrets(loaded: Loaded[Gateway], text: str, digest: str) -> Any:
+    """Return the data of the config file `text`, with a placeholder for each value that /config does not show."""
+    assert loaded.settings is not None
+    shown, public, secret = masking.dump(loaded.settings), set[Any](), set[Any]()
+    for path, value in leaves(loaded.data):
+        (secret if _is_masked(shown, path) else public).add(getattr(value, "written", value))
+    public -= secret
+
+    def hide(path: Path, value: Any) -> Any:
+        is_structure = (
+            path[0] == "routes" and len(path) % 2 and set(path[:-1:2]) == {"routes"} and path[-1] in _STRUCTURE
+        )
+        if isinstance(value, bool | None) or value in public or _REFERENCE.fullmatch(str(value)):
+            return value
+        return value if is_structure and "${" not in str(value) else _placeholder(digest, path)
+
+    return _replace_leaves(_parse(text), hide)
+
+
+def restore_secrets(text: str, active_text: str, digest: str) -> str:
+    """Return the YAML `text` with its placeholders replaced by the values in the active config file.
+
+    Raises InvalidSettingsError if a placeholder belongs to another configuration.
+    """
+    values = {_placeholder(digest, path): value for path, value in leaves(_parse(active_text))}
+
+    def restore(path: Path, value: Any) -> Any:
+        if PLACEHOLDER in str(value) and value not in values:
+            raise InvalidSettingsError(
+                f"{dotted(path)}: the active configuration does not have this secret; write its value, or edit a new "
+                "copy from GET /config/source"
+            )
+        return values.get(value, value)
+
+    document = yaml_source.parse(text, "")
+    if document.problems:
+        return text  # Validation reports them.
+    writer, output = YAML(), io.StringIO()
+    writer.width = 4096
+    writer.dump(_replace_leaves(document.data, restore), output)
+    return output.getvalue()
+
+
+def _parse(text: str) -> Any:
+    return without_extensions(yaml_source.parse(text, "").data or {})
+
+
+def _placeholder(digest: str, path: Path) -> str:
+    return f"{PLACEHOLDER}{digest[:16]} at {dotted(path)}>"
+
+
+def _is_masked(shown: Any, path: Path) -> bool:
+    # A short form makes `path` end before the value does, and a masked mapping makes it longer.
+    for step in path:
+        try:
+            shown = shown if isinstance(shown, str) else shown[step]
+        except (LookupError, TypeError):
+            break
+    return masking.MASK in json.dumps(shown)
+
+
+def _replace_leaves(data: Any, replace: Callable[[Path, Any], Any], path: Path = ()) -> Any:
+    if isinstance(data, dict):
+        return {key: _replace_leaves(value, replace, (*path, key)) for key, value in data.items()}
+    if isinstance(data, list):
+        return [_replace_leaves(value, replace, (*path, index)) for index, value in enumerate(data)]
+    return replace(path, data)

@@ -1,0 +1,31 @@
+"""Writes a configuration from the API or the history to the config file and the files that it includes."""
+
+from pathlib import Path
+
+from fastcore._internal import durable
+from fastcore_services.common.config.referenced_files import LISTING, files_of
+
+
+def contents_to_save(file: Path, text: str, included: dict[str, bytes]) -> dict[Path, bytes | None]:
+    """Return what to write so that the config file has `text` and includes exactly `included`. None removes a file."""
+    contents: dict[Path, bytes | None] = {}
+    for name, data in included.items():
+        if not name.startswith(LISTING):
+            contents[Path(name).resolve()] = data
+            continue
+        for added in set(files_of(name)) - included.keys():
+            contents[Path(f"{added}.removed")], contents[Path(added)] = Path(added).read_bytes(), None
+    return contents | {file: text.encode()}
+
+
+def write_changed(contents: dict[Path, bytes | None]) -> None:
+    for file, data in contents.items():
+        if data is None:
+            file.unlink(missing_ok=True)
+            durable.sync(file.parent)
+        elif read_if_exists(file) != data:
+            durable.write(file, data)
+
+
+def read_if_exists(file: Path) -> bytes | None:
+    return file.read_bytes() if file.exists() else None
