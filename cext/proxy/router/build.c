@@ -501,7 +501,7 @@ static bool make_entries(build *w)
             .below = u->below,
             .regex = u->regex,
         };
-        r->has_guards |= u->guards_len > 0;
+        r->has_guards |= u->guards_len > 0 || u->overwritten_len > 0;
         r->has_methods |= u->methods != 0 || u->other_methods_len > 0;
     }
     return true;

@@ -184,6 +184,44 @@ static bool loses_guard(const search *f, const entry *e)
     return !has_guards_of(f->selected, e) && !(f->intended && has_guards_of(f->intended, e));
 }
 
+static bool request_has(const fc_router_request *q, const cond *c)
+{
+    fc_slice query = q->query, name, value;
+    while (c->source == FC_COND_QUERY && fc_query_next(&query, &name, &value))
+        if (fc_query_equals(name, c->name))
+            return true;
+    for (uint32_t i = 0; c->source == FC_COND_HEADER && i < q->fields_len; i++)
+        if (fc_header_name_same((fc_slice){q->buf + q->fields[i].name.off, q->fields[i].name.len}, c->name))
+            return true;
+    return false;
+}
+
+static bool overwrites(const rule *u, const cond *c)
+{
+    for (uint32_t i = 0; i < u->overwritten_len; i++)
+        if (u->overwritten[i].source == c->source && fc_slice_equals(u->overwritten[i].name, c->name.p, c->name.n))
+            return true;
+    return false;
+}
+
+/* Return whether forwarding the request by the selected route could avoid a protection of the route at `rank`. */
+static bool escapes(const search *f, uint32_t rank)
+{
+    uint32_t own_rank = (uint32_t)(f->selected - f->r->entries);
+    const rule *own = f->r->rules[own_rank], *other = f->r->rules[rank];
+    /* A route of higher precedence counts even with another backend, which may run the same application. */
+    if (own->responds ||
+        (rank > own_rank && own->backend != 0 && other->backend != 0 && own->backend != other->backend))
+        return false;
+    for (uint32_t i = 0; i < other->overwritten_len; i++) {
+        const cond *c = &other->overwritten[i];
+        if (request_has(f->q, c) && !overwrites(own, c) &&
+            !(f->intended && overwrites(f->r->rules[f->intended - f->r->entries], c)))
+            return true;
+    }
+    return loses_guard(f, &f->r->entries[rank]);
+}
+
 /* Check whether the route at index `rank` could match the request as an upstream might read it, e.g. with %2F decoded.
  * If so, and the route has a protection (such as authentication) that the selected route lacks, record it in
  * f->bypassed. */
@@ -195,7 +233,7 @@ static void consider_alternative(search *f, uint32_t rank)
         return;
     if (e->regex != NULL && !fc_regex_matches(e->regex, f->path, NULL))
         return;
-    if (rank < f->bypassed && loses_guard(f, e))
+    if (rank < f->bypassed && escapes(f, rank))
         f->bypassed = rank;
     if (!ambiguous && f->empty_params == 0)
         f->best = rank;
@@ -577,7 +615,15 @@ fc_router_result fc_router_find(const fc_router *r, const fc_router_request *q, 
     }
     if (rank == NONE)
         return f.method_failed ? FC_ROUTER_METHOD : FC_ROUTER_NONE;
-    return is_ambiguous(&f, rank, flags) ? FC_ROUTER_AMBIGUOUS : FC_ROUTER_FOUND;
+    fc_slice path = out->path;
+    if (flags != 0 && r->rules[rank]->strips_prefix) {
+        while (out->path.n > 1 && out->path.p[1] == '/')
+            out->path = (fc_slice){out->path.p + 1, out->path.n - 1};
+        flags = fc_path_variant_flags(out->path);
+    }
+    bool ambiguous = is_ambiguous(&f, rank, flags);
+    out->path = path;
+    return ambiguous ? FC_ROUTER_AMBIGUOUS : FC_ROUTER_FOUND;
 }
 
 bool fc_router_grants_access(const fc_router *r, const fc_router_request *q, uint32_t rank, fc_router_scratch *s)

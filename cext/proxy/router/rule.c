@@ -305,6 +305,14 @@ static int add_guards(fc_router_builder *b, rule *u, const fc_router_rule *in, f
     u->guards_len = in->guards_len;
     u->access_guards = guards + in->guards_len;
     u->access_guards_len = in->access_guards_len;
+    u->overwritten_len = in->overwritten_len;
+    if ((u->overwritten = fc_arena_array(&b->arena, in->overwritten_len, sizeof *u->overwritten)) == NULL)
+        return no_memory(b, error);
+    for (uint32_t i = 0; i < in->overwritten_len; i++) {
+        u->overwritten[i].source = in->overwritten[i].source;
+        if (copy_slice(b, &u->overwritten[i].name, in->overwritten[i].name, error) != 0)
+            return -1;
+    }
     return 0;
 }
 
@@ -343,6 +351,8 @@ int fc_router_builder_add(fc_router_builder *b, const fc_router_rule *in, fc_rou
     u->priority = in->priority;
     u->kind = in->kind;
     u->responds = in->responds;
+    u->strips_prefix = in->strips_prefix;
+    u->backend = in->backend;
     int bad = u->kind == FC_ROUTER_REGEX ? add_path_regex(b, u, in, error) : add_path(b, u, in, error);
     if (bad != 0 || add_hosts(b, u, in, error) != 0 || add_methods(b, u, in, error) != 0 ||
         add_conds(b, u, in, error) != 0 || add_guards(b, u, in, error) != 0)

@@ -41,6 +41,8 @@
  *    - selects another rule, or none, and the path hides a dot segment, as "/a/..%2Fb" does, or
  *    - has a method that no rule allows, or
  *    - cannot be checked, because the path has too many variants for its length.
+ * The first case does not apply if the selected rule does not forward, or if the other rule has lower precedence and
+ * another backend, because the request then cannot reach what that rule protects.
  * A request with a plain path (fc_path_is_plain) and none of these headers or parameters takes one lookup.
  *
  * Lenient upstreams ignore ASCII letter case and a trailing slash, or let the last parameter be empty. That affects
@@ -123,7 +125,13 @@ typedef struct fc_router_rule {
      * `guards`. */
     const uint32_t *access_guards;
     uint32_t access_guards_len;
-    bool responds; /* The route responds directly instead of forwarding. */
+    /* The headers and query parameters whose values from the client the route discards. Only `source` and `name` count.
+     * Each is a guard for the requests that have it. */
+    const fc_router_cond *overwritten;
+    uint32_t overwritten_len;
+    uint32_t backend;   /* Rules with different non-zero values forward to different servers. */
+    bool responds;      /* The route responds directly instead of forwarding. */
+    bool strips_prefix; /* The upstream never sees the slashes at the start of the path. */
 } fc_router_rule;
 
 typedef struct fc_router_limits {

@@ -65,7 +65,11 @@ class RouterBuilder:
         priority: int = 0,
         guards: Iterable[Hashable] = (),
         access_guards: Iterable[Hashable] = (),
+        overwritten_headers: Iterable[str] = (),
+        overwritten_query: Iterable[str] = (),
+        backend: int = 0,
         forwards: bool = True,
+        strips_prefix: bool = False,
         name: str | None = None,
     ) -> None:
         """Add a route. Exactly one of `path`, `prefix`, `template` and `regex` must be given.
@@ -82,7 +86,11 @@ class RouterBuilder:
                 interpret it as a request for this route.
             access_guards: The guards that can deny access. For these, the check also assumes that an upstream may
                 ignore letter case or a trailing slash.
+            overwritten_headers, overwritten_query: The names whose values from the client the route discards, headers
+                in lower case. Each is a guard for the requests that have it.
+            backend: Routes with different non-zero values forward to different servers.
             forwards: False if the route's requests never reach an upstream.
+            strips_prefix: The upstream never sees the slashes at the start of the path.
             name: Name for error messages. Defaults to the index.
 
         Raises:

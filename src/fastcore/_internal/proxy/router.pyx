@@ -183,7 +183,11 @@ cdef class RouterBuilder:
         int32_t priority=0,
         guards=(),
         access_guards=(),
+        overwritten_headers=(),
+        overwritten_query=(),
+        uint32_t backend=0,
         bint forwards=True,
+        bint strips_prefix=False,
         str name=None,
     ):
         """Add a route. Exactly one of `path`, `prefix`, `template` and `regex` must be given.
@@ -200,7 +204,11 @@ cdef class RouterBuilder:
                 interpret it as a request for this route.
             access_guards: The guards that can deny access. For these, the check also assumes that an upstream may
                 ignore letter case or a trailing slash.
+            overwritten_headers, overwritten_query: The names whose values from the client the route discards, headers
+                in lower case. Each is a guard for the requests that have it.
+            backend: Routes with different non-zero values forward to different servers.
             forwards: False if the route's requests never reach an upstream.
+            strips_prefix: The upstream never sees the slashes at the start of the path.
             name: Name for error messages. Defaults to the index.
 
         Raises:
@@ -242,6 +250,9 @@ cdef class RouterBuilder:
         cdef _Slices host_slices = _Slices(hosts)
         cdef _Slices method_slices = _Slices(others)
         cdef _Conditions conds = _Conditions(headers or {}, query or {}, scheme, listeners)
+        cdef _Conditions overwritten = _Conditions(
+            dict.fromkeys(overwritten_headers, True), dict.fromkeys(overwritten_query, True), None, ()
+        )
         access_ids = sorted({self.guard_ids.setdefault(guard, len(self.guard_ids)) for guard in access_guards})
         ids = sorted({self.guard_ids.setdefault(guard, len(self.guard_ids)) for guard in guards}.union(access_ids))
         cdef bytes packed_ids = struct.pack(f"{len(ids)}I", *ids)
@@ -262,7 +273,11 @@ cdef class RouterBuilder:
             guards_len=len(ids),
             access_guards=<const uint32_t *><const char *>packed_access_ids,
             access_guards_len=len(access_ids),
+            overwritten=overwritten.items,
+            overwritten_len=overwritten.length,
+            backend=backend,
             responds=not forwards,
+            strips_prefix=strips_prefix,
         )
         for spelling in spellings:
             rule.path = as_slice(spelling)

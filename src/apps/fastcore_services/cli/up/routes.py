@@ -26,7 +26,7 @@ APP_REALTIME_ROUTES = """\
   - {name: emulation, exact: /emulation, methods: [POST, OPTIONS], upstream: realtime}
   - {name: collab, path: /collab/, headers: {Upgrade: websocket}, upstream: realtime}
 """
-# An uploaded HTML or SVG file must not run scripts with the site's origin. Because a header is removed, the gateway
+# An uploaded HTML or SVG file must not run scripts with the site's origin. Because of the sandbox, the gateway
 # treats the route as protected, and rejects paths such as /media/..%2F that reach the same files by another route.
 UPLOAD_HEADERS = {
     "set": {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosniff"},

@@ -14,7 +14,7 @@ from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.transforms import parse_template
 from fastcore_services.gateway.config.validation import Inapplicable
 
-_FORWARDING = re.compile(r"forwarded|x-forwarded-.+|x-real-ip")
+FORWARDING = re.compile(r"forwarded|x-forwarded-.+|x-real-ip")
 
 _Reads = Iterator[tuple[Path, str]]
 """The locations of settings that read a request header, each with the header's name."""
@@ -38,7 +38,7 @@ def check_header_policies(settings: Gateway) -> Iterator[Finding]:
                 yield at, "this route's auth provider replaces Authorization, so a policy must not read the client's"
     for at, header in reads:
         folded = fold_header_name(header)
-        if _FORWARDING.fullmatch(folded) and folded not in setters and not settings.trusted_proxies:
+        if FORWARDING.fullmatch(folded) and folded not in setters and not settings.trusted_proxies:
             yield at, f"{header} is accepted only from `trusted_proxies`, which must list the proxy that sends it"
 
 

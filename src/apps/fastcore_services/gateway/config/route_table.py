@@ -7,6 +7,13 @@ from collections.abc import Callable, Hashable, Iterator, Mapping
 from fastcore._internal.proxy.router import RouterBuilder
 from fastcore._internal.regex import Regex
 from fastcore_services.common.config.yaml_source import Path
+from fastcore_services.gateway.config.guards import (
+    access_guards_of,
+    guards_of,
+    number_backends,
+    overwritten_names,
+    protections_of,
+)
 from fastcore_services.gateway.config.model import Condition, Gateway, Route
 from fastcore_services.gateway.config.overlaps import find_overlaps
 from fastcore_services.gateway.config.patterns import respell_path, respell_regex
@@ -49,52 +56,11 @@ def router_of(settings: Gateway, maybe_yield: Callable[[], None]) -> RouterBuild
     invalid.
     """
     builder = RouterBuilder()
+    backends = number_backends(settings, maybe_yield)
     for index, route in enumerate(settings.routes):
-        add_rule(builder, index, route, guards_of(route))
+        add_rule(builder, index, route, guards_of(route), 0 if route.mirror else backends.get(route.upstream, 0))
         maybe_yield()
     return builder
-
-
-def access_guards_of(route: Route) -> set[Hashable]:
-    """Return a set with one hashable value for each access check of the route, for comparison with other routes.
-
-    The checks are an IP filter, authentication, required scopes, a request hook and a static error response.
-    """
-    guards: set[Hashable] = set()
-    if route.ip_filter and route.ip_filter.table:
-        guards.add(("ip_filter", route.ip_filter.table))
-    if route.auth is not None:
-        guards.add(("auth", frozenset(route.auth.providers)))
-        guards.update(("scope", scope) for scope in route.auth.scopes)
-        if route.auth.required:
-            guards.add("auth_required")
-    if route.hooks is not None and route.hooks.on_request is not None:
-        guards.add(("on_request", route.hooks.on_request, route.hooks.on_failure))
-    if route.respond is not None and route.respond.status >= 400:
-        guards.add("denied")
-    if route.internal:
-        guards.add("internal")
-    return guards
-
-
-def guards_of(route: Route) -> set[Hashable]:
-    """Return a set with one value for each protection of the route, such as authentication or a rate limit.
-
-    The router compares these sets to stop a client from bypassing a protection with an ambiguous path. If a path
-    matches route A, but an upstream could read it as a path of route B, it is rejected unless A has all of B's
-    protections.
-    """
-    guards = access_guards_of(route) | {("rate_limit", name) for name in route.rate_limits}
-    if route.limits.body_bytes and route.limits.model_fields_set:
-        guards.add(("body_bytes", route.limits.body_bytes))
-    for key in ("respond", "redirect", "hooks", "request_json", "response_json"):
-        if (section := getattr(route, key)) is not None:
-            guards.add((key, section.model_dump_json()))
-    for key in ("request_headers", "request_query", "response_headers"):
-        kinds = ("remove",) if key == "response_headers" else ("remove", "rename", "set")
-        if transforms := getattr(route, key):
-            guards.update((key, edit) for edit in transforms.edits() if edit.kind in kinds)
-    return guards
 
 
 def check_table(
@@ -137,8 +103,8 @@ def check_table(
     advice, reported = "give this route a higher priority", set()
     for shadow in find_shadows(added, router, settings):
         at, route = ("routes", shadow.index), routes[shadow.index]
-        guards = guards_of(route)
-        unprotected = any(not guards <= guards_of(routes[index]) for index in shadow.winners)
+        guards = protections_of(route)
+        unprotected = any(not guards <= protections_of(routes[index]) for index in shadow.winners)
         winners = " or ".join(f"routes[{index}]" for index in sorted(shadow.winners))
         if unprotected:
             reported.add(shadow.index)
@@ -169,7 +135,7 @@ def _find_misspelling(route: Route) -> str | None:
     return None
 
 
-def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hashable]) -> None:
+def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hashable], backend: int = 0) -> None:
     """Add the route's match conditions to `builder`. Raises ValueError if they are invalid.
 
     `index` is the route's position in the config file. `guards` identifies its protections, such as authentication and
@@ -191,6 +157,10 @@ def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hasha
         guards=guards,
         access_guards=access_guards_of(route),
         forwards=route.respond is None and route.redirect is None,
+        overwritten_headers=overwritten_names(route.request_headers),
+        overwritten_query=overwritten_names(route.request_query),
+        backend=backend,
+        strips_prefix=bool(route.path and (route.rewrite.strip_prefix or "").strip("/") and not route.hooks),
         name=route_name(index, route),
     )
 

@@ -1,0 +1,89 @@
+"""The protections of a route, as values that can be compared with those of other routes.
+
+If a path matches route A, but an upstream could read it as a path of route B, the router rejects it unless A has all
+of B's guards.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Hashable
+
+from fastcore.hooks import fold_header_name
+from fastcore_client._shared.units import Address
+from fastcore_services.gateway.config.header_policies import FORWARDING
+from fastcore_services.gateway.config.model import Gateway, Route
+from fastcore_services.gateway.config.transforms import HeaderTransforms, QueryTransforms
+
+
+def access_guards_of(route: Route) -> set[Hashable]:
+    """Return a set with one hashable value for each access check of the route, for comparison with other routes.
+
+    The checks are an IP filter, authentication, required scopes, a request hook and a static error response.
+    """
+    guards: set[Hashable] = set()
+    if route.ip_filter and route.ip_filter.table:
+        guards.add(("ip_filter", route.ip_filter.table))
+    if route.auth is not None:
+        guards.add(("auth", frozenset(route.auth.providers)))
+        guards.update(("scope", scope) for scope in route.auth.scopes)
+        guards.update(("claim", claim, frozenset(values or ())) for claim, values in route.auth.claims.items())
+        if route.auth.required:
+            guards.add("auth_required")
+    if route.hooks is not None and route.hooks.on_request is not None:
+        guards.add(("on_request", route.hooks.on_request, route.hooks.on_failure))
+    if route.respond is not None and route.respond.status >= 400:
+        guards.add("denied")
+    if route.internal:
+        guards.add("internal")
+    return guards
+
+
+def guards_of(route: Route) -> set[Hashable]:
+    """Return the access checks, the rate limits, and the rules that keep data from the upstream or the client."""
+    guards = access_guards_of(route) | {("rate_limit", name) for name in route.rate_limits}
+    for key in ("hooks", "request_json", "response_json"):
+        if (section := getattr(route, key)) is not None:
+            guards.add((key, section.model_dump_json()))
+    for key in ("request_headers", "request_query"):
+        guards.update((key, name) for name in overwritten_names(getattr(route, key), ("remove", "rename")))
+    for name, value in route.response_headers.set.items() if route.response_headers else ():
+        if name.lower() == "content-security-policy" and "sandbox" in value:  # It keeps uploads from running scripts.
+            guards.add(("sandbox", value))
+    return guards
+
+
+def protections_of(route: Route) -> set[Hashable]:
+    """Return the guards, and everything else whose loss makes it an error if another route shadows this one."""
+    protections = guards_of(route)
+    if route.limits.body_bytes and route.limits.model_fields_set:
+        protections.add(("body_bytes", route.limits.body_bytes))
+    if response := route.respond or route.redirect:
+        protections.add(response.model_dump_json())
+    for key in ("request_headers", "request_query", "response_headers"):
+        if transforms := getattr(route, key):
+            kind = "remove" if key == "response_headers" else "set"
+            protections.update((key, edit) for edit in transforms.edits() if edit.kind == kind)
+    return protections
+
+
+def overwritten_names(
+    transforms: HeaderTransforms | QueryTransforms | None, actions: tuple[str, ...] = ("remove", "rename", "set")
+) -> set[str]:
+    """Return the names whose values from the client these `actions` discard, except those that every route discards."""
+    names = {name for action in actions for name in getattr(transforms, action, ())}
+    if isinstance(transforms, HeaderTransforms):
+        return {name for name in map(fold_header_name, names) if not FORWARDING.fullmatch(name)}
+    return names
+
+
+def number_backends(settings: Gateway, maybe_yield: Callable[[], None]) -> dict[str | None, int]:
+    """Return a positive number for each upstream that has no server in common with another one."""
+    servers = {}
+    for name, upstream in settings.upstreams.items():
+        servers[name] = {_server(target.address) for target in upstream.targets}
+        maybe_yield()
+    users = Counter(server for own in servers.values() for server in own)
+    return {name: n for n, (name, own) in enumerate(servers.items(), 1) if all(users[each] == 1 for each in own)}
+
+
+def _server(address: Address) -> Hashable:
+    return address.port if address.host.startswith(("127.", "::1", "localhost")) else address
