@@ -27,7 +27,6 @@ static const struct {
     [PROBLEM_UPSTREAM_CLOSED] = {502, "bad-response", "Bad Gateway", "upstream_closed"},
     [PROBLEM_CONNECT_FAILED] = {502, "connect-failed", "Bad Gateway", "connect"},
     [PROBLEM_NO_TARGET] = {503, "no-target", "Service Unavailable", "no_target"},
-    [PROBLEM_NO_HEALTHY_TARGET] = {503, "no-target", "Service Unavailable", "no_healthy_target"},
     [PROBLEM_BREAKER_OPEN] = {503, "breaker-open", "Service Unavailable", "breaker_open"},
     [PROBLEM_OVERLOADED] = {503, "overloaded", "Service Unavailable", "overload"},
     [PROBLEM_SHED] = {503, "overloaded", "Service Unavailable", "shed"},

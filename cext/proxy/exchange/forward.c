@@ -72,6 +72,7 @@ void exchange_acquire(fc_exchange *ex, bool fresh)
     const message *request = &ex->request->message;
     ex->upstream.lease.header_list_size = (uint32_t)fc_text_len(&request->text) + 32 * (request->head.fields_len + 6);
     ex->upstream.lease.may_have_trailers = ex->upload.chunked && !ex->grpc.is_call;
+    ex->upstream.lease.is_repeatable = exchange_is_repeatable(ex);
     bool is_extra = ex->req->conn->extra_stream || ex->upstream.lease.is_mirror;
     ex->upstream.lease.extra_among = is_extra ? (uint32_t)ex->req->server->stats.open : 0;
     fc_upstream_acquire(ex->route->upstream, &ex->upstream.lease, &exchange_lease_ops, ex->upstream.hash, fresh);
@@ -153,9 +154,6 @@ void exchange_on_lease_failed(fc_lease *lease, fc_lease_failure why)
     case FC_LEASE_NO_ENDPOINT:
         exchange_fail(ex, PROBLEM_NO_TARGET, "the upstream has no resolved target with a nonzero weight",
                       "Retry-After: 1\r\n");
-        return;
-    case FC_LEASE_UNHEALTHY:
-        exchange_fail(ex, PROBLEM_NO_HEALTHY_TARGET, "the upstream has no healthy target", "Retry-After: 1\r\n");
         return;
     case FC_LEASE_BREAKER_OPEN:
         fail_breaker_open(ex);

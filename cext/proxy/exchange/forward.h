@@ -149,6 +149,8 @@ bool exchange_report_grpc_outcome(fc_exchange *ex, fc_outcome outcome);
 
 /* Copy the bytes of a streamed request body to ex->upload.spool if they may be sent again. */
 void exchange_retry_save_body(fc_exchange *ex, const char *p, size_t n);
+/* Return whether the request's method or its route allows it to be sent twice. */
+bool exchange_is_repeatable(const fc_exchange *ex);
 /* These functions retry the request, if allowed, after the upstream connection was lost or timed out. A result of true
  * means that the retry has taken over, and the caller must not use `ex` again. */
 bool exchange_retry_lost(fc_exchange *ex);

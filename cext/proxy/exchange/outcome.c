@@ -52,14 +52,47 @@ bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem)
     }
 }
 
+/* Return what the process log says about a problem, or NULL if the upstream has no part in it. */
+static const char *cause_of(const fc_exchange *ex, enum problem problem)
+{
+    switch (problem) {
+    case PROBLEM_BAD_RESPONSE:
+        return "its response is invalid or too large";
+    case PROBLEM_UPSTREAM_CLOSED:
+        return "it closed the connection before its response was complete";
+    case PROBLEM_SEND_TIMEOUT:
+        return "timed out sending the request";
+    case PROBLEM_FIRST_BYTE_TIMEOUT:
+        return ex->state == EX_AWAIT ? "timed out waiting for the response" : "timed out reading the response";
+    case PROBLEM_TOTAL_TIMEOUT:
+        return "the route's total timeout expired";
+    case PROBLEM_NO_TARGET:
+        return "no target has an address";
+    case PROBLEM_CONNECT_TIMEOUT:
+        return "timed out waiting for a free connection";
+    case PROBLEM_OVERLOADED:
+        return "the gateway has no connection or buffer to spare";
+    default:
+        return NULL;
+    }
+}
+
 bool exchange_report_error(fc_exchange *ex, enum problem problem)
 {
+    fc_lease *lease = &ex->upstream.lease;
+    const char *cause = cause_of(ex, problem);
+    if (cause)
+        fc_lease_log_failure(lease, cause, 0);
     bool failed = exchange_upstream_at_fault(ex, problem);
-    if (failed && problem == PROBLEM_UPSTREAM_CLOSED)
-        fc_lease_report_close(&ex->upstream.lease);
-    else if (failed && ex->upstream.lease.conn)
-        fc_lease_record(&ex->upstream.lease, FC_OUTCOME_FAILURE);
-    return failed;
+    if (!failed || !lease->conn)
+        return failed;
+    if (problem == PROBLEM_UPSTREAM_CLOSED)
+        fc_lease_report_close(lease);
+    else if (problem == PROBLEM_BAD_RESPONSE)
+        fc_lease_record(lease, FC_OUTCOME_FAILURE, true);
+    else
+        fc_lease_report_timeout(lease);
+    return true;
 }
 
 static uint64_t measure_latency(fc_exchange *ex)
@@ -98,7 +131,7 @@ bool exchange_report_grpc_outcome(fc_exchange *ex, fc_outcome outcome)
     if (outcome == FC_OUTCOME_FAILURE && client_deadline_expired(ex))
         return false;
     fc_lease_resume(&ex->upstream.lease); /* Become a trial again if a breaker is half-open. */
-    fc_lease_record(&ex->upstream.lease, outcome);
+    fc_lease_record(&ex->upstream.lease, outcome, true);
     fc_lease_suspend(&ex->upstream.lease);
     return true;
 }

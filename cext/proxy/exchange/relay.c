@@ -46,6 +46,7 @@ static void oversized_reply(fc_exchange *ex, const char *detail)
 /* This and the following functions return whether more of the body is expected. If not, the exchange may have ended. */
 static bool fail_malformed(fc_exchange *ex)
 {
+    fc_lease_log_failure(&ex->upstream.lease, "its response body is malformed", 0);
     if (ex->output.started)
         exchange_abort(ex);
     else
@@ -467,11 +468,8 @@ static void on_timeout(fc_lease *lease)
     }
     if (ex->state == EX_AWAIT && !ex->upload.done && !c->out.len)
         return; /* The client has stalled, so its own timeout applies. More body data rearms this timer. */
-    if (ex->state == EX_AWAIT) {
-        if (exchange_retry_timeout(ex))
-            return;
-        fc_lease_avoid(lease, false);
-    }
+    if (ex->state == EX_AWAIT && exchange_retry_timeout(ex))
+        return;
     if (c->out.len)
         exchange_fail(ex, PROBLEM_SEND_TIMEOUT, "timed out sending the request to the upstream", NULL);
     else

@@ -43,10 +43,11 @@ static bool can_resend(const fc_exchange *ex)
     return ex->state == EX_AWAIT && ex->input.interims == 0 && !ex->upload.lost && has_attempts_left(ex);
 }
 
+bool exchange_is_repeatable(const fc_exchange *ex) { return ex->route->retry.any_method || idempotent(ex); }
+
 static bool repeatable(const fc_exchange *ex)
 {
-    return can_resend(ex) &&
-           (ex->route->retry.any_method || idempotent(ex) || fc_h2_refused(&ex->upstream.lease.conn->conn));
+    return can_resend(ex) && (exchange_is_repeatable(ex) || fc_h2_refused(&ex->upstream.lease.conn->conn));
 }
 
 static void send_again(fc_exchange *ex, bool reusable, bool fresh, bool failed)
@@ -60,13 +61,13 @@ static void send_again(fc_exchange *ex, bool reusable, bool fresh, bool failed)
 
 /* Retry on another endpoint after a failure. Returns false if there is none or the budget is exhausted. If the upstream
  * is not `at_fault`, it gave up during the upload. That is retried only if a slow client cannot have been the cause. */
-static bool retry_on_other_endpoint(fc_exchange *ex, bool reusable, bool at_fault)
+static bool retry_on_other_endpoint(fc_exchange *ex, bool reusable, bool at_fault, bool lost)
 {
     if (!at_fault && (!ex->upload.buffered || ex->upload.done))
         return false;
-    if (!fc_lease_has_other(&ex->upstream.lease) || !fc_upstream_may_retry(ex->route->upstream))
+    if (!fc_lease_has_other(&ex->upstream.lease) || !fc_lease_may_retry(&ex->upstream.lease, lost))
         return false;
-    fc_lease_avoid(&ex->upstream.lease, false);
+    fc_lease_avoid(&ex->upstream.lease);
     send_again(ex, reusable, false, at_fault);
     return true;
 }
@@ -83,12 +84,13 @@ bool exchange_retry_lost(fc_exchange *ex)
         /* If a reused connection was closed, retry on a new one. The retry is charged to the shared retry budget only
          * if the upstream was at fault, so that one slow client cannot exhaust the budget. */
         if (stale &&
-            (!exchange_upstream_at_fault(ex, PROBLEM_UPSTREAM_CLOSED) || fc_upstream_may_retry(ex->route->upstream))) {
+            (!exchange_upstream_at_fault(ex, PROBLEM_UPSTREAM_CLOSED) || fc_lease_may_retry(&ex->upstream.lease, true))) {
+            fc_lease_log_failure(&ex->upstream.lease, "it closed a reused connection without a response", 0);
             send_again(ex, false, true, false);
             return true;
         }
         if (!stale && ex->route->retry.on & FC_RETRY_RESET)
-            return retry_on_other_endpoint(ex, false, exchange_report_error(ex, PROBLEM_UPSTREAM_CLOSED));
+            return retry_on_other_endpoint(ex, false, exchange_report_error(ex, PROBLEM_UPSTREAM_CLOSED), true);
     }
     return false;
 }
@@ -96,19 +98,24 @@ bool exchange_retry_lost(fc_exchange *ex)
 /* Every gRPC call is a POST, so listing this condition is what declares the calls safe to repeat. */
 bool exchange_retry_unavailable(fc_exchange *ex)
 {
-    return ex->route->retry.on & FC_RETRY_UNAVAILABLE && can_resend(ex) && retry_on_other_endpoint(ex, false, true);
+    if (!(ex->route->retry.on & FC_RETRY_UNAVAILABLE))
+        return false;
+    fc_lease_log_failure(&ex->upstream.lease, "it responded with UNAVAILABLE", 0);
+    return can_resend(ex) && retry_on_other_endpoint(ex, false, true, false);
 }
 
 bool exchange_retry_timeout(fc_exchange *ex)
 {
     return exchange_report_error(ex, PROBLEM_FIRST_BYTE_TIMEOUT) && repeatable(ex) &&
            ex->route->retry.on & FC_RETRY_TIMEOUT && (!ex->input.buf || ex->input.buf->used == ex->input.pos) &&
-           retry_on_other_endpoint(ex, false, true);
+           retry_on_other_endpoint(ex, false, true, false);
 }
 
 bool exchange_retry_status(fc_exchange *ex, uint32_t status, bool reusable)
 {
     bool at_fault = exchange_report_status(ex, status);
-    return fc_status_has(&ex->route->retry.statuses, status) && repeatable(ex) &&
-           retry_on_other_endpoint(ex, reusable, at_fault);
+    if (!fc_status_has(&ex->route->retry.statuses, status))
+        return false;
+    fc_lease_log_failure(&ex->upstream.lease, "it responded with status", (int)status);
+    return repeatable(ex) && retry_on_other_endpoint(ex, reusable, at_fault, false);
 }

@@ -2,36 +2,28 @@
 
 #define COUNT_BITS 10u
 #define COUNT_MAX ((1u << COUNT_BITS) - 1)
-#define TIME_SHIFT (2 + 2 * COUNT_BITS)
+#define TIME_SHIFT 22
 #define DOUBLINGS_SHIFT 60
 
 static fc_breaker_state state_of(uint64_t word) { return (fc_breaker_state)(word & 3); }
 static uint32_t count_of(uint64_t word) { return (uint32_t)(word >> 2) & COUNT_MAX; }
-static uint32_t successes_of(uint64_t word) { return (uint32_t)(word >> (2 + COUNT_BITS)) & COUNT_MAX; }
 static uint64_t time_of(uint64_t word) { return (word & ((1ull << DOUBLINGS_SHIFT) - 1)) >> TIME_SHIFT; }
 static uint32_t doublings_of(uint64_t word) { return (uint32_t)(word >> DOUBLINGS_SHIFT); }
 
-static uint64_t make(fc_breaker_state state, uint32_t first, uint32_t second, uint64_t ms)
+static uint64_t make(fc_breaker_state state, uint32_t count, uint64_t ms)
 {
-    return (uint64_t)state | (uint64_t)first << 2 | (uint64_t)second << (2 + COUNT_BITS) | ms << TIME_SHIFT;
+    return (uint64_t)state | (uint64_t)(count < COUNT_MAX ? count : COUNT_MAX) << 2 | ms << TIME_SHIFT;
 }
 
-static uint64_t make_half_open(uint32_t in_flight, uint32_t succeeded, uint32_t doublings, uint64_t ms)
+static uint64_t make_half_open(uint32_t in_flight, uint32_t doublings, uint64_t ms)
 {
-    return make(FC_BREAKER_HALF_OPEN, in_flight < COUNT_MAX ? in_flight : COUNT_MAX, succeeded, ms) |
-           (uint64_t)(doublings < COUNT_BITS ? doublings : COUNT_BITS) << DOUBLINGS_SHIFT;
+    uint64_t capped = doublings < COUNT_BITS ? doublings : COUNT_BITS;
+    return make(FC_BREAKER_HALF_OPEN, in_flight, ms) | capped << DOUBLINGS_SHIFT;
 }
 
-static bool trials_exhausted(const fc_breaker_settings *s, uint64_t word)
-{
-    uint32_t limit = s->trials << doublings_of(word);
-    return limit <= FC_BREAKER_TRIALS_MAX && count_of(word) + successes_of(word) >= limit;
-}
+static bool trials_exhausted(uint64_t word) { return count_of(word) >= 1u << doublings_of(word); }
 
-static uint64_t make_open(const fc_breaker_settings *s, uint64_t now)
-{
-    return make(FC_BREAKER_OPEN, 0, 0, now + s->open_ms);
-}
+static uint64_t make_open(const fc_breaker_settings *s, uint64_t now) { return make(FC_BREAKER_OPEN, 0, now + s->open_ms); }
 
 fc_breaker_state fc_breaker_state_at(uint64_t word, uint64_t now)
 {
@@ -40,7 +32,7 @@ fc_breaker_state fc_breaker_state_at(uint64_t word, uint64_t now)
 
 fc_breaker_decision fc_breaker_admit(const fc_breaker_settings *s, uint64_t *word, uint64_t now)
 {
-    uint32_t in_flight = 0, succeeded = 0, doublings = doublings_of(*word);
+    uint32_t in_flight = 0, doublings = doublings_of(*word);
     switch (state_of(*word)) {
     case FC_BREAKER_CLOSED:
         return FC_BREAKER_ALLOW;
@@ -50,20 +42,15 @@ fc_breaker_decision fc_breaker_admit(const fc_breaker_settings *s, uint64_t *wor
         break;
     case FC_BREAKER_HALF_OPEN:
         in_flight = count_of(*word);
-        succeeded = successes_of(*word);
-        if (trials_exhausted(s, *word)) {
+        if (trials_exhausted(*word)) {
             if (now < time_of(*word) + s->trial_ms)
                 return FC_BREAKER_REJECT;
             in_flight = 0;
             doublings++;
-            /* A half-open breaker closes after s->trials successes. The count can already be that high if a
-             * configuration reload lowered s->trials. In that case, require one more success. */
-            if (succeeded >= s->trials)
-                succeeded = s->trials - 1;
         }
         break;
     }
-    *word = make_half_open(in_flight + 1, succeeded, doublings, now);
+    *word = make_half_open(in_flight + 1, doublings, now);
     return FC_BREAKER_TRIAL;
 }
 
@@ -74,20 +61,17 @@ static uint64_t record_closed(const fc_breaker_settings *s, uint64_t word, uint6
     uint32_t streak = outcome == FC_OUTCOME_FAILURE ? count_of(word) + 1 : 0;
     if (s->failures && streak >= s->failures)
         return make_open(s, now);
-    return make(FC_BREAKER_CLOSED, streak > COUNT_MAX ? COUNT_MAX : streak, 0, time_of(word));
+    return make(FC_BREAKER_CLOSED, streak, time_of(word));
 }
 
 static uint64_t record_half_open(const fc_breaker_settings *s, uint64_t word, uint64_t now, fc_outcome outcome)
 {
-    uint32_t in_flight = count_of(word), succeeded = successes_of(word);
     if (outcome == FC_OUTCOME_FAILURE)
         return make_open(s, now);
+    if (outcome == FC_OUTCOME_SUCCESS)
+        return make(FC_BREAKER_CLOSED, 0, now);
     /* The in-flight count may already be 0, because it is reset when half-open trial requests time out. */
-    in_flight -= in_flight > 0;
-    succeeded += outcome == FC_OUTCOME_SUCCESS;
-    if (succeeded >= s->trials)
-        return make(FC_BREAKER_CLOSED, 0, 0, now);
-    return make_half_open(in_flight, succeeded, doublings_of(word) + (outcome == FC_OUTCOME_NONE), time_of(word));
+    return make_half_open(count_of(word) - (count_of(word) > 0), doublings_of(word) + 1, time_of(word));
 }
 
 uint64_t fc_breaker_record(const fc_breaker_settings *s, uint64_t word, uint64_t now, bool trial, fc_outcome outcome)
@@ -109,7 +93,7 @@ uint64_t fc_breaker_wait_ms(const fc_breaker_settings *s, uint64_t word, uint64_
     uint64_t at = 0;
     if (state_of(word) == FC_BREAKER_OPEN)
         at = time_of(word);
-    else if (state_of(word) == FC_BREAKER_HALF_OPEN && trials_exhausted(s, word))
+    else if (state_of(word) == FC_BREAKER_HALF_OPEN && trials_exhausted(word))
         at = time_of(word) + s->trial_ms;
     return at > now ? at - now : 0;
 }

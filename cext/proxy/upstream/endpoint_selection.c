@@ -5,16 +5,11 @@
 #include "fc/base/hash.h"
 #include "internal.h"
 
-/* Classes of endpoints, from the most to the least preferred. A request normally uses the first class that has an
- * endpoint which it has not tried yet. */
-enum tier {
-    TIER_HEALTHY,
-    /* The endpoint recently recovered and gets only a fraction of requests (slow start). This request is not one of
-     * them. */
-    TIER_STARTING,
-    TIER_DOWN, /* A connection attempt failed recently. */
-    TIER_COUNT
-};
+/* A request that cannot be retried is a trial only if no other request has made one within this time. */
+#define TRIAL_RESERVED_MS 2000u
+
+/* A request uses the best class that has an endpoint which it has not tried yet. The class is a sum of these flags. */
+enum { CLASS_EJECTED = 1, CLASS_UNCHECKED = 2, CLASS_UNHEALTHY = 4, CLASS_NONE = 8 };
 
 static bool has_capacity(const fc_endpoint *e)
 {
@@ -27,85 +22,58 @@ static bool has_capacity(const fc_endpoint *e)
  * the endpoint only once. */
 static bool skip_for_slow_start(fc_upstream *u, const fc_endpoint *e, const fc_lease *lease, uint64_t now)
 {
-    if (!u->health->settings.slow_start_ms)
+    if (!u->health.settings.slow_start_ms)
         return false;
-    uint32_t share = fc_health_slow_start_factor(&u->health->settings, e->cell, now);
+    uint32_t share = fc_health_slow_start_factor(&u->health.settings, e->cell, now);
     if (share >= 65536)
         return false;
     uint64_t draw = u->settings.balance == FC_BALANCE_HASH ? (lease->hash ^ e->key) * 0x9E3779B97F4A7C15ull >> 32
-                                                           : fc_hash_next(&u->health->random);
+                                                           : fc_hash_next(&u->health.random);
     return (draw & 0xffff) >= share;
 }
 
-/* Return whether too few endpoints are healthy. In panic mode the unhealthy ones get traffic too, so that the rest are
- * not overloaded. */
-static bool in_panic_mode(const fc_upstream *u, uint64_t now)
+static unsigned class_of(const fc_endpoint *e, const fc_lease *lease, uint64_t now)
 {
-    uint32_t all = 0, healthy = 0;
-    for (uint32_t i = 0; i < u->endpoints_len; i++) {
-        const fc_endpoint *e = u->endpoints[i];
-        all += e->spec.weight > 0;
-        healthy += e->spec.weight > 0 && fc_health_is_available(&u->health->settings, e->cell, now);
-    }
-    return (uint64_t)healthy * 100 < (uint64_t)all * u->health->settings.panic_percent;
+    uint64_t ejection = fc_endpoint_ejection(e);
+    bool reserved = !lease->is_repeatable && fc_outlier_backoff(ejection) >= FC_BACKOFF_FIRST;
+    fc_probe_state check = fc_endpoint_check(e);
+    return (fc_outlier_wait_ms(ejection, reserved ? now - TRIAL_RESERVED_MS : now) ? CLASS_EJECTED : 0u) |
+           (check == FC_PROBE_UNKNOWN ? CLASS_UNCHECKED : 0u) | (check == FC_PROBE_UNHEALTHY ? CLASS_UNHEALTHY : 0u);
 }
 
-typedef struct tier_sets {
-    uint64_t set[TIER_COUNT][FC_BALANCE_WORDS_MAX];
-    bool untried[TIER_COUNT], available[TIER_COUNT];
-    bool unhealthy; /* Whether any endpoint that the request has not tried is unhealthy. */
-} tier_sets;
-
-static void classify(fc_upstream *u, const fc_lease *lease, bool use_unhealthy, tier_sets *s)
+/* Store the class of each endpoint in `classes`, and return the best one that the request may use. */
+static unsigned classify(const fc_upstream *u, const fc_lease *lease, uint64_t now, uint8_t *classes)
 {
-    uint64_t now = fc_loop_now_ms(u->loop);
-    uint32_t words = FC_BALANCE_WORDS(u->endpoints_len);
-    memset(s->untried, 0, sizeof s->untried);
-    memset(s->available, 0, sizeof s->available);
-    s->unhealthy = false;
-    for (int t = 0; t < TIER_COUNT; t++)
-        memset(s->set[t], 0, words * sizeof s->set[t][0]);
+    unsigned best = CLASS_NONE;
+    bool any_healthy = false;
     for (uint32_t i = 0; i < u->endpoints_len; i++) {
         const fc_endpoint *e = u->endpoints[i];
-        uint64_t bit = 1ull << (i % 64);
-        if ((lease->tried[i / 64] & bit) || e->spec.weight == 0)
-            continue;
-        enum tier tier = TIER_HEALTHY;
-        if (u->health) {
-            bool available = fc_health_is_available(&u->health->settings, e->cell, now);
-            s->unhealthy |= !available;
-            if (!available && !use_unhealthy)
-                continue;
-            if (skip_for_slow_start(u, e, lease, now))
-                tier = TIER_STARTING;
-        }
-        if (e->down_until_ms > now)
-            tier = TIER_DOWN;
-        s->untried[tier] = true;
-        if (has_capacity(e)) {
-            s->available[tier] = true;
-            s->set[tier][i / 64] |= bit;
-        }
+        unsigned class = e->spec.weight ? class_of(e, lease, now) : CLASS_NONE;
+        any_healthy |= class < CLASS_UNCHECKED;
+        classes[i] = (uint8_t)(lease->tried[i / 64] >> (i % 64) & 1 ? CLASS_NONE : class);
+        best = classes[i] < best ? classes[i] : best;
     }
+    return any_healthy && best >= CLASS_UNHEALTHY ? CLASS_NONE : best;
 }
 
 fc_choice fc_upstream_candidates(fc_upstream *u, const fc_lease *lease, uint64_t from[FC_BALANCE_WORDS_MAX])
 {
-    tier_sets s;
-    classify(u, lease, false, &s);
-    if (s.unhealthy && in_panic_mode(u, fc_loop_now_ms(u->loop)))
-        classify(u, lease, true, &s);
-    for (int t = 0; t < TIER_COUNT; t++) {
-        if (!s.untried[t])
-            continue;
-        if (t == TIER_HEALTHY && !s.available[t] && s.available[TIER_STARTING])
-            /* All healthy endpoints are at their connection limit. Rather than queue the request, use a recently
-             * recovered endpoint whose traffic is still ramping up. */
-            continue;
-        if (!s.available[t])
-            return FC_CHOICE_WAIT;
-        memcpy(from, s.set[t], FC_BALANCE_WORDS(u->endpoints_len) * sizeof from[0]);
-        return FC_CHOICE_SOME;
+    uint64_t now = fc_loop_now_ms(u->loop);
+    uint8_t classes[FC_BALANCE_TARGETS_MAX];
+    unsigned best = classify(u, lease, now, classes);
+    if (best == CLASS_NONE)
+        return FC_CHOICE_NONE;
+    /* Rather than queue the request, the second pass accepts an endpoint whose traffic is still ramping up. */
+    for (int pass = 0; pass < 2; pass++) {
+        bool found = false;
+        for (uint32_t i = 0; i < u->endpoints_len; i++) {
+            const fc_endpoint *e = u->endpoints[i];
+            bool usable = classes[i] == best && has_capacity(e) && (pass || !skip_for_slow_start(u, e, lease, now));
+            from[i / 64] = (i % 64 ? from[i / 64] : 0) | (uint64_t)usable << (i % 64);
+            found |= usable;
+        }
+        if (found)
+            return FC_CHOICE_SOME;
     }
-    return s.unhealthy ? FC_CHOICE_UNHEALTHY : FC_CHOICE_NONE;
+    return FC_CHOICE_WAIT;
 }

@@ -65,16 +65,23 @@ static fc_health_cell *find_or_take(const fc_health_table *t, uint64_t key, uint
     fc_health_cell *free = NULL;
     for (uint32_t i = 0; i < t->len; i++) {
         fc_health_cell *c = &t->cells[i];
-        if (c->key == key)
+        bool stale = load(&c->seen_ms) + FC_HEALTH_STALE_MS < now;
+        if (c->key == key && !stale)
             return c;
-        if (!free && (c->key == 0 || load(&c->seen_ms) + FC_HEALTH_STALE_MS < now))
+        if (c->key == key) { /* A new server has the address of a removed one, and must not inherit its health. */
             free = c;
+            break;
+        }
+        if (!free && (c->key == 0 || stale))
+            free = c;
+        if (c->seen_ms == 0) /* Records are taken in order, so the rest have never been used. */
+            break;
     }
     if (!free)
         return NULL;
     __atomic_store_n(&free->key, 0, __ATOMIC_RELEASE);
-    memset((char *)free + sizeof free->key, 0, sizeof *free - sizeof free->key);
     free->seen_ms = now;
+    memset((char *)free + offsetof(fc_health_cell, probe), 0, sizeof *free - offsetof(fc_health_cell, probe));
     __atomic_store_n(&free->key, key, __ATOMIC_RELEASE);
     return free;
 }
@@ -103,17 +110,10 @@ bool fc_health_touch(fc_health_cell *cell, uint64_t key, uint64_t now)
 
 /* --- a target ----------------------------------------------------------------------------------------------------- */
 
-bool fc_health_is_available(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now)
-{
-    if (s->probe.unhealthy && fc_probe_state_of(load(&cell->probe)) == FC_PROBE_UNHEALTHY)
-        return false;
-    return !fc_outlier_enabled(&s->outlier) || !fc_outlier_ejected(load(&cell->eject), now);
-}
-
 uint32_t fc_health_slow_start_factor(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now)
 {
     uint64_t checked = s->probe.unhealthy ? fc_probe_since_ms(load(&cell->probe)) : 0;
-    uint64_t restored = fc_outlier_enabled(&s->outlier) ? fc_outlier_until_ms(load(&cell->eject)) : 0;
+    uint64_t restored = fc_outlier_backoff(load(&cell->eject)) ? 0 : fc_outlier_time_ms(load(&cell->eject));
     uint64_t since = checked > restored ? checked : restored;
     uint64_t elapsed = now > since ? now - since : 0;
     if (since == 0 || elapsed >= s->slow_start_ms)
@@ -155,36 +155,6 @@ void fc_health_breaker_record(const fc_breaker_settings *s, fc_health_cell *cell
     *opened = desired != expected && fc_breaker_state_at(desired, now) == FC_BREAKER_OPEN;
 }
 
-bool fc_health_count(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now, bool failed)
-{
-    uint64_t expected = load(&cell->eject), desired;
-    if (s->percent)
-        __atomic_fetch_add(&cell->counts, fc_outlier_count(failed), __ATOMIC_RELAXED);
-    do {
-        desired = fc_outlier_record(expected, now, failed);
-    } while (desired != expected && !compare_and_swap(&cell->eject, &expected, desired));
-    return fc_outlier_should_eject(s, desired, now);
-}
-
-bool fc_health_eject(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now, uint64_t *before)
-{
-    uint64_t desired;
-    *before = load(&cell->eject);
-    do {
-        desired = fc_outlier_eject(s, *before, now);
-        if (desired == *before)
-            return false;
-    } while (!compare_and_swap(&cell->eject, before, desired));
-    return true;
-}
-
-void fc_health_uneject(fc_health_cell *cell, uint64_t now, uint64_t before)
-{
-    uint64_t expected = load(&cell->eject);
-    if (fc_outlier_ejected(expected, now))
-        compare_and_swap(&cell->eject, &expected, before);
-}
-
 fc_probe_state fc_health_record_probe(const fc_probe_settings *s, fc_health_cell *cell, uint64_t now, bool passed)
 {
     uint64_t expected = load(&cell->probe), desired;
@@ -210,29 +180,4 @@ void fc_health_resign(fc_health_cell *cell, uint32_t pid)
     uint64_t expected = load(&cell->lead);
     if (fc_leader_pid(expected) == pid)
         compare_and_swap(&cell->lead, &expected, 0);
-}
-
-bool fc_health_due(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now)
-{
-    uint64_t expected = load(&cell->due);
-    return s->percent && now >= expected && compare_and_swap(&cell->due, &expected, now + s->interval_ms) &&
-           expected != 0;
-}
-
-void fc_health_earn(const fc_retry_budget *b, fc_health_cell *cell, uint64_t now)
-{
-    uint64_t expected = load(&cell->budget);
-    while (!compare_and_swap(&cell->budget, &expected, fc_retry_earn(b, expected, now)))
-        ;
-}
-
-bool fc_health_spend(const fc_retry_budget *b, fc_health_cell *cell, uint64_t now)
-{
-    uint64_t expected = load(&cell->budget), desired;
-    bool allowed;
-    do {
-        desired = expected;
-        allowed = fc_retry_spend(b, &desired, now);
-    } while (!compare_and_swap(&cell->budget, &expected, desired));
-    return allowed;
 }

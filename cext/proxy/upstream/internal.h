@@ -27,6 +27,8 @@ void fc_endpoint_retire_sessions(fc_endpoint *e);
 
 /* --- ping.c ------------------------------------------------------------------------------------------------------- */
 
+/* Start an `OPTIONS *` liveness check, unless one is running or the endpoint uses HTTP/2. */
+void fc_ping_start(fc_endpoint *e);
 /* Cancel the endpoint's `OPTIONS *` liveness check, if one is running, without counting a failure. */
 void fc_ping_stop(fc_endpoint *e);
 
@@ -34,7 +36,6 @@ void fc_ping_stop(fc_endpoint *e);
 
 typedef enum fc_choice {
     FC_CHOICE_NONE,      /* every endpoint has been tried, or there is none */
-    FC_CHOICE_UNHEALTHY, /* All endpoints that the request has not tried yet are unhealthy. */
     FC_CHOICE_WAIT,      /* All candidates are at their connection limit. */
     FC_CHOICE_SOME,
 } fc_choice;
@@ -52,11 +53,27 @@ bool fc_upstream_breaker_rejects(const fc_upstream *u);
 /* Give back the trial request that the upstream's half-open circuit breaker granted, because the attempt neither
  * succeeded nor failed. */
 void fc_lease_drop_upstream_trial(fc_lease *lease);
-/* Record an attempt's outcome for endpoint `e`. The lease does not need a connection. */
-void fc_lease_record_for(fc_lease *lease, fc_endpoint *e, fc_outcome outcome);
-/* Record an endpoint failure that is not tied to an active request. This reopens a half-open circuit breaker. */
-void fc_endpoint_report_failure(fc_endpoint *e);
+/* Begin an attempt on endpoint `e`. If that is ejected and due, the attempt is its trial. */
+void fc_lease_begin_attempt(fc_lease *lease, fc_endpoint *e);
+/* Record that the attempt could not connect to `e` because of `error` (-errno), and eject the endpoint. */
+void fc_lease_report_unreachable(fc_lease *lease, fc_endpoint *e, int error);
+/* Record the result of a liveness check. `closes` is the number of requests that the endpoint dropped before it. */
+void fc_endpoint_report_ping(fc_endpoint *e, bool answered, uint32_t closes);
 /* Assign a record in the shared health table to a new or renamed endpoint. */
 void fc_endpoint_claim(fc_endpoint *e);
+
+/* Return the endpoint's state as defined in fc/proxy/outlier.h. */
+static inline uint64_t fc_endpoint_ejection(const fc_endpoint *e) { return __atomic_load_n(&e->cell->eject, __ATOMIC_RELAXED); }
+
+/* Return the result of the endpoint's health checks. Without checks, it counts as healthy. */
+static inline fc_probe_state fc_endpoint_check(const fc_endpoint *e)
+{
+    bool checked = e->upstream->health.settings.probe.unhealthy;
+    return checked ? fc_probe_state_of(__atomic_load_n(&e->cell->probe, __ATOMIC_RELAXED)) : FC_PROBE_HEALTHY;
+}
+
+/* --- events.c ----------------------------------------------------------------------------------------------------- */
+
+void fc_upstream_log(fc_upstream *u, fc_upstream_event_kind kind, const char *label, const char *cause, int code);
 
 #endif

@@ -1,51 +1,48 @@
 #include "fc/proxy/outlier.h"
 
-#define EJECTIONS_MAX 255u
+#define REFUSED_MS 1000u
+#define FAILURES_MAX 1000u
 
-static uint32_t ejections_of(uint64_t word) { return (uint32_t)word & EJECTIONS_MAX; }
-static uint32_t streak_of(uint64_t word) { return (uint32_t)(word >> 8) & FC_OUTLIER_FAILURES_MAX; }
-
-static uint64_t make(uint32_t ejections, uint32_t streak, uint64_t until)
+static uint64_t make(fc_backoff backoff, uint32_t failures, uint64_t ms)
 {
-    return (uint64_t)ejections | (uint64_t)streak << 8 | until << 22;
+    return (uint64_t)backoff | (uint64_t)failures << 3 | ms << 22;
 }
 
-uint64_t fc_outlier_record(uint64_t word, uint64_t now, bool failed)
+static uint64_t make_ejected(const fc_outlier_settings *s, fc_backoff backoff, uint64_t now)
 {
-    if (fc_outlier_ejected(word, now))
+    if (backoff == FC_BACKOFF_REFUSED)
+        return make(backoff, 0, now + (s->eject_ms < REFUSED_MS ? s->eject_ms : REFUSED_MS));
+    return make(backoff, 0, now + ((uint64_t)s->eject_ms << (backoff - FC_BACKOFF_FIRST)));
+}
+
+uint64_t fc_outlier_record(uint64_t word, bool failed)
+{
+    uint32_t failures = failed ? fc_outlier_failures(word) + 1 : 0;
+    if (fc_outlier_backoff(word) || failures > FAILURES_MAX)
         return word;
-    uint32_t streak = failed ? streak_of(word) + 1 : 0;
-    return make(ejections_of(word), streak > FC_OUTLIER_FAILURES_MAX ? FC_OUTLIER_FAILURES_MAX : streak,
-                fc_outlier_until_ms(word));
+    return make(FC_BACKOFF_NONE, failures, fc_outlier_time_ms(word));
 }
 
-bool fc_outlier_should_eject(const fc_outlier_settings *s, uint64_t word, uint64_t now)
+uint64_t fc_outlier_eject(const fc_outlier_settings *s, uint64_t word, uint64_t now, fc_backoff backoff)
 {
-    return s->failures && streak_of(word) >= s->failures && !fc_outlier_ejected(word, now);
+    bool running = backoff == FC_BACKOFF_FIRST && fc_outlier_backoff(word) >= FC_BACKOFF_FIRST;
+    return running ? word : make_ejected(s, backoff, now);
 }
 
-uint64_t fc_outlier_eject(const fc_outlier_settings *s, uint64_t word, uint64_t now)
+uint64_t fc_outlier_begin_trial(const fc_outlier_settings *s, uint64_t word, uint64_t now)
 {
-    uint64_t until = fc_outlier_until_ms(word);
-    if (now < until)
+    fc_backoff backoff = fc_outlier_backoff(word);
+    if (!backoff || fc_outlier_wait_ms(word, now))
         return word;
-    uint64_t decay = s->eject_ms ? (now - until) / s->eject_ms : EJECTIONS_MAX;
-    uint32_t ejections = ejections_of(word) > decay ? ejections_of(word) - (uint32_t)decay : 0;
-    uint64_t duration = s->eject_ms;
-    for (uint32_t i = 0; i < ejections && duration < s->eject_max_ms; i++)
-        duration *= 2;
-    if (duration > s->eject_max_ms)
-        duration = s->eject_max_ms;
-    return make(ejections < EJECTIONS_MAX ? ejections + 1 : ejections, 0, now + duration);
+    return make_ejected(s, (fc_backoff)(backoff + (backoff >= FC_BACKOFF_FIRST && backoff < FC_BACKOFF_LAST)), now);
 }
 
-uint32_t fc_outlier_max_ejected(const fc_outlier_settings *s, uint32_t targets)
+uint64_t fc_outlier_expedite(uint64_t word, uint64_t now)
 {
-    return (uint32_t)((uint64_t)targets * s->max_percent / 100);
+    return fc_outlier_backoff(word) == FC_BACKOFF_FIRST ? make(FC_BACKOFF_FIRST, 0, now) : word;
 }
 
-bool fc_outlier_rate_exceeded(const fc_outlier_settings *s, uint64_t counts)
+uint64_t fc_outlier_restore(uint64_t word, uint64_t now)
 {
-    uint64_t total = counts >> 32, failed = counts & UINT32_MAX;
-    return s->percent && total && total >= s->volume && failed * 100 >= total * s->percent;
+    return fc_outlier_backoff(word) ? make(FC_BACKOFF_NONE, 0, now) : word;
 }

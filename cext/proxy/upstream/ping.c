@@ -1,6 +1,7 @@
 /* Distinguishes a dead endpoint from one that closes the connection to reject a request, like nginx's `return 444`. Any
  * client can provoke the latter, so a close counts as a failure only if the endpoint also fails to respond to
- * `OPTIONS *` (RFC 9110, 9.3.7) on a new connection. A worker has at most one such ping in flight per endpoint. */
+ * `OPTIONS *` (RFC 9110, 9.3.7) on a new connection. A ping also shortens an ejection that a slow request
+ * may have caused. A worker has at most one in flight per endpoint. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -27,13 +28,14 @@ void fc_ping_stop(fc_endpoint *e)
     e->ping = NULL;
 }
 
-static void fail(fc_conn *conn)
+static void finish(fc_conn *conn, bool answered)
 {
     fc_ping *ping = ping_of(conn);
-    for (; ping->closes; ping->closes--)
-        fc_endpoint_report_failure(ping->endpoint);
+    fc_endpoint_report_ping(ping->endpoint, answered, ping->closes);
     fc_ping_stop(ping->endpoint);
 }
+
+static void fail(fc_conn *conn) { finish(conn, false); }
 
 static void on_connected(fc_conn *conn)
 {
@@ -54,20 +56,15 @@ static void on_read(fc_conn *conn)
 {
     char response[1024];
     ssize_t n = ping_of(conn)->connected ? fc_conn_recv(conn, response, sizeof response) : -EAGAIN;
-    if (n > 0)
-        fc_ping_stop(ping_of(conn)->endpoint);
-    else if (n != -EAGAIN)
-        fail(conn);
+    if (n != -EAGAIN)
+        finish(conn, n > 0);
 }
 
 static void on_broken(fc_conn *conn, int err)
 {
     (void)err;
     char byte; /* Try to read one byte, because a response may have arrived before the connection was reset. */
-    if (ping_of(conn)->connected && fc_conn_recv(conn, &byte, 1) > 0)
-        fc_ping_stop(ping_of(conn)->endpoint);
-    else
-        fail(conn);
+    finish(conn, ping_of(conn)->connected && fc_conn_recv(conn, &byte, 1) > 0);
 }
 
 static void on_closed(fc_conn *conn) { free(ping_of(conn)); }
@@ -80,11 +77,13 @@ static const fc_conn_ops conn_ops = {
     .closed = on_closed,
 };
 
-/* Start a liveness ping and store it in e->ping. An immediate connect error is ignored, because the next request will
- * hit and record the same error. */
-static void start(fc_endpoint *e)
+/* An immediate connect error is ignored, because the next request will hit and record the same error. HTTP/2 endpoints
+ * need no ping: if one is dead, the next connection fails its handshake. */
+void fc_ping_start(fc_endpoint *e)
 {
     fc_upstream *u = e->upstream;
+    if (e->ping || u->settings.h2 || e->index < 0)
+        return;
     fc_ping *ping = fc_fd_available(u->loop, FC_FD_UPSTREAM) ? calloc(1, sizeof *ping) : NULL;
     if (!ping ||
         fc_conn_connect(&ping->conn, u->loop, (struct sockaddr *)&e->spec.addr, e->spec.addr_len, &conn_ops) < 0) {
@@ -102,17 +101,11 @@ void fc_lease_report_close(fc_lease *lease)
 {
     fc_upstream *u = lease->upstream;
     fc_endpoint *e = lease->conn->endpoint;
-    if (!u->health || lease->outcome_recorded)
+    if (lease->outcome_recorded)
         return;
-    fc_lease_record(lease, FC_OUTCOME_NONE);
-    const fc_health_settings *s = &u->health->settings;
-    bool counted = fc_breaker_enabled(&s->upstream_breaker) || fc_outlier_enabled(&s->outlier);
-    /* HTTP/2 endpoints need no ping. If one is dead, the next connection fails its HTTP/2 handshake, which already
-     * counts as a failure. */
-    if (!counted || u->settings.h2 || e->index < 0)
-        return;
-    if (!e->ping)
-        start(e);
+    fc_lease_record(lease, FC_OUTCOME_NONE, false);
+    if (u->endpoints_len > 1 || fc_breaker_enabled(&u->health.settings.upstream_breaker))
+        fc_ping_start(e);
     if (e->ping && e->ping->closes < FC_BREAKER_FAILURES_MAX)
         e->ping->closes++;
 }

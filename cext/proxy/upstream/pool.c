@@ -30,7 +30,6 @@ fc_upstream_settings fc_upstream_settings_default(void)
         .pending_max = 1024,
         .connect_timeout_ms = 5000,
         .idle_timeout_ms = 60 * 1000,
-        .fail_timeout_ms = 1000,
         .out_high = 256 * 1024,
         .out_low = 64 * 1024,
         .streams = streams,
@@ -88,7 +87,6 @@ static void lease_attach(fc_lease *lease, fc_upconn *c)
     c->requests++;
     lease->conn = c;
     lease->attempts++;
-    memcpy(lease->label, e->spec.label, sizeof lease->label - 1);
     lease->started_ns = c->conn.loop->now_ns;
     if (lease->is_extra && e->upstream->extra_leases++ == 0)
         c->conn.loop->extra_upstreams++;
@@ -195,11 +193,6 @@ static void mark_tried(fc_lease *lease, fc_endpoint *e)
         lease->tried[e->index / 64] |= 1ull << (e->index % 64);
 }
 
-static void mark_down(fc_endpoint *e)
-{
-    e->down_until_ms = fc_loop_now_ms(e->upstream->loop) + e->upstream->settings.fail_timeout_ms;
-}
-
 static void fail(fc_lease *lease, fc_lease_failure why)
 {
     fc_lease_drop_upstream_trial(lease);
@@ -207,11 +200,11 @@ static void fail(fc_lease *lease, fc_lease_failure why)
 }
 
 /* Return why a request for an upstream connection (`lease`) failed, once no endpoint is left to try. */
-static fc_lease_failure failure_of(const fc_lease *lease, fc_choice choice, bool timed_out)
+static fc_lease_failure failure_of(const fc_lease *lease, bool timed_out)
 {
     if (lease->attempts)
         return timed_out ? FC_LEASE_TIMEOUT : FC_LEASE_UNREACHABLE;
-    return choice == FC_CHOICE_UNHEALTHY ? FC_LEASE_UNHEALTHY : FC_LEASE_NO_ENDPOINT;
+    return FC_LEASE_NO_ENDPOINT;
 }
 
 static void wait_remove(fc_lease *lease)
@@ -275,7 +268,7 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
         if (choice == FC_CHOICE_WAIT)
             return false;
         if (choice != FC_CHOICE_SOME) {
-            fail(lease, failure_of(lease, choice, timed_out));
+            fail(lease, failure_of(lease, timed_out));
             return true;
         }
         fc_endpoint *e = u->endpoints[fc_balancer_pick(u->balancer, u->loop->now_ns, lease->hash, from)];
@@ -287,7 +280,7 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
                 defer(u, lease);
             return true;
         }
-        lease->outcome_recorded = false;
+        fc_lease_begin_attempt(lease, e);
         if (e->idle && !lease->fresh) {
             fc_upconn *c = e->idle;
             idle_remove(c);
@@ -312,11 +305,9 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
             return true;
         }
         lease->attempts++;
-        memcpy(lease->label, e->spec.label, sizeof lease->label - 1);
-        e->connect_failures++;
-        fc_lease_record_for(lease, e, FC_OUTCOME_FAILURE);
+        lease->handshake_error = NULL;
+        fc_lease_report_unreachable(lease, e, rc);
         mark_tried(lease, e);
-        mark_down(e);
         timed_out = false;
     }
 }
@@ -408,7 +399,7 @@ void fc_upstream_acquire(fc_upstream *u, fc_lease *lease, const fc_lease_ops *op
     lease->hash = hash;
     lease->fresh = fresh;
     lease->since_ms = lease->requested_ms = fc_loop_now_ms(u->loop);
-    if (u->health && !fc_lease_admit_upstream(lease)) {
+    if (!fc_lease_admit_upstream(lease)) {
         lease->ops->failed(lease, FC_LEASE_BREAKER_OPEN);
         return;
     }
@@ -425,8 +416,6 @@ void fc_lease_release(fc_lease *lease, bool reusable, uint64_t latency_ns, bool 
     fc_lease_drop_upstream_trial(lease);
     lease_detach(c, latency_ns, failed);
     c->conn.out.account = 0;
-    if (reusable)
-        e->down_until_ms = 0;
     /* A readable connection has trailing bytes or an EOF pending, so it cannot be reused. */
     bool keep = reusable && !u->settings.h2 && e->index >= 0 && !c->conn.readable && !c->conn.peer_closed &&
                 !c->conn.out.len && e->idle_count < u->settings.keepalive;
@@ -449,13 +438,7 @@ void fc_lease_cancel(fc_lease *lease)
         fc_lease_drop_upstream_trial(lease);
 }
 
-void fc_lease_avoid(fc_lease *lease, bool unreachable)
-{
-    fc_endpoint *e = lease->conn->endpoint;
-    mark_tried(lease, e);
-    if (unreachable)
-        mark_down(e);
-}
+void fc_lease_avoid(fc_lease *lease) { mark_tried(lease, lease->conn->endpoint); }
 
 bool fc_lease_has_other(const fc_lease *lease)
 {
@@ -469,14 +452,14 @@ bool fc_lease_has_other(const fc_lease *lease)
 /* --- events ------------------------------------------------------------------------------------------------------- */
 
 /* Handle a failed connect by trying the next endpoint. This is always safe, because nothing was sent. */
-static void connect_failed(fc_upconn *c, bool timed_out)
+static void connect_failed(fc_upconn *c, int error)
 {
+    bool timed_out = error == -ETIMEDOUT;
     fc_lease *lease = c->lease;
     fc_upstream *u = c->endpoint->upstream;
-    c->endpoint->connect_failures++;
     lease->handshake_error = fc_conn_error_text(&c->conn);
-    fc_lease_record(lease, FC_OUTCOME_FAILURE);
-    fc_lease_avoid(lease, true);
+    fc_lease_report_unreachable(lease, c->endpoint, error);
+    fc_lease_avoid(lease);
     lease_detach(c, 0, true);
     drop(c);
     lease->fresh = false;
@@ -494,7 +477,6 @@ static void on_connected(fc_conn *conn)
 {
     fc_upconn *c = upconn_of(conn);
     c->established = true;
-    c->endpoint->down_until_ms = 0;
     fc_conn_deadline(conn, 0);
     c->lease->ops->ready(c->lease);
 }
@@ -528,7 +510,7 @@ static void on_timeout(fc_conn *conn)
     if (!c->lease)
         drop(c);
     else if (!c->established)
-        connect_failed(c, true);
+        connect_failed(c, -ETIMEDOUT);
     else
         c->lease->ops->timeout(c->lease);
 }
@@ -539,7 +521,7 @@ static void on_broken(fc_conn *conn, int err)
     if (!c->lease)
         drop(c);
     else if (!c->established)
-        connect_failed(c, false);
+        connect_failed(c, err);
     else
         c->lease->ops->broken(c->lease, err);
 }
@@ -583,6 +565,7 @@ fc_upstream *fc_upstream_new(fc_loop *loop, const char *name, const fc_upstream_
         fc_upstream_free(u);
         return NULL;
     }
+    fc_upstream_track_health(u, &(fc_health_settings){.outlier.eject_ms = 10000}, &(fc_health_table){0}, 0);
     return u;
 }
 
@@ -607,7 +590,7 @@ void fc_upstream_free(fc_upstream *u)
     fc_fd_pool_remove(&u->fd_pool);
     fc_balancer_free(u->balancer);
     free(u->endpoints);
-    free(u->health);
+    free(u->events);
     free(u->adaptive);
     free((void *)(uintptr_t)u->name);
     free(u);

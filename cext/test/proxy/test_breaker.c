@@ -6,9 +6,9 @@
 #include "fc/proxy/breaker.h"
 #include "test/support/check.h"
 
-static const fc_breaker_settings consecutive = {.failures = 3, .open_ms = 1000, .trials = 2, .trial_ms = 5000};
+static const fc_breaker_settings consecutive = {.failures = 3, .open_ms = 1000, .trial_ms = 5000};
 
-static void test_breaker_opens_after_consecutive_failures_and_closes_after_successful_trials(void)
+static void test_breaker_opens_after_consecutive_failures_and_closes_after_a_successful_trial(void)
 {
     const fc_breaker_settings *s = &consecutive;
     uint64_t word = 0, t = 1000000;
@@ -27,17 +27,13 @@ static void test_breaker_opens_after_consecutive_failures_and_closes_after_succe
     CHECK(fc_breaker_record(s, word, t + 1, false, FC_OUTCOME_SUCCESS) == open);
     CHECK(fc_breaker_state_at(word, t + 1000) == FC_BREAKER_HALF_OPEN);
     CHECK(fc_breaker_admit(s, &word, t + 1000) == FC_BREAKER_TRIAL);
-    CHECK(fc_breaker_admit(s, &word, t + 1001) == FC_BREAKER_TRIAL);
     CHECK(fc_breaker_admit(s, &word, t + 1002) == FC_BREAKER_REJECT);
-    CHECK(fc_breaker_wait_ms(s, word, t + 1001) == 5000);
+    CHECK(fc_breaker_wait_ms(s, word, t + 1000) == 5000);
     uint64_t half = word;
     /* Only trials affect a half-open breaker. */
     CHECK(fc_breaker_record(s, half, t + 1003, false, FC_OUTCOME_SUCCESS) == half);
     CHECK(fc_breaker_state_at(fc_breaker_record(s, half, t, true, FC_OUTCOME_FAILURE), t) == FC_BREAKER_OPEN);
     word = fc_breaker_record(s, word, t + 1003, true, FC_OUTCOME_NONE); /* A cancelled trial releases its permit. */
-    CHECK(fc_breaker_admit(s, &word, t + 1004) == FC_BREAKER_TRIAL);
-    word = fc_breaker_record(s, word, t + 1005, true, FC_OUTCOME_SUCCESS);
-    CHECK(fc_breaker_state_at(word, t + 1005) == FC_BREAKER_HALF_OPEN);
     for (int i = 0; i < 2; i++) /* The abandoned trial has doubled the limit. */
         CHECK(fc_breaker_admit(s, &word, t + 1005) == FC_BREAKER_TRIAL);
     CHECK(fc_breaker_admit(s, &word, t + 1005) == FC_BREAKER_REJECT);
@@ -60,8 +56,7 @@ static void test_one_client_cannot_hold_all_trials(bool cancels)
     }
     for (int i = 0; i < 5000; i++)
         CHECK(fc_breaker_admit(s, &word, now) == FC_BREAKER_TRIAL);
-    for (uint32_t i = 0; i < s->trials; i++)
-        word = fc_breaker_record(s, word, now, true, FC_OUTCOME_SUCCESS);
+    word = fc_breaker_record(s, word, now, true, FC_OUTCOME_SUCCESS);
     CHECK(fc_breaker_state_at(word, now) == FC_BREAKER_CLOSED);
 }
 
@@ -75,7 +70,7 @@ typedef struct request {
 
 typedef struct model {
     fc_breaker_state state;
-    uint32_t streak, succeeded, limit;
+    uint32_t streak, limit;
     uint64_t opened, last_trial;
     request requests[REQUESTS];
 } model;
@@ -104,10 +99,9 @@ static fc_breaker_decision model_admit(model *m, const fc_breaker_settings *s, u
         if (now < m->opened + s->open_ms)
             return FC_BREAKER_REJECT;
         m->state = FC_BREAKER_HALF_OPEN;
-        m->succeeded = 0;
-        m->limit = s->trials;
+        m->limit = 1;
         expire_trials(m);
-    } else if (trials_of(m) + m->succeeded >= m->limit) {
+    } else if (trials_of(m) >= m->limit) {
         if (now < m->last_trial + s->trial_ms)
             return FC_BREAKER_REJECT;
         expire_trials(m);
@@ -145,8 +139,7 @@ static void model_record(model *m, const fc_breaker_settings *s, uint64_t now, r
             }
         if (outcome == FC_OUTCOME_NONE)
             double_limit(m);
-        m->succeeded += outcome == FC_OUTCOME_SUCCESS;
-        if (m->succeeded >= s->trials) {
+        if (outcome == FC_OUTCOME_SUCCESS) {
             m->state = FC_BREAKER_CLOSED;
             m->streak = 0;
         }
@@ -157,7 +150,6 @@ static void test_breaker_matches_reference_model(uint64_t seed)
 {
     fc_breaker_settings s = {.failures = 1 + (uint32_t)(fc_hash_next(&seed) % 4),
                              .open_ms = 50,
-                             .trials = 1 + (uint32_t)(fc_hash_next(&seed) % 3),
                              .trial_ms = 200};
     model m = {.state = FC_BREAKER_CLOSED};
     uint64_t word = 0, now = 5000;
@@ -172,7 +164,7 @@ static void test_breaker_matches_reference_model(uint64_t seed)
             CHECK(pass == expected);
             if (pass != FC_BREAKER_REJECT)
                 *r = (request){.used = true, .trial = pass == FC_BREAKER_TRIAL};
-            CHECK(m.state != FC_BREAKER_HALF_OPEN || trials_of(&m) + m.succeeded <= m.limit);
+            CHECK(m.state != FC_BREAKER_HALF_OPEN || trials_of(&m) <= m.limit);
         } else if (draw >> 16 & 7) {
             fc_outcome outcome = (draw >> 20 & 7) == 0 ? FC_OUTCOME_NONE
                                  : healthy             ? FC_OUTCOME_SUCCESS
@@ -186,7 +178,7 @@ static void test_breaker_matches_reference_model(uint64_t seed)
         CHECK((m.state == FC_BREAKER_CLOSED) == (fc_breaker_state_at(word, now) == FC_BREAKER_CLOSED));
     }
     /* Abandon all in-flight requests. Successful new requests must still close the breaker in bounded time. */
-    uint64_t until = now + s.open_ms + (uint64_t)s.trials * (s.trial_ms + 10);
+    uint64_t until = now + s.open_ms + s.trial_ms + 10;
     while (fc_breaker_state_at(word, now) != FC_BREAKER_CLOSED && now <= until) {
         fc_breaker_decision pass = fc_breaker_admit(&s, &word, now);
         if (pass != FC_BREAKER_REJECT)
@@ -239,7 +231,7 @@ static void test_rolling_window_totals_match_event_log(uint64_t seed)
 
 int main(void)
 {
-    test_breaker_opens_after_consecutive_failures_and_closes_after_successful_trials();
+    test_breaker_opens_after_consecutive_failures_and_closes_after_a_successful_trial();
     test_one_client_cannot_hold_all_trials(true);
     test_one_client_cannot_hold_all_trials(false);
     for (uint64_t seed = 1; seed <= 200; seed++)

@@ -42,39 +42,32 @@ static void test_health_table_returns_the_same_entry_for_the_same_key_and_reclai
     CHECK(late != &own && late != a && late->breaker == 0);
     CHECK(!fc_health_touch(late, 12, now)); /* The previous owner detects the reassignment. */
     CHECK(a->breaker == 5);
+    CHECK(fc_health_claim(&t, 15, now, &own)->breaker == 0); /* A key that returns does not get its old state. */
     fc_health_table none = {0};
     CHECK(fc_health_claim(&none, 7, now, &own) == &own);
     munmap(base, size);
 }
 
-static void test_target_availability_follows_probes_and_ejection(void)
+static void test_slow_start_begins_when_a_target_recovers(void)
 {
-    fc_health_settings s = {.probe = {2, 3},
-                            .outlier = {.failures = 1, .eject_ms = 100, .eject_max_ms = 100, .max_percent = 100},
-                            .slow_start_ms = 1000};
+    fc_health_settings s = {.probe = {2, 3}, .outlier = {.eject_ms = 100}, .slow_start_ms = 1000};
     fc_health_cell c = {0};
-    uint64_t now = 10000, before;
-    CHECK(fc_health_is_available(&s, &c, now) && fc_health_slow_start_factor(&s, &c, now) == 65536);
+    uint64_t now = 10000;
+    CHECK(fc_health_slow_start_factor(&s, &c, now) == 65536);
     CHECK(fc_health_record_probe(&s.probe, &c, now, false) == FC_PROBE_UNHEALTHY);
-    CHECK(!fc_health_is_available(&s, &c, now));
-    fc_health_settings unprobed = s;
-    unprobed.probe.unhealthy = 0;
-    /* Old results are ignored once checks are disabled. */
-    CHECK(fc_health_is_available(&unprobed, &c, now));
     fc_health_record_probe(&s.probe, &c, now, true);
     CHECK(fc_health_record_probe(&s.probe, &c, now, true) == FC_PROBE_HEALTHY);
-    CHECK(fc_health_is_available(&s, &c, now) && fc_health_slow_start_factor(&s, &c, now) == 6554);
+    CHECK(fc_health_slow_start_factor(&s, &c, now) == 6554);
     CHECK(fc_health_slow_start_factor(&s, &c, now + 500) == 32768 &&
           fc_health_slow_start_factor(&s, &c, now + 1000) == 65536);
-    CHECK(fc_health_count(&s.outlier, &c, now, true) && fc_health_eject(&s.outlier, &c, now, &before));
-    CHECK(!fc_health_eject(&s.outlier, &c, now, &before) && !fc_health_is_available(&s, &c, now));
-    CHECK(fc_health_is_available(&s, &c, now + 100));
+    c.eject = fc_outlier_restore(fc_outlier_eject(&s.outlier, 0, now, FC_BACKOFF_FIRST), now + 2000);
+    CHECK(fc_health_slow_start_factor(&s, &c, now + 2500) == 32768);
 }
 
 static void test_breaker_opens_on_failure_rate_and_ignores_old_failures_after_closing(void)
 {
     fc_breaker_settings s = {
-        .percent = 50, .volume = 10, .window_ms = 8000, .open_ms = 100, .trials = 1, .trial_ms = 100};
+        .percent = 50, .volume = 10, .window_ms = 8000, .open_ms = 100, .trial_ms = 100};
     fc_health_cell c = {0};
     uint64_t now = 100000;
     bool opened = false;
@@ -126,18 +119,13 @@ static void run_worker(const fc_health_table *t, const fc_health_settings *s, ui
         uint64_t draw = fc_hash_next(&seed), now = __atomic_fetch_add(clock, 1, __ATOMIC_RELAXED);
         fc_health_cell own;
         fc_health_cell *c = fc_health_claim(t, 1 + draw % 4, now, &own);
-        uint64_t before;
         bool opened;
         fc_breaker_decision pass = fc_health_breaker_admit(&s->upstream_breaker, c, now);
         if (pass != FC_BREAKER_REJECT)
             fc_health_breaker_record(&s->upstream_breaker, c, now, pass == FC_BREAKER_TRIAL,
                                      draw & 32 ? FC_OUTCOME_SUCCESS : FC_OUTCOME_FAILURE, &opened);
-        if (fc_health_count(&s->outlier, c, now, draw & 64) && fc_health_eject(&s->outlier, c, now, &before) &&
-            draw & 128)
-            fc_health_uneject(c, now, before);
         fc_health_record_probe(&s->probe, c, now, draw & 256);
         fc_health_acquire_leader(c, (uint32_t)getpid(), now);
-        fc_health_due(&s->outlier, c, now);
     }
 }
 
@@ -145,15 +133,8 @@ static void test_health_state_recovers_after_workers_are_killed(void)
 {
     fc_health_settings s = {
         .probe = {2, 2},
-        .outlier = {.failures = 2,
-                    .percent = 50,
-                    .volume = 5,
-                    .interval_ms = 20,
-                    .eject_ms = 10,
-                    .eject_max_ms = 80,
-                    .max_percent = 100},
         .upstream_breaker = {
-            .failures = 2, .percent = 50, .volume = 5, .window_ms = 80, .open_ms = 20, .trials = 2, .trial_ms = 30}};
+            .failures = 2, .percent = 50, .volume = 5, .window_ms = 80, .open_ms = 20, .trial_ms = 30}};
     uint64_t size = fc_health_size(CELLS);
     void *base = shared(size);
     uint64_t *clock = shared(4096);
@@ -190,7 +171,7 @@ static void test_health_state_recovers_after_workers_are_killed(void)
                     fc_health_breaker_record(&s.upstream_breaker, c, now, pass == FC_BREAKER_TRIAL, FC_OUTCOME_SUCCESS,
                                              &opened);
                 healthy =
-                    fc_health_is_available(&s, c, now) && fc_breaker_state_at(c->breaker, now) == FC_BREAKER_CLOSED;
+                    fc_probe_state_of(c->probe) == FC_PROBE_HEALTHY && fc_breaker_state_at(c->breaker, now) == FC_BREAKER_CLOSED;
             }
             CHECK(healthy);
             *clock = now > *clock ? now : *clock;
@@ -207,7 +188,7 @@ static void test_health_state_recovers_after_workers_are_killed(void)
 int main(void)
 {
     test_health_table_returns_the_same_entry_for_the_same_key_and_reclaims_long_unused_entries();
-    test_target_availability_follows_probes_and_ejection();
+    test_slow_start_begins_when_a_target_recovers();
     test_breaker_opens_on_failure_rate_and_ignores_old_failures_after_closing();
     test_different_keys_inserted_concurrently_get_separate_health_table_entries();
     test_health_state_recovers_after_workers_are_killed();

@@ -5,8 +5,6 @@ control_token: ${CONTROL_TOKEN}
 metrics_token: ${METRICS_TOKEN}
 workers: 2
 access_log: "-"
-# gunicorn closes idle connections after two seconds, and a POST request that is sent at that moment fails.
-timeouts: {upstream_idle: 1s}
 
 # The gateways share rate limits, purges and token revocations through the key-value store.
 redis:

@@ -4,8 +4,6 @@ control_token: ${CONTROL_TOKEN}
 metrics_token: ${METRICS_TOKEN}
 workers: 2
 access_log: "-"
-# gunicorn closes idle connections after two seconds, and a POST request that is sent at that moment fails.
-timeouts: {upstream_idle: 1s}
 
 upstreams:
   # A container can get a new address when it restarts, so the names are resolved often.

@@ -3,8 +3,6 @@ control: ":8081"
 control_token: ${CONTROL_TOKEN}
 metrics_token: ${METRICS_TOKEN}
 access_log: "-"
-# gunicorn closes idle connections after two seconds, and a POST request that is sent at that moment fails.
-timeouts: {upstream_idle: 1s}
 workers: 2  # Without a CPU limit, the default would be one for each CPU of the Kubernetes node.
 buffering: {total_memory_bytes: 160MB}  # For each worker. Raise it together with the pod's memory limit.
 # Behind an ingress controller or a load balancer that sends X-Forwarded-For, list its network in `trusted_proxies`.

@@ -1,8 +1,6 @@
 listen: [":80"]
 control_token: ${file:control.secret}
 access_log: "-"
-# gunicorn closes idle connections after two seconds, and a POST request that is sent at that moment fails.
-timeouts: {upstream_idle: 1s}
 reload: {directory: /var/lib/fastcore-gateway/history}
 
 console:

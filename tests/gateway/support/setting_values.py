@@ -329,8 +329,7 @@ changes(
     connect_timeout="20s",
     http2=Also(True, targets=["$http2_target"]),
     failure_statuses=Also(["503"], breaker={}),
-    panic_percent=Also(50, outlier={}),
-    slow_start=Also("1s", outlier={}),
+    slow_start="1s",
 )
 changes(
     "upstreams.main.targets.0", {"upstreams.main.targets": [{"address": "$target"}]}, address="$other_target", weight=2
@@ -348,8 +347,7 @@ changes(
     certificate=CERTIFICATE,
     ciphers=CIPHERS,
 )
-changes("upstreams.main.retries", attempts=2, on=["timeout"], per_try_timeout=Also("20s", on=["timeout"]))
-changes("upstreams.main.retries.budget", percent=10, per_second=5)
+changes("upstreams.main.retries", attempts=1, on=["timeout"])
 changes(
     "upstreams.main.health_check",
     type="tcp",
@@ -373,14 +371,8 @@ changes(
     {"upstreams.idle": {"targets": ["$closed"], "http2": True}},
     service=Also("a", type="grpc"),
 )
-changes(
-    "upstreams.main.outlier",
-    failures=3,
-    percent=50,
-    ejection="1m",
-    max_percent=10,
-)
-changes("upstreams.main.adaptive", maximum=100, window="1s", probe="1m")
+changes("upstreams.main.outlier", failures=3, ejection="1m")
+changes("upstreams.main.adaptive", maximum=100, window="1s")
 changes(
     "upstreams.main.breaker",
     failures=3,

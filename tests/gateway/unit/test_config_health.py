@@ -2,7 +2,7 @@
 
 import pytest
 
-from fastcore._internal.proxy.resilience import Breaker, Health, Outlier, RetryBudget
+from fastcore._internal.proxy.resilience import Breaker, Health, Outlier
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.health import status_codes
 from fastcore_services.gateway.config.model import Gateway
@@ -25,44 +25,38 @@ def first_byte(gateway: Gateway, grpc: bool = False) -> int:
     return RouteSource(gateway, lambda name: None).timeout(gateway.routes[0], "first_byte", grpc=grpc)
 
 
-def test_health_tracking_is_disabled_by_default() -> None:
+def test_ejection_and_retries_are_enabled_by_default() -> None:
     gateway = settings("keepalive: 1")
-    assert engine_health(gateway.upstreams["u"]) is None
+    assert engine_health(gateway.upstreams["u"]) == Health()
     retries = gateway.upstreams["u"].retries
-    assert (retries.attempts, retries.on, retries.statuses(), first_byte(gateway)) == (1, ("reset",), (), 60_000)
+    assert (retries.attempts, retries.on, retries.statuses(), first_byte(gateway)) == (2, ("reset", "timeout"), (), 60_000)
 
 
 def test_every_health_and_retry_setting_is_converted_to_the_matching_proxy_option() -> None:
     gateway = settings(
         """\
 health_check: {path: "/h?full=1", statuses: [200, 3xx], interval: 1s, timeout: 500ms, healthy: 4, unhealthy: 5}
-    outlier: {failures: 6, percent: 7, ejection: 10s, max_percent: 12}
+    outlier: {failures: 6, ejection: 11s}
     breaker: {failures: 13, percent: 14, open: 17s}
     failure_statuses: [503, 504]
-    retries: {attempts: 3, on: [timeout, 502, 503], per_try_timeout: 1500ms, budget: {percent: 21, per_second: 22}}
-    panic_percent: 24
+    retries: {attempts: 3, on: [timeout, 502, 503]}
     slow_start: 25s""",
         "{path: /, upstream: u, retry_any_method: true, timeouts: {first_byte: 2s}}",
     )
     assert engine_health(gateway.upstreams["u"]) == Health(
         healthy=4,
         unhealthy=5,
-        outlier=Outlier(6, 7, ejection=10.0, max_percent=12),
+        outlier=Outlier(6, ejection=11.0),
         breaker=Breaker(13, 14, open=17.0),
-        budget=RetryBudget(21, 22),
         failures=(503, 504),
-        panic_percent=24,
         slow_start=25.0,
     )
     retries = gateway.upstreams["u"].retries
-    assert (retries.attempts, retries.statuses(), first_byte(gateway)) == (3, (502, 503), 1500)
+    assert (retries.attempts, retries.statuses(), first_byte(gateway)) == (3, (502, 503), 2000)
 
 
-def test_outlier_breaker_and_retry_budget_defaults_are_the_same_in_the_config_and_the_proxy_library() -> None:
-    gateway = settings("outlier: {}\n    breaker: {}\n    retries: {budget: {}}")
-    assert engine_health(gateway.upstreams["u"]) == Health(
-        outlier=Outlier(), breaker=Breaker(), budget=RetryBudget(), panic_percent=30
-    )
+def test_breaker_defaults_are_the_same_in_the_config_and_the_proxy_library() -> None:
+    assert engine_health(settings("breaker: {}").upstreams["u"]) == Health(breaker=Breaker())
 
 
 def test_route_timeout_can_exceed_global_timeout() -> None:
@@ -87,15 +81,6 @@ def test_status_code_list_expands_patterns_like_2xx_and_removes_duplicates() -> 
             "4:20: upstreams.u.retries.on[0]: invalid retry condition 'bad': must be reset, timeout, unavailable, or a",
         ),
         (
-            "retries: {per_try_timeout: 1s}",
-            "4:15: upstreams.u.retries.per_try_timeout: per_try_timeout requires `timeout`",
-        ),
-        (
-            "retries: {budget: {percent: 0, per_second: 0}}",
-            "4:15: upstreams.u.retries.budget: percent and per_second are",
-        ),
-        ("retries: {budget: {percent: 101}}", "4:24: upstreams.u.retries.budget.percent: "),
-        (
             "health_check: {path: health}",
             "4:20: upstreams.u.health_check.path: the health check path must start with /",
         ),
@@ -113,12 +98,10 @@ def test_status_code_list_expands_patterns_like_2xx_and_removes_duplicates() -> 
         ("health_check: {type: udp}", "4:20: upstreams.u.health_check.type: "),
         ("health_check: {healthy: 0}", "4:20: upstreams.u.health_check.healthy: "),
         ("health_check: {statuses: []}", "upstreams.u.health_check.statuses: "),
-        ("outlier: {failures: 0}", "4:5: upstreams.u.outlier: failures and percent are both 0"),
-        ("outlier: {max_percent: 101}", "4:15: upstreams.u.outlier.max_percent: "),
+        ("outlier: {ejection: 0}", "4:15: upstreams.u.outlier.ejection: "),
         ("outlier: {falures: 1}", "upstreams.u.outlier.falures: "),
         ("breaker: {failures: 0}", "4:5: upstreams.u.breaker: failures and percent are both 0"),
         ("breaker: {open: 0}", "4:15: upstreams.u.breaker.open: "),
-        ("panic_percent: -1", "4:5: upstreams.u.panic_percent: "),
     ],
 )
 def test_invalid_health_setting_is_reported_with_location(upstream: str, problem: str) -> None:
@@ -137,12 +120,6 @@ def test_invalid_health_setting_is_reported_with_location(upstream: str, problem
 )
 def test_grpc_settings_that_cannot_work_are_rejected(upstream: str) -> None:
     assert len(load(upstream).problems) == 1
-
-
-def test_per_try_timeout_applies_when_first_byte_is_unlimited() -> None:
-    retries = "http2: true\n    grpc: true\n    retries: {on: [timeout], per_try_timeout: 2s}"
-    gateway = settings(retries, "{path: /, upstream: u, timeouts: {first_byte: 0}}")
-    assert first_byte(gateway) == first_byte(gateway, grpc=True) == 2000
 
 
 def test_health_check_port_is_rejected_for_a_unix_socket() -> None:

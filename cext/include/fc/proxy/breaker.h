@@ -1,19 +1,18 @@
 /* Circuit breaker.
  *
  *   CLOSED --consecutive failures, or failure rate in the rolling window--> OPEN --open_ms--> HALF_OPEN
- *   HALF_OPEN --`trials` successes--> CLOSED        HALF_OPEN --one failure--> OPEN
+ *   HALF_OPEN --a successful trial--> CLOSED        HALF_OPEN --a failed trial--> OPEN
  *
  * The state is one 64-bit word that processes update by compare-and-swap, so a crash cannot leave a partial update.
  * Zero means CLOSED. All functions are pure.
  *
  *   bits  0..1   state
  *         2..11  CLOSED: consecutive failures; HALF_OPEN: trial requests in flight
- *        12..21  HALF_OPEN: successful trials
  *        22..59  time in ms. CLOSED: when it closed; OPEN: end of the open period; HALF_OPEN: start of the last trial
  *        60..63  HALF_OPEN: number of times that the trial limit has doubled
  *
  * Invariants
- *   1. OPEN rejects all requests for open_ms. HALF_OPEN limits in-flight plus successful trials to `trials`. That
+ *   1. OPEN rejects all requests for open_ms. HALF_OPEN admits one trial at a time. That
  *      limit doubles whenever a trial ends without an outcome or trials expire, and is lifted once it exceeds
  *      FC_BREAKER_TRIALS_MAX. A client that cancels or stalls its requests therefore cannot hold all trials for long.
  *   2. In-flight trials expire if the limit is reached and none has started for trial_ms, so a crashed worker cannot
@@ -39,7 +38,6 @@ typedef struct fc_breaker_settings {
     uint32_t volume;   /* Minimum number of requests in the window for `percent` to apply. */
     uint32_t window_ms;
     uint32_t open_ms;
-    uint32_t trials; /* Successful half-open requests needed to close the breaker; at least 1. */
     uint32_t trial_ms;
 } fc_breaker_settings;
 

@@ -1,7 +1,7 @@
 /* Health state of upstreams and their targets, shared by all workers.
  *
  * Each upstream and each target has a cell of two cache lines in a shared-memory table. A cell holds the state words
- * defined in probe.h, outlier.h, breaker.h and retry_budget.h. Each word is updated by a single compare-and-swap, so a
+ * defined in probe.h, outlier.h and breaker.h. Each word is updated by a single compare-and-swap, so a
  * killed process leaves no partial update. Only claiming a cell, when endpoints are configured, takes a lock (a
  * pidlock).
  *
@@ -20,12 +20,11 @@
 #include "fc/proxy/breaker.h"
 #include "fc/proxy/outlier.h"
 #include "fc/proxy/probe.h"
-#include "fc/proxy/retry_budget.h"
 #include "fc/proxy/status_set.h"
 
-#define FC_HEALTH_VERSION 1
+#define FC_HEALTH_VERSION 2
 #define FC_HEALTH_CELLS_MAX (1u << 20)
-#define FC_HEALTH_STALE_MS 60000u
+#define FC_HEALTH_STALE_MS 15000u
 /* How long a worker keeps the right to run health checks without renewing it. If that worker hangs, another takes over
  * after this time. A round of checks normally takes under a second. */
 #define FC_HEALTH_LEADER_LEASE_MS 3000u
@@ -41,24 +40,18 @@ typedef struct fc_health_cell {
     uint64_t key; /* Identifies the upstream or target; 0 if this record is free. */
     uint64_t seen_ms;
     uint64_t probe, eject, breaker;
-    /* `lead` records which worker runs the health checks, and until when. `due` is the time at which the targets'
-     * failure rates are next checked. Both are used only in an upstream's record, not in a target's. */
-    uint64_t lead, due;
-    union {
-        uint64_t counts; /* In a target's record, the numbers of requests (high 32 bits) and failures (low 32 bits). */
-        uint64_t budget; /* In an upstream's record, the token bucket that limits retries (fc/proxy/retry_budget.h). */
-    };
+    uint64_t lead;        /* In an upstream's record: which worker runs the health checks, and until when. */
+    uint64_t answered_ms; /* In a target's record: the time of its last response. */
+    uint64_t unused;
     uint64_t window[FC_WINDOW_BUCKETS]; /* The breaker's rolling window. */
 } fc_health_cell;
 
-/* Health tracking settings. A zeroed struct disables every feature. */
+/* Health tracking settings. */
 typedef struct fc_health_settings {
     fc_probe_settings probe;
     fc_outlier_settings outlier;
     fc_breaker_settings upstream_breaker;
-    fc_retry_budget budget;
     fc_status_set failures; /* Response statuses that count as failures. */
-    uint32_t panic_percent; /* Below this percentage of healthy targets, unhealthy ones are used too; 0 disables. */
     uint32_t slow_start_ms; /* Time for a recovered target to ramp up to its full weight; 0 disables. */
 } fc_health_settings;
 
@@ -84,9 +77,6 @@ bool fc_health_touch(fc_health_cell *cell, uint64_t key, uint64_t now_ms);
 
 /* --- a target ----------------------------------------------------------------------------------------------------- */
 
-/* Return false if a target has failed its health checks or is ejected. It then gets requests only if too few targets
- * are healthy (panic mode). */
-bool fc_health_is_available(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms);
 /* Return a target's slow-start factor in units of 1/65536. It grows with the time since recovery, from a minimum of 10%
  * so that the target always gets some traffic. */
 uint32_t fc_health_slow_start_factor(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms);
@@ -98,12 +88,6 @@ fc_breaker_decision fc_health_breaker_admit(const fc_breaker_settings *s, fc_hea
  * opened the breaker. */
 void fc_health_breaker_record(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now_ms, bool trial,
                               fc_outcome outcome, bool *opened);
-/* Record a request for outlier detection. Returns true if the target has reached the consecutive failure threshold. */
-bool fc_health_count(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now_ms, bool failed);
-/* Eject the target and store its previous state in *before. Returns false if it is already ejected. */
-bool fc_health_eject(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now_ms, uint64_t *before);
-/* Undo a target's ejection. `before` is the state from before the ejection, as reported by fc_health_eject. */
-void fc_health_uneject(fc_health_cell *cell, uint64_t now_ms, uint64_t before);
 /* Record the result of an active health check and return the new state. */
 fc_probe_state fc_health_record_probe(const fc_probe_settings *s, fc_health_cell *cell, uint64_t now_ms, bool passed);
 
@@ -113,12 +97,5 @@ fc_probe_state fc_health_record_probe(const fc_probe_settings *s, fc_health_cell
 bool fc_health_acquire_leader(fc_health_cell *cell, uint32_t pid, uint64_t now_ms);
 /* If process `pid` holds the lease to run active health checks, release it so that another process can take over. */
 void fc_health_resign(fc_health_cell *cell, uint32_t pid);
-/* Return whether it is time to check the targets' failure rates. Only one worker per interval gets true, and that
- * worker must run the check. */
-bool fc_health_due(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now_ms);
-/* Add one request's share of tokens to the upstream's retry budget, the token bucket that limits retries. */
-void fc_health_earn(const fc_retry_budget *b, fc_health_cell *cell, uint64_t now_ms);
-/* Withdraw one retry from the budget. Returns false if it is exhausted. */
-bool fc_health_spend(const fc_retry_budget *b, fc_health_cell *cell, uint64_t now_ms);
 
 #endif

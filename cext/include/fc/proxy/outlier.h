@@ -1,57 +1,51 @@
-/* Outlier detection: temporarily ejects targets that fail too often.
+/* Ejection: keeps requests away from a failing target while others can take them.
  *
- * A target is ejected for consecutive failures, or for its failure rate over an interval, which catches intermittent
- * failures. The rate is compared with a fixed threshold. Envoy's test against the mean (1.9 standard deviations) can
- * never eject a target when there are fewer than five.
+ *   in service --fc_outlier_eject--> ejected --its time passes--> due --fc_outlier_begin_trial--> ejected, for longer
+ *   ejected or due --fc_outlier_restore, after a request to it has succeeded--> in service
+ *
+ * A trial postpones the next one when it begins. Its failure therefore needs no record, and neither a killed worker nor
+ * a cancelled request can leave a target stuck. passive_health.c decides when to eject.
  *
  * Each target has one state word, initially zero and updated by compare-and-swap. All functions are pure.
- *   bits  0..7   recent ejections
- *         8..21  consecutive failures
- *        22..63  end of the ejection, in ms
- * The first ejection lasts eject_ms, and the duration doubles each time up to eject_max_ms. The count of recent
- * ejections drops by one for each eject_ms that the target is back in service.
- *
- * Invariants
- *   1. An ejection expires without any process having to act.
- *   2. The outcomes of in-flight requests to an ejected target are ignored.
- *   3. The caller enforces the maximum number of ejected targets (fc_outlier_max_ejected). */
+ *   bits  0..2   backoff, an fc_backoff
+ *         3..21  consecutive failures
+ *        22..63  time in ms: of the next trial or, in service, of the last recovery */
 #ifndef FC_PROXY_OUTLIER_H
 #define FC_PROXY_OUTLIER_H
 
-#include "fc/proxy/breaker.h"
-
-#define FC_OUTLIER_FAILURES_MAX 16383u
+#include "fc/base/base.h"
 
 typedef struct fc_outlier_settings {
-    uint32_t failures; /* Consecutive failures that eject a target; 0 disables this check. */
-    uint32_t percent;  /* Failure rate per interval that ejects a target; 0 disables this check. */
-    uint32_t volume;   /* Minimum requests per target and interval for `percent` to apply. */
-    uint32_t interval_ms;
-    uint32_t eject_ms, eject_max_ms;
-    uint32_t max_percent; /* Maximum percentage of targets that are ejected at the same time. */
+    uint32_t failures; /* Consecutive failures of any kind that eject a target; 0 disables this check. */
+    uint32_t eject_ms;
 } fc_outlier_settings;
 
-static inline bool fc_outlier_enabled(const fc_outlier_settings *s) { return s->failures || s->percent; }
+typedef enum fc_backoff {
+    FC_BACKOFF_NONE,    /* The target is in service. */
+    FC_BACKOFF_REFUSED, /* A trial every second, because a refused connection does not harm its request. */
+    FC_BACKOFF_FIRST,   /* eject_ms, which doubles with each trial up to FC_BACKOFF_LAST. */
+    FC_BACKOFF_LAST = FC_BACKOFF_FIRST + 2,
+} fc_backoff;
 
-static inline uint64_t fc_outlier_until_ms(uint64_t word) { return word >> 22; }
-static inline bool fc_outlier_ejected(uint64_t word, uint64_t now_ms) { return now_ms < fc_outlier_until_ms(word); }
+static inline fc_backoff fc_outlier_backoff(uint64_t word) { return (fc_backoff)(word & 7); }
+static inline uint32_t fc_outlier_failures(uint64_t word) { return (uint32_t)(word >> 3) & ((1u << 19) - 1); }
+static inline uint64_t fc_outlier_time_ms(uint64_t word) { return word >> 22; }
+/* Return the time until the target's next trial, or 0 if it is due or in service. */
+static inline uint64_t fc_outlier_wait_ms(uint64_t word, uint64_t now_ms)
+{
+    return fc_outlier_backoff(word) && fc_outlier_time_ms(word) > now_ms ? fc_outlier_time_ms(word) - now_ms : 0;
+}
 
-/* Update the consecutive failure count in `word`, a target's packed outlier state, and return the new state. */
-uint64_t fc_outlier_record(uint64_t word, uint64_t now_ms, bool failed);
-/* Return whether the target has reached the consecutive failure threshold and is not ejected yet. */
-bool fc_outlier_should_eject(const fc_outlier_settings *s, uint64_t word, uint64_t now_ms);
-/* Eject the target whose outlier detection state is encoded in `word`, and return the new state. Returns `word`
- * unchanged if the target is already ejected. */
-uint64_t fc_outlier_eject(const fc_outlier_settings *s, uint64_t word, uint64_t now_ms);
-/* Return how many targets may be ejected at once. The result is rounded down, so a sole target can be ejected only if
- * max_percent is 100. */
-uint32_t fc_outlier_max_ejected(const fc_outlier_settings *s, uint32_t targets);
+/* Each of these returns the new state. */
 
-/* Return the value to add to a target's counter for one request. The counter holds the number of requests in its high
- * 32 bits, and the number of failures in its low 32 bits. */
-static inline uint64_t fc_outlier_count(bool failed) { return 1ull << 32 | failed; }
-/* Return whether a target's failure rate reaches the ejection threshold. `counts` holds its requests and failures in
- * the last interval, packed as in fc_outlier_count. */
-bool fc_outlier_rate_exceeded(const fc_outlier_settings *s, uint64_t counts);
+/* Count the outcome of a request, unless the target is ejected. */
+uint64_t fc_outlier_record(uint64_t word, bool failed);
+/* Eject the target with FC_BACKOFF_REFUSED or FC_BACKOFF_FIRST. A backoff of that kind that is running continues. */
+uint64_t fc_outlier_eject(const fc_outlier_settings *s, uint64_t word, uint64_t now_ms, fc_backoff backoff);
+/* Postpone the next trial, if one is due. */
+uint64_t fc_outlier_begin_trial(const fc_outlier_settings *s, uint64_t word, uint64_t now_ms);
+/* Make the first trial of an ejected target due now. */
+uint64_t fc_outlier_expedite(uint64_t word, uint64_t now_ms);
+uint64_t fc_outlier_restore(uint64_t word, uint64_t now_ms);
 
 #endif

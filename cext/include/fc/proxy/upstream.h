@@ -9,9 +9,9 @@
  *     connect_timeout_ms, and the rest fail immediately.
  *  2. An idle connection that becomes readable (EOF or unsolicited data) is closed.
  *  3. A connection is pooled only if it stopped exactly at a message boundary, which prevents response smuggling.
- *  4. An unreachable endpoint is avoided for fail_timeout_ms, as long as others remain.
- *  5. After fc_upstream_track_health, outcomes are shared between workers (fc/proxy/health.h), and endpoints are
- *     skipped while they are unhealthy, ejected or blocked by a circuit breaker.
+ *  4. An ejected endpoint gets only trials, and requests that have no other endpoint left. Ejection therefore never
+ *     makes an upstream unavailable.
+ *  5. An endpoint that fails its health checks gets no request while another passes them.
  *
  * Thread safety: use only from the owning event loop. Each worker has its own pools. */
 #ifndef FC_PROXY_UPSTREAM_H
@@ -41,7 +41,6 @@ typedef struct fc_upstream_settings {
     uint32_t pending_max;     /* Maximum number of requests that may wait for a connection to this upstream. */
     uint32_t connect_timeout_ms;
     uint32_t idle_timeout_ms; /* How long an unused connection stays in the pool. */
-    uint32_t fail_timeout_ms;
     uint32_t out_high, out_low; /* Watermarks for the request bytes queued on each connection. */
     fc_securer *securer;        /* TLS provider (fc/net/tls.h), or NULL for plaintext. Must outlive the upstream. */
     /* Use HTTP/2 to the upstream (fc/net/h2.h). Each request then gets a new stream on a shared connection, and
@@ -71,10 +70,10 @@ struct fc_endpoint {
     uint32_t idle_count, open, in_use;
     uint32_t refs; /* Reference count: one per connection, plus one while the endpoint belongs to its upstream. */
     int32_t index; /* Index in the balancer, or -1 once removed. */
-    uint64_t down_until_ms;
+    uint64_t crashed_ms; /* When it last began to lose connections; see fc_lease_may_retry. */
     uint64_t connects, connect_failures, reuses, requests;
     uint64_t ping_timeouts; /* HTTP/2 connections closed because a PING got no reply. */
-    fc_health_cell *cell;   /* NULL if health tracking is disabled. */
+    fc_health_cell *cell;
     uint64_t key;           /* Key of `cell` in the health table. */
     uint64_t ejections;     /* Ejections triggered by this worker. */
     fc_health_cell own;     /* Process-local health record, used if the shared health table is full. */
@@ -92,6 +91,19 @@ typedef struct fc_upstream_health {
     uint64_t breaker_rejections; /* Requests rejected by the breaker. */
     uint64_t retries_denied;     /* retries the budget did not allow */
 } fc_upstream_health;
+
+typedef enum fc_upstream_event_kind { FC_EVENT_FAILED, FC_EVENT_EJECTED, FC_EVENT_RESTORED } fc_upstream_event_kind;
+
+/* Something that the process log must mention. Equal events share an entry. */
+typedef struct fc_upstream_event {
+    fc_upstream_event_kind kind;
+    const char *cause; /* Static text. */
+    int code;          /* An HTTP status, -errno or 0. */
+    uint32_t count;
+    char label[108]; /* The endpoint, or empty if the event concerns none, or several. */
+} fc_upstream_event;
+
+#define FC_UPSTREAM_EVENTS_MAX 64
 
 typedef struct fc_lease_queue {
     fc_lease *first, **end;
@@ -117,7 +129,11 @@ struct fc_upstream {
     bool out_of_descriptors; /* The request at the head of the wait queue is waiting for a free file descriptor. */
     fc_fd_pool fd_pool;
     uint64_t rejected, timed_out;
-    fc_upstream_health *health;            /* NULL if health tracking is disabled. */
+    fc_upstream_health health;
+    uint64_t retry_debt, retry_earned_ms;
+    /* FC_UPSTREAM_EVENTS_MAX entries, or NULL before the first event. The owner reads them and resets events_len. */
+    fc_upstream_event *events;
+    uint32_t events_len;
     fc_adaptive *adaptive;                 /* NULL if adaptive concurrency is disabled. */
     uint64_t shed;                         /* Requests rejected by the adaptive concurrency limit. */
     uint64_t grpc_calls[FC_GRPC_STATUSES]; /* Finished gRPC calls by status. */
@@ -131,9 +147,6 @@ typedef enum fc_lease_failure {
     /* connect_timeout_ms elapsed while waiting for a free connection, or while connecting to the last untried
      * endpoint. */
     FC_LEASE_TIMEOUT,
-    /* Every endpoint that this request has not tried yet is unhealthy. Unhealthy endpoints are used only when the share
-     * of healthy ones falls below panic_percent. */
-    FC_LEASE_UNHEALTHY,
     /* The upstream's circuit breaker is open. */
     FC_LEASE_BREAKER_OPEN,
 } fc_lease_failure;
@@ -159,6 +172,7 @@ struct fc_lease {
     fc_lease_queue *queue;                /* The wait queue that the lease is in; valid only while `link` is set. */
     uint64_t requested_ms;                /* Time of the fc_upstream_acquire call. */
     uint64_t since_ms;                    /* Time at which the request began its current wait for a connection. */
+    uint64_t attempt_ms; /* Time at which the current attempt got its endpoint. */
     uint64_t hash;                        /* Key hash for consistent hashing. */
     uint64_t tried[FC_BALANCE_WORDS_MAX]; /* endpoints already tried for this request, by index */
     /* Time at which the request began waiting for the endpoint, for measuring latency. It is 0 while the proxy is
@@ -180,6 +194,10 @@ struct fc_lease {
     /* Set by the caller if the request may have trailers. It then gets its own HTTP/2 connection, because nginx treats
      * request trailers as a connection error. */
     bool may_have_trailers;
+    bool is_repeatable; /* Set by the caller if the request may be retried after it was sent. */
+    bool to_ejected;    /* The attempt's endpoint was ejected when it began, so a success restores it. */
+    bool timed_out;     /* An earlier attempt got no response in time. */
+    bool logged;        /* This attempt's failure is among the upstream's events. */
     bool is_trial;               /* The half-open circuit breaker admitted this request as a trial. */
     bool outcome_recorded;       /* This attempt's outcome has been recorded. */
     const char *handshake_error; /* Static message for the last TLS or HTTP/2 handshake failure, or NULL. */
@@ -214,30 +232,34 @@ void fc_upstream_acquire(fc_upstream *u, fc_lease *lease, const fc_lease_ops *op
 void fc_lease_release(fc_lease *lease, bool reusable, uint64_t latency_ns, bool failed);
 /* Cancel a lease: stop waiting for an upstream connection, or close the connection if one was already obtained. */
 void fc_lease_cancel(fc_lease *lease);
-/* Exclude the leased endpoint from this request's retries. If `unreachable`, other requests also avoid it for
- * fail_timeout_ms. */
-void fc_lease_avoid(fc_lease *lease, bool unreachable);
+/* Exclude the leased endpoint from this request's retries. */
+void fc_lease_avoid(fc_lease *lease);
 /* Return whether an untried endpoint other than the leased one is eligible for a retry. */
 bool fc_lease_has_other(const fc_lease *lease);
 
 /* --- shared health tracking (fc/proxy/health.h) ------------------------------------------------------------------- */
 
-/* Enable health tracking. Call this before setting endpoints. `table` is copied, but its shared memory must outlive the
- * upstream. Returns 0 or -ENOMEM. */
-int fc_upstream_track_health(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table,
-                             uint32_t pid);
+/* Replace the default health settings, and share the state. Call this before setting endpoints. `table` is copied, but
+ * its shared memory must outlive the upstream. */
+void fc_upstream_track_health(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table,
+                              uint32_t pid);
 /* Keep the upstream's records in the shared health table from being reclaimed. Call this at least every
  * FC_HEALTH_STALE_MS / 2. */
 void fc_upstream_touch(fc_upstream *u);
 /* Record the outcome of the current upstream attempt for circuit breakers and outlier detection. Only the first call
- * per attempt has an effect. */
-void fc_lease_record(fc_lease *lease, fc_outcome outcome);
+ * per attempt has an effect. `responded` is whether the outcome is the endpoint's own response. */
+void fc_lease_record(fc_lease *lease, fc_outcome outcome, bool responded);
 /* Record the upstream's response for circuit breakers and outlier detection. It counts as a failure if `status` is one
  * of the configured failure statuses, and otherwise as a success. */
 void fc_lease_record_status(fc_lease *lease, uint32_t status);
 /* Report that the endpoint closed the connection or reset the stream without a response. The request may have provoked
  * that, so it counts as a failure only if the endpoint then also fails an `OPTIONS *` liveness check. */
 void fc_lease_report_close(fc_lease *lease);
+/* Record a failure because the endpoint did not read or respond in time. The request may just be slow, so this ejects
+ * the endpoint only if it has stopped responding to other requests too. */
+void fc_lease_report_timeout(fc_lease *lease);
+/* Add the failure of the current attempt to the upstream's events. Only the first call per attempt has an effect. */
+void fc_lease_log_failure(fc_lease *lease, const char *cause, int code);
 /* Call this when the proxy must wait for the client to send or read data. It stops measuring the endpoint's latency. If
  * the request is one of a half-open circuit breaker's limited trials, it gives up that role, so that a stalled client
  * cannot delay recovery. REQUIRES a leased connection. */
@@ -250,8 +272,9 @@ void fc_lease_resume(fc_lease *lease);
 uint64_t fc_upstream_wait_ms(const fc_upstream *u);
 /* Add one request's share of tokens to the upstream's retry budget, the token bucket that limits retries. */
 void fc_upstream_count_request(fc_upstream *u);
-/* Withdraw one retry from the budget. Returns false if it is exhausted. */
-bool fc_upstream_may_retry(fc_upstream *u);
+/* Withdraw one retry of the current attempt from the budget. `lost` is whether its connection ended without a response.
+ * Returns false if the budget is exhausted. */
+bool fc_lease_may_retry(fc_lease *lease, bool lost);
 
 static inline bool fc_upconn_reused(const fc_upconn *c) { return c->requests > 1; }
 

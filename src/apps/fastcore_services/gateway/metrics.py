@@ -25,7 +25,7 @@ ENDPOINT_COUNTERS = {
     "connect_failures": "Failed connection attempts to an endpoint",
 }
 ENDPOINT_GAUGES = {
-    "up": "Workers that have not failed to connect to the endpoint in the last second",
+    "up": "Workers for which the endpoint is not ejected",
     "open": "Open connections to an endpoint",
     "in_use": "Connections to an endpoint with a request in flight",
 }
@@ -69,7 +69,6 @@ class EngineMetrics:
         self._counters: dict[tuple[str, str, str], Counter] = {}
         self._endpoint_gauges: dict[tuple[str, str, str], Gauge] = {}
         self._log_failed = False
-        self._unreachable: set[tuple[str, str]] = set()
         self._failed_at: dict[tuple[str, str], float] = {}
         self.gauges = {name: metrics.gauge(f"{prefix}_{name}", text) for name, text in GAUGES.items()}
         metrics.gauge("fastcore_build_info", "Workers by version of fastcore", version=__version__).set(1)
@@ -113,7 +112,6 @@ class EngineMetrics:
             self._lost.inc(self._delta(None, "log", "lost", log_stats["dropped_error"]))
         is_leader = self._metrics.is_leader()
         published: set[tuple[str, str, str]] = set()
-        self._unreachable = set()
         for member in self._upstreams:
             self._publish_upstream(member.engine, is_leader, published)
             if member.model.grpc:
@@ -148,10 +146,7 @@ class EngineMetrics:
         return view
 
     def report(self, settings: Gateway) -> None:
-        """Log changes in upstream health since the last call, and when access log writes start or stop failing."""
-        for member in self._upstreams:
-            if member.reporter:
-                member.reporter.report()
+        """Log when access log writes start or stop failing."""
         log_stats = self._proxy.log_stats()
         failing = bool(log_stats and log_stats["last_errno"])
         if failing != self._log_failed:
@@ -178,7 +173,7 @@ class EngineMetrics:
             "access_log": self._proxy.log_stats(),
         }
         waiting = {member.engine.name: member.engine.waiting for member in self._upstreams if member.engine.waiting}
-        return WorkerReport(status, waiting, self._unreachable, self._failed_at)
+        return WorkerReport(status, waiting, self._failed_at)
 
     # --- Internals ---
 
@@ -186,12 +181,11 @@ class EngineMetrics:
         labels = {"upstream": upstream, "endpoint": endpoint["address"]}
         summed = {key: _own_value(self._counter(key, labels)) for key in ENDPOINT_COUNTERS}
         summed |= {key: _own_value(self._gauge(key, labels)) for key in ENDPOINT_GAUGES}
-        is_unreachable = any((upstream, endpoint["address"]) in worker.unreachable for worker in workers)
         failed_at = max((worker.failed_at.get((upstream, endpoint["address"]), 0) for worker in workers), default=0)
         return {
             "address": endpoint["address"],
             "weight": endpoint["weight"],
-            "health": "down" if is_unreachable or any(_states(endpoint).values()) else "up",
+            "health": "down" if any(_states(endpoint).values()) else "up",
             **{key: endpoint[key] for key in ("check", "ejected_for") if key in endpoint},
             "connect_failed_ago": round(max(0, time.time() - failed_at)) if failed_at else None,
             "connections": summed["open"],
@@ -201,14 +195,10 @@ class EngineMetrics:
     def _publish_upstream(self, engine: Upstream, is_leader: bool, published: set[tuple[str, str, str]]) -> None:
         for endpoint in engine.endpoints():
             labels = {"upstream": engine.name, "endpoint": endpoint["address"]}
-            if not endpoint["up"]:
-                self._unreachable.add((engine.name, endpoint["address"]))
+            endpoint["up"] = not endpoint["ejected_for"]
             gauges = {key: int(endpoint[key]) for key in ENDPOINT_GAUGES}
-            counters = [*ENDPOINT_COUNTERS]
-            if engine.tracks_health:
-                gauges |= {key: int(is_leader and state) for key, state in _states(endpoint).items()}
-                counters += HEALTH_COUNTERS
-            for key in counters:
+            gauges |= {key: int(is_leader and state) for key, state in _states(endpoint).items()}
+            for key in (*ENDPOINT_COUNTERS, *HEALTH_COUNTERS):
                 increase = self._delta(engine, endpoint["address"], key, endpoint[key])
                 self._counter(key, labels).inc(increase)
                 if increase and key == "connect_failures":
@@ -223,8 +213,9 @@ class EngineMetrics:
             self._count_upstream(engine, "shed", "Requests shed by the adaptive concurrency limit", adaptive["shed"])
             for key, text in ADAPTIVE_GAUGES.items():
                 self._upstream_gauge(engine, key, text, published).set(adaptive[key])
-        if health := engine.health():
-            for key, text in UPSTREAM_COUNTERS.items():
+        health = engine.health()
+        for key, text in UPSTREAM_COUNTERS.items():
+            if key == "denied" or "breaker" in health:
                 self._count_upstream(engine, key, text, health[key])
         if "breaker" in health:
             text = "1 while the upstream's breaker is not closed"
@@ -286,7 +277,5 @@ def _own_value(series: Counter | Gauge) -> int | None:
 
 def _states(endpoint: dict[str, Any]) -> dict[str, bool]:
     """Return whether an endpoint is unhealthy, and whether it is ejected."""
-    return {
-        "unhealthy": endpoint.get("check") == "unhealthy",
-        "ejected": endpoint.get("ejected_for", 0) > 0,
-    }
+    checked = {"unhealthy": endpoint["check"] == "unhealthy"} if "check" in endpoint else {}
+    return {"ejected": endpoint["ejected_for"] > 0, **checked}

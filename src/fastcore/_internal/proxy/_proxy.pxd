@@ -35,7 +35,7 @@ cdef extern from "fc/proxy/upstream.h" nogil:
     ctypedef struct fc_upstream_settings:
         fc_balance_policy balance
         double load_factor
-        uint32_t keepalive, connections_max, pending_max, connect_timeout_ms, idle_timeout_ms, fail_timeout_ms
+        uint32_t keepalive, connections_max, pending_max, connect_timeout_ms, idle_timeout_ms
         uint32_t out_high, out_low
         fc_securer *securer
         uint32_t ping_interval_ms
@@ -50,7 +50,7 @@ cdef extern from "fc/proxy/upstream.h" nogil:
     ctypedef struct fc_endpoint:
         fc_endpoint_spec spec
         uint32_t idle_count, open, in_use
-        uint64_t down_until_ms, connects, connect_failures, reuses, requests, ping_timeouts
+        uint64_t connects, connect_failures, reuses, requests, ping_timeouts
         fc_health_cell *cell
         uint64_t ejections
     ctypedef struct fc_adaptive_options:
@@ -61,6 +61,11 @@ cdef extern from "fc/proxy/upstream.h" nogil:
         uint32_t inflight
     uint32_t fc_adaptive_limit(const fc_adaptive *a)
     fc_adaptive_options FC_ADAPTIVE_OPTIONS
+    ctypedef struct fc_upstream_event:
+        int kind, code
+        const char *cause
+        uint32_t count
+        char *label
     ctypedef struct fc_upstream:
         fc_adaptive *adaptive
         uint64_t shed
@@ -70,14 +75,16 @@ cdef extern from "fc/proxy/upstream.h" nogil:
         uint32_t waiting_len "waiting.len"
         uint32_t deferred_len "deferred.len"
         uint64_t rejected, timed_out
-        fc_upstream_health *health
+        fc_upstream_health health
+        fc_upstream_event *events
+        uint32_t events_len
     fc_upstream_settings fc_upstream_settings_default()
     fc_upstream *fc_upstream_new(fc_loop *loop, const char *name, const fc_upstream_settings *settings, uint64_t seed)
     void fc_upstream_free(fc_upstream *u)
     int fc_upstream_adapt(fc_upstream *u, const fc_adaptive_options *options)
     int fc_upstream_set_endpoints(fc_upstream *u, const fc_endpoint_spec *specs, uint32_t n)
-    int fc_upstream_track_health(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table,
-                                 uint32_t pid)
+    void fc_upstream_track_health(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table,
+                                  uint32_t pid)
     void fc_upstream_touch(fc_upstream *u)
 
 

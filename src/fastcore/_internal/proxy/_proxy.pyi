@@ -274,7 +274,6 @@ class Adaptive:
 
     maximum: int = 1000
     window: float = 0.5
-    probe: float = 0.0
 
 @final
 class Upstream:
@@ -291,9 +290,7 @@ class Upstream:
         """
     def endpoints(self) -> list[dict[str, Any]]:
         """Return one dict per endpoint with its address, weight and health, and this worker's connection counters."""
-    @property
-    def tracks_health(self) -> bool:
-        """Whether the upstream was created with health settings."""
+    def take_events(self) -> list[tuple[str, str, str, int, int]]: ...
     def health(self) -> dict[str, Any]:
         """Return the upstream's health state as a dict, which is empty if health is not tracked.
 
@@ -378,7 +375,6 @@ class Proxy:
         pending: int = 1024,
         connect_timeout: float = 5.0,
         idle_timeout: float = 60.0,
-        fail_timeout: float = 1.0,
         health: Health | None = None,
         tls: Context | None = None,
         adaptive: Adaptive | None = None,

@@ -237,7 +237,7 @@ cdef class Proxy:
     # --- Configuration ---
 
     def upstream(self, str name, *, balance="round_robin", load_factor=0.0, keepalive=64, connections=0, pending=1024,
-                 connect_timeout=5.0, idle_timeout=60.0, fail_timeout=1.0, health=None,
+                 connect_timeout=5.0, idle_timeout=60.0, health=None,
                  Context tls=None, adaptive=None, http2=False, ping_interval=0.0):
         """Create an upstream without endpoints. Timeouts are in seconds.
 
@@ -263,7 +263,6 @@ cdef class Proxy:
         s.pending_max = _count(pending, "pending")
         s.connect_timeout_ms = _ms(connect_timeout, "connect_timeout")
         s.idle_timeout_ms = _ms(idle_timeout, "idle_timeout")
-        s.fail_timeout_ms = _ms(fail_timeout, "fail_timeout")
         s.out_high = BUFFER_BYTES
         s.out_low = s.out_high // 2
         s.securer = &tls.slot.securer if tls is not None else NULL
@@ -283,7 +282,7 @@ cdef class Proxy:
             adapt.initial, adapt.minimum = min(adapt.initial, adapt.maximum), min(adapt.minimum, adapt.maximum)
             adapt.tolerance = LATENCY_TOLERANCE
             adapt.window_ns = <uint64_t>_ms(adaptive.window, "window") * 1000000
-            adapt.probe_ns = <uint64_t>_ms(adaptive.probe, "probe") * 1000000
+            adapt.probe_ns = 0
             failed = fc_upstream_adapt(upstream.handle, &adapt)
             if failed:
                 raise ValueError(
@@ -292,8 +291,7 @@ cdef class Proxy:
         if health is not None:
             fill(&health_settings, health)
             upstream.region = self.region
-            if fc_upstream_track_health(upstream.handle, &health_settings, &self.health, os.getpid()) < 0:
-                raise MemoryError
+            fc_upstream_track_health(upstream.handle, &health_settings, &self.health, os.getpid())
         return upstream
 
     def use_region(self, Region region):

@@ -22,28 +22,24 @@ cdef extern from "fc/proxy/health.h" nogil:
         FC_PROBE_HEALTHY
         FC_PROBE_UNHEALTHY
     ctypedef struct fc_breaker_settings:
-        uint32_t failures, percent, volume, window_ms, open_ms, trials, trial_ms
+        uint32_t failures, percent, volume, window_ms, open_ms, trial_ms
     ctypedef struct fc_outlier_settings:
-        uint32_t failures, percent, volume, interval_ms, eject_ms, eject_max_ms, max_percent
+        uint32_t failures, eject_ms
     ctypedef struct fc_probe_settings:
         uint32_t healthy, unhealthy
-    ctypedef struct fc_retry_budget:
-        uint32_t percent, per_second, burst
     ctypedef struct fc_health_cell:
         uint64_t probe, eject, breaker, lead
     ctypedef struct fc_health_settings:
         fc_probe_settings probe
         fc_outlier_settings outlier
         fc_breaker_settings upstream_breaker
-        fc_retry_budget budget
         fc_status_set failures
-        uint32_t panic_percent, slow_start_ms
+        uint32_t slow_start_ms
     ctypedef struct fc_health_table:
         pass
     bint fc_breaker_enabled(const fc_breaker_settings *s)
-    bint fc_outlier_enabled(const fc_outlier_settings *s)
     fc_breaker_state fc_breaker_state_at(uint64_t word, uint64_t now_ms)
-    uint64_t fc_outlier_until_ms(uint64_t word)
+    uint64_t fc_outlier_wait_ms(uint64_t word, uint64_t now_ms)
     fc_probe_state fc_probe_state_of(uint64_t word)
     uint32_t fc_leader_pid(uint64_t word)
     uint64_t fc_health_size(uint32_t cells)

@@ -1,11 +1,11 @@
 """Settings for health checks, outlier ejection, circuit breakers, retries and slow start. Durations are in seconds.
 
-The algorithms are described in cext/include/fc/proxy/{probe,outlier,breaker,retry_budget,health}.h.
+The algorithms are described in cext/include/fc/proxy/{probe,outlier,breaker,health}.h.
 """
 
 from dataclasses import dataclass
 
-__all__ = ["Breaker", "Health", "Outlier", "RetryBudget"]
+__all__ = ["Breaker", "Health", "Outlier"]
 
 @dataclass(frozen=True)
 class Breaker:
@@ -30,34 +30,13 @@ class Outlier:
     """Outlier detection settings.
 
     Attributes:
-        failures: Consecutive failures that eject a target. 0 disables this trigger.
-        percent: Failure percentage within `interval` seconds that ejects a target. 0 disables this trigger.
-        volume: Minimum number of requests in the interval for `percent` to apply.
-        ejection: Seconds of the first ejection. The duration doubles each time, up to `ejection_max`.
-        max_percent: Maximum percentage of targets that are ejected at the same time.
+        failures: Consecutive failures, including error statuses, that eject a target. 0 disables this trigger.
+        ejection: Seconds until the first trial request to an ejected target. The time doubles twice.
     """
 
-    failures: int = 5
-    percent: int = 0
-    volume: int = 20
-    interval: float = 10.0
-    ejection: float = 30.0
-    ejection_max: float = 300.0
-    max_percent: int = 50
+    failures: int = 0
+    ejection: float = 10.0
 
-@dataclass(frozen=True)
-class RetryBudget:
-    """A cap on retries, so that they cannot overload a failing upstream.
-
-    Attributes:
-        percent: Retries allowed, as a percentage of requests.
-        per_second: Additional retries allowed per second, regardless of traffic.
-        burst: Maximum number of unused retries that can be saved up.
-    """
-
-    percent: int = 20
-    per_second: int = 10
-    burst: int = 100
 
 @dataclass(frozen=True)
 class Health:
@@ -68,14 +47,11 @@ class Health:
         unhealthy: Consecutive failed checks that mark a target unhealthy. 0 disables active checks.
         breaker: Circuit breaker for the whole upstream.
         failures: Response statuses that count as failures.
-        panic_percent: Below this percentage of healthy targets, unhealthy ones are used too.
     """
 
     healthy: int = 0
     unhealthy: int = 0
-    outlier: Outlier | None = None
+    outlier: Outlier = ...
     breaker: Breaker | None = None
-    budget: RetryBudget | None = None
     failures: tuple[int, ...] = ...
-    panic_percent: int = 50
     slow_start: float = 0.0

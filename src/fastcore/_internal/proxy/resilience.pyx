@@ -1,14 +1,14 @@
 """Settings for health checks, outlier ejection, circuit breakers, retries and slow start. Durations are in seconds.
 
-The algorithms are described in cext/include/fc/proxy/{probe,outlier,breaker,retry_budget,health}.h.
+The algorithms are described in cext/include/fc/proxy/{probe,outlier,breaker,health}.h.
 """
 
 from dataclasses import dataclass
 
-from libc.stdint cimport INT32_MAX, int64_t, uint32_t, uint64_t
+from libc.stdint cimport INT32_MAX, uint32_t, uint64_t
 from libc.string cimport memset
 
-__all__ = ["Breaker", "Health", "Outlier", "RetryBudget"]
+__all__ = ["Breaker", "Health", "Outlier"]
 
 
 @dataclass(frozen=True)
@@ -35,35 +35,12 @@ class Outlier:
     """Outlier detection settings.
 
     Attributes:
-        failures: Consecutive failures that eject a target. 0 disables this trigger.
-        percent: Failure percentage within `interval` seconds that ejects a target. 0 disables this trigger.
-        volume: Minimum number of requests in the interval for `percent` to apply.
-        ejection: Seconds of the first ejection. The duration doubles each time, up to `ejection_max`.
-        max_percent: Maximum percentage of targets that are ejected at the same time.
+        failures: Consecutive failures, including error statuses, that eject a target. 0 disables this trigger.
+        ejection: Seconds until the first trial request to an ejected target. The time doubles twice.
     """
 
-    failures: int = 5
-    percent: int = 0
-    volume: int = 20
-    interval: float = 10.0
-    ejection: float = 30.0
-    ejection_max: float = 300.0
-    max_percent: int = 50
-
-
-@dataclass(frozen=True)
-class RetryBudget:
-    """A cap on retries, so that they cannot overload a failing upstream.
-
-    Attributes:
-        percent: Retries allowed, as a percentage of requests.
-        per_second: Additional retries allowed per second, regardless of traffic.
-        burst: Maximum number of unused retries that can be saved up.
-    """
-
-    percent: int = 20
-    per_second: int = 10
-    burst: int = 100
+    failures: int = 0
+    ejection: float = 10.0
 
 
 @dataclass(frozen=True)
@@ -75,17 +52,14 @@ class Health:
         unhealthy: Consecutive failed checks that mark a target unhealthy. 0 disables active checks.
         breaker: Circuit breaker for the whole upstream.
         failures: Response statuses that count as failures.
-        panic_percent: Below this percentage of healthy targets, unhealthy ones are used too.
     """
 
     healthy: int = 0
     unhealthy: int = 0
-    outlier: Outlier | None = None
+    outlier: Outlier = Outlier()
     breaker: Breaker | None = None
-    budget: RetryBudget | None = None
     # 501 and 505 do not count as failures, because any client can provoke them.
     failures: tuple[int, ...] = (500, 502, 503, 504, *range(506, 600))
-    panic_percent: int = 50
     slow_start: float = 0.0
 
 
@@ -108,21 +82,9 @@ cdef int _fill_breaker(fc_breaker_settings *s, object breaker) except -1:
     s.volume = _number(breaker.volume, "volume", 1, 1 << 19)
     s.window_ms = _ms(breaker.window, "window")
     s.open_ms = _ms(breaker.open, "open")
-    s.trials = 1
     s.trial_ms = 10_000
     if s.percent and s.window_ms < 100:
         raise ValueError(f"the circuit breaker's window must be at least 0.1 seconds, not {breaker.window!r}")
-    return 0
-
-
-cdef int _fill_outlier(fc_outlier_settings *s, object outlier) except -1:
-    s.failures = _number(outlier.failures, "failures", 0, 16383)
-    s.percent = _number(outlier.percent, "percent", 0, 100)
-    s.volume = _number(outlier.volume, "volume", 1, 1 << 30)
-    s.interval_ms = _ms(outlier.interval, "interval")
-    s.eject_ms = _ms(outlier.ejection, "ejection")
-    s.eject_max_ms = max(s.eject_ms, _ms(outlier.ejection_max, "ejection_max"))
-    s.max_percent = _number(outlier.max_percent, "max_percent", 0, 100)
     return 0
 
 
@@ -136,16 +98,11 @@ cdef int fill(fc_health_settings *s, object health) except -1:
     memset(s, 0, sizeof(fc_health_settings))
     s.probe.healthy = _number(health.healthy, "healthy", 0, 1000)
     s.probe.unhealthy = _number(health.unhealthy, "unhealthy", 0, 1000)
-    if health.outlier is not None:
-        _fill_outlier(&s.outlier, health.outlier)
+    s.outlier.failures = _number(health.outlier.failures, "failures", 0, 1000)
+    s.outlier.eject_ms = _ms(health.outlier.ejection, "ejection")
     if health.breaker is not None:
         _fill_breaker(&s.upstream_breaker, health.breaker)
-    if health.budget is not None:
-        s.budget.percent = _number(health.budget.percent, "percent", 0, 100)
-        s.budget.per_second = _number(health.budget.per_second, "per_second", 0, 4000)
-        s.budget.burst = _number(health.budget.burst, "burst", 1, 4000)
     fill_statuses(&s.failures, health.failures)
-    s.panic_percent = _number(health.panic_percent, "panic_percent", 0, 100)
     s.slow_start_ms = _ms(health.slow_start, "slow_start")
     return 0
 
@@ -162,13 +119,11 @@ cdef str _breaker_name(uint64_t word, uint64_t now_ms):
 cdef dict target_view(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms):
     """Return an endpoint's health as a dict, omitting the keys of disabled features.
 
-    `check` is the health check result, and `ejected_for` the seconds until its outlier ejection ends.
+    `check` is the health check result, and `ejected_for` the seconds until an ejected endpoint's next trial.
     """
-    view = {}
+    view = {"ejected_for": fc_outlier_wait_ms(cell.eject, now_ms) / 1000.0}
     if s.probe.unhealthy:
         view["check"] = probe_name(fc_probe_state_of(cell.probe))
-    if fc_outlier_enabled(&s.outlier):
-        view["ejected_for"] = max(0, <int64_t>fc_outlier_until_ms(cell.eject) - <int64_t>now_ms) / 1000.0
     return view
 
 

@@ -35,12 +35,10 @@ class Adaptive:
 
     Attributes:
         window: Length of a measurement window in seconds.
-        probe: Seconds between probes, which remeasure the baseline at low concurrency for one window. 0 disables them.
     """
 
     maximum: int = 1000
     window: float = 0.5
-    probe: float = 0.0
 
 
 @cython.final
@@ -116,7 +114,6 @@ cdef class Upstream:
             view = {
                 "address": e.spec.label.decode(errors="replace"),
                 "weight": e.spec.weight,
-                "up": e.down_until_ms <= now_ms,
                 "open": e.open,
                 "in_use": e.in_use,
                 "idle": e.idle_count,
@@ -125,46 +122,48 @@ cdef class Upstream:
                 "reuses": e.reuses,
                 "connect_failures": e.connect_failures,
                 "ping_timeouts": e.ping_timeouts,
+                "ejections": e.ejections,
             }
-            if self.handle.health is not NULL:
-                view |= target_view(&self.handle.health.settings, e.cell, now_ms)
-                view["ejections"] = e.ejections
-            found.append(view)
+            found.append(view | target_view(&self.handle.health.settings, e.cell, now_ms))
         return found
 
-    # --- Health state shared between workers (requires `health`) ---
+    def take_events(self):
+        """Return this worker's failures, ejections and recoveries since the last call.
 
-    @property
-    def tracks_health(self):
-        """Whether the upstream was created with health settings."""
-        return self.handle.health is not NULL
+        Each is a tuple of the kind ("failed", "ejected" or "restored"), the endpoint (empty for none), the cause, a
+        code (an HTTP status, -errno or 0), and the number of occurrences.
+        """
+        cdef fc_upstream_event event
+        found = []
+        for event in self.handle.events[:self.handle.events_len]:
+            kind = ("failed", "ejected", "restored")[event.kind]
+            found.append((kind, event.label.decode(errors="replace"), event.cause.decode(), event.code, event.count))
+        self.handle.events_len = 0
+        return found
+
+    # --- Health state shared between workers ---
 
     def health(self):
-        """Return the upstream's health state as a dict, which is empty if health is not tracked.
+        """Return the upstream's health state as a dict.
 
         The counters are per worker: `opened` (times that the circuit breaker opened), `stopped` (requests that it
         rejected) and `denied` (retries over the retry budget). If the upstream has a circuit breaker, `breaker` is its
         state. If it has active health checks, `checker_pid` is the PID of the worker that runs them.
         """
-        if self.handle.health is NULL:
-            return {}
-        return upstream_view(self.handle.health, self.now_ms())
+        return upstream_view(&self.handle.health, self.now_ms())
 
     def touch(self):
-        """Keep this upstream's health state in shared memory from expiring. Call this at least every 30 seconds."""
+        """Keep this upstream's health state in shared memory from expiring. Call this at least every 5 seconds."""
         self.reactor.sync_clock()
         fc_upstream_touch(self.handle)
 
     def acquire_check_lease(self):
         """Acquire or renew the lease for running active health checks, and return whether this worker holds it."""
-        if self.handle.health is NULL:
-            return False
         return fc_health_acquire_leader(self.handle.health.cell, self.handle.health.pid, self.now_ms())
 
     def release_check_lease(self):
         """Give up this worker's exclusive right to run the upstream's health checks, so that another can take over."""
-        if self.handle.health is not NULL:
-            fc_health_resign(self.handle.health.cell, self.handle.health.pid)
+        fc_health_resign(self.handle.health.cell, self.handle.health.pid)
 
     def record_check(self, str address, bint passed):
         """Record a health check result for the endpoint labelled `address`.
@@ -174,8 +173,6 @@ cdef class Upstream:
         """
         cdef fc_endpoint *e
         cdef bytes label = address.encode()
-        if self.handle.health is NULL:
-            return None
         for i in range(self.handle.endpoints_len):
             e = self.handle.endpoints[i]
             if <bytes>e.spec.label == label:

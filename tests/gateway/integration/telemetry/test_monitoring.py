@@ -35,7 +35,6 @@ upstreams:
     health_check: {{path: /, interval: 100ms, timeout: 100ms}}
     outlier: {{failures: 5}}
     breaker: {{failures: 5}}
-    retries: {{budget: {{percent: 20}}}}
 routes:
   - {{name: cached, path: /cached, upstream: u, cache: true}}
   - {{name: protected, path: /protected, upstream: u, auth: main}}

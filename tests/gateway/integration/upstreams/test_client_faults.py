@@ -193,9 +193,9 @@ UPSTREAM_FAULTS: list[Behaviour] = [
 ]
 PROTECTIONS = """
     breaker: {failures: 1, open: 1h}
-    outlier: {failures: 1, max_percent: 100}
+    outlier: {failures: 1}
     adaptive: {window: 10ms}
-    retries: {attempts: 1, on: [reset, timeout, 5xx], budget: {percent: 0, per_second: 1}}"""
+    retries: {attempts: 1, on: [reset, timeout, 5xx]}"""
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""Health checks, outlier ejection, circuit breakers and retry budgets, whose state two workers must share."""
+"""Health checks, ejection, circuit breakers and retries, whose state two workers must share."""
 
 import contextlib
 import http.client
@@ -6,6 +6,7 @@ import json
 import os
 import signal
 import threading
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -31,12 +32,12 @@ class Target:
     """A target whose behaviour a test can change.
 
     `status` is the status for requests and `check` the status for health checks. `hold` withholds responses. `stale`
-    closes the connection at the next request.
+    closes the connection at the next request, and `drops` at every one. /slow and /error always hang and fail.
     """
 
     def __init__(self, make: Make, port: int = 0):
         self.status = self.check = "200 OK"
-        self.hold = self.stale = False
+        self.hold = self.stale = self.drops = False
         self.requests: list[Message] = []
         self.checks = 0
         self.released = threading.Event()
@@ -51,13 +52,13 @@ class Target:
                 wire.send(build_response(b"", status=self.check))
                 continue
             self.requests.append(request)
-            if self.stale:
+            if self.stale or self.drops:
                 self.stale = False
                 return
-            if self.hold:
+            if self.hold or request.target == "/slow":
                 self.released.wait(SECONDS)
                 return
-            wire.send(build_response(self.address.encode(), status=self.status))
+            wire.send(build_response(self.address.encode(), status="500 No" if request.target == "/error" else self.status))
 
     def close(self) -> None:
         self.released.set()
@@ -128,35 +129,21 @@ def test_target_returning_500_is_ejected_and_later_restored(start_gateway: Start
     assert set(send_requests(gateway, 20)) == {200}
     assert len(bad.requests) == 4
     assert good.requests and other.requests
-    gateway.wait_log(f"upstream u: {bad.address}: ejected for")
+    gateway.wait_log(f"upstream u: {bad.address}: ejected: too many consecutive failures")
     eventually(lambda: gateway.metrics()["endpoint_ejected"] == 1)
     assert gateway.metrics()["endpoint_ejections_total"] == 1
     bad.status = "200 OK"
     wait_in_all_workers(gateway, lambda view: target_of(view, bad)["ejected_for"] == 0, "the ejection has expired")
     assert set(send_requests(gateway, 20)) == {200}
-    assert len(bad.requests) > 4
+    assert len(bad.requests) > 5
     gateway.wait_log(f"upstream u: {bad.address}: no longer ejected")
 
 
-@pytest.mark.full
-def test_target_is_ejected_by_failure_percentage(start_gateway: Start, targets: Any) -> None:
-    _, bad = group = targets(2)
-    more = "outlier: {failures: 0, percent: 40, ejection: 30s}"
-    gateway = start_gateway(settings(group, more), workers=2)
-    while not any(target_of(view, bad)["ejected_for"] for view in worker_views(gateway).values()):
-        for _ in range(30):  # Polling after each request could keep an interval below 20 requests.
-            bad.status = "200 OK" if len(bad.requests) % 2 else "500 No"
-            send_requests(gateway, 1)
-    seen = len(bad.requests)
-    assert seen >= 20
-    assert set(send_requests(gateway, 10)) == {200} and len(bad.requests) == seen
-
-
-def test_ejections_are_capped_by_max_percent(start_gateway: Start, targets: Any) -> None:
-    group = targets(3)
+def test_error_statuses_eject_at_most_half_of_the_targets(start_gateway: Start, targets: Any) -> None:
+    group = targets(4)
     for target in group:
         target.status = "503 No"
-    gateway = start_gateway(settings(group, "outlier: {failures: 2, ejection: 30s, max_percent: 67}"), workers=2)
+    gateway = start_gateway(settings(group, "outlier: {failures: 2, ejection: 30s}"), workers=2)
     send_requests(gateway, 30)
     view = next(iter(worker_views(gateway).values()))
     assert sum(target["ejected_for"] > 0 for target in view["targets"]) == 2
@@ -292,18 +279,109 @@ def test_upstream_error_is_forwarded_when_breaker_prevents_retry(start_gateway: 
     assert refused.start == "HTTP/1.1 503 Mine", "the client must get the target's own response"
 
 
+def fail_by_hanging(target: Target) -> str:
+    target.hold = True
+    return "timed out waiting for the response"
+
+
+def fail_by_refusing(target: Target) -> str:
+    target.close()
+    return "cannot connect: Connection refused"
+
+
+def fail_by_closing(target: Target) -> str:
+    target.drops = True
+    return "it closed the connection before its response was complete"
+
+
+@pytest.mark.parametrize("fail", [fail_by_hanging, fail_by_refusing, fail_by_closing])
+def test_failing_target_is_ejected_and_logged_by_default_and_no_request_fails(
+    start_gateway: Start, targets: Any, fail: Callable[[Target], str]
+) -> None:
+    _, bad = group = targets(2)
+    cause = fail(bad)
+    gateway = start_gateway(settings(group, "", ", timeouts: {first_byte: 1s}"), workers=2)
+    assert set(send_requests(gateway, 10)) == {200}
+    gateway.wait_log(f"upstream u: {bad.address}: request failed: {cause}")
+    gateway.wait_log(f"upstream u: {bad.address}: ejected: ")
+    seen = len(bad.requests)
+    assert set(send_requests(gateway, 40)) == {200}
+    assert len(bad.requests) <= seen + 1
+    assert sum("request failed" in line for line in gateway.log) <= 4, "each worker must limit its log lines"
+
+
 @pytest.mark.full
-def test_hanging_target_is_ejected_and_its_requests_are_retried_on_other_targets(
+@pytest.mark.parametrize("crashes", [False, True])
+def test_all_requests_in_flight_on_a_failed_target_are_retried(start_gateway: Start, targets: Any, crashes: bool) -> None:
+    _, bad = group = targets(2)
+    bad.hold = True
+    gateway = start_gateway(settings(group, "", "" if crashes else ", timeouts: {first_byte: 5s}"))
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(gateway.connect()) for _ in range(400)]
+        for client in clients:
+            client.send(get())
+        if crashes:
+            eventually(lambda: len(bad.requests) == 200)
+            bad.close()
+        assert {client.read_response().status for client in clients} == {200}
+
+
+@pytest.mark.full
+def test_slow_url_and_error_responses_eject_no_target_that_serves_other_requests(
     start_gateway: Start, targets: Any
 ) -> None:
-    *_, slow = group = targets(3)
-    slow.hold = True
-    more = "{retries: {attempts: 2, on: [reset, timeout], per_try_timeout: 700ms}, outlier: {failures: 3, ejection: 1m}"
-    more = more.removeprefix("{").replace(", outlier", "\n    outlier")
-    gateway = start_gateway(settings(group, more), workers=2)
-    assert set(send_requests(gateway, 40)) == {200}, "retries must hide the slow target"
-    assert len(slow.requests) == 3
-    assert all(target_of(view, slow)["ejected_for"] for view in worker_views(gateway).values())
+    group = targets(2)
+    gateway = start_gateway(settings(group, "", ", timeouts: {first_byte: 2s}"))
+    assert {gateway.request(get("/error")).status for _ in range(30)} == {500}
+    with gateway.connect() as slow:
+        slow.send(get("/slow"))
+        while not slow.pending():
+            assert send_requests(gateway, 2) == [200, 200]
+        assert slow.read_response().status == 504
+    assert gateway.metrics()["endpoint_ejections_total"] == 0
+
+
+def test_idle_target_that_a_slow_url_has_ejected_returns_once_it_answers_a_ping(
+    start_gateway: Start, targets: Any
+) -> None:
+    group = targets(2)
+    gateway = start_gateway(settings(group, "outlier: {ejection: 1h}", ", timeouts: {first_byte: 500ms}"))
+    assert gateway.request(get("/slow")).status == 504
+    eventually(lambda: send_requests(gateway, 2) and any("no longer ejected" in line for line in gateway.log))
+
+
+def test_only_target_receives_requests_while_it_is_ejected(
+    start_gateway: Start, targets: Any, make_upstream: Make
+) -> None:
+    (target,) = targets(1)
+    gateway = start_gateway(settings([target], ""))
+    target.close()
+    assert set(send_requests(gateway, 10)) == {502}
+    Target(make_upstream, port=target.raw.port)
+    assert send_requests(gateway, 1) == [200]
+
+
+def test_only_the_one_healthy_target_gets_requests_even_as_retries(start_gateway: Start, targets: Any) -> None:
+    good, *others = group = targets(4)
+    for target in others:
+        target.check = "503 No"
+    gateway = start_gateway(settings(group, f"health_check: {{path: {CHECK_PATH}}}\n    retries: {{on: [500]}}"))
+    assert set(send_requests(gateway, 20)) == {200}
+    assert gateway.request(get("/error")).status == 500
+    assert len(good.requests) == 21
+
+
+def test_new_target_gets_no_request_before_it_has_passed_a_check(
+    start_gateway: Start, targets: Any, make_upstream: Make
+) -> None:
+    (old,) = targets(1)
+    starting = make_upstream()  # It accepts connections, but does not respond.
+    text = settings([old], f"health_check: {{path: {CHECK_PATH}, interval: 1m, timeout: 1m}}")
+    gateway = start_gateway(text)
+    gateway.write(text.replace("targets: [", f"targets: ['{starting.address}', "))
+    eventually(lambda: len(gateway.get("/upstreams")[1][0]["targets"]) == 2)
+    assert set(send_requests(gateway, 10)) == {200}
+    assert gateway.metrics()["upstream_retries_total"] == 0
 
 
 def test_health_check_with_a_port_does_not_use_the_port_of_the_target(targets: Any) -> None:
@@ -369,19 +447,13 @@ def test_another_worker_takes_over_health_checks_when_the_worker_running_them_is
 
 
 @pytest.mark.full
-def test_requests_go_to_unhealthy_targets_if_none_is_healthy_or_get_503_if_that_fallback_is_disabled(
+def test_requests_go_to_unhealthy_targets_if_none_is_healthy(
     start_gateway: Start, targets: Any
 ) -> None:
     group = targets(2)
     for target in group:
         target.check = "503 No"
-    panicking = start_gateway(settings(group, CHECKS), workers=2)
-    assert set(send_requests(panicking, 10)) == {200}, "panic mode must use all targets"
-    steady = start_gateway(settings(group, CHECKS + "\n    panic_percent: 0"), workers=2)
-    refused = steady.request(get())
-    assert refused.status == 503
-    assert refused["retry-after"] == "1"
-    assert steady.access_of("/")["error"] == "no_healthy_target"
+    assert set(send_requests(start_gateway(settings(group, CHECKS), workers=2), 10)) == {200}
 
 
 def test_post_is_retried_on_503_only_with_retry_any_method(start_gateway: Start, targets: Any) -> None:
@@ -400,20 +472,20 @@ def test_post_is_retried_on_503_only_with_retry_any_method(start_gateway: Start,
     assert {retrying.request(body, "POST").status for _ in range(10)} == {200}
 
 
-def test_retry_budget_limits_retries_across_workers(start_gateway: Start, targets: Any) -> None:
+def test_retry_budget_limits_retries_when_all_targets_fail(start_gateway: Start, targets: Any) -> None:
     group = targets(3)
     for target in group:
         target.status = "503 No"
-    more = "retries: {attempts: 2, on: [503], budget: {percent: 20, per_second: 0}}"
-    gateway = start_gateway(settings(group, more), workers=2)
-    assert set(send_requests(gateway, 200)) == {503}
-    received = sum(len(target.requests) for target in group)
-    assert received == 240, "200 requests must allow 40 retries across both workers"
-    metrics = eventually(lambda: (found := gateway.metrics())["upstream_retries_total"] == 40 and found)
-    assert metrics["upstream_retry_budget_exhausted_total"] > 0
+    began = time.monotonic()
+    gateway = start_gateway(settings(group, "retries: {on: [503]}"))
+    assert set(send_requests(gateway, 400)) == {503}
+    retries = sum(len(target.requests) for target in group) - 400
+    assert 100 + 79 <= retries <= 100 + 80 + 10 * (time.monotonic() - began)
+    assert gateway.metrics()["upstream_retry_budget_exhausted_total"] > 0
+    gateway.wait_log("request failed: it responded with status 503")
 
 
-def test_all_retry_attempts_are_made_when_no_retry_budget_is_set(start_gateway: Start, targets: Any) -> None:
+def test_all_retry_attempts_are_made_at_a_low_request_rate(start_gateway: Start, targets: Any) -> None:
     group = targets(3)
     for target in group:
         target.status = "503 No"

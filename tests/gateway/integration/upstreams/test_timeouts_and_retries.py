@@ -6,6 +6,7 @@ Each group of tests has its own upstreams, and therefore its own connection pool
 
 import collections
 import contextlib
+import select
 import socket
 import threading
 import time
@@ -453,12 +454,14 @@ def test_connection_closed_by_target_is_removed_from_pool(
 
 def accept_either(targets: dict[str, RawUpstream]) -> tuple[str, Wire]:
     """Accept the next connection to the "left" or "right" target. Return the target's name and the connection."""
-    import select
-
     listeners = {targets[name].listener: name for name in ("left", "right")}
-    ready, _, _ = select.select(list(listeners), [], [], SECONDS)
-    name = listeners[ready[0]]
-    return name, targets[name].accept()
+    while True:
+        ready, _, _ = select.select(list(listeners), [], [], SECONDS)
+        name = listeners[ready[0]]
+        wire = targets[name].accept()
+        if not wire.sock.recv(9, socket.MSG_PEEK).startswith(b"OPTIONS *"):  # A ping follows each closed connection.
+            return name, wire
+        wire.close()
 
 
 def test_retry_uses_another_target(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
@@ -484,8 +487,7 @@ def test_exhausted_retries_give_502(client: Wire, gateway: Gateway, targets: dic
         target.read_request()
         target.close()
     assert client.read_response().status == 502
-    assert targets["left"].no_pending_connection()
-    assert targets["right"].no_pending_connection()
+    assert gateway.access_of("/left-right/x")["tries"] == 2
 
 
 @pytest.mark.parametrize(
@@ -498,7 +500,7 @@ def test_exhausted_retries_give_502(client: Wire, gateway: Gateway, targets: dic
     ids=["route forbids", "response started", "interim response sent"],
 )
 def test_no_retry_if_disabled_or_response_has_started(
-    client: Wire, targets: dict[str, RawUpstream], path: str, reply: bytes
+    client: Wire, gateway: Gateway, targets: dict[str, RawUpstream], path: str, reply: bytes
 ) -> None:
     client.send(get(path))
     _, target = accept_either(targets)
@@ -506,8 +508,7 @@ def test_no_retry_if_disabled_or_response_has_started(
     target.send(reply)
     target.close()
     assert client.read_response().status == 502
-    assert targets["left"].no_pending_connection()
-    assert targets["right"].no_pending_connection()
+    assert gateway.access_of(path)["tries"] == 1
 
 
 # --- Limits -----------------------------------------------------------------------------------------------------------

@@ -39,7 +39,7 @@ upstreams:
   tls: {targets: ["127.0.0.1:$side"], tls: {verify: false}}
   retry:
     targets: ["127.0.0.1:$http1", "0.0.0.0:$http1"]  # A retry needs another target. Both reach one loopback socket.
-    retries: {attempts: 2, on: [reset, 503], budget: {per_second: 1000}}
+    retries: {attempts: 2, on: [reset, 503]}
   fragile:
     targets: ["127.0.0.1:$http1", "127.0.0.1:$closed"]
     balance: consistent_hash

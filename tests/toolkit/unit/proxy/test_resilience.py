@@ -6,7 +6,7 @@ import os
 import pytest
 
 from fastcore._internal.proxy import HEALTH_SECTION, Endpoint, Proxy
-from fastcore._internal.proxy.resilience import Breaker, Health, Outlier, RetryBudget
+from fastcore._internal.proxy.resilience import Breaker, Health, Outlier
 from fastcore.reactor import Reactor
 from fastcore.shm import Region, RegionError
 
@@ -62,16 +62,8 @@ def test_health_check_lease_of_dead_process_can_be_acquired_immediately() -> Non
 
 def test_upstream_status_omits_health_check_and_circuit_breaker_fields_when_they_are_disabled() -> None:
     bare = upstream(None, None)
-    assert not bare.tracks_health
-    assert bare.health() == {}
-    assert not bare.acquire_check_lease()
-    bare.release_check_lease()
-    bare.touch()
-    assert bare.record_check("127.0.0.1:1", True) is None
-    assert not {"check", "breaker", "ejected_for"} & set(bare.endpoints()[0])
-    view = upstream(None, Health(budget=RetryBudget()))
-    assert view.health() == {"opened": 0, "stopped": 0, "denied": 0}
-    assert not {"check", "breaker", "ejected_for"} & set(view.endpoints()[0])
+    assert bare.health() == {"opened": 0, "stopped": 0, "denied": 0}
+    assert "check" not in bare.endpoints()[0]
     assert upstream(None).endpoints()[0]["ejected_for"] == 0.0
 
 
@@ -87,16 +79,13 @@ def test_shared_memory_for_health_state_is_rejected_if_its_size_is_wrong() -> No
     [
         {"healthy": -1},
         {"unhealthy": 1001},
-        {"panic_percent": 101},
         {"slow_start": -1},
         {"failures": (99,)},
         {"breaker": Breaker(volume=0)},
         {"breaker": Breaker(percent=1, window=0.05)},
         {"breaker": Breaker(failures=1024)},
-        {"outlier": Outlier(max_percent=101)},
+        {"outlier": Outlier(failures=1001)},
         {"outlier": Outlier(ejection=1e9)},
-        {"budget": RetryBudget(burst=0)},
-        {"budget": RetryBudget(burst=4001)},
     ],
 )
 def test_out_of_range_health_settings_are_rejected(changes: dict[str, object]) -> None:

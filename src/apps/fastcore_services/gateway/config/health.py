@@ -115,16 +115,14 @@ class HealthCheck(Section):
 
 
 class Outlier(Section):
-    failures: ConsecutiveFailures = 5
-    """Consecutive failures that eject a target. 0 disables this trigger."""
-    percent: Percent = 0
-    """Percentage of failed requests, out of at least 20 within 10s, that ejects a target. 0 disables this trigger."""
-    ejection: Timeout = 30_000
-    """How long a failing target is removed from load balancing the first time. Each further ejection doubles the
-    duration, up to 5m. It is halved again whenever the target stays in service for `ejection`.
+    failures: ConsecutiveFailures = 0
+    """Consecutive failures, including `failure_statuses`, that also eject a target while half of the targets remain.
+    With 0, only a target that is unreachable or has stopped responding is ejected.
     """
-    max_percent: Percent = 50
-    """Maximum percentage of the targets that can be ejected at the same time, rounded down."""
+    ejection: Timeout = 10_000
+    """Time until an ejected target receives a trial request. It doubles after the first and the second trial. A target
+    that refuses connections is tried every second.
+    """
 
 
 class Adaptive(Section):
@@ -132,14 +130,10 @@ class Adaptive(Section):
     """Upper bound of the concurrency limit per worker, which starts at 20."""
     window: Annotated[Duration, Field(ge=10, le=60_000)] = 500
     """How often the concurrency limit is recalculated. The interval is extended until ten responses have arrived."""
-    probe: Duration = 0
-    """How often the baseline latency is measured again, by lowering the limit to 3 for one window. 0 means
-    never.
-    """
 
     def engine(self) -> EngineAdaptive:
         """Convert these settings to the proxy engine's representation."""
-        return EngineAdaptive(self.maximum, self.window / 1000, self.probe / 1000)
+        return EngineAdaptive(self.maximum, self.window / 1000)
 
 
 class Breaker(Section):
@@ -151,28 +145,17 @@ class Breaker(Section):
     """How long the circuit breaker stays open before it admits a trial request."""
 
 
-class RetryBudget(Section):
-    percent: Percent = 20
-    """Retries allowed, as a percentage of requests."""
-    per_second: Annotated[int, Field(ge=0, le=4000), Whole] = 10
-    """Additional retries allowed per second, so that low-traffic upstreams can retry too."""
-
-
 class Retries(Section):
-    attempts: Annotated[int, Field(ge=0, le=10), Whole] = 1
+    attempts: Annotated[int, Field(ge=0, le=10), Whole] = 2
     """Maximum retries per request. Only idempotent or unsent requests are retried, and only before the response
     starts.
     """
-    on: Annotated[tuple[RetryCondition, ...], Listed] = ("reset",)
+    on: Annotated[tuple[RetryCondition, ...], Listed] = ("reset", "timeout")
     """Conditions that trigger a retry: `reset` (the connection closed before the first response byte), `timeout` (the
     first byte did not arrive in time), and statuses such as 503 or 5xx. After a connect failure, the next target is
     always tried. `unavailable` retries a gRPC call that got that status before any headers or messages; use it only if
     such calls are safe to repeat.
     """
-    per_try_timeout: Timeout | None = None
-    """Time to wait for the first response byte in each attempt. Applies if it is less than `timeouts.first_byte`."""
-    budget: RetryBudget | None = None
-    """Limit on the retry rate, shared by all workers. Without it, only `attempts` limits retries."""
 
     def statuses(self) -> tuple[int, ...]:
         """Return the response statuses that `on` names."""
@@ -180,9 +163,9 @@ class Retries(Section):
 
 
 def check_health(
-    at: Path, check: HealthCheck | None, outlier: Outlier | None, breaker: Breaker | None, http2: bool
+    at: Path, check: HealthCheck | None, breaker: Breaker | None, http2: bool
 ) -> Iterator[Finding]:
-    """Yield conflicts between an upstream's health check, outlier and circuit breaker settings."""
+    """Yield conflicts between an upstream's health check and circuit breaker settings."""
     if check is not None:
         if check.timeout > check.interval:
             yield (*at, "health_check", "timeout"), "the health check timeout must not exceed its interval"
@@ -191,18 +174,8 @@ def check_health(
         for key in INAPPLICABLE_KEYS[check.type]:
             if key in check.model_fields_set:
                 yield (*at, "health_check", key), f"{key} has no effect with type {check.type}"
-    if outlier is not None and not outlier.failures and not outlier.percent:
-        yield (*at, "outlier"), "failures and percent are both 0, so no target would ever be ejected"
     if breaker is not None and not breaker.failures and not breaker.percent:
         yield (*at, "breaker"), "failures and percent are both 0, so the breaker would never open"
-
-
-def check_retries(at: Path, retries: Retries) -> Iterator[Finding]:
-    """Yield conflicts between an upstream's retry settings."""
-    if retries.per_try_timeout is not None and "timeout" not in retries.on:
-        yield (*at, "retries", "per_try_timeout"), "per_try_timeout requires `timeout` in retries.on"
-    if retries.budget is not None and not retries.budget.percent and not retries.budget.per_second:
-        yield (*at, "retries", "budget"), "percent and per_second are both 0, so no request would ever be retried"
 
 
 AdaptiveOrTrue = Annotated[Adaptive, TrueAsDefaults]

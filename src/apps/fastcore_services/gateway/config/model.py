@@ -33,7 +33,6 @@ from fastcore_services.gateway.config.health import (
     Breaker,
     HealthCheck,
     Outlier,
-    Percent,
     Retries,
     Status,
 )
@@ -155,8 +154,10 @@ class Timeouts(Section):
     """Maximum time for which a client may stop reading a response."""
     connect: Timeout = 5_000
     """Timeout for connecting to a target."""
-    upstream_idle: Timeout = 60_000
-    """Time after which an idle pooled connection is closed. Keep it below the target's own idle timeout."""
+    upstream_idle: Timeout | None = None
+    """Time after which an idle pooled connection is closed. Keep it below the target's own idle timeout, which is 2s in
+    gunicorn. The default is 1s, or 60s with `http2`, where a target announces that it closes a connection.
+    """
     drain: Timeout = 30_000
     """Time that in-flight requests have to finish after TERM or HUP before they are aborted."""
 
@@ -198,8 +199,8 @@ class Upstream(Section):
     max_pending: Annotated[int, Field(ge=0), Whole] = 1024
     """Maximum requests per target that wait for a connection at `max_connections`. Further requests receive 503."""
     resolve_interval: Duration = 30_000
-    """How often host names are resolved again; 0 resolves them only once. A failed lookup keeps the previous
-    addresses.
+    """How often host names are resolved again, besides after failures; 0 means never. A failed lookup keeps the
+    previous addresses.
     """
     connect_timeout: Timeout | None = None
     """Overrides `timeouts.connect`; with `tls` it covers the handshake."""
@@ -218,8 +219,8 @@ class Upstream(Section):
     """Retry policy for failed requests."""
     health_check: HealthCheck | None = None
     """Active health checks of the targets. Disabled by default."""
-    outlier: Outlier | None = None
-    """Outlier detection, which temporarily ejects targets that fail requests. Disabled by default."""
+    outlier: Outlier = Outlier()
+    """Ejection of failing targets. An ejected target receives requests only as trials, or if no other is left."""
     adaptive: AdaptiveOrTrue | None = None
     """Adaptive concurrency limit: `true` or a mapping. Each worker derives its limit from the upstream's latency and
     sheds excess requests with 503, lowest `importance` first.
@@ -227,12 +228,8 @@ class Upstream(Section):
     breaker: Breaker | None = None
     """Circuit breaker of the upstream. While it is open, requests immediately receive 503."""
     failure_statuses: Annotated[tuple[Status, ...], Listed] = ("5xx",)
-    """Statuses that count as failures for `outlier` and `breaker`, besides failed connects, resets and timeouts.
+    """Statuses that count as failures for `outlier.failures` and `breaker`, besides failed connects, resets and timeouts.
     `5xx` excludes 501 and 505, which any client can provoke."""
-    panic_percent: Percent = 30
-    """If the percentage of healthy, non-ejected targets falls below this, all targets are used. 0 disables panic
-    mode.
-    """
     slow_start: Duration = 0
     """Time over which a recovered target ramps up to its full share of traffic. 0 disables slow start."""
 

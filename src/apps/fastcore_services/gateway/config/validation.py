@@ -14,7 +14,7 @@ from fastcore_services.common.config.referenced_files import find_problem
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.compression import check_compress
 from fastcore_services.gateway.config.grpc import check_grpc
-from fastcore_services.gateway.config.health import check_health, check_retries
+from fastcore_services.gateway.config.health import check_health
 from fastcore_services.gateway.config.json_transforms import check_json
 from fastcore_services.gateway.config.model import Condition, Route, Upstream
 from fastcore_services.gateway.config.patterns import regex_parameters, rewrite_parameters, template_parameters
@@ -68,8 +68,7 @@ def check_upstream(name: str, upstream: Upstream) -> Iterator[Finding]:
         seen.add(target.address)
         if target.address.path and upstream.health_check is not None and upstream.health_check.port:
             yield (*at, "targets", index), f"{target.address} is a Unix socket, so health_check.port must not be set"
-    yield from check_health(at, upstream.health_check, upstream.outlier, upstream.breaker, upstream.http2)
-    yield from check_retries(at, upstream.retries)
+    yield from check_health(at, upstream.health_check, upstream.breaker, upstream.http2)
     yield from check_grpc(at, bool(upstream.grpc), upstream.http2, upstream.retries)
     if upstream.tls is not None:
         findings = list(check_upstream_tls(name, upstream.tls))

@@ -41,7 +41,6 @@ from fastcore_services.gateway.statistics.history import TrafficHistory
 from fastcore_services.gateway.statistics.store import open_store
 from fastcore_services.gateway.statistics.workers import WorkerReports
 from fastcore_services.gateway.telemetry.spool import SpoolMonitor
-from fastcore_services.gateway.upstreams.health import engine_health
 from fastcore_services.gateway.upstreams.upstream_set import UpstreamSet
 
 if TYPE_CHECKING:
@@ -96,7 +95,7 @@ class DataPlane:
             exporter = "fastcore_services.gateway.telemetry.span_exporter"
             self._tracer = Tracer(settings.tracing, self._region, self.metrics_registry, PREFIX, exporter)
             self.proxy.use_tracing(self._tracer.queue, sample=settings.tracing.sample, trust=settings.tracing.trust)
-        self._shares_health = False
+        self._share_health()
         self._is_starting = worker.generation == 1
         self._upstreams = UpstreamSet(self.proxy, self.metrics_registry, PREFIX)
         self._engine_metrics = EngineMetrics(self.proxy, self._upstreams, self.metrics_registry, PREFIX)
@@ -286,8 +285,6 @@ class DataPlane:
         """Build the routes and upstreams for `settings`, and activate them. If building fails, the old ones stay
         active.
         """
-        if any(map(engine_health, settings.upstreams.values())):
-            self._share_health()
         if (cache := open_cache(settings, self._region, maybe_yield)) is not None and self.cache is None:
             self.cache = cache
             self.proxy.use_cache(cache)
@@ -325,18 +322,16 @@ class DataPlane:
             self.auth.commit()
 
     def _share_health(self) -> None:
-        if not self._shares_health:
-            self._shares_health = True
-            try:
-                self.proxy.use_region(self._region)
-            except RegionError as error:
-                # Continue with separate health state in each worker. This can happen after a live upgrade (SIGUSR2), if
-                # the inherited shared memory has the layout of another fastcore version.
-                log.error(
-                    "cannot use shared memory for upstream health: %s; upstream state is not shared between "
-                    "workers until the next restart",
-                    error,
-                )
+        try:
+            self.proxy.use_region(self._region)
+        except RegionError as error:
+            # Continue with separate health state in each worker. This can happen after a live upgrade (SIGUSR2), if the
+            # inherited shared memory has the layout of another fastcore version.
+            log.error(
+                "cannot use shared memory for upstream health: %s; upstream state is not shared between "
+                "workers until the next restart",
+                error,
+            )
 
     def _start_quota_client(self, settings: Gateway) -> None:
         """Start the Redis client for rate limits that are shared between gateways, unless it is already running."""
@@ -389,6 +384,7 @@ class DataPlane:
             gevent.sleep(PUBLISH_SECONDS)
             self._limits.reclaim()
             self._upstreams.touch()
+            self._upstreams.report()
             self._pending_first_checks()
             self.proxy.sweep()
             self._publish()

@@ -80,12 +80,10 @@ class RouteSource:
 
     def timeout(self, route: Route, name: str, *, grpc: bool = False) -> int:
         """Return one of the `timeouts` of a route that has an upstream, in milliseconds. 0 means no limit."""
-        assert route.upstream is not None
         # With ignore_client_abort, only a timeout can end a quiet call whose client has left.
         applies = not grpc or route.ignore_client_abort or name in route.timeouts.model_fields_set
         value: int = getattr(route.timeouts, name) if applies else 0
-        per_try = self.settings.upstreams[route.upstream].retries.per_try_timeout if name == "first_byte" else None
-        return min(filter(None, (value, per_try)), default=0)
+        return value
 
     def request_edits(self, route: Route) -> list[Edit]:
         """Return the route's request header transforms.

@@ -19,8 +19,6 @@ class WorkerReport(msgspec.Struct):
     """The worker's entry in /status."""
     waiting: dict[str, int]
     """The number of requests that wait for a connection, for each upstream that has any."""
-    unreachable: set[tuple[str, str]]
-    """The upstream and address of each target to which the worker has recently failed to connect."""
     failed_at: dict[tuple[str, str], float] = {}
     """The Unix time of the worker's last failure to connect, by upstream and address."""
 

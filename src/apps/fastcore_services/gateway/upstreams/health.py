@@ -1,4 +1,4 @@
-"""Schedules active health checks and logs changes in upstream health.
+"""Schedules active health checks.
 
 Workers compete for a lease on each upstream. The holder runs the checks and stores the results in shared memory. A dead
 holder is replaced within a second, and a stalled one when its lease expires.
@@ -10,9 +10,10 @@ import time
 from collections.abc import Callable
 
 import gevent
+import gevent.event
 
 from fastcore._internal.proxy import Endpoint, Upstream
-from fastcore._internal.proxy.resilience import Breaker, Health, Outlier, RetryBudget
+from fastcore._internal.proxy.resilience import Breaker, Health, Outlier
 from fastcore_services.common.runtime import background
 from fastcore_services.gateway.config import health as model
 from fastcore_services.gateway.config.model import Upstream as UpstreamModel
@@ -27,32 +28,16 @@ log = logging.getLogger("fastcore.gateway")
 LEASE_RENEWAL_SECONDS = 1.0
 
 
-def engine_health(upstream: UpstreamModel) -> Health | None:
-    """Build the proxy engine's options for detecting and handling the failures of an upstream.
-
-    Returns None if the upstream has no health check, retry budget, outlier detection or circuit breaker.
-    """
-    check, budget, outlier = upstream.health_check, upstream.retries.budget, upstream.outlier
-    if not (check or budget or outlier or upstream.breaker):
-        return None
+def engine_health(upstream: UpstreamModel) -> Health:
+    """Build the proxy engine's options for detecting and handling the failures of an upstream."""
+    check = upstream.health_check
     return Health(
         healthy=check.healthy if check else 0,
         unhealthy=check.unhealthy if check else 0,
-        outlier=_outlier(outlier) if outlier else None,
+        outlier=Outlier(upstream.outlier.failures, upstream.outlier.ejection / 1000),
         breaker=_breaker(upstream.breaker) if upstream.breaker else None,
-        budget=RetryBudget(budget.percent, budget.per_second) if budget else None,
         failures=model.failure_status_codes(upstream.failure_statuses),
-        panic_percent=upstream.panic_percent,
         slow_start=upstream.slow_start / 1000,
-    )
-
-
-def _outlier(outlier: model.Outlier) -> Outlier:
-    return Outlier(
-        failures=outlier.failures,
-        percent=outlier.percent,
-        ejection=outlier.ejection / 1000,
-        max_percent=outlier.max_percent,
     )
 
 
@@ -84,10 +69,12 @@ class HealthChecker:
         self._loop: gevent.Greenlet[[], None] | None = None
         self._probes: dict[str, gevent.Greenlet[..., None]] = {}
         self._is_skipping = False
+        self._changed = gevent.event.Event()
 
     def set_targets(self, endpoints: list[Endpoint]) -> None:
         self._targets = {endpoint.name(): endpoint for endpoint in endpoints}
         self._due = {name: due for name, due in self._due.items() if name in self._targets}
+        self._changed.set()  # A new target gets no traffic before its first check.
 
     def start(self) -> None:
         self._loop = background.spawn(self._run)
@@ -110,7 +97,8 @@ class HealthChecker:
                 pause = self._start_due_checks()
             else:
                 self._due.clear()
-            gevent.sleep(pause)
+            self._changed.wait(pause)
+            self._changed.clear()
 
     def _start_due_checks(self) -> float:
         """Start the checks that are due, and return the seconds until the next one."""
@@ -120,7 +108,7 @@ class HealthChecker:
             due = self._due.get(name, now)
             if due <= now:
                 if name not in self._probes:
-                    self._probes[name] = gevent.spawn(self._probe, name)
+                    self._probes[name] = gevent.spawn(self._probe, name, self._targets[name])
                 # Randomize the delay until the next health check. New targets all get their first check at the same
                 # moment, so the delay after that check uses a wider range to spread them out.
                 low, high = (0.9, 1.1) if name in self._due else (0.1, 1.1)
@@ -129,8 +117,8 @@ class HealthChecker:
             nearest = min(nearest, due)
         return max(0.001, nearest - now)
 
-    def _probe(self, name: str) -> None:
-        endpoint, reason = self._targets[name], ""
+    def _probe(self, name: str, endpoint: Endpoint) -> None:
+        reason = ""
         try:
             probe_target(endpoint, self._check, self._tls, self._http2)
         except CheckFailedError as error:
@@ -154,37 +142,3 @@ class HealthChecker:
             log.warning("upstream %s: %s is unhealthy: %s", self._upstream.name, name, reason)
         elif before == "unhealthy" and before != after:
             log.warning("upstream %s: %s is healthy again", self._upstream.name, name)
-
-
-class HealthReporter:
-    """Logs ejections, circuit breaker trips and recoveries. Only the worker that caused an event logs it."""
-
-    def __init__(self, upstream: Upstream):
-        self._upstream = upstream
-        self._counts: dict[tuple[str, str], int] = {}
-        self._unrecovered: set[tuple[str, str]] = set()
-
-    def report(self) -> None:
-        """Log the upstream's ejections, circuit breaker trips and recoveries since the last call."""
-        state = self._upstream.health()
-        if "breaker" in state:
-            self._log_transition("", "opened", state["opened"], state["breaker"] == "closed")
-        for view in self._upstream.endpoints():
-            target = view["address"]
-            if "ejected_for" in view:
-                seconds = view["ejected_for"]
-                self._log_transition(target, "ejections", view["ejections"], seconds == 0, seconds)
-
-    def _log_transition(self, target: str, event: str, count: int, recovered: bool, seconds: float = 0.0) -> None:
-        key = (target, event)
-        label = f"upstream {self._upstream.name}" + (f": {target}" if target else "")
-        if count > self._counts.get(key, 0):
-            self._unrecovered.add(key)
-            if event == "opened":
-                log.warning("%s: breaker opened", label)
-            else:
-                log.warning("%s: ejected for %.1f s", label, seconds)
-        elif recovered and key in self._unrecovered:
-            self._unrecovered.discard(key)
-            log.warning("%s: %s", label, "breaker closed" if event == "opened" else "no longer ejected")
-        self._counts[key] = count

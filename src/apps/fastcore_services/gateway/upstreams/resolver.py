@@ -1,4 +1,4 @@
-"""Resolves the host names of targets periodically, in one greenlet per upstream.
+"""Resolves the host names of targets periodically and after failures, in one greenlet per upstream.
 
 A failed lookup keeps the previous addresses. Until the first lookup succeeds, the upstream has no endpoints and its
 routes respond with 503.
@@ -67,6 +67,7 @@ class Resolver:
         self._replaces = known is not None
         self.known: dict[Address, list[tuple[str, int]]] = dict(known or {})
         self._current: list[Endpoint] | None = None
+        self._wanted = gevent.event.Event()
         self._greenlet: gevent.Greenlet[[], None] | None = None
 
     def start(self) -> None:
@@ -85,6 +86,10 @@ class Resolver:
         if self._greenlet is not None:
             self._greenlet.kill(block=False)
 
+    def refresh(self) -> None:
+        """Look up the host names now, unless lookups are failing and already being retried."""
+        self._wanted.set()
+
     @property
     def unresolved(self) -> list[str]:
         """The targets whose host names have not yet been resolved successfully."""
@@ -93,17 +98,16 @@ class Resolver:
     def _run(self) -> None:
         retry = FIRST_RETRY_SECONDS
         while True:
-            if self._refresh():
+            self._wanted.clear()
+            if self._look_up():
                 retry = FIRST_RETRY_SECONDS
-                if not self._upstream.resolve_interval:
-                    return
                 # Jitter keeps workers and upstreams from querying the DNS server simultaneously.
-                gevent.sleep(self._upstream.resolve_interval / 1000 * random.uniform(0.9, 1.1))  # noqa: S311
+                self._wanted.wait(self._upstream.resolve_interval / 1000 * random.uniform(0.9, 1.1) or None)  # noqa: S311
             else:
                 gevent.sleep(retry)
                 retry = min(retry * 2, MAX_RETRY_SECONDS)
 
-    def _refresh(self) -> bool:
+    def _look_up(self) -> bool:
         for address in self._dns_addresses:
             name = str(address)
             try:

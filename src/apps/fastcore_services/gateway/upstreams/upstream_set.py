@@ -19,23 +19,25 @@ from fastcore_services.gateway.config.model import Upstream as UpstreamModel
 from fastcore_services.gateway.config.tls import upstream_context
 from fastcore_services.gateway.data.tls import HealthCheckTls
 from fastcore_services.gateway.reload.compiled import YieldCallback
-from fastcore_services.gateway.upstreams.health import HealthChecker, HealthReporter, engine_health
+from fastcore_services.gateway.upstreams.event_log import EventLog
+from fastcore_services.gateway.upstreams.health import HealthChecker, engine_health
 from fastcore_services.gateway.upstreams.resolver import Resolver
 
 # If a reload changes only these settings of an upstream, it keeps its connections and gets a new DNS resolver.
 RESOLVER_SETTINGS = ("targets", "resolve_interval")
+# The defaults of `timeouts.upstream_idle`.
+HTTP1_IDLE_MS, HTTP2_IDLE_MS = 1_000, 60_000
 
 
 @dataclass(slots=True)
 class ManagedUpstream:
-    """An upstream together with the objects that resolve its host names, check its health and log health changes."""
+    """An upstream together with the objects that resolve its host names and check its health."""
 
     model: UpstreamModel
     global_settings: tuple[int, ...]
     engine: Upstream
     resolver: Resolver
     checker: HealthChecker | None
-    reporter: HealthReporter | None
 
     def stop(self) -> None:
         self.resolver.stop()
@@ -51,6 +53,7 @@ class UpstreamSet:
         self._members: dict[str, ManagedUpstream] = {}
         # Replaced upstreams that may still have requests in flight.
         self._retired: weakref.WeakSet[Upstream] = weakref.WeakSet()
+        self._events = EventLog()
 
     def __iter__(self) -> Iterator[ManagedUpstream]:
         return iter(self._members.values())
@@ -78,6 +81,7 @@ class UpstreamSet:
             replacement = prepared.get(name)
             if replacement is None or replacement.engine is not member.engine:
                 member.stop()
+                self._events.collect(member.engine)
                 self._retired.add(member.engine)
             elif replacement.resolver is not member.resolver:
                 member.resolver.stop()
@@ -100,12 +104,24 @@ class UpstreamSet:
         for engine in (*(member.engine for member in self), *self._retired):
             engine.touch()
 
+    def report(self, *, final: bool = False) -> None:
+        """Log the upstreams' failures, and resolve their host names again, because a failed target may have moved."""
+        for engine in self._retired:
+            self._events.collect(engine)
+        for member in self:
+            if self._events.collect(member.engine):
+                member.resolver.refresh()
+            if member.model.breaker:
+                self._events.follow_breaker(member.engine)
+        self._events.write(final=final)
+
     def stop_checks(self) -> None:
         for member in self:
             if member.checker:
                 member.checker.stop()
 
     def stop(self) -> None:
+        self.report(final=True)
         for member in self:
             member.stop()
 
@@ -114,7 +130,8 @@ class UpstreamSet:
     def _member(self, settings: Gateway, name: str, model: UpstreamModel) -> ManagedUpstream:
         timeouts = settings.timeouts
         connect = timeouts.connect if model.connect_timeout is None else model.connect_timeout
-        global_settings = (connect, timeouts.upstream_idle)
+        idle = timeouts.upstream_idle or (HTTP2_IDLE_MS if model.http2 else HTTP1_IDLE_MS)
+        global_settings = (connect, idle)
         old = self._members.get(name)
         if old is not None and old.global_settings == global_settings:
             if old.model == model:
@@ -129,7 +146,7 @@ class UpstreamSet:
             connections=model.max_connections,
             pending=model.max_pending,
             connect_timeout=connect / 1000,
-            idle_timeout=timeouts.upstream_idle / 1000,
+            idle_timeout=idle / 1000,
             health=engine_health(model),
             tls=upstream_context(model.tls, model.http2) if model.tls else None,
             http2=model.http2,
@@ -141,9 +158,7 @@ class UpstreamSet:
         resolver.start()
         if checker:
             checker.start()
-        return ManagedUpstream(
-            model, global_settings, engine, resolver, checker, HealthReporter(engine) if engine.tracks_health else None
-        )
+        return ManagedUpstream(model, global_settings, engine, resolver, checker)
 
     def _applier(self, engine: Upstream, checker: HealthChecker | None) -> Callable[[list[Endpoint]], None]:
         def apply(endpoints: list[Endpoint]) -> None:

@@ -1,0 +1,58 @@
+"""Writes the failures, ejections and recoveries of upstreams to the process log, with a rate limit."""
+
+import collections
+import logging
+import os
+import time
+
+from fastcore._internal.proxy import Upstream
+
+log = logging.getLogger("fastcore.gateway")
+
+REPEAT_SECONDS = 10.0
+LINES_PER_REPORT = 50
+BACKLOG_MAX = 10_000
+
+
+class EventLog:
+    """Logs an event at once, and its repetitions as one line every REPEAT_SECONDS."""
+
+    def __init__(self) -> None:
+        self._counts: collections.Counter[str] = collections.Counter()  # The unreported occurrences of each message.
+        self._quiet_until: dict[str, float] = {}
+        self._breakers: dict[str, int] = {}  # How often this worker has opened each breaker.
+        self._open: set[str] = set()
+
+    def collect(self, upstream: Upstream) -> bool:
+        """Take the upstream's events for the next `write`, and return whether there were any."""
+        events = upstream.take_events()
+        for kind, target, cause, code, count in events:
+            if code:
+                cause += f" {code}" if code > 0 else f": {os.strerror(-code)}"
+            text = {"failed": f"request failed: {cause}", "ejected": f"ejected: {cause}"}.get(kind, "no longer ejected")
+            self._add(": ".join(filter(None, (f"upstream {upstream.name}", target, text))), count)
+        return bool(events)
+
+    def follow_breaker(self, upstream: Upstream) -> None:
+        """Note that this worker has opened the upstream's breaker since the last call, or that it has closed again."""
+        name, state = upstream.name, upstream.health()
+        if state["opened"] > self._breakers.get(name, 0):
+            self._open.add(name)
+            self._add(f"upstream {name}: breaker opened", 1)
+        elif name in self._open and state["breaker"] == "closed":
+            self._open.discard(name)
+            self._add(f"upstream {name}: breaker closed", 1)
+        self._breakers[name] = state["opened"]
+
+    def write(self, *, final: bool = False) -> None:
+        """Log the messages that are due. With `final`, repetitions are due too."""
+        now = time.monotonic()
+        self._quiet_until = {text: until for text, until in self._quiet_until.items() if until > now and not final}
+        for text in [text for text in self._counts if text not in self._quiet_until][:LINES_PER_REPORT]:
+            count = self._counts.pop(text)
+            log.warning("%s%s", text, f" ({count} times)" if count > 1 else "")
+            self._quiet_until[text] = now + REPEAT_SECONDS
+
+    def _add(self, text: str, count: int) -> None:
+        fits = text in self._counts or len(self._counts) < BACKLOG_MAX
+        self._counts[text if fits else "further upstream events were not recorded"] += count
