@@ -17,15 +17,17 @@ typedef struct head {
     fc_pidlock lock;
     fc_metrics_limits limits;
     char pad0[FC_CACHE_LINE - 36];
-    uint32_t families, series; /* Numbers of fully registered metric families and series. */
-    uint32_t indexed;          /* Number of series linked into their family's list and the hash index. */
+    uint32_t families, series; /* Numbers of metric families, and of series records including the free ones. */
+    uint32_t changes;          /* Incremented after each addition or removal of a series. */
+    uint32_t free_from;        /* No record before this one is free. */
+    uint32_t reindex;          /* The hash index must be rebuilt. */
     uint32_t rows;             /* Number of per-process value rows that have ever been used. Readers skip the others. */
-    char pad1[FC_CACHE_LINE - 16];
+    char pad1[FC_CACHE_LINE - 24];
 } head;
 
 typedef struct slot {
-    uint32_t pid;
-    char pad[FC_CACHE_LINE - 4];
+    uint32_t pid, resigned;
+    char pad[FC_CACHE_LINE - 8];
 } slot;
 
 typedef struct family {
@@ -36,12 +38,15 @@ typedef struct family {
     uint32_t scale;
     /* Cell index of the {overflow="true"} series, which counts all label sets that no longer fit. */
     uint32_t overflow;
-    uint32_t first, last; /* Linked list of series, as 1-based indexes. */
 } family;
 
+/* The low bits of a record's state. The others count its uses. A series is DOOMED while its holds are being checked. */
+enum { FREE, LIVE, DOOMED, PHASE = 3 };
+
 typedef struct series {
-    uint32_t hash, family, text, len, cell;
-    uint32_t next; /* 1-based index of the family's next series, or 0. */
+    uint32_t state, permanent;
+    uint32_t hash, family, len;
+    uint32_t text, text_max, cell, cells; /* These never change. */
 } series;
 
 _Static_assert(sizeof(head) == 2 * FC_CACHE_LINE && sizeof(slot) == FC_CACHE_LINE,
@@ -60,7 +65,7 @@ static fc_metrics_layout layout_of(const fc_metrics_limits *l)
     o.index = align_to(o.series + sizeof(series) * (uint64_t)l->series, FC_CACHE_LINE);
     o.text = o.index + sizeof(uint32_t) * ((uint64_t)o.index_mask + 1);
     o.rows = align_to(o.text + l->text, FC_METRICS_ALIGN);
-    o.stride = align_to(sizeof(uint64_t) * (uint64_t)l->cells, FC_METRICS_ALIGN);
+    o.stride = align_to(sizeof(uint64_t) * (uint64_t)l->cells + sizeof(uint32_t) * (uint64_t)l->series, FC_METRICS_ALIGN);
     o.size = o.rows + o.stride * l->slots;
     return o;
 }
@@ -73,6 +78,15 @@ static uint64_t *row_of(const fc_metrics *m, uint32_t slot_no)
 {
     return (uint64_t *)(void *)(m->base + m->at.rows + m->at.stride * slot_no);
 }
+
+/* Return a worker's number of holds on each series. They follow its cells. */
+static uint32_t *holds_of(const fc_metrics *m, uint32_t slot_no)
+{
+    return (uint32_t *)(void *)(row_of(m, slot_no) + m->limits.cells);
+}
+
+static uint32_t load(const uint32_t *word) { return __atomic_load_n(word, __ATOMIC_SEQ_CST); }
+static void store(uint32_t *word, uint32_t value) { __atomic_store_n(word, value, __ATOMIC_SEQ_CST); }
 
 fc_metrics_limits fc_metrics_limits_for(uint32_t n, uint32_t slots)
 {
@@ -125,7 +139,15 @@ uint32_t fc_metrics_family_count(const fc_metrics *m)
     return __atomic_load_n(&head_of(m)->families, __ATOMIC_ACQUIRE);
 }
 
-uint32_t fc_metrics_series_count(const fc_metrics *m) { return __atomic_load_n(&head_of(m)->series, __ATOMIC_ACQUIRE); }
+uint32_t fc_metrics_series_count(const fc_metrics *m)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0, n = load(&head_of(m)->series); i < n; i++)
+        count += (load(&AT(m, series, series)[i].state) & PHASE) != FREE;
+    return count;
+}
+
+uint32_t fc_metrics_changes(const fc_metrics *m) { return load(&head_of(m)->changes); }
 
 static uint32_t cells_of(const family *f) { return f->type == FC_METRICS_HISTOGRAM ? fc_hist_cells(f->layout) : 1; }
 
@@ -143,10 +165,25 @@ static void get_usage(const fc_metrics *m, uint32_t *cells, uint32_t *text)
     }
     if (h->series > 0) {
         const series *s = &AT(m, series, series)[h->series - 1];
-        uint32_t end = s->cell + cells_of(&AT(m, families, family)[s->family]);
+        uint32_t end = s->cell + s->cells;
         *cells = end > *cells ? end : *cells;
-        *text = s->text + s->len > *text ? s->text + s->len : *text;
+        *text = s->text + s->text_max > *text ? s->text + s->text_max : *text;
     }
+}
+
+double fc_metrics_usage(const fc_metrics *m)
+{
+    uint32_t records = load(&head_of(m)->series), live = records, cells, text;
+    get_usage(m, &cells, &text);
+    for (const series *s = AT(m, series, series); records--; s++)
+        if ((load(&s->state) & PHASE) == FREE) {
+            live--;
+            cells -= s->cells;
+            text -= s->text_max;
+        }
+    double usage = (double)live / m->limits.series;
+    usage = (double)cells / m->limits.cells > usage ? (double)cells / m->limits.cells : usage;
+    return (double)text / m->limits.text > usage ? (double)text / m->limits.text : usage;
 }
 
 static bool is_identifier(fc_slice s, size_t max_len, bool colons)
@@ -231,30 +268,6 @@ static int append_family(fc_metrics *m, const fc_metrics_family_def *d)
     return (int)i;
 }
 
-/* Link newly published series into their family's list and the hash index. Idempotent, so it can resume after a
- * crash. */
-static void index_new_series(fc_metrics *m)
-{
-    head *h = head_of(m);
-    family *families = AT(m, families, family);
-    series *all = AT(m, series, series);
-    uint32_t *index = AT(m, index, uint32_t), mask = m->at.index_mask;
-    while (h->indexed < h->series) {
-        uint32_t number = h->indexed + 1;
-        series *s = &all[number - 1];
-        family *f = &families[s->family];
-        if (f->last != number) {
-            __atomic_store_n(f->last ? &all[f->last - 1].next : &f->first, number, __ATOMIC_RELEASE);
-            __atomic_store_n(&f->last, number, __ATOMIC_RELEASE);
-        }
-        uint32_t at = s->hash & mask;
-        while (index[at] != 0 && index[at] != number)
-            at = (at + 1) & mask;
-        __atomic_store_n(&index[at], number, __ATOMIC_RELEASE);
-        __atomic_store_n(&h->indexed, number, __ATOMIC_RELEASE);
-    }
-}
-
 int fc_metrics_family(fc_metrics *m, const fc_metrics_family_def *d)
 {
     int error = check_def(d);
@@ -282,54 +295,193 @@ static uint32_t hash_of(uint32_t family_no, fc_slice labels)
     return hash ^ hash >> 15;
 }
 
-static int64_t find_series(const fc_metrics *m, uint32_t family_no, fc_slice labels, uint32_t hash)
+/* Copy a live series to `info`. Returns false if the record is free, belongs to another family, or has just changed. */
+static bool read_series(const fc_metrics *m, uint32_t number, uint32_t family_no, fc_metrics_series_info *info)
+{
+    const series *s = &AT(m, series, series)[number - 1];
+    uint32_t state = load(&s->state), len = load(&s->len);
+    if ((state & PHASE) == FREE || load(&s->family) != family_no || len > FC_METRICS_LABELS)
+        return false;
+    memcpy(info->text, AT(m, text, char) + s->text, len);
+    __atomic_thread_fence(__ATOMIC_ACQUIRE);
+    if ((load(&s->state) | PHASE) != (state | PHASE))
+        return false;
+    info->id = (uint64_t)((state & ~(uint32_t)PHASE) | LIVE) << 32 | number;
+    info->labels = (fc_slice){info->text, len};
+    info->cell = s->cell;
+    return true;
+}
+
+bool fc_metrics_series_next(const fc_metrics *m, uint32_t family_no, fc_metrics_series_info *info)
+{
+    for (uint32_t number = (uint32_t)info->id + 1, n = load(&head_of(m)->series); number <= n; number++)
+        if (read_series(m, number, family_no, info))
+            return true;
+    return false;
+}
+
+/* Return the ID of a series, or 0. */
+static uint64_t find_series(const fc_metrics *m, uint32_t family_no, fc_slice labels, uint32_t hash)
 {
     const uint32_t *index = AT(m, index, uint32_t), mask = m->at.index_mask;
-    const series *all = AT(m, series, series);
-    const char *text = AT(m, text, char);
-    for (uint32_t at = hash & mask;; at = (at + 1) & mask) {
-        uint32_t number = __atomic_load_n(&index[at], __ATOMIC_ACQUIRE);
-        if (number == 0)
-            return -1;
-        const series *s = &all[number - 1];
-        if (s->hash == hash && s->family == family_no && s->len == labels.n &&
-            (labels.n == 0 || memcmp(text + s->text, labels.p, labels.n) == 0))
-            return s->cell;
-    }
+    fc_metrics_series_info found;
+    for (uint32_t at = hash & mask, number; (number = load(&index[at])); at = (at + 1) & mask)
+        if (load(&AT(m, series, series)[number - 1].hash) == hash && read_series(m, number, family_no, &found) &&
+            found.labels.n == labels.n && (labels.n == 0 || memcmp(found.text, labels.p, labels.n) == 0))
+            return found.id;
+    return 0;
 }
 
-static int64_t append_series(fc_metrics *m, uint32_t family_no, fc_slice labels, uint32_t hash)
+static void index_series(fc_metrics *m, uint32_t number)
+{
+    uint32_t *index = AT(m, index, uint32_t), at = AT(m, series, series)[number - 1].hash & m->at.index_mask;
+    while (index[at] != 0 && index[at] != number)
+        at = (at + 1) & m->at.index_mask;
+    store(&index[at], number);
+}
+
+/* Rebuild the index after a removal, which may have been interrupted by a crash. */
+static void repair_index(fc_metrics *m)
 {
     head *h = head_of(m);
-    const family *f = &AT(m, families, family)[family_no];
-    uint32_t cell, text;
-    get_usage(m, &cell, &text);
-    if (h->series == m->limits.series || cells_of(f) > m->limits.cells - cell || labels.n > m->limits.text - text)
-        return f->overflow;
-    fc_slice_write(AT(m, text, char) + text, labels);
-    AT(m, series, series)
-    [h->series] = (series){.hash = hash, .family = family_no, .text = text, .len = (uint32_t)labels.n, .cell = cell};
-    __atomic_store_n(&h->series, h->series + 1, __ATOMIC_RELEASE);
-    index_new_series(m);
-    return cell;
+    if (!h->reindex)
+        return;
+    for (uint32_t at = 0; at <= m->at.index_mask; at++)
+        __atomic_store_n(&AT(m, index, uint32_t)[at], 0, __ATOMIC_RELAXED);
+    for (uint32_t i = 0; i < h->series; i++) {
+        series *s = &AT(m, series, series)[i];
+        if ((s->state & PHASE) == DOOMED)
+            store(&s->state, s->state - DOOMED + LIVE);
+        if ((s->state & PHASE) == LIVE)
+            index_series(m, i + 1);
+    }
+    h->free_from = 0;
+    store(&h->changes, h->changes + 1);
+    store(&h->reindex, 0);
 }
 
-int64_t fc_metrics_series(fc_metrics *m, int family_no, fc_slice labels)
+/* Return a free record with zeroed cells and enough space, or NULL. */
+static series *take_record(fc_metrics *m, uint32_t cells, uint32_t len)
+{
+    head *h = head_of(m);
+    series *all = AT(m, series, series);
+    while (h->free_from < h->series && (all[h->free_from].state & PHASE) != FREE)
+        h->free_from++;
+    for (series *s = all + h->free_from; s < all + h->series; s++)
+        if ((s->state & PHASE) == FREE && s->cells == cells && s->text_max >= len) {
+            for (uint32_t row = 0, rows = load(&h->rows); row < rows; row++)
+                memset(row_of(m, row) + s->cell, 0, cells * sizeof(uint64_t));
+            return s;
+        }
+    uint32_t cell, text;
+    get_usage(m, &cell, &text);
+    if (h->series == m->limits.series || cells > m->limits.cells - cell || len > m->limits.text - text)
+        return NULL;
+    /* Spare text lets a series with longer labels reuse the record. */
+    uint32_t share = m->limits.text / m->limits.series * 3 / 4;
+    all[h->series] = (series){
+        .text = text, .text_max = len < share && share <= m->limits.text - text ? share : len, .cell = cell, .cells = cells};
+    store(&h->series, h->series + 1);
+    return &all[h->series - 1];
+}
+
+/* Return the ID of a new series, or 0 if there is no space. */
+static uint64_t add_series(fc_metrics *m, uint32_t family_no, fc_slice labels, uint32_t hash)
+{
+    series *s = take_record(m, cells_of(&AT(m, families, family)[family_no]), (uint32_t)labels.n);
+    if (!s)
+        return 0;
+    uint32_t number = (uint32_t)(s - AT(m, series, series)) + 1;
+    fc_slice_write(AT(m, text, char) + s->text, labels);
+    store(&s->permanent, 0);
+    store(&s->hash, hash);
+    store(&s->family, family_no);
+    store(&s->len, (uint32_t)labels.n);
+    index_series(m, number);
+    store(&s->state, s->state + LIVE);
+    store(&head_of(m)->changes, head_of(m)->changes + 1);
+    return (uint64_t)s->state << 32 | number;
+}
+
+/* Hold a series, or make it permanent if `hold` is NULL. Returns false if it is being removed. */
+static bool keep(fc_metrics *m, uint64_t id, uint32_t *hold)
+{
+    uint32_t number = (uint32_t)id;
+    series *s = &AT(m, series, series)[number - 1];
+    if (hold)
+        __atomic_fetch_add(&holds_of(m, (uint32_t)m->slot)[number - 1], 1, __ATOMIC_SEQ_CST);
+    else
+        store(&s->permanent, 1);
+    bool live = load(&s->state) == id >> 32;
+    if (hold && live)
+        *hold = number;
+    else if (hold)
+        fc_metrics_drop(m, number);
+    return live;
+}
+
+static int64_t get_series(fc_metrics *m, int family_no, fc_slice labels, uint32_t *hold)
 {
     if (labels.n > FC_METRICS_LABELS)
         return FC_METRICS_ETEXT;
     uint32_t hash = hash_of((uint32_t)family_no, labels);
-    int64_t cell = find_series(m, (uint32_t)family_no, labels, hash);
-    if (cell >= 0)
-        return cell;
-    if (fc_pidlock_acquire(&head_of(m)->lock, FC_PIDLOCK_WAIT_NS) != 0)
+    uint64_t id = find_series(m, (uint32_t)family_no, labels, hash);
+    if (!id || !keep(m, id, hold)) {
+        if (fc_pidlock_acquire(&head_of(m)->lock, FC_PIDLOCK_WAIT_NS) != 0)
+            return FC_METRICS_EBUSY;
+        repair_index(m);
+        if ((id = find_series(m, (uint32_t)family_no, labels, hash)) || (id = add_series(m, (uint32_t)family_no, labels, hash)))
+            keep(m, id, hold);
+        fc_pidlock_release(&head_of(m)->lock);
+    }
+    return id ? AT(m, series, series)[(uint32_t)id - 1].cell : fc_metrics_overflow(m, family_no);
+}
+
+int64_t fc_metrics_series(fc_metrics *m, int family_no, fc_slice labels) { return get_series(m, family_no, labels, NULL); }
+
+int64_t fc_metrics_hold(fc_metrics *m, int family_no, fc_slice labels, uint32_t *hold)
+{
+    *hold = 0;
+    return get_series(m, family_no, labels, m->row ? hold : NULL);
+}
+
+void fc_metrics_drop(fc_metrics *m, uint32_t hold)
+{
+    if (hold)
+        __atomic_fetch_sub(&holds_of(m, (uint32_t)m->slot)[hold - 1], 1, __ATOMIC_SEQ_CST);
+}
+
+static bool is_held(const fc_metrics *m, uint32_t i)
+{
+    for (uint32_t row = 0, rows = load(&head_of(m)->rows); row < rows; row++)
+        if (load(&holds_of(m, row)[i]) && fc_pid_alive(fc_metrics_slot_pid(m, row)))
+            return true;
+    return false;
+}
+
+int64_t fc_metrics_remove(fc_metrics *m, const uint64_t *ids, size_t n)
+{
+    head *h = head_of(m);
+    int64_t held = 0;
+    if (fc_pidlock_acquire(&h->lock, FC_PIDLOCK_WAIT_NS) != 0)
         return FC_METRICS_EBUSY;
-    index_new_series(m);
-    cell = find_series(m, (uint32_t)family_no, labels, hash);
-    if (cell < 0)
-        cell = append_series(m, (uint32_t)family_no, labels, hash);
-    fc_pidlock_release(&head_of(m)->lock);
-    return cell;
+    for (size_t k = 0; k < n; k++) {
+        uint32_t i = (uint32_t)ids[k] - 1, live = (uint32_t)(ids[k] >> 32);
+        series *s = &AT(m, series, series)[i];
+        if (s->state != live || load(&s->permanent))
+            continue;
+        bool stays = is_held(m, i);
+        if (!stays) {
+            store(&h->reindex, 1);
+            store(&s->state, live - LIVE + DOOMED);
+            stays = is_held(m, i) || load(&s->permanent);
+            store(&s->state, stays ? live : (live | PHASE) + 1);
+        }
+        held += stays;
+    }
+    repair_index(m);
+    fc_pidlock_release(&h->lock);
+    return held;
 }
 
 uint32_t fc_metrics_overflow(const fc_metrics *m, int family_no) { return AT(m, families, family)[family_no].overflow; }
@@ -345,16 +497,7 @@ void fc_metrics_family_get(const fc_metrics *m, uint32_t i, fc_metrics_family_in
                                      .scale = f->scale,
                                      .layout = f->layout,
                                      .overflow = f->overflow,
-                                     .cells = cells_of(f),
-                                     .first = __atomic_load_n(&f->first, __ATOMIC_ACQUIRE)};
-}
-
-void fc_metrics_series_get(const fc_metrics *m, uint32_t number, fc_metrics_series_info *info)
-{
-    const series *s = &AT(m, series, series)[number - 1];
-    *info = (fc_metrics_series_info){.labels = {AT(m, text, char) + s->text, s->len},
-                                     .cell = s->cell,
-                                     .next = __atomic_load_n(&s->next, __ATOMIC_ACQUIRE)};
+                                     .cells = cells_of(f)};
 }
 
 static void zero_cell(const fc_metrics *m, uint64_t *row, const uint32_t *shared_cell)
@@ -371,7 +514,7 @@ static void zero_gauges(const fc_metrics *m, uint64_t *row)
     for (uint32_t i = 0, n = fc_metrics_family_count(m); i < n && i < m->limits.families; i++)
         if (families[i].type == FC_METRICS_GAUGE)
             zero_cell(m, row, &families[i].overflow);
-    for (uint32_t i = 0, n = fc_metrics_series_count(m); i < n && i < m->limits.series; i++) {
+    for (uint32_t i = 0, n = load(&head_of(m)->series); i < n && i < m->limits.series; i++) {
         const series *s = &AT(m, series, series)[i];
         uint32_t family_no = __atomic_load_n(&s->family, __ATOMIC_RELAXED);
         if (family_no < m->limits.families && families[family_no].type == FC_METRICS_GAUGE)
@@ -391,6 +534,9 @@ static void free_slot(fc_metrics *m, uint32_t i, uint32_t dead)
     slot *s = &AT(m, slots, slot)[i];
     if (swap_owner(s, dead, (uint32_t)getpid() | CLEANING)) {
         zero_gauges(m, row_of(m, i));
+        uint32_t records = load(&head_of(m)->series);
+        memset(holds_of(m, i), 0, sizeof(uint32_t) * (records < m->limits.series ? records : m->limits.series));
+        store(&s->resigned, 0);
         __atomic_store_n(&s->pid, 0, __ATOMIC_RELEASE);
     }
 }
@@ -439,11 +585,20 @@ uint32_t fc_metrics_slot_pid(const fc_metrics *m, uint32_t i)
     return pid & CLEANING ? 0 : pid;
 }
 
+void fc_metrics_resign(fc_metrics *m)
+{
+    if (m->row)
+        store(&AT(m, slots, slot)[m->slot].resigned, 1);
+}
+
 bool fc_metrics_is_leader(const fc_metrics *m)
 {
-    for (int i = 0; m->row != NULL && i < m->slot; i++)
-        if (fc_pid_alive(fc_metrics_slot_pid(m, (uint32_t)i)))
+    const slot *slots = AT(m, slots, slot);
+    for (uint32_t i = 0, rows = load(&head_of(m)->rows); m->row != NULL && i < rows; i++) {
+        uint32_t theirs = load(&slots[i].resigned), own = load(&slots[m->slot].resigned);
+        if ((theirs == own ? i < (uint32_t)m->slot : own) && fc_pid_alive(fc_metrics_slot_pid(m, i)))
             return false;
+    }
     return m->row != NULL;
 }
 

@@ -186,22 +186,25 @@ static size_t series_bound(const fc_metrics_family_info *f, size_t *lines)
     return *lines * (f->name.n + sizeof("_bucket{,le=\"\"} \n") + 2 * NUMBER_MAX);
 }
 
+/* Return the maximum output size of a family's description and its overflow series. */
+static size_t family_bound(const fc_metrics_family_info *f)
+{
+    size_t lines, each = series_bound(f, &lines);
+    return 3 * (f->name.n + 32) + f->unit.n + 2 * f->help.n + each + lines * sizeof(FC_METRICS_OVERFLOW);
+}
+
 void fc_metrics_scrape_begin(const fc_metrics *m, fc_metrics_scrape *scrape)
 {
     scrape->families = fc_metrics_family_count(m);
-    scrape->series = fc_metrics_series_count(m);
     scrape->bound = sizeof("# EOF\n") + SLACK;
     for (uint32_t i = 0; i < scrape->families; i++) {
         fc_metrics_family_info f;
         size_t lines, each;
         fc_metrics_family_get(m, i, &f);
         each = series_bound(&f, &lines);
-        scrape->bound += 3 * (f.name.n + 32) + f.unit.n + 2 * f.help.n + each + lines * sizeof(FC_METRICS_OVERFLOW);
-        fc_metrics_series_info s = {.next = f.first};
-        while (s.next != 0 && s.next <= scrape->series) {
-            fc_metrics_series_get(m, s.next, &s);
+        scrape->bound += family_bound(&f);
+        for (fc_metrics_series_info s = {0}; fc_metrics_series_next(m, i, &s);)
             scrape->bound += each + lines * s.labels.n;
-        }
     }
 }
 
@@ -212,17 +215,25 @@ size_t fc_metrics_scrape_write(const fc_metrics *m, const fc_metrics_scrape *scr
     writer w = {.at = out, .format = format};
     uint64_t cells[MAX_BUCKETS + FC_HIST_FIRST];
     edges e;
+    /* Series may have changed since the scrape began, so they must not take the space of the families. */
+    size_t left = scrape->bound - sizeof("# EOF\n") - SLACK;
+    for (uint32_t i = 0; i < scrape->families; i++) {
+        fc_metrics_family_info f;
+        fc_metrics_family_get(m, i, &f);
+        left -= family_bound(&f);
+    }
     for (uint32_t i = 0; i < scrape->families; i++) {
         fc_metrics_family_info f;
         fc_metrics_family_get(m, i, &f);
         put_meta(&w, &f);
         if (f.type == FC_METRICS_HISTOGRAM)
             make_edges(&e, &f);
-        fc_metrics_series_info s = {.next = f.first};
-        while (s.next != 0 && s.next <= scrape->series) {
-            fc_metrics_series_get(m, s.next, &s);
+        size_t lines, each = series_bound(&f, &lines);
+        for (fc_metrics_series_info s = {0}; fc_metrics_series_next(m, i, &s) && each + lines * s.labels.n <= left;) {
+            const char *start = w.at;
             fc_metrics_sum_range(m, s.cell, f.cells, cells);
             put_series(&w, &f, &e, s.labels, cells);
+            left -= (size_t)(w.at - start);
         }
         fc_metrics_sum_range(m, f.overflow, f.cells, cells);
         if (cells[0] != 0)

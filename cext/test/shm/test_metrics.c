@@ -272,9 +272,7 @@ static void check_directory(fc_metrics *m)
         fc_metrics_family_info f;
         fc_metrics_family_get(m, i, &f);
         CHECK(f.name.n > 0 && f.name.p[0] >= 'a' && f.cells > 0);
-        fc_metrics_series_info s = {.next = f.first};
-        while (s.next != 0 && seen <= m->limits.series) {
-            fc_metrics_series_get(m, s.next, &s);
+        for (fc_metrics_series_info s = {0}; fc_metrics_series_next(m, i, &s);) {
             CHECK(fc_metrics_series(m, (int)i, s.labels) == s.cell && s.cell != f.overflow);
             end = s.cell + f.cells > end ? s.cell + f.cells : end;
             seen++;
@@ -283,6 +281,37 @@ static void check_directory(fc_metrics *m)
     }
     CHECK(seen == fc_metrics_series_count(m));
     CHECK(end == fc_metrics_family_count(m) + fc_metrics_series_count(m)); /* Each counter uses one cell. */
+}
+
+static void replace_victim(void *arg)
+{
+    fc_metrics *m = arg;
+    fc_metrics_series_info s = {0};
+    fc_metrics_series_next(m, 0, &s);
+    fc_metrics_remove(m, &s.id, 1);
+    fc_metrics_series(m, 0, S("v=\"new\""));
+}
+
+static void test_removal_and_reuse_recover_from_crash_at_any_instruction(void)
+{
+    fc_metrics m = open_new(&small), copy = open_new(&small);
+    uint32_t hold;
+    CHECK(fc_metrics_claim(&m) == 0);
+    int64_t cell = fc_metrics_hold(&m, counter(&m, "first"), S("v=\"old\""), &hold);
+    int64_t kept = fc_metrics_series(&m, 0, S("v=\"kept\""));
+    fc_metrics_add(m.row, (uint32_t)cell, 5);
+    fc_metrics_drop(&m, hold);
+    pid_t child = step_start(replace_victim, &m);
+    while (child >= 0 && step_once(child)) {
+        memcpy(copy.base, m.base, (size_t)(m.at.rows + m.at.stride));
+        fc_metrics_release(&copy, (uint32_t)child);
+        CHECK(fc_metrics_series(&copy, 0, S("v=\"kept\"")) == kept);
+        CHECK(fc_metrics_sum(&copy, (uint32_t)fc_metrics_series(&copy, 0, S("v=\"new\""))) == 0);
+        check_directory(&copy);
+    }
+    CHECK(child < 0 || fc_metrics_series(&m, 0, S("v=\"new\"")) == cell);
+    close_metrics(&m);
+    close_metrics(&copy);
 }
 
 static void test_metric_definition_recovers_from_crash_at_any_instruction(void)
@@ -358,6 +387,7 @@ int main(void)
     test_invalid_metric_definitions_are_rejected_and_the_number_of_series_is_capped();
     test_reused_worker_slot_keeps_counters_and_resets_gauges();
     test_scrape_renders_openmetrics_and_prometheus_formats();
+    test_removal_and_reuse_recover_from_crash_at_any_instruction();
     test_metric_definition_recovers_from_crash_at_any_instruction();
     test_counter_loses_no_increments_when_workers_are_killed();
     return check_done("test_metrics");

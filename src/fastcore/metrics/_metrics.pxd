@@ -72,23 +72,25 @@ cdef extern from "fc/shm/metrics.h" nogil:
         fc_hist_layout layout
         uint32_t overflow
         uint32_t cells
-        uint32_t first
 
     ctypedef struct fc_metrics_series_info:
         fc_slice labels
         uint32_t cell
-        uint32_t next
+        uint64_t id
 
     ctypedef struct fc_metrics_scrape:
-        uint32_t families
-        uint32_t series
         size_t bound
 
     fc_metrics_limits fc_metrics_limits_for(uint32_t series, uint32_t slots)
     uint64_t fc_metrics_size(const fc_metrics_limits *limits)
     int fc_metrics_open(fc_metrics *m, void *base, uint64_t size, const fc_metrics_limits *limits)
     int fc_metrics_family(fc_metrics *m, const fc_metrics_family_def *d)
-    int64_t fc_metrics_series(fc_metrics *m, int family, fc_slice labels)
+    int64_t fc_metrics_hold(fc_metrics *m, int family, fc_slice labels, uint32_t *hold)
+    void fc_metrics_drop(fc_metrics *m, uint32_t hold)
+    int64_t fc_metrics_remove(fc_metrics *m, const uint64_t *ids, size_t n)
+    uint32_t fc_metrics_changes(const fc_metrics *m)
+    double fc_metrics_usage(const fc_metrics *m)
+    void fc_metrics_resign(fc_metrics *m)
     uint32_t fc_metrics_overflow(const fc_metrics *m, int family)
     int fc_metrics_claim(fc_metrics *m)
     void fc_metrics_release(fc_metrics *m, uint32_t pid)
@@ -100,7 +102,7 @@ cdef extern from "fc/shm/metrics.h" nogil:
     uint32_t fc_metrics_family_count(const fc_metrics *m)
     uint32_t fc_metrics_series_count(const fc_metrics *m)
     void fc_metrics_family_get(const fc_metrics *m, uint32_t i, fc_metrics_family_info *info)
-    void fc_metrics_series_get(const fc_metrics *m, uint32_t no, fc_metrics_series_info *info)
+    bint fc_metrics_series_next(const fc_metrics *m, uint32_t family, fc_metrics_series_info *info)
     void fc_metrics_scrape_begin(const fc_metrics *m, fc_metrics_scrape *scrape)
     size_t fc_metrics_scrape_write(const fc_metrics *m, const fc_metrics_scrape *scrape, fc_metrics_format format,
                                    char *out)
@@ -130,6 +132,8 @@ cdef class Instrument:
     # Whether the series limit was reached, so that values are recorded in the metric's catch-all `{overflow="true"}`
     # series.
     cdef readonly bint overflowed
+    cdef uint32_t hold  # Keeps `Metrics.remove` from freeing the series. It belongs to the process `pid`.
+    cdef int pid
 
 
 @cython.final

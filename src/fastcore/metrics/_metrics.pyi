@@ -1,5 +1,6 @@
 """The implementation of `fastcore.metrics`. Import these names from that package."""
 
+from collections.abc import Callable
 from typing import Final, Literal, NamedTuple, final
 
 from typing_extensions import disjoint_base
@@ -97,6 +98,10 @@ class Metrics:
         This excludes the `{overflow="true"}` series, which collect the label combinations beyond `series_max`.
         """
     @property
+    def changes(self) -> int: ...
+    @property
+    def usage(self) -> float: ...
+    @property
     def slot(self) -> int | None:
         """The index of this process's own set of metric values in shared memory, or None if it has not claimed one."""
     def counter(self, name: str, help: str = "", /, **labels: str) -> Counter:
@@ -114,6 +119,7 @@ class Metrics:
             layout: Bucket layout. Defaults to LATENCY for seconds and to SIZE otherwise. The exported text always has
                 one bucket per power of two; finer buckets only improve `quantile`.
         """
+    def remove(self, is_obsolete: Callable[[dict[str, str]], bool]) -> int: ...
     def claim(self) -> int:
         """Reserve a slot in shared memory for this process's metric values, and return the slot's index.
 
@@ -132,6 +138,7 @@ class Metrics:
 
         Use it to run a periodic task in only one worker.
         """
+    def resign(self) -> None: ...
     def collect(self) -> list[Family]:
         """Return a snapshot of all metrics, summed over all processes, in definition order.
 

@@ -3,11 +3,14 @@
 import os
 import re
 import weakref
+from array import array
 from collections import namedtuple
+from collections.abc import Callable
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.ref cimport PyObject, Py_XDECREF
+from posix.unistd cimport getpid
 
 cdef extern from "Python.h":
     PyObject *bytes_new "PyBytes_FromStringAndSize"(const char *p, Py_ssize_t n) except NULL
@@ -200,10 +203,10 @@ cdef class Metrics:
     cdef Instrument bind_series(self, Instrument instrument, int family, dict labels):
         """Point `instrument` at the time series with these labels, creating the series if necessary."""
         cdef bytes text = label_text(labels)
-        cdef int64_t cell = fc_metrics_series(&self.m, family, fc_slice(text, len(text)))
+        cdef int64_t cell = fc_metrics_hold(&self.m, family, fc_slice(text, len(text)), &instrument.hold)
         if cell < 0:
             fail(cell, f"labels {text.decode()}")
-        instrument.metrics = self
+        instrument.metrics, instrument.pid = self, getpid()
         instrument.cell = <uint32_t>cell
         instrument.overflowed = instrument.cell == fc_metrics_overflow(&self.m, family)
         return instrument
@@ -233,11 +236,21 @@ cdef class Metrics:
 
     @property
     def series_count(self) -> int:
-        """The number of time series defined so far.
+        """The number of time series that exist.
 
         This excludes the `{overflow="true"}` series, which collect the label combinations beyond `series_max`.
         """
         return fc_metrics_series_count(&self.m)
+
+    @property
+    def changes(self) -> int:
+        """A number that changes whenever any process adds or removes a series."""
+        return fc_metrics_changes(&self.m)
+
+    @property
+    def usage(self) -> float:
+        """How full the registry is, from 0 to 1. Histograms and long labels can fill it before `series_max` does."""
+        return fc_metrics_usage(&self.m)
 
     @property
     def slot(self) -> int | None:
@@ -280,6 +293,31 @@ cdef class Metrics:
         cdef int family = self.family(FC_METRICS_HISTOGRAM, name, help, unit, instrument.scale, instrument.layout)
         return self.bind_series(instrument, family, labels)
 
+    def remove(self, is_obsolete: Callable[[dict[str, str]], bool]) -> int:
+        """Free the series for whose labels `is_obsolete` returns True, so that others can use their space.
+
+        A series stays while the process that created an instrument for it keeps that instrument. It stays forever if
+        that process had not called `claim`.
+
+        Returns:
+            The number of obsolete series that a later call may be able to free.
+
+        Raises:
+            TimeoutError: Another process has held the registry's lock for too long.
+        """
+        cdef fc_metrics_series_info s
+        found = array("Q")
+        for family in range(fc_metrics_family_count(&self.m)):
+            s.id = 0
+            while fc_metrics_series_next(&self.m, family, &s):
+                if is_obsolete(parse_labels(s.labels)):
+                    found.append(s.id)
+        cdef bytes ids = found.tobytes()
+        cdef int64_t held = fc_metrics_remove(&self.m, <const uint64_t *><const char *>ids, len(found)) if found else 0
+        if held < 0:
+            fail(held, "cannot remove series")
+        return held
+
     def claim(self) -> int:
         """Reserve a slot in shared memory for this process's metric values, and return the slot's index.
 
@@ -307,6 +345,10 @@ cdef class Metrics:
         """
         return fc_metrics_is_leader(&self.m) != 0
 
+    def resign(self) -> None:
+        """Leave the leadership to any process that has not resigned. Call this in a worker that begins to stop."""
+        fc_metrics_resign(&self.m)
+
     def collect(self) -> list[Family]:
         """Return a snapshot of all metrics, summed over all processes, in definition order.
 
@@ -320,9 +362,8 @@ cdef class Metrics:
         for i in range(fc_metrics_family_count(&self.m)):
             fc_metrics_family_get(&self.m, i, &f)
             samples = []
-            s.next = f.first
-            while s.next != 0:
-                fc_metrics_series_get(&self.m, s.next, &s)
+            s.id = 0
+            while fc_metrics_series_next(&self.m, i, &s):
                 samples.append(Sample(parse_labels(s.labels), read(&self.m, &f, s.cell)))
             if fc_metrics_sum(&self.m, f.overflow) != 0:
                 samples.append(Sample({"overflow": "true"}, read(&self.m, &f, f.overflow)))
@@ -366,11 +407,16 @@ cdef inline int64_t integer(object n) except? -1:
     return n
 
 
+@cython.no_gc_clear  # __dealloc__ needs `metrics`.
 cdef class Instrument:
     """Base class for a handle to one series. Handles with the same name and labels share their value."""
 
     def __init__(self, *args, **kwargs):
         raise TypeError("instruments must be created by Metrics.counter(), Metrics.gauge() or Metrics.histogram()")
+
+    def __dealloc__(self):
+        if self.hold and self.pid == getpid():
+            fc_metrics_drop(&self.metrics.m, self.hold)
 
 
 @cython.final

@@ -104,14 +104,18 @@ class Flusher:
         """
         lines: list[Line] = []
         with self._baseline.update() as totals:
+            removed = set(totals)
             for family in self._metrics.collect():
                 for sample, (name, tags) in zip(family.samples, self._names(family), strict=True):
                     if isinstance(sample.value, int) and family.type == "gauge":
                         lines.append(Line("g", name, sample.value, tags))
                         continue
                     key = blake2b(repr((family.name, sample.labels)).encode(), digest_size=8).digest()
+                    removed.discard(key)
                     for kind, suffix, value in self._advance(totals, key, sample.value):
                         lines.append(Line(kind, name + suffix, value, tags))
+            for key in removed:
+                del totals[key]
         return lines
 
     def send(self, lines: Sequence[Line]) -> None:
@@ -156,7 +160,10 @@ class Flusher:
         """Store the total of a counter or histogram, and yield the kind, name suffix and value of each change."""
         total = value if isinstance(value, int) else value.count
         sent, sent_sum, sent_buckets = totals.get(key, (0, 0, ()))
-        if total <= sent:
+        if total < sent:  # The series was removed and has been created again.
+            del totals[key]
+            sent, sent_sum, sent_buckets = 0, 0, ()
+        if total == sent:
             return
         if isinstance(value, int):
             totals[key] = (total, 0, ())

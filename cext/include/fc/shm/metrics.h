@@ -9,16 +9,17 @@
  *     fc_metrics_add(row, cell, 1);    fc_hist_record(layout, row + cell, microseconds);
  *
  * Capacity is fixed at creation. Exceeding it with a family is an error. A series that does not fit is counted in its
- * family's {overflow="true"} series, because label values may come from external input. Series are never removed.
+ * family's {overflow="true"} series, because label values may come from external input. A series that no
+ * live process holds can be removed, and a later one of the same size reuses its record, text and cells.
  *
  * Invariants
  *   1. Only the process whose PID is in a slot writes that row. Cells are accessed with relaxed 64-bit atomics.
  *   2. Counters and histograms never decrease, because a reused slot keeps its values. Gauges are zeroed before reuse.
- *   3. Cells are allocated in ascending order and never freed, so an unallocated cell is zero in every row.
- *   4. Families and series are appended under a lock and published by a release store of their count. A series is then
- *      linked into its family's list and finally into the hash index, so scrapes see every series that lookups find.
- *      Linking is idempotent; after a crash, the next lock owner resumes it from `indexed`.
- *   5. Only defining a family or series takes the lock.
+ *   3. Cells are allocated in ascending order, and stay with their record. They are zeroed when it is reused.
+ *   4. Families and records are appended under a lock and published by a release store of their count. A series enters
+ *      the hash index before it becomes live. Lookups verify what they find, and repeat a miss under the lock.
+ *   5. Only defining or removing takes the lock. A lookup counts its hold and then reads the series' state, and removal
+ *      writes the state and then reads the holds, so at least one of them sees the other.
  *
  * One thread per process may define metrics, claim a row and write to it. */
 #ifndef FC_SHM_METRICS_H
@@ -29,7 +30,7 @@
 #include "fc/base/base.h"
 #include "fc/base/hist.h"
 
-#define FC_METRICS_VERSION 1
+#define FC_METRICS_VERSION 2
 /* Required alignment of the metrics' memory. Each worker's values start on a page boundary, so unused worker slots take
  * no physical memory. */
 #define FC_METRICS_ALIGN 4096
@@ -105,6 +106,13 @@ int fc_metrics_family(fc_metrics *m, const fc_metrics_family_def *def);
  * sorted and in the Prometheus text format: a="x",b="y". If there is no space for a new series, returns the index of
  * the family's {overflow="true"} series instead. */
 int64_t fc_metrics_series(fc_metrics *m, int family, fc_slice labels);
+/* Like fc_metrics_series, which makes a series permanent, but keep it only until fc_metrics_drop(m, *hold) or the end
+ * of the process. Without a slot or a series of its own, the caller gets the `hold` 0, which need not be dropped. */
+int64_t fc_metrics_hold(fc_metrics *m, int family, fc_slice labels, uint32_t *hold);
+void fc_metrics_drop(fc_metrics *m, uint32_t hold);
+/* Remove those of `n` series, given by their fc_metrics_series_info.id, that no process holds. Returns how many remain
+ * because they are held, or FC_METRICS_EBUSY. */
+int64_t fc_metrics_remove(fc_metrics *m, const uint64_t *ids, size_t n);
 /* Return the cell index of the family's {overflow="true"} series. It receives the values of all label combinations for
  * which there was no space. */
 uint32_t fc_metrics_overflow(const fc_metrics *m, int family);
@@ -115,9 +123,9 @@ int fc_metrics_claim(fc_metrics *m);
 /* Free the worker slot of the dead process `pid`, and release the lock if that process held it. Its counter values stay
  * in the totals. The parent process calls this after reaping the worker. */
 void fc_metrics_release(fc_metrics *m, uint32_t pid);
-/* Return whether this process is the live worker with the lowest slot index. Use it to pick one worker for a shared
- * task. */
+/* Return whether this process is the live worker with the lowest slot index, preferring those that have not resigned. Use it to pick one worker for a shared task. */
 bool fc_metrics_is_leader(const fc_metrics *m);
+void fc_metrics_resign(fc_metrics *m);
 /* Return the PID that owns the slot, or 0 if the slot is free. */
 uint32_t fc_metrics_slot_pid(const fc_metrics *m, uint32_t slot);
 
@@ -144,30 +152,34 @@ typedef struct fc_metrics_family_info {
     fc_hist_layout layout;
     uint32_t overflow; /* Cell index of the {overflow="true"} series, which stands in for series that did not fit. */
     uint32_t cells;    /* Number of 64-bit values that each series occupies. */
-    uint32_t first;    /* 1-based index of the family's first series, or 0 if it has none. */
 } fc_metrics_family_info;
 
 typedef struct fc_metrics_series_info {
-    fc_slice labels;
+    uint64_t id; /* Identifies this use of the record. Set it to 0 to begin an iteration. */
+    fc_slice labels; /* Points into `text`. */
     uint32_t cell;
-    uint32_t next; /* 1-based index of the family's next series, or 0. */
+    char text[FC_METRICS_LABELS];
 } fc_metrics_series_info;
 
 uint32_t fc_metrics_family_count(const fc_metrics *m);
 uint32_t fc_metrics_series_count(const fc_metrics *m);
+/* Return a number that changes whenever a series is added or removed. */
+uint32_t fc_metrics_changes(const fc_metrics *m);
+/* Return the fraction in use of the series, cells or text, whichever is highest. */
+double fc_metrics_usage(const fc_metrics *m);
 void fc_metrics_family_get(const fc_metrics *m, uint32_t family, fc_metrics_family_info *info);
-/* Get the series with the given 1-based index. */
-void fc_metrics_series_get(const fc_metrics *m, uint32_t series, fc_metrics_series_info *info);
+/* Advance `info` to the family's next series. Returns false if there is none. */
+bool fc_metrics_series_next(const fc_metrics *m, uint32_t family, fc_metrics_series_info *info);
 
 /* Exposition format: OpenMetrics 1.0 or Prometheus text 0.0.4. */
 typedef enum fc_metrics_format { FC_METRICS_OPENMETRICS, FC_METRICS_PROMETHEUS } fc_metrics_format;
 
 typedef struct fc_metrics_scrape {
-    uint32_t families, series;
+    uint32_t families;
     size_t bound;
 } fc_metrics_scrape;
 
-/* Begin a scrape and set scrape->bound to the required buffer size. Series defined later are omitted. */
+/* Begin a scrape and set scrape->bound to the required buffer size. Series defined later may be omitted. */
 void fc_metrics_scrape_begin(const fc_metrics *m, fc_metrics_scrape *scrape);
 /* Write all metrics to `out` in the Prometheus or OpenMetrics text format, and return the length. `out` must hold
  * scrape->bound bytes. Histograms get one bucket per power of two. A histogram's _count always matches its buckets, but

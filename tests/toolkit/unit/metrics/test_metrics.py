@@ -384,3 +384,21 @@ def test_counters_lose_no_increments_when_workers_are_killed() -> None:
     series = next(family for family in metrics.collect() if family.name == "made").samples
     assert len({sample.labels["name"] for sample in series}) == len(series) == metrics.series_count - 2
     assert busy.value == 0
+
+
+def test_removed_series_makes_space_for_another_family_once_its_instruments_are_gone() -> None:
+    metrics = Metrics(series_max=2)
+    metrics.claim()
+    metrics.counter("hits", route="kept").inc()
+    old = metrics.counter("hits", route="old")
+    old.inc(7)
+    assert metrics.usage == 1 and metrics.gauge("open", route="new").overflowed
+    assert metrics.remove(lambda labels: labels["route"] == "old") == 1
+    del old
+    assert metrics.remove(lambda labels: labels["route"] == "old") == 0
+    assert metrics.usage == 0.5 and b"old" not in metrics.prometheus()
+    metrics.gauge("open", route="a longer name").inc()
+    assert [family.samples for family in metrics.collect()] == [
+        [({"route": "kept"}, 1)],
+        [({"route": "a longer name"}, 1)],
+    ]
