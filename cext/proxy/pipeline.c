@@ -99,6 +99,8 @@ static const response_filter_row response_filters[] = {
     {routing_restore_error_status, FROM_ANY & ~FROM_ERROR},
     {transform_response_headers, FROM_ANY | FROM_INTERIM},
     {forwarding_add_via, FROM_ORIGIN},
+    {forwarding_add_request_id, FROM_ANY},
+    {metrics_detect_stream, FROM_UPSTREAM | FROM_UPGRADE},
     {limit_add_headers, FROM_UPSTREAM | FROM_CACHE | FROM_FILE | FROM_GATEWAY},
     {auth_add_cookies, FROM_ANY},
     {cors_add_headers, FROM_ANY},

@@ -60,7 +60,7 @@ void cached_count_lookup(fc_exchange *ex, bool hit)
     fc_cache_count(proxy->cache, hit);
     count(proxy, hit ? FC_CELL_CACHE_HITS : FC_CELL_CACHE_MISSES, 1);
     if (proxy->metrics.row) {
-        const fc_route *route = metered_route(ex);
+        const fc_route_metrics *route = route_metrics(ex);
         proxy->metrics.row[hit ? route->cache_hits : route->cache_misses]++;
     }
 }

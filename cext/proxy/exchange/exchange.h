@@ -194,6 +194,7 @@ typedef struct exchange_report {
     const char *cache;             /* "hit", "stale", "revalidated", "miss", "refresh" or NULL. */
     fc_slice limit, limit_dry_run; /* The first limit that rejected the request, and the first that would have. */
     bool unlogged;
+    bool open_ended; /* The response is a tunnel or a stream of events, so its duration is no latency. */
 } exchange_report;
 
 /* Internal redirects (redirect.c). */
@@ -267,14 +268,14 @@ static inline void count(fc_proxy *proxy, fc_proxy_cell cell, uint64_t n)
         proxy->metrics.row[proxy->metrics.cell[cell]] += n;
 }
 
-/* Return the exchange's route with its metrics registered. REQUIRES ex->route and the proxy's metrics. */
-static inline const fc_route *metered_route(const fc_exchange *ex)
+/* Return the metrics of the exchange's route. REQUIRES ex->route and the proxy's metrics. */
+static inline const fc_route_metrics *route_metrics(const fc_exchange *ex)
 {
-    if (!ex->route->duration_us) {
+    if (!ex->route->metrics) {
         fc_proxy_metrics *metrics = &proxy_of(ex->req)->metrics;
-        metrics->register_route(metrics->owner, (fc_route *)(uintptr_t)ex->route);
+        metrics->register_route(metrics->owner, ex->table, (fc_route *)(uintptr_t)ex->route);
     }
-    return ex->route;
+    return ex->route->metrics;
 }
 
 /* The space in which the proxy builds one message at a time. A message in it is valid until the next one begins. */

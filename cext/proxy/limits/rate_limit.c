@@ -311,7 +311,7 @@ static void reject(fc_exchange *ex, struct fc_limit_state *state)
         count_limit(proxy_of(ex->req), limit, FC_LIMIT_REFUSED);
     }
     if (proxy_of(ex->req)->metrics.row)
-        proxy_of(ex->req)->metrics.row[metered_route(ex)->limited]++;
+        proxy_of(ex->req)->metrics.row[route_metrics(ex)->limited]++;
     FC_TEXT_LIT(&json, "]");
     put_number_header(&out, "Retry-After: ", fc_limit_retry_after(state->uses, state->n));
     fc_limit_put_headers(&out, state->uses, state->n, true);

@@ -1,6 +1,14 @@
 /* Counts finished requests by route and status, and records their latency. */
 #include "telemetry.h"
 
+bool metrics_detect_stream(fc_exchange *ex, response *r)
+{
+    ex->report.open_ended = r->source == FROM_UPGRADE || ex->grpc.streaming ||
+                            (r->message.head.framing != FC_BODY_LENGTH &&
+                             fc_slice_starts_with_nocase(message_find(&r->message, SLICE("Content-Type")), "text/event-stream"));
+    return true;
+}
+
 void metrics_record(const fc_exchange *ex)
 {
     const fc_http_req *req = ex->req;
@@ -8,14 +16,15 @@ void metrics_record(const fc_exchange *ex)
     uint64_t *row = metrics->row;
     if (!row || ex->subrequest)
         return;
-    unsigned status = ex->output.status < 600 ? ex->output.status : 500u;
-    row[(ex->route ? metered_route(ex)->cells
-                   : metrics->unrouted)[ex->output.started ? status / 100u - 1 : FC_STATUS_CLASSES - 1]]++;
+    const fc_route_metrics *route = ex->route ? route_metrics(ex) : metrics->unrouted;
+    uint32_t status = !ex->output.started ? 0 : ex->output.status < FC_STATUS_END ? ex->output.status : 500u;
+    row[route->requests[status] ? route->requests[status] : metrics->register_status(metrics->owner, route, status)]++;
     row[metrics->cell[FC_CELL_BYTES_IN]] += req->body_in;
     row[metrics->cell[FC_CELL_BYTES_OUT]] += req->bytes_out;
-    fc_hist_record(FC_HIST_LATENCY_US, row + (ex->route ? ex->route->duration_us : metrics->duration_us),
-                   (exchange_loop(ex)->now_ns - req->started_ns) / FC_NS_PER_US);
-    if (ex->upstream.first_byte_ns && ex->route && ex->route->upstream_us)
-        fc_hist_record(FC_HIST_LATENCY_US, row + ex->route->upstream_us,
-                       (ex->upstream.first_byte_ns - ex->upstream.leased_ns) / FC_NS_PER_US);
+    uint64_t head_ns = ex->upstream.first_byte_ns;
+    uint64_t end_ns = ex->report.open_ended && head_ns ? head_ns : exchange_loop(ex)->now_ns;
+    fc_hist_record(FC_HIST_LATENCY_US, row + route->duration_us, (end_ns - req->started_ns) / FC_NS_PER_US);
+    const fc_upstream *upstream = ex->upstream.lease.upstream;
+    if (head_ns && upstream && upstream->duration_us)
+        fc_hist_record(FC_HIST_LATENCY_US, row + upstream->duration_us, (head_ns - ex->upstream.leased_ns) / FC_NS_PER_US);
 }

@@ -4,6 +4,7 @@
 
 #include "proxy/exchange/exchange.h"
 
+response_filter metrics_detect_stream;
 exchange_observer metrics_record, access_log_write;
 /* Queue the span of a sampled exchange for export. */
 exchange_observer trace_export;

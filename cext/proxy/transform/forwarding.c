@@ -157,6 +157,16 @@ bool forwarding_add_date(fc_exchange *ex, response *r)
     return true;
 }
 
+/* An ID that the upstream has sent is replaced, because in a cached response it belongs to an earlier request. */
+bool forwarding_add_request_id(fc_exchange *ex, response *r)
+{
+    for (uint32_t i = r->message.head.fields_len; i--;)
+        if (r->message.head.fields[i].id == FC_FIELD_X_REQUEST_ID)
+            message_remove(&r->message, i);
+    message_add(&r->message, SLICE("X-Request-Id"), exchange_request_id(ex));
+    return true;
+}
+
 bool forwarding_add_via(fc_exchange *ex, response *r)
 {
     add_hop(proxy_of(ex->req), &r->message,

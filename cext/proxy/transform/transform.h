@@ -11,7 +11,7 @@ request_filter transform_request_headers;
 response_filter transform_response_headers;
 /* Add the headers that describe the client and this hop. */
 request_filter forwarding_describe_client, forwarding_describe_hop;
-response_filter forwarding_add_date, forwarding_add_via;
+response_filter forwarding_add_date, forwarding_add_via, forwarding_add_request_id;
 /* Rewrite the upstream's URLs in Location and Refresh. */
 response_filter transform_location;
 /* Change the attributes of the upstream's cookies. */

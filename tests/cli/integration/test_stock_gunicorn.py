@@ -138,7 +138,7 @@ def test_gateway_workers_share_one_rate_limit_across_a_reload(
 
     def counted() -> float:
         lines = gateway.get("/metrics").splitlines()
-        totals = [line for line in lines if line.startswith("fastcore_gateway_requests_total") and "2xx" in line]
+        totals = [line for line in lines if line.startswith("fastcore_gateway_requests_total") and '"200"' in line]
         return sum(float(line.rpartition(" ")[2]) for line in totals)
 
     eventually(lambda: counted() == BURST + 1, "the metrics include the requests of all four workers")

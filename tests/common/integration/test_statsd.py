@@ -28,7 +28,7 @@ SETTINGS = {
 PUBLICATION = b'{"channel": "news", "data": 1}'
 # For each service: a request that is counted once, the end of its response, and the name of the counter.
 OPERATIONS = {
-    "gateway": (b"GET / HTTP/1.1\r\nHost: a\r\n\r\n", b"here", "requests.code.2xx.route.0"),
+    "gateway": (b"GET / HTTP/1.1\r\nHost: a\r\n\r\n", b"here", "requests.code.200.route.0"),
     "tasks": (
         b'HELLO {"v":2}\r\nPUSH {"jid":"UNIQUE","jobtype":"a","args":[],"queue":"mail.out"}\r\n',
         b"+OK\r\n+OK\r\n",
@@ -200,7 +200,7 @@ def test_counts_from_before_statsd_was_enabled_or_resolvable_do_not_arrive_as_a_
 def test_dogstatsd_format_sends_labels_as_tags(start: Start) -> None:
     service = start("gateway", "interval: 200ms, format: dogstatsd, tags: {env: test}")
     service.operate(20)
-    names = ["requests;env=test;code=2xx;route=0", "request_duration_seconds.count;env=test;route=0"]
+    names = ["requests;env=test;code=200;route=0", "request_duration_seconds.count;env=test;route=0"]
     eventually(lambda: [service.received("counters").get(name) for name in names] == [20, 20], "the tagged counters")
 
 

@@ -24,9 +24,10 @@ class Workers:
         history = TrafficHistory(
             RouteCounts(self.metrics, "g"), self.store, lambda: self.leader is history, lambda: self.now
         )
+        history.counts.follow(["a", "b"])
         return history
 
-    def serve(self, route: str, count: int, code: str = "2xx", seconds: float = 0.01) -> None:
+    def serve(self, route: str, count: int, code: str = "200", seconds: float = 0.01) -> None:
         self.metrics.counter("g_requests", route=route, code=code).inc(count)
         self.metrics.histogram("g_request_duration_seconds", route=route).observe(seconds, count)
 
@@ -49,9 +50,9 @@ def workers() -> Workers:
 
 def test_rates_and_percentiles_are_recorded_by_route_and_in_total(workers: Workers) -> None:
     workers.serve("a", 98)
-    workers.serve("b", 2, "5xx", seconds=2)
+    workers.serve("b", 2, "502", seconds=2)
     workers.tick()
-    workers.serve("a", 6, "4xx")
+    workers.serve("a", 6, "404")
     workers.tick(2)
     total, b = series(workers.leader), series(workers.leader, route="b")
     assert (total["requests"], total["errors"], total["client_errors"]) == ([100, 3], [2, 0], [0, 3])
@@ -80,19 +81,8 @@ def test_old_steps_are_replaced_and_hidden(workers: Workers) -> None:
     assert len(series(workers.leader)["at"]) == 1
 
 
-def test_counters_of_a_route_whose_histogram_did_not_fit_are_not_exported_as_zero() -> None:
-    metrics = Metrics(series_max=5, slots_max=1)
-    counts = RouteCounts(metrics, "g")
-    for route in "idle", "late":
-        metrics.counter("g_requests", route=route, code="2xx")
-        metrics.counter("g_requests", route=route, code="5xx")
-        metrics.histogram("g_request_duration_seconds", route=route)
-    text = counts.remove_unused_series(metrics.exposition(None)[1])
-    assert b'g_requests_total{code="2xx",route="idle"} 0\n' in text and b"late" not in text
-
-
 def test_store_holds_a_whole_day_in_which_all_routes_are_busy(workers: Workers) -> None:
-    routes = range(workers.metrics.series_max // 7)  # Each route has six counters and a histogram.
+    routes = range(workers.metrics.series_max // 4)  # A histogram takes the cells of four series.
     row = [1.0] * len(COLUMNS)
     workers.leader.spans["5m"].append(workers.now, row, {str(100_000 + route): row for route in routes})
     steps = sum(span.times.maxlen or 0 for span in workers.leader.spans.values())

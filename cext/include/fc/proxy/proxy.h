@@ -58,7 +58,15 @@ typedef struct fc_path_part {
     uint32_t number; /* For FC_PART_PARAM without a name, the index of the path parameter. */
 } fc_path_part;
 
-#define FC_STATUS_CLASSES 6
+#define FC_STATUS_END 600
+
+/* The indexes of a route's metrics in the worker's array of values. */
+typedef struct fc_route_metrics {
+    uint32_t duration_us;
+    uint32_t cache_hits, cache_misses, limited; /* These exist only if the route has a cache or rate limits. */
+    /* The counter of each status, or of requests without a response at index 0. It is 0 until its first use. */
+    uint32_t requests[FC_STATUS_END];
+} fc_route_metrics;
 
 /* A route's authentication requirements. */
 typedef struct fc_route_auth {
@@ -231,13 +239,7 @@ struct fc_route {
     uint32_t error_pages_len;
     bool intercepts_errors; /* The pages also replace the upstream's errors. */
     const fc_cors *cors;    /* If NULL, the upstream's CORS headers pass through. */
-    /* Indexes of this route's metrics in the worker's array of values: one response counter per status class (1xx to
-     * 5xx, then "no response"), and the histograms of total and upstream latency. `duration_us` is 0 until the route's
-     * metrics are registered; see fc_proxy_metrics.register_route. */
-    uint32_t cells[FC_STATUS_CLASSES];
-    uint32_t duration_us, upstream_us;
-    /* Indexes of the counters that exist only if the route has a cache or rate limits. */
-    uint32_t cache_hits, cache_misses, limited;
+    const fc_route_metrics *metrics; /* NULL until fc_proxy_metrics.register_route has been called. */
 };
 
 struct fc_route_table {
@@ -303,13 +305,12 @@ typedef enum fc_proxy_cell {
 typedef struct fc_proxy_metrics {
     uint64_t *row; /* This worker's metric values in shared memory, or NULL to disable metrics. */
     uint32_t cell[FC_CELL_COUNT];
-    /* Metrics indexes of the response counters, by status class, for requests that matched no route. */
-    uint32_t unrouted[FC_STATUS_CLASSES];
-    /* Metrics index of the latency histogram for requests that matched no route. */
-    uint32_t duration_us;
+    const fc_route_metrics *unrouted; /* For requests that matched no route. */
     /* Set the metrics indexes of a route whose first request is about to be counted. The number of series is limited,
      * so a large table spends them only on routes that have traffic. */
-    void (*register_route)(void *owner, fc_route *route);
+    void (*register_route)(void *owner, fc_route_table *table, fc_route *route);
+    /* Return the index of the counter for a status that the route has not had before. */
+    uint32_t (*register_status)(void *owner, const fc_route_metrics *route, uint32_t status);
     void *owner;
 } fc_proxy_metrics;
 

@@ -129,6 +129,7 @@ struct fc_upstream {
     bool out_of_descriptors; /* The request at the head of the wait queue is waiting for a free file descriptor. */
     fc_fd_pool fd_pool;
     uint64_t rejected, timed_out;
+    uint32_t duration_us; /* Index of the latency histogram in the worker's array of metric values, or 0. */
     fc_upstream_health health;
     uint64_t retry_debt, retry_earned_ms;
     /* FC_UPSTREAM_EVENTS_MAX entries, or NULL before the first event. The owner reads them and resets events_len. */

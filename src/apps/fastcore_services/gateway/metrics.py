@@ -118,14 +118,25 @@ class EngineMetrics:
                 self._publish_grpc(member.engine)
         for removed in self._endpoint_gauges.keys() - published:
             self._endpoint_gauges.pop(removed).set(0)
-            self._failed_at.pop(removed[:2], None)
+        current = {series[:2] for series in published}
+        if any(series[:2] not in current for series in self._counters):
+            self.prune()
 
     def prune(self) -> None:
-        """Drop the saved totals and counters of upstreams that a reload has removed."""
-        engines = {member.engine for member in self._upstreams}
-        self._totals = {key: total for key, total in self._totals.items() if key[0] is None or key[0] in engines}
-        names = {engine.name for engine in engines}
-        self._counters = {key: counter for key, counter in self._counters.items() if key[0] in names}
+        """Forget removed upstreams and targets, so that their series can be freed, and retry those that did not fit."""
+        current = {
+            (member.engine, address)
+            for member in self._upstreams
+            for address in ("", *(endpoint["address"] for endpoint in member.engine.endpoints()))
+        }
+        self._totals = {key: total for key, total in self._totals.items() if key[0] is None or key[:2] in current}
+        names = {(engine.name, address) for engine, address in current}
+        self._failed_at = {key: at for key, at in self._failed_at.items() if key in names}
+        self._counters = {}
+        for gauge in self._endpoint_gauges.values():
+            if gauge.overflowed:
+                gauge.set(0)
+        self._endpoint_gauges = {key: gauge for key, gauge in self._endpoint_gauges.items() if not gauge.overflowed}
 
     def upstream(self, engine: Upstream, workers: list[WorkerReport]) -> dict[str, Any]:
         """Describe an upstream for /upstreams. Numbers are summed over all workers."""

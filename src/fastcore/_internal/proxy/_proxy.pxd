@@ -75,6 +75,7 @@ cdef extern from "fc/proxy/upstream.h" nogil:
         uint32_t waiting_len "waiting.len"
         uint32_t deferred_len "deferred.len"
         uint64_t rejected, timed_out
+        uint32_t duration_us
         fc_upstream_health health
         fc_upstream_event *events
         uint32_t events_len
@@ -282,7 +283,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         FC_RETRY_TIMEOUT
         FC_RETRY_UNAVAILABLE
     enum:
-        FC_STATUS_CLASSES
+        FC_STATUS_END
     ctypedef struct fc_retry_policy:
         uint32_t on
         fc_status_set statuses
@@ -370,6 +371,9 @@ cdef extern from "fc/proxy/proxy.h" nogil:
     ctypedef struct fc_error_page:
         fc_status_range statuses
         fc_slice uri
+    ctypedef struct fc_route_metrics:
+        uint32_t duration_us, cache_hits, cache_misses, limited
+        uint32_t *requests
     ctypedef struct fc_route:
         const fc_error_page *error_pages
         uint32_t error_pages_len
@@ -408,9 +412,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint32_t cookie_edits_len
         const fc_cors *cors
         const fc_cache_policy *cache
-        uint32_t *cells
-        uint32_t duration_us, upstream_us
-        uint32_t cache_hits, cache_misses, limited
+        const fc_route_metrics *metrics
     ctypedef struct fc_route_table:
         uint32_t refs
         fc_router *router
@@ -429,9 +431,9 @@ cdef extern from "fc/proxy/proxy.h" nogil:
     ctypedef struct fc_proxy_metrics:
         uint64_t *row
         uint32_t *cell
-        uint32_t duration_us
-        uint32_t *unrouted
-        void (*register_route)(void *owner, fc_route *route) noexcept
+        const fc_route_metrics *unrouted
+        void (*register_route)(void *owner, fc_route_table *table, fc_route *route) noexcept
+        uint32_t (*register_status)(void *owner, const fc_route_metrics *route, uint32_t status) noexcept
         void *owner
     ctypedef struct fc_proxy_settings:
         fc_http_settings http

@@ -20,7 +20,6 @@ RETRY_ON: Final[dict[str, int]]
 HEALTH_SECTION: Final[str]
 HASH_ON: Final[dict[str, int]]
 CELLS: Final[tuple[tuple[str, str], ...]]
-CLASSES: Final[tuple[str, ...]]
 REASONS: Final[tuple[str, ...]]
 SOURCES: Final[dict[str, int]]
 VALUE_PARTS: Final[dict[str, int]]
@@ -471,6 +470,7 @@ class Proxy:
             ValueError: A route is invalid, or requires a prior call of `use_auth`, `use_hooks` or `use_cache`.
             RuntimeError: A limit is distributed, and `use_quotas` has not been called.
         """
+    def retry_metrics(self) -> None: ...
     def sweep(self) -> None:
         """Free the old route tables that no request uses any more.
 

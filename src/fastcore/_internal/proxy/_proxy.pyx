@@ -1,8 +1,10 @@
 """The implementation of `fastcore._internal.proxy`. Import these names from that package."""
 
+import functools
 import os
 import re
 import sys
+import weakref
 from dataclasses import dataclass
 from urllib.parse import unquote_to_bytes
 
@@ -16,7 +18,7 @@ from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy, memset
 
 from fastcore._internal.logstream cimport reserves_capacity
-from fastcore.metrics cimport Counter, Histogram, Metrics
+from fastcore.metrics cimport Counter, Histogram, Instrument, Metrics
 from fastcore._internal.proxy.limits cimport Limits, QuotaQueue
 from fastcore.reactor cimport Reactor
 from fastcore._internal.proxy.resilience cimport (
@@ -335,29 +337,23 @@ cdef class Proxy:
             counter = metrics.counter(f"{prefix}_{name}", text)
             self.handle.metrics.cell[i] = counter.cell
         self.route_metrics = _RouteMetrics(metrics, prefix)
-        unrouted = self.route_metrics.request_cells("")
-        for i in range(<uint32_t>FC_STATUS_CLASSES):
-            self.handle.metrics.unrouted[i] = unrouted[i]
-        self.handle.metrics.duration_us = unrouted[FC_STATUS_CLASSES]
+        self.handle.metrics.unrouted = &self.route_metrics.unrouted.owned.cells
+        self.handle.metrics.register_status = _register_status
         self.handle.metrics.register_route = _register_route
         self.handle.metrics.owner = <void *>self.route_metrics
         self.handle.metrics.row = metrics.row()
 
-    cdef int register_route_metrics(self, fc_route *r, str route, Upstream upstream) except -1:
-        """Register the metrics of `route` and its upstream, and store their shared memory indexes in the C route
-        `r`.
-        """
-        cdef Histogram histogram
-        if route in self.route_metrics.cells or len(self.route_metrics.cells) < EAGER_ROUTES_MAX:
-            self.route_metrics.register(r)
+    cdef int register_route_metrics(self, _Table table, fc_route *r, str route, Upstream upstream) except -1:
+        if len(table.series) < EAGER_ROUTES_MAX or route in self.route_metrics.routes:
+            self.route_metrics.register(table, r)
         if upstream is not None:
-            if upstream.duration_cell == 0:
-                histogram = self.metrics.histogram(
-                    f"{self.prefix}_upstream_duration_seconds", "Time from obtaining a connection to the response head",
-                    upstream=upstream.name)
-                upstream.duration_cell = histogram.cell
-            r.upstream_us = upstream.duration_cell
+            self.route_metrics.register_upstream(upstream)
         return 0
+
+    def retry_metrics(self):
+        """Give series to the routes and upstreams that found the registry full. Call this when it has space again."""
+        if self.handle.table is not NULL:
+            self.route_metrics.retry(<_Table>(<owned_table *>self.handle.table).owner)
 
     def use_auth(self, Authenticator authenticator):
         """Set the authenticator. Call this once, after `use_metrics` and before `set_routes`."""
@@ -457,8 +453,6 @@ cdef class Proxy:
         table.table.ip_filter = table.memory.bytes_of(ip_filter)
         table.retired = self.retired
         table.table.https_redirect_status, table.table.https_port = https_redirect or (0, 0)
-        if self.route_metrics is not None:
-            self.route_metrics.retain(table.route_names)
         if fc_proxy_set_table(self.handle, table.table) < 0:
             raise MemoryError
         Py_INCREF(table)

@@ -34,6 +34,3 @@ CELLS = (
     ("decompressed_requests", "Request bodies decompressed for the upstream"),
     ("hook_calls", "Calls of Python hooks and JSON transforms"),
 )
-
-# The status classes by which a route's requests are counted, in the order of fc_route.cells.
-CLASSES = ("1xx", "2xx", "3xx", "4xx", "5xx", "none")

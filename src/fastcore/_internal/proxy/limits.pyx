@@ -375,6 +375,7 @@ cdef class Limits:
             counter = metrics.counter(f"{prefix}_limit_requests", "Requests by rate limit and outcome",
                                       limit=name, outcome=OUTCOMES[i])
             limit.cells[i] = counter.cell
+            self.references.append(counter)
         return 0
 
     cdef const fc_route_limits *for_route(self, tuple names) except? NULL:

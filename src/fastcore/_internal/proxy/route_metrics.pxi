@@ -4,71 +4,131 @@
 cdef Py_ssize_t EAGER_ROUTES_MAX = 256
 
 
-cdef class _RouteMetrics:
-    """Registers the series of routes. A route whose series do not fit is counted as the route "#other".
+cdef struct owned_route_metrics:
+    fc_route_metrics cells
+    PyObject *owner
 
-    Unlike the registry's overflow series, that route keeps the status classes apart.
-    """
+
+@cython.final
+cdef class _RouteSeries:
+    """The series of one route. The route tables that use this object keep them from being removed."""
+
+    cdef owned_route_metrics owned
+    cdef str name
+    cdef dict instruments
+    cdef object __weakref__
+
+    def __cinit__(self, str name):
+        self.name, self.instruments = name, {}
+        self.owned.owner = <PyObject *>self
+
+    cdef uint32_t keep(self, Instrument instrument, uint32_t fallback):
+        """Return the index of `instrument`, or `fallback` if its series did not fit."""
+        self.instruments[instrument.cell] = instrument
+        return fallback if instrument.overflowed and fallback else instrument.cell
+
+
+cdef class _RouteMetrics:
+    """Registers the series of routes. What does not fit is counted as the route "#other", by status class."""
 
     cdef Metrics metrics
     cdef str prefix
-    cdef dict cells  # The result of `request_cells` by route name.
-    cdef fc_route other
+    cdef object routes  # The _RouteSeries by route name, while a table uses them.
+    cdef _RouteSeries unrouted, other
 
     def __init__(self, Metrics metrics, str prefix):
-        self.metrics, self.prefix, self.cells = metrics, prefix, {}
-        self.request_cells("")
-        self.assign(&self.other, "#other", True, True)
+        self.metrics, self.prefix, self.routes = metrics, prefix, weakref.WeakValueDictionary()
+        self.other = _RouteSeries("#other")
+        self.other.owned.cells.duration_us = self.other.keep(self.histogram("#other"), 0)
+        for status_class in range(6):
+            cell = self.other.keep(self.counter("#other", f"{status_class}xx" if status_class else "none"), 0)
+            for status in range(status_class * 100, status_class * 100 + 100):
+                self.other.owned.cells.requests[status] = cell
+        self.add_counters(self.other, True, True)
+        self.unrouted = self.series("", 404)
 
-    cdef list request_cells(self, str route):
-        """Return the indexes of the route's counter for each status class, and then of its latency histogram."""
-        if route not in self.cells:
-            series = [
-                self.metrics.counter(f"{self.prefix}_requests", "Requests by route and status class",
-                                     route=route, code=code)
-                for code in CLASSES
-            ]
-            series.append(self.metrics.histogram(
-                f"{self.prefix}_request_duration_seconds", "Time from request head to last byte queued", route=route))
-            # The histogram is last and largest, so the counters fit if it does.
-            shared = self.cells.get("#other") if series[len(CLASSES)].overflowed else None
-            self.cells[route] = shared or [one.cell for one in series]
-        return self.cells[route]
+    cdef Histogram histogram(self, str route):
+        return self.metrics.histogram(
+            f"{self.prefix}_request_duration_seconds",
+            "Time from request head to last byte queued, or to the response head of an upgrade or stream", route=route)
 
-    cdef uint32_t counter_cell(self, str name, str text, str route, uint32_t fallback):
-        cdef Counter counter = self.metrics.counter(f"{self.prefix}_route_{name}", text, route=route)
-        return fallback if counter.overflowed and fallback else counter.cell
+    cdef Counter counter(self, str route, str code):
+        return self.metrics.counter(f"{self.prefix}_requests", "Requests by route and status", route=route, code=code)
 
-    cdef int assign(self, fc_route *r, str route, bint has_cache, bint has_limits) except -1:
-        cdef list cells = self.request_cells(route)
-        cdef int i
-        for i in range(FC_STATUS_CLASSES):
-            r.cells[i] = cells[i]
-        r.duration_us = cells[FC_STATUS_CLASSES]
-        r.cache_hits, r.cache_misses, r.limited = self.other.cache_hits, self.other.cache_misses, self.other.limited
+    cdef _RouteSeries series(self, str route, uint32_t usual_status):
+        cdef _RouteSeries series = self.routes.get(route)
+        if series is None:
+            histogram = self.histogram(route)
+            if histogram.overflowed:
+                return self.other
+            series = self.routes[route] = _RouteSeries(route)
+            series.owned.cells.duration_us = series.keep(histogram, 0)
+            self.add_status(series, usual_status)
+        return series
+
+    cdef int add_status(self, _RouteSeries series, uint32_t status) except -1:
+        counter = self.counter(series.name, str(status or "none"))
+        series.owned.cells.requests[status] = series.keep(counter, self.other.owned.cells.requests[status])
+        return 0
+
+    cdef int add_counters(self, _RouteSeries series, bint has_cache, bint has_limits) except -1:
+        cdef fc_route_metrics *cells = &series.owned.cells
+        cdef fc_route_metrics *other = &self.other.owned.cells
+        counter = functools.partial(self.metrics.counter, route=series.name)
+        name = f"{self.prefix}_route"
         if has_cache:
-            r.cache_hits = self.counter_cell("cache_hits", "Cache hits by route", route, r.cache_hits)
-            r.cache_misses = self.counter_cell("cache_misses", "Cache misses by route", route, r.cache_misses)
+            cells.cache_hits = series.keep(counter(f"{name}_cache_hits", "Cache hits by route"), other.cache_hits)
+            cells.cache_misses = series.keep(counter(f"{name}_cache_misses", "Cache misses by route"),
+                                             other.cache_misses)
         if has_limits:
-            r.limited = self.counter_cell("limited_requests", "Requests refused by rate limits, by route", route,
-                                          r.limited)
+            text = "Requests refused by rate limits, by route"
+            cells.limited = series.keep(counter(f"{name}_limited_requests", text), other.limited)
         return 0
 
-    cdef int retain(self, set names) except -1:
-        """Forget the indexes of all routes except those in `names`."""
-        self.cells = {name: cells for name, cells in self.cells.items() if name in names or name == "#other"}
+    cdef int register(self, _Table table, fc_route *r) except -1:
+        cdef _RouteSeries series = self.series(r.name.p[:r.name.n].decode(), 200)
+        if series is not self.other:
+            self.add_counters(series, r.cache is not NULL, r.limits is not NULL)
+            table.series.add(series)
+        r.metrics = &series.owned.cells
         return 0
 
-    cdef int register(self, fc_route *r) except -1:
-        """Store the indexes of the route's series in `r`."""
-        return self.assign(r, r.name.p[:r.name.n].decode(), r.cache is not NULL, r.limits is not NULL)
+    cdef int register_upstream(self, Upstream upstream) except -1:
+        if upstream.duration is None or upstream.duration.overflowed:
+            upstream.duration = self.metrics.histogram(
+                f"{self.prefix}_upstream_duration_seconds", "Time from obtaining a connection to the response head",
+                upstream=upstream.name)
+            upstream.handle.duration_us = upstream.duration.cell
+        return 0
+
+    cdef int retry(self, _Table table) except -1:
+        """Let whatever did not fit ask for its series again."""
+        cdef _RouteSeries series
+        cdef uint32_t i
+        for i in range(table.table.routes_len):
+            table.table.routes[i].metrics = NULL
+        for series in table.series:
+            for i in range(<uint32_t>FC_STATUS_END):
+                series.owned.cells.requests[i] = 0
+        for reference in table.memory.references:
+            if isinstance(reference, Upstream):
+                self.register_upstream(reference)
+        return 0
 
 
-cdef void _register_route(void *owner, fc_route *r) noexcept with gil:
+cdef void _register_route(void *owner, fc_route_table *table, fc_route *r) noexcept with gil:
     cdef _RouteMetrics metrics = <_RouteMetrics>owner
     try:
-        metrics.register(r)
+        metrics.register(<_Table>(<owned_table *>table).owner, r)
     except (TimeoutError, MemoryError):  # A stopped process may hold the registry's lock.
-        memcpy(r.cells, metrics.other.cells, FC_STATUS_CLASSES * sizeof(uint32_t))
-        r.duration_us, r.limited = metrics.other.duration_us, metrics.other.limited
-        r.cache_hits, r.cache_misses = metrics.other.cache_hits, metrics.other.cache_misses
+        r.metrics = &metrics.other.owned.cells
+
+
+cdef uint32_t _register_status(void *owner, const fc_route_metrics *cells, uint32_t status) noexcept with gil:
+    cdef _RouteMetrics metrics = <_RouteMetrics>owner
+    cdef _RouteSeries series = <_RouteSeries>(<owned_route_metrics *>cells).owner
+    try:
+        metrics.add_status(series, status)
+    except (TimeoutError, MemoryError):
+        series.owned.cells.requests[status] = metrics.other.owned.cells.requests[status]
+    return cells.requests[status]

@@ -27,7 +27,7 @@ cdef class _Table:
 
     cdef owned_table owned
     cdef fc_route_table *table
-    cdef set route_names
+    cdef set series  # The _RouteSeries that the routes point to.
     # The proxy's list of route tables that can be freed. This table adds itself once no request uses it.
     cdef list retired
     cdef _Memory memory
@@ -38,7 +38,7 @@ cdef class _Table:
         self.table = &self.owned.table
         self.table.release = _release_table
         self.memory = _Memory()
-        self.route_names = set()
+        self.series = set()
 
     def __dealloc__(self):
         if self.table.router is not NULL:
@@ -58,7 +58,6 @@ cdef class _Table:
         self.table.routes_len = len(routes)
         for i, route in enumerate(routes):
             r, name = &self.table.routes[<size_t>i], source.name(i)
-            self.route_names.add(name)
             if route.mirror:
                 r.mirror = self.mirror(route.mirror, self.append(name, source.mirrored(route), source, proxy, limits))
             if route.split:
@@ -99,7 +98,7 @@ cdef class _Table:
             split.total += branches[i].weight
         # The phases that run before a branch is chosen need the same policies.
         r[0] = branches[0].route[0]
-        r.upstream, r.upstream_us, r.location.enabled = NULL, 0, False
+        r.upstream, r.location.enabled = NULL, False
         r.split = split
         return 0
 
@@ -121,7 +120,7 @@ cdef class _Table:
         ):
             raise ValueError(f"route {name} requires a call of use_auth, use_hooks or use_cache before set_routes")
         if proxy.metrics is not None:
-            proxy.register_route_metrics(r, name, upstream)
+            proxy.register_route_metrics(self, r, name, upstream)
         return 0
 
 

@@ -50,7 +50,7 @@ cdef class Upstream:
     cdef object __weakref__
     cdef readonly str name
     cdef readonly str balance
-    cdef uint32_t duration_cell  # Index of the latency histogram in the metrics table; 0 until it is registered.
+    cdef Histogram duration  # None until a route uses the upstream.
     cdef Reactor reactor
     cdef Region region  # The shared memory that holds the endpoints' health state. This reference keeps it mapped.
     cdef readonly Context tls

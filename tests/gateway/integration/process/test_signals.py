@@ -96,7 +96,7 @@ def workers_of(gateway: Gateway, master: int) -> set[int]:
 
 
 def success_count(gateway: Gateway) -> int:
-    return int(gateway.metrics()['requests_total{code="2xx",route="#0"}'])
+    return int(gateway.metrics()['requests_total{code="200",route="#0"}'])
 
 
 @pytest.mark.full

@@ -489,8 +489,8 @@ class Gateway(ProcessSettings):
     key with its full quota available needs no entry. Changing it requires a restart.
     """
     metric_series: Annotated[int, Field(ge=4096, le=32_768), Whole] = 4096
-    """Maximum number of metric series. A route needs seven to ten, so the default is enough for about 500 routes,
-    including those that reloads have removed. Further routes are counted together. Changing it requires a restart.
+    """Maximum number of metric series. The default is enough for about 500 routes or 400 targets.
+    Further routes are counted together. Changing it requires a restart.
     """
     ip_filter: IpFilter | None = None
     """Client addresses that may use the data plane. It applies in addition to the `ip_filter` of a route."""

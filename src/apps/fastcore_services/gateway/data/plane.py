@@ -27,7 +27,7 @@ from fastcore_services.common.runtime.tls import control_context
 from fastcore_services.common.tracing.tracer import Tracer
 from fastcore_services.gateway.auth.authenticator import AuthService
 from fastcore_services.gateway.config.model import Gateway
-from fastcore_services.gateway.config.route_table import router_of
+from fastcore_services.gateway.config.route_table import route_name, router_of
 from fastcore_services.gateway.data.caching import open_cache, purge, statistics
 from fastcore_services.gateway.data.engine import create_proxy, table_options
 from fastcore_services.gateway.data.hooks import HookRunner
@@ -38,6 +38,7 @@ from fastcore_services.gateway.ratelimit.limits import RouteLimits
 from fastcore_services.gateway.reload.compiled import YieldCallback, no_yield
 from fastcore_services.gateway.statistics.counts import RouteCounts
 from fastcore_services.gateway.statistics.history import TrafficHistory
+from fastcore_services.gateway.statistics.series_cleanup import SeriesCleanup
 from fastcore_services.gateway.statistics.store import open_store
 from fastcore_services.gateway.statistics.workers import WorkerReports
 from fastcore_services.gateway.telemetry.spool import SpoolMonitor
@@ -132,6 +133,8 @@ class DataPlane:
         self.history = TrafficHistory(
             RouteCounts(self.metrics_registry, PREFIX), store, self.metrics_registry.is_leader
         )
+        self._cleanup = SeriesCleanup(self.metrics_registry, PREFIX)
+        self._follow_routes()
         self.history.start()
         self._publisher = background.spawn(self._publish_forever)
         self._statsd = StatsdExporter("gateway", settings.statsd, worker, self._publish)
@@ -154,6 +157,7 @@ class DataPlane:
         self._apply_settings(settings, maybe_yield)
         self.settings = settings
         self._engine_metrics.prune()
+        self._follow_routes()
         if self._tls is not None:
             self._tls.follow(settings.tls)
         if settings.access_log.path != before.access_log.path:
@@ -161,6 +165,7 @@ class DataPlane:
 
     def drain(self) -> None:
         """Stop accepting connections and running health checks. In-flight requests continue."""
+        self.metrics_registry.resign()
         self._upstreams.stop_checks()
         self.proxy.drain()
         self._publish()
@@ -264,8 +269,7 @@ class DataPlane:
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
         self._publish()
-        content_type, text = self.metrics_registry.exposition(accept)
-        return content_type, self.history.counts.remove_unused_series(text)
+        return self.metrics_registry.exposition(accept)
 
     # --- Internals ---
 
@@ -389,7 +393,13 @@ class DataPlane:
             self.proxy.sweep()
             self._publish()
             self._engine_metrics.report(self.settings)
-            self.history.counts.warn_if_full()
+            names = {"route": self.history.counts.names, "limit": self.settings.rate_limits}
+            if self._cleanup.run(names, self._upstreams):
+                self._engine_metrics.prune()
+                self.proxy.retry_metrics()
+
+    def _follow_routes(self) -> None:
+        self.history.counts.follow(route_name(index, route) for index, route in enumerate(self.settings.routes))
 
     def _publish(self) -> None:
         """Copy the proxy engine's statistics to this worker's shared metrics."""

@@ -14,7 +14,7 @@ groups:
 
       - alert: GatewayErrors
         expr: |
-          sum by (instance, route) (rate(fastcore_gateway_requests_total{code="5xx"}[5m]))
+          sum by (instance, route) (rate(fastcore_gateway_requests_total{code=~"5.."}[5m]))
             / sum by (instance, route) (rate(fastcore_gateway_requests_total[5m])) > 0.05
         for: 5m
         labels: {severity: page}
@@ -79,6 +79,14 @@ groups:
         annotations:
           summary: "Upstream {{ $labels.upstream }}: the retry budget is exhausted"
           runbook_url: docs/deployment/runbooks/gateway.md#gatewayretrybudgetexhausted
+
+      - alert: GatewayMetricsNearlyFull
+        expr: fastcore_gateway_metrics_used_percent > 90
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The metrics registry is {{ $value }}% full, and new routes and targets may get no series"
+          runbook_url: docs/deployment/runbooks/gateway.md#gatewaymetricsnearlyfull
 
       - alert: GatewayConfigRejected
         expr: increase(fastcore_gateway_config_rejected_total[15m]) > 0

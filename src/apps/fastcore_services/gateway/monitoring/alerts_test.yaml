@@ -36,10 +36,10 @@ tests:
   - name: GatewayErrors
     interval: 1m
     input_series:
-      - {series: 'fastcore_gateway_requests_total{instance="g",route="a",code="5xx"}', values: '0+6x20'}
-      - {series: 'fastcore_gateway_requests_total{instance="g",route="a",code="2xx"}', values: '0+54x20'}
-      - {series: 'fastcore_gateway_requests_total{instance="g",route="b",code="5xx"}', values: '0+1x20'}
-      - {series: 'fastcore_gateway_requests_total{instance="g",route="b",code="2xx"}', values: '0+99x20'}
+      - {series: 'fastcore_gateway_requests_total{instance="g",route="a",code="502"}', values: '0+6x20'}
+      - {series: 'fastcore_gateway_requests_total{instance="g",route="a",code="200"}', values: '0+54x20'}
+      - {series: 'fastcore_gateway_requests_total{instance="g",route="b",code="502"}', values: '0+1x20'}
+      - {series: 'fastcore_gateway_requests_total{instance="g",route="b",code="200"}', values: '0+99x20'}
     promql_expr_test:
       - expr: ALERTS{alertname="GatewayErrors",alertstate="firing"}
         eval_time: 8m
@@ -84,6 +84,16 @@ tests:
       - expr: ALERTS{alertname="GatewayEndpointUnhealthy",alertstate="firing"}
         eval_time: 4m
         exp_samples: [{labels: 'ALERTS{alertname="GatewayEndpointUnhealthy", alertstate="firing", endpoint="10.0.0.1:80", instance="g", severity="ticket", upstream="u"}', value: 1}]
+  - name: GatewayMetricsNearlyFull
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_gateway_metrics_used_percent{instance="g"}', values: '95x20'}
+      - {series: 'fastcore_gateway_metrics_used_percent{instance="h"}', values: '50x20'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="GatewayMetricsNearlyFull",alertstate="firing"}
+        eval_time: 20m
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayMetricsNearlyFull", alertstate="firing", instance="g", severity="ticket"}', value: 1}]
+
   - name: GatewayBreakerOpen
     interval: 1m
     input_series:

@@ -10,7 +10,7 @@ log = logging.getLogger("fastcore.gateway")
 
 def store_bytes(series_max: int) -> int:
     """Return the size of a store that holds the whole history if every route that has metrics is busy all day."""
-    return series_max * 8192  # There are 948 steps, with up to 7 bytes for each series.
+    return series_max * 14336  # There are 948 steps, with 49 bytes for each route, and a route takes four series.
 
 
 def open_store(region: Region, series_max: int) -> SharedCache:

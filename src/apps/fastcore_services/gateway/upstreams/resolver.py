@@ -66,6 +66,8 @@ class Resolver:
         self._apply = apply
         self._replaces = known is not None
         self.known: dict[Address, list[tuple[str, int]]] = dict(known or {})
+        self.names: frozenset[str] | None = None
+        """The names of the endpoints, or None before the first lookups have finished."""
         self._current: list[Endpoint] | None = None
         self._wanted = gevent.event.Event()
         self._greenlet: gevent.Greenlet[[], None] | None = None
@@ -119,8 +121,8 @@ class Resolver:
                 self.errors[name] = reason
             else:
                 self.errors.pop(name, None)
-        self._publish()
         self.settled.set()
+        self._publish()
         return not self.errors
 
     def _publish(self) -> None:
@@ -141,3 +143,5 @@ class Resolver:
         if current != self._current:
             self._apply(current)
             self._current = current
+        if self.settled.is_set():
+            self.names = frozenset(endpoint.name() for endpoint in current)
