@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import gc
+import math
 import mmap
 import os
 import signal
@@ -164,6 +165,12 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self._stopping = gevent.event.Event()
         # One byte of shared memory that the worker sets once it accepts connections, and that the master can read.
         self._started = mmap.mmap(-1, 1)
+        self._drain_seconds = memoryview(mmap.mmap(-1, 4)).cast("i")
+        self._drain_seconds[0] = -1
+
+    def set_drain_seconds(self, seconds: int | None) -> None:
+        """Set, in the master, how long this worker may drain from now or from its TERM. None is the graceful timeout."""
+        self._drain_seconds[0] = -1 if seconds is None else seconds
 
     @property
     def has_started(self) -> bool:
@@ -287,10 +294,10 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             if self.service is not None and self.service.exclusive:
                 self.service.stop()  # The service may have data that is not yet in its data directory.
             raise
-        deadline = time.monotonic() + self.cfg.graceful_timeout
+        time_left = self._drain_clock()
         try:
-            self._await_successor(deadline)
-            self._drain(deadline)
+            self._await_successor(time.monotonic() + self.cfg.graceful_timeout)
+            self._drain(time_left)
         finally:
             if self.service is not None:
                 self.service.stop()
@@ -337,7 +344,22 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             self.notify()
             gevent.sleep(SUCCESSOR_POLL)
 
-    def _drain(self, deadline: float) -> None:
+    def _drain_clock(self) -> Callable[[], float]:
+        """Return a function that gives the seconds left for draining. The master may shorten them at any time."""
+        deadline = math.inf
+
+        def time_left() -> float:
+            nonlocal deadline
+            seconds = self._drain_seconds[0]
+            if seconds < 0 or self.ppid != os.getppid():
+                seconds = self.cfg.graceful_timeout
+            deadline = min(deadline, time.monotonic() + seconds)
+            return deadline - time.monotonic()
+
+        time_left()
+        return time_left
+
+    def _drain(self, time_left: Callable[[], float]) -> None:
         idle = gevent.event.Event()
         if self.server is not None:
             self.server.drain(idle.set)
@@ -348,7 +370,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             # connections that are never accepted.
             for listener in self.sockets:
                 listener.close()
-        while (left := deadline - time.monotonic()) > 0:
+        while (left := time_left()) > 0:
             self.notify()
             if self.service is not None:
                 has_work = not self.service.drained()

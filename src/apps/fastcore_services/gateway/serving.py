@@ -33,6 +33,7 @@ from fastcore_services.gateway.service import GatewayApp
 from fastcore_services.gateway.statistics.store import store_bytes
 
 CONFIG_VARIABLE = "FASTCORE_GATEWAY_CONFIG"
+OLD_WORKER_SECONDS = 3600  # How long transfers and WebSockets may continue after a reload.
 
 
 def table_bytes(settings: Gateway) -> int:
@@ -134,6 +135,7 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
             "gateway", cpus, workers, source, settings.limits, "connections", connection_limit(proxied=True)
         ).log,
         restart_only=values_of(settings, RESTART_ONLY),
+        old_worker_seconds=OLD_WORKER_SECONDS,
         on_commit=functools.partial(_record_reload, history, compiled, versions),
         on_refusal=history.record_refusal,
         included=frozenset(compiled.included),

@@ -26,6 +26,7 @@ from fastcore_services.common.process import live_update, unsaved_data
 from fastcore_services.common.process.container_init import remove_stale_pid_file
 from fastcore_services.common.process.listeners import assign_addresses, bind, probe_added
 from fastcore_services.common.process.plan import START_ERRORS, WORKER_FAILED, Plan, verify_unchanged
+from fastcore_services.common.process.shared_region import OLD_GENERATIONS_MAX
 from fastcore_services.common.process.shutdown_request import accept_shutdown_requests, is_shutdown_requested
 
 if TYPE_CHECKING:
@@ -122,6 +123,8 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
     def stop(self, graceful: bool = True) -> None:
         if self._pending is not None:
             self._abandon_generation(self._pending)
+        for worker in self.WORKERS.values():
+            worker.set_drain_seconds(None)
         super().stop(graceful)
 
     def handle_ttin(self) -> None:
@@ -334,4 +337,18 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
     def _drain(self, workers: set[int]) -> None:
         for pid in (workers & self.WORKERS.keys()) - self._draining:
             self._draining.add(pid)
+            self.WORKERS[pid].set_drain_seconds(self.app.plan.old_worker_seconds)
             self.kill_worker(pid, signal.SIGTERM)
+        if self.app.plan.old_worker_seconds is not None:
+            self._limit_old_workers()
+
+    def _limit_old_workers(self) -> None:
+        """Shorten the time of the oldest workers, so that frequent reloads cannot exhaust the memory."""
+        old = [worker for pid, worker in self.WORKERS.items() if pid in self._draining]
+        generations = sorted({worker.generation for worker in old}, reverse=True)
+        for worker in old:
+            newer = generations.index(worker.generation)
+            if newer >= OLD_GENERATIONS_MAX // 2:
+                worker.set_drain_seconds(0 if newer >= OLD_GENERATIONS_MAX else None)
+        if len(generations) > OLD_GENERATIONS_MAX // 2:
+            log.warning("the workers of %d reloads are still draining; the oldest will stop early", len(generations))

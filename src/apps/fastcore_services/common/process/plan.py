@@ -64,6 +64,8 @@ class Plan:
     """Whether the worker has data only in memory. If so, a reload is refused unless the worker can save it first
     (see `unsaved_data`). Stock gunicorn cannot refuse a reload.
     """
+    old_worker_seconds: int | None = None
+    """How long the workers that a reload replaces may drain. None is the graceful timeout, as under stock gunicorn."""
     on_commit: Callable[[], None] = _ignore
     """Called when a reload to this plan has succeeded. May raise InvalidSettingsError."""
     on_refusal: Callable[[str], None] = _ignore

@@ -14,6 +14,9 @@ REGION_BYTES = "FASTCORE_REGION_BYTES"
 REGION_PROCESSES = "FASTCORE_REGION_PROCESSES"
 REGION_SERIES = "FASTCORE_REGION_SERIES"
 
+# Old workers of this many reloads may drain beside the current ones. The older half gets only the graceful timeout.
+OLD_GENERATIONS_MAX = 8
+
 SPAN_BYTES = 8 << 20  # Shared memory for the tracing span queue.
 
 
@@ -27,7 +30,7 @@ def size_region(workers: int, tables: int, series: int = SERIES_MAX) -> None:
         tables: The size of the service's own shared tables, in bytes.
         series: The maximum number of metric series.
     """
-    processes = 2 * max(SLOTS_MAX, workers)
+    processes = min(4096, max(2 * SLOTS_MAX, (OLD_GENERATIONS_MAX + 3) * workers))
     size = DEFAULT_SIZE + section_size(series_max=series, slots_max=processes) - section_size() + tables
     os.environ.setdefault(REGION_PROCESSES, str(processes))
     os.environ.setdefault(REGION_SERIES, str(series))

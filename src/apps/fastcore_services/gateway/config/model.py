@@ -159,7 +159,7 @@ class Timeouts(Section):
     gunicorn. The default is 1s, or 60s with `http2`, where a target announces that it closes a connection.
     """
     drain: Timeout = 30_000
-    """Time that in-flight requests have to finish after TERM or HUP before they are aborted."""
+    """Time that in-flight requests have to finish after TERM before they are aborted. After a reload, they have an hour."""
 
 
 class Limits(Section):
