@@ -46,9 +46,8 @@ typedef struct cache_record { /* An insertion in progress. */
     uint64_t ticket;
 } cache_record;
 
-typedef struct cache_queue { /* The entries of one tenant, in the order of insertion. */
-    /* Block numbers, or 0 for none. `hand` is where SIEVE eviction resumes; 0 means at the oldest entry. */
-    uint32_t oldest, newest, hand;
+typedef struct cache_queue { /* The entries of one tenant, in the order of eviction. */
+    uint32_t oldest, newest; /* Block numbers, or 0 for none. */
     uint32_t blocks;
 } cache_queue;
 

@@ -55,8 +55,6 @@ static void unlink_entry(const fc_cache *c, cache_shard *s, uint32_t b)
 {
     const cache_entry *e = cache_entry_of(c, s, b);
     cache_queue *q = &s->queues[cache_meta_of(c, s)[b].tenant];
-    if (q->hand == b)
-        q->hand = e->newer;
     if (e->older != 0)
         set32(&cache_entry_of(c, s, e->older)->newer, e->newer);
     else
@@ -93,8 +91,7 @@ void cache_remove(fc_cache *c, cache_shard *s, uint32_t b)
     retire(c, s, b);
 }
 
-/* Return the tenant queue to evict from. Prefer a queue whose oldest entry has expired, and point its SIEVE hand at
- * that entry. Otherwise choose the tenant that uses the most blocks. */
+/* Return the tenant queue to evict from. Prefer a queue whose oldest entry has expired. Otherwise choose the tenant that uses the most blocks. */
 static cache_queue *choose_queue(const fc_cache *c, cache_shard *s, uint64_t now)
 {
     /* largest[0] tracks the biggest eviction queue of a regular tenant, and largest[1] that of a guest (anonymous)
@@ -105,10 +102,8 @@ static cache_queue *choose_queue(const fc_cache *c, cache_shard *s, uint64_t now
         cache_queue *q = &s->queues[tenant];
         if (q->oldest == 0)
             continue;
-        if (cache_entry_of(c, s, q->oldest)->keep_until <= now) {
-            q->hand = q->oldest;
+        if (cache_entry_of(c, s, q->oldest)->keep_until <= now)
             return q;
-        }
         bool is_guest = tenant >= FC_CACHE_GUESTS;
         guest_blocks += is_guest ? q->blocks : 0;
         if (q->blocks > largest[is_guest]->blocks)
@@ -117,29 +112,27 @@ static cache_queue *choose_queue(const fc_cache *c, cache_shard *s, uint64_t now
     return largest[guest_blocks > largest[0]->blocks];
 }
 
-/* Evict one entry with the SIEVE algorithm: continue scanning the queue where the last eviction stopped, and remove the
- * first entry that has expired or was not read since it was last scanned. To bound the time under the lock, at most
+/* Evict one entry with the CLOCK algorithm: remove the oldest entry that has expired or was not read since it was last
+ * passed over, and move those before it to the end of the queue. To bound the time under the lock, at most
  * FC_CACHE_SWEEP entries are passed over. Returns false if the shard is empty. */
 static bool evict(fc_cache *c, cache_shard *s, uint64_t now)
 {
     cache_meta *meta = cache_meta_of(c, s);
     cache_queue *q = choose_queue(c, s, now);
-    uint32_t b = q->hand;
     for (int passed = 0;; passed++) {
-        if (b == 0)
-            b = q->oldest;
+        uint32_t b = q->oldest;
         if (b == 0)
             return false;
         const cache_entry *e = cache_entry_of(c, s, b);
         bool expired = cache_state(c, s, b, e, now) == FC_CACHE_MISS;
         if (expired || passed == FC_CACHE_SWEEP || !__atomic_load_n(&meta[b].visited, __ATOMIC_RELAXED)) {
-            q->hand = e->newer;
             cache_add64(expired ? &s->removed : &s->evicted, 1);
             cache_remove(c, s, b);
             return true;
         }
         __atomic_store_n(&meta[b].visited, 0, __ATOMIC_RELAXED);
-        b = e->newer;
+        unlink_entry(c, s, b);
+        link_newest(c, s, b);
     }
 }
 

@@ -173,12 +173,12 @@ static void test_invalidating_a_tag_affects_only_the_cache_entries_with_that_tag
     close_cache(&c);
 }
 
-/* Each entry takes one block, so the shard must evict exactly as the algorithm in the SIEVE paper does. */
-static void test_eviction_matches_reference_sieve_algorithm(void)
+/* Each entry takes one block, so the shard must evict exactly as the textbook algorithm does. */
+static void test_eviction_matches_reference_clock_algorithm(void)
 {
     enum { CAPACITY = 24, KEYS = 60, STEPS = 4000 };
     fc_cache c = open_new(&small);
-    int queue[CAPACITY], visited[KEYS] = {0}, length = 0, hand = 0; /* queue[0] is the oldest entry. */
+    int queue[CAPACITY], visited[KEYS] = {0}, length = 0; /* queue[0] is the oldest entry. */
     uint64_t state = 11, evictions = 0;
     char name[16];
     for (int step = 0; step < STEPS; step++) {
@@ -195,14 +195,14 @@ static void test_eviction_matches_reference_sieve_algorithm(void)
             continue;
         }
         if (length == CAPACITY) {
-            while (visited[queue[hand]]) {
-                visited[queue[hand]] = 0;
-                hand = (hand + 1) % length;
+            for (bool again = true; again;) {
+                int oldest = queue[0];
+                memmove(queue, queue + 1, (CAPACITY - 1) * sizeof *queue);
+                queue[CAPACITY - 1] = oldest;
+                again = visited[oldest];
+                visited[oldest] = 0;
             }
-            memmove(&queue[hand], &queue[hand + 1], (size_t)(length - hand - 1) * sizeof *queue);
             length--;
-            if (hand == length) /* After evicting the newest entry, the hand wraps to the oldest. */
-                hand = 0;
             evictions++;
         }
         queue[length++] = k;
@@ -212,6 +212,27 @@ static void test_eviction_matches_reference_sieve_algorithm(void)
     fc_cache_stats stats;
     fc_cache_stats_get(&c, &stats);
     CHECK(stats.evicted == evictions && evictions > 500 && stats.entries == CAPACITY);
+    audit(&c);
+    close_cache(&c);
+}
+
+static void test_new_working_set_replaces_entries_that_are_no_longer_read(void)
+{
+    enum { KEYS = 400 };
+    fc_cache_options o = small;
+    o.capacity = 3 * KEYS * 256;
+    fc_cache c = open_new(&o);
+    char name[16], out[16];
+    uint64_t state = 5;
+    for (uint32_t set = 0; set < 10; set++) {
+        uint32_t misses = 0;
+        for (int i = 0; i < 6 * KEYS; i++) {
+            key_name(name, set * KEYS + (uint32_t)(fc_hash_next(&state) % KEYS));
+            if (get(&c, (fc_slice){name, 11}, 1, out) < 0)
+                misses += put(&c, (fc_slice){name, 11}, S("v"), FC_CACHE_NEVER, 1) == 1;
+        }
+        CHECK(misses <= KEYS + KEYS / 20);
+    }
     audit(&c);
     close_cache(&c);
 }
@@ -331,7 +352,8 @@ int main(void)
     test_values_round_trip_up_to_maximum_item_size();
     test_entries_become_stale_then_expire();
     test_invalidating_a_tag_affects_only_the_cache_entries_with_that_tag();
-    test_eviction_matches_reference_sieve_algorithm();
+    test_eviction_matches_reference_clock_algorithm();
+    test_new_working_set_replaces_entries_that_are_no_longer_read();
     test_eviction_scans_a_bounded_number_of_entries_when_all_were_recently_read();
     test_cache_insert_always_succeeds_when_small_and_large_values_are_mixed();
     test_streamed_value_is_visible_only_after_commit();
