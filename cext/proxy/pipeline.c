@@ -46,6 +46,7 @@ static request_phase *const request_phases[] = {
     exchange_admit,
     cached_watch_write,
     routing_mirror,
+    sticky_read_cookie,
     exchange_connect,
     NULL,
 };
@@ -103,6 +104,7 @@ static const response_filter_row response_filters[] = {
     {metrics_detect_stream, FROM_UPSTREAM | FROM_UPGRADE},
     {limit_add_headers, FROM_UPSTREAM | FROM_CACHE | FROM_FILE | FROM_GATEWAY},
     {auth_add_cookies, FROM_ANY},
+    {sticky_set_cookie, FROM_UPSTREAM | FROM_UPGRADE},
     {cors_add_headers, FROM_ANY},
     {cached_add_headers, FROM_UPSTREAM | FROM_CACHE},
     {hook_response, FROM_UPSTREAM},

@@ -32,4 +32,8 @@ error_phase routing_show_error_page;
 upstream_phase routing_intercept_error;
 response_filter routing_restore_error_status;
 
+/* Prefer the endpoint that the upstream's sticky cookie names, and set the cookie if another has responded. */
+request_phase sticky_read_cookie;
+response_filter sticky_set_cookie;
+
 #endif

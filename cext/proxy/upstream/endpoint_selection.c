@@ -63,6 +63,12 @@ fc_choice fc_upstream_candidates(fc_upstream *u, const fc_lease *lease, uint64_t
     unsigned best = classify(u, lease, now, classes);
     if (best == CLASS_NONE)
         return FC_CHOICE_NONE;
+    for (uint32_t i = 0; lease->preferred_key && i < u->endpoints_len; i++)
+        if (u->endpoints[i]->key == lease->preferred_key && classes[i] == best) {
+            memset(from, 0, FC_BALANCE_WORDS(u->endpoints_len) * sizeof *from);
+            from[i / 64] = 1ull << (i % 64);
+            return has_capacity(u->endpoints[i]) ? FC_CHOICE_SOME : FC_CHOICE_WAIT;
+        }
     /* Rather than queue the request, the second pass accepts an endpoint whose traffic is still ramping up. */
     for (int pass = 0; pass < 2; pass++) {
         bool found = false;

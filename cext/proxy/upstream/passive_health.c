@@ -128,6 +128,7 @@ void fc_lease_begin_attempt(fc_lease *lease, fc_endpoint *e)
 {
     fc_upstream *u = e->upstream;
     uint64_t old = fc_endpoint_ejection(e);
+    lease->key = e->key;
     lease->attempt_ms = now_of(u);
     lease->outcome_recorded = lease->logged = false;
     lease->to_ejected = fc_outlier_backoff(old);

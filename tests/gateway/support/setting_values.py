@@ -322,6 +322,7 @@ changes(
     "upstreams.main",
     balance="least_connections",
     hash_on=Also("path", balance="consistent_hash"),
+    sticky_cookie="target",
     keepalive=0,
     max_connections=10,
     max_pending=Also(10, max_connections=10),

@@ -48,6 +48,7 @@ typedef struct fc_upstream_settings {
     bool h2;
     fc_h2_settings streams;
     uint32_t ping_interval_ms; /* Send a PING after this long without input while streams are open; 0 disables. */
+    const char *sticky_cookie; /* The name of the cookie for sticky sessions, or NULL. Must outlive the upstream. */
 } fc_upstream_settings;
 
 fc_upstream_settings fc_upstream_settings_default(void);
@@ -173,6 +174,8 @@ struct fc_lease {
     fc_lease_queue *queue;                /* The wait queue that the lease is in; valid only while `link` is set. */
     uint64_t requested_ms;                /* Time of the fc_upstream_acquire call. */
     uint64_t since_ms;                    /* Time at which the request began its current wait for a connection. */
+    uint64_t key;           /* The `key` of the last endpoint tried. */
+    uint64_t preferred_key; /* Set by the caller: the endpoint to use, or wait for, while it is in service; 0 for none. */
     uint64_t attempt_ms; /* Time at which the current attempt got its endpoint. */
     uint64_t hash;                        /* Key hash for consistent hashing. */
     uint64_t tried[FC_BALANCE_WORDS_MAX]; /* endpoints already tried for this request, by index */

@@ -39,6 +39,7 @@ cdef extern from "fc/proxy/upstream.h" nogil:
         uint32_t out_high, out_low
         fc_securer *securer
         uint32_t ping_interval_ms
+        const char *sticky_cookie
         bint h2
         fc_h2_settings streams
     ctypedef struct fc_endpoint_spec:

@@ -379,6 +379,7 @@ class Proxy:
         adaptive: Adaptive | None = None,
         http2: bool = False,
         ping_interval: float = 0.0,
+        sticky_cookie: str = "",
     ) -> Upstream:
         """Create an upstream without endpoints. Timeouts are in seconds.
 

@@ -240,7 +240,7 @@ cdef class Proxy:
 
     def upstream(self, str name, *, balance="round_robin", load_factor=0.0, keepalive=64, connections=0, pending=1024,
                  connect_timeout=5.0, idle_timeout=60.0, health=None,
-                 Context tls=None, adaptive=None, http2=False, ping_interval=0.0):
+                 Context tls=None, adaptive=None, http2=False, ping_interval=0.0, str sticky_cookie=""):
         """Create an upstream without endpoints. Timeouts are in seconds.
 
         Args:
@@ -252,6 +252,7 @@ cdef class Proxy:
             adaptive: Adaptive concurrency settings, or None to disable that limit.
             http2: Multiplex requests over a few HTTP/2 connections per endpoint.
             ping_interval: Time without input after which an HTTP/2 connection in use is checked. 0 means never.
+            sticky_cookie: Name of a cookie that keeps each client on one endpoint, or empty for none.
         """
         cdef fc_adaptive_options adapt
         cdef fc_upstream_settings s = fc_upstream_settings_default()
@@ -271,6 +272,9 @@ cdef class Proxy:
         s.h2 = http2
         s.ping_interval_ms = _ms(ping_interval, "ping_interval")
         s.streams.head_bytes_max = self.handle.server.settings.parse.head_bytes_max
+        upstream.sticky_cookie = sticky_cookie.encode()
+        if sticky_cookie:
+            s.sticky_cookie = upstream.sticky_cookie
         upstream.tls = tls
         upstream.name = name
         upstream.balance = balance

@@ -54,6 +54,7 @@ cdef class Upstream:
     cdef Reactor reactor
     cdef Region region  # The shared memory that holds the endpoints' health state. This reference keeps it mapped.
     cdef readonly Context tls
+    cdef bytes sticky_cookie
 
     def __dealloc__(self):
         if self.handle is not NULL:

@@ -40,6 +40,7 @@ upstreams:
   retry:
     targets: ["127.0.0.1:$http1", "0.0.0.0:$http1"]  # A retry needs another target. Both reach one loopback socket.
     retries: {attempts: 2, on: [reset, 503]}
+    sticky_cookie: target
   fragile:
     targets: ["127.0.0.1:$http1", "127.0.0.1:$closed"]
     balance: consistent_hash

@@ -192,6 +192,10 @@ class Upstream(Section):
     """Load-balancing algorithm. `p2c_ewma` compares two random targets by their recent latency."""
     hash_on: HashSource | None = None
     """Hash key for `consistent_hash`: `client_ip`, `path`, `header:NAME`, `query:NAME` or `cookie:NAME`."""
+    sticky_cookie: FieldToken | None = None
+    """Name of a cookie that the gateway sets to keep each client on one target, for as long as that is in service. Use
+    a different name for each upstream of a host.
+    """
     keepalive: Annotated[int, Field(ge=0, le=65_536), Whole] = 64
     """Maximum idle connections per target and worker. 0 closes each connection after its response."""
     max_connections: Annotated[int, Field(ge=0), Whole] = 0

@@ -150,6 +150,7 @@ class UpstreamSet:
             health=engine_health(model),
             tls=upstream_context(model.tls, model.http2) if model.tls else None,
             http2=model.http2,
+            sticky_cookie=model.sticky_cookie or "",
             ping_interval=model.grpc.ping_interval / 1000 if model.grpc else 0,
             adaptive=model.adaptive.engine() if model.adaptive else None,
         )
