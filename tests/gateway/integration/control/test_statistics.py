@@ -16,7 +16,7 @@ from tests.support.http1 import get
 from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
 
-ROUTES = 700
+ROUTES = 1100
 SETTINGS = """\
 access_log: "off"
 upstreams: {app: {targets: ["ADDRESS"]}}

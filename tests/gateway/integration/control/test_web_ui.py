@@ -179,13 +179,13 @@ def test_explainer_shows_the_selected_route_or_the_error(gateway: Gateway, brows
 def test_route_without_its_own_metrics_does_not_look_idle(
     start_gateway: Callable[..., Gateway], browser: Browser
 ) -> None:
-    routes = "".join(f"  - {{name: r{n}, exact: /{n}, respond: {{status: 200}}}}\n" for n in range(600))
+    routes = "".join(f"  - {{name: r{n}, exact: /{n}, respond: {{status: 200}}}}\n" for n in range(1100))
     gateway = start_gateway(f'access_log: "off"\nroutes:\n{routes}')
     with gateway.connect() as client:
-        for number in range(600):
+        for number in range(1100):
             client.send(get(f"/{number}"))
             client.read_response()
-    for view in "overview", "route/r599", "routes?search=r599":
+    for view in "overview", "route/r1099", "routes?search=r1099":
         visit(browser, gateway, view, "metric_series")
     browser.wait_for("1 to 1 of 1")
     assert "not measured" in rows(browser)[0][0] and set(rows(browser)[0][1:]) == {"\N{EN DASH}"}
