@@ -65,7 +65,8 @@ static fc_metrics_layout layout_of(const fc_metrics_limits *l)
     o.index = align_to(o.series + sizeof(series) * (uint64_t)l->series, FC_CACHE_LINE);
     o.text = o.index + sizeof(uint32_t) * ((uint64_t)o.index_mask + 1);
     o.rows = align_to(o.text + l->text, FC_METRICS_ALIGN);
-    o.stride = align_to(sizeof(uint64_t) * (uint64_t)l->cells + sizeof(uint32_t) * (uint64_t)l->series, FC_METRICS_ALIGN);
+    o.stride =
+        align_to(sizeof(uint64_t) * (uint64_t)l->cells + sizeof(uint32_t) * (uint64_t)l->series, FC_METRICS_ALIGN);
     o.size = o.rows + o.stride * l->slots;
     return o;
 }
@@ -379,8 +380,10 @@ static series *take_record(fc_metrics *m, uint32_t cells, uint32_t len)
         return NULL;
     /* Spare text lets a series with longer labels reuse the record. */
     uint32_t share = m->limits.text / m->limits.series * 3 / 4;
-    all[h->series] = (series){
-        .text = text, .text_max = len < share && share <= m->limits.text - text ? share : len, .cell = cell, .cells = cells};
+    all[h->series] = (series){.text = text,
+                              .text_max = len < share && share <= m->limits.text - text ? share : len,
+                              .cell = cell,
+                              .cells = cells};
     store(&h->series, h->series + 1);
     return &all[h->series - 1];
 }
@@ -430,14 +433,18 @@ static int64_t get_series(fc_metrics *m, int family_no, fc_slice labels, uint32_
         if (fc_pidlock_acquire(&head_of(m)->lock, FC_PIDLOCK_WAIT_NS) != 0)
             return FC_METRICS_EBUSY;
         repair_index(m);
-        if ((id = find_series(m, (uint32_t)family_no, labels, hash)) || (id = add_series(m, (uint32_t)family_no, labels, hash)))
+        if ((id = find_series(m, (uint32_t)family_no, labels, hash)) ||
+            (id = add_series(m, (uint32_t)family_no, labels, hash)))
             keep(m, id, hold);
         fc_pidlock_release(&head_of(m)->lock);
     }
     return id ? AT(m, series, series)[(uint32_t)id - 1].cell : fc_metrics_overflow(m, family_no);
 }
 
-int64_t fc_metrics_series(fc_metrics *m, int family_no, fc_slice labels) { return get_series(m, family_no, labels, NULL); }
+int64_t fc_metrics_series(fc_metrics *m, int family_no, fc_slice labels)
+{
+    return get_series(m, family_no, labels, NULL);
+}
 
 int64_t fc_metrics_hold(fc_metrics *m, int family_no, fc_slice labels, uint32_t *hold)
 {

@@ -83,8 +83,8 @@ bool exchange_retry_lost(fc_exchange *ex)
     if (no_response && repeatable(ex)) {
         /* If a reused connection was closed, retry on a new one. The retry is charged to the shared retry budget only
          * if the upstream was at fault, so that one slow client cannot exhaust the budget. */
-        if (stale &&
-            (!exchange_upstream_at_fault(ex, PROBLEM_UPSTREAM_CLOSED) || fc_lease_may_retry(&ex->upstream.lease, true))) {
+        if (stale && (!exchange_upstream_at_fault(ex, PROBLEM_UPSTREAM_CLOSED) ||
+                      fc_lease_may_retry(&ex->upstream.lease, true))) {
             fc_lease_log_failure(&ex->upstream.lease, "it closed a reused connection without a response", 0);
             send_again(ex, false, true, false);
             return true;

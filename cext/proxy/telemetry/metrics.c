@@ -3,9 +3,10 @@
 
 bool metrics_detect_stream(fc_exchange *ex, response *r)
 {
-    ex->report.open_ended = r->source == FROM_UPGRADE || ex->grpc.streaming ||
-                            (r->message.head.framing != FC_BODY_LENGTH &&
-                             fc_slice_starts_with_nocase(message_find(&r->message, SLICE("Content-Type")), "text/event-stream"));
+    ex->report.open_ended =
+        r->source == FROM_UPGRADE || ex->grpc.streaming ||
+        (r->message.head.framing != FC_BODY_LENGTH &&
+         fc_slice_starts_with_nocase(message_find(&r->message, SLICE("Content-Type")), "text/event-stream"));
     return true;
 }
 
@@ -26,5 +27,6 @@ void metrics_record(const fc_exchange *ex)
     fc_hist_record(FC_HIST_LATENCY_US, row + route->duration_us, (end_ns - req->started_ns) / FC_NS_PER_US);
     const fc_upstream *upstream = ex->upstream.lease.upstream;
     if (head_ns && upstream && upstream->duration_us)
-        fc_hist_record(FC_HIST_LATENCY_US, row + upstream->duration_us, (head_ns - ex->upstream.leased_ns) / FC_NS_PER_US);
+        fc_hist_record(FC_HIST_LATENCY_US, row + upstream->duration_us,
+                       (head_ns - ex->upstream.leased_ns) / FC_NS_PER_US);
 }

@@ -23,7 +23,10 @@ static uint64_t make_half_open(uint32_t in_flight, uint32_t doublings, uint64_t 
 
 static bool trials_exhausted(uint64_t word) { return count_of(word) >= 1u << doublings_of(word); }
 
-static uint64_t make_open(const fc_breaker_settings *s, uint64_t now) { return make(FC_BREAKER_OPEN, 0, now + s->open_ms); }
+static uint64_t make_open(const fc_breaker_settings *s, uint64_t now)
+{
+    return make(FC_BREAKER_OPEN, 0, now + s->open_ms);
+}
 
 fc_breaker_state fc_breaker_state_at(uint64_t word, uint64_t now)
 {

@@ -35,8 +35,8 @@ void fc_ping_stop(fc_endpoint *e);
 /* --- endpoint_selection.c ----------------------------------------------------------------------------------------- */
 
 typedef enum fc_choice {
-    FC_CHOICE_NONE,      /* every endpoint has been tried, or there is none */
-    FC_CHOICE_WAIT,      /* All candidates are at their connection limit. */
+    FC_CHOICE_NONE, /* every endpoint has been tried, or there is none */
+    FC_CHOICE_WAIT, /* All candidates are at their connection limit. */
     FC_CHOICE_SOME,
 } fc_choice;
 
@@ -63,7 +63,10 @@ void fc_endpoint_report_ping(fc_endpoint *e, bool answered, uint32_t closes);
 void fc_endpoint_claim(fc_endpoint *e);
 
 /* Return the endpoint's state as defined in fc/proxy/outlier.h. */
-static inline uint64_t fc_endpoint_ejection(const fc_endpoint *e) { return __atomic_load_n(&e->cell->eject, __ATOMIC_RELAXED); }
+static inline uint64_t fc_endpoint_ejection(const fc_endpoint *e)
+{
+    return __atomic_load_n(&e->cell->eject, __ATOMIC_RELAXED);
+}
 
 /* Return the result of the endpoint's health checks. Without checks, it counts as healthy. */
 static inline fc_probe_state fc_endpoint_check(const fc_endpoint *e)

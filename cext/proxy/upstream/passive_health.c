@@ -20,7 +20,7 @@ static uint64_t key_of(const char *upstream, const char *endpoint)
 }
 
 void fc_upstream_track_health(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table,
-                             uint32_t pid)
+                              uint32_t pid)
 {
     fc_upstream_health *h = &u->health;
     h->settings = *settings;
@@ -156,7 +156,8 @@ static void record_endpoint(const fc_lease *lease, fc_endpoint *e, bool failed)
     uint64_t old = fc_endpoint_ejection(e), now = now_of(e->upstream);
     if (!failed && e->index >= 0 && __atomic_load_n(&e->cell->answered_ms, __ATOMIC_RELAXED) < now)
         __atomic_store_n(&e->cell->answered_ms, now, __ATOMIC_RELAXED);
-    uint64_t new = !failed && lease->to_ejected ? fc_outlier_restore(old, now) : fc_outlier_record(old, failed && limit);
+    uint64_t new =
+        !failed && lease->to_ejected ? fc_outlier_restore(old, now) : fc_outlier_record(old, failed && limit);
     set_ejection(e, old, new, "", 0);
     /* A client may be able to provoke these failures, so they leave half of the endpoints in service. */
     if (failed && limit && fc_outlier_failures(new) >= limit && percent_left_without(e) >= 50)

@@ -91,7 +91,8 @@ void cache_remove(fc_cache *c, cache_shard *s, uint32_t b)
     retire(c, s, b);
 }
 
-/* Return the tenant queue to evict from. Prefer a queue whose oldest entry has expired. Otherwise choose the tenant that uses the most blocks. */
+/* Return the tenant queue to evict from. Prefer a queue whose oldest entry has expired. Otherwise choose the tenant
+ * that uses the most blocks. */
 static cache_queue *choose_queue(const fc_cache *c, cache_shard *s, uint64_t now)
 {
     /* largest[0] tracks the biggest eviction queue of a regular tenant, and largest[1] that of a guest (anonymous)

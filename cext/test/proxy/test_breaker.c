@@ -34,7 +34,7 @@ static void test_breaker_opens_after_consecutive_failures_and_closes_after_a_suc
     CHECK(fc_breaker_record(s, half, t + 1003, false, FC_OUTCOME_SUCCESS) == half);
     CHECK(fc_breaker_state_at(fc_breaker_record(s, half, t, true, FC_OUTCOME_FAILURE), t) == FC_BREAKER_OPEN);
     word = fc_breaker_record(s, word, t + 1003, true, FC_OUTCOME_NONE); /* A cancelled trial releases its permit. */
-    for (int i = 0; i < 2; i++) /* The abandoned trial has doubled the limit. */
+    for (int i = 0; i < 2; i++)                                         /* The abandoned trial has doubled the limit. */
         CHECK(fc_breaker_admit(s, &word, t + 1005) == FC_BREAKER_TRIAL);
     CHECK(fc_breaker_admit(s, &word, t + 1005) == FC_BREAKER_REJECT);
     word = fc_breaker_record(s, word, t + 1006, true, FC_OUTCOME_SUCCESS);
@@ -148,9 +148,7 @@ static void model_record(model *m, const fc_breaker_settings *s, uint64_t now, r
 
 static void test_breaker_matches_reference_model(uint64_t seed)
 {
-    fc_breaker_settings s = {.failures = 1 + (uint32_t)(fc_hash_next(&seed) % 4),
-                             .open_ms = 50,
-                             .trial_ms = 200};
+    fc_breaker_settings s = {.failures = 1 + (uint32_t)(fc_hash_next(&seed) % 4), .open_ms = 50, .trial_ms = 200};
     model m = {.state = FC_BREAKER_CLOSED};
     uint64_t word = 0, now = 5000;
     bool healthy = true;

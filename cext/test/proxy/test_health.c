@@ -66,8 +66,7 @@ static void test_slow_start_begins_when_a_target_recovers(void)
 
 static void test_breaker_opens_on_failure_rate_and_ignores_old_failures_after_closing(void)
 {
-    fc_breaker_settings s = {
-        .percent = 50, .volume = 10, .window_ms = 8000, .open_ms = 100, .trial_ms = 100};
+    fc_breaker_settings s = {.percent = 50, .volume = 10, .window_ms = 8000, .open_ms = 100, .trial_ms = 100};
     fc_health_cell c = {0};
     uint64_t now = 100000;
     bool opened = false;
@@ -170,8 +169,8 @@ static void test_health_state_recovers_after_workers_are_killed(void)
                 if (pass != FC_BREAKER_REJECT)
                     fc_health_breaker_record(&s.upstream_breaker, c, now, pass == FC_BREAKER_TRIAL, FC_OUTCOME_SUCCESS,
                                              &opened);
-                healthy =
-                    fc_probe_state_of(c->probe) == FC_PROBE_HEALTHY && fc_breaker_state_at(c->breaker, now) == FC_BREAKER_CLOSED;
+                healthy = fc_probe_state_of(c->probe) == FC_PROBE_HEALTHY &&
+                          fc_breaker_state_at(c->breaker, now) == FC_BREAKER_CLOSED;
             }
             CHECK(healthy);
             *clock = now > *clock ? now : *clock;

@@ -93,14 +93,16 @@ class Metrics:
         """The maximum number of live processes that can record values."""
     @property
     def series_count(self) -> int:
-        """The number of time series defined so far.
+        """The number of time series that exist.
 
         This excludes the `{overflow="true"}` series, which collect the label combinations beyond `series_max`.
         """
     @property
-    def changes(self) -> int: ...
+    def changes(self) -> int:
+        """A number that changes whenever any process adds or removes a series."""
     @property
-    def usage(self) -> float: ...
+    def usage(self) -> float:
+        """How full the registry is, from 0 to 1. Histograms and long labels can fill it before `series_max` does."""
     @property
     def slot(self) -> int | None:
         """The index of this process's own set of metric values in shared memory, or None if it has not claimed one."""
@@ -119,7 +121,18 @@ class Metrics:
             layout: Bucket layout. Defaults to LATENCY for seconds and to SIZE otherwise. The exported text always has
                 one bucket per power of two; finer buckets only improve `quantile`.
         """
-    def remove(self, is_obsolete: Callable[[dict[str, str]], bool]) -> int: ...
+    def remove(self, is_obsolete: Callable[[dict[str, str]], bool]) -> int:
+        """Free the series for whose labels `is_obsolete` returns True, so that others can use their space.
+
+        A series stays while the process that created an instrument for it keeps that instrument. It stays forever if
+        that process had not called `claim`.
+
+        Returns:
+            The number of obsolete series that a later call may be able to free.
+
+        Raises:
+            TimeoutError: Another process has held the registry's lock for too long.
+        """
     def claim(self) -> int:
         """Reserve a slot in shared memory for this process's metric values, and return the slot's index.
 
@@ -138,7 +151,8 @@ class Metrics:
 
         Use it to run a periodic task in only one worker.
         """
-    def resign(self) -> None: ...
+    def resign(self) -> None:
+        """Leave the leadership to any process that has not resigned. Call this in a worker that begins to stop."""
     def collect(self) -> list[Family]:
         """Return a snapshot of all metrics, summed over all processes, in definition order.
 

@@ -169,7 +169,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self._drain_seconds[0] = -1
 
     def set_drain_seconds(self, seconds: int | None) -> None:
-        """Set, in the master, how long this worker may drain from now or from its TERM. None is the graceful timeout."""
+        """Set, from the master, how much longer this worker may drain. None is the graceful timeout."""
         self._drain_seconds[0] = -1 if seconds is None else seconds
 
     @property

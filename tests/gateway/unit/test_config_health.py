@@ -29,7 +29,12 @@ def test_ejection_and_retries_are_enabled_by_default() -> None:
     gateway = settings("keepalive: 1")
     assert engine_health(gateway.upstreams["u"]) == Health()
     retries = gateway.upstreams["u"].retries
-    assert (retries.attempts, retries.on, retries.statuses(), first_byte(gateway)) == (2, ("reset", "timeout"), (), 60_000)
+    assert (retries.attempts, retries.on, retries.statuses(), first_byte(gateway)) == (
+        2,
+        ("reset", "timeout"),
+        (),
+        60_000,
+    )
 
 
 def test_every_health_and_retry_setting_is_converted_to_the_matching_proxy_option() -> None:

@@ -237,8 +237,8 @@ struct fc_route {
     const fc_cache_policy *cache;
     const fc_error_page *error_pages; /* The first match applies. */
     uint32_t error_pages_len;
-    bool intercepts_errors; /* The pages also replace the upstream's errors. */
-    const fc_cors *cors;    /* If NULL, the upstream's CORS headers pass through. */
+    bool intercepts_errors;          /* The pages also replace the upstream's errors. */
+    const fc_cors *cors;             /* If NULL, the upstream's CORS headers pass through. */
     const fc_route_metrics *metrics; /* NULL until fc_proxy_metrics.register_route has been called. */
 };
 

@@ -40,7 +40,7 @@ typedef struct fc_upstream_settings {
     uint32_t connections_max; /* Maximum connections per endpoint; 0 means unlimited. */
     uint32_t pending_max;     /* Maximum number of requests that may wait for a connection to this upstream. */
     uint32_t connect_timeout_ms;
-    uint32_t idle_timeout_ms; /* How long an unused connection stays in the pool. */
+    uint32_t idle_timeout_ms;   /* How long an unused connection stays in the pool. */
     uint32_t out_high, out_low; /* Watermarks for the request bytes queued on each connection. */
     fc_securer *securer;        /* TLS provider (fc/net/tls.h), or NULL for plaintext. Must outlive the upstream. */
     /* Use HTTP/2 to the upstream (fc/net/h2.h). Each request then gets a new stream on a shared connection, and
@@ -69,15 +69,15 @@ struct fc_endpoint {
     /* The running `OPTIONS *` liveness check, or NULL; see fc_lease_report_close. */
     struct fc_ping *ping;
     uint32_t idle_count, open, in_use;
-    uint32_t refs; /* Reference count: one per connection, plus one while the endpoint belongs to its upstream. */
-    int32_t index; /* Index in the balancer, or -1 once removed. */
+    uint32_t refs;       /* Reference count: one per connection, plus one while the endpoint belongs to its upstream. */
+    int32_t index;       /* Index in the balancer, or -1 once removed. */
     uint64_t crashed_ms; /* When it last began to lose connections; see fc_lease_may_retry. */
     uint64_t connects, connect_failures, reuses, requests;
     uint64_t ping_timeouts; /* HTTP/2 connections closed because a PING got no reply. */
     fc_health_cell *cell;
-    uint64_t key;           /* Key of `cell` in the health table. */
-    uint64_t ejections;     /* Ejections triggered by this worker. */
-    fc_health_cell own;     /* Process-local health record, used if the shared health table is full. */
+    uint64_t key;       /* Key of `cell` in the health table. */
+    uint64_t ejections; /* Ejections triggered by this worker. */
+    fc_health_cell own; /* Process-local health record, used if the shared health table is full. */
 };
 
 /* An upstream's health tracking state. */
@@ -169,15 +169,16 @@ typedef struct fc_lease_ops {
 struct fc_lease {
     const fc_lease_ops *ops;
     fc_upstream *upstream;
-    fc_upconn *conn;                      /* The leased connection, or NULL while the request waits for one. */
-    fc_lease *next, **link;               /* Wait queue links. `link` is NULL if not queued. */
-    fc_lease_queue *queue;                /* The wait queue that the lease is in; valid only while `link` is set. */
-    uint64_t requested_ms;                /* Time of the fc_upstream_acquire call. */
-    uint64_t since_ms;                    /* Time at which the request began its current wait for a connection. */
+    fc_upconn *conn;        /* The leased connection, or NULL while the request waits for one. */
+    fc_lease *next, **link; /* Wait queue links. `link` is NULL if not queued. */
+    fc_lease_queue *queue;  /* The wait queue that the lease is in; valid only while `link` is set. */
+    uint64_t requested_ms;  /* Time of the fc_upstream_acquire call. */
+    uint64_t since_ms;      /* Time at which the request began its current wait for a connection. */
     uint64_t key;           /* The `key` of the last endpoint tried. */
-    uint64_t preferred_key; /* Set by the caller: the endpoint to use, or wait for, while it is in service; 0 for none. */
+    uint64_t
+        preferred_key;   /* Set by the caller: the endpoint to use, or wait for, while it is in service; 0 for none. */
     uint64_t attempt_ms; /* Time at which the current attempt got its endpoint. */
-    uint64_t hash;                        /* Key hash for consistent hashing. */
+    uint64_t hash;       /* Key hash for consistent hashing. */
     uint64_t tried[FC_BALANCE_WORDS_MAX]; /* endpoints already tried for this request, by index */
     /* Time at which the request began waiting for the endpoint, for measuring latency. It is 0 while the proxy is
      * instead waiting for the client to send or read data. */
@@ -198,10 +199,10 @@ struct fc_lease {
     /* Set by the caller if the request may have trailers. It then gets its own HTTP/2 connection, because nginx treats
      * request trailers as a connection error. */
     bool may_have_trailers;
-    bool is_repeatable; /* Set by the caller if the request may be retried after it was sent. */
-    bool to_ejected;    /* The attempt's endpoint was ejected when it began, so a success restores it. */
-    bool timed_out;     /* An earlier attempt got no response in time. */
-    bool logged;        /* This attempt's failure is among the upstream's events. */
+    bool is_repeatable;          /* Set by the caller if the request may be retried after it was sent. */
+    bool to_ejected;             /* The attempt's endpoint was ejected when it began, so a success restores it. */
+    bool timed_out;              /* An earlier attempt got no response in time. */
+    bool logged;                 /* This attempt's failure is among the upstream's events. */
     bool is_trial;               /* The half-open circuit breaker admitted this request as a trial. */
     bool outcome_recorded;       /* This attempt's outcome has been recorded. */
     const char *handshake_error; /* Static message for the last TLS or HTTP/2 handshake failure, or NULL. */

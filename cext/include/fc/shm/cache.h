@@ -2,8 +2,8 @@
  *
  * The cache occupies one section of a region (fc/shm/region.h) and is sharded by key hash. An entry is a chain of
  * fixed-size blocks, which avoids external fragmentation. Eviction uses CLOCK, in which a hit only sets a visited byte.
- * LRU would need a lock on every hit. SIEVE resists scans better, but when the popular keys change, its hand stays among
- * the new entries and evicts them, while the unused old ones remain.
+ * LRU would need a lock on every hit. SIEVE resists scans better, but when the popular keys change, its hand stays
+ * among the new entries and evicts them, while the unused old ones remain.
  *
  * Every entry belongs to a tenant, and every tenant has its own eviction queue in each shard. A full shard frees an
  * expired entry from the front of any queue, or else evicts from the tenant that occupies the most blocks. One tenant

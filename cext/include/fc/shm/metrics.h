@@ -123,7 +123,8 @@ int fc_metrics_claim(fc_metrics *m);
 /* Free the worker slot of the dead process `pid`, and release the lock if that process held it. Its counter values stay
  * in the totals. The parent process calls this after reaping the worker. */
 void fc_metrics_release(fc_metrics *m, uint32_t pid);
-/* Return whether this process is the live worker with the lowest slot index, preferring those that have not resigned. Use it to pick one worker for a shared task. */
+/* Return whether this process is the live worker with the lowest slot index, preferring those that have not resigned.
+ * Use it to pick one worker for a shared task. */
 bool fc_metrics_is_leader(const fc_metrics *m);
 void fc_metrics_resign(fc_metrics *m);
 /* Return the PID that owns the slot, or 0 if the slot is free. */
@@ -155,7 +156,7 @@ typedef struct fc_metrics_family_info {
 } fc_metrics_family_info;
 
 typedef struct fc_metrics_series_info {
-    uint64_t id; /* Identifies this use of the record. Set it to 0 to begin an iteration. */
+    uint64_t id;     /* Identifies this use of the record. Set it to 0 to begin an iteration. */
     fc_slice labels; /* Points into `text`. */
     uint32_t cell;
     char text[FC_METRICS_LABELS];

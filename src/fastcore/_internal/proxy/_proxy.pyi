@@ -53,14 +53,11 @@ class Credential:
     Attributes:
         id: A number that identifies the provider. `Authenticator.take` returns it with each credential to verify.
         fingerprint: A 16-byte hash of all settings that affect the auth result.
-        source: "bearer", "bearer_key", "header", "query", "certificate", "basic", or "request" for forward auth.
+        source: "bearer", "header", "query", "certificate", "basic", or "request" for forward auth.
         name: Name of the header or query parameter, or the realm for "basic".
         forward: Pass the credential on to the upstream.
         cookie: A cookie that may also carry the "bearer" token.
         query: A query parameter that may also carry the "bearer" token.
-        service: The provider's `ForwardAuth` settings. Without them, the "request" credential is empty.
-        upstream: The name of the upstream that reaches the service.
-        headers: The service's response headers that form the credential.
     """
 
     id: int
@@ -81,7 +78,7 @@ class RouteAuth:
     Attributes:
         credentials: Accepted credentials, in the order in which they are tried.
         required: Reject requests without a credential.
-        grants: The bits that the credential's grants must have.
+        scopes: Bitmask of the required scopes.
         scope_text: The space-separated scope names for the WWW-Authenticate challenge.
     """
 
@@ -106,11 +103,12 @@ def pack_auth_result(
     Args:
         reason: "ok", or the reason for rejecting the credential, such as "expired". See REASONS.
         expires: Expiry as Unix time in seconds.
+        scopes: Bitmask of the granted scopes.
         subject: The authenticated user.
-        grants: A bit mask of the rules that the credential meets.
-        claims: For each claim that templates and rate limits may use, its path, a tab, its value and a line feed.
-        plan: The number of the consumer's plan, from 1.
         fields: Header lines for the upstream, each ending with CRLF.
+        status: The status of a forward auth denial.
+        reply: Header lines for the client. In a denial, the status line precedes them.
+        body: The body of a denial.
         user_id: 16 bytes that identify the user in per-user cache keys. Without them, such a cache is bypassed.
 
     Raises:
@@ -168,9 +166,6 @@ class RouteHooks:
         request_body: Maximum request body to buffer for the hook, in bytes. With 0, the hook sees no body.
         response_body: The same limit for response bodies.
         fail_open: Forward the request or response unchanged if the hook fails.
-        request_types: The bodies to buffer: "all", or "json" for those whose Content-Type mentions JSON.
-        response_types: Likewise, or "possible_json" for all but media and event streams. Of a larger body, the hook
-            then gets the start.
     """
 
     request: int | None = None
@@ -268,7 +263,6 @@ class Adaptive:
 
     Attributes:
         window: Length of a measurement window in seconds.
-        probe: Seconds between probes, which remeasure the baseline at low concurrency for one window. 0 disables them.
     """
 
     maximum: int = 1000
@@ -289,16 +283,21 @@ class Upstream:
         """
     def endpoints(self) -> list[dict[str, Any]]:
         """Return one dict per endpoint with its address, weight and health, and this worker's connection counters."""
-    def take_events(self) -> list[tuple[str, str, str, int, int]]: ...
+    def take_events(self) -> list[tuple[str, str, str, int, int]]:
+        """Return this worker's failures, ejections and recoveries since the last call.
+
+        Each is a tuple of the kind ("failed", "ejected" or "restored"), the endpoint (empty for none), the cause, a
+        code (an HTTP status, -errno or 0), and the number of occurrences.
+        """
     def health(self) -> dict[str, Any]:
-        """Return the upstream's health state as a dict, which is empty if health is not tracked.
+        """Return the upstream's health state as a dict.
 
         The counters are per worker: `opened` (times that the circuit breaker opened), `stopped` (requests that it
         rejected) and `denied` (retries over the retry budget). If the upstream has a circuit breaker, `breaker` is its
         state. If it has active health checks, `checker_pid` is the PID of the worker that runs them.
         """
     def touch(self) -> None:
-        """Keep this upstream's health state in shared memory from expiring. Call this at least every 30 seconds."""
+        """Keep this upstream's health state in shared memory from expiring. Call this at least every 5 seconds."""
     def acquire_check_lease(self) -> bool:
         """Acquire or renew the lease for running active health checks, and return whether this worker holds it."""
     def release_check_lease(self) -> None:
@@ -392,6 +391,7 @@ class Proxy:
             adaptive: Adaptive concurrency settings, or None to disable that limit.
             http2: Multiplex requests over a few HTTP/2 connections per endpoint.
             ping_interval: Time without input after which an HTTP/2 connection in use is checked. 0 means never.
+            sticky_cookie: Name of a cookie that keeps each client on one endpoint, or empty for none.
         """
     hooks: Hooks | None
     def use_hooks(self, hooks: Hooks) -> None:
@@ -471,7 +471,8 @@ class Proxy:
             ValueError: A route is invalid, or requires a prior call of `use_auth`, `use_hooks` or `use_cache`.
             RuntimeError: A limit is distributed, and `use_quotas` has not been called.
         """
-    def retry_metrics(self) -> None: ...
+    def retry_metrics(self) -> None:
+        """Give series to the routes and upstreams that found the registry full. Call this when it has space again."""
     def sweep(self) -> None:
         """Free the old route tables that no request uses any more.
 

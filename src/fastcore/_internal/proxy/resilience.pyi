@@ -37,7 +37,6 @@ class Outlier:
     failures: int = 0
     ejection: float = 10.0
 
-
 @dataclass(frozen=True)
 class Health:
     """Health tracking settings of an upstream.

@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 
 from perf.loadgen.build import load_generator
+from tests.gateway.support.drills import Application, begin_transfer
 from tests.gateway.support.process import Gateway
 from tests.support.processes import children
 from tests.support.upstream import RawUpstream
@@ -190,3 +191,32 @@ def test_worker_kill_fails_only_its_in_flight_requests(
         kinds = {kind for kind, count in report["errors"].items() if count}
         assert kinds <= {"reset_before_response", "cut_response"}, report
         assert report["statuses"].keys() == {"200"}, report
+
+
+@pytest.mark.full
+def test_old_workers_outlast_the_drain_timeout_until_there_are_too_many_or_the_gateway_stops(
+    start_gateway: Callable[..., Gateway],
+) -> None:
+    with contextlib.ExitStack() as stack:
+        target = stack.enter_context(contextlib.closing(Application()))
+        gateway = start_gateway(
+            f"timeouts: {{drain: 1s}}\nupstreams: {{u: {{targets: ['{target.address}']}}}}\n"
+            "routes: [{path: /, upstream: u}]"
+        )
+        transfers = []
+        for reloads in range(1, 7):
+            old = gateway.worker
+            transfers.append(stack.enter_context(begin_transfer(gateway.port, "/socket")))
+            gateway.process.send_signal(signal.SIGHUP)
+            gateway.wait_log("reload complete", reloads)
+            eventually(lambda old=old: gateway.worker != old and is_draining(gateway, old))
+        gateway.wait_log("the oldest will stop early")
+        eventually(lambda: len(children(gateway.process.pid)) == 5, "the two oldest workers have exited")
+        assert transfers[0].ended() and transfers[1].ended()
+        assert gateway.metrics()["active_requests"] == 4
+        gateway.stop()
+        assert gateway.log_text().count("Worker graceful timeout") >= 2 and transfers[-1].ended()
+
+
+def is_draining(gateway: Gateway, pid: int) -> bool:
+    return any(worker["pid"] == pid and worker["draining"] for worker in gateway.get("/status")[1]["workers"])

@@ -58,7 +58,9 @@ class Target:
             if self.hold or request.target == "/slow":
                 self.released.wait(SECONDS)
                 return
-            wire.send(build_response(self.address.encode(), status="500 No" if request.target == "/error" else self.status))
+            wire.send(
+                build_response(self.address.encode(), status="500 No" if request.target == "/error" else self.status)
+            )
 
     def close(self) -> None:
         self.released.set()
@@ -312,7 +314,9 @@ def test_failing_target_is_ejected_and_logged_by_default_and_no_request_fails(
 
 @pytest.mark.full
 @pytest.mark.parametrize("crashes", [False, True])
-def test_all_requests_in_flight_on_a_failed_target_are_retried(start_gateway: Start, targets: Any, crashes: bool) -> None:
+def test_all_requests_in_flight_on_a_failed_target_are_retried(
+    start_gateway: Start, targets: Any, crashes: bool
+) -> None:
     _, bad = group = targets(2)
     bad.hold = True
     gateway = start_gateway(settings(group, "", "" if crashes else ", timeouts: {first_byte: 5s}"))
@@ -447,9 +451,7 @@ def test_another_worker_takes_over_health_checks_when_the_worker_running_them_is
 
 
 @pytest.mark.full
-def test_requests_go_to_unhealthy_targets_if_none_is_healthy(
-    start_gateway: Start, targets: Any
-) -> None:
+def test_requests_go_to_unhealthy_targets_if_none_is_healthy(start_gateway: Start, targets: Any) -> None:
     group = targets(2)
     for target in group:
         target.check = "503 No"

@@ -508,7 +508,7 @@ def test_no_retry_if_disabled_or_response_has_started(
     target.send(reply)
     target.close()
     assert client.read_response().status == 502
-    assert gateway.access_of(path)["tries"] == 1
+    assert "tries" not in gateway.access_of(path)
 
 
 # --- Limits -----------------------------------------------------------------------------------------------------------

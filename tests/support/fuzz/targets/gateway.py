@@ -203,6 +203,7 @@ class Gateway(Target):
             exchange(request("/retry", body="a"), response("Connection: close", status=503, body="")) + steps("U", OK),
             b"hello",
         )
+        yield exchange(request("/retry", "Cookie: target=0123456789abcdef")), b"hello"
         yield steps("c", request("/retry")) + steps("u", action=RESET) + steps("u", OK), b"hello"
         yield exchange(request("/mirror", body="a")) + steps("x", OK), b"hello"
         yield steps("c", request("/queue")) + steps("C", request("/queue/2")) + steps("x", OK, OK), b"/queue/2"

@@ -162,9 +162,7 @@ class Retries(Section):
         return failure_status_codes(word for word in self.on if word[0].isdigit())
 
 
-def check_health(
-    at: Path, check: HealthCheck | None, breaker: Breaker | None, http2: bool
-) -> Iterator[Finding]:
+def check_health(at: Path, check: HealthCheck | None, breaker: Breaker | None, http2: bool) -> Iterator[Finding]:
     """Yield conflicts between an upstream's health check and circuit breaker settings."""
     if check is not None:
         if check.timeout > check.interval:

@@ -159,7 +159,7 @@ class Timeouts(Section):
     gunicorn. The default is 1s, or 60s with `http2`, where a target announces that it closes a connection.
     """
     drain: Timeout = 30_000
-    """Time that in-flight requests have to finish after TERM before they are aborted. After a reload, they have an hour."""
+    """Time that in-flight requests have to finish after TERM. After a reload, they have an hour."""
 
 
 class Limits(Section):
@@ -232,8 +232,8 @@ class Upstream(Section):
     breaker: Breaker | None = None
     """Circuit breaker of the upstream. While it is open, requests immediately receive 503."""
     failure_statuses: Annotated[tuple[Status, ...], Listed] = ("5xx",)
-    """Statuses that count as failures for `outlier.failures` and `breaker`, besides failed connects, resets and timeouts.
-    `5xx` excludes 501 and 505, which any client can provoke."""
+    """Statuses that count as failures for `outlier.failures` and `breaker`, besides failed connects, resets and
+    timeouts. `5xx` excludes 501 and 505, which any client can provoke."""
     slow_start: Duration = 0
     """Time over which a recovered target ramps up to its full share of traffic. 0 disables slow start."""
 
