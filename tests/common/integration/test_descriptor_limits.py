@@ -445,7 +445,7 @@ def test_gateway_reconnects_to_redis_at_the_connection_limit(stack: contextlib.E
     upstream = stack.enter_context(contextlib.closing(RawUpstream().serve()))
     settings = (
         f"workers: 1\ntimeouts: {{header: 10m}}\nupstreams: {{a: {{targets: ['{upstream.address}']}}}}\n"
-        f"redis: {{url: '{server.url}', retry_interval: 50ms}}\nrate_limits: {{k: {{rate: 1000, period: 1h, shared: true}}}}\n"
+        f"redis: {{url: '{server.url}'}}\nrate_limits: {{k: {{rate: 1000, period: 1h, shared: true}}}}\n"
         "routes: [{path: /, upstream: a, rate_limits: [k]}]\n"
     )
     gateway = start(stack, "gateway", tmp_path, settings, 128)

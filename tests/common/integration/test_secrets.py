@@ -55,7 +55,7 @@ routes:
   - path: /other
     upstream: app
     headers: {{X-Origin-Verify: CANARY-10, X-Edge-Key: {{regex: "CANARY-old|CANARY-new"}}}}
-    query: {{k: {{prefix: CANARY-11}}}}
+    query: {{k: {{regex: CANARY-11}}}}
     request_query: {{set: {{k: CANARY-12}}}}
     request_json: {{set: {{/k: CANARY-13}}}}
     response_headers: {{set: {{X-Key: CANARY-14}}}}

@@ -42,7 +42,8 @@ routes:
   - {path: /assets, upstream: a, cache: {default_ttl: 10m, ignore_cookies: true}}
   - {path: /stale, upstream: a, cache: {stale_if_error: 1h}}
   - {path: /background, upstream: a, cache: {stale_while_revalidate: 1h}}
-  - {path: /wait, upstream: a, cache: {wait: 1h}}
+# constant: cache.RouteCache.WAIT_SECONDS = 3600
+  - {path: /wait, upstream: a, cache: true}
   - {path: /id, upstream: a, cache: true, response_headers: {set: {X-Id: "{request.id}"}}}
   - {path: /written, methods: [POST], upstream: a}
   - {path: /, upstream: a, cache: {max_body: 8MB}}

@@ -53,7 +53,8 @@ class Fleet(contextlib.ExitStack):
         keys = f"[{{alg: HS256, key: '${{file:{self.directory}/secret}}'}}]"
         return f"""
 access_log: "off"
-redis: {json.dumps({"timeout": "10s", "retry_interval": "50ms", **redis})}
+redis: {json.dumps({"timeout": "10s", **redis})}
+# constant: redis.Redis.RETRY_SECONDS = 0.05
 cache: {{shared: {json.dumps(shared)}}}
 rate_limits:
   two: {{rate: 2, period: 1h, shared: true}}

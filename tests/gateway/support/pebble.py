@@ -62,7 +62,6 @@ class Pebble(LoggedProcess):
             "storage": str(storage),
             "directory_url": self.url,
             "ca_file": str(self.ca_file),
-            "retry_interval": "200ms",
         }
 
     def set_reachable(self, domain: str, reachable: bool) -> None:

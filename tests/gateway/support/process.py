@@ -22,6 +22,9 @@ from tests.support.waiting import SECONDS, eventually
 HOOKS_DIRECTORY = Path(__file__).parent
 """The value of `hooks.directory` under which a gateway finds the module hook_functions."""
 CONTROL_TOKEN = "control-token"
+CONFIG = "fastcore_services.gateway.config"
+RUN_MAIN = "import runpy; runpy.run_module('fastcore_services.cli.main', run_name='__main__')"
+FAST_ACME = "# constant: acme.Acme.RETRY_SECONDS = 0.2\n"
 
 
 def _environment() -> dict[str, str]:
@@ -36,6 +39,8 @@ class Gateway(LoggedProcess):
 
     `listeners` are further entries of `listen`. Each gateway has its own state directory, unless `state` is given.
     With `token`, the control plane requires `CONTROL_TOKEN`, so that its API can change the configuration.
+
+    A line such as `# constant: redis.Redis.RETRY_SECONDS = 0.05` in `settings` changes a constant of a settings class.
 
     `log` collects the server's log lines. `access` collects the parsed access log entries if `access_log` is "-".
     """
@@ -61,6 +66,9 @@ class Gateway(LoggedProcess):
         super().__init__()
         self.access: list[dict[str, Any]] = []
         command = [sys.executable, "-m", "fastcore_services.cli.main", "gateway", "-c", str(self.file)]
+        if constants := re.findall(r"^# constant: (\w+)\.(\w+)\.(.*)$", settings, re.MULTILINE):
+            code = [f"from {CONFIG}.{module} import {name}; {name}.{rest}" for module, name, rest in constants]
+            command[1:3] = ["-c", "; ".join([*code, RUN_MAIN])]
         self.authorization = {"Authorization": f"Bearer {CONTROL_TOKEN}"} if token else {}
         variables = {"FASTCORE_GATEWAY_CONTROL_TOKEN": CONTROL_TOKEN} if token else {}
         self.spawn(command, env=_environment() | variables | {"STATE_DIRECTORY": str(state)}, preexec_fn=limit)

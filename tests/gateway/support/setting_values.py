@@ -130,7 +130,6 @@ changes(
     storage="$own/other-acme",
     directory_url="https://$closed/other",
     ca_file="$dir/ca.pem",
-    retry_interval="1m",
 )
 LISTENERS = {"listen": ["$listen", {"address": "$spare", "name": "inner"}], "trusted_proxies": ["127.0.0.1"]}
 changes("listen.1", LISTENERS, address="$spare", name="other", proxy_protocol=True, behind_tls=True)
@@ -178,12 +177,11 @@ changes(
     cluster=True,
     detect_rollbacks=False,
     timeout="1s",
-    retry_interval="2s",
     prefix="other:",
 )
 changes("ip_filter", allow=["127.0.0.0/8"], deny=["127.0.0.0/8"])
 changes("routes.0", ip_filter={"allow": ["192.0.2.0/24"]})
-changes("auth", memory="32MB", revocations="$own/revocations", max_pending=10)
+changes("auth", memory="32MB", revocations="$own/revocations")
 PROTECTED = {"routes.0.auth": "keys"}
 changes("auth.providers.keys", PROTECTED, forward=True)
 changes(
@@ -296,10 +294,6 @@ changes(
     "defaults.security_headers",
     hsts="1d",
     hsts_subdomains=True,
-    frame_options="sameorigin",
-    referrer_policy="no-referrer",
-    content_security_policy="default-src 'none'",
-    permissions_policy="camera=()",
 )
 changes(
     "defaults.compress",
@@ -316,7 +310,7 @@ changes(
     total_disk_bytes="1MB",
 )
 changes("routes.0.buffering", requests=False, responses=False)
-changes("hooks", directory="$dir", max_pending=10)
+changes("hooks", directory="$dir")
 
 changes(
     "upstreams.main",
@@ -365,7 +359,6 @@ changes(
     "upstreams.idle.grpc",
     {"upstreams.idle": {"targets": ["$closed"], "http2": True}},
     failure_statuses=["INTERNAL"],
-    ping_interval="10m",
 )
 changes(
     "upstreams.idle.health_check",
@@ -408,7 +401,7 @@ changes(
     ignore_client_abort=True,
     response_headers={"set": {"X-Added": "yes"}},
 )
-changes("routes.0.headers.X-Probe", equals="no", prefix="y", regex="n.*", present=False)
+changes("routes.0.headers.X-Probe", equals="no", regex="n.*", present=False)
 SPLIT = {
     "routes.0.upstream": None,
     "routes.0.split": {"by": "header:X-Probe", "shares": [{"upstream": "main"}, {"upstream": "other", "weight": 0}]},
@@ -481,7 +474,6 @@ changes(
     ignore_client=True,
     store_set_cookie=True,
     ignore_cookies=True,
-    wait="1s",
 )
 changes(
     "routes.0.cors",

@@ -166,7 +166,7 @@ routes:
             "{path: /, upstream: hello, headers: {a: {}}}",
             "3:42: routes[0].headers.a: a condition must be a string, or have",
         ),
-        ("{path: /, upstream: hello, query: {a: {equals: x, prefix: y}}}", "3:40: routes[0].query.a: a condition"),
+        ("{path: /, upstream: hello, query: {a: {equals: x, regex: y}}}", "3:40: routes[0].query.a: a condition"),
         (
             "{path: /, upstream: hello, access_log: maybe}",
             "3:32: routes[0].access_log: expected true or false, not 'maybe'",

@@ -7,6 +7,7 @@ import pytest
 
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.loader import describe_settings
+from fastcore_services.common.process import accepted_files
 from fastcore_services.gateway.config import load_settings
 
 HEAD = f"""\
@@ -207,3 +208,15 @@ def test_unusable_include_is_an_error(tmp_path: Path, pattern: str, content: str
     write(tmp_path, {"etc/a.yaml": content, "etc/key.pem": "secret: 1", "outside.yaml": "secret: 1"})
     (found,) = errors(f"routes: [{{include: '{pattern}'}}]", tmp_path / "etc/g.yaml")
     assert error in found
+
+
+def test_restart_after_a_crash_uses_the_included_files_that_were_last_accepted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv(accepted_files.VARIABLE, str(tmp_path / "accepted"))
+    write(tmp_path, {"d/a.yaml": "- {path: /a, upstream: u}"})
+    text, file = "routes: [{include: d/*.yaml}]", tmp_path / "g.yaml"
+    accepted_files.save(load(text, file).included)
+    (tmp_path / "d/a.yaml").rename(tmp_path / "d/b.yaml").write_text("[")
+    with accepted_files.restoring():
+        assert routes(text, file) == [{"path": "/a", "upstream": "u"}]

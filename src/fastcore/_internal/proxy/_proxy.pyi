@@ -53,11 +53,14 @@ class Credential:
     Attributes:
         id: A number that identifies the provider. `Authenticator.take` returns it with each credential to verify.
         fingerprint: A 16-byte hash of all settings that affect the auth result.
-        source: "bearer", "header", "query", "certificate", "basic", or "request" for forward auth.
+        source: "bearer", "bearer_key", "header", "query", "certificate", "basic", or "request" for forward auth.
         name: Name of the header or query parameter, or the realm for "basic".
         forward: Pass the credential on to the upstream.
         cookie: A cookie that may also carry the "bearer" token.
         query: A query parameter that may also carry the "bearer" token.
+        service: The provider's `ForwardAuth` settings. Without them, the "request" credential is empty.
+        upstream: The name of the upstream that reaches the service.
+        headers: The service's response headers that form the credential.
     """
 
     id: int
@@ -78,7 +81,7 @@ class RouteAuth:
     Attributes:
         credentials: Accepted credentials, in the order in which they are tried.
         required: Reject requests without a credential.
-        scopes: Bitmask of the required scopes.
+        grants: The bits that the credential's grants must have.
         scope_text: The space-separated scope names for the WWW-Authenticate challenge.
     """
 
@@ -103,12 +106,11 @@ def pack_auth_result(
     Args:
         reason: "ok", or the reason for rejecting the credential, such as "expired". See REASONS.
         expires: Expiry as Unix time in seconds.
-        scopes: Bitmask of the granted scopes.
         subject: The authenticated user.
+        grants: A bit mask of the rules that the credential meets.
+        claims: For each claim that templates and rate limits may use, its path, a tab, its value and a line feed.
+        plan: The number of the consumer's plan, from 1.
         fields: Header lines for the upstream, each ending with CRLF.
-        status: The status of a forward auth denial.
-        reply: Header lines for the client. In a denial, the status line precedes them.
-        body: The body of a denial.
         user_id: 16 bytes that identify the user in per-user cache keys. Without them, such a cache is bypassed.
 
     Raises:
@@ -166,6 +168,9 @@ class RouteHooks:
         request_body: Maximum request body to buffer for the hook, in bytes. With 0, the hook sees no body.
         response_body: The same limit for response bodies.
         fail_open: Forward the request or response unchanged if the hook fails.
+        request_types: The bodies to buffer: "all", or "json" for those whose Content-Type mentions JSON.
+        response_types: Likewise, or "possible_json" for all but media and event streams. Of a larger body, the hook
+            then gets the start.
     """
 
     request: int | None = None

@@ -126,7 +126,7 @@ cdef const fc_cache_policy *_cache(_Memory memory, object spec, bytes route_id) 
     p.store_cookies = spec.store_set_cookie
     p.ignore_cookies = spec.ignore_cookies or bool(spec.session_cookies)
     p.per_user = spec.per_user
-    p.wait_ms = _ms(spec.wait / 1000, "wait")
+    p.wait_ms = _ms(spec.WAIT_SECONDS, "wait")
     p.item_max = spec.max_body
     return p
 

@@ -30,7 +30,9 @@ def gateway(start_shared_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
 @pytest.fixture
 def stalled_gateway(start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream) -> Gateway:
     issuer.mode = "hang"
-    return start_gateway(settings(issuer, upstream, auth="max_pending: 1", route="timeouts: {total: 10s}"))
+    return start_gateway(
+        "# constant: auth.Auth.PENDING_MAX = 1\n" + settings(issuer, upstream, route="timeouts: {total: 10s}")
+    )
 
 
 def wait_until_parked(gateway: Gateway, times: int) -> None:

@@ -48,8 +48,8 @@ def users(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def gateway(start_shared_gateway: Callable[..., Gateway], users: Path) -> Iterator[Gateway]:
     with contextlib.closing(RawUpstream().serve(echo_requests)) as upstream:
         yield start_shared_gateway(f"""
+# constant: auth.Auth.PENDING_MAX = 16
 auth:
-  max_pending: 16
   providers:
     staff:
       basic: {{file: {users}, realm: Staff area, users: {{{htpasswd("inline").replace(":", ": ")}}}}}

@@ -18,7 +18,7 @@ from tests.support.waiting import eventually
 
 PATHS = "/introspection", "/jwt", "/forward"
 STREAMS = 128
-FLOOD = 17 * STREAMS  # More than the default of `auth.max_pending`.
+FLOOD = 17 * STREAMS  # More than Auth.PENDING_MAX.
 
 
 @dataclass

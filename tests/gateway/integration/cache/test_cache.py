@@ -22,12 +22,13 @@ SETTINGS = """\
 access_log: "-"
 cache: {{memory: 8MB}}
 upstreams: {{u: {{targets: ["{address}"], retries: {{attempts: 0}}}}}}
+# constant: cache.RouteCache.WAIT_SECONDS = 3
 routes:
   - {{path: /small, upstream: u, cache: {{max_body: 100KB}}}}
   - {{path: /edited, upstream: u, cache: true, response_headers: {{set: {{X-Id: "{{request.id}}"}}}},
       cors: {{origins: ["https://a.test", "https://b.test"]}}}}
   - {{path: /plain, upstream: u}}
-  - {{path: /, upstream: u, cache: {{max_body: 500KB, wait: 3s}}}}
+  - {{path: /, upstream: u, cache: {{max_body: 500KB}}}}
 """
 
 
@@ -340,7 +341,9 @@ def test_client_disconnect_during_cache_fill_does_not_block_next_request(gateway
 def test_worker_killed_during_cache_fill_does_not_block_next_request(
     start_gateway: Callable[..., Gateway], origin: Origin
 ) -> None:
-    gateway = start_gateway(SETTINGS.format(address=origin.upstream.address).replace("wait: 3s", "wait: 1s"), workers=1)
+    gateway = start_gateway(
+        SETTINGS.format(address=origin.upstream.address).replace("WAIT_SECONDS = 3", "WAIT_SECONDS = 1"), workers=1
+    )
     began, release = hold_first_response(origin, "/killed")
     with gateway.connect() as wire:
         wire.send(b"GET /killed HTTP/1.1\r\nHost: a.test\r\n\r\n")

@@ -33,7 +33,8 @@ cache: {memory: 256MB}
 routes:
   - {path: /user, upstream: u, auth: users, cache: {per_user: true}, rewrite: {host: upstream}}
   - {path: /total, upstream: u, cache: true, timeouts: {total: 2s}}
-  - {path: /wait, upstream: u, cache: {wait: 1h, max_body: 16MB}}
+# constant: cache.RouteCache.WAIT_SECONDS = 3600
+  - {path: /wait, upstream: u, cache: {max_body: 16MB}}
   - {path: /, upstream: u, cache: true, compress: true}
 """
 

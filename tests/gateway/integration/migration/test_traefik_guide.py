@@ -37,7 +37,7 @@ def test_each_router_and_middleware_has_a_working_equivalent(start_guide, make_u
     handlers = {f"{name}:8000": functools.partial(echo, name) for name in ("app", "stable", "canary", "ops")}
     handlers["auth:9091"] = authorize
     with contextlib.closing(Pebble(tmp_path)) as pebble:
-        test_ca = f"directory_url: '{pebble.url}', ca_file: {pebble.ca_file}, retry_interval: 1s"
+        test_ca = f"directory_url: '{pebble.url}', ca_file: {pebble.ca_file}"
         replacements = {
             '"[::]:80"': f'"127.0.0.1:{pebble.http_port}"',
             '"[::]:443"': f'"127.0.0.1:{https}"',

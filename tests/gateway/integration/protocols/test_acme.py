@@ -17,7 +17,7 @@ import trustme
 from fastcore_services.gateway.acme.storage import Storage
 from fastcore_services.gateway.config.acme import Acme
 from tests.gateway.support.pebble import Pebble
-from tests.gateway.support.process import Gateway
+from tests.gateway.support.process import FAST_ACME, Gateway
 from tests.support.http1 import Wire, get
 from tests.support.ports import free_ports
 from tests.support.stock_gunicorn import StockGunicorn
@@ -39,7 +39,7 @@ def start_site(
     """Return a gateway whose only route denies everything, and its TLS port."""
     (port,) = free_ports(1)
     section = json.dumps({"listen": f"127.0.0.1:{port}", "acme": acme, **tls})
-    text = f"tls: {section}\nhttps_redirect: true\nroutes: [{{path: /, respond: {{status: 403}}}}]\n{more}"
+    text = f"{FAST_ACME}tls: {section}\nhttps_redirect: true\nroutes: [{{path: /, respond: {{status: 403}}}}]\n{more}"
     return start(text, workers=workers, listeners=(f"'127.0.0.1:{http_port}'",) if http_port else ()), port
 
 

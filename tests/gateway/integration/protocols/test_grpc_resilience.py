@@ -63,7 +63,7 @@ def site(start_shared_gateway: Callable[..., Gateway], tmp_path_factory: pytest.
             "custom": f"targets: [{bad}], {secure}, grpc: {{failure_statuses: [13]}}, breaker: {{failures: 1, open: 100ms}}",
             "http1": f"targets: ['{http1.address}'], keepalive: 0",
             "http2": f"targets: ['{http2.address}'], http2: true, grpc: true",
-            "pinged": f"targets: ['{http2.address}'], http2: true, grpc: {{ping_interval: 1s}}",
+            "pinged": f"targets: ['{http2.address}'], http2: true, grpc: true",
             "declared": f"targets: ['{http2.address}'], http2: true, grpc: true",
             "ordinary": f"targets: ['{http2.address}'], http2: true",
         }
@@ -71,6 +71,7 @@ def site(start_shared_gateway: Callable[..., Gateway], tmp_path_factory: pytest.
 access_log: {{path: '-', sample: 0}}
 tls: {pki.block(f"listen: 127.0.0.1:{port}")}
 timeouts: {{body: 200ms}}
+# constant: grpc.Grpc.PING_SECONDS = 1
 defaults: {{timeouts: {{first_byte: 200ms, between_bytes: 200ms}}}}
 hooks: {{directory: '{HOOKS_DIRECTORY}'}}
 upstreams: {{{", ".join(f"{name}: {{{settings}}}" for name, settings in upstreams.items())}}}

@@ -55,7 +55,7 @@ def gateways(
     ) -> Gateway:
         text = (
             f'upstreams: {{u: {{targets: ["{serving.address}"]}}}}\n'
-            f"redis: {{url: '{url or redis_server.url}', retry_interval: 50ms, timeout: {timeout}}}\n"
+            f"redis: {{url: '{url or redis_server.url}', timeout: {timeout}}}\n# constant: redis.Redis.RETRY_SECONDS = 0.05\n"
             f"rate_limits: {{{limits}}}\nroutes: [{{path: /, upstream: u, rate_limits: [{names}]{route}}}]\n{more}\n"
         )
         started.append(Gateway(tmp_path_factory.mktemp("gateway"), text, **options))  # type: ignore[arg-type]

@@ -353,7 +353,8 @@ def test_only_the_address_beyond_its_share_of_pending_hook_calls_gets_503(
     start_gateway: Callable[..., Gateway], origin: Origin, gate: socket.socket
 ) -> None:
     gateway = start_gateway(
-        f"hooks: {{directory: {HOOKS_DIRECTORY}, max_pending: 4}}\nupstreams: {{u: {{targets: ['{origin.raw.address}']}}}}\n"
+        "# constant: hooks.HookSettings.PENDING_MAX = 4\n"
+        f"hooks: {{directory: {HOOKS_DIRECTORY}}}\nupstreams: {{u: {{targets: ['{origin.raw.address}']}}}}\n"
         "routes: [{path: /, upstream: u, hooks: {on_request: 'hook_functions:pause'}}]\n"
     )
     with gateway.connect() as one, gateway.connect() as two, gateway.connect() as three:

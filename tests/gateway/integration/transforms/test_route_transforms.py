@@ -32,7 +32,8 @@ SPECIAL_RESPONSES = {
 SETTINGS = """\
 access_log: "-"
 defaults:
-  security_headers: {{hsts: 1h, content_security_policy: "default-src 'self'"}}
+  security_headers: {{hsts: 1h}}
+  response_headers: {{default: {{Content-Security-Policy: "default-src 'self'"}}}}
 auth:
   providers:
     keys:

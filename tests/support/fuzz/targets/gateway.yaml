@@ -64,7 +64,7 @@ routes:
   - {path: /limit, upstream: http1, rate_limits: [rate, busy], limits: {body_bytes: 8}, ip_filter: {deny: [192.0.2.0/24]}}
   - {path: /static, static: {directory: site, precompressed: true, fallback: index.html}, compress: {}}
   - {regex: "/regex/(?P<id>[0-9]+)", redirect: {to: "https://b.test/{param.id}"}}
-  - {exact: /match, methods: [GET], headers: {X-A: {regex: "a+b"}}, query: {q: {prefix: a}}, respond: {body: matched}}
+  - {exact: /match, methods: [GET], headers: {X-A: {regex: "a+b"}}, query: {q: {regex: "a.*"}}, respond: {body: matched}}
   - {host: "*.a.test", path: /, respond: {json: {matched: true}}}
   - template: "/edit/{id}/{rest*}"
     upstream: http1

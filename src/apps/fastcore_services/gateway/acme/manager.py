@@ -35,7 +35,7 @@ class AcmeManager:
     def __init__(self, settings: Acme, proxy: Proxy, metrics: Metrics, prefix: str):
         self._settings, self._proxy, self._metrics, self._prefix = settings, proxy, metrics, prefix
         self._storage = Storage(settings)
-        self._poll_seconds = min(POLL_SECONDS, settings.retry_interval / 1000)
+        self._poll_seconds = min(POLL_SECONDS, settings.RETRY_SECONDS)
         self._permits = gevent.lock.Semaphore(CONCURRENT_ORDERS)
         self._storage_errors: dict[str, str] = {}
         self._orders = {

@@ -101,7 +101,7 @@ class Storage:
         with contextlib.suppress(FileNotFoundError, ValueError, TypeError):
             count, at, digest = json.loads(read(str(self._directory / f"{domain}.attempts")))
             if digest == self._settings_digest:
-                delay = min(self._settings.retry_interval * 4 ** (count - 1), RETRY_MAX_SECONDS * 1000) / 1000
+                delay = min(self._settings.RETRY_SECONDS * 4 ** min(count - 1, 10), RETRY_MAX_SECONDS)
                 # The absolute value bounds the wait after the clock was set back.
                 return count, max(0, delay - abs(time.time() - at))
         return 0, 0

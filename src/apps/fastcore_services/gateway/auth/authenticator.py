@@ -100,7 +100,7 @@ class AuthService:
 
     def __init__(self, settings: Gateway, region: Region, metrics: Metrics, prefix: str):
         self._metrics, self._prefix = metrics, prefix
-        self._max_pending = settings.auth.max_pending
+        self._max_pending = settings.auth.PENDING_MAX
         self._hasher = PasswordHasher()
         memory = settings.auth.memory
         self.verified = _open_cache(region, "gateway.auth.verified", memory)

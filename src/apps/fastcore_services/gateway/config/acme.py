@@ -5,14 +5,13 @@ import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, ClassVar
 
 from pydantic import AfterValidator, Field
 
 from fastcore_client._shared.units import is_host_name
 from fastcore_services.common.config.base import Finding, Listed, Section, split_url
 from fastcore_services.common.config.referenced_files import find_problem
-from fastcore_services.common.config.units import Timeout
 
 
 def _domain(value: str) -> str:
@@ -44,8 +43,7 @@ class Acme(Section):
     """The URL of the CA's ACME directory. The default is that of Let's Encrypt."""
     ca_file: str | None = None
     """PEM file with the CAs that may sign the ACME server's own certificate. The default is the public CAs."""
-    retry_interval: Annotated[Timeout, Field(le=3_600_000)] = 10_000
-    """The delay after a failed order. It is multiplied by four after each further failure, up to one hour."""
+    RETRY_SECONDS: ClassVar[float] = 10.0  # After the first failed order. It grows fourfold with each failure.
 
     def account_directory(self) -> Path:
         """Return the subdirectory of `storage` for this CA, so that staging certificates never reach production."""

@@ -4,13 +4,13 @@ Key material is read once, when the settings are loaded, so workers need no acce
 """
 
 import re
-from typing import Annotated, Any
+from typing import Annotated, Any, ClassVar
 
 from pydantic import AfterValidator, BeforeValidator, Field, SecretStr
 
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import FieldToken, Listed, Name, Section
-from fastcore_services.common.config.units import Size, Timeout, Whole
+from fastcore_services.common.config.units import Size, Timeout
 from fastcore_services.common.jwt.config import KeySources, issuer_url
 from fastcore_services.gateway.config.auth_names import ClaimHeader, Parameter
 from fastcore_services.gateway.config.basic_auth import BasicAuth
@@ -180,10 +180,8 @@ class Auth(Section):
     revocations: str | None = None
     """File that persists revocations across restarts. By default, they are kept in `redis` if that is set, and
     otherwise in the file `revocations` in `$STATE_DIRECTORY` or `var/gateway`."""
-    max_pending: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 2048
-    """Maximum number of credentials awaiting verification per worker. One provider may use three quarters of it, and
-    one client address three quarters of that. Requests beyond their share receive 503.
-    """
+    # Maximum credentials per worker that await verification. A client or provider beyond its share receives 503.
+    PENDING_MAX: ClassVar[int] = 2048
 
     @property
     def key_parameters(self) -> list[str]:

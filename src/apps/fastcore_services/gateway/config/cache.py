@@ -1,7 +1,7 @@
 """Response cache settings: the memory size and the policy of each route."""
 
 from collections.abc import Iterator
-from typing import Annotated, Any
+from typing import Annotated, Any, ClassVar
 
 from pydantic import BeforeValidator, Field, TypeAdapter
 
@@ -68,8 +68,8 @@ class RouteCache(Section):
     """Ignore the `Cache-Control` and `Pragma` headers of requests."""
     store_set_cookie: bool = False
     """Also cache responses that have a Set-Cookie header. Every client then receives the same cookie."""
-    wait: Duration = 5_000
-    """After a miss, how long a request waits for the response to an identical one before it is forwarded too."""
+    # After a miss, a request waits this long for the response to an identical one before it is forwarded too.
+    WAIT_SECONDS: ClassVar[float] = 5.0
 
 
 RouteCacheOrTrue = Annotated[RouteCache, TrueAsDefaults]

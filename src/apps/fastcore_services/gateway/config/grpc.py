@@ -1,12 +1,11 @@
 """Settings for gRPC upstreams."""
 
 from collections.abc import Iterator
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import BeforeValidator
 
 from fastcore_services.common.config.base import Finding, Listed, Section, TrueAsDefaults
-from fastcore_services.common.config.units import Duration
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.health import Retries
 from fastcore_services.gateway.config.switch import OrFalse
@@ -48,11 +47,9 @@ class Grpc(Section):
     """gRPC statuses, by name or code, that count as failures for `outlier` and `breaker`. Clients can provoke most
     others, such as INTERNAL with a malformed message.
     """
-    ping_interval: Duration = 300_000
-    """Time without input after which a connection with open streams is checked with a PING. It is closed if nothing
-    arrives within 20s, or within this interval if that is shorter. 0 disables pings. By default, gRPC servers
-    disconnect a client that pings more often than every 5m.
-    """
+    # A connection with open streams is checked with a PING after this long without input. By default, gRPC servers
+    # disconnect a client that pings more often.
+    PING_SECONDS: ClassVar[float] = 300.0
 
     def failure_mask(self) -> int:
         """Return a mask with the bit `1 << code` set for each of `failure_statuses`."""

@@ -11,7 +11,6 @@ from fastcore.hooks import fold_header_name
 from fastcore_client._shared.units import Address
 from fastcore_services.gateway.config.header_policies import FORWARDING
 from fastcore_services.gateway.config.model import Gateway, Route
-from fastcore_services.gateway.config.transforms import HeaderTransforms, QueryTransforms
 
 
 def access_guards_of(route: Route) -> set[Hashable]:
@@ -44,7 +43,7 @@ def guards_of(route: Route) -> set[Hashable]:
         if (section := getattr(route, key)) is not None:
             guards.add((key, section.model_dump_json()))
     for key in ("request_headers", "request_query"):
-        guards.update((key, name) for name in overwritten_names(getattr(route, key), ("remove", "rename")))
+        guards.update((key, name) for name in overwritten_names(route, key, ("remove", "rename")))
     for name, value in route.response_headers.set.items() if route.response_headers else ():
         if name.lower() == "content-security-policy" and "sandbox" in value:  # It keeps uploads from running scripts.
             guards.add(("sandbox", value))
@@ -65,12 +64,10 @@ def protections_of(route: Route) -> set[Hashable]:
     return protections
 
 
-def overwritten_names(
-    transforms: HeaderTransforms | QueryTransforms | None, actions: tuple[str, ...] = ("remove", "rename", "set")
-) -> set[str]:
-    """Return the names whose values from the client these `actions` discard, except those that every route discards."""
-    names = {name for action in actions for name in getattr(transforms, action, ())}
-    if isinstance(transforms, HeaderTransforms):
+def overwritten_names(route: Route, key: str, actions: tuple[str, ...] = ("remove", "rename", "set")) -> set[str]:
+    """Return the names whose client values the `actions` of the transforms `key` discard, and not every route does."""
+    names = {name for action in actions for name in getattr(getattr(route, key), action, ())}
+    if key == "request_headers":
         return {name for name in map(fold_header_name, names) if not FORWARDING.fullmatch(name)}
     return names
 

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Literal
+from typing import Annotated, ClassVar, Literal
 
 from pydantic import AfterValidator, Field
 
@@ -48,8 +48,8 @@ class HookSettings(Section):
     """Directory that is searched first for hook modules. Each worker imports them once, so send SIGHUP after changing
     them.
     """
-    max_pending: Annotated[int, Field(ge=1, le=1_000_000)] = 1024
-    """Maximum number of queued and running hook calls per worker. An address beyond its share receives 503."""
+    # Maximum queued and running hook calls per worker. An address beyond its share receives 503.
+    PENDING_MAX: ClassVar[int] = 1024
 
 
 def check_imports(routes: Mapping[int, Hooks], directory: str | None) -> Iterator[Finding]:

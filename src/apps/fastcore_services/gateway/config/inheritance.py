@@ -4,7 +4,7 @@ Every key of `Route` that is not listed here is a policy, so a new one is inheri
 """
 
 import functools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, get_args
 
@@ -109,24 +109,24 @@ def _without_conflicts(key: str, outer: dict[str, Any], inner: dict[str, Any]) -
         replaced = ("required",)  # A route that states its own authentication must not admit anonymous clients.
     elif key == "rewrite":
         replaced = ("strip_prefix", "add_prefix") * ("path" in inner) + ("path",) * any("prefix" in k for k in inner)
-    elif (model := model_at(Route, (key,))) and issubclass(model, Transforms):
-        return _without_same_names(model, outer, inner)
+    elif model_at(Route, (key,)) is Transforms:
+        return _without_same_names(str if key == "request_query" else str.lower, outer, inner)
     return {name: value for name, value in outer.items() if name not in replaced}, inner
 
 
 def _without_same_names(
-    model: type[Transforms], outer: dict[str, Any], inner: dict[str, Any]
+    fold: Callable[[str], str], outer: dict[str, Any], inner: dict[str, Any]
 ) -> tuple[dict[str, Any], dict[str, Any]]:
     """Remove the inherited transforms of each name that `inner` has. A null value only removes the inherited one."""
 
     def names(transforms: dict[str, Any]) -> set[str]:
         groups = (group for group in map(listed, transforms.values()) if isinstance(group, dict | list))
-        return {model.fold(str(name)) for group in groups for name in group}
+        return {fold(str(name)) for group in groups for name in group}
 
     def kept(group: Any, is_kept: Any) -> Any:
         if isinstance(group := listed(group), dict):
-            return {name: value for name, value in group.items() if is_kept(model.fold(name), value)}
-        return [name for name in group if is_kept(model.fold(str(name)), name)] if isinstance(group, list) else group
+            return {name: value for name, value in group.items() if is_kept(fold(name), value)}
+        return [name for name in group if is_kept(fold(str(name)), name)] if isinstance(group, list) else group
 
     inherited, own = names(outer), names(inner)
     return (

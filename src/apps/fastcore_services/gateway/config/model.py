@@ -55,12 +55,11 @@ from fastcore_services.gateway.config.tls import GatewayTls
 from fastcore_services.gateway.config.tracing import Tracing
 from fastcore_services.gateway.config.transforms import (
     Cors,
-    HeaderTransforms,
     Part,
-    QueryTransforms,
     RedirectOrText,
     RespondOrText,
     SecurityOrSwitch,
+    Transforms,
 )
 
 _AUTHORITY = re.compile(r"([A-Za-z0-9._-]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?")
@@ -241,8 +240,6 @@ class Upstream(Section):
 class Condition(Section):
     equals: Annotated[str, masking.Secret] | None = None
     """The exact value that the header or query parameter must have. A plain string is short for `{equals: STRING}`."""
-    prefix: Annotated[str, masking.Secret] | None = None
-    """The prefix that the value must have."""
     regex: Annotated[Regex, masking.Secret] | None = None
     """Linear-time regular expression the whole value must match."""
     present: bool | None = None
@@ -383,20 +380,20 @@ class Route(Section):
     """
     intercept_errors: bool = False
     """Apply `error_pages` to the upstream's responses too, like nginx's `proxy_intercept_errors`."""
-    request_headers: HeaderTransforms | None = None
+    request_headers: Transforms | None = None
     """Transforms for request headers. Values are templates with placeholders such as `{user}`, `{client.ip}`,
     `{param.NAME}` and `{header.NAME}`.
     """
-    request_query: QueryTransforms | None = None
+    request_query: Transforms | None = None
     """Transforms for query parameters."""
-    response_headers: HeaderTransforms | None = None
+    response_headers: Transforms | None = None
     """Transforms for response headers. They also apply to responses that the gateway generates."""
     response_cookies: ResponseCookies = {}
     """Attributes to set in the upstream's cookies, by cookie name or prefix, as in `{"*": {Secure: true}, sessionid:
     {SameSite: Strict, Domain: false}}`. `false` removes an attribute.
     """
     security_headers: SecurityOrSwitch | None = None
-    """Browser security headers. `true` selects the defaults."""
+    """Add HSTS, `X-Content-Type-Options`, `X-Frame-Options` and `Referrer-Policy`: `true` or a mapping."""
     compress: CompressOrSwitch | None = None
     """Compression of responses: `true` or a mapping."""
     cache: RouteCacheOrTrue | None = None

@@ -117,7 +117,7 @@ def _kind(route: Route) -> int:
 
 def sample_values(conditions: Mapping[str, Condition]) -> list[tuple[str, str]]:
     return [
-        (name, item.equals if item.equals is not None else (item.prefix or "") + _WORD)
+        (name, item.equals if item.equals is not None else _WORD)
         for name, item in conditions.items()
         if item.present is not False
     ]

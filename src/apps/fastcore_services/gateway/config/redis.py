@@ -1,7 +1,7 @@
 """Settings of the Redis connection through which gateways share state."""
 
 from collections.abc import Iterator
-from typing import Annotated
+from typing import Annotated, ClassVar
 
 from pydantic import Field
 
@@ -19,8 +19,7 @@ class Redis(RedisConnection):
     """Time to wait for a reply before Redis is considered unreachable, from 5ms to 10s. This also limits the delay of
     requests.
     """
-    retry_interval: Annotated[Duration, Field(ge=50, le=600_000)] = 1000
-    """Time between the reconnection attempts of rate limits and the shared cache, from 50ms to 10m."""
+    RETRY_SECONDS: ClassVar[float] = 1.0  # Between the reconnection attempts of rate limits and the shared cache.
     wait_for_revocations: bool = True
     """Refuse credentials after a start until the revocations have been loaded, from Redis or from `auth.revocations`.
     If false, a gateway that starts during an outage without that file accepts revoked credentials until Redis returns.

@@ -1,7 +1,6 @@
 """Compiles the match rules of routes for the router, and validates the route table as a whole."""
 
 import hashlib
-import re
 from collections.abc import Callable, Hashable, Iterator, Mapping
 
 from fastcore._internal.proxy.router import RouterBuilder
@@ -157,8 +156,8 @@ def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hasha
         guards=guards,
         access_guards=access_guards_of(route),
         forwards=route.respond is None and route.redirect is None,
-        overwritten_headers=overwritten_names(route.request_headers),
-        overwritten_query=overwritten_names(route.request_query),
+        overwritten_headers=overwritten_names(route, "request_headers"),
+        overwritten_query=overwritten_names(route, "request_query"),
         backend=backend,
         strips_prefix=bool(route.path and (route.rewrite.strip_prefix or "").strip("/") and not route.hooks),
         name=route_name(index, route),
@@ -175,8 +174,6 @@ def conditions(settings: Mapping[str, Condition]) -> dict[str, str | bytes | boo
     for name, condition in settings.items():
         if condition.equals is not None:
             converted[name] = condition.equals
-        elif condition.prefix is not None:
-            converted[name] = Regex(f"(?s:{re.escape(condition.prefix)}.*)")
         elif condition.regex is not None:
             converted[name] = Regex(condition.regex)
         else:

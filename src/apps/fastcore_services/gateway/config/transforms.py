@@ -4,14 +4,22 @@ import functools
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator
-from typing import Annotated, Any, ClassVar, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
 
 from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr
 
 from fastcore._internal.proxy import VALUE_PARTS
 from fastcore.hooks import fold_header_name
 from fastcore_services.common.config import masking
-from fastcore_services.common.config.base import FieldToken, Finding, Listed, Section, TrueAsDefaults, short_for
+from fastcore_services.common.config.base import (
+    FieldToken,
+    Finding,
+    Listed,
+    Section,
+    TrueAsDefaults,
+    field_token,
+    short_for,
+)
 from fastcore_services.common.config.referenced_files import describe_error, read
 from fastcore_services.common.config.references import Expanded
 from fastcore_services.common.config.units import Duration, Whole
@@ -99,10 +107,12 @@ def mask_literals(value: str) -> str:
     return masking.MASK if any(part.kind == "literal" and part.text for part in parse_template(value)) else value
 
 
-def _changeable(value: str) -> str:
-    if _RESERVED_HEADERS.fullmatch(fold_header_name(value)):
-        raise ValueError(f"header {value} is managed by the gateway and cannot be changed")
-    return value
+def _check_name(name: str, is_query: bool) -> None:
+    if is_query:
+        if not re.fullmatch(r"[A-Za-z0-9_.~\[\]-]{1,64}", name):
+            raise ValueError(f"the parameter name {name!r} must have 1 to 64 letters, digits or any of _.~[]-")
+    elif _RESERVED_HEADERS.fullmatch(fold_header_name(field_token(name))):
+        raise ValueError(f"header {name} is managed by the gateway and cannot be changed")
 
 
 def _origin(value: str) -> str:
@@ -115,50 +125,30 @@ def _origin(value: str) -> str:
 
 Template = Annotated[str, Field(max_length=4096), BeforeValidator(_escape_inserted_braces), AfterValidator(_template)]
 SecretTemplate = Annotated[Template, masking.masked_by(mask_literals)]
-HeaderName = Annotated[FieldToken, AfterValidator(_changeable)]
-ParameterName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_.~\[\]-]{1,64}$")]
 Origin = Annotated[str, AfterValidator(_origin)]
 
 
 class Transforms(Section):
-    fold: ClassVar[Callable[[str], str]] = str
-    """Maps names that are equivalent to the same string."""
+    set: dict[str, SecretTemplate] = {}
+    """Headers or parameters to set, replacing any existing values. A header is omitted if its template expands to an
+    empty string. Values that are inserted into parameters are percent-encoded.
+    """
+    add: dict[str, SecretTemplate] = {}
+    """Headers or parameters to add, keeping any existing values."""
+    default: dict[str, SecretTemplate] = {}
+    """Headers or parameters to add only if they are missing."""
+    remove: Annotated[tuple[str, ...], Listed] = ()
+    """Headers or parameters to remove."""
+    rename: dict[str, str] = {}
+    """Headers or parameters to rename, as a mapping from old name to new name."""
 
-    def edits(self: Any) -> list[Edit]:
+    def edits(self) -> list[Edit]:
         """Return the changes in the order in which they are applied."""
         edits = [Edit("remove", name) for name in self.remove]
         edits += [Edit("rename", old, (Part("literal", new),)) for old, new in self.rename.items()]
         for kind in ("set", "add", "default"):
             edits += [Edit(kind, name, parse_template(value)) for name, value in getattr(self, kind).items()]
         return edits
-
-
-class HeaderTransforms(Transforms):
-    fold = str.lower
-
-    set: dict[HeaderName, SecretTemplate] = {}
-    """Headers to set, replacing any existing values. A header is omitted if its template expands to an empty string."""
-    add: dict[HeaderName, SecretTemplate] = {}
-    """Headers to add, keeping any existing values."""
-    default: dict[HeaderName, SecretTemplate] = {}
-    """Headers to add only if they are missing."""
-    remove: Annotated[tuple[HeaderName, ...], Listed] = ()
-    """Headers to remove."""
-    rename: dict[HeaderName, HeaderName] = {}
-    """Headers to rename, as a mapping from old name to new name."""
-
-
-class QueryTransforms(Transforms):
-    set: dict[ParameterName, SecretTemplate] = {}
-    """Parameters to set, replacing any existing values. Inserted values are percent-encoded."""
-    add: dict[ParameterName, SecretTemplate] = {}
-    """Parameters to add, keeping any existing values."""
-    default: dict[ParameterName, SecretTemplate] = {}
-    """Parameters to add only if they are missing."""
-    remove: Annotated[tuple[ParameterName, ...], Listed] = ()
-    """Parameters to remove."""
-    rename: dict[ParameterName, ParameterName] = {}
-    """Parameters to rename, as a mapping from old name to new name."""
 
 
 class Cors(Section):
@@ -181,14 +171,6 @@ class SecurityHeaders(Section):
     """`max-age` of the `Strict-Transport-Security` header, which is sent only over TLS. 0 omits the header."""
     hsts_subdomains: bool = False
     """Add `includeSubDomains` to the `Strict-Transport-Security` header."""
-    frame_options: Literal["deny", "sameorigin", "off"] = "deny"
-    """Value of the `X-Frame-Options` header. `off` omits the header."""
-    referrer_policy: str = "strict-origin-when-cross-origin"
-    """Value of the `Referrer-Policy` header. An empty string omits the header."""
-    content_security_policy: Template = ""
-    """Value of the `Content-Security-Policy` header."""
-    permissions_policy: Template = ""
-    """Value of the `Permissions-Policy` header."""
 
     def edits(self) -> list[Edit]:
         """Return transforms that add each security header unless the upstream has already set it."""
@@ -196,10 +178,8 @@ class SecurityHeaders(Section):
         headers = {
             "Strict-Transport-Security": f"max-age={self.hsts // 1000}{subdomains}" if self.hsts else "",
             "X-Content-Type-Options": "nosniff",
-            "X-Frame-Options": "" if self.frame_options == "off" else self.frame_options.upper(),
-            "Referrer-Policy": self.referrer_policy,
-            "Content-Security-Policy": self.content_security_policy,
-            "Permissions-Policy": self.permissions_policy,
+            "X-Frame-Options": "DENY",
+            "Referrer-Policy": "strict-origin-when-cross-origin",
         }
         return [
             Edit("default", name, parse_template(value), secure_only=name == "Strict-Transport-Security")
@@ -277,7 +257,7 @@ SecurityOrSwitch = Annotated[SecurityHeaders | Literal[False], OrFalse, TrueAsDe
 
 def check_transforms(
     at: Path,
-    transforms: HeaderTransforms | QueryTransforms | None,
+    transforms: Transforms | None,
     in_response: bool,
     placeholder_error: Callable[[Part], str | None],
 ) -> Iterator[Finding]:
@@ -288,17 +268,23 @@ def check_transforms(
     """
     if transforms is None:
         return
+    is_query = at[-1] == "request_query"
     first: dict[str, str] = {}
     for key in ("remove", "rename", "set", "add", "default"):
         for name in getattr(transforms, key):
-            other = first.setdefault(type(transforms).fold(name), key)
+            try:
+                for each in (name, transforms.rename[name]) if key == "rename" else (name,):
+                    _check_name(each, is_query)
+            except ValueError as error:
+                yield (*at, key, transforms.remove.index(name) if key == "remove" else name), str(error)
+            other = first.setdefault(name if is_query else name.lower(), key)
             if other != key:
                 yield (*at, key), f"{name} is already listed under {other}"
     for key in ("set", "add", "default"):
         values: dict[str, str] = getattr(transforms, key)
         for name, value in values.items():
             yield from check_parts((*at, key, name), parse_template(value), in_response, placeholder_error)
-    if isinstance(transforms, HeaderTransforms) and not in_response:
+    if not is_query and not in_response:
         others = {
             "add": transforms.add,
             "default": transforms.default,

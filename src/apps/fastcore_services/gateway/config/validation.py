@@ -198,9 +198,9 @@ def _has_prefix(path: str, prefix: str) -> bool:
 
 
 def _check_condition(at: Path, condition: Condition) -> Iterator[Finding]:
-    given = [key for key in ("equals", "prefix", "regex", "present") if getattr(condition, key) is not None]
+    given = [key for key in ("equals", "regex", "present") if getattr(condition, key) is not None]
     if len(given) != 1:
-        yield at, "a condition must be a string, or have exactly one of equals, prefix, regex, present"
+        yield at, "a condition must be a string, or have exactly one of equals, regex, present"
 
 
 def check_names(routes: Mapping[int, Route]) -> Iterator[Finding]:

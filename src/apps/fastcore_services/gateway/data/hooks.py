@@ -83,7 +83,7 @@ class HookRunner:
         permits = raise_file_limit() // 8
         self._permits: dict[str, Permits] = defaultdict(lambda: Permits(permits))
         self._wakeup = gevent.event.Event()
-        self._hooks = engine.Hooks(reactor, self._wakeup.set, max_pending=settings.max_pending)
+        self._hooks = engine.Hooks(reactor, self._wakeup.set, max_pending=settings.PENDING_MAX)
         proxy.use_hooks(self._hooks)
         self._greenlet = background.spawn(self._run)
 

@@ -57,7 +57,7 @@ class QuotaClient:
         """Maps (limit name, key) to (expiry in monotonic nanoseconds, amount) of the quota last reserved in advance."""
         self._wakeup = gevent.event.Event()
         self.queue = QuotaQueue(
-            reactor, region, self._wakeup.set, max_pending=PENDING_MAX, retry=settings.retry_interval / 1000
+            reactor, region, self._wakeup.set, max_pending=PENDING_MAX, retry=settings.RETRY_SECONDS
         )
         proxy.use_quotas(self.queue)
         self._unreachable = metrics.gauge(f"{prefix}_limit_redis_unreachable", "Workers that cannot reach Redis")
@@ -88,7 +88,7 @@ class QuotaClient:
         while True:
             # Wait for requests that need quota. Even if none arrive, wake up periodically to check whether another
             # worker has marked Redis unreachable. If so, this worker also probes Redis until it is back.
-            self._wakeup.wait(self._settings.retry_interval / 1000)
+            self._wakeup.wait(self._settings.RETRY_SECONDS)
             self._wakeup.clear()
             # `epoch` counts how often Redis has gone down or come back, so it is odd while Redis is down. Read it
             # before taking the queued requests: if it has changed when Redis replies, the replies are discarded.
@@ -168,7 +168,7 @@ class QuotaClient:
         self._unreachable.set(1)
         while self.queue.unreachable:
             epoch = self.queue.epoch
-            gevent.sleep(self._settings.retry_interval / 1000)
+            gevent.sleep(self._settings.RETRY_SECONDS)
             if self._probe():
                 self.queue.mark_reachable(epoch)
         self._unreachable.set(0)

@@ -123,7 +123,7 @@ class CacheTier:
             if not self._is_usable:
                 self._peers.resume(2**64 - 1)
                 self._lookups.clear()
-                gevent.sleep(self._settings.retry_interval / 1000)
+                gevent.sleep(self._settings.RETRY_SECONDS)
                 self.connect()
             elif batch := [self._lookups.popleft() for _ in range(min(BATCH, len(self._lookups)))]:
                 try:

@@ -151,7 +151,7 @@ class UpstreamSet:
             tls=upstream_context(model.tls, model.http2) if model.tls else None,
             http2=model.http2,
             sticky_cookie=model.sticky_cookie or "",
-            ping_interval=model.grpc.ping_interval / 1000 if model.grpc else 0,
+            ping_interval=model.grpc.PING_SECONDS if model.grpc else 0,
             adaptive=model.adaptive.engine() if model.adaptive else None,
         )
         checker = self._checker(engine, model) if model.health_check else None

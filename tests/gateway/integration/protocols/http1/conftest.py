@@ -31,7 +31,7 @@ routes:
   - {{name: user, template: '/users/{{id}}/to/{{rest*}}', upstream: once, rewrite: {{path: '/u/{{rest}}/of/{{id}}'}}}}
   - {{name: fixed, path: /fixed, upstream: once, rewrite: {{host: 'fixed.test:81'}}}}
   - {{name: target, path: /target, upstream: named, rewrite: {{host: upstream}}}}
-  - {{name: environment, path: /env, upstream: once, headers: {{X-Env: {{prefix: pre}}}}, query: {{v: {{regex: '[0-9]+'}}}},
+  - {{name: environment, path: /env, upstream: once, headers: {{X-Env: {{regex: 'pre.*'}}}}, query: {{v: {{regex: '[0-9]+'}}}},
      rewrite: {{path: /matched}}}}
   - {{name: absent, path: /env, upstream: once, headers: {{X-Env: {{present: false}}}}, rewrite: {{path: /without}}}}
   - {{name: small, path: /small, upstream: once, limits: {{body_bytes: 10}}}}
