@@ -70,6 +70,7 @@ nav:
           - gateway/listeners.md
           - gateway/tls.md
           - gateway/authentication.md
+          - gateway/consumers.md
           - gateway/forward-auth.md
           - gateway/ip-filter.md
           - gateway/limits.md

@@ -38,7 +38,7 @@ BENCHMARKS = {
         "fastcore checks the file for each request. nginx keeps it open for an hour without checking it.",
     ),
     "policies": Benchmark(
-        "perf.load.gateway.policies", "Gateway policies", SHORT,
+        "perf.load.gateway.policies", "Gateway policies", f"{SHORT} --consumers 1000",
         "Only fastcore applies the policies. In the cache rows, fastcore caches in shared memory and nginx in files.",
     ),
     "startup": Benchmark("perf.load.gateway.startup", "Gateway, latency after start", f"{SHORT} --settle 0", PROXY),

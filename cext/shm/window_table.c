@@ -366,3 +366,42 @@ uint64_t fc_windows_count(const fc_windows *t, uint64_t now_ns)
         live += t->keys[number].used && t->keys[number].expiry >= now_ns;
     return live;
 }
+
+/* --- saving ------------------------------------------------------------------------------------------------------- */
+
+static int export_entry(const window_key *k, uint64_t expiry, uint64_t units, uint64_t after_ns, fc_usage_record *out)
+{
+    *out =
+        (fc_usage_record){k->fingerprint, expiry, units < UINT32_MAX ? (uint32_t)units : UINT32_MAX, k->eviction_cost};
+    return units && expiry > after_ns;
+}
+
+int fc_windows_export(fc_windows *t, uint32_t *cursor, uint64_t after_ns, fc_usage_record *out)
+{
+    int n = 0;
+    if (!window_lock(t, false, &after_ns))
+        return -1;
+    uint32_t used = t->head->pools.keys_used;
+    for (uint32_t seen = 0; *cursor < used && seen < KEY_SAMPLES && n < (int)FC_WINDOW_EXACT; seen++) {
+        const window_key *k = &t->keys[++*cursor];
+        for (uint32_t i = k->expiry > after_ns ? k->first : 0; i && n + 1 < (int)FC_USAGE_BATCH; i = t->entries[i].next)
+            n += export_entry(k, t->entries[i].expiry, t->entries[i].units, after_ns, &out[n]);
+        n += export_entry(k, k->expiry, k->units, after_ns, &out[n]);
+    }
+    window_unlock(t);
+    *cursor = *cursor < used ? *cursor : 0;
+    return n;
+}
+
+void fc_windows_import(fc_windows *t, const fc_usage_record *records, size_t n, uint64_t now_ns)
+{
+    if (!window_lock(t, true, &now_ns))
+        return;
+    window_key *k = window_find(t, records->fingerprint) ? NULL : window_insert(t, records->fingerprint, now_ns);
+    for (size_t i = 0; k && i < n; i++) {
+        window_allow_eviction(k, records[i].eviction_cost);
+        window_append(t, k, now_ns, (window_entry){.expiry = records[i].expiry, .units = records[i].units}, false,
+                      false);
+    }
+    window_unlock(t);
+}

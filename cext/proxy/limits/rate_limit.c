@@ -446,13 +446,17 @@ static void on_complete(fc_quota_wait *wait)
         exchange_resume(ex);
 }
 
-/* Return whether the request was counted against the limit before an internal redirect. */
-static bool is_checked(const struct fc_limit_state *state, const fc_limit *limit)
+static void add_uses(const fc_exchange *ex, struct fc_limit_state *state, const fc_route_limits *set, bool after_auth)
 {
-    for (uint32_t i = 0; i < state->first; i++)
-        if (state->uses[i].limit == limit)
-            return true;
-    return state->n == FC_LIMITS_MAX;
+    for (uint32_t i = 0; set && i < set->len; i++) {
+        const fc_limit *limit = set->limits[i];
+        bool skip = needs_identity(ex, limit) != after_auth;
+        for (uint32_t j = 0; j < state->n; j++) /* The plan, or the route before a redirect, may also list it. */
+            skip = skip || state->uses[j].limit == limit;
+        if (!skip && state->n < FC_LIMITS_MAX)
+            state->uses[state->n++] = (fc_limit_use){
+                .limit = limit, .fingerprint = key_fingerprint(ex, limit), .permit = -1, .result = {.allowed = true}};
+    }
 }
 
 static bool check_limits(fc_exchange *ex, bool after_auth)
@@ -463,14 +467,10 @@ static bool check_limits(fc_exchange *ex, bool after_auth)
         return exchange_send_no_buffers(ex);
     state->first = state->n;
     state->rounds = 0;
-    for (uint32_t i = 0; i < set->len; i++) {
-        const fc_limit *limit = set->limits[i];
-        if (needs_identity(ex, limit) != after_auth || is_checked(state, limit))
-            continue;
-        fc_limit_use *use = &state->uses[state->n++];
-        *use = (fc_limit_use){
-            .limit = limit, .fingerprint = key_fingerprint(ex, limit), .permit = -1, .result = {.allowed = true}};
-    }
+    add_uses(ex, state, set, after_auth);
+    uint32_t plan = ex->identity.subject.n ? exchange_auth_result(ex)->plan : 0;
+    if (plan && plan <= set->plans_len)
+        add_uses(ex, state, set->plans[plan - 1], after_auth);
     return decide(ex, state);
 }
 

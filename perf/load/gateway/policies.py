@@ -6,13 +6,16 @@ usage: python -m perf.load.gateway.policies [--seconds S] [--pairs N] [--only NA
            compared with the gateway and nginx as plain proxies.
   tokens   p99 of fixed-rate traffic with and without --tokens uncached ES256 JWTs per second,
            and the rate at which those are admitted.
+  keys     Proxied requests with the API keys of 100,000 consumers at random, compared with one key. Each consumer has
+           a 30-day quota.
   cached   Cache hits of 99 bytes and 10 KB on 64 connections, compared with nginx's proxy_cache on tmpfs.
 
 One worker runs on one core; the backend and generators share another. The main result is requests per server
-CPU-second. Not covered: JWKS over a network, many users, multiple workers.
+CPU-second. Not covered: JWKS over a network, multiple workers.
 """
 
 import argparse
+import dataclasses
 import json
 import secrets
 import shutil
@@ -21,6 +24,7 @@ import statistics
 import subprocess
 import sys
 import time
+import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -160,6 +164,57 @@ def stream(file: str, port: str, rate: str) -> None:
     print(json.dumps({"admitted": admitted, "refused": len(waiting) - admitted, "seconds": seconds}))
 
 
+KEYS_SETTINGS = """\
+control_token: perf
+auth: {providers: {keys: {api_keys: {consumers: true}, headers: {X-User: sub}}}}
+rate_limits: {monthly: {rate: 1000000000, period: 30d, by: [user]}}
+plans: {paid: {rate_limits: [monthly]}}
+"""
+# The generator does the same work for one key as for many.
+KEYS_SCRIPT = """
+local n = 0
+function request()
+  n = n + 1
+  return string.format("GET / HTTP/1.1\\r\\nHost: x\\r\\nAuthorization: Bearer fc_%%043d\\r\\n\\r\\n", %s)
+end
+"""
+
+
+def keys(bench: Bench, options: argparse.Namespace) -> None:
+    with loadlib.temp_directory() as directory, ExitStack() as stack:
+        backend = stack.enter_context(loadlib.running(proxies.backend(directory), directory))
+        services = []
+        for name, count in ("many keys", options.consumers), ("one key", 1):
+            control, route = f"127.0.0.1:{loadlib.free_port()}", '  - {path: "/", upstream: backend, auth: keys}'
+            service = proxies.gateway(directory, name, backend.port, route, settings=KEYS_SETTINGS)
+            variables = {"STATE_DIRECTORY": str(directory / name), "FASTCORE_GATEWAY_CONTROL": control}
+            services.append(dataclasses.replace(service, environ={**service.environ, **variables}))
+            stack.enter_context(loadlib.running(services[-1], directory))
+            _create_consumers(control, count)
+            script = directory / f"{name}.lua"
+            verified = 0
+            while verified <= count + 64:  # Each run continues with the first key that may not be cached yet.
+                script.write_text(KEYS_SCRIPT % f"(n + {max(0, verified - 64)}) % {count}")
+                verified += loadlib.wrk(service.url, 64, 2, script=script).requests - 64
+            script.write_text("math.randomseed(os.time())" + KEYS_SCRIPT % f"math.random({count}) - 1")
+        bench.per_cpu_second(
+            f"API keys of {options.consumers:,} consumers, 64 connections",
+            services,
+            lambda service: loadlib.wrk(service.url, 64, bench.seconds, script=directory / f"{service.name}.lua"),
+        )
+
+
+def _create_consumers(control: str, count: int) -> None:
+    headers = {"Authorization": "Bearer perf", "Content-Type": "application/json"}
+    for start in range(0, count, 1000):
+        numbers = range(start, min(start + 1000, count))
+        batch = [{"name": f"consumer-{n:06}", "plan": "paid", "keys": [{"key": f"fc_{n:043}"}]} for n in numbers]
+        request = urllib.request.Request(
+            f"http://{control}/consumers", json.dumps(batch).encode(), headers, method="PUT"
+        )
+        urllib.request.urlopen(request, timeout=60).close()  # noqa: S310
+
+
 def cached(bench: Bench, _: argparse.Namespace) -> None:
     with loadlib.temp_directory() as directory, ExitStack() as stack:
         backend = stack.enter_context(loadlib.running(proxies.backend(directory), directory))
@@ -183,13 +238,14 @@ def cached(bench: Bench, _: argparse.Namespace) -> None:
             bench.add(loadlib.row(title, "requests/s", rates[ours.name], rates[services[1].name]))
 
 
-SCENARIOS = {"all-on": all_on, "tokens": tokens, "cached": cached}
+SCENARIOS = {"all-on": all_on, "tokens": tokens, "keys": keys, "cached": cached}
 
 
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description="measure the overhead of the gateway's policies")
     parser.add_argument("--seconds", type=float, default=3, help="length of one run (3)")
     parser.add_argument("--pairs", type=int, default=loadlib.PAIRS, help="interleaved runs of each contender (11)")
+    parser.add_argument("--consumers", type=int, default=100_000, help="consumers in the scenario keys (100000)")
     parser.add_argument("--tokens", type=int, default=500, help="new JWTs per second (500)")
     parser.add_argument(
         "--only", default="", metavar="NAMES", help=f"comma-separated scenarios: {', '.join(SCENARIOS)}"

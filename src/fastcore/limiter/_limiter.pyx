@@ -359,7 +359,7 @@ cdef class RateLimiter:
             spare = log_entries
         if is_window:
             limit, period_ns = self.quota.as_window()
-            self.explicit_window = fc_window(limit, period_ns, False, on_table_full == "open")
+            self.explicit_window = fc_window(limit, period_ns, False, on_table_full == "open", False)
             self.monotonic_window = self.explicit_window
             self.monotonic_window.monotonic = True
             self.size = fc_windows_size(keys, spare)

@@ -66,6 +66,9 @@ class ControlOnly:
     def purge_cache(self, selector: dict[str, str], soft: bool) -> bool:
         return False
 
+    def consumers(self) -> None:
+        return None
+
     def auth_providers(self) -> list[dict[str, Any]]:
         return [{"name": name} for name in self.settings.auth.providers]
 

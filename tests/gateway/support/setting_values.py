@@ -191,6 +191,8 @@ changes(
     query=Also("key", header=None),
     keys=[API_KEY | {"subject": "bob"}],
 )
+changes("auth.providers.keys.api_keys", {**PROTECTED, "plans.free": {}}, consumers=True)
+changes("plans.free", {"rate_limits.own": {"rate": 1, "by": ["user"]}}, rate_limits=["own"])
 changes("auth.providers.keys.api_keys.keys.0", PROTECTED, sha256="1" * 64, subject="eve", scopes=["read"])
 TOKENS = {"auth.providers.tokens.jwt": JWT, "routes.0.auth": "tokens"}
 changes("auth.providers.tokens", TOKENS, headers={"X-Mail": "mail"})

@@ -115,7 +115,7 @@ def test_openapi_document_lists_endpoints_that_all_respond() -> None:
         document["paths"]
     )
     for path, operations in document["paths"].items():
-        if "post" in operations:
+        if "post" in operations or "{" in path:
             continue
         assert api.simulate_get(path).status_code == 200, path
         head = api.simulate_head(path)

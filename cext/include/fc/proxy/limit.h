@@ -102,6 +102,9 @@ typedef struct fc_limit {
 typedef struct fc_route_limits {
     const fc_limit *const *limits;
     uint32_t len;
+    /* The limits of each plan, by fc_auth_result.plan - 1. They apply in addition. An element can be NULL. */
+    const struct fc_route_limits *const *plans;
+    uint32_t plans_len;
 } fc_route_limits;
 
 /* The result of checking one limit for one request. */

@@ -30,8 +30,6 @@ class _Settings(Protocol):
     def control_token(self) -> SecretStr | None: ...
     @property
     def control_tls(self) -> Tls | None: ...
-    @property
-    def password(self) -> SecretStr | None: ...
 
 
 def add_control_flags(parser: argparse.ArgumentParser, config_help: str, control_help: str) -> None:
@@ -53,7 +51,7 @@ class ControlClient:
 
     def __init__(self, settings: _Settings, arguments: argparse.Namespace, noun: str):
         self._address, self._noun = settings.control, noun
-        self._token = settings.control_token or settings.password
+        self._token = settings.control_token or getattr(settings, "password", None)
         tls = settings.control_tls
         self.uses_credentials = bool(self._token or arguments.cert or (tls and tls.requires_client_certificate()))
         try:
@@ -74,7 +72,7 @@ class ControlClient:
             connection = Connection(self._address, timeout, self._tls, wire_bytes_max=math.inf)
         with io.BufferedReader(connection) as stream:
             with self._reaching():
-                body = json.dumps(payload or {}).encode() if method == "POST" else b""
+                body = json.dumps(payload or {}).encode() if method in ("POST", "PUT") else b""
                 response = connection.request(method, path, headers.items(), body)
                 if response.status >= 400:
                     raise self._error(path, response._replace(body=stream.read()))

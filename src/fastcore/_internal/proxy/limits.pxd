@@ -113,6 +113,8 @@ cdef extern from "fc/proxy/limit.h" nogil:
         uint32_t *cells
     ctypedef struct fc_route_limits:
         const fc_limit *const *limits
+        const fc_route_limits *const *plans
+        uint32_t plans_len
         uint32_t len
     void fc_limit_mask(const fc_limit *limit, fc_addr *client)
     uint64_t fc_limit_fingerprint(const fc_limit *limit, const uint64_t *hashes)
@@ -167,6 +169,9 @@ cdef class Limits:
     cdef bint has_shared
     cdef fc_inflight inflight
     cdef fc_limit *limits
+    cdef const fc_route_limits **plans
+    cdef uint32_t plans_len
+    cdef readonly bint has_quotas
     cdef dict indexes          # Maps a limit's name to its index in `limits`.
     cdef dict routes           # Maps a route's tuple of limit names to the address of its fc_route_limits.
     cdef list references
@@ -180,4 +185,4 @@ cdef class Limits:
     cdef int _count(self, fc_limit *limit, str name, Metrics metrics, str prefix) except -1
     # Return the C struct through which a route applies the limits called `names`, or NULL if `names` is empty. This
     # object owns the struct. Raises KeyError for an unknown name.
-    cdef const fc_route_limits *for_route(self, tuple names) except? NULL
+    cdef const fc_route_limits *for_route(self, tuple names, bint with_plans) except? NULL

@@ -4,10 +4,11 @@
     proxy.set_routes(router, source, limits)
 
 cext/include/fc/proxy/limit.h defines how keys are built and how rejected requests are charged. An unchanged limit keeps
-its state when it is recreated on the same region, as in a reload. Changing its quota or key resets the state.
+its state when it is recreated on the same region, as in a reload. Changing its quota or key resets the state, except
+that a quota (see QUOTA_SECONDS) keeps it when only its rate or burst changes.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import final
 
@@ -84,7 +85,7 @@ class Limit:
         """Return a string, built from the limit's name and settings, that identifies its usage counters.
 
         Changing the rate, burst or key therefore starts new counters. The value of `max_concurrent` is left out, so
-        that requests in flight stay counted when a reload changes it.
+        that requests in flight stay counted when a reload changes it. So are the rate and burst of a quota.
         """
     def quota_and_lease(self) -> tuple[Quota, int]:
         """Return the rate and burst to enforce, as a Quota, and the lease duration in nanoseconds.
@@ -244,6 +245,8 @@ class Limits:
 
     Args:
         specs: The Limit objects.
+        plans: For each plan, the names of its limits.
+        hash_key: The `hash_key` of the tables from which `import_usage` gets its data. Ignored like `capacity`.
         capacity: Maximum number of live keys. Ignored if the region already has a table.
         metrics: If given, requests are counted in `<prefix>_limit_requests{limit, outcome}`.
 
@@ -262,7 +265,18 @@ class Limits:
         capacity: int = ...,
         metrics: Metrics | None = None,
         prefix: str = "",
+        plans: Sequence[Iterable[str]] = (),
+        hash_key: bytes | None = None,
     ) -> None: ...
+    @property
+    def has_quotas(self) -> bool: ...
+    @property
+    def hash_key(self) -> bytes:
+        """The secret with which the tables hash their keys."""
+    def export_usage(self) -> bytes:
+        """Return the usage that lasts for at least another minute. Raises TimeoutError if a table stays locked."""
+    def import_usage(self, records: bytes, shift_ns: int) -> None:
+        """Restore the result of `export_usage`, and add `shift_ns` to its monotonic times. Keys in use are kept."""
     def shared_key(self, name: str, values: Mapping[str, str]) -> tuple[bytes, bytes, int] | None:
         """Return the data that is needed to reset a rate limit key in Redis. Arguments and errors are those of `reset`.
 

@@ -4,7 +4,8 @@
     proxy.set_routes(router, source, limits)
 
 cext/include/fc/proxy/limit.h defines how keys are built and how rejected requests are charged. An unchanged limit keeps
-its state when it is recreated on the same region, as in a reload. Changing its quota or key resets the state.
+its state when it is recreated on the same region, as in a reload. Changing its quota or key resets the state, except
+that a quota (see QUOTA_SECONDS) keeps it when only its rate or burst changes.
 """
 
 import hashlib
@@ -65,6 +66,7 @@ LIMITS_MAX = FC_LIMITS_MAX
 # nanoseconds, so higher rates would be inaccurate.
 SHARED_RATE_MAX = 1_000_000
 PARTS_MAX = FC_LIMIT_PARTS_MAX
+QUOTA_SECONDS = 86400  # A rate limit with at least this period is a quota.
 
 cdef enum:
     HEAD_BYTES = 128     # Size of the limiter table's header, and also of one bucket.
@@ -136,8 +138,10 @@ class Limit:
         """Return a string, built from the limit's name and settings, that identifies its usage counters.
 
         Changing the rate, burst or key therefore starts new counters. The value of `max_concurrent` is left out, so
-        that requests in flight stay counted when a reload changes it.
+        that requests in flight stay counted when a reload changes it. So are the rate and burst of a quota.
         """
+        if self.period >= QUOTA_SECONDS:
+            return repr((self.name, self.by, self.ipv6_prefix, float(self.period), bool(self.burst)))
         if self.max_concurrent:
             quota = "at once"
         else:
@@ -182,13 +186,12 @@ def window_table_size(uint64_t capacity):
     return fc_windows_size(capacity, LOG_ENTRIES_PER_KEY * capacity)
 
 
-cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint has_shared) except 0:
+cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint has_shared, bytes seed) except 0:
     """Open the rate limit tables in the shared memory `region`, and store their handles in `held`.
 
     Each table pins the region, which keeps it mapped. Returns the number of pins, which the caller must later release
     with `region.unpin()`.
     """
-    cdef bytes seed = os.urandom(16)
     cdef fc_hash_key random
     cdef str section = f"limits.{FC_LIMITER_VERSION}"
     cdef uint64_t size = region.find(section)
@@ -198,6 +201,8 @@ cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint h
         raise ValueError(f"capacity must be between 1 and {CAPACITY_MAX}, not {capacity}")
     size = size or fc_limiter_size(capacity)
     capacity = (size - HEAD_BYTES) // HEAD_BYTES * KEYS_PER_BUCKET
+    if len(seed) != sizeof(random):
+        raise ValueError(f"hash_key must have 16 bytes, not {len(seed)}")
     memcpy(&random, PyBytes_AS_STRING(seed), sizeof(random))
     base = region.address(section, size, 0)
     error = fc_limiter_open(&held.rates[0], base, size, capacity, &random, FC_LIMITER_FULL_OPEN)
@@ -228,6 +233,7 @@ cdef uint32_t open_windows(tables *held, Region region) except 0:
 
 
 include "quota_queue.pxi"
+include "saved_usage.pxi"
 
 
 @cython.final
@@ -237,6 +243,8 @@ cdef class Limits:
 
     Args:
         specs: The Limit objects.
+        plans: For each plan, the names of its limits.
+        hash_key: The `hash_key` of the tables from which `import_usage` gets its data. Ignored like `capacity`.
         capacity: Maximum number of live keys. Ignored if the region already has a table.
         metrics: If given, requests are counted in `<prefix>_limit_requests{limit, outcome}`.
 
@@ -246,15 +254,18 @@ cdef class Limits:
     """
 
     def __init__(self, Region region not None, specs, *, uint64_t capacity=CAPACITY, Metrics metrics=None,
-                 str prefix=""):
+                 str prefix="", plans=(), bytes hash_key=None):
         self.region = region
         self.specs = tuple(specs)
         self.indexes, self.routes, self.references = {}, {}, []
         self.has_shared = any(spec.shared for spec in self.specs)
-        self.pinned = open_tables(&self.held, region, capacity, self.has_shared)
+        self.pinned = open_tables(&self.held, region, capacity, self.has_shared, hash_key or os.urandom(16))
+        self.has_quotas = any(spec.period >= QUOTA_SECONDS for spec in self.specs)
+        self.pinned += open_windows(&self.held, region)
         self._open_inflight()
         self.limits = <fc_limit *>PyMem_Calloc(len(self.specs) + 1, sizeof(fc_limit))
-        if self.limits is NULL:
+        self.plans = <const fc_route_limits **>PyMem_Calloc(len(plans) + 1, sizeof(fc_route_limits *))
+        if self.limits is NULL or self.plans is NULL:
             raise MemoryError
         for number, spec in enumerate(self.specs):
             if self.indexes.setdefault(spec.name, number) != number:
@@ -262,12 +273,16 @@ cdef class Limits:
             self._fill(&self.limits[number], spec)
             if metrics is not None:
                 self._count(&self.limits[number], spec.name, metrics, prefix)
+        for names in plans:
+            self.plans[self.plans_len] = self.for_route(tuple(names), False)
+            self.plans_len += 1
 
     def __dealloc__(self):
         if self.routes is not None:
             for address in self.routes.values():
                 PyMem_Free(<void *><size_t>address)
         PyMem_Free(self.limits)
+        PyMem_Free(self.plans)
         while self.pinned:
             self.pinned -= 1
             self.region.unpin()
@@ -349,12 +364,11 @@ cdef class Limits:
             raise ValueError(f"{spec.name}: cost must be between 1 and the limit of {quota.limit}, not {spec.cost}")
         limit.cost = spec.cost
         limit.table = &self.held.rates[1 if limit.reject_when_full else 0]
-        if self.held.windows.head is NULL and not (quota.burst and limit.reject_when_full):
-            self.pinned += open_windows(&self.held, self.region)
         if not quota.burst:
             limit.windows = &self.held.windows
             limit.window.limit, limit.window.period_ns = quota.as_window()
             limit.window.monotonic, limit.window.admit_when_full = True, not limit.reject_when_full
+            limit.window.coarse = spec.period >= QUOTA_SECONDS
             return 0
         if not (period_ns <= FC_GCRA_TIME_MAX and rate < 1 << 64 and quota.burst < 1 << 64
                 and fc_gcra_init(&limit.quota, rate, period_ns, quota.burst)):
@@ -378,14 +392,14 @@ cdef class Limits:
             self.references.append(counter)
         return 0
 
-    cdef const fc_route_limits *for_route(self, tuple names) except? NULL:
+    cdef const fc_route_limits *for_route(self, tuple names, bint with_plans) except? NULL:
         cdef fc_route_limits *route_limits
         cdef const fc_limit **listed
         cdef uint32_t i
-        if not names:
+        if not names and not (with_plans and self.plans_len):
             return NULL
-        if names in self.routes:
-            return <const fc_route_limits *><size_t>self.routes[names]
+        if (names, with_plans) in self.routes:
+            return <const fc_route_limits *><size_t>self.routes[names, with_plans]
         if len(names) > FC_LIMITS_MAX:
             raise ValueError(f"a route must have at most {FC_LIMITS_MAX} limits, not {len(names)}")
         indexes = [self.indexes[name] for name in names]
@@ -397,7 +411,8 @@ cdef class Limits:
             listed[i] = &self.limits[<uint32_t>number]
         route_limits.limits = listed
         route_limits.len = len(names)
-        self.routes[names] = <size_t>route_limits
+        route_limits.plans, route_limits.plans_len = self.plans, self.plans_len if with_plans else 0
+        self.routes[names, with_plans] = <size_t>route_limits
         return route_limits
 
     def reset(self, str name, values):
@@ -470,6 +485,19 @@ cdef class Limits:
         return found
 
     @property
+    def hash_key(self):
+        """The secret with which the tables hash their keys."""
+        return (<char *>&self.held.rates[0].key)[:sizeof(fc_hash_key)]
+
+    def export_usage(self):
+        """Return the usage that lasts for at least another minute. Raises TimeoutError if a table stays locked."""
+        return export_usage(&self.held)
+
+    def import_usage(self, bytes records, int64_t shift_ns):
+        """Restore the result of `export_usage`, and add `shift_ns` to its monotonic times. Keys in use are kept."""
+        import_usage(&self.held, records, shift_ns)
+
+    @property
     def capacity(self):
         """The maximum number of rate limit keys that the shared table can track at once."""
         return self.held.rates[0].keys
@@ -484,8 +512,7 @@ cdef class Limits:
         cdef fc_limiter_counts counts
         with nogil:
             fc_limiter_count(&self.held.rates[0], fc_monotonic_ns(), &counts)
-            if self.held.windows.head is not NULL:
-                counts.live += fc_windows_count(&self.held.windows, fc_monotonic_ns())
+            counts.live += fc_windows_count(&self.held.windows, fc_monotonic_ns())
         return {
             "capacity": self.held.rates[0].keys,
             "live": counts.live,

@@ -155,7 +155,7 @@ cdef class QuotaQueue:
         if not 0 < max_pending < 1 << 31:
             raise ValueError(f"max_pending must be between 1 and {(1 << 31) - 1}, not {max_pending}")
         self.region, self.reactor, self.wake = region, reactor, wake
-        self.pinned = open_tables(&self.held, region, capacity, True)
+        self.pinned = open_tables(&self.held, region, capacity, True, os.urandom(16))
         self.owned = <owned_queue *>calloc(1, sizeof(owned_queue))
         if self.owned is NULL:
             raise MemoryError

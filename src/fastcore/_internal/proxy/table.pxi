@@ -112,7 +112,7 @@ cdef class _Table:
             r.upstream = upstream.handle
             _fill_forwarding(self.memory, r, route, source.settings.upstreams[route.upstream], source)
         if limits is not None:
-            r.limits = limits.for_route(route.rate_limits)
+            r.limits = limits.for_route(route.rate_limits, route.auth is not None)
         r.limit_key = self.memory.slice(source.limit_key(route)) if r.limits else r.name
         self.table.has_cors |= r.cors is not NULL
         if (r.auth and proxy.authenticator is None) or (r.hooks and proxy.hooks is None) or (

@@ -151,6 +151,7 @@ def test_upstreams_and_rate_limits_show_their_state(gateway: Gateway, browser: B
         (f"route/{MARKUP.replace('/', '%2F')}", "has no route named"),
         ("upstreams", "Upstream dead"),
         ("limits", "Keys in use"),
+        ("consumers", "No plans are configured"),
         ("cache", "Purge everything"),
     ],
 )
@@ -173,6 +174,29 @@ def test_explainer_shows_the_selected_route_or_the_error(gateway: Gateway, brows
     audit(browser.page)
     browser.click("cached", "#explanation")
     browser.wait_for("Route cached")
+
+
+@pytest.mark.full
+def test_consumer_is_created_and_its_key_is_revoked(start_gateway: Callable[..., Gateway], browser: Browser) -> None:
+    auth = "auth: {providers: {keys: {api_keys: {consumers: true}}}}\nplans: {free: {}, paid: {}}\n"
+    gateway = start_gateway(auth + "routes: [{path: /, auth: keys, respond: {status: 200}}]", token=True)
+    browser.page.add_init_script(f"if (location.port == {gateway.control}) sessionStorage.token = '{CONTROL_TOKEN}'")
+    visit(browser, gateway, "consumers", "No consumer was found")
+    browser.click("New consumer")
+    browser.page.fill("[name=name]", "acme")
+    browser.click("Create", "dialog")
+    browser.wait_for("It is not shown again")
+    request = get("/", f"X-API-Key: {browser.page.input_value('[name=generated]')}")
+    assert gateway.request(request).status == 200
+    browser.click("Done", "dialog")
+    browser.click("Change")
+    browser.page.fill("[name=plan]", "paid")
+    browser.click("Save", "dialog")
+    eventually(lambda: rows(browser)[0][:2] == ["acme", "paid"], "the new plan")
+    audit(browser.page)
+    browser.click("Revoke")
+    browser.click("Revoke", "dialog")
+    eventually(lambda: gateway.request(request).status == 401, "the revocation")
 
 
 @pytest.mark.full

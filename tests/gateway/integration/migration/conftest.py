@@ -33,6 +33,7 @@ def start_guide():
             stack.callback(stop, gateway)
             gateway.wait_log("Listening at")
             eventually(lambda: requests.get(f"http://{control}/readyz", timeout=SECONDS).ok)
+            return control
 
         yield start
 

@@ -1,7 +1,7 @@
 """Runs the gateway configuration of the Kong migration guide."""
 
 import contextlib
-import hashlib
+import json
 import time
 
 import jwt
@@ -28,14 +28,17 @@ def test_each_plugin_has_a_working_equivalent(start_guide, make_upstream, tmp_pa
         f"{name}:8000": f"127.0.0.1:{make_upstream().serve(echo).port}" for name in ("orders-1", "orders-2", "catalog")
     }
     with contextlib.closing(RedisServer(tmp_path)) as redis:
-        start_guide(
+        control = start_guide(
             "kong",
             tmp_path,
             {**hosts, '[":8080"]': f'["127.0.0.1:{port}"]\ntrusted_proxies: [127.0.0.1]'},
             REDIS_URL=f"redis://127.0.0.1:{redis.port}/0",
             JWT_SECRET=SECRET,
-            PARTNER_KEY_SHA256=hashlib.sha256(b"key").hexdigest(),
+            CONTROL_TOKEN=SECRET,
         )
+        consumers = [json.loads((tmp_path / "consumers.jsonl").read_text())]
+        admin = {"Authorization": f"Bearer {SECRET}"}
+        assert requests.put(f"http://{control}/consumers", json=consumers, headers=admin, timeout=SECONDS).ok
 
         def send(method, path, headers=None, **options):
             return requests.request(
@@ -50,7 +53,7 @@ def test_each_plugin_has_a_working_equivalent(start_guide, make_upstream, tmp_pa
         preflight = send("OPTIONS", "/orders", {"Origin": SHOP, "Access-Control-Request-Method": "PUT"})
         assert preflight.headers["Access-Control-Allow-Origin"] == SHOP
 
-        key = {"apikey": "key"}
+        key = {"apikey": "replace-with-a-generated-key"}
         responses = [send("GET", "/catalog/a", key) for _ in range(45)]
         assert responses[0].text == "/a partner None"
         assert "X-Powered-By" not in responses[0].headers

@@ -258,7 +258,7 @@ def test_admin_api_lists_limits_and_resets_a_key(gateway: Gateway) -> None:
     assert by_name["network"]["ipv6_prefix"] == 56
     assert by_name["wide"]["routes"] == ["two", "none", "user", "dry"]
     assert by_name["narrow"]["requests"]["refused"] >= 1
-    assert view["table"]["capacity"] == 65536
+    assert view["table"]["capacity"] == 262144
     assert view["table"]["live"] >= 3
 
 

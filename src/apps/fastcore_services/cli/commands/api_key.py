@@ -2,19 +2,16 @@
 
 import argparse
 import hashlib
-import secrets
 import sys
 
 from fastcore_client._shared.exits import OK
 from fastcore_services.cli.commands import SUMMARIES
 from fastcore_services.cli.commands.common import command
+from fastcore_services.gateway.consumers.operations import generate_key
 
 EXAMPLES = """\
   fastcore api-key alice                     print a new key for alice and its config entry
   fastcore api-key alice --from-stdin        print the config entry for an existing key"""
-
-# 256 random bits cannot be brute-forced, so plain SHA-256 protects a stored key as well as a slow hash would.
-KEY_BYTES = 32
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
@@ -26,7 +23,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
-    key = sys.stdin.readline().rstrip("\r\n") if arguments.from_stdin else f"fc_{secrets.token_urlsafe(KEY_BYTES)}"
+    key = sys.stdin.readline().rstrip("\r\n") if arguments.from_stdin else generate_key()
     digest = hashlib.sha256(key.encode()).hexdigest()
     scopes = f", scopes: [{', '.join(arguments.scope)}]" if arguments.scope else ""
     if not arguments.from_stdin:

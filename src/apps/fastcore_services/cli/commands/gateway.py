@@ -2,7 +2,7 @@
 
 import argparse
 
-from fastcore_services.cli.commands import SUMMARIES, gateway_explain
+from fastcore_services.cli.commands import SUMMARIES, gateway_consumers, gateway_explain
 from fastcore_services.cli.commands.common import add_service_flags, command, flags
 from fastcore_services.cli.commands.process_flags import add_process_flags
 from fastcore_services.cli.commands.service import run_service
@@ -23,7 +23,9 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     add_service_flags(parser, CONFIG_VARIABLE)
     parser.set_defaults(run=run)
     add_process_flags(parser)
-    gateway_explain.add(parser.add_subparsers(metavar="[SUBCOMMAND]"))
+    subcommands = parser.add_subparsers(metavar="[SUBCOMMAND]")
+    gateway_explain.add(subcommands)
+    gateway_consumers.add(subcommands)
 
 
 def run(arguments: argparse.Namespace) -> int:

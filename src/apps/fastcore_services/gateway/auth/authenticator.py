@@ -52,14 +52,16 @@ from fastcore_services.gateway.config.auth import KINDS, Jwt, Provider, RouteAut
 from fastcore_services.gateway.config.forward_auth import service_upstream_name
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.route_claims import claims_read
+from fastcore_services.gateway.consumers.store import ConsumerStore
 from fastcore_services.gateway.time_slicing import TimeSlicer
 
 log = logging.getLogger("fastcore.gateway")
 
 # Rejected credentials have their own cache (the negative cache), so that a flood of forged tokens cannot evict the
 # cached results of valid ones.
-NEGATIVE_CACHE_DIVISOR = 4  # The negative cache's size is `auth.memory` divided by this.
+NEGATIVE_CACHE_DIVISOR = 16  # The negative cache's size is `auth.memory` divided by this.
 TAG_SLOTS = 65_536
+BLOCK_BYTES = 256  # The result for an API key fits in one or two such blocks.
 TIME_SLICE_SECONDS = 0.0005  # How long a worker verifies credentials before it yields to the event loop.
 QUEUE_SECONDS = 30.0  # How long a credential waits for its turn.
 # Concurrent verifications per provider and worker. This many tokens keep the background thread busy while the hub
@@ -103,7 +105,7 @@ class AuthService:
         self._max_pending = settings.auth.PENDING_MAX
         self._hasher = PasswordHasher()
         memory = settings.auth.memory
-        self.verified = _open_cache(region, "gateway.auth.verified", memory)
+        self.verified = _open_cache(region, "gateway.auth.verified", memory, block=BLOCK_BYTES)
         self.refused = _open_cache(
             region, "gateway.auth.refused", max(memory // NEGATIVE_CACHE_DIVISOR, 1 << 18), tag_slots=1
         )
@@ -123,10 +125,13 @@ class AuthService:
         self._providers: dict[str, ProviderState] = {}
         self._by_number: dict[int, ProviderState] = {}
         self._started = False
+        self._greenlets: list[gevent.Greenlet[..., None]] = []
+        self._has_redis = settings.redis is not None
+        self.consumers: ConsumerStore | None = None
+        """Opened when the first provider needs it."""
         self.prepare(settings)
         self.commit()
         self._wakeup = gevent.event.Event()
-        self._greenlets: list[gevent.Greenlet[..., None]] = []
         self._thread: BackgroundThread[ThreadJob, AuthResult | None] | None = None
 
     def start(self, reactor: Reactor, proxy: Proxy) -> None:
@@ -136,7 +141,7 @@ class AuthService:
         )
         proxy.use_auth(self.authenticator)
         self._thread = BackgroundThread(lambda job: job[0](), lambda job, result: job[1](result))
-        self._greenlets = [background.spawn_critical(self._run)]
+        self._greenlets.append(background.spawn_critical(self._run))
         if self.revocations.problem:
             self._greenlets.append(background.spawn(self._retry_loading))
         self._started = True
@@ -337,8 +342,11 @@ class AuthService:
         # the queue through two reloads, its provider may no longer exist, so reject it.
         if (state := self._by_number.get(number)) is None:
             self.authenticator.complete(key, self.results.refuse(key, "unavailable", 0.0).packed)
-        elif isinstance(state.verifier, ApiKeyVerifier | CertificateVerifier | ForwardVerifier):  # These never wait.
-            self._resolve(state, key, client)
+        elif (
+            isinstance(state.verifier, ApiKeyVerifier | CertificateVerifier | ForwardVerifier)
+            and not state.provider.has_consumers
+        ):
+            self._resolve(state, key, client)  # These never wait.
         else:
             gevent.spawn_raw(self._resolve, state, key, client)
 
@@ -393,7 +401,12 @@ class AuthService:
             return ForwardVerifier(provider), None
         if provider.jwt is None:
             assert provider.api_keys is not None
-            return ApiKeyVerifier(provider.api_keys), None
+            if not provider.has_consumers:
+                return ApiKeyVerifier(provider.api_keys), None
+            if self.consumers is None:
+                self.consumers = ConsumerStore(self.verified, self.refused, is_replica=self._has_redis)
+                self._greenlets.append(background.spawn(self.consumers.run))
+            return ApiKeyVerifier(provider.api_keys, self.consumers.owner_of), None
         keys = self._keys(name, provider.jwt)
         return JwtVerifier(provider.jwt, keys), keys if isinstance(keys, RemoteKeys) else None
 
@@ -449,6 +462,7 @@ def demands_of(settings: Gateway) -> Demands:
         {scope: bit for bit, scope in enumerate(scopes)},
         {key: (bit, *rules[key]) for bit, key in enumerate(sorted(rules), len(scopes))},
         tuple(sorted({claim for route, _ in routes for claim in claims_read(settings, route)})),
+        tuple(sorted(settings.plans)),
     )
 
 

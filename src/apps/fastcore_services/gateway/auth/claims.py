@@ -46,11 +46,13 @@ class Demands:
         rules: Maps the repr of each (claim, accepted values) to its position in the same mask, and to that pair. The
             pair itself cannot be the key, because True equals 1.
         claims: The claims whose values are needed.
+        plans: The names of the plans, in the order in which the proxy engine numbers them.
     """
 
     scopes: Mapping[str, int] = field(default_factory=dict)
     rules: Mapping[str, tuple[int, str, Accepted]] = field(default_factory=dict)
     claims: tuple[str, ...] = ()
+    plans: tuple[str, ...] = ()
 
     @cached_property
     def digest(self) -> str:

@@ -5,10 +5,14 @@ Each entry is tagged with hashes of its token, token ID and subject. Invalidatin
 A token can be revoked while it is being verified, so the order of steps matters. Verification records the current
 versions of the tags, checks the revocation table, and then stores the entry with those versions. Revocation updates the
 table and then invalidates the tag. Either the check sees the revocation, or the entry has an outdated tag version.
+
+A consumer is read before its tags are known, so its result is cached only if nothing was invalidated in between.
 """
 
+import functools
 import hashlib
 import json
+import logging
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -26,6 +30,8 @@ from fastcore_services.gateway.auth.verifiers import (
     subject_bytes,
 )
 from fastcore_services.gateway.config.auth import Provider
+
+log = logging.getLogger("fastcore.gateway")
 
 VERIFIED_SECONDS = 3600.0  # How long a successful verification is cached, unless its token expires earlier.
 REFUSED_SECONDS = 5.0  # How long a rejection is cached before the credential is verified again.
@@ -61,18 +67,21 @@ class AuthResultCache:
         Raises:
             KeysNeededError: The signing keys must be fetched first. Nothing was cached.
         """
-        now = time.time()
+        now, refusals = time.time(), self.refused.stamp()
+        before = self.verified.stamp() if provider.has_consumers else None
         try:
-            return self._accept(name, provider, demands, key, presented, verifier.verify(presented, now), now)
+            return self._accept(name, provider, demands, key, presented, verifier.verify(presented, now), now, before)
         except CredentialError as refused:
-            return self.refuse(key, refused.reason, REFUSED_SECONDS)
+            return self.refuse(key, refused.reason, REFUSED_SECONDS, stamp=refusals)
         except KeysNeededError:
             raise
         except Exception as error:
             # Untrusted input must not crash the worker. The caller logs the error, but never the credential.
             return self.refuse(key, "unavailable", 0.0, error)
 
-    def refuse(self, key: bytes, reason: str, seconds: float, error: Exception | None = None) -> AuthResult:
+    def refuse(
+        self, key: bytes, reason: str, seconds: float, error: Exception | None = None, stamp: bytes | None = None
+    ) -> AuthResult:
         """Return an AuthResult that rejects a credential for `reason`, and cache it under `key` for `seconds`.
 
         "unavailable" and "busy" mean that the credential could not be checked, so these results are not cached.
@@ -81,7 +90,7 @@ class AuthResultCache:
         cache_error = None
         # Cache the rejection unless it was caused by a server-side failure, which may be transient.
         if reason not in ("unavailable", "busy"):
-            cache_error = _try_store(lambda: self.refused.set(key, packed, ttl=seconds))
+            cache_error = _try_store(lambda: self.refused.set(key, packed, ttl=seconds, stamp=stamp))
         return AuthResult(packed, False, error, cache_error)
 
     def _accept(
@@ -93,6 +102,7 @@ class AuthResultCache:
         presented: bytes,
         identity: Identity,
         now: float,
+        before: bytes | None,
     ) -> AuthResult:
         subject = subject_bytes(identity.subject)
         fields = header_lines(provider.headers, identity.claims) + identity.request_lines
@@ -108,18 +118,22 @@ class AuthResultCache:
             raise CredentialError("unavailable")
         if any(self.revocations.covers(marks, each, identity.issued) for each in subject_marks):
             raise CredentialError("revoked")
+        if identity.plan is not None and identity.plan not in demands.plans:
+            _report_missing_plan(identity.plan, now // 60)
+            raise CredentialError("plan")
         packed = engine.pack_auth_result(
             "ok",
             expires=int(identity.expires),
             grants=demands.granted(identity.scopes, identity.claims, provider.jwt.scopes if provider.jwt else "scope"),
             claims=claims,
+            plan=0 if identity.plan is None else demands.plans.index(identity.plan) + 1,
             subject=subject,
             fields=fields,
             user_id=user_id(name, identity, claims + fields, presented if provider.forward else b""),
         )
         seconds = min(int(identity.expires) - now, VERIFIED_SECONDS)
         cache_error = None
-        if seconds > 0:
+        if seconds > 0 and (before is None or before == self.verified.stamp()):
             cache_error = _try_store(lambda: self.verified.set(key, packed, ttl=seconds, stamp=stamp))
         return AuthResult(packed, True, cache_error=cache_error)
 
@@ -134,6 +148,11 @@ def user_id(provider: str, identity: Identity, fields: bytes, forwarded_credenti
     issuer = identity.claims.get("iss", identity.claims.get("issuer"))  # Certificates use the second name.
     parts = [provider, issuer, identity.subject, sorted(identity.scopes), fields.hex(), forwarded_credential.hex()]
     return hashlib.blake2b(json.dumps(parts).encode(), digest_size=16).digest()
+
+
+@functools.lru_cache  # This logs each plan once per `minute`.
+def _report_missing_plan(plan: str, minute: float) -> None:
+    log.warning("consumers with the plan %r receive 403, because `plans` does not list it", plan)
 
 
 def _try_store(store: Callable[[], object]) -> Exception | None:

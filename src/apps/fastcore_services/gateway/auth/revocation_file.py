@@ -18,6 +18,7 @@ from pathlib import Path
 from fastcore._internal import durable
 from fastcore_services.common.config.referenced_files import describe_error, read_prefix
 from fastcore_services.common.runtime.gitignore import make_ignored_directory
+from fastcore_services.gateway.state_directory import state_directory
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -170,9 +171,7 @@ class DefaultRevocationFile(RevocationFile):
     """The file in the state directory. The first revocation creates it, so most gateways need no writable directory."""
 
     def __init__(self) -> None:
-        # systemd sets this variable to a list of paths.
-        directory = os.environ.get("STATE_DIRECTORY", "").partition(":")[0] or "var/gateway"
-        super().__init__(f"{directory}/revocations")
+        super().__init__(str(state_directory() / "revocations"))
 
     def exists(self) -> bool:
         """Return whether the file exists, or may exist in a state directory that this user cannot enter."""

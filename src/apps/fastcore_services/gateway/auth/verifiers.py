@@ -1,14 +1,14 @@
 """The interface of credential verifiers, the API key verifier, and the encoding of claims as headers."""
 
 import hashlib
-import hmac
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
 
 from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth.claims import Accepted, claim_matches, get_claim
-from fastcore_services.gateway.config.auth import ApiKey, ApiKeys
+from fastcore_services.gateway.config.auth import ApiKeys
+from fastcore_services.gateway.consumers.database import Record
 
 SUBJECT_BYTES_MAX = 256
 HEADER_BYTES_MAX = 16_384  # Maximum total size of the claim headers sent to the upstream.
@@ -34,6 +34,8 @@ class Identity:
     issued: float | None = None
     key: str = ""
     """Thumbprint of the key that signed the token. If the issuer removes that key, the token must be verified again."""
+    plan: str | None = None
+    """The plan of a consumer."""
     request_lines: bytes = b""
     """Header lines for the upstream, in addition to those from claims."""
 
@@ -52,19 +54,22 @@ class Verifier(Protocol):
 
 
 class ApiKeyVerifier:
-    """Verifies API keys against their configured SHA-256 hashes."""
+    """Verifies API keys by their SHA-256 hashes. `owner_of` finds the consumer of a hash that is not configured."""
 
-    def __init__(self, settings: ApiKeys):
-        self._by_digest: dict[bytes, ApiKey] = {bytes.fromhex(key.sha256): key for key in settings.keys}
+    def __init__(self, settings: ApiKeys, owner_of: Callable[[str], Record | None] = lambda digest: None):
+        self._by_digest, self._owner_of = {key.sha256: key for key in settings.keys}, owner_of
 
     def verify(self, credential: bytes, now: float) -> Identity:
-        # An attacker cannot choose the hash, so the timing of the dict lookup reveals nothing about valid keys.
-        digest = hashlib.sha256(credential).digest()
-        key = self._by_digest.get(digest)
-        if key is None or not hmac.compare_digest(bytes.fromhex(key.sha256), digest):
+        # An attacker cannot choose the hash, so the timing of the lookups reveals nothing about valid keys.
+        digest = hashlib.sha256(credential).hexdigest()
+        if key := self._by_digest.get(digest):
+            return Identity(
+                key.subject, frozenset(key.scopes), {"sub": key.subject, "scope": " ".join(key.scopes)}, NEVER
+            )
+        if (owner := self._owner_of(digest)) is None:
             raise CredentialError("unknown")
-        claims = {"sub": key.subject, "scope": " ".join(key.scopes)}
-        return Identity(key.subject, frozenset(key.scopes), claims, NEVER)
+        claims = {"sub": owner.id, "scope": " ".join(owner.scopes), "plan": owner.plan, "groups": list(owner.groups)}
+        return Identity(owner.id, frozenset(owner.scopes), claims, NEVER, plan=owner.plan)
 
 
 def header_lines(headers: Mapping[str, str], claims: Mapping[str, Any], form: bytes = b"%b: %b\r\n") -> bytes:

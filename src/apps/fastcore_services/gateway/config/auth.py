@@ -18,6 +18,7 @@ from fastcore_services.gateway.config.forward_auth import ForwardAuth
 from fastcore_services.gateway.config.tls import CertificateAuth
 
 KINDS = ("jwt", "introspection", "api_keys", "certificates", "basic", "forward_auth")
+CONSUMER_CLAIMS = ("sub", "scope", "plan", "groups")
 
 _SCOPE = re.compile(r"[\x21\x23-\x5b\x5d-\x7e]{1,128}")
 
@@ -126,8 +127,10 @@ class ApiKeys(Section):
     """The request header that carries the key. `Authorization: Bearer KEY` is always accepted too."""
     query: Parameter | None = None
     """A query parameter that carries the key instead of `header`. URLs can leak into browser histories and logs."""
-    keys: Annotated[tuple[ApiKey, ...], Field(min_length=1, max_length=100_000)]
-    """The keys that are accepted."""
+    keys: Annotated[tuple[ApiKey, ...], Field(max_length=100_000)] = ()
+    """Keys that are accepted. For more than a few, use `consumers`."""
+    consumers: bool = False
+    """Accept the keys of the consumers, which are managed through the control plane without a reload."""
 
 
 class Provider(Section):
@@ -136,7 +139,7 @@ class Provider(Section):
     introspection: Introspection | None = None
     """Opaque bearer tokens, which the authorization server validates (token introspection, RFC 7662)."""
     api_keys: ApiKeys | None = None
-    """Static API keys."""
+    """API keys, from the config file or of consumers."""
     certificates: CertificateAuth | None = None
     """TLS client certificates, requested and verified according to `tls.ca_file`."""
     basic: BasicAuth | None = None
@@ -147,16 +150,23 @@ class Provider(Section):
     """Forward the credential to the upstream. By default it is removed from the request."""
     headers: dict[ClaimHeader, Claim] = {}
     """Headers that pass claims to the upstream, as a mapping from header name to claim. A path such as `realm.roles`
-    selects a nested claim. API keys have the claims sub and scope; certificates have sub, cn, dns, uri, email, dn,
+    selects a nested claim. API keys have the claims sub and scope, and consumers also plan and groups. Certificates
+    have sub, cn, dns, uri, email, dn,
     issuer, serial and fingerprint. Basic auth has sub, and forward auth has sub and its service's response headers.
     Client-supplied headers with these names are removed on every route.
     """
+
+    @property
+    def has_consumers(self) -> bool:
+        return self.api_keys is not None and self.api_keys.consumers
 
     @property
     def claims(self) -> tuple[str, ...]:
         """The claims that this provider's credentials can have, or () if the issuer decides that."""
         if self.certificates:
             return "sub", "cn", "dns", "uri", "email", "dn", "issuer", "serial", "fingerprint"
+        if self.has_consumers:
+            return CONSUMER_CLAIMS
         return ("sub", "scope") if self.api_keys else ("sub",) if self.basic else ()
 
     @property
@@ -173,8 +183,8 @@ class Provider(Section):
 class Auth(Section):
     providers: Annotated[dict[Name, Provider], Field(max_length=1000)] = {}
     """Authentication providers by name. A route selects providers with its `auth` key."""
-    memory: Annotated[Size, Field(ge=1 << 20, le=1 << 40)] = 16 << 20
-    """Shared memory for cached auth results, which take at least 512 bytes each. When it is full, entries that were not
+    memory: Annotated[Size, Field(ge=1 << 20, le=1 << 40)] = 64 << 20
+    """Shared memory for cached auth results, which take at least 256 bytes each. When it is full, entries that were not
     used recently are evicted. Changing it requires a restart.
     """
     revocations: str | None = None

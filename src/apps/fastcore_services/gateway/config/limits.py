@@ -6,7 +6,6 @@ from typing import Annotated, Literal
 from pydantic import AfterValidator, Field
 
 from fastcore._internal.proxy.limits import (
-    CAPACITY,
     CAPACITY_MAX,
     CONCURRENT_MAX,
     LIMITS_MAX,
@@ -46,7 +45,9 @@ class RateLimit(Section):
     a fractional rate above 1 is rounded down.
     """
     period: Annotated[Duration, Field(ge=1, le=366 * 86_400_000)] = 1000
-    """The period to which `rate` applies. At most one year."""
+    """The period to which `rate` applies. At most one year. A limit with a period of a day or more is a quota: its
+    usage survives restarts and changes of `rate`.
+    """
     burst: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] | None = None
     """Selects a token bucket (GCRA) of this size instead of a sliding window. Any interval t then admits at most
     burst + t * rate / period units.
@@ -100,7 +101,7 @@ class RateLimit(Section):
 
 
 TableKeys = Annotated[int, Field(ge=1024, le=CAPACITY_MAX), Whole]
-DEFAULT_KEYS = CAPACITY
+DEFAULT_KEYS = 262_144  # Enough for 100,000 consumers with two limits each. Untouched pages use no memory.
 
 
 def check_limit(name: str, limit: RateLimit, has_redis: bool) -> Iterator[Finding]:

@@ -48,6 +48,7 @@ from fastcore_services.gateway.config.patterns import (
     rewrite_parameters,
     template_parameters,
 )
+from fastcore_services.gateway.config.plans import Plan
 from fastcore_services.gateway.config.redis import Redis
 from fastcore_services.gateway.config.reload import Reload
 from fastcore_services.gateway.config.static import StaticOrPath
@@ -483,8 +484,10 @@ class Gateway(ProcessSettings):
     """Limits on header sizes and connections."""
     rate_limits: Annotated[dict[Name, RateLimit], Field(max_length=1000)] = {}
     """Rate and concurrency limits by name. A route selects limits with its `rate_limits` key."""
+    plans: Annotated[dict[Name, Plan], Field(max_length=1000)] = {}
+    """The plans that consumers can have, by name. A consumer whose plan is not listed here receives 403."""
     redis: Annotated[Redis, short_for("url")] | None = None
-    """The Redis through which gateways share purges, revocations, `shared` rate limits and the `shared` cache."""
+    """The Redis through which gateways share purges, revocations, consumers, and `shared` limits and caches."""
     rate_limit_keys: TableKeys = DEFAULT_KEYS
     """Maximum number of keys, such as client addresses or users, that the rate limits of each algorithm can track. A
     key with its full quota available needs no entry. Changing it requires a restart.

@@ -41,6 +41,8 @@ def check_provider(name: str, provider: Provider, warn: Callable[[Path, str], No
             yield (*at, "api_keys"), "api_keys must have at most one of header, query"
         if keys.header.lower() in ("host", "cookie", "connection"):
             yield (*at, "api_keys", "header"), f"{keys.header} is a reserved header; choose a name like X-API-Key"
+        if not keys.keys and not keys.consumers:
+            yield (*at, "api_keys"), "api_keys must have at least 1 entry in keys, or `consumers: true`"
         seen: set[str] = set()
         for index, key in enumerate(keys.keys):
             if key.sha256 in seen:

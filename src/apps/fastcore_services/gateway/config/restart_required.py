@@ -11,6 +11,7 @@ LIVE = frozenset(
         "routes",
         "upstreams",
         "rate_limits",
+        "plans",
         "defaults",
         "https_redirect",
         "control_token",

@@ -2,10 +2,18 @@
 
 from collections.abc import Iterable, Iterator
 
+from fastcore._internal.proxy.limits import LIMITS_MAX
 from fastcore_services.common.config.base import Finding
 from fastcore_services.gateway.config.model import Gateway, Route
+from fastcore_services.gateway.config.plans import Plan, check_plans
 from fastcore_services.gateway.config.transforms import parse_template
 from fastcore_services.gateway.config.validation import Inapplicable
+
+
+def plans_of(settings: Gateway, route: Route) -> Iterable[Plan]:
+    """Return the plans whose limits can apply on the route."""
+    providers = map(settings.auth.providers.get, route.auth.providers if route.auth else ())
+    return settings.plans.values() if any(each and each.has_consumers for each in providers) else ()
 
 
 def claims_read(settings: Gateway, route: Route) -> set[str]:
@@ -13,12 +21,17 @@ def claims_read(settings: Gateway, route: Route) -> set[str]:
     transforms = filter(None, (route.request_headers, route.request_query, route.response_headers))
     parts = [part for each in transforms for edit in each.edits() for part in edit.value]
     parts += parse_template(route.redirect.to) if route.redirect else ()
-    keys = (source.partition(":") for _, source in _limit_sources(settings, route.rate_limits))
+    limits = {*route.rate_limits, *(name for plan in plans_of(settings, route) for name in plan.rate_limits)}
+    keys = (source.partition(":") for _, source in _limit_sources(settings, limits))
     return {part.text for part in parts if part.kind == "claim"} | {name for kind, _, name in keys if kind == "claim"}
 
 
 def check_route_claims(settings: Gateway) -> Iterator[Finding]:
-    """Yield errors for routes that depend on a user or a claim that they cannot have."""
+    """Yield errors for routes that depend on a user or a claim that they cannot have, and for plans."""
+    yield from check_plans(settings.plans, settings.rate_limits)
+    for name, provider in settings.auth.providers.items():
+        if provider.has_consumers and not settings.plans:
+            yield ("auth", "providers", name), "consumers require at least one plan, such as `plans: {unlimited: {}}`"
     for index, route in enumerate(settings.routes):
         at = ("routes", index)
         if route.auth is None:
@@ -31,6 +44,11 @@ def check_route_claims(settings: Gateway) -> Iterator[Finding]:
             continue
         if route.auth.claims and not route.auth.required:
             yield (*at, "auth", "claims"), "claims cannot be combined with `required: false`, which admits everyone"
+        if any(len({*route.rate_limits, *plan.rate_limits}) > LIMITS_MAX for plan in plans_of(settings, route)):
+            yield at, f"this route and a plan must have at most {LIMITS_MAX} rate limits together"
+        for plan in route.auth.claims.get("plan", ()) if plans_of(settings, route) else ():
+            if len(route.auth.providers) == 1 and plan not in settings.plans:
+                yield (*at, "auth", "claims", "plan"), f"unknown plan {plan!r}"
         offered = [each.claims for name in route.auth.providers if (each := settings.auth.providers.get(name))]
         if offered and all(offered):
             known = {claim for claims in offered for claim in claims}

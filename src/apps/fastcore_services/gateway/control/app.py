@@ -17,6 +17,7 @@ from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.control.auth import AuthViews, Revoker
 from fastcore_services.gateway.control.cache import CacheService, CacheViews
 from fastcore_services.gateway.control.config import Configuration, ConfigViews
+from fastcore_services.gateway.control.consumers import ConsumerService, ConsumerViews
 from fastcore_services.gateway.control.explain import explain_endpoint
 from fastcore_services.gateway.control.statistics import StatisticsService, StatisticsViews
 
@@ -40,7 +41,7 @@ DRAIN_SCHEMA = {
 }
 
 
-class Service(Plane, Revoker, CacheService, StatisticsService, Protocol):
+class Service(Plane, Revoker, CacheService, ConsumerService, StatisticsService, Protocol):
     """The control plane's view of the data plane. Methods run on the worker's event loop and must not block it."""
 
     @property
@@ -129,6 +130,7 @@ class _Control:
             *StatisticsViews(service).endpoints,
             explain_endpoint(lambda: service.settings, configuration.explain),
             *AuthViews(service).endpoints,
+            *ConsumerViews(service).endpoints,
             *CacheViews(service).endpoints,
             *ConfigViews(configuration).endpoints,
             Endpoint(

@@ -1,4 +1,4 @@
-"""Reports whether a purge or revocation has reached the other gateways."""
+"""Reports whether a change has reached the other gateways."""
 
 from typing import Protocol
 
@@ -13,7 +13,7 @@ class Sharer(Protocol):
     """The data plane operation that sends changes to other gateways."""
 
     def share(self, feature: str) -> str | None:
-        """Send the pending "purges" or "revocations" to Redis.
+        """Send the pending "purges", "revocations" or "consumers" to Redis.
 
         Returns "" on success, the reason for a failure, or None if Redis is not configured.
         """

@@ -28,6 +28,7 @@ from fastcore_services.common.tracing.tracer import Tracer
 from fastcore_services.gateway.auth.authenticator import AuthService
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.route_table import route_name, router_of
+from fastcore_services.gateway.consumers.store import ConsumerStore
 from fastcore_services.gateway.data.caching import open_cache, purge, statistics
 from fastcore_services.gateway.data.engine import create_proxy, table_options
 from fastcore_services.gateway.data.hooks import HookRunner
@@ -137,6 +138,7 @@ class DataPlane:
         self._follow_routes()
         self.history.start()
         self._publisher = background.spawn(self._publish_forever)
+        self._quota_saver = background.spawn(self._save_quotas_forever)
         self._statsd = StatsdExporter("gateway", settings.statsd, worker, self._publish)
         return data_listeners
 
@@ -182,6 +184,8 @@ class DataPlane:
             if component is not None:
                 component.stop()
         self.proxy.stop()
+        self._quota_saver.kill(block=False)
+        self._limits.save_quotas(periodic=False)
         if self._tracer is not None:
             self._tracer.stop()
         self._statsd.stop()
@@ -210,6 +214,8 @@ class DataPlane:
         uses_auth = self.settings.auth.providers or self.settings.auth.revocations
         if uses_auth and self.auth is not None and self.auth.revocations.problem:
             reasons.append(self.auth.revocations.problem)
+        if (store := self.consumers()) and store.problem:
+            reasons.append(store.problem)
         return reasons + self._pending_first_checks()
 
     def degraded(self) -> list[str]:
@@ -266,6 +272,10 @@ class DataPlane:
 
     def revoke(self, selector: dict[str, str], seconds: float | None) -> float | None:
         return self.auth.revoke(**selector, seconds=seconds) if self.auth else None
+
+    def consumers(self) -> ConsumerStore | None:
+        is_used = any(provider.has_consumers for provider in self.settings.auth.providers.values())
+        return self.auth.consumers if self.auth and is_used else None
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
         self._publish()
@@ -363,6 +373,8 @@ class DataPlane:
             self.auth.start(self._reactor, self.proxy)
             if self._sharing is not None:
                 self._sharing.share_revocations(self.auth)
+        if self._sharing is not None and self.auth.consumers is not None:
+            self._sharing.share_consumers(self.auth.consumers)
 
     def _hook_runner(self, settings: Gateway) -> HookRunner:
         """Return the hook runner, starting it on first use. It runs until the worker exits."""
@@ -382,6 +394,11 @@ class DataPlane:
                 path,
                 error.strerror,
             )
+
+    def _save_quotas_forever(self) -> None:
+        while True:
+            gevent.sleep(PUBLISH_SECONDS / 2)
+            self._limits.save_quotas(periodic=True)
 
     def _publish_forever(self) -> None:
         while True:

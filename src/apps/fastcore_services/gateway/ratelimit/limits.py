@@ -1,7 +1,7 @@
 """Sets up one worker's rate limits in shared memory and reports their state.
 
 The proxy engine enforces the limits. Their counters are in shared memory, so a limit whose settings are unchanged keeps
-its counts across configuration reloads and live upgrades.
+its counts across configuration reloads and live upgrades. Quotas also keep them across restarts.
 """
 
 import logging
@@ -13,20 +13,26 @@ from fastcore._internal.proxy.limits import OUTCOMES, Limits
 from fastcore.metrics import Metrics
 from fastcore.shm import Region
 from fastcore_services.common.config import masking
+from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.config.route_claims import plans_of
 from fastcore_services.gateway.config.route_table import route_limit_key, route_name
+from fastcore_services.gateway.ratelimit.quota_file import QuotaFile
 
 log = logging.getLogger("fastcore.gateway")
 
 FULL_WARNING_SECONDS = 60.0
+# This section of the region exists once the saved usage is in the tables. It holds the time of the next snapshot.
+RESTORED = "limits.restored"
 
 
 def describe_limits(settings: Gateway) -> list[dict[str, Any]]:
     """Return each rate limit as plain data, with the names of the routes that it applies to."""
     routes: dict[str, list[str]] = {name: [] for name in settings.rate_limits}
     for index, route in enumerate(settings.routes):
-        for name in route.rate_limits:
+        planned = (name for plan in plans_of(settings, route) for name in plan.rate_limits)
+        for name in {*route.rate_limits, *planned}:
             routes[name].append(route_name(index, route))
         checkpoint()
     return [
@@ -55,14 +61,31 @@ class RouteLimits:
         self._prefix = prefix
         self._seen_full = 0
         self._next_warning: float = previous._next_warning if previous else 0.0
+        self._file: QuotaFile = previous._file if previous else QuotaFile()
         self.engine: Limits | None = None
         if not settings.rate_limits:
             return
-        if previous is not None and previous._settings.rate_limits == settings.rate_limits:
+        if previous is not None and (previous._settings.rate_limits, previous._settings.plans) == (
+            settings.rate_limits,
+            settings.plans,
+        ):
             self.engine, self._seen_full = previous.engine, previous._seen_full
         if self.engine is None:
             specs = [limit.limit(name) for name, limit in settings.rate_limits.items()]
-            self.engine = Limits(region, specs, capacity=settings.rate_limit_keys, metrics=metrics, prefix=prefix)
+            plans = [settings.plans[name].rate_limits for name in sorted(settings.plans)]
+            key, usage, shift = (None, b"", 0) if RESTORED in region.sections() else in_thread(self._file.load)
+            self.engine = Limits(
+                region,
+                specs,
+                plans=plans,
+                hash_key=key,
+                capacity=settings.rate_limit_keys,
+                metrics=metrics,
+                prefix=prefix,
+            )
+            if usage:
+                in_thread(self.engine.import_usage, usage, shift)
+            region.section(RESTORED, 8).release()
         if self.engine.capacity < settings.rate_limit_keys:
             log.warning(
                 "rate_limit_keys: the table's capacity stays at %d keys until the next restart", self.engine.capacity
@@ -89,6 +112,15 @@ class RouteLimits:
     def shared(self) -> bool:
         """Whether any limit is shared through Redis."""
         return self.engine is not None and any(limit.shared for limit in self._settings.rate_limits.values())
+
+    def save_quotas(self, *, periodic: bool) -> None:
+        """Write the usage to disk if there are quotas. A periodic snapshot is written by the first worker that asks."""
+        if self.engine is None or not self.engine.has_quotas:
+            return
+        with self._region.section(RESTORED) as section, section.cast("d") as due:
+            if (started := time.monotonic()) >= due[0] or not periodic:
+                due[0] = started + 1
+                due[0] = started + in_thread(self._file.save, self.engine)
 
     def reclaim(self) -> None:
         """Release the concurrency permits held by dead workers."""

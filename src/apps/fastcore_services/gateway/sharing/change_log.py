@@ -67,14 +67,14 @@ if truncate or (ARGV[7] ~= 'keep' and written_to ~= '' and written_to ~= server)
   redis.call('UNLINK', log)
   redis.call('ZADD', log, head, '')
 end
-for i = 9, #ARGV do
+for i = 10, #ARGV do
   head = head + 1
   redis.call('ZADD', log, head, ARGV[i])
 end
 if head > before then
   written_to = server
   redis.call('HSET', meta, 'head', head)
-  local excess = redis.call('ZCARD', log) - 1 - {RECORDS_MAX}
+  local excess = redis.call('ZCARD', log) - 1 - tonumber(ARGV[9])
   if excess > 0 then
     floor = redis.call('ZRANGE', log, excess, excess, 'WITHSCORES')[2]
     redis.call('ZREMRANGEBYRANK', log, 0, excess)
@@ -125,9 +125,19 @@ class ChangeLog:
             that has missed some continues at the start of the log. Otherwise it continues at the end, and a writer
             whose server was replaced truncates the log, because the old server may have accepted its records after
             other readers had moved to the new one.
+        records_max: The number of records beyond which the oldest are discarded.
     """
 
-    def __init__(self, client: Client, settings: RedisConnection, name: str, *, is_state: bool = False):
+    def __init__(
+        self,
+        client: Client,
+        settings: RedisConnection,
+        name: str,
+        *,
+        is_state: bool = False,
+        records_max: int = RECORDS_MAX,
+    ):
+        self._records_max = records_max
         self._client, self._detects_rollbacks, self._is_state = client, int(settings.detect_rollbacks), is_state
         self._meta, self._log = (f"{settings.prefix}:{{{name}}}:{part}" for part in ("meta", "log"))
 
@@ -142,7 +152,8 @@ class ChangeLog:
         """
         mode = "keep" if self._is_state else "truncate" if truncate else ""
         proposed = os.urandom(ID_BYTES), cursor.secret or os.urandom(ID_BYTES)
-        *after, found, missed, now_ms, age_ms = self._run(_EXCHANGE, *cursor[:3], *proposed, mode, writer, *records)
+        arguments = *cursor[:3], *proposed, mode, writer, self._records_max, *records
+        *after, found, missed, now_ms, age_ms = self._run(_EXCHANGE, *arguments)
         return Page(Cursor(*after), found, bool(missed), now_ms / 1000, age_ms / 1000)
 
     def last_appends(self, records: Sequence[bytes], deadline: float | None) -> tuple[Cursor, float, dict[bytes, int]]:

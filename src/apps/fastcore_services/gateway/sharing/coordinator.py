@@ -8,12 +8,14 @@ import gevent
 
 from fastcore._internal.proxy import CachePeers, Proxy
 from fastcore.metrics import Metrics
-from fastcore_services.common.clients.redis import Client, Deployment, RedisUnavailableError
+from fastcore_services.common.clients.redis import Client, Deployment
 from fastcore_services.common.runtime import background
 from fastcore_services.gateway.auth.authenticator import AuthService
 from fastcore_services.gateway.config.redis import Redis
+from fastcore_services.gateway.consumers.store import ConsumerStore
 from fastcore_services.gateway.sharing.cache_tier import CacheTier
 from fastcore_services.gateway.sharing.change_log import HEARTBEAT_TIMEOUT_MS, ChangeLog
+from fastcore_services.gateway.sharing.consumers import ConsumerExchange
 from fastcore_services.gateway.sharing.outage import CONSEQUENCES, Outage
 from fastcore_services.gateway.sharing.purges import PurgeExchange
 from fastcore_services.gateway.sharing.revocations import NOT_LOADED, POLL_SECONDS, RevocationExchange
@@ -25,13 +27,13 @@ FLUSH_SECONDS = 2.0  # How long the admin API, and a worker that starts or stops
 
 
 class Coordinator:
-    """Shares this worker's purges, revocations and cached responses with other gateways."""
+    """Shares this worker's purges, revocations, consumers and cached responses with other gateways."""
 
     def __init__(self, settings: Redis, metrics: Metrics, prefix: str):
         self._settings, self._metrics, self._prefix = settings, metrics, prefix
         self.deployment = Deployment(settings)
         self._outages = {feature: Outage(feature, metrics, prefix) for feature in CONSEQUENCES}
-        self._exchanges: dict[str, PurgeExchange | RevocationExchange] = {}
+        self._exchanges: dict[str, PurgeExchange | RevocationExchange | ConsumerExchange] = {}
         self._greenlets: list[gevent.Greenlet[..., None]] = []
 
     def share_cache(self, proxy: Proxy, *, entries: bool) -> None:
@@ -70,8 +72,16 @@ class Coordinator:
             log.error("%s", NOT_LOADED)
         self._spawn(exchange.run)
 
+    def share_consumers(self, store: ConsumerStore) -> None:
+        """Load the consumers and keep replicating them, unless that has begun already."""
+        if "consumers" not in self._exchanges:
+            changes = ChangeLog(self._client(), self._settings, "consumers", is_state=True, records_max=1 << 40)
+            self._exchanges["consumers"] = exchange = ConsumerExchange(changes, store, self._outages["consumers"])
+            self.flush("consumers")
+            self._spawn(exchange.run)
+
     def flush(self, feature: str) -> str:
-        """Send the pending "purges" or "revocations" to Redis. Return "", or the reason why they are still pending."""
+        """Send the pending changes of a `feature` to Redis. Return "", or the reason why they are still pending."""
         # The exchange runs in its own greenlet, so that the timeout does not interrupt it.
         attempt = gevent.spawn(_error_of, self._exchanges[feature].flush)
         attempt.join(FLUSH_SECONDS)
@@ -106,6 +116,6 @@ class Coordinator:
 def _error_of(flush: Callable[[], None]) -> str:
     try:
         flush()
-    except RedisUnavailableError as error:
+    except OSError as error:
         return str(error)
     return ""

@@ -2,6 +2,7 @@
 
 import { cache } from "./cache.js";
 import { changes, history } from "./config.js";
+import { consumers } from "./consumers.js";
 import { explain } from "./explain.js";
 import { limits } from "./limits.js";
 import { overview } from "./overview.js";
@@ -15,6 +16,7 @@ const PAGES = {
   route: { load: route },
   upstreams: { load: upstreams },
   limits: { load: limits },
+  consumers: { load: consumers },
   cache: { load: cache },
   history: { load: history },
   changes: { load: changes, manualRefresh: true },
@@ -26,6 +28,7 @@ start("fastcore gateway", PAGES, (status, { name }) => [
   { to: "routes", name: "Routes", here: name.startsWith("route") },
   { to: "upstreams", name: "Upstreams", here: name === "upstreams" },
   { to: "limits", name: "Rate limits", here: name === "limits" },
+  { to: "consumers", name: "Consumers", here: name === "consumers" },
   { to: "cache", name: "Cache", here: name === "cache" },
   { to: "history", name: "Config history", here: name === "history" || name === "changes" },
   { to: "explain", name: "Explain", here: name === "explain" },

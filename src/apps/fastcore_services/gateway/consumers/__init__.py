@@ -1,0 +1,1 @@
+"""Consumers: their API keys and plans, stored in SQLite."""

@@ -1,0 +1,96 @@
+"""One worker's access to the consumers. It keeps the shared auth caches consistent with the database."""
+
+import logging
+import sqlite3
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypeVar
+
+import gevent
+from gevent.threadpool import ThreadPool
+
+from fastcore.sharedcache import SharedCache
+from fastcore_services.common.jwt.parser import CredentialError
+from fastcore_services.common.runtime.threads import in_thread_of
+from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, tag
+from fastcore_services.gateway.consumers.database import Database, Record
+from fastcore_services.gateway.state_directory import state_directory
+
+log = logging.getLogger("fastcore.gateway")
+
+POLL_SECONDS = 0.2
+NOT_LOADED = "consumers: API keys are refused until the consumers have been loaded from Redis"
+_APPLIED = b"consumers"  # The key, in the auth cache, of the last transaction that the caches reflect.
+
+T = TypeVar("T")
+
+
+class _Connection:
+    """Runs functions on a database connection in its own thread. Raises OSError if the database fails."""
+
+    def __init__(self, path: Path):
+        self._path, self._thread = path, ThreadPool(1)
+        self._database: Database | None = None
+
+    def __call__(self, function: Callable[[Database], T]) -> T:
+        return in_thread_of(self._thread, self._call, function)
+
+    def _call(self, function: Callable[[Database], T]) -> T:
+        try:
+            self._database = self._database or Database(self._path)
+            return function(self._database)
+        except (OSError, sqlite3.Error) as error:
+            raise OSError(f"cannot use {self._path}: {getattr(error, 'strerror', None) or error}") from None
+
+
+class ConsumerStore:
+    """Looks up keys, and removes the cached results of consumers that any process has changed."""
+
+    def __init__(self, verified: SharedCache, refused: SharedCache, *, is_replica: bool):
+        self._verified, self._refused = verified, refused
+        path = state_directory() / "consumers.db"
+        # Lookups have their own connection, so that they wait for neither writes nor searches.
+        self._read, self.execute = _Connection(path), _Connection(path)
+        self.is_loading = is_replica
+        self._error = ""
+        self.refresh()
+
+    @property
+    def problem(self) -> str:
+        """Why keys cannot be verified, or an empty string."""
+        return self._error or (NOT_LOADED if self.is_loading else "")
+
+    def owner_of(self, digest: str) -> Record | None:
+        """Return the consumer that has the key with this hash. Raises CredentialError if that cannot be determined."""
+        if self.problem:
+            raise CredentialError("unavailable")
+        return self._read(lambda database: database.owner_of(digest))
+
+    def run(self) -> None:
+        # Polling also covers a worker that was killed between its commit and its call of `refresh`.
+        while True:
+            gevent.sleep(POLL_SECONDS)
+            self.refresh()
+
+    def refresh(self) -> None:
+        """Make all workers of this gateway see the committed changes."""
+        try:
+            self._read(self._invalidate)
+        except OSError as error:
+            if not self._error:
+                log.error("consumers: %s; set STATE_DIRECTORY to a directory that the workers can write", error)
+            self._error = f"consumers: {error}"
+        else:
+            self._error = ""
+
+    def _invalidate(self, database: Database) -> None:
+        applied = int(saved) if (saved := self._verified.get(_APPLIED)) else None
+        last, changed = database.changes(applied)
+        if last == applied:
+            return
+        if applied is None or last < applied:
+            self._verified.clear()
+        for name in changed:
+            self._verified.invalidate_tag(tag("sub", ALL_PROVIDERS, name))
+        self._refused.clear()  # A client may have tried a key before it existed.
+        self._verified.set(_APPLIED, b"%d" % last)

@@ -1,0 +1,161 @@
+"""Control plane endpoints that manage consumers and their API keys."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Annotated, Any, Protocol, TypeVar
+from urllib.parse import urlencode
+
+import falcon
+import msgspec
+
+from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.openapi import Endpoint
+from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.consumers import operations
+from fastcore_services.gateway.consumers.database import Database
+from fastcore_services.gateway.consumers.operations import BATCH_MAX, ConsumerChange, NewConsumer, NewKey
+from fastcore_services.gateway.consumers.store import ConsumerStore
+from fastcore_services.gateway.control.sharing import Sharer, share_and_report
+
+T = TypeVar("T")
+Batch = Annotated[list[NewConsumer], msgspec.Meta(max_length=BATCH_MAX)]
+
+SEARCH = {
+    "search": "part of a name, or a plan or group",
+    "after": "the last name of the previous page; the Link header has the URL of the next page",
+    "limit": f"consumers per page, at most {BATCH_MAX}; the default is 100",
+}
+NOT_SHARED = "saved and applied on this gateway, but not shared yet; `detail` has the reason"
+ERRORS = {400: "a field is invalid", 404: "no such consumer or key", 409: "the name or key exists already"}
+
+
+class ConsumerService(Sharer, Protocol):
+    """The gateway's methods that these endpoints call."""
+
+    @property
+    def settings(self) -> Gateway: ...
+
+    def consumers(self) -> ConsumerStore | None:
+        """Return the consumers, or None if no provider uses them."""
+        ...
+
+
+class ConsumerViews:
+    """Handlers for /consumers. A request is one transaction."""
+
+    def __init__(self, service: ConsumerService):
+        self._service = service
+        changing = partial(Endpoint, responses={200: "saved and applied", 202: NOT_SHARED}, errors=ERRORS)
+        adding = partial(changing, method="POST", responses={201: "a generated key is shown once", 202: NOT_SHARED})
+        one = "/consumers/{name}"
+        self.endpoints = (
+            Endpoint("/plans", "List the names of the plans.", self.plans, schema={"type": "array"}),
+            Endpoint("/consumers", "List consumers by name.", self.search, schema={"type": "array"}, query=SEARCH),
+            adding("/consumers", "Create a consumer.", self.create, body=NewConsumer),
+            changing(
+                "/consumers",
+                "Create or change many consumers, and add their keys.",
+                self.load,
+                method="PUT",
+                body=Batch,
+                body_bytes=8 << 20,
+                query={"dry_run": "true only checks the request"},
+            ),
+            Endpoint(one, "Show a consumer.", self.show, errors={404: ERRORS[404]}),
+            changing(one, "Change a consumer.", self.change, method="PUT", body=ConsumerChange),
+            changing(one, "Delete a consumer and revoke its keys.", self.delete, method="DELETE"),
+            adding(one + "/keys", "Generate or import a key.", self.add_key, body=NewKey),
+            changing(one + "/keys/{key_id}", "Revoke a key.", self.revoke_key, method="DELETE"),
+        )
+
+    def plans(self, req: falcon.Request, resp: falcon.Response) -> None:
+        resp.media = list(self._service.settings.plans)
+
+    def search(self, req: falcon.Request, resp: falcon.Response) -> None:
+        text, after = req.get_param("search", default=""), req.get_param("after", default="")
+        limit = req.get_param_as_int("limit", min_value=1, max_value=BATCH_MAX, default=100)
+        page = self._run(lambda db: [operations.describe(db, each) for each in db.search(text, after, limit + 1)])
+        resp.media = page[:limit]
+        if page[limit:]:
+            following = urlencode({"search": text, "limit": limit, "after": page[limit - 1]["name"]})
+            resp.append_link(f"/consumers?{following}", "next")
+
+    def show(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
+        resp.media = self._run(lambda db: operations.describe(db, operations.find(db, name)))
+
+    def create(self, req: falcon.Request, resp: falcon.Response) -> None:
+        given, plans = _body(req, NewConsumer), self._service.settings.plans
+        resp.status = falcon.HTTP_201
+        details(req)["consumer"] = given.name
+        self._write(req, resp, lambda db: operations.save(db, given, plans, "$", merge=False))
+
+    def load(self, req: falcon.Request, resp: falcon.Response) -> None:
+        batch: list[NewConsumer] = _body(req, Batch)
+        save = partial(operations.save, plans=self._service.settings.plans, merge=True)
+        is_dry = req.get_param_as_bool("dry_run", default=False)
+        details(req).update({"dry_run": True} if is_dry else {"consumers": [given.name for given in batch]})
+
+        def save_all(db: Database) -> dict[str, Any]:
+            saved = [save(db, given, at=f"$[{index}]") for index, given in enumerate(batch)]
+            return {"consumers": [] if is_dry else saved}
+
+        self._write(req, resp, save_all, commit=not is_dry)
+
+    def change(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
+        edit = partial(operations.change, given=_body(req, ConsumerChange), plans=self._service.settings.plans)
+        self._write(req, resp, lambda db: operations.describe(db, edit(db, operations.find(db, name))))
+
+    def delete(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
+        self._write(req, resp, lambda db: operations.delete(db, name))
+
+    def add_key(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
+        given, resp.status = _body(req, NewKey), falcon.HTTP_201
+        self._write(req, resp, lambda db: operations.add_key(db, operations.find(db, name).id, given))
+
+    def revoke_key(self, req: falcon.Request, resp: falcon.Response, name: str, key_id: str) -> None:
+        self._write(req, resp, lambda db: operations.revoke_key(db, name, key_id))
+
+    def _write(
+        self,
+        req: falcon.Request,
+        resp: falcon.Response,
+        operation: Callable[[Database], dict[str, Any]],
+        *,
+        commit: bool = True,
+    ) -> None:
+        def transact(db: Database) -> dict[str, Any]:
+            with db.writing(commit=commit):
+                return operation(db)
+
+        if req.method != "DELETE" and self._service.settings.control_token is None:
+            raise falcon.HTTPForbidden(
+                description="granting access requires a control_token, or any local process could give itself a key"
+            )
+        store = self._store()
+        self._service.share("consumers")  # The operation must see what other gateways have acknowledged.
+        if store.problem:
+            raise falcon.HTTPServiceUnavailable(description=store.problem)
+        resp.media = result = self._run(transact)
+        details(req).update({field: result[field] for field in ("plan", "groups", "scopes", "id") if field in result})
+        store.refresh()
+        share_and_report(self._service, "consumers", req, resp)
+
+    def _run(self, operation: Callable[[Database], T]) -> T:
+        try:
+            return self._store().execute(operation)
+        except operations.RefusedError as error:
+            raise falcon.HTTPError(error.args[0], description=error.args[1]) from None
+        except OSError as error:
+            raise falcon.HTTPServiceUnavailable(description=str(error)) from None
+
+    def _store(self) -> ConsumerStore:
+        if (store := self._service.consumers()) is None:
+            raise falcon.HTTPConflict(description="consumers require an auth provider with `api_keys.consumers: true`")
+        return store
+
+
+def _body(req: falcon.Request, kind: type[T]) -> T:
+    try:
+        return msgspec.convert(req.get_media(), kind)
+    except msgspec.ValidationError as error:
+        raise falcon.HTTPBadRequest(description=str(error)) from None

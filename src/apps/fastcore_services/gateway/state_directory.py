@@ -1,0 +1,10 @@
+"""The directory in which the gateway keeps revocations, consumers and the usage of quotas."""
+
+import os
+from pathlib import Path
+
+
+def state_directory() -> Path:
+    """Return the directory's path. It may not exist yet."""
+    # systemd sets this variable to a list of paths.
+    return Path(os.environ.get("STATE_DIRECTORY", "").partition(":")[0] or "var/gateway")

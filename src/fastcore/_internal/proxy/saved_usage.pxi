@@ -1,0 +1,59 @@
+# Copies the usage of rate limits out of their tables and back. Both functions release the GIL while they hold a lock.
+
+cdef extern from "fc/shm/limiter.h" nogil:
+    enum:
+        FC_USAGE_BATCH
+    ctypedef struct fc_usage_record:
+        uint64_t fingerprint, expiry
+        uint32_t units
+    int fc_limiter_export(const fc_limiter *l, uint32_t *cursor, uint64_t after_ns, fc_usage_record *out)
+    int fc_windows_export(fc_windows *t, uint32_t *cursor, uint64_t after_ns, fc_usage_record *out)
+    void fc_windows_import(fc_windows *t, const fc_usage_record *records, size_t n, uint64_t now_ns)
+
+
+cdef bytes export_usage(tables *held):
+    cdef fc_usage_record batch[FC_USAGE_BATCH]
+    cdef uint64_t after_ns = fc_monotonic_ns() + 60_000_000_000ULL
+    cdef uint32_t cursor = 0
+    cdef int n, table = 0
+    cdef list parts = []
+    while table < 2:
+        with nogil:
+            if table == 0:
+                n = fc_limiter_export(&held.rates[0], &cursor, after_ns, batch)
+            else:
+                n = fc_windows_export(&held.windows, &cursor, after_ns, batch)
+        if n < 0:
+            raise TimeoutError("timed out waiting for another process to unlock the shared rate limit table")
+        parts.append((<char *>batch)[:n * sizeof(fc_usage_record)])
+        table += cursor == 0
+    return b"".join(parts)
+
+
+cdef uint64_t later_state(uint64_t state, void *saved) noexcept nogil:
+    return max(state, (<uint64_t *>saved)[0])
+
+
+cdef int import_usage(tables *held, bytes data, int64_t shift_ns) except -1:
+    cdef fc_usage_record log[FC_USAGE_BATCH]
+    cdef const char *p = data
+    cdef size_t i, n = 0, total = len(data) // sizeof(fc_usage_record)
+    cdef uint64_t now_ns = fc_monotonic_ns()
+    cdef fc_usage_record record
+    with nogil:
+        for i in range(total):
+            memcpy(&record, p + i * sizeof(record), sizeof(record))
+            record.expiry += <uint64_t>shift_ns
+            if <int64_t>record.expiry <= <int64_t>now_ns:
+                continue
+            if not record.units:
+                fc_limiter_update(&held.rates[0], record.fingerprint, now_ns, later_state, &record.expiry)
+                continue
+            if n and (n == FC_USAGE_BATCH or log[0].fingerprint != record.fingerprint):
+                fc_windows_import(&held.windows, log, n, now_ns)
+                n = 0
+            log[n] = record
+            n += 1
+        if n:
+            fc_windows_import(&held.windows, log, n, now_ns)
+    return 0
