@@ -46,7 +46,7 @@ async def serve(port: int) -> None:
 
 
 def settings(target: int, port: int, control: int, adaptive: bool) -> str:
-    more = ", adaptive: {window: 200ms}" if adaptive else ""
+    more = ", adaptive: true" if adaptive else ""
     return f"""\
 listen: ["127.0.0.1:{port}"]
 control: "127.0.0.1:{control}"

@@ -62,7 +62,7 @@ routes:
   - {{path: /redirect, redirect: 'https://a.example/${{FROM_ENVIRONMENT}}{{request.path}}'}}
   - {{path: /respond, respond: {{body: '${{FROM_ENVIRONMENT}}', content_type: 'a/${{FROM_ENVIRONMENT}}'}}}}
   - {{path: /rewrite, upstream: app, cache: true, rewrite: {{add_prefix: '/${{FROM_ENVIRONMENT}}'}}}}
-  - {{path: '/hook/${{FROM_ENVIRONMENT}}', respond: {{json: ['${{file:{secret}}}']}}}}
+  - {{path: '/hook/${{FROM_ENVIRONMENT}}', respond: {{body: '${{file:{secret}}}'}}}}
   - {{path: /opaque, upstream: app, auth: opaque}}
   - {{path: /, respond: public, rate_limits: [shared]}}
 """

@@ -104,13 +104,6 @@ def test_overridden_setting_needs_no_value_for_its_reference():
     [
         ("gateway", "routes: [{path: /, redirect: '/a?${A}'}]", "{a}", "routes[0].redirect.to", MASK),
         ("gateway", "routes: [{path: /, respond: '${A}'}]", "1", "routes[0].respond.body", MASK),
-        (
-            "gateway",
-            "routes: [{path: /, respond: {json: {name: ['${A}', b]}}}]",
-            "a",
-            "routes[0].respond.json.name",
-            [MASK, "b"],
-        ),
         ("gateway", "routes: [{path: /, respond: '${B:-b} $${A}'}]", "a", "routes[0].respond.body", "b ${A}"),
         ("gateway", "upstreams: {a: {targets: '${A}'}}", "h:1", "upstreams.a.targets[0].address", "h:1"),
         ("gateway", "access_log: ${A}", "-", "access_log.path", "-"),

@@ -368,7 +368,7 @@ changes(
     service=Also("a", type="grpc"),
 )
 changes("upstreams.main.outlier", failures=3, ejection="1m")
-changes("upstreams.main.adaptive", maximum=100, window="1s")
+changes("upstreams.main.adaptive", maximum=100)
 changes(
     "upstreams.main.breaker",
     failures=3,
@@ -444,7 +444,6 @@ changes(
     {"routes.0.upstream": None},
     status=202,
     body="text",
-    json={"a": 1},
     file="$dir/jwks.json",
     content_type=Also("text/csv", body="a,b"),
 )

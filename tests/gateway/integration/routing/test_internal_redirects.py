@@ -65,7 +65,7 @@ routes:
 - {{path: /again, internal: true, upstream: app}}
 - {{path: /, static: {root}}}
 - {{exact: /pages/html, internal: true, static: {root}/50x.html, compress: true}}
-- {{exact: /pages/json, internal: true, respond: {{json: {{error: failed}}}}}}
+- {{exact: /pages/json, internal: true, respond: {{body: "{{\\"error\\": \\"failed\\"}}\\n", content_type: application/json}}}}
 - {{exact: /pages/login, internal: true, redirect: {{to: 'https://id.test/', status: 302}}}}
 - {{path: /down, name: down, upstream: down, error_pages: {{5xx: /pages/html}}}}
 - {{path: /api, upstream: down, error_pages: {{4xx: /pages/json, 502: /storage/502?a=1}}, limits: {{body_bytes: 8}}}}

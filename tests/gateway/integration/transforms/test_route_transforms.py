@@ -80,7 +80,7 @@ routes:
   - {{path: /away, redirect: "https://{{request.host}}{{request.path}}"}}
   - {{template: "/old/{{name}}", redirect: {{to: "/new/{{param.name}}?from=old", status: 308}}}}
   - {{exact: /gone, respond: {{status: 410, body: "gone for good\\n"}}}}
-  - {{exact: /json, respond: {{json: {{"ok": true}}}}, response_headers: {{set: {{Cache-Control: no-store}}}}}}
+  - {{exact: /json, respond: {{body: '{{"ok": true}}', content_type: application/json}}, response_headers: {{set: {{Cache-Control: no-store}}}}}}
   - {{exact: /file, respond: {{file: "{file}"}}}}
   - {{exact: /nothing, respond: {{status: 204}}}}
   - {{path: /, upstream: u}}
@@ -366,7 +366,7 @@ def test_static_response_is_logged_without_error(gateway: Gateway, exchange: Exc
         ("path: /, upstream: u, request_headers: {set: {A: x}, remove: [a]}", "is already listed under remove"),
         ('path: /, upstream: u, cors: {origins: "*", credentials: true}', "list the origins"),
         ("path: /, upstream: u, cors: {origins: [example.com]}", "invalid origin"),
-        ("path: /, respond: {body: x, json: 1}", "mutually exclusive"),
+        ("path: /, respond: {body: x, file: /dev/null}", "mutually exclusive"),
         ("path: /, respond: {file: /nowhere}", "/nowhere: No such file"),
         ("path: /, redirect: /x, rewrite: {host: b}", "rewrite has no effect without an upstream"),
     ],

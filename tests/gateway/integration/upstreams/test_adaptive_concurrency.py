@@ -17,9 +17,10 @@ from tests.support.waiting import SECONDS, eventually
 SETTINGS = """\
 access_log: "-"
 defaults: {{timeouts: {{first_byte: 30s}}}}
+# constant: health.Adaptive.WINDOW_SECONDS = 0.02
 upstreams:
   four: {{targets: ['{address}'], retries: {{attempts: 0}}, adaptive: {{maximum: 4}}}}
-  free: {{targets: ['{address}'], adaptive: {{maximum: 22, window: 20ms}}}}
+  free: {{targets: ['{address}'], adaptive: {{maximum: 22}}}}
 routes:
   - {{path: /low, upstream: four, importance: low}}
   - {{path: /normal, upstream: four}}

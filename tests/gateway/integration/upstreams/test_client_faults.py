@@ -194,7 +194,8 @@ UPSTREAM_FAULTS: list[Behaviour] = [
 PROTECTIONS = """
     breaker: {failures: 1, open: 1h}
     outlier: {failures: 1}
-    adaptive: {window: 10ms}
+    adaptive: true
+# constant: health.Adaptive.WINDOW_SECONDS = 0.01
     retries: {attempts: 1, on: [reset, timeout, 5xx]}"""
 
 

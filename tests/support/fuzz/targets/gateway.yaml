@@ -65,7 +65,7 @@ routes:
   - {path: /static, static: {directory: site, precompressed: true, fallback: index.html}, compress: {}}
   - {regex: "/regex/(?P<id>[0-9]+)", redirect: {to: "https://b.test/{param.id}"}}
   - {exact: /match, methods: [GET], headers: {X-A: {regex: "a+b"}}, query: {q: {regex: "a.*"}}, respond: {body: matched}}
-  - {host: "*.a.test", path: /, respond: {json: {matched: true}}}
+  - {host: "*.a.test", path: /, respond: matched}
   - template: "/edit/{id}/{rest*}"
     upstream: http1
     rewrite: {path: "/edited/{rest}", location: [{from: /edited, to: /edit}]}

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterable, Iterator
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
@@ -126,14 +126,15 @@ class Outlier(Section):
 
 
 class Adaptive(Section):
+    # The limit is recalculated at this interval, which is extended until ten responses have arrived.
+    WINDOW_SECONDS: ClassVar[float] = 0.5
+
     maximum: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 1000
     """Upper bound of the concurrency limit per worker, which starts at 20."""
-    window: Annotated[Duration, Field(ge=10, le=60_000)] = 500
-    """How often the concurrency limit is recalculated. The interval is extended until ten responses have arrived."""
 
     def engine(self) -> EngineAdaptive:
         """Convert these settings to the proxy engine's representation."""
-        return EngineAdaptive(self.maximum, self.window / 1000)
+        return EngineAdaptive(self.maximum, self.WINDOW_SECONDS)
 
 
 class Breaker(Section):

@@ -1,7 +1,6 @@
 """Route settings for header and query transforms, CORS, security headers, redirects and static responses."""
 
 import functools
-import json
 import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated, Any, Literal, NamedTuple
@@ -210,13 +209,11 @@ class Respond(Section):
     """Status code of the response."""
     body: str | None = None
     """Response body as text."""
-    json_body: Annotated[Any, Field(alias="json")] = None
-    """A value to serialize as the JSON response body."""
     file: str | None = None
     """File with the response body, up to 256KB. It is read when the settings are loaded."""
     content_type: str | None = None
-    """Content-Type of the response. The default is text/plain for `body`, application/json for `json`, and is guessed
-    from the extension for `file`.
+    """Content-Type of the response. The default is text/plain for `body`, and is guessed from the extension for
+    `file`.
     """
 
     _content: bytes | None = PrivateAttr(None)
@@ -229,8 +226,6 @@ class Respond(Section):
         if self._content is None:
             if self.file is not None:
                 self._content = read(self.file, allow_empty=True)
-            elif self.json_body is not None:
-                self._content = (json.dumps(self.json_body, ensure_ascii=False) + "\n").encode()
             else:
                 self._content = (self.body or "").encode()
             if len(self._content) > BODY_BYTES_MAX:
@@ -240,8 +235,6 @@ class Respond(Section):
     def media_type(self) -> str:
         if self.content_type is not None:
             return self.content_type
-        if self.json_body is not None:
-            return "application/json"
         if self.file is not None:
             import mimetypes
 
@@ -330,8 +323,8 @@ def check_respond(at: Path, respond: Respond | None) -> Iterator[Finding]:
     """Load the body of a static response, and yield the errors in its settings."""
     if respond is None:
         return
-    if sum(item is not None for item in (respond.body, respond.json_body, respond.file)) > 1:
-        yield at, "body, json and file are mutually exclusive"
+    if respond.body is not None and respond.file is not None:
+        yield at, "body and file are mutually exclusive"
     try:
         respond.content()
     except (OSError, ValueError) as error:
