@@ -182,7 +182,14 @@ def load(
     loaded.problems += unresolved
     loaded.unresolved = {problem.path for problem in unresolved}
     loaded.layout.flatten()
-    found = leaves(loaded.data) if expander.expanded else ()
+    _create_settings(loaded, has_references=bool(expander.expanded))
+    return loaded
+
+
+def _create_settings(loaded: Loaded[Model], *, has_references: bool) -> None:
+    """Validate `loaded.data`, and mask the values that references have inserted, in the settings and in errors."""
+    model = loaded.model
+    found = leaves(loaded.data) if has_references else ()
     texts = {path: text for path, text in found if isinstance(text, Expanded) and not loaded.override(path)}
     inserted = {path: text for path, text in texts.items() if text.inserted}
     for path, expanded in inserted.items():
@@ -200,7 +207,6 @@ def load(
             if _value_at(loaded.data, path) is expanded:  # It has not been converted to a number or boolean.
                 inserted_values.mask_setting(settings, path, expanded)
         loaded.settings = settings if not loaded.problems else None
-    return loaded
 
 
 def _is_public(model: type[BaseModel], path: Path) -> bool:
