@@ -92,7 +92,7 @@ def section_size(
 
 @final
 class SharedCache:
-    """A cache shared between processes, with SIEVE eviction, TTLs and tag-based invalidation.
+    """A cache shared between processes, with CLOCK eviction, TTLs and tag-based invalidation.
 
     Reads are lock-free and never return a partially written value. Writers lock one shard for about a microsecond. If a
     process is killed at any point, the cache stays usable and its unfinished write is discarded.

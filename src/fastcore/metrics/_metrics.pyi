@@ -93,7 +93,7 @@ class Metrics:
         """The maximum number of live processes that can record values."""
     @property
     def series_count(self) -> int:
-        """The number of time series defined so far.
+        """The number of time series that exist.
 
         This excludes the `{overflow="true"}` series, which collect the label combinations beyond `series_max`.
         """

@@ -22,6 +22,7 @@ from fastcore_services.gateway.auth.authenticator import AuthService
 from fastcore_services.gateway.auth.revocations import TableFullError, tag, token_tag
 from fastcore_services.gateway.auth.verifiers import KeysNeededError, subject_bytes
 from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.consumers import operations
 from tests.gateway.support.locked_table import LockedTable
 
 DIGEST = hashlib.sha256(b"key").hexdigest()
@@ -141,6 +142,36 @@ def test_credential_revoked_during_verification_is_not_cached(
     later, engine = service(region)
     later._dispatch(0, KEY, 0)
     assert reason(engine.settled[0][1]) == "revoked"
+
+
+@pytest.mark.parametrize(("exists", "expected"), [(True, "unknown"), (False, "ok")])
+def test_consumer_changed_during_verification_is_not_cached(
+    exists: bool, expected: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    worker, engine = service(
+        text=TEXT.replace(DIGEST, "0" * 64).replace("X-K,", "X-K, consumers: true,") + "plans: {a: {}}"
+    )
+    store, verifier = worker.consumers, worker._by_number[0].verifier
+    assert store is not None
+    consumer = operations.NewConsumer(name="ann", plan="a", keys=(operations.NewKey(sha256=DIGEST),))
+
+    def toggle() -> None:
+        def write(db: Any) -> None:
+            with db.writing():
+                operations.delete(db, "ann") if db.get("ann") else operations.save(db, consumer, "a", "$", merge=False)
+
+        store.execute(write)
+        store.refresh()
+
+    if exists:
+        toggle()
+    with monkeypatch.context() as patch:
+        patch.setattr(verifier, "_owner_of", call_then(store.owner_of, toggle))
+        worker._resolve(worker._by_number[0], KEY, 0)
+    assert (worker.verified.get(KEY), worker.refused.get(KEY)) == (None, None)
+    worker._resolve(worker._by_number[0], KEY, 0)
+    worker.stop()
+    assert reason(engine.settled[1][1]) == expected
 
 
 def test_exception_during_credential_verification_reports_auth_as_unavailable_and_is_not_cached(

@@ -268,7 +268,6 @@ class Adaptive:
 
     Attributes:
         window: Length of a measurement window in seconds.
-        probe: Seconds between probes, which remeasure the baseline at low concurrency for one window. 0 disables them.
     """
 
     maximum: int = 1000
@@ -296,14 +295,14 @@ class Upstream:
         code (an HTTP status, -errno or 0), and the number of occurrences.
         """
     def health(self) -> dict[str, Any]:
-        """Return the upstream's health state as a dict, which is empty if health is not tracked.
+        """Return the upstream's health state as a dict.
 
         The counters are per worker: `opened` (times that the circuit breaker opened), `stopped` (requests that it
         rejected) and `denied` (retries over the retry budget). If the upstream has a circuit breaker, `breaker` is its
         state. If it has active health checks, `checker_pid` is the PID of the worker that runs them.
         """
     def touch(self) -> None:
-        """Keep this upstream's health state in shared memory from expiring. Call this at least every 30 seconds."""
+        """Keep this upstream's health state in shared memory from expiring. Call this at least every 5 seconds."""
     def acquire_check_lease(self) -> bool:
         """Acquire or renew the lease for running active health checks, and return whether this worker holds it."""
     def release_check_lease(self) -> None:
@@ -397,6 +396,7 @@ class Proxy:
             adaptive: Adaptive concurrency settings, or None to disable that limit.
             http2: Multiplex requests over a few HTTP/2 connections per endpoint.
             ping_interval: Time without input after which an HTTP/2 connection in use is checked. 0 means never.
+            sticky_cookie: Name of a cookie that keeps each client on one endpoint, or empty for none.
         """
     hooks: Hooks | None
     def use_hooks(self, hooks: Hooks) -> None:

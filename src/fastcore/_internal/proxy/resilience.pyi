@@ -1,6 +1,6 @@
 """Settings for health checks, outlier ejection, circuit breakers, retries and slow start. Durations are in seconds.
 
-The algorithms are described in cext/include/fc/proxy/{probe,outlier,breaker,retry_budget,health}.h.
+The algorithms are described in cext/include/fc/proxy/{probe,outlier,breaker,health}.h.
 """
 
 from dataclasses import dataclass
@@ -30,11 +30,8 @@ class Outlier:
     """Outlier detection settings.
 
     Attributes:
-        failures: Consecutive failures that eject a target. 0 disables this trigger.
-        percent: Failure percentage within `interval` seconds that ejects a target. 0 disables this trigger.
-        volume: Minimum number of requests in the interval for `percent` to apply.
-        ejection: Seconds of the first ejection. The duration doubles each time, up to `ejection_max`.
-        max_percent: Maximum percentage of targets that are ejected at the same time.
+        failures: Consecutive failures, including error statuses, that eject a target. 0 disables this trigger.
+        ejection: Seconds until the first trial request to an ejected target. The time doubles twice.
     """
 
     failures: int = 0
@@ -49,7 +46,6 @@ class Health:
         unhealthy: Consecutive failed checks that mark a target unhealthy. 0 disables active checks.
         breaker: Circuit breaker for the whole upstream.
         failures: Response statuses that count as failures.
-        panic_percent: Below this percentage of healthy targets, unhealthy ones are used too.
     """
 
     healthy: int = 0

@@ -6,7 +6,8 @@ A token can be revoked while it is being verified, so the order of steps matters
 versions of the tags, checks the revocation table, and then stores the entry with those versions. Revocation updates the
 table and then invalidates the tag. Either the check sees the revocation, or the entry has an outdated tag version.
 
-A consumer is read before its tags are known, so its result is cached only if nothing was invalidated in between.
+A consumer is read before its tags are known. A change of consumers therefore clears the table of rejections before it
+invalidates tags, and a consumer's result is cached only if that table was not cleared during the verification.
 """
 
 import functools
@@ -68,9 +69,8 @@ class AuthResultCache:
             KeysNeededError: The signing keys must be fetched first. Nothing was cached.
         """
         now, refusals = time.time(), self.refused.stamp()
-        before = self.verified.stamp() if provider.has_consumers else None
         try:
-            return self._accept(name, provider, demands, key, presented, verifier.verify(presented, now), now, before)
+            return self._accept(name, provider, demands, key, presented, verifier.verify(presented, now), now, refusals)
         except CredentialError as refused:
             return self.refuse(key, refused.reason, REFUSED_SECONDS, stamp=refusals)
         except KeysNeededError:
@@ -102,7 +102,7 @@ class AuthResultCache:
         presented: bytes,
         identity: Identity,
         now: float,
-        before: bytes | None,
+        refusals: bytes,
     ) -> AuthResult:
         subject = subject_bytes(identity.subject)
         fields = header_lines(provider.headers, identity.claims) + identity.request_lines
@@ -133,7 +133,7 @@ class AuthResultCache:
         )
         seconds = min(int(identity.expires) - now, VERIFIED_SECONDS)
         cache_error = None
-        if seconds > 0 and (before is None or before == self.verified.stamp()):
+        if seconds > 0 and (identity.plan is None or refusals == self.refused.stamp()):
             cache_error = _try_store(lambda: self.verified.set(key, packed, ttl=seconds, stamp=stamp))
         return AuthResult(packed, True, cache_error=cache_error)
 

@@ -88,9 +88,10 @@ class ConsumerStore:
         last, changed = database.changes(applied)
         if last == applied:
             return
+        # A client may have tried a key before it existed. This must come first; see auth/result_cache.py.
+        self._refused.clear()
         if applied is None or last < applied:
             self._verified.clear()
         for name in changed:
             self._verified.invalidate_tag(tag("sub", ALL_PROVIDERS, name))
-        self._refused.clear()  # A client may have tried a key before it existed.
         self._verified.set(_APPLIED, b"%d" % last)
