@@ -57,6 +57,8 @@ void fc_lease_drop_upstream_trial(fc_lease *lease);
 void fc_lease_begin_attempt(fc_lease *lease, fc_endpoint *e);
 /* Record that the attempt could not connect to `e` because of `error` (-errno), and eject the endpoint. */
 void fc_lease_report_unreachable(fc_lease *lease, fc_endpoint *e, int error);
+/* Restore an endpoint that was ejected for refusing connections. */
+void fc_endpoint_report_connected(fc_endpoint *e);
 /* Record the result of a liveness check. `closes` is the number of requests that the endpoint dropped before it. */
 void fc_endpoint_report_ping(fc_endpoint *e, bool answered, uint32_t closes);
 /* Assign a record in the shared health table to a new or renamed endpoint. */

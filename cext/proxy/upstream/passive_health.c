@@ -199,6 +199,13 @@ void fc_lease_report_unreachable(fc_lease *lease, fc_endpoint *e, int error)
     record(lease, e, FC_OUTCOME_FAILURE, false);
 }
 
+void fc_endpoint_report_connected(fc_endpoint *e)
+{
+    uint64_t old = fc_endpoint_ejection(e);
+    if (fc_outlier_backoff(old) == FC_BACKOFF_REFUSED) /* The outcome of a stream may not be known for hours. */
+        set_ejection(e, old, fc_outlier_restore(old, now_of(e->upstream)), "", 0);
+}
+
 void fc_lease_report_timeout(fc_lease *lease)
 {
     fc_endpoint *e = lease->conn->endpoint;

@@ -477,6 +477,7 @@ static void on_connected(fc_conn *conn)
 {
     fc_upconn *c = upconn_of(conn);
     c->established = true;
+    fc_endpoint_report_connected(c->endpoint);
     fc_conn_deadline(conn, 0);
     c->lease->ops->ready(c->lease);
 }

@@ -117,7 +117,7 @@ class Client(threading.Thread):
                     continue  # The gateway never received the request, so it did not count it.
                 try:
                     status = getattr(self, kind)(wire)
-                    self.seen[kind, f"{status // 100}xx"] += bool(status)
+                    self.seen[kind, str(status)] += bool(status)
                 except (ConnectionError, EndOfStreamError):
                     self.lost[kind] += 1
                     kind = "left"

@@ -204,6 +204,8 @@ class EngineMetrics:
         }
 
     def _publish_upstream(self, engine: Upstream, is_leader: bool, published: set[tuple[str, str, str]]) -> None:
+        # An old worker may drain for an hour, and must not keep the series of its targets from being freed.
+        is_draining = self._proxy.draining
         for endpoint in engine.endpoints():
             labels = {"upstream": engine.name, "endpoint": endpoint["address"]}
             endpoint["up"] = not endpoint["ejected_for"]
@@ -211,10 +213,11 @@ class EngineMetrics:
             gauges |= {key: int(is_leader and state) for key, state in _states(endpoint).items()}
             for key in (*ENDPOINT_COUNTERS, *HEALTH_COUNTERS):
                 increase = self._delta(engine, endpoint["address"], key, endpoint[key])
-                self._counter(key, labels).inc(increase)
+                if increase or not is_draining:
+                    self._counter(key, labels).inc(increase)
                 if increase and key == "connect_failures":
                     self._failed_at[engine.name, endpoint["address"]] = time.time()
-            for key, value in gauges.items():
+            for key, value in () if is_draining else gauges.items():
                 series = (engine.name, endpoint["address"], key)
                 published.add(series)
                 if series not in self._endpoint_gauges:

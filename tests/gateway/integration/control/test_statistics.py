@@ -207,11 +207,12 @@ def test_routes_beyond_the_capacity_are_counted_together_with_their_status(
     gateway.wait_log("raise metric_series")
 
     # The routes that a reload adds get no series, and neither does a rate limit that it adds to an old route.
-    settings = settings.replace("path: /r0,", "path: /r0, rate_limits: [new],")
+    for number in range(201):  # The first of these use up the space that was too small for a histogram.
+        settings = settings.replace(f"path: /r{number},", f"path: /r{number}, rate_limits: [new],")
     settings = settings.replace("rate_limits: {", "rate_limits: {new: {rate: 1, period: 1h}, ")
     assert put(gateway, settings + "  - {name: added, path: /added, respond: {status: 200}}\n")[0] == 200
-    assert [gateway.request(get(path)).status for path in ("/added", "/r0", "/r0")] == [200, 503, 429]
-    eventually(lambda: totals(gateway, "#0")["requests"] == 3, "all requests are counted")
-    assert totals(gateway, "added") is None and totals(gateway, "#0")["rate_limited"] is None
+    assert [gateway.request(get(path)).status for path in ("/added", "/r200", "/r200")] == [200, 503, 429]
+    eventually(lambda: totals(gateway, "#200")["requests"] == 3, "all requests are counted")
+    assert totals(gateway, "added") is None and totals(gateway, "#200")["rate_limited"] is None
     page = gateway.get("/statistics/routes")[1]
     assert (page["totals"]["requests"], page["totals"]["rate_limited"]) == (ROUTES + 3, 1)

@@ -214,6 +214,7 @@ def test_old_workers_outlast_the_drain_timeout_until_there_are_too_many_or_the_g
         eventually(lambda: len(children(gateway.process.pid)) == 5, "the two oldest workers have exited")
         assert transfers[0].ended() and transfers[1].ended()
         assert gateway.metrics()["active_requests"] == 4
+        assert gateway.metrics()["endpoint_up"] == 1, "only the current worker must keep the series of targets"
         gateway.stop()
         assert gateway.log_text().count("Worker graceful timeout") >= 2 and transfers[-1].ended()
 

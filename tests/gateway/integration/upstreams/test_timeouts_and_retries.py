@@ -452,6 +452,18 @@ def test_connection_closed_by_target_is_removed_from_pool(
         assert client.read_response().status == 200
 
 
+@pytest.mark.full
+def test_default_pool_does_not_reuse_a_connection_that_gunicorn_would_be_closing(
+    start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream]
+) -> None:
+    target = make_upstream().serve()
+    gateway = start_gateway(f"upstreams: {{u: {{targets: ['{target.address}']}}}}\nroutes: [{{path: /, upstream: u}}]")
+    assert gateway.request(post("/", 0)).status == 200
+    time.sleep(1.9)  # This is the client's pause. gunicorn's keep-alive timeout is 2 s, and uvicorn's 5 s.
+    assert gateway.request(post("/", 0)).status == 200
+    assert len(target.wires) == 2
+
+
 def accept_either(targets: dict[str, RawUpstream]) -> tuple[str, Wire]:
     """Accept the next connection to the "left" or "right" target. Return the target's name and the connection."""
     listeners = {targets[name].listener: name for name in ("left", "right")}
