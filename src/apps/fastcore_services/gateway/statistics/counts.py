@@ -71,6 +71,8 @@ class RouteCounts:
                 counts = [0] * len(COUNTERS)
                 for column, counter in series.counters:
                     counts[column] += counter.value
+                # In a full registry, the counter of a new status may belong to OTHER_ROUTES.
+                counts[COUNTERS.index("requests")] = latency.count
                 counts += [count for _, count in latency.buckets()]
                 series.observed, series.counts = latency.count, counts if any(counts) else None
             checkpoint()
