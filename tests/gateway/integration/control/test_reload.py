@@ -27,6 +27,7 @@ from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
 ROUTES = """\
+timeouts: {{upstream_idle: 1m}}
 upstreams: {{a: {{targets: ["{a}"]}}, b: {{targets: ["{b}"]}}}}
 routes:
   - {{name: first, path: /first, upstream: a}}

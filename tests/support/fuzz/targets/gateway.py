@@ -204,7 +204,8 @@ class Gateway(Target):
             b"hello",
         )
         yield exchange(request("/retry", "Cookie: target=0123456789abcdef")), b"hello"
-        yield steps("c", request("/retry")) + steps("u", action=RESET) + steps("u", OK), b"hello"
+        # After the reset, the first new connection is a ping and the second is the retry.
+        yield steps("c", request("/retry")) + steps("u", action=RESET) + steps("u", OK) + steps("U", OK), b"hello"
         yield exchange(request("/mirror", body="a")) + steps("x", OK), b"hello"
         yield steps("c", request("/queue")) + steps("C", request("/queue/2")) + steps("x", OK, OK), b"/queue/2"
         yield steps("c", request("/tls")) + steps("x", "\x15\3\3\0\2\2\x28"), b"\x16\3"
