@@ -143,8 +143,8 @@ fc_http_req *fc_http_conn_req_new(fc_http_conn *c)
 {
     fc_http_server *server = c->server;
     uint32_t fields = server->settings.fields_max;
-    fc_buf *mem =
-        fc_http_alloc(c, sizeof(fc_http_req) + fields * sizeof(fc_http1_field) + 15 + server->settings.app_bytes);
+    fc_buf *mem = fc_http_alloc(c, sizeof(fc_http_req) + fields * sizeof(fc_http1_field) + 15 +
+                                       server->settings.app_bytes + server->settings.app_spare_bytes);
     if (!mem)
         return NULL;
     fc_http_req *req = (fc_http_req *)(void *)mem->data;

@@ -7,6 +7,10 @@
 #include "pipeline.h"
 #include "static/static.h"
 
+/* Otherwise each request would occupy a buffer of the next size. The default limit is 100 headers. */
+_Static_assert(sizeof(fc_http_req) + 100 * sizeof(fc_http1_field) + 15 + sizeof(fc_exchange) <= FC_BUF_SMALL,
+               "a request and its exchange must fit in a small buffer");
+
 static void on_stalled(fc_http_server *server, const fc_addr *peer)
 {
     (void)peer;
@@ -23,7 +27,8 @@ int fc_proxy_init(fc_proxy *proxy, fc_loop *loop, const fc_proxy_settings *setti
 {
     memset(proxy, 0, sizeof *proxy);
     proxy->settings = *settings;
-    proxy->settings.http.app_bytes = sizeof(fc_exchange);
+    proxy->settings.http.app_bytes = offsetof(fc_exchange, match);
+    proxy->settings.http.app_spare_bytes = sizeof(fc_router_match);
     proxy->settings.http.parse.flags |= FC_HTTP1_LENIENT_TARGET_BYTES | FC_HTTP1_ESCAPE_PUNCTUATION |
                                         FC_HTTP1_LENIENT_REQUEST | FC_HTTP1_LENIENT_RESPONSE;
     /* A head and the headers that the gateway adds must fit in one buffer. Longer heads are rejected with 431. */

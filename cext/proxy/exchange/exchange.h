@@ -240,8 +240,8 @@ struct fc_exchange {
     exchange_report report;
     fc_buf *framing; /* Buffer for chunk-size lines, trailers and other short pieces. */
     fc_router_tested tested_headers;
-    fc_buf *path; /* Holds match.path if that differs from the request's. */
-    fc_router_match match;
+    fc_buf *path;          /* Holds match.path if that differs from the request's. */
+    fc_router_match match; /* Large, and therefore last: it is not initialized before routing. */
 };
 
 static inline fc_exchange *exchange_of(fc_http_req *req) { return (fc_exchange *)fc_http_app(req); }

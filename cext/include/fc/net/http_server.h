@@ -88,8 +88,9 @@ typedef struct fc_http_settings {
     uint32_t header_timeout_ms, idle_timeout_ms, body_timeout_ms, write_timeout_ms;
     uint32_t drain_idle_ms; /* while draining, idle connections are closed after this long without a request */
     uint32_t out_high, out_low;
-    uint32_t app_bytes; /* Size of the application's per-request state (fc_http_app), which starts as zeros. */
-    bool h2;            /* Enables HTTP/2. */
+    uint32_t app_bytes;       /* Size of the application's per-request state (fc_http_app), which starts as zeros. */
+    uint32_t app_spare_bytes; /* Uninitialized space after that state. */
+    bool h2;                  /* Enables HTTP/2. */
     /* HTTP/2 settings. The server overwrites their head_bytes_max with parse.head_bytes_max, and their linger_ms with
      * write_timeout_ms. */
     fc_h2_settings streams;

@@ -4,7 +4,8 @@
     proxy.set_routes(router, source, limits)
 
 cext/include/fc/proxy/limit.h defines how keys are built and how rejected requests are charged. An unchanged limit keeps
-its state when it is recreated on the same region, as in a reload. Changing its quota or key resets the state.
+its state when it is recreated on the same region, as in a reload. Changing its quota or key resets the state, except
+that a quota (see QUOTA_SECONDS) keeps it when only its rate or burst changes.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -84,7 +85,7 @@ class Limit:
         """Return a string, built from the limit's name and settings, that identifies its usage counters.
 
         Changing the rate, burst or key therefore starts new counters. The value of `max_concurrent` is left out, so
-        that requests in flight stay counted when a reload changes it.
+        that requests in flight stay counted when a reload changes it. So are the rate and burst of a quota.
         """
     def quota_and_lease(self) -> tuple[Quota, int]:
         """Return the rate and burst to enforce, as a Quota, and the lease duration in nanoseconds.
@@ -244,6 +245,8 @@ class Limits:
 
     Args:
         specs: The Limit objects.
+        plans: For each plan, the names of its limits.
+        hash_key: The `hash_key` of the tables from which `import_usage` gets its data. Ignored like `capacity`.
         capacity: Maximum number of live keys. Ignored if the region already has a table.
         metrics: If given, requests are counted in `<prefix>_limit_requests{limit, outcome}`.
 
