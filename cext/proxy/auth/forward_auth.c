@@ -273,6 +273,8 @@ bool auth_read_service_response(fc_exchange *subrequest, const upstream_response
     }
     if (fits && status < 500 && status != 304)
         return true;
+    if (fits)
+        fc_lease_log_failure(&subrequest->upstream.lease, "it responded with status", status);
     exchange_discard_response(subrequest, received->reusable);
     exchange_fail(subrequest, PROBLEM_BAD_RESPONSE,
                   fits ? "the auth service's status must be 2xx, a redirect or 4xx"

@@ -194,11 +194,13 @@ def test_optional_auth_admits_only_clients_that_are_not_logged_in(gateway: Gatew
     assert [gateway.request(get("/maybe", reply(status))).status for status in (403, 500)] == [403, 503]
 
 
-def test_broken_service_fails_closed(gateway: Gateway) -> None:
+def test_broken_service_fails_closed(gateway: Gateway, service: RawUpstream) -> None:
     broken = script(b""), script(b"junk\r\n"), script(build_response()[:-1]), reply(200, "X-User: a\x01b")
     for line in *broken, script(b"HTTP/1.1 200 OK\r\nX-User: an"), reply(500), reply(101), reply(200, "no colon"):
         assert gateway.request(get("/", line, "X-Close: 1")).status == 503, line
     assert gateway.request(get("/hasty")).status == 503
+    gateway.wait_log(f"upstream auth:sso: {service.address}: request failed: it responded with status 500")
+    gateway.wait_log(f"upstream auth:hasty: {service.address}: request failed")
 
 
 def test_every_request_is_checked_over_pooled_connections(gateway: Gateway, service: RawUpstream) -> None:
