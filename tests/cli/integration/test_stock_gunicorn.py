@@ -81,7 +81,7 @@ upstreams: {{app: {{targets: ["127.0.0.1:{upstream.port}"]}}}}
 auth:
   providers:
     login: {{jwt: {{issuer: [tests], audience: [api], keys: [{{alg: HS256, key: '${{file:{directory / "secret"}}}'}}]}}}}
-rate_limits: {{per_user: {{rate: 1, period: 1d, burst: {BURST}, by: user}}}}
+rate_limits: {{per_user: {{rate: 1, period: 23h, burst: {BURST}, by: user}}}}
 routes:
   - {{path: /api, upstream: app, auth: login, rate_limits: [per_user]}}
   - {{path: /open, upstream: app}}
