@@ -82,6 +82,20 @@ def test_route_admits_only_credentials_that_meet_its_rules(gateway, path, claims
     assert [gateway.request(get(path, header)).status for _ in range(2)] == [status, status]
 
 
+def test_rule_tests_each_member_of_an_auth_services_header(start_gateway, make_upstream):
+    def service(wire):
+        while True:
+            wire.send(build_response(b"", f"Remote-Groups: {wire.read_request()['Cookie']}"))
+
+    url = f"http://{make_upstream().serve(service).address}/"
+    gateway = start_gateway(f"""
+auth: {{providers: {{sso: {{forward_auth: {{url: "{url}", response_headers: Remote-Groups}}}}}}}}
+routes: [{{path: /, respond: {{status: 200}}, auth: {{providers: sso, claims: {{Remote-Groups: [admin, editor]}}}}}}]
+""")
+    statuses = [gateway.request(get("/", f"Cookie: {groups}")).status for groups in ("dev, editor", "dev,admins")]
+    assert statuses == [200, 403]
+
+
 def test_template_names_a_claim_by_its_path(gateway):
     assert gateway.request(get("/template", bearer())).body == b"pod shop"
 

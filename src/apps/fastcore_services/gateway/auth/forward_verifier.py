@@ -10,7 +10,7 @@ class ForwardVerifier:
     def __init__(self, provider: Provider):
         assert provider.forward_auth is not None
         self._forwarded = {name.lower() for name in provider.forward_auth.response_headers}
-        self._claim_headers = {claim: claim for claim in provider.headers.values()}
+        self._claim_headers = {claim: claim for claim in provider.claims}
         self._claim_headers["sub"] = provider.forward_auth.subject_header or ""
 
     @property

@@ -121,10 +121,15 @@ class AuthResultCache:
         if identity.plan is not None and identity.plan not in demands.plans:
             _report_missing_plan(identity.plan, now // 60)
             raise CredentialError("plan")
+        tested = identity.claims
+        if provider.forward_auth:  # An auth service can only send a list as a header with commas.
+            tested = {
+                key: value if key == "sub" else [*map(str.strip, value.split(","))] for key, value in tested.items()
+            }
         packed = engine.pack_auth_result(
             "ok",
             expires=int(identity.expires),
-            grants=demands.granted(identity.scopes, identity.claims, provider.jwt.scopes if provider.jwt else "scope"),
+            grants=demands.granted(identity.scopes, tested, provider.jwt.scopes if provider.jwt else "scope"),
             claims=claims,
             plan=0 if identity.plan is None else demands.plans.index(identity.plan) + 1,
             subject=subject,

@@ -165,6 +165,8 @@ class Provider(Section):
         """The claims that this provider's credentials can have, or () if the issuer decides that."""
         if self.certificates:
             return "sub", "cn", "dns", "uri", "email", "dn", "issuer", "serial", "fingerprint"
+        if self.forward_auth:
+            return "sub", *self.forward_auth.response_headers, *self.headers.values()
         if self.has_consumers:
             return CONSUMER_CLAIMS
         return ("sub", "scope") if self.api_keys else ("sub",) if self.basic else ()
