@@ -239,7 +239,8 @@ static fc_auth_reason final_reason(const fc_exchange *ex, fc_auth_reason reason,
     const fc_route_auth *auth = ex->route->auth;
     for (uint32_t i = 0; i < auth->providers_len; i++) {
         if (auth->providers[i]->source == FC_AUTH_REQUEST)
-            return (fc_auth_reason)exchange_auth_result(ex)->reason;
+            return exchange_auth_result(ex)->reason == FC_AUTH_OK ? FC_AUTH_SCOPE
+                                                                  : (fc_auth_reason)exchange_auth_result(ex)->reason;
         fc_auth_provider without_cookie = *auth->providers[i];
         without_cookie.cookie.n = 0;
         if (find_credential(&without_cookie, ex->req, buffer, &(fc_slice){NULL, 0}) != FC_AUTH_ABSENT)
