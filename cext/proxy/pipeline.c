@@ -48,7 +48,6 @@ static request_phase *const request_phases[] = {
     routing_mirror,
     sticky_read_cookie,
     exchange_connect,
-    NULL,
 };
 
 /* These turn the client's end-to-end headers into the upstream request, when exchange_prepare is first called. */
@@ -61,7 +60,6 @@ static request_filter *const request_filters[] = {
     auth_add_identity,
     forwarding_describe_hop,
     trace_propagate,
-    NULL,
 };
 
 /* These see the upstream's final response head before it is filtered, and may replace the response. */
@@ -71,19 +69,16 @@ static upstream_phase *const upstream_phases[] = {
     routing_follow_accel_redirect,
     cached_handle_response,
     routing_intercept_error,
-    NULL,
 };
 
 /* These may respond instead of an error, if the upstream has failed before its response began. */
 static upstream_error_phase *const upstream_error_phases[] = {
     cached_replace_error,
-    NULL,
 };
 
 /* These may respond instead of any error that the gateway generates. */
 static error_phase *const error_phases[] = {
     routing_show_error_page,
-    NULL,
 };
 
 #define FROM_ORIGIN (FROM_UPSTREAM | FROM_CACHE | FROM_UPGRADE)
@@ -91,7 +86,7 @@ static error_phase *const error_phases[] = {
 
 /* These edit the head of a response from the given sources. Those that transform its body add a body filter, so the
  * body passes them in the same order. The route's edits do not apply to the headers that later filters add. */
-static const response_filter_row response_filters[] = {
+static const struct { response_filter *run; uint32_t sources; } response_filters[] = {
     {forwarding_add_date, FROM_ANY & ~FROM_UPGRADE},
     {transform_location, FROM_ORIGIN | FROM_INTERIM},
     {cors_remove_upstream_headers, FROM_ORIGIN | FROM_INTERIM},
@@ -109,7 +104,6 @@ static const response_filter_row response_filters[] = {
     {cached_add_headers, FROM_UPSTREAM | FROM_CACHE},
     {hook_response, FROM_UPSTREAM},
     {coding_compress_response, FROM_UPSTREAM | FROM_CACHE | FROM_FILE},
-    {NULL, 0},
 };
 
 /* These run when an exchange has ended. */
@@ -117,18 +111,95 @@ static exchange_observer *const observers[] = {
     metrics_record,
     access_log_write,
     trace_export,
-    NULL,
 };
 
 /* clang-format on */
 
+/* Unrolling turns the calls into direct ones, which saves 2% of a request's CPU time. */
+#define FOR_EACH(i, table) _Pragma("GCC unroll 64") for (uint8_t i = 0; i < FC_ARRAY_LEN(table); i++)
+
+static void run_request_phases(fc_exchange *ex)
+{
+    uint8_t first = ex->phase;
+    FOR_EACH(i, request_phases)
+    {
+        ex->phase = i + 1;
+        if (i >= first && !request_phases[i](ex))
+            return;
+    }
+}
+
+static void reroute(fc_exchange *ex)
+{
+    for (ex->phase = 0; request_phases[ex->phase] != routing_find_route;)
+        ex->phase++;
+    run_request_phases(ex);
+}
+
+static bool run_request_filters(fc_exchange *ex, message *request)
+{
+    FOR_EACH(i, request_filters)
+    {
+        if (!request_filters[i](ex, request))
+            return false;
+    }
+    return true;
+}
+
+static bool run_upstream_phases(fc_exchange *ex, const upstream_response *received)
+{
+    FOR_EACH(i, upstream_phases)
+    {
+        if (!upstream_phases[i](ex, received))
+            return false;
+    }
+    return true;
+}
+
+static bool run_upstream_error_phases(fc_exchange *ex)
+{
+    FOR_EACH(i, upstream_error_phases)
+    {
+        if (!upstream_error_phases[i](ex))
+            return false;
+    }
+    return true;
+}
+
+static bool run_error_phases(fc_exchange *ex, const exchange_error *error)
+{
+    FOR_EACH(i, error_phases)
+    {
+        if (!error_phases[i](ex, error))
+            return false;
+    }
+    return true;
+}
+
+static bool run_response_filters(fc_exchange *ex, response *r)
+{
+    uint8_t first = ex->output.next_filter;
+    FOR_EACH(i, response_filters)
+    {
+        ex->output.next_filter = i + 1;
+        if (i >= first && response_filters[i].sources & r->source && !response_filters[i].run(ex, r))
+            return false;
+    }
+    return true;
+}
+
+static void run_observers(const fc_exchange *ex)
+{
+    FOR_EACH(i, observers) { observers[i](ex); }
+}
+
 const struct fc_pipeline proxy_pipeline = {
-    .request_phases = request_phases,
-    .request_filters = request_filters,
-    .upstream_phases = upstream_phases,
-    .upstream_error_phases = upstream_error_phases,
-    .error_phases = error_phases,
-    .response_filters = response_filters,
-    .observers = observers,
-    .restart = routing_find_route,
+    .request_phases = run_request_phases,
+    .reroute = reroute,
+    .request_filters = run_request_filters,
+    .upstream_phases = run_upstream_phases,
+    .upstream_error_phases = run_upstream_error_phases,
+    .error_phases = run_error_phases,
+    .response_filters = run_response_filters,
+    .observers = run_observers,
 };

@@ -180,9 +180,8 @@ bool exchange_send_error_with(fc_exchange *ex, enum problem problem, const char 
 {
     const exchange_error error = {problem, detail, extra, members};
     ex->report.error = problems[problem].log_code;
-    for (error_phase *const *phase = proxy_of(ex->req)->pipeline->error_phases; *phase && !ex->subrequest; phase++)
-        if (!(*phase)(ex, &error))
-            return false;
+    if (!ex->subrequest && !proxy_of(ex->req)->pipeline->error_phases(ex, &error))
+        return false;
     return exchange_send_plain_error(ex, &error);
 }
 

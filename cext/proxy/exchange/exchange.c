@@ -53,8 +53,7 @@ void exchange_finish(fc_exchange *ex)
     exchange_admit_end(ex);
     if (ex->redirects.count)
         exchange_restore_request(ex);
-    for (exchange_observer *const *observe = proxy->pipeline->observers; *observe; observe++)
-        (*observe)(ex);
+    proxy->pipeline->observers(ex);
     upstream_request_clear(&ex->request);
     fc_buf_clear(&ex->identity.result);
     fc_buf_clear(&ex->input.buf);
@@ -120,9 +119,8 @@ void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, co
         abort_response(ex, problem);
         return;
     }
-    for (upstream_error_phase *const *phase = proxy_of(ex->req)->pipeline->upstream_error_phases; *phase; phase++)
-        if (!(*phase)(ex))
-            return;
+    if (!proxy_of(ex->req)->pipeline->upstream_error_phases(ex))
+        return;
     count(proxy_of(ex->req), FC_CELL_UPSTREAM_FAILURES, !ex->subrequest);
     exchange_send_error(ex, problem, detail, extra);
 }
@@ -249,10 +247,8 @@ void exchange_suspend(fc_exchange *ex, exchange_context *owner)
 
 void exchange_resume(fc_exchange *ex)
 {
-    request_phase *const *phases = proxy_of(ex->req)->pipeline->request_phases;
     ex->state = EX_PHASES;
-    while (phases[ex->phase++](ex))
-        ;
+    proxy_of(ex->req)->pipeline->request_phases(ex);
 }
 
 static void on_request(fc_http_req *req)

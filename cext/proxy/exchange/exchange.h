@@ -58,21 +58,16 @@ typedef bool error_phase(fc_exchange *ex, const exchange_error *error);
 typedef bool response_filter(fc_exchange *ex, response *r);
 typedef void exchange_observer(const fc_exchange *ex);
 
-typedef struct response_filter_row {
-    response_filter *filter;
-    uint32_t sources; /* Bitmask of response_source. */
-} response_filter_row;
-
-/* Each list ends with NULL. */
+/* Each function runs the stages of one kind, and returns false if one of them did. */
 struct fc_pipeline {
-    request_phase *const *request_phases;
-    request_filter *const *request_filters;
-    upstream_phase *const *upstream_phases;
-    upstream_error_phase *const *upstream_error_phases;
-    error_phase *const *error_phases;
-    const response_filter_row *response_filters;
-    exchange_observer *const *observers;
-    request_phase *restart; /* The phase with which an internal redirect continues. */
+    void (*request_phases)(fc_exchange *ex); /* Begins at ex->phase. */
+    void (*reroute)(fc_exchange *ex);        /* Begins at the request phase that finds the route. */
+    request_filter *request_filters;
+    upstream_phase *upstream_phases;
+    upstream_error_phase *upstream_error_phases;
+    error_phase *error_phases;
+    response_filter *response_filters; /* Begins at ex->output.next_filter. */
+    exchange_observer *observers;
 };
 
 /* --- the state of features ---------------------------------------------------------------------------------------- */

@@ -98,10 +98,8 @@ bool exchange_redirect(fc_exchange *ex, fc_slice uri, redirect_kind kind)
     }
     redirects->kind = (uint8_t)kind;
     ex->route = NULL;
-    const struct fc_pipeline *pipeline = proxy_of(ex->req)->pipeline;
-    for (ex->phase = 0; pipeline->request_phases[ex->phase] != pipeline->restart;)
-        ex->phase++;
-    exchange_resume(ex);
+    ex->state = EX_PHASES;
+    proxy_of(ex->req)->pipeline->reroute(ex);
     return false;
 }
 

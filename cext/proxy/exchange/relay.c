@@ -239,9 +239,8 @@ static bool begin_reply(fc_exchange *ex, const upstream_response *received)
 {
     const fc_http1_head *head = received->head;
     exchange_input *in = &ex->input;
-    for (upstream_phase *const *phase = proxy_of(ex->req)->pipeline->upstream_phases; *phase; phase++)
-        if (!(*phase)(ex, received))
-            return false;
+    if (!proxy_of(ex->req)->pipeline->upstream_phases(ex, received))
+        return false;
     exchange_accept_response(ex, received);
     if (ex->upload.spool && (ex->upload.done || !ex->upload.buffered)) /* No retry can follow. */
         spool_close(&ex->upload.spool);

@@ -87,13 +87,7 @@ response *exchange_load_response(fc_exchange *ex, response_source source, fc_sli
 
 bool exchange_resume_filters(fc_exchange *ex, response *r)
 {
-    const response_filter_row *rows = proxy_of(ex->req)->pipeline->response_filters;
-    for (unsigned i = ex->output.next_filter; rows[i].filter && !ex->subrequest; i++) {
-        ex->output.next_filter = (uint8_t)(i + 1);
-        if (rows[i].sources & r->source && !rows[i].filter(ex, r))
-            return false;
-    }
-    return true;
+    return ex->subrequest || proxy_of(ex->req)->pipeline->response_filters(ex, r);
 }
 
 bool exchange_filter_response(fc_exchange *ex, response *r)

@@ -113,9 +113,8 @@ bool exchange_prepare(fc_exchange *ex)
         if (exchange_forwards_header(ex, m->head.fields[i].id, message_name(m, i)))
             m->head.fields[kept++] = m->head.fields[i];
     m->head.fields_len = kept;
-    for (request_filter *const *filter = proxy_of(req)->pipeline->request_filters; *filter; filter++)
-        if (!(*filter)(ex, m))
-            return false;
+    if (!proxy_of(req)->pipeline->request_filters(ex, m))
+        return false;
     if (ex->route->upstream->settings.balance == FC_BALANCE_HASH)
         ex->upstream.hash = affinity_hash(ex);
     return exchange_set_request(ex, m);
