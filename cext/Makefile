@@ -61,7 +61,7 @@ SIMULATIONS := test_leaderless_sim test_crdt_replicas test_fanout_model test_kvs
     test_kvserver_forwarding test_raft_sim test_sharedcache_concurrent test_store_crash test_store_kill test_store_repair
 FUZZERS := $(patsubst fuzz/%.c,%,$(wildcard fuzz/fuzz_*.c))
 ifdef DIRS
-FUZZERS := $(patsubst fuzz/%.c,%,$(shell grep -lE $(DIRS:%=-e '^.include "(fc/|test/)?%/') fuzz/fuzz_*.c))
+FUZZERS := $(patsubst fuzz/%.c,%,$(shell grep -lE $(foreach dir,$(DIRS),-e '^.include "(fc/|test/)?$(dir)/') fuzz/fuzz_*.c))
 endif
 REPLAYS := $(if $(filter asan,$(VARIANT)),$(FUZZERS:fuzz_%=replay_%))
 # The simulations start first, so that no CPU is idle while the last of them finishes.

@@ -25,7 +25,8 @@ class StockGunicorn(ServiceProcess):
 
     def __init__(self, service: str, file: Path, control: int, options: Sequence[str]):
         self._options = options
-        super().__init__(service, file, control, {f"FASTCORE_{service.upper()}_CONFIG": str(file)})
+        environment = {f"FASTCORE_{service.upper()}_CONFIG": str(file), "STATE_DIRECTORY": str(file.parent / "state")}
+        super().__init__(service, file, control, environment)
 
     def command_line(self) -> list[str]:
         return gunicorn_command(self._command, *self._options)

@@ -74,7 +74,7 @@ static void test_identical_credentials_share_one_verification_and_cancelled_wait
     uint32_t provider;
     const unsigned char *at;
     fc_account account;
-    fc_auth_result accepted = {.expires_s = 1, .reason = FC_AUTH_OK, .scopes = 5},
+    fc_auth_result accepted = {.expires_s = 1, .reason = FC_AUTH_OK, .plan = 5},
                    rejected = {.reason = FC_AUTH_SIGNATURE};
     CHECK(enqueue(&a, &one, "x") == 0 && enqueue(&b, &one, "x") == 0 && enqueue(&c, &two, "x") == 0 &&
           enqueue(&d, &one, "y") == 0);
@@ -92,7 +92,7 @@ static void test_identical_credentials_share_one_verification_and_cancelled_wait
     CHECK(a.notified + b.notified == 0);
     fc_loop_run(loop, 1000, FC_NS_PER_S);
     CHECK(a.notified + b.notified == 1 && e.notified == 1 && c.notified == 0);
-    CHECK(e.result.scopes == 5 && !e.wait.pending);
+    CHECK(e.result.plan == 5 && !e.wait.pending);
     fc_auth_cancel(&d.wait); /* Cancel "y" before it is dequeued. */
     CHECK(dequeues("x", 2, other));
     CHECK(dequeues("z", 1, key));

@@ -25,6 +25,7 @@ SOURCES: Final[dict[str, int]]
 VALUE_PARTS: Final[dict[str, int]]
 EDITS: Final[dict[str, int]]
 PATH_PARTS: Final[dict[str, int]]
+HOOK_BODIES: Final[dict[str, int]]
 IMPORTANCE_PERCENT: Final[dict[str, int]]
 
 @dataclass(frozen=True)
