@@ -446,17 +446,21 @@ static void on_complete(fc_quota_wait *wait)
         exchange_resume(ex);
 }
 
-static void add_uses(const fc_exchange *ex, struct fc_limit_state *state, const fc_route_limits *set, bool after_auth)
+/* Returns false if they do not fit. The configuration ensures that those of one route and its plans do. */
+static bool add_uses(const fc_exchange *ex, struct fc_limit_state *state, const fc_route_limits *set, bool after_auth)
 {
     for (uint32_t i = 0; set && i < set->len; i++) {
         const fc_limit *limit = set->limits[i];
         bool skip = needs_identity(ex, limit) != after_auth;
         for (uint32_t j = 0; j < state->n; j++) /* The plan, or the route before a redirect, may also list it. */
             skip = skip || state->uses[j].limit == limit;
-        if (!skip && state->n < FC_LIMITS_MAX)
+        if (!skip && state->n == FC_LIMITS_MAX)
+            return false;
+        if (!skip)
             state->uses[state->n++] = (fc_limit_use){
                 .limit = limit, .fingerprint = key_fingerprint(ex, limit), .permit = -1, .result = {.allowed = true}};
     }
+    return true;
 }
 
 static bool check_limits(fc_exchange *ex, bool after_auth)
@@ -467,10 +471,13 @@ static bool check_limits(fc_exchange *ex, bool after_auth)
         return exchange_send_no_buffers(ex);
     state->first = state->n;
     state->rounds = 0;
-    add_uses(ex, state, set, after_auth);
     uint32_t plan = ex->identity.subject.n ? exchange_auth_result(ex)->plan : 0;
-    if (plan && plan <= set->plans_len)
-        add_uses(ex, state, set->plans[plan - 1], after_auth);
+    if (!add_uses(ex, state, set, after_auth) ||
+        (plan && plan <= set->plans_len && !add_uses(ex, state, set->plans[plan - 1], after_auth))) {
+        state->n = state->first;
+        return exchange_send_error(ex, PROBLEM_BAD_REDIRECT,
+                                   "the routes of an internal redirect have too many rate limits in total", NULL);
+    }
     return decide(ex, state);
 }
 

@@ -17,6 +17,7 @@ from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream
 
 LARGE = bytes(range(256)) * 4096
+MANY_LIMITS = [f"limit{number}" for number in range(16)]  # The maximum for one route.
 PAGE = b"<h1>Back soon</h1>" * 100
 
 
@@ -48,7 +49,7 @@ def gateway(
     ):
         yield start_shared_gateway(f"""
 access_log: '-'
-rate_limits: {{two: {{rate: 2, period: 1h}}, one: {{rate: 1, period: 1h}}}}
+rate_limits: {{two: {{rate: 2, period: 1h}}, one: {{rate: 1, period: 1h}}, {", ".join(f"{name}: {{rate: 9}}" for name in MANY_LIMITS)}}}
 auth: {{providers: {{staff: {{basic: {{users: {{}}}}}}}}}}
 upstreams:
   app: {{targets: ['{app.address}']}}
@@ -58,6 +59,7 @@ routes:
 - {{path: /app, name: app, upstream: app}}
 - {{path: /cached, upstream: app, cache: {{default_ttl: 1h}}}}
 - {{path: /counted, upstream: app, rate_limits: two}}
+- {{path: /crowded, upstream: app, rate_limits: {MANY_LIMITS}}}
 - {{path: /private, internal: true, static: {root}/private}}
 - {{path: /metered, internal: true, static: {root}/private, rate_limits: two}}
 - {{path: /staff, internal: true, static: {root}/private, auth: staff}}
@@ -152,6 +154,11 @@ def test_permission_to_download_is_not_cached(gateway: Gateway) -> None:
 
 def test_limit_of_both_routes_is_charged_once(gateway: Gateway) -> None:
     assert [gateway.request(get("/counted", accel("/metered/x/b.txt"))).status for _ in range(3)] == [200, 200, 429]
+
+
+def test_redirect_fails_if_its_limits_cannot_all_be_checked(gateway: Gateway) -> None:
+    response = gateway.request(get("/crowded", accel("/metered/x/b.txt")))
+    assert (response.status, "too many rate limits" in problem(response)) == (502, True)
 
 
 def test_error_page_keeps_the_status_and_is_not_cacheable(gateway: Gateway) -> None:
