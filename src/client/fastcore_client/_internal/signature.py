@@ -134,7 +134,7 @@ class Signature:
         is_typed = "codec" in custom or bool(custom.get("typed"))
 
         def restore(slot: _Slot, value: Any, is_result: bool = False) -> Any:
-            # The result of the previous workflow step may have type tags, whoever has enqueued the workflow.
+            # The result of the previous workflow step may have type tags, regardless of who enqueued the workflow.
             must_match = is_strict or not (is_typed or slot.is_json)
             return self._decode(decoder if is_typed or is_result else None, slot, value, must_match)
 

@@ -64,7 +64,7 @@ class Includes:
         if self._document.file == "<text>":
             raise ValueError("include requires a config file, to whose directory it is relative")
         path = FilePath(os.path.normpath(FilePath(including).parent / pattern))
-        # Whoever may send PUT /config must not be able to read other files through the error messages.
+        # A caller of PUT /config must not be able to read other files through the error messages.
         root = FilePath(os.path.normpath(FilePath(self._document.file).absolute())).parent
         if not FilePath(os.path.normpath(path.absolute())).is_relative_to(root):
             raise ValueError(f"{pattern} must be in the directory of the main config file, or below it")
