@@ -115,7 +115,7 @@ static exchange_observer *const observers[] = {
 
 /* clang-format on */
 
-/* Unrolling turns the calls into direct ones, which saves 2% of a request's CPU time. */
+/* Unrolling turns the calls into direct ones, which need no prediction of their targets. */
 #define FOR_EACH(i, table) _Pragma("GCC unroll 64") for (uint8_t i = 0; i < FC_ARRAY_LEN(table); i++)
 
 static void run_request_phases(fc_exchange *ex)

@@ -91,7 +91,7 @@ static void put_host(fc_text *out, const fc_http_req *req)
 /* Add the headers that describe one variant. The X-Original names are those of nginx configurations. */
 static void describe_variant(message *m, const fc_exchange *ex, fc_slice method, fc_slice path)
 {
-    const char *url = m->text.p;
+    fc_http1_field url = message_begin_header(m, SLICE("X-Original-URL"));
     fc_text_slice(&m->text, exchange_scheme(ex->req));
     FC_TEXT_LIT(&m->text, "://");
     fc_slice host = {m->text.p, 0};
@@ -101,7 +101,7 @@ static void describe_variant(message *m, const fc_exchange *ex, fc_slice method,
     fc_text_slice(&m->text, path);
     route_put_public_query(&m->text, ex->route, ex->req);
     uri.n = (size_t)(m->text.p - uri.p);
-    message_add_written(m, SLICE("X-Original-URL"), url);
+    message_end_header(m, url);
     message_add(m, SLICE("X-Original-Method"), method);
     message_add(m, SLICE("X-Original-URI"), uri);
     message_add(m, SLICE("X-Forwarded-Method"), method);
@@ -311,14 +311,15 @@ static void add_login_location(message *m, const fc_exchange *ex, fc_slice login
     }
     fc_text_slice(out, ex->match.path);
     route_put_public_query(out, ex->route, ex->req);
-    const char *location = out->p;
+    const char *end = out->p;
+    fc_http1_field location = message_begin_header(m, SLICE("Location"));
     fc_text_slice(out, login_url);
-    for (const char *p = address; p < location; p++)
+    for (const char *p = address; p < end; p++)
         if (percent_is_unreserved((unsigned char)*p))
             fc_text_put(out, p, 1);
         else
             percent_put_escape(out, (unsigned char)*p);
-    message_add_written(m, SLICE("Location"), location);
+    message_end_header(m, location);
 }
 
 static bool is_cors(fc_slice name) { return fc_slice_starts_with_nocase(name, "access-control-"); }

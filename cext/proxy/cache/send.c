@@ -2,7 +2,7 @@
 #include "internal.h"
 
 #define PIECES_PER_ITERATION 16
-#define SMALL_BODY_MAX 4096 /* A smaller body is copied into the buffer of the head. */
+#define HEAD_EXTRA 512 /* Space for the headers that filters add, which is enough for most routes. */
 
 /* Sends pieces of the body while the client accepts them, yielding to other connections in between. */
 void cached_drain(fc_exchange *ex)
@@ -84,7 +84,7 @@ static void apply_conditions(cached_context *use, response *r)
     if (range == FC_RANGE_NONE)
         return;
     response_set_status(r, range == FC_RANGE_PART ? 206 : 416);
-    const char *value = m->text.p;
+    fc_http1_field value = message_begin_header(m, SLICE("Content-Range"));
     if (range == FC_RANGE_PART) {
         use->body_at = from;
         put_content_range(&m->text, from, length, size);
@@ -94,7 +94,7 @@ static void apply_conditions(cached_context *use, response *r)
         FC_TEXT_LIT(&m->text, "bytes */");
         fc_text_u64(&m->text, size);
     }
-    message_add_written(m, SLICE("Content-Range"), value);
+    message_end_header(m, value);
     message_set_length(m, use->body_left = length);
 }
 
@@ -126,23 +126,28 @@ bool cached_serve(fc_exchange *ex)
     if (!r)
         return false;
     /* The body is copied before the head is sent, because the entry may be replaced or evicted at any moment. */
-    char small[SMALL_BODY_MAX];
+    size_t offset = use->head.text_len + HEAD_EXTRA;
+    fc_buf *buf = NULL;
     bool ready = true;
-    if (use->body_left > sizeof small)
+    if (offset + use->body_left > fc_conn_read_size(&ex->req->conn->conn, FC_BUF_LARGE) && use->body_left)
         ready = (use->body = cached_body_open(ex, &use->item, use->body_at, use->body_left)) != NULL;
     else if (use->body_left)
-        ready = fc_cache_read(proxy_of(ex->req)->cache, &use->item, (uint32_t)use->body_at, small,
+        ready = (r->body_buf = buf = exchange_alloc(ex, offset + use->body_left)) &&
+                fc_cache_read(proxy_of(ex->req)->cache, &use->item, (uint32_t)use->body_at, buf->data + offset,
                               (uint32_t)use->body_left);
     if (use->withdrawn)
         cached_delete_entry(ex, use->key);
-    if (!ready)
+    if (!ready) {
+        fc_buf_clear(&buf);
         return false;
+    }
     use->hit = true;
     use->found = false; /* An error from here on must not serve the entry again. */
     cached_count_lookup(ex, true);
     exchange_admit_end(ex);
     if (!use->body) {
-        exchange_respond(ex, r, (fc_slice){small, use->body_left});
+        exchange_respond(ex, r, (fc_slice){buf ? buf->data + offset : NULL, use->body_left});
+        fc_buf_clear(&buf);
     } else if (exchange_filter_response(ex, r) && exchange_send_head(ex, r, SLICE(""))) {
         ex->state = EX_LOCAL;
         ex->owner = &use->context;
@@ -188,9 +193,9 @@ bool cached_add_headers(fc_exchange *ex, response *r)
     message *m = &r->message;
     if (use->hit)
         message_add_number(m, SLICE("Age"), use->age);
-    const char *value = m->text.p;
+    fc_http1_field value = message_begin_known(m, FC_FIELD_OTHER, SLICE("Cache-Status"));
     fc_text_put(&m->text, proxy_of(ex->req)->settings.name, proxy_of(ex->req)->name_len);
     put_status(&m->text, use);
-    message_add_written(m, SLICE("Cache-Status"), value);
+    message_end_header(m, value);
     return true;
 }

@@ -31,6 +31,7 @@ typedef enum response_source {
 typedef struct response {
     message message;
     response_source source;
+    fc_buf *body_buf;      /* Optional: a buffer with the complete body, and free space before it for the head. */
     bool varies_by_coding; /* The response depends on Accept-Encoding, even if it is not compressed now. */
 } response;
 

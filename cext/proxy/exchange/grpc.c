@@ -98,14 +98,14 @@ static void add_status(fc_exchange *ex, int status, const char *detail, message 
 {
     ex->grpc.status = (int8_t)status;
     message_add_number(m, SLICE("grpc-status"), (uint64_t)status);
-    const char *value = m->text.p;
+    fc_http1_field value = message_begin_header(m, SLICE("grpc-message"));
     for (const char *p = detail; *p; p++) {
         if (*p >= ' ' && *p < 0x7F && *p != '%')
             fc_text_put(&m->text, p, 1);
         else
             percent_put_escape(&m->text, (unsigned char)*p);
     }
-    message_add_written(m, SLICE("grpc-message"), value);
+    message_end_header(m, value);
 }
 
 void exchange_add_grpc_status(fc_exchange *ex, enum problem problem, const char *detail, message *m)

@@ -54,10 +54,27 @@ size_t message_headers_size(const message *m)
     return size;
 }
 
+/* Return whether the text holds the header as "Name: value\r\n". */
+static bool is_line(const message *m, const fc_http1_field *f)
+{
+    const char *colon = m->text.start + f->name.off + f->name.len, *end = m->text.start + f->value.off + f->value.len;
+    return f->value.off == f->name.off + f->name.len + 2 && m->text.p - end >= 2 && memcmp(colon, ": ", 2) == 0 &&
+           memcmp(end, "\r\n", 2) == 0;
+}
+
 void message_put_headers(fc_text *out, const message *m)
 {
-    for (uint32_t i = 0; i < m->head.fields_len; i++)
-        put_named_header(out, message_name(m, i), message_value(m, i));
+    for (const fc_http1_field *f = m->head.fields, *last = f + m->head.fields_len; f < last;) {
+        uint32_t start = f->name.off, end = start;
+        for (; f < last && f->name.off == end && is_line(m, f); f++)
+            end = f->value.off + f->value.len + 2;
+        if (end > start) {
+            fc_text_put(out, m->text.start + start, end - start);
+        } else {
+            put_named_header(out, message_slice(m, f->name), message_slice(m, f->value));
+            f++;
+        }
+    }
 }
 
 void message_put_framing(fc_text *out, const fc_http1_head *head)

@@ -34,29 +34,46 @@ static inline fc_span message_store(message *m, fc_slice text)
     return message_span_from(m, start);
 }
 
-/* Add a header whose value is the text that was appended to m->text since the position `value`. */
-static inline void message_add_written(message *m, fc_slice name, const char *value)
+/* Begin a header whose ID is known. The caller appends its value to m->text, and then calls message_end_header. */
+static inline fc_http1_field message_begin_known(message *m, fc_http_field id, fc_slice name)
 {
-    fc_http1_field field = {.value = message_span_from(m, value), .id = fc_http_field_id(name.p, name.n)};
-    field.name = message_store(m, name);
+    fc_span stored = message_store(m, name);
+    FC_TEXT_LIT(&m->text, ": ");
+    return (fc_http1_field){.name = stored, .value.off = (uint32_t)fc_text_len(&m->text), .id = id};
+}
+
+static inline fc_http1_field message_begin_header(message *m, fc_slice name)
+{
+    return message_begin_known(m, fc_http_field_id(name.p, name.n), name);
+}
+
+static inline void message_end_header(message *m, fc_http1_field field)
+{
+    field.value = message_span_from(m, m->text.start + field.value.off);
+    FC_TEXT_LIT(&m->text, "\r\n"); /* Complete lines are serialized with a single copy. */
     if (m->head.fields_len < m->head.fields_max)
         m->head.fields[m->head.fields_len++] = field;
     else
         m->text.overflow = true;
 }
 
+static inline void message_add_known(message *m, fc_http_field id, fc_slice name, fc_slice value)
+{
+    fc_http1_field field = message_begin_known(m, id, name);
+    fc_text_slice(&m->text, value);
+    message_end_header(m, field);
+}
+
 static inline void message_add(message *m, fc_slice name, fc_slice value)
 {
-    const char *start = m->text.p;
-    fc_text_slice(&m->text, value);
-    message_add_written(m, name, start);
+    message_add_known(m, fc_http_field_id(name.p, name.n), name, value);
 }
 
 static inline void message_add_number(message *m, fc_slice name, uint64_t value)
 {
-    const char *start = m->text.p;
+    fc_http1_field field = message_begin_header(m, name);
     fc_text_u64(&m->text, value);
-    message_add_written(m, name, start);
+    message_end_header(m, field);
 }
 
 /* Declare a body of `length` bytes. */

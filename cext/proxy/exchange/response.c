@@ -1,6 +1,9 @@
 /* Filters and sends response heads. They are serialized from parsed values, so the upstream's formatting cannot affect
  * how the client parses them. */
 #include "response.h"
+
+#include <errno.h>
+
 #include "forward.h"
 #include "request.h"
 
@@ -102,9 +105,9 @@ static size_t head_size(const message *m) { return m->head.reason.len + message_
 
 bool exchange_may_inline(const fc_exchange *ex, const response *r, uint64_t n)
 {
-    return !ex->output.filters && r->message.head.framing != FC_BODY_CHUNKED &&
-           r->message.head.framing != FC_BODY_CLOSE && n <= FC_BUF_MEDIUM &&
-           fc_text_len(&r->message.text) <= FC_BUF_MEDIUM;
+    const message *m = &r->message;
+    return !ex->output.filters && m->head.framing != FC_BODY_CHUNKED && m->head.framing != FC_BODY_CLOSE &&
+           (r->body_buf || (n <= FC_BUF_MEDIUM && fc_text_len(&m->text) <= FC_BUF_MEDIUM));
 }
 
 /* Decide how the body is delimited, and whether the connection stays open. */
@@ -157,25 +160,36 @@ static void fail_head(fc_exchange *ex, response_source source, bool too_large)
 
 bool response_fits(const response *r) { return !r->message.text.overflow && head_size(&r->message) <= FC_BUF_LARGE; }
 
+/* Queue the head and `body` as one piece. Returns 0 or -errno. */
+static int queue_head(fc_exchange *ex, const response *r, fc_slice body)
+{
+    if (r->body_buf && body.n) {
+        fc_text out = fc_text_at(r->body_buf->data, (size_t)(body.p - r->body_buf->data));
+        put_head(&out, ex, &r->message);
+        size_t n = fc_text_len(&out);
+        if (!out.overflow)
+            return fc_http_send(ex->req, r->body_buf, memmove(out.end - n, out.start, n), n + body.n);
+    }
+    size_t size = head_size(&r->message), copied = r->body_buf ? 0 : body.n;
+    fc_buf *buf = exchange_alloc(ex, size + copied);
+    if (!buf)
+        return -ENOMEM;
+    fc_text out = fc_text_at(buf->data, buf->cap);
+    put_head(&out, ex, &r->message);
+    fc_text_put(&out, body.p, copied);
+    int rc = fc_http_send(ex->req, buf, buf->data, fc_text_len(&out));
+    fc_buf_unref(buf);
+    ex->output.started = rc == 0;
+    return rc < 0 || copied == body.n ? rc : fc_http_send(ex->req, r->body_buf, body.p, body.n);
+}
+
 bool exchange_send_head(fc_exchange *ex, response *r, fc_slice body)
 {
-    message *m = &r->message;
-    if (m->head.status >= 200)
-        select_framing(ex, &m->head);
-    if (!ex->subrequest) {
-        fc_buf *buf = m->text.overflow ? NULL : exchange_alloc(ex, head_size(m) + body.n);
-        int rc = -1;
-        if (buf) {
-            fc_text out = fc_text_at(buf->data, buf->cap);
-            put_head(&out, ex, m);
-            fc_text_slice(&out, body);
-            rc = fc_http_send(ex->req, buf, buf->data, fc_text_len(&out));
-            fc_buf_unref(buf);
-        }
-        if (rc < 0) {
-            fail_head(ex, r->source, !response_fits(r));
-            return false;
-        }
+    if (r->message.head.status >= 200)
+        select_framing(ex, &r->message.head);
+    if (!ex->subrequest && (r->message.text.overflow || queue_head(ex, r, body) < 0)) {
+        fail_head(ex, r->source, !response_fits(r));
+        return false;
     }
     ex->output.started = r->source != FROM_INTERIM;
     return true;

@@ -28,15 +28,15 @@ upstream_request *upstream_request_new(const fc_exchange *ex, const message *m)
     to->head.target = message_store(to, message_slice(m, m->head.target));
     to->head.path = to->head.query = to->head.authority = (fc_span){0, 0};
     FC_TEXT_LIT(&to->text, VERSION);
-    for (uint32_t i = 0; i < m->head.fields_len; i++) {
-        fc_http1_field *field = &request->fields[i];
-        field->id = m->head.fields[i].id;
-        field->name = message_store(to, message_name(m, i));
-        FC_TEXT_LIT(&to->text, ": ");
-        field->value = message_store(to, message_value(m, i));
-        FC_TEXT_LIT(&to->text, "\r\n");
-        request->has_host |= field->id == FC_FIELD_HOST;
+    for (uint32_t i = 0, at = (uint32_t)fc_text_len(&to->text); i < m->head.fields_len; i++) {
+        fc_http1_field field = m->head.fields[i];
+        field.name.off = at;
+        field.value.off = at + field.name.len + 2;
+        at = field.value.off + field.value.len + 2;
+        request->fields[i] = field;
+        request->has_host |= field.id == FC_FIELD_HOST;
     }
+    message_put_headers(&to->text, m);
     memcpy(to->text.p, "\r\n", 2); /* Completes a head that needs no further headers. */
     mem->used = (uint32_t)(to->text.p + 2 - mem->data);
     return request;

@@ -23,13 +23,14 @@ bool routing_answer_last_hop(fc_exchange *ex)
 
 static void add_location(const fc_exchange *ex, message *m, const fc_value *location)
 {
+    fc_http1_field header = message_begin_header(m, SLICE("Location"));
     char *value = m->text.p;
     exchange_put_value(&m->text, ex, location, false);
     /* Browsers read a leading "//" as another host, so keep it only if it comes from the configuration rather than the
      * request. */
     if (location->parts[0].kind != FC_VALUE_LITERAL || location->parts[0].text.n < 2)
         exchange_merge_leading_slashes(&m->text, value);
-    message_add_written(m, SLICE("Location"), value);
+    message_end_header(m, header);
 }
 
 bool routing_respond_directly(fc_exchange *ex)

@@ -51,7 +51,7 @@ static bool send_redirect(fc_exchange *ex, fc_router_request *q, fc_slice host)
 {
     response *r = exchange_new_response(ex, FROM_GATEWAY, ex->table->https_redirect_status);
     fc_text *out = &r->message.text;
-    const char *location = out->p;
+    fc_http1_field location = message_begin_header(&r->message, SLICE("Location"));
     FC_TEXT_LIT(out, "https://");
     fc_text_slice(out, host);
     if (ex->table->https_port != 443) {
@@ -62,7 +62,7 @@ static bool send_redirect(fc_exchange *ex, fc_router_request *q, fc_slice host)
     q->scheme = scheme_name(true); /* The route that the request would match over HTTPS names its credentials. */
     if (q->query.n)
         route_put_public_query(out, exchange_find_route(ex, q), ex->req);
-    message_add_written(&r->message, SLICE("Location"), location);
+    message_end_header(&r->message, location);
     return exchange_respond(ex, r, SLICE(""));
 }
 

@@ -90,12 +90,12 @@ static bool redirect_to_slash(fc_exchange *ex, uint32_t rank)
         return false;
     response *r = exchange_new_response(ex, FROM_GATEWAY, 308);
     fc_text *out = &r->message.text;
-    const char *location = out->p;
+    fc_http1_field location = message_begin_header(&r->message, SLICE("Location"));
     fc_text_slice(out, q.path);
     FC_TEXT_LIT(out, "/");
     if (q.query.n)
         route_put_public_query(out, route, ex->req);
-    message_add_written(&r->message, SLICE("Location"), location);
+    message_end_header(&r->message, location);
     exchange_respond(ex, r, SLICE(""));
     return true;
 }

@@ -32,7 +32,7 @@ bool sticky_set_cookie(fc_exchange *ex, response *r)
     if (!name || lease->key == lease->preferred_key)
         return true;
     fc_text *out = &r->message.text;
-    const char *start = out->p;
+    fc_http1_field start = message_begin_header(&r->message, SLICE("Set-Cookie"));
     fc_text_slice(out, slice_of(name));
     FC_TEXT_LIT(out, "=");
     for (int i = DIGITS; i--;)
@@ -40,6 +40,6 @@ bool sticky_set_cookie(fc_exchange *ex, response *r)
     FC_TEXT_LIT(out, "; Path=/; HttpOnly; SameSite=Lax");
     if (exchange_is_https(ex->req))
         FC_TEXT_LIT(out, "; Secure");
-    message_add_written(&r->message, SLICE("Set-Cookie"), start);
+    message_end_header(&r->message, start);
     return true;
 }

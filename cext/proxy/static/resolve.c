@@ -152,7 +152,7 @@ static void redirect_to_directory(fc_exchange *ex)
     fc_slice path = path_of(transfer_of(ex));
     response *r = exchange_new_response(ex, FROM_GATEWAY, 301);
     fc_text *out = &r->message.text;
-    const char *location = out->p;
+    fc_http1_field location = message_begin_header(&r->message, SLICE("Location"));
     fc_text_slice(out, exchange_forwarded_prefix(ex->req));
     put_encoded_path(out, ex->route->files->prefix);
     if (!fc_slice_is_nocase(path, ".")) {
@@ -162,7 +162,7 @@ static void redirect_to_directory(fc_exchange *ex)
     FC_TEXT_LIT(out, "/");
     if (ex->req->head.query.len)
         route_put_public_query(out, ex->route, ex->req);
-    message_add_written(&r->message, SLICE("Location"), location);
+    message_end_header(&r->message, location);
     exchange_respond(ex, r, SLICE(""));
 }
 

@@ -29,10 +29,10 @@ static void add_new(const fc_exchange *ex, message *m, const fc_edits *edits, ui
         if (e->kind < FC_EDIT_SET || (e->kind == FC_EDIT_DEFAULT && seen >> i & 1) ||
             (e->secure_only && !exchange_is_https(ex->req)))
             continue;
-        const char *value = m->text.p;
+        fc_http1_field header = message_begin_header(m, e->name);
         exchange_put_value(&m->text, ex, &e->value, false);
-        if (m->text.p != value)
-            message_add_written(m, e->name, value);
+        if (fc_text_len(&m->text) > header.value.off)
+            message_end_header(m, header);
     }
 }
 

@@ -17,11 +17,11 @@ static void put_authority(fc_text *out, const fc_exchange *ex)
     (ex->route->cache ? fc_text_lower : fc_text_slice)(out, fc_http_slice(ex->req, ex->req->head.authority));
 }
 
-static void add_authority(const fc_exchange *ex, message *m, fc_slice name)
+static void add_authority(const fc_exchange *ex, message *m, fc_http_field id, fc_slice name)
 {
-    const char *value = m->text.p;
+    fc_http1_field value = message_begin_known(m, id, name);
     put_authority(&m->text, ex);
-    message_add_written(m, name, value);
+    message_end_header(m, value);
 }
 
 /* Add Host as the first header (RFC 9112 3.2), unless it depends on the target. */
@@ -31,7 +31,7 @@ static void add_host(const fc_exchange *ex, message *m)
     if (ex->route->host_mode == FC_HOST_LITERAL)
         message_add(m, SLICE("Host"), ex->route->host);
     else if (ex->route->host_mode == FC_HOST_PRESERVE)
-        add_authority(ex, m, SLICE("Host"));
+        add_authority(ex, m, FC_FIELD_HOST, SLICE("Host"));
     if (m->head.fields_len == others)
         return;
     fc_http1_field host = m->head.fields[others];
@@ -42,7 +42,7 @@ static void add_host(const fc_exchange *ex, message *m)
 static void add_x_forwarded(const fc_exchange *ex, message *m, fc_slice peer)
 {
     const fc_http_req *req = ex->req;
-    const char *value = m->text.p;
+    fc_http1_field value = message_begin_known(m, FC_FIELD_X_FORWARDED_FOR, SLICE("X-Forwarded-For"));
     bool has_host = false;
     for (uint32_t i = 0, n = exchange_peer_is_trusted(req) ? req->head.fields_len : 0; i < n; i++) {
         const fc_http1_field *f = &req->head.fields[i];
@@ -54,18 +54,18 @@ static void add_x_forwarded(const fc_exchange *ex, message *m, fc_slice peer)
     }
     fc_text_slice(&m->text, peer);
     if (route_keeps(ex->route, SLICE("X-Forwarded-For")))
-        message_add_written(m, SLICE("X-Forwarded-For"), value);
+        message_end_header(m, value);
     if (route_keeps(ex->route, SLICE("X-Forwarded-Proto")))
-        message_add(m, SLICE("X-Forwarded-Proto"), exchange_scheme(req));
+        message_add_known(m, FC_FIELD_X_FORWARDED_PROTO, SLICE("X-Forwarded-Proto"), exchange_scheme(req));
     if (!has_host && req->head.authority.len && route_keeps(ex->route, SLICE("X-Forwarded-Host")))
-        add_authority(ex, m, SLICE("X-Forwarded-Host"));
+        add_authority(ex, m, FC_FIELD_X_FORWARDED_HOST, SLICE("X-Forwarded-Host"));
 }
 
 static void add_forwarded(const fc_exchange *ex, message *m, fc_slice peer)
 {
     const fc_http_conn *conn = ex->req->conn;
     fc_text *out = &m->text;
-    const char *value = out->p;
+    fc_http1_field value = message_begin_header(m, SLICE("Forwarded"));
     bool v6 = conn->peer.is_ip && !conn->peer.is_v4;
     fc_text_slice(out, v6 ? SLICE("for=\"[") : SLICE("for="));
     fc_text_slice(out, conn->peer.is_ip ? peer : SLICE("unknown")); /* RFC 7239 6.2 */
@@ -76,17 +76,17 @@ static void add_forwarded(const fc_exchange *ex, message *m, fc_slice peer)
         put_authority(out, ex);
         FC_TEXT_LIT(out, "\"");
     }
-    message_add_written(m, SLICE("Forwarded"), value);
+    message_end_header(m, value);
 }
 
 /* `version` is that of the message as it was received (RFC 9110 7.6.3). */
 static void add_hop(const fc_proxy *proxy, message *m, const char *version)
 {
-    const char *value = m->text.p;
+    fc_http1_field value = message_begin_known(m, FC_FIELD_VIA, SLICE("Via"));
     fc_text_put(&m->text, version, 3);
     FC_TEXT_LIT(&m->text, " ");
     fc_text_put(&m->text, proxy->settings.name, proxy->name_len);
-    message_add_written(m, SLICE("Via"), value);
+    message_end_header(m, value);
 }
 
 static uint32_t count_hops(const fc_proxy *proxy, const fc_http_req *req)
@@ -143,7 +143,7 @@ bool forwarding_describe_hop(fc_exchange *ex, message *request)
         return exchange_send_error(
             ex, PROBLEM_LOOP, "proxy loop detected: the request has passed through this gateway too many times", NULL);
     add_hop(proxy, request, fc_http_version(ex->req));
-    message_add(request, SLICE("X-Request-Id"), exchange_request_id(ex));
+    message_add_known(request, FC_FIELD_X_REQUEST_ID, SLICE("X-Request-Id"), exchange_request_id(ex));
     add_connection_options(ex, request);
     return true;
 }
@@ -163,7 +163,7 @@ bool forwarding_add_request_id(fc_exchange *ex, response *r)
     for (uint32_t i = r->message.head.fields_len; i--;)
         if (r->message.head.fields[i].id == FC_FIELD_X_REQUEST_ID)
             message_remove(&r->message, i);
-    message_add(&r->message, SLICE("X-Request-Id"), exchange_request_id(ex));
+    message_add_known(&r->message, FC_FIELD_X_REQUEST_ID, SLICE("X-Request-Id"), exchange_request_id(ex));
     return true;
 }
 
