@@ -1,4 +1,5 @@
 #include "fc/proxy/cookie.h"
+#include "fc/proxy/query.h"
 
 /* Return whether to trim `c` from a cookie name or value. Non-ASCII bytes are trimmed too, because upstreams strip
  * Unicode white space. */
@@ -40,4 +41,13 @@ bool fc_cookie_name_matches(fc_slice name, fc_slice pattern)
 {
     bool is_prefix = pattern.n && pattern.p[pattern.n - 1] == '*';
     return is_prefix ? fc_slice_common_prefix(name, pattern) >= pattern.n - 1 : fc_slice_equal(name, pattern);
+}
+
+bool fc_cookie_may_be(const fc_cookie *cookie, fc_slice pattern)
+{
+    fc_slice pair = fc_slice_trim(cookie->pair);
+    for (size_t at = 0; at < pair.n; at++)
+        if ((!at || memchr(" \t,", pair.p[at - 1], 3)) && fc_query_may_assign(pair, at, pattern, false))
+            return true;
+    return fc_cookie_name_matches(cookie->name, pattern);
 }

@@ -53,7 +53,7 @@ static request_phase *const request_phases[] = {
 /* These turn the client's end-to-end headers into the upstream request, when exchange_prepare is first called. */
 static request_filter *const request_filters[] = {
     transform_target,
-    auth_withhold_credentials,
+    auth_withhold_cookies,
     coding_decompress_request,
     transform_request_headers,
     forwarding_describe_client,

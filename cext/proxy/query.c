@@ -2,6 +2,7 @@
 
 #include <string.h>
 
+#include "fc/base/slice.h"
 #include "percent.h"
 
 size_t fc_query_parameter(fc_slice query, fc_slice *name, fc_slice *value)
@@ -48,4 +49,23 @@ size_t fc_query_decode(fc_slice encoded, char *out, size_t cap)
     for (size_t at = 0; at < encoded.n && n < cap; n++)
         out[n] = next_decoded(encoded, &at);
     return n;
+}
+
+/* Some upstreams ignore the letter case of parameter and cookie names, and PHP replaces these characters with '_'. */
+static char fold_name_byte(char c) { return memchr(" +.[", c, 4) ? '_' : fc_ascii_lower(c); }
+
+bool fc_query_may_assign(fc_slice text, size_t at, fc_slice name, bool in_query)
+{
+    bool is_prefix = name.n && name.p[name.n - 1] == '*';
+    for (size_t i = 0; i < name.n - is_prefix; i++)
+        if (at == text.n || fold_name_byte(percent_decode_next(text, &at)) != fold_name_byte(name.p[i]))
+            return false;
+    while (!is_prefix && at < text.n) {
+        char c = percent_decode_next(text, &at);
+        if (in_query && c == ']')
+            return true;
+        if (!memchr(" \t]", c, 3))
+            return c == '=' || c == '[' || c == 0;
+    }
+    return is_prefix;
 }

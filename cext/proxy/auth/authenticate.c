@@ -104,7 +104,8 @@ static void put_challenges(fc_text *out, const fc_exchange *ex, fc_auth_reason r
 static void reject(fc_exchange *ex, fc_auth_reason reason)
 {
     count_auth(ex, FC_AUTH_CELL_REFUSED + reason);
-    if ((reason == FC_AUTH_LOGIN || reason == FC_AUTH_FORBIDDEN) && !ex->grpc.is_call) {
+    if ((reason == FC_AUTH_LOGIN || reason == FC_AUTH_FORBIDDEN) && !ex->grpc.is_call &&
+        ex->redirects.kind != REDIRECT_ERROR) {
         forward_auth_relay_denial(ex);
         return;
     }
@@ -146,7 +147,7 @@ static bool apply_result(fc_exchange *ex, auth_progress *progress)
         reason = FC_AUTH_SCOPE;
     if (provider->source == FC_AUTH_BEARER_KEY && v->reason == FC_AUTH_OK) {
         progress->is_key = true;
-        ex->identity.withholds_key = !provider->forward;
+        ex->identity.withholds_key |= !provider->forward;
     }
     if (reason == FC_AUTH_OK) {
         ex->identity.subject = subject;
@@ -369,6 +370,6 @@ bool auth_verify(fc_exchange *ex)
     if (!ex->route->auth)
         return true;
     fc_buf_clear(&ex->identity.result); /* An internal redirect does not carry over another route's result. */
-    ex->identity = (exchange_identity){0};
+    ex->identity = (exchange_identity){.withholds_key = ex->identity.withholds_key};
     return try_providers(ex, (auth_progress){.reason = FC_AUTH_MISSING});
 }

@@ -47,26 +47,6 @@ static fc_auth_found parse_authorization(fc_slice value, const char *scheme, fc_
 /* Return whether `s` is a token that is the same before and after URL decoding, as every generated API key is. */
 static bool is_plain(fc_slice s) { return is_token68(s) && !memchr(s.p, '+', s.n) && !memchr(s.p, '/', s.n); }
 
-/* Some upstreams ignore the letter case of parameter and cookie names, and PHP replaces these characters with '_'. */
-static char fold_name_byte(char c) { return memchr(" +.[", c, 4) ? '_' : fc_ascii_lower(c); }
-
-/* Return whether an upstream could read the text at offset `at` as an assignment to `name`. PHP ends a name at a NUL
- * byte, and many parsers read "name[]" as `name`. In a query, Express also reads "[name]x" as `name`. */
-static bool may_assign(fc_slice text, size_t at, fc_slice name, bool in_query)
-{
-    for (size_t i = 0; i < name.n; i++)
-        if (at == text.n || fold_name_byte(percent_decode_next(text, &at)) != fold_name_byte(name.p[i]))
-            return false;
-    while (at < text.n) {
-        char c = percent_decode_next(text, &at);
-        if (in_query && c == ']')
-            return true;
-        if (!memchr(" \t]", c, 3))
-            return c == '=' || c == '[' || c == 0;
-    }
-    return false;
-}
-
 /* Count the parameters that an upstream could take for `name`. Some also split at semicolons, or skip leading spaces
  * and brackets. */
 static unsigned count_similar_parameters(fc_slice query, fc_slice name)
@@ -74,21 +54,11 @@ static unsigned count_similar_parameters(fc_slice query, fc_slice name)
     unsigned count = 0;
     bool starts_name = true;
     for (size_t at = 0; at < query.n;) {
-        count += starts_name && may_assign(query, at, name, true);
+        count += starts_name && fc_query_may_assign(query, at, name, true);
         char raw = query.p[at], decoded = percent_decode_next(query, &at);
         starts_name = raw == '&' || raw == ';' || (starts_name && memchr(" +[]", decoded, 4));
     }
     return count;
-}
-
-/* Return whether an upstream could find the cookie `name` in `pair`. Some also split at whitespace or commas. */
-static bool hides_cookie(fc_slice pair, fc_slice name)
-{
-    pair = fc_slice_trim(pair);
-    for (size_t at = 0; at < pair.n; at++)
-        if ((!at || memchr(" \t,", pair.p[at - 1], 3)) && may_assign(pair, at, name, false))
-            return true;
-    return false;
 }
 
 static fc_auth_found find_in_query(fc_slice wanted, bool forwarded, fc_slice query, fc_slice *credential)
@@ -143,7 +113,7 @@ static fc_auth_found find_in_cookies(const fc_auth_provider *provider, const fc_
         fc_slice header = fc_slice_at(base, head->fields[i].value);
         for (fc_cookie cookie; head->fields[i].id == FC_FIELD_COOKIE && fc_cookie_next(&header, &cookie);) {
             if (!fc_query_equals(cookie.name, wanted)) {
-                if (provider->forward && hides_cookie(cookie.pair, wanted))
+                if (provider->forward && fc_cookie_may_be(&cookie, wanted))
                     return FC_AUTH_AMBIGUOUS;
                 continue;
             }

@@ -4,10 +4,10 @@
  * into an identity, and that result is cached like any other. The service's decision is never cached. */
 #include "forward_auth.h"
 #include "auth.h"
+#include "proxy/exchange/credentials.h"
 #include "proxy/exchange/forward.h"
 #include "proxy/exchange/request.h"
 #include "proxy/exchange/response.h"
-#include "proxy/exchange/route.h"
 #include "proxy/exchange/url.h"
 #include "proxy/percent.h"
 #include "variants.h"
@@ -99,7 +99,7 @@ static void describe_variant(message *m, const fc_exchange *ex, fc_slice method,
     host.n = (size_t)(m->text.p - host.p);
     fc_slice uri = {m->text.p, 0};
     fc_text_slice(&m->text, path);
-    route_put_public_query(&m->text, ex->route, ex->req);
+    exchange_put_public_query(&m->text, ex, ex->route);
     uri.n = (size_t)(m->text.p - uri.p);
     message_end_header(m, url);
     message_add(m, SLICE("X-Original-Method"), method);
@@ -310,7 +310,7 @@ static void add_login_location(message *m, const fc_exchange *ex, fc_slice login
         fc_text_lower(out, public_url(ex->req).authority);
     }
     fc_text_slice(out, ex->match.path);
-    route_put_public_query(out, ex->route, ex->req);
+    exchange_put_public_query(out, ex, ex->route);
     const char *end = out->p;
     fc_http1_field location = message_begin_header(m, SLICE("Location"));
     fc_text_slice(out, login_url);

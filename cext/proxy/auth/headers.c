@@ -1,27 +1,18 @@
 /* Replaces credentials with the verified identity in forwarded headers. */
 #include "auth.h"
 #include "fc/proxy/cookie.h"
+#include "proxy/exchange/credentials.h"
 #include "proxy/exchange/request.h"
 
-static bool withholds_cookie(const fc_route_auth *auth, fc_slice name)
-{
-    for (uint32_t i = 0; i < auth->providers_len; i++) {
-        const fc_auth_provider *p = auth->providers[i];
-        if (!p->forward && p->cookie.n && fc_query_equals(name, p->cookie))
-            return true;
-    }
-    return false;
-}
-
 /* Remove the token cookies from a Cookie header, in place. Returns false if no other cookie remains. */
-static bool withhold_cookies(const fc_route_auth *auth, message *m, fc_span *value)
+static bool withhold_cookies(const fc_exchange *ex, message *m, fc_span *value)
 {
     fc_slice cookies = message_slice(m, *value);
     char *start = m->text.start + value->off, *end = start;
     bool removed = false;
     for (fc_cookie cookie; fc_cookie_next(&cookies, &cookie);) {
         size_t n = (size_t)(cookies.p - cookie.pair.p); /* The pair together with its semicolon. */
-        if (withholds_cookie(auth, cookie.name))
+        if (exchange_withholds_cookie(ex, cookie.name))
             removed = true;
         else
             end = (char *)memmove(end, cookie.pair.p, n) + n;
@@ -32,12 +23,11 @@ static bool withhold_cookies(const fc_route_auth *auth, message *m, fc_span *val
     return value->len;
 }
 
-bool auth_withhold_credentials(fc_exchange *ex, message *request)
+bool auth_withhold_cookies(fc_exchange *ex, message *request)
 {
     fc_http1_field *fields = request->head.fields;
-    for (uint32_t i = ex->route->auth ? request->head.fields_len : 0; i-- > 0;)
-        if (fields[i].id == FC_FIELD_COOKIE ? !withhold_cookies(ex->route->auth, request, &fields[i].value)
-                                            : fields[i].id == FC_FIELD_AUTHORIZATION && ex->identity.withholds_key)
+    for (uint32_t i = exchange_may_withhold(ex) ? request->head.fields_len : 0; i-- > 0;)
+        if (fields[i].id == FC_FIELD_COOKIE && !withhold_cookies(ex, request, &fields[i].value))
             message_remove(request, i);
     return true;
 }

@@ -8,6 +8,7 @@
 #include "fc/proto/utf8.h"
 #include "fc/proxy/path.h"
 #include "internal.h"
+#include "proxy/exchange/credentials.h"
 #include "proxy/exchange/url.h"
 
 /* --- keys --------------------------------------------------------------------------------------------------------- */
@@ -183,7 +184,7 @@ static bool route_consumes_header(const fc_exchange *ex, fc_slice name, bool for
 {
     const fc_route *route = ex->route;
     fc_http_field id = fc_http_field_id(name.p, name.n);
-    if (route_withholds_header(route, id, name))
+    if (exchange_withholds_header(ex, id, name))
         return true;
     if (!cached_route_transforms(route))
         return false;
@@ -205,7 +206,7 @@ static void mix_credentials(fc_exchange *ex, uint64_t kind, fc_slice name)
     mix(proxy_of(ex->req), cached_of(ex)->key, 1, ex->identity.subject);
     mix(proxy_of(ex->req), cached_of(ex)->key, 2, ex->identity.fields);
     mix(proxy_of(ex->req), cached_of(ex)->key, 3, ex->identity.claims);
-    if (route_auth_reads_cookies(ex->route))
+    if (exchange_auth_reads_cookies(ex))
         mix_header(ex, kind, ex->req->base, &ex->req->head, cookie);
 }
 

@@ -385,7 +385,7 @@ static bool has_session_cookie(const fc_http_req *req, const fc_cache_policy *po
         fc_slice text = fc_http_slice(req, req->head.fields[i].value);
         for (fc_cookie cookie; fc_cookie_next(&text, &cookie);)
             for (uint32_t k = 0; k < policy->session_cookies_len; k++)
-                if (fc_cookie_name_matches(cookie.name, policy->session_cookies[k]))
+                if (fc_cookie_may_be(&cookie, policy->session_cookies[k]))
                     return true;
     }
     return false;

@@ -201,6 +201,8 @@ typedef enum redirect_kind {
     REDIRECT_ERROR,    /* An error page. */
 } redirect_kind;
 
+#define REDIRECTS_MAX 10 /* As in nginx. */
+
 typedef struct exchange_redirects {
     uint8_t count;
     uint8_t kind; /* The redirect_kind of the latest one. */
@@ -208,6 +210,7 @@ typedef struct exchange_redirects {
     const fc_route *route;
     fc_span method, path, query; /* The request line as the client sent it. */
     bool has_query;
+    const fc_route_auth *auth[REDIRECTS_MAX]; /* Of the `count` routes that the request has left. Each may be NULL. */
 } exchange_redirects;
 
 struct fc_exchange {

@@ -1,6 +1,7 @@
 /* Decides which headers are forwarded. */
 #include <string.h>
 
+#include "credentials.h"
 #include "request.h"
 #include "route.h"
 
@@ -151,7 +152,7 @@ bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice 
     default:
         return false;
     }
-    return !ex->route->auth || !route_withholds_header(ex->route, id, name);
+    return !exchange_may_withhold(ex) || !exchange_withholds_header(ex, id, name);
 }
 
 bool exchange_forwards_reply_header(const char *base, const fc_http1_head *head, const fc_http1_field *field)

@@ -14,17 +14,6 @@ fc_edit_action route_edit(const fc_edits *edits, fc_slice name, uint64_t *seen, 
 /* Return what the route's transforms do with a request header of this name. */
 fc_edit_action route_request_header_action(const fc_route *route, fc_slice name);
 
-/* Return whether this header or query parameter carries a credential that must not be forwarded. */
-bool route_withholds_header(const fc_route *route, fc_http_field id, fc_slice name);
-bool route_withholds_parameter(const fc_route *route, fc_slice name);
-/* Return whether a cookie can authenticate a request on this route. */
-bool route_auth_reads_cookies(const fc_route *route);
-/* Write "?" and the query without the credentials that must not be forwarded. Writes nothing if no parameter
- * remains. */
-void route_put_query(fc_text *out, const fc_route *route, fc_slice query);
-/* Like route_put_query, but omit even the credentials that `route` forwards, as redirects must. `route` may be NULL. */
-void route_put_public_query(fc_text *out, const fc_route *route, const fc_http_req *req);
-
 /* Return whether the route compresses this response for some clients. */
 bool route_compresses(const fc_route *route, const char *base, const fc_http1_head *head);
 

@@ -1,7 +1,7 @@
 /* Expands the value templates of transforms and redirects. */
+#include "credentials.h"
 #include "proxy/percent.h"
 #include "request.h"
-#include "route.h"
 
 static fc_slice param_of(const fc_router_match *match, fc_slice name)
 {
@@ -40,7 +40,7 @@ static fc_slice part_of(const fc_exchange *ex, const fc_value_part *part, char b
     case FC_VALUE_QUERY:
     case FC_VALUE_QUERY_TAIL: { /* The tail includes the leading '?'. */
         fc_text query = fc_text_at(buffer, FC_BUF_LARGE);
-        route_put_public_query(&query, ex->route, req);
+        exchange_put_public_query(&query, ex, ex->route);
         size_t skipped = part->kind == FC_VALUE_QUERY && fc_text_len(&query);
         return (fc_slice){buffer + skipped, fc_text_len(&query) - skipped};
     }

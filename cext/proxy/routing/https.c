@@ -1,7 +1,7 @@
 /* ACME challenges, and the redirect from HTTP to HTTPS. */
+#include "proxy/exchange/credentials.h"
 #include "proxy/exchange/request.h"
 #include "proxy/exchange/response.h"
-#include "proxy/exchange/route.h"
 #include "routing.h"
 
 /* Return the token if the request is an ACME HTTP-01 challenge (RFC 8555 8.3), and otherwise an empty slice. */
@@ -61,7 +61,7 @@ static bool send_redirect(fc_exchange *ex, fc_router_request *q, fc_slice host)
     fc_text_slice(out, q->path);
     q->scheme = scheme_name(true); /* The route that the request would match over HTTPS names its credentials. */
     if (q->query.n)
-        route_put_public_query(out, exchange_find_route(ex, q), ex->req);
+        exchange_put_public_query(out, ex, exchange_find_route(ex, q));
     message_end_header(&r->message, location);
     return exchange_respond(ex, r, SLICE(""));
 }

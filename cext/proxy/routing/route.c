@@ -1,10 +1,10 @@
 /* Finds the route of a request, and rejects requests that have none. */
 #include <stdlib.h>
 
+#include "proxy/exchange/credentials.h"
 #include "proxy/exchange/forward.h"
 #include "proxy/exchange/request.h"
 #include "proxy/exchange/response.h"
-#include "proxy/exchange/route.h"
 #include "proxy/exchange/url.h"
 #include "routing.h"
 
@@ -94,7 +94,7 @@ static bool redirect_to_slash(fc_exchange *ex, uint32_t rank)
     fc_text_slice(out, q.path);
     FC_TEXT_LIT(out, "/");
     if (q.query.n)
-        route_put_public_query(out, route, ex->req);
+        exchange_put_public_query(out, ex, route);
     message_end_header(&r->message, location);
     exchange_respond(ex, r, SLICE(""));
     return true;

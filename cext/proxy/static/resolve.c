@@ -4,6 +4,7 @@
 #include <limits.h>
 
 #include "internal.h"
+#include "proxy/exchange/credentials.h"
 #include "proxy/exchange/url.h"
 #include "proxy/percent.h"
 
@@ -96,7 +97,7 @@ static bool map_path(fc_exchange *ex)
         return false;
     bool is_root = prefix + 1 >= url.n;
     fc_slice name = is_root ? SLICE(".") : skip(url, prefix + 1);
-    if (!is_root && is_hidden(name, files->dotfiles))
+    if (!is_root && is_hidden(name, files->dotfiles || ex->redirects.kind == REDIRECT_UPSTREAM))
         return false;
     t->is_directory = url.p[url.n - 1] == '/';
     t->name_len = name.n - (t->is_directory && !is_root);
@@ -161,7 +162,7 @@ static void redirect_to_directory(fc_exchange *ex)
     }
     FC_TEXT_LIT(out, "/");
     if (ex->req->head.query.len)
-        route_put_public_query(out, ex->route, ex->req);
+        exchange_put_public_query(out, ex, ex->route);
     message_end_header(&r->message, location);
     exchange_respond(ex, r, SLICE(""));
 }

@@ -43,16 +43,23 @@ static fc_slice origin_of(const fc_exchange *ex) { return exchange_unique_header
 
 static bool is_cors(fc_slice name) { return name.n > 15 && fc_slice_starts_with_nocase(name, "access-control-"); }
 
+/* After X-Accel-Redirect or an error, the route that answered the preflight still decides. */
+static const fc_cors *policy_of(const fc_exchange *ex)
+{
+    const fc_route *route = ex->redirects.route && ex->redirects.route->cors ? ex->redirects.route : ex->route;
+    return route ? route->cors : NULL;
+}
+
 bool cors_remove_upstream_headers(fc_exchange *ex, response *r)
 {
-    if (ex->route->cors)
+    if (policy_of(ex))
         message_remove_named(&r->message, is_cors);
     return true;
 }
 
 bool cors_add_headers(fc_exchange *ex, response *r)
 {
-    const fc_cors *cors = ex->route ? ex->route->cors : NULL;
+    const fc_cors *cors = policy_of(ex);
     if (!cors)
         return true;
     message *m = &r->message;
@@ -96,9 +103,9 @@ bool cors_route_preflight(fc_exchange *ex)
 
 bool cors_answer_preflight(fc_exchange *ex)
 {
-    if (!find_preflight_route(ex))
-        return true;
     const fc_cors *cors = ex->route->cors;
+    if (!cors || !find_preflight_route(ex))
+        return true;
     fc_slice headers = cors->headers.n ? cors->headers : exchange_header(ex->req, REQUEST_HEADERS);
     response *r = exchange_new_response(ex, FROM_GATEWAY, 204);
     if (fc_cors_allows(cors, origin_of(ex))) {

@@ -1,4 +1,5 @@
 /* The target of the upstream request: rewrites its path and edits its query. */
+#include "proxy/exchange/credentials.h"
 #include "proxy/exchange/request.h"
 #include "proxy/exchange/response.h"
 #include "proxy/exchange/route.h"
@@ -95,7 +96,7 @@ static void put_edited_query(fc_text *out, const fc_exchange *ex, const fc_edits
         fc_slice name, value, renamed = {NULL, 0};
         size_t n = fc_query_parameter(query, &name, &value);
         fc_slice rest = {name.p + name.n, n - name.n};
-        bool withheld = route_withholds_parameter(ex->route, name);
+        bool withheld = exchange_withholds_parameter(ex, name);
         fc_edit_action action = route_edit(edits, name, &seen, &renamed);
         if (!withheld && action != FC_ACTION_DROP)
             put_parameter(out, &first, action == FC_ACTION_RENAME ? renamed : name, rest);
@@ -122,8 +123,8 @@ bool transform_target(fc_exchange *ex, message *request)
                                    "the rewritten path must not contain a dot segment or be ambiguous", NULL);
     if (ex->route->query_edits) {
         put_edited_query(out, ex, ex->route->query_edits);
-    } else if (req->head.has_query && ex->route->auth) {
-        route_put_query(out, ex->route, fc_http_slice(req, req->head.query));
+    } else if (exchange_may_withhold(ex)) {
+        exchange_put_query(out, ex);
     } else if (req->head.has_query) {
         FC_TEXT_LIT(out, "?");
         fc_text_slice(out, fc_http_slice(req, req->head.query));

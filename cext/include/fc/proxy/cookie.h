@@ -17,5 +17,8 @@ fc_slice fc_cookie_unquote(fc_slice value);
 
 /* Return whether `name` is `pattern`, or starts like a `pattern` that ends with '*'. */
 bool fc_cookie_name_matches(fc_slice name, fc_slice pattern);
+/* Return whether an upstream could find a name that matches `pattern` in the pair. Some decode names, ignore their
+ * case, or also split at whitespace or commas. */
+bool fc_cookie_may_be(const fc_cookie *cookie, fc_slice pattern);
 
 #endif

@@ -22,5 +22,9 @@ bool fc_query_next(fc_slice *query, fc_slice *name, fc_slice *value);
 bool fc_query_equals(fc_slice encoded, fc_slice plain);
 /* Decode a name or value into `out` and return the length. The result is truncated to `cap` bytes. */
 size_t fc_query_decode(fc_slice encoded, char *out, size_t cap);
+/* Return whether an upstream could read the text at offset `at` as an assignment to `name`. PHP ends a name at a NUL
+ * byte, and many parsers read "name[]" as `name`. In a query, Express also reads "[name]x" as `name`. A final '*' in
+ * `name` matches any text. */
+bool fc_query_may_assign(fc_slice text, size_t at, fc_slice name, bool in_query);
 
 #endif

@@ -26,7 +26,10 @@ def test_override_replaces_the_upstreams_rules(site: Site, origin: Origin, heade
     site.fill("/forced", "Cookie: theme=dark")
 
 
-@pytest.mark.parametrize("credential", ["Cookie: a=1; s_1=ann", "Authorization: ann", "X-Api-Key: ann"])
+@pytest.mark.parametrize(
+    "credential",
+    ["Cookie: a=1; s_1=ann", "Cookie: a=1, s_1=ann", "Cookie: a=1 %53.1=ann", "Authorization: ann", "X-Api-Key: ann"],
+)
 def test_override_does_not_mix_up_users(site: Site, origin: Origin, credential: str) -> None:
     origin.headers = ("Cache-Control: public, max-age=600",)
     site.request("/forced", credential)

@@ -2,11 +2,13 @@
 
 import contextlib
 import gzip
+import hashlib
 import json
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import jwt
 import pytest
 
 from fastcore_services.gateway.config import load_settings
@@ -18,6 +20,8 @@ from tests.support.upstream import RawUpstream
 
 LARGE = bytes(range(256)) * 4096
 MANY_LIMITS = [f"limit{number}" for number in range(16)]  # The maximum for one route.
+KEYS = [{"sha256": hashlib.sha256(b"secret").hexdigest(), "subject": "ann"}]
+SECRET = "0123456789abcdefghijklmnopqrstuvwxyz"
 PAGE = b"<h1>Back soon</h1>" * 100
 
 
@@ -39,7 +43,13 @@ def gateway(
     start_shared_gateway: Callable[..., Gateway], tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Gateway]:
     root = tmp_path_factory.mktemp("files")
-    files = {"private/a.bin": LARGE, "private/ä b%.txt": b"name", "private/x/b.txt": b"b", "50x.html": PAGE}
+    files = {
+        "private/a.bin": LARGE,
+        "private/ä b%.txt": b"name",
+        "private/x/b.txt": b"b",
+        "private/.env": b"e",
+        "50x.html": PAGE,
+    }
     for name, content in files.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_bytes(content)
@@ -50,7 +60,13 @@ def gateway(
         yield start_shared_gateway(f"""
 access_log: '-'
 rate_limits: {{two: {{rate: 2, period: 1h}}, one: {{rate: 1, period: 1h}}, {", ".join(f"{name}: {{rate: 9}}" for name in MANY_LIMITS)}}}
-auth: {{providers: {{staff: {{basic: {{users: {{}}}}}}}}}}
+auth:
+  providers:
+    staff: {{basic: {{users: {{}}}}}}
+    header: {{api_keys: {{header: Key, keys: {KEYS}}}}}
+    query: {{api_keys: {{query: key, keys: {KEYS}}}}}
+    cookie: {{jwt: {{issuer: [], audience: [], cookie: token, keys: [{{key: {SECRET}, alg: HS256}}]}}}}
+    service: {{forward_auth: {{url: 'http://{app.address}/', response_headers: [Authorization]}}}}
 upstreams:
   app: {{targets: ['{app.address}']}}
   echo: {{targets: ['{echo.address}']}}
@@ -79,6 +95,17 @@ routes:
 - {{path: /intercepted, upstream: app, error_pages: {{5xx: /pages/html}}, intercept_errors: true}}
 - {{path: /site, static: {{directory: {root}/private, fallback: /front.php}}}}
 - {{exact: /site/front.php, upstream: echo}}
+- {{path: /keys, upstream: app, auth: [header, query, cookie], cors: {{origins: ['https://a.test']}}}}
+- {{path: /keys/site, auth: [query], static: {{directory: {root}, fallback: /front.php}}}}
+- {{exact: /keys/site/front.php, internal: true, upstream: echo}}
+- {{path: /keys/small, upstream: app, auth: [header], limits: {{body_bytes: 1}}, error_pages: {{413: /storage}}}}
+- {{path: /optional, internal: true, upstream: echo, auth: {{providers: [query], required: false}}}}
+- {{path: /sso, auth: service, static: {{directory: {root}, fallback: /front.php}}}}
+- {{exact: /sso/front.php, internal: true, upstream: echo}}
+- {{path: /sso-page, upstream: down, error_pages: {{502: /sso/50x.html}}}}
+- {{path: /shop, static: {{directory: {root}, fallback: /cart}}}}
+- {{exact: /shop/cart, methods: [OPTIONS], upstream: echo}}
+- {{exact: /shop/cart, methods: [POST], upstream: echo, cors: {{origins: ['https://a.test']}}}}
 """)
 
 
@@ -145,6 +172,57 @@ def test_unusable_redirect_fails_visibly(gateway: Gateway, uri: str, status: int
     response = gateway.request(get("/app", accel(uri), "X-Tell: Content-Type: a/b"))
     assert (response.status, response["content-type"]) == (status, "application/problem+json")
     assert detail in problem(response)
+
+
+def test_application_may_select_a_hidden_file(gateway: Gateway) -> None:
+    assert gateway.request(get("/app", accel("/private/.env"))).body == b"e"
+
+
+@pytest.mark.parametrize("target", ["/storage", "/optional"])
+@pytest.mark.parametrize(
+    "credential",
+    [
+        "Key: secret",
+        "Authorization: Bearer secret",
+        f"Cookie: token={jwt.encode({'sub': 'ann', 'exp': 2**32}, SECRET)}",
+    ],
+)
+def test_credential_of_the_first_route_is_withheld_from_the_second(
+    gateway: Gateway, credential: str, target: str
+) -> None:
+    request = echoed(gateway.request(get("/keys", accel(target), credential)))
+    assert request[credential.partition(":")[0].lower()] is None
+
+
+@pytest.mark.parametrize("name", ["Key", "Authorization"])
+def test_unverified_credential_is_withheld_from_an_error_page(gateway: Gateway, name: str) -> None:
+    response = gateway.request(get("/keys/small", f"{name}: Bearer secret", "Content-Length: 2", method="PUT") + b"ab")
+    assert (response.status, b"/storage" in response.body, b"secret" in response.body) == (413, True, False)
+
+
+def test_key_is_removed_from_the_clients_query_but_not_from_the_applications(gateway: Gateway) -> None:
+    assert echoed(gateway.request(get("/keys/site/a?key=secret&b"))).start == "GET /keys/site/front.php?b HTTP/1.1"
+    request = echoed(gateway.request(get("/keys?key=secret", accel("/storage?key=object"))))
+    assert request.start == "GET /storage?key=object HTTP/1.1"
+
+
+def test_client_cannot_add_to_the_identity_after_a_redirect(gateway: Gateway) -> None:
+    response = gateway.request(get("/sso/a", "X-Tell: Authorization: Bearer ann", "Authorization: Bearer admin"))
+    assert echoed(response).fields.all("authorization") == ["Bearer ann"]
+
+
+def test_page_that_the_auth_service_denies_gives_the_original_error(gateway: Gateway) -> None:
+    assert gateway.request(get("/sso-page", "X-Status: 401 Unauthorized")).status == 502
+
+
+def test_download_keeps_the_cors_policy_of_the_first_route(gateway: Gateway) -> None:
+    response = gateway.request(get("/keys", accel("/private/x/b.txt"), "Key: secret", "Origin: https://a.test"))
+    assert (response.body, response["access-control-allow-origin"]) == (b"b", "https://a.test")
+
+
+def test_preflight_may_fall_back_to_a_route_without_cors(gateway: Gateway) -> None:
+    preflight = get("/shop/a", "Origin: https://a.test", "Access-Control-Request-Method: POST", method="OPTIONS")
+    assert echoed(gateway.request(preflight)).start == "OPTIONS /shop/cart HTTP/1.1"
 
 
 def test_permission_to_download_is_not_cached(gateway: Gateway) -> None:

@@ -1,0 +1,97 @@
+#include "credentials.h"
+#include "fc/proxy/header_name.h"
+#include "fc/proxy/query.h"
+
+/* Return provider number `index` of `route` followed by the first `earlier` routes of the request, or NULL. */
+static const fc_auth_provider *provider_at(const fc_exchange *ex, const fc_route *route, uint32_t earlier,
+                                           uint32_t index)
+{
+    for (const fc_route_auth *auth = route ? route->auth : NULL;; auth = ex->redirects.auth[--earlier]) {
+        if (auth && index < auth->providers_len)
+            return auth->providers[index];
+        if (!earlier)
+            return NULL;
+        index -= auth ? auth->providers_len : 0;
+    }
+}
+
+static const fc_auth_provider *any_provider(const fc_exchange *ex, uint32_t index)
+{
+    return provider_at(ex, ex->route, ex->redirects.count, index);
+}
+
+bool exchange_withholds_header(const fc_exchange *ex, fc_http_field id, fc_slice name)
+{
+    const fc_auth_provider *p;
+    for (uint32_t i = 0; (p = any_provider(ex, i)); i++) {
+        if (p->forward || p->source == FC_AUTH_QUERY || p->source == FC_AUTH_CERTIFICATE)
+            continue;
+        /* Only verification tells a key from a token, and an error may have preceded it. */
+        if (p->source == FC_AUTH_BEARER_KEY && !ex->identity.withholds_key &&
+            (ex->identity.subject.n || !ex->redirects.route))
+            continue;
+        if (p->source == FC_AUTH_HEADER ? fc_header_name_same(p->name, name) : id == FC_FIELD_AUTHORIZATION)
+            return true;
+    }
+    return false;
+}
+
+bool exchange_withholds_cookie(const fc_exchange *ex, fc_slice name)
+{
+    const fc_auth_provider *p;
+    for (uint32_t i = 0; (p = any_provider(ex, i)); i++)
+        if (!p->forward && p->cookie.n && fc_query_equals(name, p->cookie))
+            return true;
+    return false;
+}
+
+bool exchange_auth_reads_cookies(const fc_exchange *ex)
+{
+    const fc_auth_provider *p;
+    for (uint32_t i = 0; (p = any_provider(ex, i)); i++)
+        if (p->cookie.n || p->source == FC_AUTH_REQUEST)
+            return true;
+    return false;
+}
+
+static bool is_credential_parameter(const fc_exchange *ex, const fc_route *route, fc_slice name, bool even_if_forwarded)
+{
+    uint32_t earlier = ex->redirects.route ? 0 : ex->redirects.count; /* Only a fallback keeps the client's query. */
+    const fc_auth_provider *p;
+    for (uint32_t i = 0; (p = provider_at(ex, route, earlier, i)); i++) {
+        fc_slice parameter = p->source == FC_AUTH_QUERY ? p->name : p->query;
+        if ((even_if_forwarded || !p->forward) && parameter.n && fc_query_equals(name, parameter))
+            return true;
+    }
+    return false;
+}
+
+bool exchange_withholds_parameter(const fc_exchange *ex, fc_slice name)
+{
+    return is_credential_parameter(ex, ex->route, name, false);
+}
+
+/* The other parameters are copied byte for byte, because the upstream may verify a signature over them. */
+static void put_query(fc_text *out, const fc_exchange *ex, const fc_route *route, bool even_if_forwarded)
+{
+    fc_slice query = fc_http_slice(ex->req, ex->req->head.query);
+    for (bool first = true, more = ex->req->head.has_query; more;) {
+        fc_slice name, value;
+        size_t n = fc_query_parameter(query, &name, &value);
+        if (!is_credential_parameter(ex, route, name, even_if_forwarded)) {
+            fc_text_put(out, first ? "?" : "&", 1);
+            fc_text_put(out, query.p, n);
+            first = false;
+        }
+        more = n < query.n;
+        query.p += n + more;
+        query.n -= n + more;
+    }
+}
+
+void exchange_put_query(fc_text *out, const fc_exchange *ex) { put_query(out, ex, ex->route, false); }
+
+void exchange_put_public_query(fc_text *out, const fc_exchange *ex, const fc_route *route)
+{
+    put_query(out, ex, route, true);
+}
