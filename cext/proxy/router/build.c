@@ -560,3 +560,20 @@ fc_router *fc_router_build(fc_router_builder *b, fc_router_error *error)
     b->rules_len = b->hosts_len = b->entries_len = 0;
     return w.r;
 }
+
+fc_router *fc_router_ref(fc_router *r)
+{
+    r->refs++;
+    return r;
+}
+
+void fc_router_unref(fc_router *r)
+{
+    if (r == NULL || --r->refs > 0)
+        return;
+    free_regexes(r->regexes);
+    fc_arena arena = r->arena; /* Copy the arena first, because `r` is allocated from it. */
+    fc_arena_free(&arena);
+}
+
+fc_router_stats fc_router_get_stats(const fc_router *r) { return r->stats; }

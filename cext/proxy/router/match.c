@@ -695,20 +695,3 @@ child_slot *fc_router_child_slot(child_slot *slots, uint32_t mask, uint32_t hash
         if (slots[i].child == 0 || is_child(&slots[i], hash, parent, text))
             return &slots[i];
 }
-
-fc_router *fc_router_ref(fc_router *r)
-{
-    r->refs++;
-    return r;
-}
-
-void fc_router_unref(fc_router *r)
-{
-    if (r == NULL || --r->refs > 0)
-        return;
-    free_regexes(r->regexes);
-    fc_arena arena = r->arena; /* Copy the arena first, because `r` is allocated from it. */
-    fc_arena_free(&arena);
-}
-
-fc_router_stats fc_router_get_stats(const fc_router *r) { return r->stats; }
