@@ -47,7 +47,8 @@ bool fc_cookie_may_be(const fc_cookie *cookie, fc_slice pattern)
 {
     fc_slice pair = fc_slice_trim(cookie->pair);
     for (size_t at = 0; at < pair.n; at++)
-        if ((!at || memchr(" \t,", pair.p[at - 1], 3)) && fc_query_may_assign(pair, at, pattern, false))
+        if ((!at || is_padding(pair.p[at - 1]) || pair.p[at - 1] == ',') &&
+            fc_query_may_assign(pair, at, pattern, false))
             return true;
     return fc_cookie_name_matches(cookie->name, pattern);
 }

@@ -28,7 +28,14 @@ def test_override_replaces_the_upstreams_rules(site: Site, origin: Origin, heade
 
 @pytest.mark.parametrize(
     "credential",
-    ["Cookie: a=1; s_1=ann", "Cookie: a=1, s_1=ann", "Cookie: a=1 %53.1=ann", "Authorization: ann", "X-Api-Key: ann"],
+    [
+        "Cookie: a=1; s_1=ann",
+        "Cookie: a=1, s_1=ann",
+        "Cookie: \xa0%53.1=ann",
+        "Cookie: a=1 s_1=ann",
+        "Authorization: ann",
+        "X-Api-Key: ann",
+    ],
 )
 def test_override_does_not_mix_up_users(site: Site, origin: Origin, credential: str) -> None:
     origin.headers = ("Cache-Control: public, max-age=600",)
