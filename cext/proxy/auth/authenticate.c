@@ -296,6 +296,7 @@ static bool try_providers(fc_exchange *ex, auth_progress progress)
         const fc_auth_provider *provider = wanted->providers[progress.next];
         fc_slice credential = {NULL, 0};
         if (provider->service) {
+            count_auth(ex, FC_AUTH_CELL_QUEUED);
             forward_auth_begin(ex, provider->service, on_service_result, progress.reason);
             return false;
         }

@@ -82,7 +82,8 @@ routes: {json.dumps([{"path": path, "auth": path[1:], "respond": "ok"} for path 
 def test_flood_from_one_network_does_not_refuse_or_block_another(site: Site, path: str, resets: bool) -> None:
     with contextlib.ExitStack() as stack:
         streams = site.send(stack, path, [f"2001:db8::{number:x}" for number in range(FLOOD)])
-        assert site.gateway.metrics()["auth_refused_total"]
+        if path != "/forward":  # Those requests wait for the client's share of upstream connections instead.
+            assert site.gateway.metrics()["auth_refused_total"]
         for client, stream in streams if resets else ():
             client.send(h2.RST_STREAM, 0, stream, bytes(4))
         assert [site.status_of_valid_token(each) for each in PATHS] == [200] * 3
