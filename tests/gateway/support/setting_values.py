@@ -466,7 +466,7 @@ changes(
 changes(
     "routes.0.cache",
     default_ttl="1m",
-    override=Also(True, default_ttl={"200": "1m"}),
+    override=Also(True, default_ttl={"404": "1m"}),  # A cached probe would differ between requests.
     session_cookies=["session"],
     heuristic_max="1h",
     stale_while_revalidate="1m",
