@@ -137,7 +137,7 @@ static void simulate_crash(fuzz_state *w)
         cache_shard *s = cache_shard_of(&w->c, shard_index);
         s->lock = (uint64_t)w->step << 32 | CACHE_DEAD;
         s->free = s->last_tenant = w->step;
-        s->queues[0] = (cache_queue){w->step, w->step, w->step, w->step};
+        s->queues[0] = (cache_queue){w->step, w->step, w->step};
         s->used = s->pending = s->entries = w->step * 977;
         for (uint32_t b = 1; b <= s->top; b++)
             cache_meta_of(&w->c, s)[b].role = (uint8_t)(b % 3);
