@@ -136,7 +136,7 @@ def test_gateway_serves_http2_and_brotli_and_verifies_upstreams_with_the_cas_of_
 ) -> None:
     realtime = serve("realtime", "listen: $LISTEN, tls: {$TLS}, workers: 1, anonymous: true")
     settings = (
-        "listen: [], tls: {listen: $LISTEN, $TLS}, workers: 1, compress: true, "
+        "listen: [], tls: {listen: $LISTEN, $TLS}, workers: 1, defaults: {compress: true}, "
         f"upstreams: {{realtime: {{targets: ['127.0.0.1:{realtime}'], tls: true}}}}, "
         "routes: [{path: /connection/, upstream: realtime}, {path: /, static: {directory: /www}}]"
     )

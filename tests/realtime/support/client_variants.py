@@ -72,7 +72,7 @@ class Deployment:
         if self.gateway is None:
             settings = f"""\
 tls: {self._pki.block(f"listen: '127.0.0.1:{self._tls_port}'")}
-compress: true
+defaults: {{compress: true}}
 access_log: "-"
 upstreams: {{realtime: {{targets: ["127.0.0.1:{self.server.port}"]}}}}
 routes: [{{path: /connection/, upstream: realtime}}, {{exact: /emulation, upstream: realtime}}]

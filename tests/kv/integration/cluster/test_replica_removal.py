@@ -18,7 +18,7 @@ from tests.kv.support.cluster import KvCluster
 @contextlib.contextmanager
 def started_node(file: Path) -> Iterator[Node]:
     """Start a node whose event loop never runs, so that deferred work does not reach the disk."""
-    settings = load_settings(file).settings
+    settings = load_settings(str(file)).settings
     assert settings is not None
     node = open_node(settings, print)
     node.start(Reactor())
