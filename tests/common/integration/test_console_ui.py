@@ -256,7 +256,7 @@ def test_axis_labels_state_their_grid_lines_exactly(
 
 
 def test_config_history_names_the_client_of_a_forwarded_change(stack: Stack) -> None:
-    text = f"{stack.gateway.file.read_text()}compress: true\n"
+    text = f"{stack.gateway.file.read_text()}defaults: {{compress: true}}\n"
     headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/yaml"}
     connection = http.client.HTTPConnection("127.0.0.1", stack.host.control, SECONDS, ("127.0.0.9", 0))
     with contextlib.closing(connection):
