@@ -70,8 +70,8 @@ def test_plan_selects_the_limits_of_all_keys_of_a_consumer(gateway):
 
 
 def test_changes_apply_at_once_and_leave_other_cached_results(gateway):
-    bystander = create(gateway, "bystander")
-    assert (use(gateway, bystander), use(gateway, "imported-key")) == (200, 401)
+    other_key = create(gateway, "other")
+    assert (use(gateway, other_key), use(gateway, "imported-key")) == (200, 401)
     imported = create(gateway, "ann", keys=[{"key": "imported-key"}])
     generated = call(gateway, "POST", "/ann/keys", {})[1]
     assert (use(gateway, "imported-key"), use(gateway, generated, "/staff")) == (200, 403)
@@ -84,7 +84,7 @@ def test_changes_apply_at_once_and_leave_other_cached_results(gateway):
     create(gateway, "ann")
     assert use(gateway, generated) == 401
     before = gateway.metrics()["auth_parked_total"]
-    assert use(gateway, bystander) == 200
+    assert use(gateway, other_key) == 200
     assert gateway.metrics()["auth_parked_total"] == before
     gateway.wait_log(f"/consumers/ann/keys/{imported['id']}")
     assert generated["key"] not in gateway.log_text() and "imported-key" not in gateway.log_text()
