@@ -32,14 +32,14 @@ BENCHMARKS = {
         "perf.load.gateway.tls", "Gateway, TLS", SHORT,
         f"{PROXY} The certificate, TLS version, cipher suite, key exchange and session ticket setting are equal.",
     ),
-    "http2": Benchmark("perf.load.gateway.http2", "HTTP/2", SHORT, PROXY),
     "static": Benchmark(
         "perf.load.gateway.static", "Static files", SHORT,
         "fastcore checks the file for each request. nginx keeps it open for an hour without checking it.",
     ),
-    "policies": Benchmark(
-        "perf.load.gateway.policies", "Gateway policies", f"{SHORT} --consumers 1000",
-        "Only fastcore applies the policies. In the cache rows, fastcore caches in shared memory and nginx in files.",
+    "features": Benchmark(
+        "perf.load.gateway.features", "Gateway with features on", f"{SHORT} --users 1000",
+        f"{PROXY} fastcore also checks a JWT's nbf, iat and revocation, and caches the results for RSA and ECDSA. "
+        "It caches responses in shared memory, and nginx in files.",
     ),
     "startup": Benchmark("perf.load.gateway.startup", "Gateway, latency after start", f"{SHORT} --settle 0", PROXY),
     "soak": Benchmark("perf.load.gateway.soak", "Gateway, soak test", "--seconds 2 --rate 1000 --no-search", NO_PEER),

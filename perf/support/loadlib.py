@@ -289,12 +289,12 @@ def parse_h2load(text: str) -> Load:
     return Load(succeeded, _ms(seconds[1]) / 1e3, sum(failed), _ms(mean[1]) if mean else 0.0, 0.0)
 
 
-def h2load(url: str, connections: int, streams: int, seconds: float) -> Load:
+def h2load(url: str, connections: int, streams: int, seconds: float, *options: str) -> Load:
     """Run a closed-loop test with one h2load thread and `streams` concurrent streams per connection.
 
     h2load reports no percentiles, so `p50_ms` holds the mean.
     """
-    command = ["h2load", "-t1", f"-c{connections}", f"-m{streams}", f"-D{max(1, round(seconds))}", url]
+    command = ["h2load", "-t1", f"-c{connections}", f"-m{streams}", f"-D{max(1, round(seconds))}", *options, url]
     return parse_h2load(on_load_core(command))
 
 

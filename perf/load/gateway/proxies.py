@@ -1,5 +1,6 @@
 """Tuned configurations of the gateway and its peers as reverse proxies for one backend."""
 
+import json
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -7,6 +8,8 @@ from perf.support.loadlib import LOAD_CORE, SOURCES, Service, fastcore_command, 
 
 SMALL_BYTES = 99
 LARGE_BYTES = 10 * 1024
+ITEMS = [{"id": n, "name": f"Product number {n}", "price": 19.5, "tags": ["new", "sale"]} for n in range(25)]
+DOCUMENT = json.dumps({"user": {"id": 7, "name": "Ada"}, "secret": "x" * 32, "items": ITEMS})  # About 2 KB.
 
 # Overrides nginx's default paths under /var, so that any user can start it.
 NGINX = """\
@@ -36,6 +39,8 @@ def _nginx(directory: Path, name: str, rest: str, log: str = "off", core: int | 
 def backend(directory: Path, *, two_segments: bool = False) -> Service:
     """Configure an nginx backend on the generator's core. It serves 99 bytes at /, 10 KB at /10k and 1 MB at /1m.
 
+    It also has a JSON document at /json, a 204 response at /empty and an introspection endpoint at /introspect.
+
     Args:
         two_segments: Send a response's header and body in separate TCP segments, as many application servers do.
     """
@@ -48,9 +53,26 @@ def backend(directory: Path, *, two_segments: bool = False) -> Service:
         location /1m {{ root {directory}; sendfile on; }}
         location / {{ return 200 "{"x" * SMALL_BYTES}"; }}
         location /10k {{ return 200 "{"x" * 1024}{"$kb" * (LARGE_BYTES // 1024 - 1)}"; }}
+        location /json {{ default_type application/json; return 200 '{DOCUMENT}'; }}
+        location /empty {{ client_max_body_size 0; return 204; }}
+        location /introspect {{ default_type application/json; return 200 '{{"active":true,"sub":"$request_id"}}'; }}
         set $kb "{"x" * 1024}";
     }}"""
     return _nginx(directory, "backend", rest, core=LOAD_CORE)
+
+
+def grpc_backend(directory: Path) -> Service:
+    """Configure an nginx backend that responds to every gRPC call with the message in the file `message`."""
+    directory.chmod(0o755)  # If root starts nginx, its worker runs as an unprivileged user.
+    (directory / "message").write_bytes(SMALL_BYTES.to_bytes(5) + b"x" * SMALL_BYTES)
+    rest = f"""\
+    open_file_cache max=10;
+    server {{
+        listen 127.0.0.1:PORT http2; root {directory}; default_type application/grpc; etag off; max_ranges 0;
+        add_trailer grpc-status 0;
+        location = / {{ error_page 404 =200 /message; return 404; }}
+    }}"""
+    return _nginx(directory, "grpc-backend", rest, core=LOAD_CORE)
 
 
 def nginx(
@@ -95,6 +117,22 @@ def nginx_cache(directory: Path, target: int) -> Service:
     return _nginx(directory, "nginx", rest)
 
 
+def nginx_auth_request(directory: Path, target: int) -> Service:
+    """Configure nginx to ask the backend's /empty about each request, on connections that it keeps open."""
+    pool = f"server 127.0.0.1:{target}; keepalive 256; keepalive_requests 1000000000;"
+    rest = f"""\
+    upstream backend {{ {pool} }}
+    upstream auth {{ {pool} }}
+    server {{
+        listen 127.0.0.1:PORT backlog=4096;
+        proxy_http_version 1.1;
+        proxy_set_header Connection "";
+        location / {{ auth_request /empty; proxy_pass http://backend; }}
+        location = /empty {{ internal; proxy_pass http://auth; proxy_pass_request_body off; }}
+    }}"""
+    return _nginx(directory, "nginx", rest)
+
+
 def nginx_static(directory: Path, root: Path, name: str, directives: str) -> Service:
     """Configure nginx to serve the files in `root` and keep them open."""
     directory.chmod(0o755)  # If root starts nginx, its worker runs as an unprivileged user.
@@ -104,15 +142,15 @@ def nginx_static(directory: Path, root: Path, name: str, directives: str) -> Ser
     return _nginx(directory, name, rest)
 
 
-def haproxy(directory: Path, target: int, *, access_log: bool) -> Service:
+def _haproxy(directory: Path, name: str, rest: str, *, access_log: bool = False) -> Service:
+    """Configure HAProxy. `rest` continues its frontend, which accepts HTTP/1.1 and cleartext HTTP/2."""
     port = free_port()
-    file = directory / "haproxy.cfg"
+    file = directory / f"{name}.cfg"
     # haproxy cannot log to a file; redirected standard output is the closest equivalent.
-    log = "log stdout len 1024 format raw local0" if access_log else "no log"
     file.write_text(f"""\
 global
     nbthread 1
-    {log.replace("no log", "")}
+    {"log stdout len 1024 format raw local0" if access_log else ""}
 defaults
     mode http
     timeout connect 5s
@@ -123,11 +161,27 @@ defaults
     {"option httplog" if access_log else ""}
 frontend front
     bind 127.0.0.1:{port} backlog 4096
-    default_backend back
-backend back
-    server one 127.0.0.1:{target} pool-max-conn 256
+{rest}
 """)
-    return Service("haproxy", ["haproxy", "-db", "-f", str(file)], port)
+    return Service(name, ["haproxy", "-db", "-f", str(file)], port)
+
+
+def haproxy(
+    directory: Path, target: int, *, access_log: bool, rules: str = "", http2_upstream: bool = False, sections: str = ""
+) -> Service:
+    """Configure HAProxy as a proxy, with additional frontend `rules` and top-level `sections`."""
+    server = f"server one 127.0.0.1:{target}{' proto h2' if http2_upstream else ''}"
+    rest = f"{rules}\n    default_backend back\nbackend back\n    {server}\n{sections}"
+    return _haproxy(directory, "haproxy", rest, access_log=access_log)
+
+
+def haproxy_backend(directory: Path) -> Service:
+    """Configure a backend on the generator's core that serves 99 bytes over HTTP/1.1 and HTTP/2."""
+    service = _haproxy(
+        directory, "upstream", f"    http-request return content-type text/plain string {'x' * SMALL_BYTES}"
+    )
+    service.core = LOAD_CORE
+    return service
 
 
 def caddy(directory: Path, target: int, *, access_log: bool) -> Service:
@@ -155,15 +209,6 @@ http://:{port} {{
         "XDG_CONFIG_HOME": str(directory),
     }
     return Service("caddy", ["caddy", "run", "--config", str(file), "--adapter", "caddyfile"], port, environ=environ)
-
-
-def nghttpx(directory: Path, target: int) -> Service:
-    """Configure nghttpx with one worker, a cleartext HTTP/2 frontend, a keep-alive HTTP/1.1 backend and no log."""
-    port = free_port()
-    command = ["nghttpx", f"--frontend=127.0.0.1,{port};no-tls", f"--backend=127.0.0.1,{target}", "--workers=1"]
-    more = ["--accesslog-file=/dev/null", "--errorlog-file=/dev/stderr", "--backend-keep-alive-timeout=10m"]
-    more += ["--frontend-http2-read-timeout=10m", "--conf=/dev/null"]
-    return Service("nghttpx", [*command, *more], port)
 
 
 def fastcore(directory: Path, target: int, *, access_log: bool, bulk: int | None = None) -> Service:
@@ -213,7 +258,7 @@ timeouts: {{{timeouts}}}
 defaults: {{limits: {{body_bytes: 0}}}}
 {settings}
 upstreams:
-  backend: {{targets: ["127.0.0.1:{target}"], keepalive: 256{backend}}}
+  backend: {{targets: ["127.0.0.1:{target}"]{backend}}}
 {upstreams}
 routes:
 {routes}
@@ -233,5 +278,4 @@ def versions() -> dict[str, str]:
         "caddy": version("caddy", "version"),
         "wrk": version("wrk", "-v"),
         "h2load": version("h2load", "--version"),
-        "nghttpx": version("nghttpx", "--version"),
     }
