@@ -39,9 +39,10 @@ bool fc_quota_advance_epoch(fc_quota_queue *queue, uint64_t epoch)
 
 fc_quota_wait *fc_quota_wait_new(fc_quota_queue *queue, void *owner, void (*on_complete)(fc_quota_wait *wait))
 {
-    fc_quota_wait *wait = queue->waiting < queue->waiting_max ? calloc(1, sizeof *wait) : NULL;
+    fc_quota_wait *wait = queue->waiting < queue->waiting_max ? malloc(sizeof *wait) : NULL;
     if (!wait)
         return NULL;
+    memset(wait, 0, offsetof(fc_quota_wait, requests));
     wait->queue = queue;
     wait->owner = owner;
     wait->on_complete = on_complete;

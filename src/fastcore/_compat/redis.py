@@ -4,12 +4,14 @@ Parser subclasses redis-py's hiredis parser, because redis-py checks for that ty
 notifications and timeouts. redis-py still reads the socket and handles pushes. hiredis need not be installed.
 """
 
+import time
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import redis
 from redis.exceptions import InvalidResponse
 
-from fastcore.resp import PushNotification, Reader
+from fastcore.resp import PushNotification, Reader, pack_many
 
 try:
     from redis._parsers.hiredis import NOT_ENOUGH_DATA, _HiredisParser
@@ -44,3 +46,42 @@ class Parser(_HiredisParser):
             errors=encoder.encoding_errors,
             notEnoughData=NOT_ENOUGH_DATA,
         )
+
+
+class Pipelines:
+    """Sends pipelines of RESP2 commands directly on the sockets of redis-py's connections. One call runs at a time."""
+
+    # Returning a connection to its pool and taking it again costs as much as ten commands. After this time without use,
+    # it is done nonetheless, because the pool then replaces a connection that the server has closed.
+    IDLE_SECONDS = 0.01
+
+    def __init__(self) -> None:
+        self._connections: dict[Any, Any] = {}
+        self._idle_at = 0.0
+
+    def exchange(self, pipelines: Mapping[Any, Sequence[Any]]) -> dict[Any, list[Any]]:
+        """Send each connection pool's commands, and return its replies as a `Reader` parses them."""
+        connections, replies = self._connections, {}
+        while connections and time.monotonic() > self._idle_at:
+            pool, connection = connections.popitem()
+            pool.release(connection)
+        try:
+            for pool, commands in pipelines.items():
+                if pool not in connections:
+                    connections[pool] = pool.get_connection()
+                connections[pool]._sock.sendall(pack_many(commands))
+            for pool, commands in pipelines.items():
+                reader, received = Reader(notEnoughData=...), list[Any]()
+                while len(received) < len(commands):
+                    if not (data := connections[pool]._sock.recv(65536)):
+                        raise redis.ConnectionError("the server has closed the connection")
+                    reader.feed(data)
+                    received += iter(reader.gets, ...)
+                replies[pool] = received
+        except BaseException:
+            self._idle_at = 0.0
+            for connection in connections.values():  # A late reply must not be taken for that of the next command.
+                connection.disconnect()
+            raise
+        self._idle_at = time.monotonic() + self.IDLE_SECONDS
+        return replies

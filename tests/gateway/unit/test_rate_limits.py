@@ -1,11 +1,17 @@
 """Rate limit settings, their conversion to engine limits, and their admin API endpoints."""
 
-from unittest.mock import Mock
-
 import falcon.testing
 import pytest
 
-from fastcore._internal.proxy.limits import CAPACITY_MAX, CONCURRENT_MAX, LIMITS_MAX, PARTS_MAX, Limit, Limits
+from fastcore._internal.proxy.limits import (
+    CAPACITY_MAX,
+    CONCURRENT_MAX,
+    LIMITS_MAX,
+    PARTS_MAX,
+    Limit,
+    Limits,
+    validity_ns,
+)
 from fastcore.limiter import Quota
 from fastcore.limiter.headers import Policy, ratelimit_policy
 from fastcore.metrics import Metrics
@@ -13,7 +19,6 @@ from fastcore.shm import Region
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.control.app import create_app
 from fastcore_services.gateway.ratelimit.limits import RouteLimits
-from fastcore_services.gateway.ratelimit.quota_client import apply_reply
 from tests.gateway.support.control_stubs import ControlOnly, FixedConfiguration
 
 ROUTES = """\
@@ -92,22 +97,14 @@ def test_burst_is_reduced_by_the_quota_that_a_gateway_reserves_from_redis_in_adv
 
 
 @pytest.mark.parametrize(
-    ("lease", "reply", "expected"),
-    [
-        (200, [5, 2, 7, 0, 0], ("grant", 5, 1200, 2_000_000_007)),
-        (0, [1, 0, 7, 0, 0], ("grant", 1, 1050, 7)),
-        (200, [0, 2, 7, 0, 300], ("refuse", 1300, 2_000_000_007)),
-        (200, [0, 2, 7, 60, 0], ("refuse", 1_000_001_000, 2_000_000_007)),
-    ],
+    ("wait", "lease", "expected"),
+    [(0, 200, 200), (0, 0, 50), (300, 200, 300), (60_000_000_000, 200, 1_000_000_000)],
     ids=["a lease", "no lease: valid for the Redis timeout", "refused", "long refusal: capped at one second"],
 )
 def test_redis_reply_determines_how_long_granted_quota_or_a_rejection_is_cached(
-    lease: int, reply: list[int], expected: tuple
+    wait: int, lease: int, expected: int
 ) -> None:
-    request = Mock(lease=lease)
-    apply_reply(request, reply, 1000, 50)
-    ((name, arguments, _),) = request.method_calls
-    assert (name, *arguments) == expected
+    assert validity_ns(wait, lease, 50) == expected
 
 
 def test_every_rate_limit_error_is_reported_with_location() -> None:

@@ -1,6 +1,7 @@
 """Compares our sliding windows, in C and in the gateway's Lua script, with the moving window of the `limits` package."""
 
 import random
+import struct
 import uuid
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
@@ -23,7 +24,7 @@ from tests.support.seeds import SEED
 class ScriptWindow:
     """The gateway's script behind the methods of `RateLimits`. It runs on the caller's clock instead of Redis's."""
 
-    SCRIPT = GRANT_WINDOW.replace("now_n = server_time()", "now_n = arg(13)").replace(
+    SCRIPT = GRANT_WINDOW.replace("now_n = server_time()", "now_n = tonumber(ARGV[2]), tonumber(ARGV[3])").replace(
         "\nwindow_store(w, extra_ttl)", "\nif want > 0 then window_store(w, extra_ttl) end"
     )
 
@@ -31,17 +32,17 @@ class ScriptWindow:
         self._run, self._quota, self._prefix = client.register_script(self.SCRIPT), quota, uuid.uuid4().hex
 
     def hit(self, key: str, cost: int = 1, now: float = 0) -> list[Any]:
-        units, used, _, _, _, oldest_s, oldest_n, _, _, wait_s, wait_n = self._call(key, cost, cost, now)
+        units, wait_s, wait_n, used, _, _, _, oldest_s, oldest_n, _, _ = self._call(key, cost, cost, now)
         reset_after, retry_after = oldest_s + oldest_n / 1e9, wait_s + (wait_n + 1) / 1e9
         return [Result(units > 0, self._quota.rate - used, reset_after, retry_after)]
 
     def test(self, key: str, cost: int, now: float) -> bool:
-        return self._call(key, 0, cost, now)[1] + cost <= self._quota.rate
+        return self._call(key, 0, cost, now)[3] + cost <= self._quota.rate
 
-    def _call(self, key: str, want: int, cost: int, now: float) -> list[int]:
+    def _call(self, key: str, want: int, cost: int, now: float) -> tuple[float, ...]:
         limit, period = int(self._quota.rate), int(self._quota.period)
-        arguments = [want, cost, limit, 0, 0, 3600, period, 0, 0, 0, 0, 0, *divmod(round(now * 1e9), 10**9)]
-        return self._run([self._prefix + key], arguments)
+        arguments = struct.pack("<12d", want, cost, limit, 0, 0, 3600, period, 0, 0, 0, 0, 0)
+        return struct.unpack("<11d", self._run([self._prefix + key], [arguments, *divmod(round(now * 1e9), 10**9)]))
 
 
 class Result(NamedTuple):
@@ -66,7 +67,7 @@ def create(
     """Yield a function that creates the limits that a string describes."""
     if request.param == "kv":
         node = KvProcess(tmp_path_factory.mktemp("kv"))
-        with node.client() as client:
+        with node.client(decode_responses=False) as client:
             yield lambda text: ScriptWindow(client, Quota.parse(text))
         node.stop()
     elif request.param == "redis":
@@ -83,6 +84,7 @@ def test_window_makes_the_same_decisions_as_limits(create: Any, text: str, monke
     early = 0.0
     monkeypatch.setattr("limits.storage.memory.time", SimpleNamespace(time=lambda: now - early))
     monkeypatch.setattr(MemoryStorage, "_MemoryStorage__schedule_expiry", lambda _: None)
+    monkeypatch.setattr(MemoryStorage, "_MemoryStorage__expire_events", lambda _: None)  # A timer calls it once.
     rng, item, ours = random.Random(SEED), limits.parse(text), create(text)
     theirs = MovingWindowRateLimiter(MemoryStorage())
     period = item.get_expiry()

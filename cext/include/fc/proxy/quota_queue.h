@@ -51,8 +51,8 @@ struct fc_quota_wait {
     void *owner; /* The waiting request, or NULL once the wait is cancelled. */
     void (*on_complete)(fc_quota_wait *wait);
     uint32_t n;
-    fc_quota_request requests[FC_QUOTA_REQUESTS_MAX];
     fc_grow text;
+    fc_quota_request requests[FC_QUOTA_REQUESTS_MAX]; /* Large, and therefore last: only `n` are initialized. */
 };
 
 struct fc_quota_queue {

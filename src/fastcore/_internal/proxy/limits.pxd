@@ -126,28 +126,18 @@ cdef struct tables:
     fc_windows windows
 
 
+cdef enum:
+    LEASES = 65536
+
+
+cdef struct lease:  # The quota that was last reserved in advance for a key.
+    uint64_t fingerprint, until, requests
+
+
 cdef struct owned_queue:
     fc_quota_queue queue
     PyObject *owner
-
-
-cdef class QuotaQueue
-
-
-@cython.final
-cdef class QuotaRequest:
-    cdef QuotaQueue queue
-    cdef uint64_t fingerprint
-    cdef bint reject_when_full
-    cdef readonly bytes name, key
-    cdef readonly uint64_t cost, interval, span, burst, lease, debt
-    cdef readonly uint64_t window, used, refund
-    cdef readonly bint charged_locally
-    cdef uint64_t charged_ns
-    cdef public uint64_t waiting
-    cdef uint64_t admitted     # The number of waiting HTTP requests for which Redis has granted quota.
-
-    cdef void record_debt(self, uint64_t now, uint64_t debt) noexcept
+    lease leases[LEASES]  # Indexed by fingerprint. A key that has lost its entry starts again without a lease.
 
 
 @cython.final
@@ -159,7 +149,7 @@ cdef class QuotaQueue:
     cdef object wake
     cdef uint32_t pinned
 
-    cdef QuotaRequest _wrap_request(self, fc_quota_wait *wait, fc_quota_request *raw)
+    cdef _wrap_request(self, fc_quota_wait *wait, fc_quota_request *raw)
 
 
 @cython.final

@@ -28,7 +28,8 @@ __all__ = [
     "Limit",
     "Limits",
     "QuotaQueue",
-    "QuotaRequest",
+    "redis_key",
+    "validity_ns",
     "window_table_size",
 ]
 
@@ -102,85 +103,28 @@ class Limit:
     def policy(self) -> str:
         """Return the text that describes this limit's name and quota in the RateLimit-Policy response header."""
 
-@final
-class QuotaRequest:
-    """A request to reserve quota from Redis for one key, such as a client IP, of a distributed rate limit.
+def validity_ns(wait: int, lease: int, timeout: int) -> int:
+    """Return for how long a reply of Redis applies: a refusal for `wait` nanoseconds, or a grant if that is 0.
 
-    Quota is counted in units. Pass Redis's decision to `grant` or `refuse`, or for a sliding window to `settle`.
-
-    Attributes:
-        name: The limit's `shared_name()`, which is the same on all machines.
-        key: The encoded key values.
-        cost: Units per HTTP request.
-        waiting: Number of HTTP requests that wait for this key.
-        interval: Nanoseconds to replenish one unit.
-        span: Nanoseconds to replenish the whole burst.
-        lease: Nanoseconds for which reserved units may be used.
-        debt: The key's last known usage, as nanoseconds until it is fully replenished.
-        burst: The maximum number of units at once.
-        window: The period of a sliding window in nanoseconds, or 0 for GCRA.
-        used: The last known number of units in the sliding window.
-        charged_locally: Whether `used` includes requests that were admitted while Redis was unreachable.
-        refund: If not 0, Redis must refund the units that it charged to the sliding window at this time.
+    The time counts from the start of the call, so that a slow reply cannot extend it.
     """
 
-    name: bytes
-    key: bytes
-    cost: int
-    interval: int
-    span: int
-    burst: int
-    lease: int
-    debt: int
-    waiting: int
-
-    @property
-    def window(self) -> int: ...
-    @property
-    def used(self) -> int: ...
-    @property
-    def refund(self) -> int: ...
-    @property
-    def charged_locally(self) -> bool: ...
-    def settle(self, units: int, charged_ns: int, refuse_until: int, usage: tuple[int, int, int, int]) -> None:
-        """Record Redis's reply for a sliding window.
-
-        Args:
-            units: The units that Redis charged for the waiting requests.
-            charged_ns: The time of that charge by the clock of Redis, which identifies it in a refund.
-            refuse_until: The `time.monotonic_ns` value until which this machine rejects further requests, or 0.
-            usage: The units in the window, the units of its oldest entry, and the nanoseconds until its oldest and its
-                newest entry expire.
-        """
-    def grant(self, units: int, until: int, debt: int) -> bool:
-        """Record that Redis granted this machine `units` of quota for the rate limit key `self.key`.
-
-        The waiting requests get their units first. Later requests can use the remainder.
-
-        Args:
-            until: The `time.monotonic_ns` value at which unused units expire.
-            debt: The key's usage according to Redis, as nanoseconds until its quota is fully replenished.
-
-        Returns:
-            Whether the grant was recorded. False means that the shared memory table of grants is full.
-        """
-    def refuse(self, until: int, debt: int) -> None:
-        """Make this machine reject HTTP requests with the rate limit key `self.key`, whose quota is exhausted.
-
-        Args:
-            until: The `time.monotonic_ns` value at which the rejection ends.
-            debt: The key's usage according to Redis, as nanoseconds until its quota is fully replenished.
-        """
+def redis_key(prefix: bytes, name: bytes, key: bytes) -> bytes:
+    """Return the Redis key for `key` of rate limit `name`. `key` is hashed because it can be long or secret."""
 
 @final
 class Batch:
     """A batch of HTTP requests that wait for quota from a distributed rate limit, returned by `QuotaQueue.take`.
 
-    `requests` has one QuotaRequest per key and cost, after any refunds. Pass Redis's reply to each, then call `done`.
+    Send its `commands` to Redis, pass the replies to `record`, and then call `done`.
     """
 
-    requests: list[QuotaRequest]
-
+    def commands(
+        self, prefix: bytes, bucket_script: bytes, window_script: bytes, timeout: int
+    ) -> list[tuple[bytes, bytes, int, bytes, bytes]]:
+        """Return the EVALSHA commands that fetch the quota, given the scripts' hashes and a timeout in nanoseconds."""
+    def record(self, replies: list[bytes]) -> None:
+        """Record Redis's replies to `commands`. Raises ValueError if they do not have the expected size."""
     def done(self) -> None:
         """Resume this batch's HTTP requests, which were waiting for quota from Redis. Each checks its limits again."""
 
@@ -206,11 +150,7 @@ class QuotaQueue:
         capacity: int = ...,
     ) -> None: ...
     def take(self) -> Batch:
-        """Dequeue all HTTP requests that are waiting for rate limit quota from Redis.
-
-        Returns a Batch whose `requests` list the quota to fetch, if any. Call its `done` method afterwards to resume
-        the HTTP requests.
-        """
+        """Dequeue all HTTP requests that are waiting for rate limit quota from Redis, and return them as a Batch."""
     def mark_unreachable(self, epoch: int) -> bool:
         """Mark Redis as unreachable for all processes, and return whether this changed the state.
 

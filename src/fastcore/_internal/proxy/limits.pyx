@@ -8,11 +8,12 @@ its state when it is recreated on the same region, as in a reload. Changing its 
 that a quota (see QUOTA_SECONDS) keeps it when only its rate or burst changes.
 """
 
-import hashlib
 import os
 import re
 import struct
+from binascii import hexlify
 from dataclasses import dataclass
+from hashlib import sha256
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
@@ -54,7 +55,7 @@ from fastcore.shm import RegionError
 
 __all__ = [
     "CONCURRENT_MAX", "CAPACITY", "CAPACITY_MAX", "LIMITS_MAX", "PARTS_MAX", "SHARED_RATE_MAX", "SOURCES", "Limit",
-    "Limits", "QuotaRequest", "QuotaQueue", "window_table_size",
+    "Limits", "QuotaQueue", "redis_key", "validity_ns", "window_table_size",
 ]
 
 # Default number of rate limit keys that can be tracked at once, for each algorithm. Untouched pages use no memory.
@@ -171,7 +172,7 @@ class Limit:
 
     def shared_name(self):
         """Return the limit's name in Redis. It includes a hash of the settings, so changing them resets the usage."""
-        return f"{self.name}:{hashlib.sha256(self.scope().encode()).hexdigest()[:16]}"
+        return f"{self.name}:{sha256(self.scope().encode()).hexdigest()[:16]}"
 
     def policy(self):
         """Return the text that describes this limit's name and quota in the RateLimit-Policy response header."""

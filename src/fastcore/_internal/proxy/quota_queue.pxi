@@ -1,5 +1,11 @@
 # The queue of requests that wait for Redis to grant quota of a distributed rate limit. Included by limits.pyx.
 
+cdef int64_t NS = 1_000_000_000
+cdef uint64_t LEASE_UNITS_MAX = 1 << 18  # Maximum number of units that one call to Redis reserves for future requests.
+# Maximum time for which an "over the limit" reply from Redis is cached. If another gateway resets the limit's counter,
+# this gateway notices within this time.
+cdef uint64_t REJECTION_TTL_NS = NS
+
 
 cdef void _wake_queue(fc_quota_queue *queue) noexcept with gil:
     cdef QuotaQueue owner = <QuotaQueue>(<owned_queue *>queue).owner
@@ -9,87 +15,112 @@ cdef void _wake_queue(fc_quota_queue *queue) noexcept with gil:
         owner.reactor.report(owner)
 
 
+cpdef bytes redis_key(bytes prefix, bytes name, bytes key):
+    """Return the Redis key for `key` of rate limit `name`. `key` is hashed because it can be long or secret."""
+    return b"".join((prefix, b":limit:", name, b":", hexlify(sha256(key).digest()[:16])))
+
+
+cpdef uint64_t validity_ns(uint64_t wait, uint64_t lease, uint64_t timeout) noexcept:
+    """Return for how long a reply of Redis applies: a refusal for `wait` nanoseconds, or a grant if that is 0.
+
+    The time counts from the start of the call, so that a slow reply cannot extend it.
+    """
+    return min(wait, REJECTION_TTL_NS) if wait else lease or timeout
+
+
+cdef inline void put_time(double *pair, uint64_t ns) noexcept:
+    pair[0], pair[1] = ns // NS, ns % NS
+
+
+cdef inline uint64_t get_time(const double *pair) noexcept:
+    return <int64_t>pair[0] * NS + <int64_t>pair[1]
+
+
 @cython.final
+@cython.internal
 cdef class QuotaRequest:
-    """A request to reserve quota from Redis for one key, such as a client IP, of a distributed rate limit.
+    """A call of a script in Redis that reserves quota for one key, such as a client IP, of a distributed rate limit.
 
-    Quota is counted in units. Pass Redis's decision to `grant` or `refuse`, or for a sliding window to `settle`.
-
-    Attributes:
-        name: The limit's `shared_name()`, which is the same on all machines.
-        key: The encoded key values.
-        cost: Units per HTTP request.
-        waiting: Number of HTTP requests that wait for this key.
-        interval: Nanoseconds to replenish one unit.
-        span: Nanoseconds to replenish the whole burst.
-        lease: Nanoseconds for which reserved units may be used.
-        debt: The key's last known usage, as nanoseconds until it is fully replenished.
-        burst: The maximum number of units at once.
-        window: The period of a sliding window in nanoseconds, or 0 for GCRA.
-        used: The last known number of units in the sliding window.
-        charged_locally: Whether `used` includes requests that were admitted while Redis was unreachable.
-        refund: If not 0, Redis must refund the units that it charged to the sliding window at this time.
+    The gateway's `quota_script` module defines the arguments and the replies, which are arrays of doubles.
     """
 
-    def settle(self, uint64_t units, uint64_t charged_ns, uint64_t refuse_until, usage):
-        """Record Redis's reply for a sliding window.
+    cdef QuotaQueue queue
+    cdef fc_quota_wait *wait  # The first waiter for this key, which owns `raw`.
+    cdef const fc_quota_request *raw
+    cdef uint64_t waiting, admitted  # The HTTP requests that wait for this key, and those that Redis has charged.
+    cdef uint64_t charged_ns
 
-        Args:
-            units: The units that Redis charged for the waiting requests.
-            charged_ns: The time of that charge by the clock of Redis, which identifies it in a refund.
-            refuse_until: The `time.monotonic_ns` value until which this machine rejects further requests, or 0.
-            usage: The units in the window, the units of its oldest entry, and the nanoseconds until its oldest and its
-                newest entry expire.
-        """
-        cdef uint64_t now = fc_monotonic_ns()
-        cdef fc_window_usage summary
-        summary.used, summary.oldest_units, summary.oldest_ns, summary.newest_ns = usage
-        fc_windows_set(&self.queue.held.windows, self.fingerprint, now, &summary)
-        self.admitted, self.charged_ns = min(units // self.cost, self.waiting), charged_ns
-        if refuse_until:
-            fc_allowance_refuse(&self.queue.held.allowances, self.fingerprint, now, refuse_until)
+    cdef bytes pack_window_arguments(self, uint64_t now, uint64_t timeout):
+        cdef double arguments[12]
+        cdef fc_window_usage usage
+        fc_windows_get(&self.queue.held.windows, self.raw.fingerprint, now, &usage)
+        arguments[0], arguments[1], arguments[2] = self.waiting * self.raw.cost, self.raw.cost, self.raw.window_limit
+        # The key outlives this machine's summary of it, so that it is missing only if Redis has lost it.
+        arguments[3], arguments[4], arguments[5] = usage.used, usage.charged, timeout // NS + 2
+        put_time(arguments + 6, self.raw.window_ns)
+        put_time(arguments + 8, usage.newest_ns)
+        put_time(arguments + 10, self.raw.charged_ns if self.raw.refund else 0)
+        return (<char *>arguments)[:sizeof(arguments)]
+
+    cdef bytes pack_bucket_arguments(self, uint64_t now, uint64_t timeout):
+        cdef double arguments[10]
+        cdef fc_gcra_result known
+        cdef fc_window_usage usage
+        fc_limiter_peek(&self.queue.held.rates[0], &self.raw.quota, self.raw.fingerprint, now, 1, &known)
+        if not known.reset_ns and not self.raw.reject_when_full:
+            fc_windows_get(&self.queue.held.windows, self.raw.fingerprint, now, &usage)
+            known.reset_ns = min(usage.newest_ns, usage.used * self.raw.quota.interval)
+        arguments[0], arguments[1] = (self.waiting + self.plan_lease(now)) * self.raw.cost, self.raw.cost
+        put_time(arguments + 2, self.raw.quota.interval)
+        put_time(arguments + 4, self.raw.quota.span)
+        put_time(arguments + 6, known.reset_ns)
+        put_time(arguments + 8, timeout)
+        return (<char *>arguments)[:sizeof(arguments)]
+
+    cdef uint64_t plan_lease(self, uint64_t now) noexcept:
+        """Return for how many future requests to reserve quota."""
+        cdef lease *last = &self.queue.owned.leases[self.raw.fingerprint % LEASES]
+        # Reserve at most a quarter of the burst, so that other gateways still get quota.
+        cdef uint64_t most = min(LEASE_UNITS_MAX, self.raw.quota.burst // 4) // self.raw.cost
+        if not self.raw.lease_ns:
+            return 0
+        if last.fingerprint != self.raw.fingerprint:
+            last[0] = lease(self.raw.fingerprint, 0, 0)
+        last.requests = min(2 * last.requests + self.waiting, most) if now < last.until else last.requests // 2
+        last.until = now + self.raw.lease_ns
+        return last.requests
+
+    cdef void record(self, const double *reply, uint64_t started, uint64_t timeout, uint64_t now) noexcept:
+        cdef fc_limiter *allowances = &self.queue.held.allowances
+        cdef uint64_t key = self.raw.fingerprint, units = <uint64_t>reply[0], wait = get_time(reply + 1)
+        cdef uint64_t until = started + validity_ns(wait, self.raw.lease_ns, timeout)
+        cdef fc_window_usage usage
+        self.admitted = min(units // self.raw.cost, self.waiting)
+        if self.raw.window_ns:
+            usage.used, usage.oldest_units = <uint64_t>reply[3], <uint64_t>reply[4]
+            self.charged_ns = get_time(reply + 5)
+            usage.oldest_ns, usage.newest_ns = get_time(reply + 7), get_time(reply + 9)
+            fc_windows_set(&self.queue.held.windows, key, now, &usage)
         else:
-            fc_limiter_reset(&self.queue.held.allowances, self.fingerprint, now)
-
-    def grant(self, uint64_t units, uint64_t until, uint64_t debt):
-        """Record that Redis granted this machine `units` of quota for the rate limit key `self.key`.
-
-        The waiting requests get their units first. Later requests can use the remainder.
-
-        Args:
-            until: The `time.monotonic_ns` value at which unused units expire.
-            debt: The key's usage according to Redis, as nanoseconds until its quota is fully replenished.
-
-        Returns:
-            Whether the grant was recorded. False means that the shared memory table of grants is full.
-        """
-        cdef uint64_t now = fc_monotonic_ns()
-        self.record_debt(now, debt)
-        self.admitted = min(units // self.cost, self.waiting)
-        units -= self.admitted * self.cost
-        return fc_allowance_grant(&self.queue.held.allowances, self.fingerprint, now, units, until)
-
-    def refuse(self, uint64_t until, uint64_t debt):
-        """Make this machine reject HTTP requests with the rate limit key `self.key`, whose quota is exhausted.
-
-        Args:
-            until: The `time.monotonic_ns` value at which the rejection ends.
-            debt: The key's usage according to Redis, as nanoseconds until its quota is fully replenished.
-        """
-        cdef uint64_t now = fc_monotonic_ns()
-        self.record_debt(now, debt)
-        fc_allowance_refuse(&self.queue.held.allowances, self.fingerprint, now, until)
+            self.record_debt(now, get_time(reply + 3))
+        if wait:
+            fc_allowance_refuse(allowances, key, now, until)
+        elif self.raw.window_ns:
+            fc_limiter_reset(allowances, key, now)
+        else:
+            fc_allowance_grant(allowances, key, now, units - self.admitted * self.raw.cost, until)
 
     cdef void record_debt(self, uint64_t now, uint64_t debt) noexcept:
         cdef uint64_t tat = now + debt
-        cdef fc_limiter *table = &self.queue.held.rates[1 if self.reject_when_full else 0]
+        cdef uint64_t key = self.raw.fingerprint, interval = self.raw.quota.interval
+        cdef fc_limiter *table = &self.queue.held.rates[1 if self.raw.reject_when_full else 0]
         cdef fc_window_usage usage
-        if fc_limiter_update(table, self.fingerprint, now, _later, &tat) or self.reject_when_full or not debt:
+        if fc_limiter_update(table, key, now, _later, &tat) or self.raw.reject_when_full or not debt:
             return
         # The table is full, so the key is counted in a sliding window; see fc_limiter_limit.overflow.
-        usage.used = (debt - 1) // self.interval + 1
-        usage.oldest_units, usage.oldest_ns, usage.newest_ns = 1, (debt - 1) % self.interval + 1, debt
-        fc_windows_set(&self.queue.held.windows, self.fingerprint, now, &usage)
+        usage.used = (debt - 1) // interval + 1
+        usage.oldest_units, usage.oldest_ns, usage.newest_ns = 1, (debt - 1) % interval + 1, debt
+        fc_windows_set(&self.queue.held.windows, key, now, &usage)
 
 
 cdef uint64_t _later(uint64_t word, void *tat) noexcept nogil:
@@ -102,11 +133,12 @@ cdef uint64_t _later(uint64_t word, void *tat) noexcept nogil:
 cdef class Batch:
     """A batch of HTTP requests that wait for quota from a distributed rate limit, returned by `QuotaQueue.take`.
 
-    `requests` has one QuotaRequest per key and cost, after any refunds. Pass Redis's reply to each, then call `done`.
+    Send its `commands` to Redis, pass the replies to `record`, and then call `done`.
     """
 
     cdef fc_quota_wait *waits
-    cdef readonly list requests
+    cdef list requests  # One QuotaRequest per key and cost, after any refunds.
+    cdef uint64_t started, timeout
     cdef dict by_key  # Maps (fingerprint, cost) to an element of `requests`.
     # The queue that these requests came from. This reference keeps it from being freed before they resume.
     cdef QuotaQueue queue
@@ -114,13 +146,40 @@ cdef class Batch:
     def __dealloc__(self):
         self.done()
 
+    def commands(self, bytes prefix, bytes bucket_script, bytes window_script, uint64_t timeout):
+        """Return the EVALSHA commands that fetch the quota, given the scripts' hashes and a timeout in nanoseconds."""
+        cdef QuotaRequest request
+        cdef list commands = []
+        self.started, self.timeout = fc_monotonic_ns(), timeout
+        for request in self.requests:
+            name = request.wait.text.p[request.raw.name_at:request.raw.name_at + request.raw.name_len]
+            key = request.wait.text.p[request.raw.text_at:request.raw.text_at + request.raw.text_len]
+            if request.raw.window_ns:
+                script, arguments = window_script, request.pack_window_arguments(self.started, timeout)
+            else:
+                script, arguments = bucket_script, request.pack_bucket_arguments(self.started, timeout)
+            commands.append((b"EVALSHA", script, 1, redis_key(prefix, name, key), arguments))
+        return commands
+
+    def record(self, list replies):
+        """Record Redis's replies to `commands`. Raises ValueError if they do not have the expected size."""
+        cdef QuotaRequest request
+        cdef bytes reply
+        cdef double numbers[11]
+        cdef uint64_t now = fc_monotonic_ns()
+        for request, reply in zip(self.requests, replies, strict=True):
+            if len(reply) != 8 * (11 if request.raw.window_ns else 5):
+                raise ValueError(f"the rate limit script must not reply with {len(reply)} bytes")
+            memcpy(numbers, <char *>reply, len(reply))
+            request.record(numbers, self.started, self.timeout, now)
+
     cpdef done(self):
         """Resume this batch's HTTP requests, which were waiting for quota from Redis. Each checks its limits again."""
         cdef fc_quota_wait *wait = self.waits
         cdef fc_quota_wait *after
         cdef QuotaRequest request
         cdef uint32_t i
-        self.waits = NULL
+        self.waits, self.requests = NULL, []
         while wait is not NULL:
             for i in range(wait.n if wait.owner is not NULL else 0):
                 request = self.by_key.get((wait.requests[i].fingerprint, wait.requests[i].cost))
@@ -176,11 +235,7 @@ cdef class QuotaQueue:
             self.region.unpin()
 
     def take(self):
-        """Dequeue all HTTP requests that are waiting for rate limit quota from Redis.
-
-        Returns a Batch whose `requests` list the quota to fetch, if any. Call its `done` method afterwards to resume
-        the HTTP requests.
-        """
+        """Dequeue all HTTP requests that are waiting for rate limit quota from Redis, and return them as a Batch."""
         cdef Batch batch = Batch.__new__(Batch)
         cdef fc_quota_wait *wait = fc_quota_dequeue_all(&self.owned.queue)
         cdef QuotaRequest request
@@ -201,27 +256,11 @@ cdef class QuotaQueue:
         batch.requests = refunds + list(found.values())
         return batch
 
-    cdef QuotaRequest _wrap_request(self, fc_quota_wait *wait, fc_quota_request *raw):
+    cdef _wrap_request(self, fc_quota_wait *wait, fc_quota_request *raw):
         cdef QuotaRequest request = QuotaRequest.__new__(QuotaRequest)
-        cdef fc_gcra_result known
-        cdef fc_window_usage usage
-        request.queue, request.fingerprint, request.reject_when_full = self, raw.fingerprint, raw.reject_when_full
-        request.name = wait.text.p[raw.name_at:raw.name_at + raw.name_len]
-        request.key = wait.text.p[raw.text_at:raw.text_at + raw.text_len] if raw.text_len else b""
-        request.cost, request.lease, request.window = raw.cost, raw.lease_ns, raw.window_ns
+        request.queue, request.wait, request.raw = self, wait, raw
         if self.held.windows.head is NULL and (raw.window_ns or not raw.reject_when_full):
             self.pinned += open_windows(&self.held, self.region)
-        if raw.window_ns:
-            fc_windows_get(&self.held.windows, raw.fingerprint, fc_monotonic_ns(), &usage)
-            request.used, request.debt, request.charged_locally = usage.used, usage.newest_ns, usage.charged
-            request.burst, request.refund = raw.window_limit, raw.charged_ns if raw.refund else 0
-            return request
-        fc_limiter_peek(&self.held.rates[0], &raw.quota, raw.fingerprint, fc_monotonic_ns(), 1, &known)
-        request.debt = known.reset_ns
-        if not request.debt and not raw.reject_when_full:
-            fc_windows_get(&self.held.windows, raw.fingerprint, fc_monotonic_ns(), &usage)
-            request.debt = min(usage.newest_ns, usage.used * raw.quota.interval)
-        request.interval, request.span, request.burst = raw.quota.interval, raw.quota.span, raw.quota.burst
         return request
 
     @property

@@ -108,6 +108,21 @@ def test_shared_sliding_window_in_the_kv_server_admits_at_most_the_rate_in_any_p
         node.stop()
 
 
+@pytest.mark.parametrize("burst", ["", "burst: 3"])
+def test_limit_is_kept_without_a_failure_if_redis_forgets_its_scripts_or_closes_idle_connections(
+    gateways: Callable[..., Gateway], redis_server: RedisServer, burst: str
+) -> None:
+    limit = f"k: {{rate: 3, period: 1h, shared: true, on_redis_error: refuse, {burst}}}"
+    gateway, client = gateways(limit, workers=1), redis_server.client()
+    assert statuses(gateway, get("/")) == [200]
+    client.script_flush()
+    assert statuses(gateway, get("/")) == [200]
+    client.blpop(["absent"], 0.02)  # The gateway's connection becomes idle.
+    client.client_kill_filter(skipme=True)
+    assert statuses(gateway, get("/"), get("/")) == [200, 429]
+    assert gateway.metrics()["limit_redis_failures_total"] == 0
+
+
 def test_rejections_are_cached_instead_of_querying_redis(gateways: Callable[..., Gateway]) -> None:
     gateway = gateways("k: {rate: 1, period: 1h, shared: true}")
     assert statuses(gateway, *[get("/")] * 200) == [200] + [429] * 199

@@ -7,7 +7,8 @@ import contextlib
 import hashlib
 import logging
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import gevent
@@ -19,6 +20,9 @@ from redis.cluster import ClusterNode
 from redis.connection import parse_url
 from redis.retry import Retry
 
+from fastcore._compat.redis import Pipelines
+from fastcore.hashing import crc16_slot
+from fastcore.resp import ReplyError
 from fastcore_services.common.config.masking import mask_text
 from fastcore_services.common.config.redis import RedisConnection
 from fastcore_services.common.runtime import background
@@ -28,6 +32,8 @@ log = logging.getLogger("fastcore")
 # Sentinel is polled because, after a manual failover or a partition, the old primary still accepts writes for a while.
 SENTINEL_POLL_SECONDS = 0.25
 SENTINEL_TIMEOUT_SECONDS = 0.5
+# After these errors, redis-py can send a script call again, with the script's text or to another node.
+NOT_EXECUTED = ("NOSCRIPT", "MOVED", "ASK", "TRYAGAIN")
 
 Options = dict[str, Any]
 """Keyword arguments for a redis-py connection pool."""
@@ -140,6 +146,7 @@ class Client:
         self._redis: Any = None
         self._options: Options = {}
         self._has_failed = False
+        self._pipelines = Pipelines()
 
     def execute(self, *commands: Command, deadline: float | None = None, wrong_type: bytes | None = None) -> list[Any]:
         """Execute `commands` in one round trip per server, and return their replies.
@@ -158,6 +165,27 @@ class Client:
             with gevent.Timeout(deadline, False):  # type: ignore[arg-type]
                 return _execute(self._connect(), commands, wrong_type)
             raise TimeoutError(f"no reply within {deadline} s")
+
+    def evaluate(self, calls: Sequence[Command], scripts: Mapping[bytes, str]) -> list[Any]:
+        """Execute EVALSHA commands with one key each, like `execute` with the client's timeout as the deadline.
+
+        Compiled code writes the commands and reads the replies, which is many times cheaper than redis-py's pipeline.
+
+        Args:
+            scripts: The text of each script, by its `script_hash`.
+        """
+        with self._reporting_failure():
+            with gevent.Timeout(self._timeout, False):  # type: ignore[arg-type]
+                replies = _exchange(self._pipelines, client := self._connect(), calls)
+                if failed := [at for at, reply in enumerate(replies) if type(reply) is ReplyError]:
+                    for at in failed:
+                        if not str(replies[at]).startswith(NOT_EXECUTED):
+                            raise replies[at]
+                    again = [("EVAL", scripts[calls[at][1]], *calls[at][2:]) for at in failed]
+                    for at, reply in zip(failed, _execute(client, again, None), strict=True):
+                        replies[at] = reply
+                return replies
+            raise TimeoutError(f"no reply within {self._timeout} s")
 
     def probe(self) -> None:
         """Raise RedisUnavailableError unless Redis accepts writes and, in a cluster, every primary replies."""
@@ -211,10 +239,25 @@ def _execute(client: Any, commands: Sequence[Command], wrong_type: bytes | None)
     return replies
 
 
+def script_hash(script: str) -> bytes:
+    return hashlib.sha1(script.encode(), usedforsecurity=False).hexdigest().encode()
+
+
 def _with_script_hash(command: Command) -> Command:
-    if command[0] != "EVAL":
-        return command
-    return "EVALSHA", hashlib.sha1(command[1].encode(), usedforsecurity=False).hexdigest(), *command[2:]
+    return ("EVALSHA", script_hash(command[1]), *command[2:]) if command[0] == "EVAL" else command
+
+
+def _exchange(pipelines: Pipelines, client: Any, calls: Sequence[Command]) -> list[Any]:
+    """Send each script call to the server that has its key, and return the replies. An error is a ReplyError."""
+    if not isinstance(client, redis.RedisCluster):
+        return pipelines.exchange({client.connection_pool: calls})[client.connection_pool]
+    nodes = [client.nodes_manager.get_node_from_slot(crc16_slot(call[3])) for call in calls]
+    pools = [client.get_redis_connection(node).connection_pool for node in nodes]
+    by_pool = defaultdict(list)
+    for pool, call in zip(pools, calls, strict=True):
+        by_pool[pool].append(call)
+    replies = {pool: iter(received) for pool, received in pipelines.exchange(by_pool).items()}
+    return [next(replies[pool]) for pool in pools]
 
 
 def _pipeline(client: Any, commands: Sequence[Command]) -> list[Any]:

@@ -5,7 +5,6 @@ nanoseconds.
 """
 
 LUA_FUNCTIONS = """
-local function arg(i) return tonumber(ARGV[i]), tonumber(ARGV[i + 1]) end
 local function pair(s, n)
   local carry = math.floor(n / 1000000000)
   return s + carry, n - carry * 1000000000

@@ -11,6 +11,9 @@ would be counted as usage. Reports are ignored if the stored value ends in "r", 
 
 `GRANT_WINDOW` implements the sliding window log. It raises the log to the reported usage only if the key is missing or
 the gateway has admitted requests without Redis. An operator's reset leaves an empty log, so that the key exists.
+
+The arguments and the reply of each script are one string of doubles, which costs both sides less than decimal numbers.
+`Batch` in `fastcore._internal.proxy.limits` writes and reads them.
 """
 
 from fastcore_services.common.clients.redis import Client
@@ -22,14 +25,11 @@ from fastcore_services.gateway.ratelimit.lua_functions import LUA_FUNCTIONS, WIN
 # Arguments: the number of units to take, the cost of one request in units, the time to refill one unit, the time to
 # refill the whole quota, the usage according to the calling gateway, and that gateway's Redis timeout.
 #
-# Reply: the number of units granted, the current usage, and the time until the next request can be admitted.
+# Reply: the number of units granted, the time until the next request can be admitted (or 0), and the current usage.
 GRANT = LUA_FUNCTIONS
 GRANT += """
-local want, cost = tonumber(ARGV[1]), tonumber(ARGV[2])
-local unit_s, unit_n = arg(3)
-local span_s, span_n = arg(5)
-local reported_s, reported_n = arg(7)
-local delay_s, delay_n = arg(9)
+local want, cost, unit_s, unit_n, span_s, span_n, reported_s, reported_n, delay_s, delay_n =
+  struct.unpack('<dddddddddd', ARGV[1])
 local now_s, now_n = server_time()
 local s, n, mark = 0, 0, ''
 local found = redis.call('GET', KEYS[1])
@@ -65,7 +65,7 @@ if units > 0 or s > 0 or n > 0 then
   local keep = math.max(s, mark == 'r' and span_s or 0) + 2
   redis.call('SET', KEYS[1], string.format('%d:%d', tat_s, tat_n) .. mark, 'EX', string.format('%d', keep))
 end
-return {units, s, n, wait_s, wait_n}
+return struct.pack('<ddddd', units, wait_s, wait_n, s, n)
 """
 
 # The Lua script that charges waiting requests to a sliding window, or refunds one request.
@@ -74,16 +74,14 @@ return {units, s, n, wait_s, wait_n}
 # used, 1 if it admitted some of them without Redis, and the extra TTL in seconds. Then the period, the time until the
 # reported units expire, and the expiry of the request to refund (or 0).
 #
-# Reply: the number of units granted, the units in the window, and the units of its oldest entry. Then the expiry of the
-# granted units, and the times until the oldest entry expires, the newest expires, and the next request can be admitted.
+# Reply: the number of units granted, the time until the next request can be admitted (or 0), the units in the window,
+# and the units of its oldest entry. Then the expiry of the granted units, and the times until the oldest and the newest
+# entry expire.
 GRANT_WINDOW = LUA_FUNCTIONS + "local now_s, now_n = server_time()" + WINDOW_FUNCTIONS
 GRANT_WINDOW += """
-local want, cost = arg(1)
-local limit, reported = arg(3)
-local charged_locally, extra_ttl = arg(5)
-local w = window_load(KEYS[1], arg(7))
-local reported_s, reported_n = arg(9)
-local refund_s, refund_n = arg(11)
+local want, cost, limit, reported, charged_locally, extra_ttl, period_s, period_n, reported_s, reported_n, refund_s,
+  refund_n = struct.unpack('<dddddddddddd', ARGV[1])
+local w = window_load(KEYS[1], period_s, period_n)
 if reported > w.used and (charged_locally == 1 or not w.exists) then
   window_add(w, reported - w.used, pair(now_s + reported_s, now_n + reported_n))
 end
@@ -105,7 +103,8 @@ local oldest_s, oldest_n, oldest_units = window_expiry(w, 1)
 local newest_s, newest_n, wait_s, wait_n = 0, 0, 0, 0
 if w.used > 0 then newest_s, newest_n = w.s - now_s, w.n - now_n end
 if units < want then wait_s, wait_n = window_expiry(w, w.used + cost - limit) end
-return {units, w.used, oldest_units, w.s, w.n, oldest_s, oldest_n, newest_s, newest_n, wait_s, wait_n}
+return struct.pack('<ddddddddddd', units, wait_s, wait_n, w.used, oldest_units, w.s, w.n, oldest_s, oldest_n, newest_s,
+  newest_n)
 """
 
 _RESET = "return redis.call('SET', KEYS[1], '0:0r', 'EX', ARGV[1], 'GET')"
