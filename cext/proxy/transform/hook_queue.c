@@ -31,7 +31,6 @@ static void notify_owners(fc_loop *loop, fc_job *job)
 void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max)
 {
     *hooks = (fc_hooks){.loop = loop, .waiting.total = waiting_max, .job = {.done = notify_owners}};
-    hooks->queue_end = &hooks->queue;
     hooks->completed_end = &hooks->completed;
 }
 
@@ -60,13 +59,9 @@ fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*on_complete)(fc_h
 void fc_hook_submit(fc_hook_call *call)
 {
     fc_hooks *hooks = call->hooks;
-    bool was_empty = !hooks->queue;
-    *hooks->queue_end = call;
-    hooks->queue_end = &call->next;
     if (hooks->calls)
         (*hooks->calls)++;
-    if (was_empty)
-        hooks->wake(hooks);
+    hooks->start(call);
 }
 
 void fc_hook_cancel(fc_hook_call *call, bool submitted)
@@ -75,21 +70,6 @@ void fc_hook_cancel(fc_hook_call *call, bool submitted)
         call->owner = NULL;
     else
         free_call(call);
-}
-
-fc_hook_call *fc_hooks_dequeue(fc_hooks *hooks)
-{
-    fc_hook_call *call;
-    while ((call = hooks->queue)) {
-        hooks->queue = call->next;
-        if (!hooks->queue)
-            hooks->queue_end = &hooks->queue;
-        call->next = NULL;
-        if (call->owner)
-            return call;
-        free_call(call); /* The call was cancelled while it was queued. */
-    }
-    return NULL;
 }
 
 void fc_hooks_complete(fc_hook_call *call, fc_hook_result result, fc_slice head, fc_slice body)

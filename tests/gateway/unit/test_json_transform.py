@@ -2,9 +2,12 @@
 
 import cProfile
 import gzip
+import itertools
 import json
+import operator
 import threading
 from typing import Any
+from unittest.mock import Mock
 
 import gevent
 import pytest
@@ -229,6 +232,53 @@ def test_transform_of_a_small_document_is_not_queued_behind_a_large_one() -> Non
     assert small.get() == b"A" * 2000
     released.set()
     assert large.get() == b"1"
+
+
+HEADER_LINES = [
+    *(f"Content-Type: application/{rest}" for rest in ("a+JSON; charset=utf-8", "json; charset=utf-7", "xml")),
+    *("content_type: text/plain", "-Content.Type-: a", "Content-Encoding: br", "_content_encoding: br", "X-Empty: "),
+    *("Content-Digest: a", "digest: a", "Repr-Digest: a", "Content-MD5: a", "TE: trailers", "Trailer: a"),
+]
+ORDINARY_LINES = ['ETag: "é"', "X-Content-Type-Options: nosniff", "Content-Security-Policy: a", "Host: a"]
+
+
+@pytest.mark.parametrize("framing", ["Content-Length: 9", "Transfer-Encoding: chunked\r\nExpect: 100-continue"])
+@pytest.mark.parametrize("start", ["HTTP/1.1 200 OK", "HTTP/1.1 206 ", "POST /a?b HTTP/1.1", "POST /é HTTP/1.1"])
+def test_inline_transform_gives_the_result_of_the_general_one_or_none(start: str, framing: str) -> None:
+    editor, is_response = JsonEditor(JsonTransforms.model_validate({"remove": "/a"})), start.startswith("HTTP")
+    bodies = [b'{"a":1, "b":2}', b'\xef\xbb\xbf{"a":1}', b"[]", b"", b'{"A": 1}', b'{"a":1,"a":1}', b'["\xff"]']
+    for lines in itertools.product(["", "content-type: application/json", *HEADER_LINES], repeat=2):
+        head = "\r\n".join([start, *filter(None, lines), *ORDINARY_LINES, framing, "", ""]).encode("latin-1")
+        for body in bodies:
+            inline = editor.edit_inline(head, body, is_response)
+            if lines == ("content-type: application/json", "") and body == bodies[0]:
+                assert (inline is None) == ("206" in start or "é" in start)
+            if inline is not None:
+                message = Response(head, body) if is_response else Request(head, body)
+                assert (editor.response if is_response else editor.request)(message) is None
+                assert (None if inline[1] == body else inline) == (
+                    (message.text(), message.body) if message.changed else None
+                )
+
+
+@pytest.mark.parametrize(
+    ("changes", "elements", "is_inline"),
+    [
+        ({"remove": "/a"}, 2000, True),
+        ({"remove": "/a"}, 3000, False),
+        ({"remove": [f"/{number}" for number in range(1000)]}, 100, False),
+        ({"set": {"/a": [0] * 100}}, 10, True),
+        ({"set": {"/a": [0] * 100}}, 100, False),
+    ],
+)
+def test_transform_leaves_the_event_loop_if_the_document_is_large_grows_or_needs_many_passes(
+    changes: dict[str, Any], elements: int, is_inline: bool
+) -> None:
+    run = Mock(side_effect=operator.call)
+    editor, body = JsonEditor(JsonTransforms.model_validate(changes), run), b"[%b{}]" % (b"{}," * elements)
+    head = b"POST / HTTP/1.1\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % len(body)
+    assert editor.request(Request(head, body)) is None
+    assert (editor.edit_inline(head, body, False) is not None, not run.called) == (is_inline, is_inline)
 
 
 JSON = st.recursive(

@@ -1,8 +1,8 @@
 /* Queue of calls to user-defined Python hooks.
  *
  * A route may have a request hook and a response hook. A call carries the start line and headers as text (the "head"),
- * and optionally the whole body. The proxied request is suspended until the call completes. The hook runner dequeues
- * calls with fc_hooks_dequeue and must complete each exactly once with fc_hooks_complete, even if it has been
+ * and optionally the whole body. The proxied request is suspended until the call completes. The hook runner receives
+ * calls in fc_hooks.start and must complete each exactly once with fc_hooks_complete, even if it has been
  * cancelled. A modified head is validated by the strict HTTP parser before use.
  *
  * Invariants
@@ -74,13 +74,12 @@ struct fc_hook_call {
 
 struct fc_hooks {
     fc_loop *loop;
-    fc_hook_call *queue, **queue_end;
     fc_hook_call *completed, **completed_end;
     fc_budget waiting;
     bool posted;
     fc_job job;
-    void (*wake)(fc_hooks *hooks); /* Called when the queue becomes non-empty. */
-    uint64_t *calls;               /* Optional counter of submitted calls. */
+    void (*start)(fc_hook_call *call); /* Receives each submitted call, and may complete it immediately. */
+    uint64_t *calls;                   /* Optional counter of submitted calls. */
 };
 
 void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max);
@@ -89,13 +88,11 @@ void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max);
  * call->body, and then calls fc_hook_submit. Returns NULL if the client has used its share or allocation fails. */
 fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*on_complete)(fc_hook_call *call), int32_t function,
                           size_t body_max, fc_account client);
-/* Queue a hook call for execution, after call->head and call->body have been filled in. */
+/* Pass a call to the hook runner, after call->head and call->body have been filled in. */
 void fc_hook_submit(fc_hook_call *call);
 /* Cancel a call, so that its callback does not run. `submitted` is whether fc_hook_submit was called. */
 void fc_hook_cancel(fc_hook_call *call, bool submitted);
 
-/* Dequeue the next call that has not been cancelled. Returns NULL if there is none. */
-fc_hook_call *fc_hooks_dequeue(fc_hooks *hooks);
 /* Report a hook's result, with the HTTP `head` and `body` that it returned; both are copied. The result becomes
  * FC_HOOK_FAILED if allocation fails. */
 void fc_hooks_complete(fc_hook_call *call, fc_hook_result result, fc_slice head, fc_slice body);

@@ -326,6 +326,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         FC_HOOK_RESPOND
         FC_HOOK_FAILED
     ctypedef struct fc_hook_call:
+        void *hooks
         void *owner
         int32_t function
         bint response, has_body, truncated
@@ -337,10 +338,9 @@ cdef extern from "fc/proxy/proxy.h" nogil:
     ctypedef struct fc_hooks:
         uint64_t waiting "waiting.used"
         bint posted
-        void (*wake)(fc_hooks *hooks) noexcept
+        void (*start)(fc_hook_call *call) noexcept
         uint64_t *calls
     void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max)
-    fc_hook_call *fc_hooks_dequeue(fc_hooks *hooks)
     void fc_hooks_complete(fc_hook_call *call, fc_hook_result result, fc_slice head, fc_slice body)
     ctypedef struct fc_coding_policy:
         const fc_slice *types

@@ -237,14 +237,12 @@ class Hooks:
     """The queue of requests and responses that are waiting for hooks.
 
     Args:
-        wake: Called on the reactor, without arguments, when the queue becomes non-empty.
+        start: Called on the reactor with each HookCall. It must not block.
         max_pending: Maximum number of queued and running calls. Further requests get a 503.
     """
 
     reactor: Reactor
-    def __init__(self, reactor: Reactor, wake: Callable[[], object], *, max_pending: int = 1024) -> None: ...
-    def take(self) -> HookCall | None:
-        """Return the next HookCall, or None if the queue is empty."""
+    def __init__(self, reactor: Reactor, start: Callable[[HookCall], object], *, max_pending: int = 1024) -> None: ...
     @property
     def waiting(self) -> int:
         """The number of hook calls that are queued or running."""

@@ -48,10 +48,12 @@ cdef struct owned_hooks:
     PyObject *owner
 
 
-cdef void _wake_hooks(fc_hooks *hooks) noexcept with gil:
-    cdef Hooks owner = <Hooks>(<owned_hooks *>hooks).owner
+cdef void _start_hook(fc_hook_call *call) noexcept with gil:
+    cdef Hooks owner = <Hooks>(<owned_hooks *>call.hooks).owner
+    cdef HookCall wrapper = HookCall.__new__(HookCall)
+    wrapper.call, wrapper.hooks = call, owner
     try:
-        owner.wake()
+        owner.start(wrapper)
     except BaseException:
         owner.reactor.report(owner)
 
@@ -174,40 +176,30 @@ cdef class Hooks:
     """The queue of requests and responses that are waiting for hooks.
 
     Args:
-        wake: Called on the reactor, without arguments, when the queue becomes non-empty.
+        start: Called on the reactor with each HookCall. It must not block.
         max_pending: Maximum number of queued and running calls. Further requests get a 503.
     """
 
     cdef owned_hooks *owned
     cdef readonly Reactor reactor
-    cdef object wake
+    cdef object start
 
-    def __init__(self, Reactor reactor, wake, *, max_pending=1024):
+    def __init__(self, Reactor reactor, start, *, max_pending=1024):
         if self.owned is not NULL:
             raise RuntimeError("Hooks is already initialized")
         self.owned = <owned_hooks *>calloc(1, sizeof(owned_hooks))
         if self.owned is NULL:
             raise MemoryError
-        self.reactor, self.wake = reactor, wake
+        self.reactor, self.start = reactor, start
         fc_hooks_init(&self.owned.hooks, reactor.loop, _count(max_pending, "max_pending"))
         self.owned.owner = <PyObject *>self
-        self.owned.hooks.wake = _wake_hooks
+        self.owned.hooks.start = _start_hook
 
     def __dealloc__(self):
         # Free the C struct only if no waiting request or scheduled callback points to it. Otherwise leak it; that
         # happens only at process exit.
         if self.owned is not NULL and not self.owned.hooks.waiting and not self.owned.hooks.posted:
             free(self.owned)
-
-    def take(self):
-        """Return the next HookCall, or None if the queue is empty."""
-        cdef fc_hook_call *call = fc_hooks_dequeue(&self.owned.hooks)
-        cdef HookCall wrapper
-        if call is NULL:
-            return None
-        wrapper = HookCall.__new__(HookCall)
-        wrapper.call, wrapper.hooks = call, self
-        return wrapper
 
     @property
     def waiting(self):

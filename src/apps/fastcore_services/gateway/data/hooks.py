@@ -1,4 +1,4 @@
-"""Runs Python hooks and JSON transforms in one worker. Each call has its own greenlet."""
+"""Runs Python hooks and JSON transforms in one worker. Each call has its own greenlet, except a small transform."""
 
 import logging
 import traceback
@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import Any
 
 import gevent
-import gevent.event
 
 from fastcore._internal import proxy as engine
 from fastcore._internal.descriptors import raise_file_limit
@@ -17,7 +16,6 @@ from fastcore.hooks import DirectResponse, Request, Response
 from fastcore.metrics import Metrics
 from fastcore.reactor import Reactor
 from fastcore_services.common.process import process_log
-from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.budget import Permits, account_of
 from fastcore_services.gateway.config.hook_import import import_hook
 from fastcore_services.gateway.config.hooks import Hooks, HookSettings
@@ -29,11 +27,7 @@ from fastcore_services.gateway.data.json_threads import JsonThreads
 log = logging.getLogger("fastcore.gateway")
 
 
-Step = tuple[str, Callable[..., Any]]
-# Names of the pipeline steps that transform JSON. `hooks.timeout` does not apply to them, because they may have to wait
-# for a thread that other requests are using.
-JSON_STEPS = ("request_json", "response_json")
-
+Step = tuple[str, Callable[..., Any] | JsonEditor]
 
 # The response bodies that a JSON transform must see, by its `other_types`.
 RESPONSE_TYPES = {None: "possible_json", "detect": "possible_json", "pass": "json", "refuse": "all"}
@@ -55,6 +49,8 @@ class Pipeline:
     steps: list[Step]
     fallback: "Pipeline | None"
     """The pipeline to run on the unmodified request or response if one of `steps` fails. None means no fallback."""
+    editor: JsonEditor | None = None
+    """The editor of the JSON transform, if that is the only step."""
 
     @property
     def name(self) -> str:
@@ -82,13 +78,7 @@ class HookRunner:
         # socket.
         permits = raise_file_limit() // 8
         self._permits: dict[str, Permits] = defaultdict(lambda: Permits(permits))
-        self._wakeup = gevent.event.Event()
-        self._hooks = engine.Hooks(reactor, self._wakeup.set, max_pending=settings.PENDING_MAX)
-        proxy.use_hooks(self._hooks)
-        self._greenlet = background.spawn(self._run)
-
-    def stop(self) -> None:
-        self._greenlet.kill(block=False)
+        proxy.use_hooks(engine.Hooks(reactor, self._start, max_pending=settings.PENDING_MAX))
 
     def route(self, route: Route) -> RouteHooks | None:
         """Register the route's hooks and JSON transforms, and return their settings for the proxy engine.
@@ -96,8 +86,8 @@ class HookRunner:
         Returns None if the route has neither. Raises ValueError if a hook cannot be imported.
         """
         hooks, requests, responses = route.hooks or Hooks(), route.request_json, route.response_json
-        request_json: list[Step] = [("request_json", self._editor(requests).request)] if requests else []
-        response_json: list[Step] = [("response_json", self._editor(responses).response)] if responses else []
+        request_json: list[Step] = [("request_json", self._editor(requests))] if requests else []
+        response_json: list[Step] = [("response_json", self._editor(responses))] if responses else []
         first, last = self._steps(hooks.on_request) + request_json, response_json + self._steps(hooks.on_response)
         if not first and not last:
             return None
@@ -132,16 +122,22 @@ class HookRunner:
         key = (tuple(steps), timeout, None if fallback is None else tuple(fallback))
         if key not in self._numbers:
             on_failure = None if fallback is None else Pipeline(timeout / 1000, fallback, None)
-            self._pipelines.append(Pipeline(timeout / 1000, steps, on_failure))
+            editor = steps[0][1] if len(steps) == 1 and isinstance(steps[0][1], JsonEditor) else None
+            self._pipelines.append(Pipeline(timeout / 1000, steps, on_failure, editor))
             self._numbers[key] = len(self._pipelines) - 1
         return self._numbers[key]
 
-    def _run(self) -> None:
-        while True:
-            self._wakeup.wait()
-            self._wakeup.clear()
-            while (call := self._hooks.take()) is not None:
-                gevent.spawn(self._call, call)
+    def _start(self, call: HookCall) -> None:
+        """Transform a small JSON body immediately, or else start a greenlet. This runs on the reactor."""
+        edited = None
+        if (editor := self._pipelines[call.function].editor) and call.body_start is None:
+            edited = editor.edit_inline(call.head, body := call.body or b"", call.response)
+        if edited is None:
+            gevent.spawn(self._call, call)
+        elif edited[1] == body:
+            call.proceed()
+        else:
+            call.change(*edited)
 
     def _call(self, call: HookCall) -> None:
         process_log.request_fields.set(call.log_fields)
@@ -184,10 +180,9 @@ class HookRunner:
         message_type = Response if call.response else Request
         message = message_type(call.head, call.body, client=call.client, user=call.subject.decode("latin-1") or None)
         for name, step in pipeline.steps:
-            if name == "response_json" and (start := call.body_start) is not None:
-                returned = step(Response(call.head, start), is_complete=False)
-            elif name in JSON_STEPS:
-                returned = None if call.body is None else step(message)
+            # `hooks.timeout` does not apply to a JSON transform, which may have to wait for a thread.
+            if isinstance(step, JsonEditor):
+                returned = _transform(step, call, message)
             else:
                 # Wait until the hook is below its concurrency limit. Waiting and running have separate timeouts. With a
                 # shared timeout, calls would use it up in the queue under overload, and none would finish.
@@ -213,3 +208,13 @@ class HookRunner:
             call.change(message.text(), (call.body is not None and message.body) or b"")
         else:
             call.proceed()
+
+
+def _transform(editor: JsonEditor, call: HookCall, message: Request | Response) -> DirectResponse | None:
+    if (start := call.body_start) is not None:
+        editor.response(Response(call.head, start), is_complete=False)
+    elif call.body is not None:
+        if isinstance(message, Request):
+            return editor.request(message)
+        editor.response(message)
+    return None

@@ -3,12 +3,13 @@
 A transform may remove sensitive fields, so a body that cannot be transformed is rejected instead of forwarded.
 """
 
+import functools
 import operator
 import re
 import zlib
 from collections.abc import Callable
 
-from fastcore.hooks import DirectResponse, Request, Response
+from fastcore.hooks import FRAMING, DirectResponse, Request, Response
 from fastcore_services.gateway.config.json_transforms import JsonTransforms
 from fastcore_services.gateway.data.json_transform import JsonTransform, TooLargeError, split_pointer
 
@@ -27,6 +28,18 @@ OTHER_DATA_TYPE = re.compile(r"(application|text)/(?!xhtml)([^;]*[+.-])?(xml|yam
 # Matches the start of a JSON object or array, after any whitespace, byte order mark or record separator (RFC 7464).
 CONTAINER_START = re.compile(rb"[\s\x1e\xef\xbb\xbf\xfe\xff]*[\[{]")
 ANY_MEMBER = re.compile(rb'"\s*:')
+# Matches headers that a transform neither reads nor changes, even if punctuation in their names is ignored.
+OTHER_HEADERS = (
+    rf"(?:(?!content[\W_]+(?:type|encoding)|(?:{'|'.join((*FRAMING, *DIGEST_HEADERS))}):)[a-z][^\r]*+\r\n)*+"
+)
+# Matches a head that needs no other change than the length of the body. The groups are the head without its framing
+# headers, and the Content-Type.
+SIMPLE_HEAD = re.compile(
+    rf'((?:HTTP/1\.1 (?!206)[^\r]*|\w+ /[!"$-~]* HTTP/1\.1)\r\n'
+    rf"{OTHER_HEADERS}content-type: ([^\r]*)\r\n{OTHER_HEADERS})"
+    r"(?:content-length: \d+|transfer-encoding: chunked)\r\n(?:expect: 100-continue\r\n)?\r\n".encode(),
+    re.IGNORECASE,
+)
 
 
 class JsonEditor:
@@ -34,7 +47,7 @@ class JsonEditor:
 
     Args:
         run: Called as `run(transform, document)`, and must return `transform(document)`. It lets the caller move the
-            work to a thread.
+            work on a large document to a thread.
     """
 
     def __init__(
@@ -50,6 +63,21 @@ class JsonEditor:
         names = "|".join(re.escape(split_pointer(pointer)[-1]) for pointer in pointers) or "(?!)"
         self._named_member = re.compile(rf'(\\?"|&quot;|&#34;)({names})\1\s*:'.encode())
         self._any_name = re.compile(names.encode())
+
+    def edit_inline(self, head: bytes, body: bytes, is_response: bool) -> tuple[bytes, bytes] | None:
+        """Return the transformed head and body if the body is empty, or small, uncompressed, valid and declared JSON.
+
+        Returns None for any other message, which `request` or `response` must then transform or refuse.
+        """
+        if not body:
+            return None if head.startswith(b"HTTP/1.1 206") else (head, body)
+        if not (simple := SIMPLE_HEAD.fullmatch(head)) or not _is_utf8_json(simple[2]):
+            return None
+        try:
+            edited = (self._response_transform if is_response else self._request_transform).apply_inline(body)
+        except (ValueError, MemoryError):
+            return None
+        return None if edited is None else (b"%bContent-Length: %d\r\n\r\n" % (simple[1], len(edited)), edited)
 
     def request(self, request: Request) -> DirectResponse | None:
         """Transform the request body in place and return None, or return a 4xx response if the body is unacceptable."""
@@ -107,7 +135,7 @@ class JsonEditor:
                 )
             if OTHER_CHARSET.search(content_type):
                 raise MediaTypeError("the charset of a JSON body must be UTF-8")
-            message.body = self._run(transform.apply, body)
+            message.body = transform.apply_inline(body) or self._run(transform.apply, body)
         except ValueError:
             if is_declared or self._contains_json(body):
                 raise
@@ -145,6 +173,12 @@ class MediaTypeError(ValueError):
 
 class UnknownCodingError(ValueError):
     """The body's Content-Encoding is not supported."""
+
+
+@functools.lru_cache(maxsize=16)
+def _is_utf8_json(content_type: bytes) -> bool:
+    text = content_type.decode("latin-1").lower()
+    return bool(JSON_TYPE.fullmatch(text)) and not OTHER_CHARSET.search(text)
 
 
 def _compile(transforms: JsonTransforms, *, refuse_other_case: bool) -> JsonTransform:

@@ -6,7 +6,6 @@ from gevent.threadpool import ThreadPool
 
 from fastcore_services.common.runtime.threads import in_thread_of
 
-INLINE_BYTES_MAX = 1 << 10
 SMALL_BYTES_MAX = 64 << 10
 
 
@@ -21,10 +20,5 @@ class JsonThreads:
         self._small, self._large = ThreadPool(1), ThreadPool(1)
 
     def run(self, transform: Callable[[bytes], bytes], document: bytes) -> bytes:
-        """Return `transform(document)`, computed on a thread unless the document is very small.
-
-        Other greenlets keep running while the thread works.
-        """
-        if len(document) <= INLINE_BYTES_MAX:
-            return transform(document)
+        """Return `transform(document)`, computed on a thread. Other greenlets keep running meanwhile."""
         return in_thread_of(self._small if len(document) <= SMALL_BYTES_MAX else self._large, transform, document)

@@ -43,3 +43,5 @@ class JsonTransform:
             TooLargeError: The document would grow by more than `growth_max` allows.
             ValueError: The document is invalid, has a duplicate member name, or a value cannot be set in it.
         """
+    def apply_inline(self, document: bytes) -> bytes | None:
+        """Like `apply`, but return None if the document, or what it grows to, is too large for the event loop."""

@@ -35,6 +35,10 @@ cdef extern from "fc/base/arena.h" nogil:
 
 cdef enum:
     DEPTH_MAX = 512
+    # The work that may block the event loop, in characters times passes over them. Parsing and writing a document costs
+    # as much as PARSE_PASSES pointers. This allows 6 KB with one pointer.
+    INLINE_WORK_MAX = 7 * 6144
+    PARSE_PASSES = 6
     NOT_AN_INDEX = -1
     AFTER_LAST = -2  # The JSON Pointer token `-`, which means the position after an array's last element.
 
@@ -571,8 +575,19 @@ cdef class JsonTransform:
             TooLargeError: The document would grow by more than `growth_max` allows.
             ValueError: The document is invalid, has a duplicate member name, or a value cannot be set in it.
         """
-        cdef Tree tree = Tree()
-        cdef Node *root = tree.parse(document.decode("utf-8-sig"))
+        return self._apply(document, SIZE_MAX)
+
+    def apply_inline(self, bytes document not None):
+        """Like `apply`, but return None if the document, or what it grows to, is too large for the event loop."""
+        cdef size_t length_max = INLINE_WORK_MAX // (PARSE_PASSES + self._count)
+        try:
+            return self._apply(document, length_max) if <size_t>len(document) <= length_max else None
+        except TooLargeError:
+            return None
+
+    cdef bytes _apply(self, bytes document, size_t length_max):
+        cdef Tree tree = Tree.__new__(Tree)
+        cdef Node *root = tree.parse(document.removeprefix(b"\xef\xbb\xbf").decode())
         cdef uint32_t *output
         cdef Text result
         cdef size_t i
@@ -580,7 +595,7 @@ cdef class JsonTransform:
             raise ValueError(
                 "cannot select the fields listed in the `project` setting: the JSON body must be an object or an array"
             )
-        tree.length_max = tree.length + self._growth_max
+        tree.length_max = min(tree.length + self._growth_max, length_max)
         with nogil:
             for i in range(self._count):
                 tree.apply(&self._operations[i], 0, root)

@@ -180,7 +180,7 @@ class DataPlane:
         self._publisher.kill(block=False)
         self.history.stop()
         self._upstreams.stop()
-        for component in (self._sharing, self.auth, self._hooks, self._quotas, self._tls, self._acme):
+        for component in (self._sharing, self.auth, self._quotas, self._tls, self._acme):
             if component is not None:
                 component.stop()
         self.proxy.stop()
