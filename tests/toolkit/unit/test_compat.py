@@ -12,7 +12,7 @@ from gunicorn.workers.ggevent import GeventWorker
 
 from fastcore._compat import gevent as gevent_compat
 from fastcore._compat.gunicorn import take_over_gevent_workers
-from fastcore_client._compat.opentelemetry import EXPORT_LOGGERS, HEADER_LOGGER
+from fastcore_client._compat.opentelemetry import EXPORT_LOGGERS, HEADER_LOGGER, export_encoded
 
 
 def test_finding_the_hub_does_not_create_one() -> None:
@@ -45,6 +45,11 @@ def test_gunicorn_without_the_expected_master_is_reported(
     with pytest.raises(SystemExit):
         GeventWorker.run(SimpleNamespace(wsgi="application"))
     assert "is not supported; install the version" in capsys.readouterr().err
+
+
+def test_otlp_exporter_without_the_internal_client_is_reported() -> None:
+    with pytest.raises(ImportError, match="OTLP exporter is not supported"):
+        export_encoded(SimpleNamespace(), b"")
 
 
 @pytest.mark.parametrize("name", [*EXPORT_LOGGERS, HEADER_LOGGER])

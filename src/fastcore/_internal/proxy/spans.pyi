@@ -5,7 +5,7 @@
         ...
 
 The queue has many producers and one consumer, and never blocks (cext/include/fc/shm/records.h). When it is full,
-producers drop their spans and count them.
+producers drop their spans and count them. `encode_span` writes a span in the format of OTLP.
 """
 
 from typing import Final, NamedTuple
@@ -14,7 +14,7 @@ from typing_extensions import disjoint_base
 
 from fastcore.shm import Region
 
-__all__ = ["Span", "SpanQueue"]
+__all__ = ["Span", "SpanQueue", "encode_field", "encode_span"]
 
 SECTION: Final[str]
 SLOTS: Final[int]
@@ -57,6 +57,17 @@ class Span(NamedTuple):
     client_address: str
     path: str
     grpc_status: int | None = None
+
+def encode_field(number: int, content: bytes) -> bytes:
+    """Return a length-delimited field of Protocol Buffers. Its `number` must be below 16."""
+
+def encode_span(
+    span: Span, name: str, attributes: dict[str, str | int | None], *, is_client: bool, failed: bool
+) -> bytes:
+    """Return the server or client span of a request as an element of ScopeSpans.spans in OTLP's trace.proto.
+
+    Attributes whose value is None or "" are omitted.
+    """
 
 @disjoint_base
 class SpanQueue:

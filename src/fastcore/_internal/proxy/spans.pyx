@@ -5,22 +5,29 @@
         ...
 
 The queue has many producers and one consumer, and never blocks (cext/include/fc/shm/records.h). When it is full,
-producers drop their spans and count them.
+producers drop their spans and count them. `encode_span` writes a span in the format of OTLP.
 """
 
+import struct
 from typing import NamedTuple
 
+from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from libc.string cimport memcpy, memset
 
 from fastcore.shm import RegionError
 
-__all__ = ["Span", "SpanQueue"]
+__all__ = ["Span", "SpanQueue", "encode_field", "encode_span"]
 
 SECTION = "gateway.spans"
 # Capacity of the queue of tracing spans. It takes 5 MB and holds one second of spans at 8,000 traced requests per
 # second.
 SLOTS = 8192
+
+cdef enum:  # Values of SpanKind and SpanFlags in OTLP.
+    SERVER = 2, CLIENT = 3, HAS_IS_REMOTE = 0x100, IS_REMOTE = 0x200
+cdef bytes STATUS_ERROR = b"\x18\x02"
+cdef object FIXED_FIELDS = struct.Struct("<BBBQBQ2sI")  # The tags and values of a span's kind, start, end and flags.
 
 
 class Span(NamedTuple):
@@ -68,31 +75,13 @@ cdef str text(const char *p):
 
 
 cdef object span_of(const fc_trace_span *s):
-    return Span(
-        trace=int.from_bytes((<const char *>s.trace)[:16], "big"),
-        span=s.span,
-        parent=s.parent,
-        client=s.client,
-        start=s.start_ns,
-        end=s.end_ns,
-        upstream_start=s.upstream_start_ns,
-        upstream_response=s.upstream_response_ns,
-        sent_bytes=s.sent_bytes,
-        status=s.status,
-        tries=s.tries,
-        protocol=s.version[:3].decode("ascii"),
-        scheme="https" if s.secure else "http",
-        cached=bool(s.cached),
-        method=text(s.method),
-        error=text(s.error),
-        route=text(s.route),
-        upstream=text(s.upstream),
-        endpoint=text(s.endpoint),
-        host=text(s.host),
-        client_address=text(s.client_address),
-        path=text(s.path),
-        grpc_status=s.grpc_status - 1 if s.grpc_status else None,
-    )
+    return tuple.__new__(Span, (
+        int.from_bytes((<const char *>s.trace)[:16], "big"), s.span, s.parent, s.client,
+        s.start_ns, s.end_ns, s.upstream_start_ns, s.upstream_response_ns, s.sent_bytes, s.status, s.tries,
+        s.version[:3].decode("ascii"), "https" if s.secure else "http", bool(s.cached), text(s.method), text(s.error),
+        text(s.route), text(s.upstream), text(s.endpoint), text(s.host), text(s.client_address), text(s.path),
+        s.grpc_status - 1 if s.grpc_status else None,
+    ))
 
 
 cdef int copy_text(char *field, size_t capacity, str value) except -1:
@@ -122,6 +111,54 @@ cdef int fill_span(fc_trace_span *s, object span) except -1:
     copy_text(s.client_address, sizeof(s.client_address), span.client_address)
     copy_text(s.path, sizeof(s.path), span.path)
     return 0
+
+
+cdef size_t put_varint(char *out, uint64_t number) noexcept:
+    cdef size_t n = 0
+    while number >= 0x80:
+        out[n], number, n = <char>(number | 0x80), number >> 7, n + 1
+    out[n] = <char>number
+    return n + 1
+
+
+cpdef bytes encode_field(uint8_t number, bytes content):
+    """Return a length-delimited field of Protocol Buffers. Its `number` must be below 16."""
+    cdef char head[11]
+    head[0] = number << 3 | 2
+    cdef size_t n = 1 + put_varint(head + 1, len(content))
+    cdef bytes field = PyBytes_FromStringAndSize(NULL, n + len(content))
+    memcpy(<char *>field, head, n)
+    memcpy(<char *>field + n, <char *>content, len(content))
+    return field
+
+
+cdef bytes encode_value(value):
+    """Return the AnyValue message for a str, a bool or an int that is not negative."""
+    cdef char number[11]
+    if isinstance(value, str):
+        return encode_field(1, (<str>value).encode())
+    number[0] = (2 if isinstance(value, bool) else 3) << 3
+    return number[:1 + put_varint(number + 1, value)]
+
+
+def encode_span(span, str name not None, dict attributes not None, *, bint is_client, bint failed):
+    """Return the server or client span of a request as an element of ScopeSpans.spans in OTLP's trace.proto.
+
+    Attributes whose value is None or "" are omitted.
+    """
+    own, parent = (span.client, span.span) if is_client else (span.span, span.parent)
+    start = span.upstream_start or span.start if is_client else span.start
+    cdef list fields = [encode_field(1, span.trace.to_bytes(16, "big")), encode_field(2, own.to_bytes(8, "big"))]
+    fields.append(encode_field(4, parent.to_bytes(8, "big")) if parent else b"")
+    fields.append(encode_field(5, name.encode()))
+    flags = HAS_IS_REMOTE | (IS_REMOTE if parent and not is_client else 0)
+    fields.append(FIXED_FIELDS.pack(6 << 3, CLIENT if is_client else SERVER, 7 << 3 | 1, start, 8 << 3 | 1, span.end,
+                                    b"\x85\x01", flags))
+    for key, value in attributes.items():
+        if value is not None and value != "":
+            fields.append(encode_field(9, encode_field(1, (<str?>key).encode()) + encode_field(2, encode_value(value))))
+    fields.append(encode_field(15, STATUS_ERROR if failed else b""))
+    return encode_field(2, b"".join(fields))
 
 
 cdef class SpanQueue:

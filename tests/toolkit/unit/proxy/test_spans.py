@@ -3,13 +3,22 @@
 See also cext/test/shm/test_records.c and tests/gateway/integration/telemetry/test_tracing.py.
 """
 
-import pytest
-from opentelemetry.sdk.resources import Resource
-from opentelemetry.trace import SpanKind, StatusCode
+from typing import Any
 
-from fastcore._internal.proxy.spans import Span, SpanQueue
+import pytest
+from opentelemetry.exporter.otlp.proto.common import trace_encoder
+from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+from opentelemetry.sdk.resources import Resource
+from opentelemetry.sdk.trace import ReadableSpan
+from opentelemetry.sdk.util.instrumentation import InstrumentationScope
+from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode
+
+from fastcore import __version__
+from fastcore._internal.proxy.spans import Span, SpanQueue, encode_span
 from fastcore.shm import Region, RegionError
-from fastcore_services.gateway.telemetry.span_exporter import to_otel_spans
+from fastcore_services.common.tracing.exporter import encode_request
+from fastcore_services.gateway.telemetry.span_exporter import encode_spans
+from tests.support.otlp_collector import to_dict
 
 SPAN = Span(
     trace=0xABC,
@@ -53,13 +62,38 @@ def test_span_queue_slot_count_must_be_a_power_of_two(slots: int) -> None:
         SpanQueue(Region(1 << 20), slots=slots)
 
 
+def exported(span: Span) -> Any:
+    request = ExportTraceServiceRequest.FromString(encode_request(Resource.get_empty(), "a", encode_spans(span)))
+    return request.resource_spans[0].scope_spans[0].spans
+
+
+@pytest.mark.parametrize("is_client", [False, True])
+def test_span_is_encoded_as_by_the_sdk(is_client: bool) -> None:
+    resource, (own, parent) = Resource({"service.name": "é", "ids": [1, 2]}), (3, 1) if is_client else (1, 2)
+    attributes: Any = {"short": "é", "long": "x" * 20_000, "zero": 0, "edge": 128, "large": 1 << 62, "flag": True}
+    expected = ReadableSpan(
+        "GET é",
+        SpanContext(SPAN.trace, own, is_remote=False),
+        SpanContext(SPAN.trace, parent, is_remote=not is_client),
+        resource,
+        attributes,
+        kind=SpanKind.CLIENT if is_client else SpanKind.SERVER,
+        status=Status(StatusCode.ERROR if is_client else StatusCode.UNSET),
+        start_time=15 if is_client else 10,
+        end_time=40,
+        instrumentation_scope=InstrumentationScope("scope", __version__),
+    )
+    encoded = encode_span(SPAN, "GET é", attributes | {"a": None, "b": ""}, is_client=is_client, failed=is_client)
+    request = ExportTraceServiceRequest.FromString(encode_request(resource, "scope", encoded))
+    assert request == trace_encoder.encode_spans([expected])
+
+
 def test_proxied_request_yields_server_and_client_spans() -> None:
-    server, client = to_otel_spans(SPAN, Resource.get_empty())
-    assert (server.kind, client.kind) == (SpanKind.SERVER, SpanKind.CLIENT)
-    assert (server.context.span_id, server.parent.span_id, server.parent.is_remote) == (1, 2, True)
-    assert (client.context.span_id, client.parent.span_id, client.parent.is_remote) == (3, 1, False)
-    assert (client.start_time, client.end_time) == (15, 40)
-    assert (client.attributes["server.address"], client.attributes["server.port"]) == ("::1", 9100)
+    server, client = exported(SPAN)
+    assert (server.kind, client.kind) == (server.SPAN_KIND_SERVER, client.SPAN_KIND_CLIENT)
+    assert [(span.span_id[-1], span.parent_span_id[-1]) for span in (server, client)] == [(1, 2), (3, 1)]
+    assert (client.start_time_unix_nano, client.end_time_unix_nano) == (15, 40)
+    assert to_dict(client.attributes).items() >= {("server.address", "::1"), ("server.port", 9100)}
 
 
 @pytest.mark.parametrize(
@@ -74,18 +108,17 @@ def test_proxied_request_yields_server_and_client_spans() -> None:
 def test_span_status_reflects_http_status_and_error(
     change: dict[str, object], server: StatusCode, client: StatusCode | None
 ) -> None:
-    found = list(to_otel_spans(SPAN._replace(**change), Resource.get_empty()))
-    assert found[0].status.status_code is server
-    assert [span.status.status_code for span in found[1:]] == ([client] if client else [])
+    found = [span.status.code for span in exported(SPAN._replace(**change))]
+    assert found == [code.value for code in (server, client) if code is not None]
 
 
 def test_root_span_has_no_parent() -> None:
-    assert next(to_otel_spans(SPAN._replace(parent=0), Resource.get_empty())).parent is None
+    assert exported(SPAN._replace(parent=0))[0].parent_span_id == b""
 
 
 def test_unix_socket_endpoint_has_no_port_attribute() -> None:
-    client = list(to_otel_spans(SPAN._replace(endpoint="unix:/run/x.sock"), Resource.get_empty()))[1]
-    assert "server.port" not in client.attributes
+    client = exported(SPAN._replace(endpoint="unix:/run/x.sock"))[1]
+    assert "server.port" not in to_dict(client.attributes)
 
 
 def test_queue_returns_the_spans_that_were_put_until_it_is_full() -> None:

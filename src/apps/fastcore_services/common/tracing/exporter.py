@@ -9,64 +9,53 @@ import os
 import select
 import signal
 import sys
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Callable
 
+from opentelemetry.exporter.otlp.proto.common.trace_encoder import encode_spans
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace import ReadableSpan
-from opentelemetry.sdk.trace.export import SpanExportResult
-from opentelemetry.sdk.util.instrumentation import InstrumentationScope
-from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, TraceFlags
+from opentelemetry.trace import INVALID_SPAN_CONTEXT
 
 from fastcore import __version__
-from fastcore._internal.proxy.spans import Span, SpanQueue
+from fastcore._internal.proxy.spans import Span, SpanQueue, encode_field, encode_span
 from fastcore.shm import Region
+from fastcore_client._compat.opentelemetry import export_encoded
 from fastcore_client._shared.auto_instrumentation import hide_exporter_credentials
 from fastcore_services.common.process.helper_process import configure_helper_logging
 
 BATCH_SIZE = 512
 
+Attributes = dict[str, str | int | None]
 
-def server_span(
-    span: Span, resource: Resource, scope: InstrumentationScope, error: str, attributes: dict[str, Any]
-) -> ReadableSpan:
-    """Return the server span of a request, with `attributes` in addition to those of the HTTP semantic conventions.
+
+def server_span(span: Span, error: str, attributes: Attributes) -> bytes:
+    """Encode the server span of a request, with `attributes` in addition to those of the HTTP semantic conventions.
 
     Args:
         error: The type of the request's error, or "" if it succeeded.
     """
-    standard = {
+    standard: Attributes = {
         "http.request.method": span.method,
         "url.scheme": span.scheme,
         "url.path": span.path,
         "server.address": span.host,
         "client.address": span.client_address,
         "network.protocol.version": span.protocol,
-        "http.response.status_code": span.status,
-        "http.response.size": span.sent_bytes,
+        "http.response.status_code": span.status or None,
+        "http.response.size": span.sent_bytes or None,
         "error.type": error,
     }
-    return ReadableSpan(
-        name=f"{span.method} {span.route}".strip() or "HTTP",
-        context=span_context(span.trace, span.span),
-        parent=span_context(span.trace, span.parent, remote=True) if span.parent else None,
-        resource=resource,
-        attributes=without_empty(standard) | attributes,
-        kind=SpanKind.SERVER,
-        instrumentation_scope=scope,
-        status=Status(StatusCode.ERROR if error else StatusCode.UNSET),
-        start_time=span.start,
-        end_time=span.end,
-    )
+    name = f"{span.method} {span.route}".strip() or "HTTP"
+    return encode_span(span, name, standard | attributes, is_client=False, failed=bool(error))
 
 
-def span_context(trace: int, span: int, *, remote: bool = False) -> SpanContext:
-    return SpanContext(trace, span, is_remote=remote, trace_flags=TraceFlags(TraceFlags.SAMPLED))
-
-
-def without_empty(attributes: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in attributes.items() if value}
+def encode_request(resource: Resource, scope: str, spans: bytes) -> bytes:
+    """Return the ExportTraceServiceRequest for encoded spans. The SDK's objects would cost several times as much."""
+    empty = ReadableSpan("", INVALID_SPAN_CONTEXT, resource=resource)
+    encoded_resource = encode_spans([empty]).resource_spans[0].resource.SerializeToString()
+    encoded_scope = encode_field(1, scope.encode()) + encode_field(2, __version__.encode())
+    return encode_field(1, encode_field(1, encoded_resource) + encode_field(2, encode_field(1, encoded_scope) + spans))
 
 
 def _read_line() -> bytes:
@@ -79,8 +68,8 @@ def _read_line() -> bytes:
     return line
 
 
-def export_spans(convert: Callable[[Span, Resource], Iterator[ReadableSpan]]) -> None:
-    """Run the exporter process. `convert` yields the OpenTelemetry spans of one queued request."""
+def export_spans(scope: str, encode: Callable[[Span], bytes]) -> None:
+    """Run the exporter process for an instrumentation scope. `encode` returns the spans of one queued request."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ignore Ctrl-C; the worker stops this process by closing stdin.
     configure_helper_logging()
     hide_exporter_credentials()
@@ -94,8 +83,8 @@ def export_spans(convert: Callable[[Span, Resource], Iterator[ReadableSpan]]) ->
     while True:
         batch = queue.take(BATCH_SIZE)
         if batch:
-            sent = exporter.export([each for span in batch for each in convert(span, resource)])
-            lost = 0 if sent is SpanExportResult.SUCCESS else len(batch)
+            request = encode_request(resource, scope, b"".join(map(encode, batch)))
+            lost = 0 if export_encoded(exporter, request) else len(batch)
             try:
                 os.write(1, json.dumps({"sent": len(batch) - lost, "lost": lost}).encode() + b"\n")
             except BrokenPipeError:
