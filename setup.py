@@ -91,7 +91,7 @@ class SystemLibrary(NamedTuple):
 
 SYSTEM_LIBRARIES = [
     SystemLibrary("zlib1g-dev", "zlib.h", ("z",), {"fanout", "proxy", "websocket"}),
-    SystemLibrary("libssl-dev", "openssl/ssl.h", ("ssl", "crypto"), {"kvserver", "kvsnapshot", "tls"}),
+    SystemLibrary("libssl-dev", "openssl/ssl.h", ("ssl", "crypto"), {"jwt", "kvserver", "kvsnapshot", "tls"}),
     SystemLibrary("libnghttp2-dev", "nghttp2/nghttp2.h", ("nghttp2",), {"proxy", "wsgi"}),
     SystemLibrary("libbrotli-dev", "brotli/encode.h", ("brotlienc", "brotlidec"), {"proxy"}),
     SystemLibrary("libre2-dev g++", "re2/re2.h", ("re2", "stdc++"), {"proxy", "regex", "router"}, "c++"),

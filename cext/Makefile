@@ -102,7 +102,7 @@ modules: $(MODULE_SOURCES:%.c=$(OUT)/modules/%.o) $(OUT)/libfastcore.a
 $(OBJECTS): $(OUT)/flags
 # The sanitized build measures the coverage of the library and of the modules that parse network input themselves.
 ifdef COVERAGE_FLAGS
-PARSING_MODULES := $(filter %/_wsgi.c %/intake.c %/json_transform.c %/plainjson.c,$(MODULE_SOURCES))
+PARSING_MODULES := $(filter %/_wsgi.c %/intake.c %/json_transform.c %/jwt.c %/verification.c,$(MODULE_SOURCES))
 $(OBJECTS) $(PARSING_MODULES:%.c=$(OUT)/modules/%.o): override COMPILE += $(COVERAGE_FLAGS)
 endif
 $(OUT)/modules/%.o: ../%.c $(OUT)/flags

@@ -261,7 +261,7 @@ static bool forwards_tokens(const fc_route_auth *auth)
 
 typedef enum check_result { ACCEPTED, REFUSED, WAITING } check_result;
 
-/* Apply the cached result for a credential of the current provider, or wait for its verification. */
+/* Apply the cached result for a credential of the current provider, verify it, or wait for that. */
 static check_result check_credential(fc_exchange *ex, auth_progress *progress, fc_slice credential)
 {
     fc_auth *auth = proxy_of(ex->req)->auth;
@@ -271,15 +271,19 @@ static check_result check_credential(fc_exchange *ex, auth_progress *progress, f
     fc_buf *cached = fc_auth_lookup(auth, key);
     if (!cached && provider->source == FC_AUTH_BEARER_KEY && is_known_token(ex, progress->next, key))
         return REFUSED;
-    if (!cached) {
+    fc_buf *result = cached;
+    if (!result && provider->verify)
+        result = provider->verify(provider->verifier, auth->loop->bufs, key, credential);
+    if (!result) {
         await_verification(ex, *progress, provider, key, credential);
         return WAITING;
     }
     fc_buf_clear(&ex->identity.result);
-    ex->identity.result = cached;
+    ex->identity.result = result;
     if (!apply_result(ex, progress))
         return REFUSED;
-    count_auth(ex, FC_AUTH_CELL_CACHE_HITS);
+    if (cached)
+        count_auth(ex, FC_AUTH_CELL_CACHE_HITS);
     return ACCEPTED;
 }
 

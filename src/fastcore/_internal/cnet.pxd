@@ -17,6 +17,7 @@ cdef extern from "fc/base/buf.h" nogil:
     ctypedef struct fc_budget:
         uint64_t total, used
     fc_budget *fc_bufpool_budget(fc_bufpool *pool)
+    fc_buf *fc_buf_get(fc_bufpool *pool, size_t n)
     void fc_buf_unref(fc_buf *buf)
     size_t fc_buf_available(const fc_buf *buf)
     size_t fc_bufpool_mapped(const fc_bufpool *pool)

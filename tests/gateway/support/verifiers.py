@@ -2,17 +2,16 @@
 
 from typing import Any
 
+from fastcore._internal.jwt import CredentialError, Key, KeySet
 from fastcore_services.common.jwt import jwk as keys
-from fastcore_services.common.jwt.parser import CredentialError
-from fastcore_services.gateway.auth.jwt_verifier import JwtVerifier, StaticKeys
-from fastcore_services.gateway.auth.verifiers import Identity, KeysNeededError
+from fastcore_services.gateway.auth.verification import Identity, JwtVerifier, KeysNeededError
 from fastcore_services.gateway.config.auth import Jwt
 from tests.support.tokens import AUDIENCE, ISSUER, NOW, SECRET
 
 
-def jwt_verifier(*known: keys.Key, **settings: Any) -> JwtVerifier:
+def jwt_verifier(*known: Key, **settings: Any) -> JwtVerifier:
     known = known or (keys.from_secret(SECRET, "HS256"),)
-    return JwtVerifier(Jwt(issuer=ISSUER, **{"audience": AUDIENCE, **settings}), StaticKeys(keys.KeySet(known)))
+    return JwtVerifier(Jwt(issuer=ISSUER, **{"audience": AUDIENCE, **settings}), KeySet(known))
 
 
 def reason(credential: bytes, by: JwtVerifier | None = None, now: float = NOW) -> str:

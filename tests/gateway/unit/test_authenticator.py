@@ -13,14 +13,14 @@ from typing import Any
 import gevent
 import pytest
 
+from fastcore._internal.jwt import CredentialError
 from fastcore._internal.proxy import REASONS
 from fastcore.metrics import Metrics
 from fastcore.shm import Region
-from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.gateway.auth import authenticator
 from fastcore_services.gateway.auth.authenticator import AuthService
-from fastcore_services.gateway.auth.revocations import TableFullError, tag, token_tag
-from fastcore_services.gateway.auth.verifiers import KeysNeededError, subject_bytes
+from fastcore_services.gateway.auth.revocations import TableFullError
+from fastcore_services.gateway.auth.verification import KeysNeededError, subject_bytes, tag, token_tag
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.consumers import operations
 from tests.gateway.support.locked_table import LockedTable
@@ -135,7 +135,7 @@ def test_credential_revoked_during_verification_is_not_cached(
     elif step == "covers":
         monkeypatch.setattr(verifying.revocations, "covers", call_then(verifying.revocations.covers, revoke))
     else:
-        verifying.results.verified = RacingTable(verifying.verified, step, revoke)  # type: ignore[assignment]
+        verifying._by_number[0].results.verified = RacingTable(verifying.verified, step, revoke)  # type: ignore[assignment]
     verifying._dispatch(0, KEY, 0)
     assert len(engine.settled) == 1  # The in-flight request may still have been accepted.
     assert other.verified.get(KEY) is None
@@ -192,7 +192,7 @@ def test_exception_during_credential_verification_reports_auth_as_unavailable_an
 def test_token_is_verified_again_if_signing_keys_are_fetched_during_verification(
     keys_arrived: bool, expected: str
 ) -> None:
-    """The background thread finds no key. By the time the hub handles that, the fetch is over and no other is due."""
+    """The token is queued for lack of a key. By the time it is dequeued, the fetch is over and no other is due."""
     worker, engine = service()
     provider = worker._by_number[0]
     verifier = provider.verifier
@@ -202,7 +202,7 @@ def test_token_is_verified_again_if_signing_keys_are_fetched_during_verification
 
         def fetch(self) -> bool:
             if keys_arrived:
-                provider.verifier = verifier
+                provider.results.verifier = verifier
             return False
 
     class Keyless:
@@ -210,7 +210,7 @@ def test_token_is_verified_again_if_signing_keys_are_fetched_during_verification
             raise KeysNeededError
 
     provider.remote = Fetched()  # type: ignore[assignment]
-    provider.verifier = Keyless()  # type: ignore[assignment]
+    provider.results.verifier = Keyless()  # type: ignore[assignment]
     worker._resolve(provider, KEY, 0)
     assert [reason(result) for _, result in engine.settled] == [expected]
 
@@ -224,7 +224,7 @@ def test_credential_is_accepted_even_if_caching_it_fails(monkeypatch: pytest.Mon
         def set(self, *_: object, **__: object) -> None:
             raise TimeoutError("busy")
 
-    worker.results.verified = Busy()  # type: ignore[assignment]
+    worker._by_number[0].results.verified = Busy()  # type: ignore[assignment]
     worker._dispatch(0, KEY, 0)
     assert reason(engine.settled[0][1]) == "ok"
 
@@ -264,7 +264,7 @@ def test_second_revocation_of_a_subject_survives_a_restart(tmp_path: Path) -> No
     issued = time.time()
     first.revoke(sub="alice", seconds=6000)
     restarted, mark = with_revocation_file(tmp_path / "revoked"), tag("sub", "", "alice")
-    assert restarted.revocations.covers([], mark, issued)
+    assert restarted.revocations.covers([], [mark], issued)
     assert restarted.revocations._table.find(mark).ttl > 600
 
 
@@ -293,7 +293,7 @@ def test_revocation_from_the_file_overrides_an_older_in_memory_one_for_the_same_
     region, mark = Region(), tag("sub", "p", "alice")
     service(region)[0].revocations.add(mark, 600, now=1000.0)
     save(tmp_path / "revoked", [mark])
-    assert with_revocation_file(tmp_path / "revoked", region).revocations.covers([], mark, 2000.0)
+    assert with_revocation_file(tmp_path / "revoked", region).revocations.covers([], [mark], 2000.0)
 
 
 def test_revocation_waits_for_the_lock_of_the_revocation_table() -> None:
@@ -336,7 +336,7 @@ def test_existing_revocations_are_saved_without_duplicates_to_a_newly_configured
     assert [json.loads(record)["until"] for record in file.read_text().splitlines()] == [pytest.approx(until, abs=60)]
     restarted = with_revocation_file(file)
     assert verify_key(restarted) == "revoked"
-    assert not restarted.revocations.covers([], tag("sub", "", "alice"), issued_later)
+    assert not restarted.revocations.covers([], [tag("sub", "", "alice")], issued_later)
 
 
 def test_full_revocation_table_is_saved_completely_to_a_newly_configured_file(tmp_path: Path) -> None:

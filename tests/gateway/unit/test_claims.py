@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore_services.common.jwt.parser import CredentialError
-from fastcore_services.gateway.auth.verifiers import ApiKeyVerifier, header_lines, subject_bytes
+from fastcore._internal.jwt import CredentialError
+from fastcore_services.gateway.auth.api_key_verifier import ApiKeyVerifier
+from fastcore_services.gateway.auth.verification import header_lines, subject_bytes
 from fastcore_services.gateway.config.auth import ApiKeys
 from tests.gateway.support.verifiers import accepted, jwt_verifier, reason
 from tests.support.tokens import ISSUER, NOW, claims, raw, token

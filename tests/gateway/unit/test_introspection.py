@@ -6,7 +6,7 @@ from urllib.parse import parse_qs
 
 import pytest
 
-from fastcore_services.common.jwt.parser import CredentialError
+from fastcore._internal.jwt import CredentialError
 from fastcore_services.gateway.auth.introspection import Introspector
 from fastcore_services.gateway.config.auth import Introspection
 from tests.support.tokens import NOW

@@ -8,8 +8,9 @@ import gevent
 import gevent.event
 import pytest
 
+from fastcore._internal.jwt import Key
 from fastcore_services.common.jwt.issuer_http import BYTES_MAX, fetcher
-from fastcore_services.common.jwt.jwk import Key, parse_set
+from fastcore_services.common.jwt.jwk import parse_set
 from fastcore_services.common.jwt.jwks import RemoteKeys
 from tests.support.tokens import jwk, private, rsa_key
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from fastcore._internal.jwt import KEYS_TRIED_MAX, Key, Token
 from fastcore_services.common.jwt import jwk as keys
 from fastcore_services.common.jwt.jwk import ALGORITHMS
-from fastcore_services.common.jwt.parser import parse
 from tests.gateway.support.verifiers import jwt_verifier, reason
 from tests.support.tokens import SECRET, b64, claims, jwk, pem, private, raw, rsa_key, token
 
@@ -66,7 +66,7 @@ def test_ecdsa_signature_is_rejected_if_it_is_all_zeros_has_the_wrong_length_or_
 
     verifier = jwt_verifier(keys.from_pem(pem(private(alg)), alg))
     signed, _, good = token(alg).rpartition(b".")
-    size = len(parse(signed + b"." + good).signature)
+    size = len(Token(signed + b"." + good).signature)
     der = private(alg).sign(signed, ec.ECDSA(HASHES[alg[2:]]))
     for signature in (bytes(size), bytes(size - 2), b"\0" + bytes(size), der):
         assert reason(signed + b"." + b64(signature), verifier) == "signature"
@@ -126,7 +126,7 @@ def test_token_with_kid_is_not_verified_with_keys_that_have_a_different_kid() ->
 
 
 def test_token_without_kid_does_not_cost_a_verification_for_every_key() -> None:
-    known = [keys.from_secret(SECRET + bytes((n,)), "HS256", str(n)) for n in range(keys.KEYS_TRIED_MAX + 1)]
+    known = [keys.from_secret(SECRET + bytes((n,)), "HS256", str(n)) for n in range(KEYS_TRIED_MAX + 1)]
     assert reason(token("HS256", SECRET + b"\0"), jwt_verifier(*known)) == "keys needed"
     assert reason(token("HS256", SECRET + b"\0", {"kid": "0"}), jwt_verifier(*known)) == "ok"
 
@@ -155,7 +155,7 @@ def test_key_whose_type_does_not_match_the_algorithm_is_rejected() -> None:
         keys.from_pem(b"-----BEGIN PRIVATE KEY-----", "RS256")
 
 
-def parsed(*members: Any, **options: Any) -> tuple[list[keys.Key], list[str]]:
+def parsed(*members: Any, **options: Any) -> tuple[list[Key], list[str]]:
     return keys.parse_set(json.dumps({"keys": members}).encode(), **options)
 
 

@@ -4,7 +4,8 @@ import pytest
 
 from fastcore.sharedcache import SharedCache
 from fastcore_services.gateway.auth import revocations
-from fastcore_services.gateway.auth.revocations import Revocations, TableFullError, tag, token_tag
+from fastcore_services.gateway.auth.revocations import Revocations, TableFullError
+from fastcore_services.gateway.auth.verification import tag, token_tag
 from tests.gateway.support.locked_table import LockedTable
 from tests.support.tokens import b64, private, token
 
@@ -25,26 +26,26 @@ def test_revoking_one_token_does_not_revoke_other_tokens() -> None:
     revoked = make_revocations()
     revoked.add(token_tag(b"key"), 60)
     subject = tag("sub", "p", "alice")
-    assert revoked.covers([token_tag(b"key")], subject, None)
-    assert not revoked.covers([token_tag(b"other"), tag("jti", "p", "1")], subject, None)
+    assert revoked.covers([token_tag(b"key")], [subject], None)
+    assert not revoked.covers([token_tag(b"other"), tag("jti", "p", "1")], [subject], None)
 
 
 def test_subject_revocation_does_not_cover_tokens_issued_later() -> None:
     revoked, subject = make_revocations(), tag("sub", "p", "alice")
     revoked.add(subject, 60, now=1000.5)
-    assert revoked.covers([], subject, 1000.0)
-    assert revoked.covers([], subject, None)
-    assert not revoked.covers([], subject, 1001.0)
+    assert revoked.covers([], [subject], 1000.0)
+    assert revoked.covers([], [subject], None)
+    assert not revoked.covers([], [subject], 1001.0)
 
 
 def test_ecdsa_signature_malleability_does_not_evade_revocation() -> None:
     """If (r, s) is a valid signature, so is (r, n - s). Both must give the same revocation tag."""
+    from fastcore._internal.jwt import Token
     from fastcore_services.common.jwt import jwk
-    from fastcore_services.common.jwt.parser import parse
     from tests.gateway.support.verifiers import jwt_verifier, reason
 
     first = token("ES256")
-    signature = parse(first).signature
+    signature = Token(first).signature
     order = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
     s = order - int.from_bytes(signature[32:], "big")
     second = first.rpartition(b".")[0] + b"." + b64(signature[:32] + s.to_bytes(32, "big"))
@@ -62,7 +63,7 @@ def test_adding_to_a_full_revocation_table_raises_and_evicts_nothing() -> None:
             revoked.add(mark, 60)
             added.append(mark)
     assert 200 < len(added) < 256
-    assert all(revoked.covers([mark], b"", None) for mark in added)
+    assert all(revoked.covers([mark], [], None) for mark in added)
 
 
 def test_space_of_expired_revocations_is_reused() -> None:
@@ -78,7 +79,7 @@ def test_revocation_can_be_extended_while_the_table_is_full() -> None:
         for number in range(1000):
             revoked.add(b"%d" % number, 60, now=1000.0)
     revoked.add(b"0", 60, now=2000.0)
-    assert revoked.covers([], b"0", 1500.0)
+    assert revoked.covers([], [b"0"], 1500.0)
 
 
 def test_revoking_fails_while_the_table_is_locked_and_keeps_the_earlier_revocation(
@@ -91,4 +92,4 @@ def test_revoking_fails_while_the_table_is_locked_and_keeps_the_earlier_revocati
     for mark in (b"earlier", b"new"):
         with pytest.raises(revocations.TableBusyError):
             revoked.add(mark, 60)
-    assert revoked.covers([b"earlier"], b"", None)
+    assert revoked.covers([b"earlier"], [], None)

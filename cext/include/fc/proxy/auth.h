@@ -1,9 +1,9 @@
 /* Authentication: credential extraction, a result cache shared by all workers, and a queue of pending verifications.
  *
- * Each credential (a token, API key or password) is verified once, outside this module. The verifier dequeues it with
- * fc_auth_dequeue and delivers the result with fc_auth_complete. Results are cached in two shared-memory tables
- * (fc/shm/cache.h), `verified` and `refused`. They are separate so that an attacker who sends invalid credentials
- * cannot evict valid ones.
+ * Each credential (a token, API key or password) is verified once, outside this module. Either the provider's `verify`
+ * returns the result at once, or the verifier calls fc_auth_dequeue and later fc_auth_complete. Results are cached in
+ * two shared-memory tables (fc/shm/cache.h), `verified` and `refused`. They are separate so that an attacker who sends
+ * invalid credentials cannot evict valid ones.
  *
  *     key    16 bytes of fc_hash128(credential), then the provider's 16-byte fingerprint
  *     value  fc_auth_result, then the subject, the grants, the claims, and header lines for the upstream
@@ -76,6 +76,10 @@ typedef struct fc_auth_provider {
     fc_slice cookie, query; /* Optional further sources of an FC_AUTH_BEARER token. */
     bool forward;           /* Whether to forward the credential to the upstream. */
     const fc_forward_auth *service;
+    /* Optional: verify a credential without waiting, and cache the result under `key`. Returns a new buffer with the
+     * fc_auth_result, or NULL if the credential must be queued. */
+    fc_buf *(*verify)(void *verifier, fc_bufpool *pool, const unsigned char *key, fc_slice credential);
+    void *verifier;
 } fc_auth_provider;
 
 /* Extract the provider's credential from a request head. On FC_AUTH_FOUND, *credential points into `base`. The body and

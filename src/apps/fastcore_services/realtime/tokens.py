@@ -1,22 +1,29 @@
-"""JWT verification. Verified tokens are cached, because after an outage all clients reconnect with the same tokens."""
+"""The real-time server's policy for JWTs."""
 
-import hashlib
-import json
 import time
 from collections.abc import Mapping
 from typing import Any
 
+from fastcore._internal.jwt import (
+    CredentialError,
+    Key,
+    KeySet,
+    Token,
+    check_expiry,
+    check_parties,
+    json_object,
+    numeric_date,
+)
 from fastcore.cache import LRUCache
 from fastcore_services.common.jwt.config import static_keys
 from fastcore_services.common.jwt.issuer_http import fetcher
-from fastcore_services.common.jwt.jwk import PUBLIC, Key, KeySet, parse_set
+from fastcore_services.common.jwt.jwk import PUBLIC, parse_set
 from fastcore_services.common.jwt.jwks import RemoteKeys
-from fastcore_services.common.jwt.parser import CredentialError, Token, numeric_date, parse
 from fastcore_services.realtime.config.settings import Tokens
 from fastcore_services.realtime.core.claims import check_not_expired
 from fastcore_services.realtime.core.codes import INTERNAL, CommandError
 
-CACHE_SIZE = 16_384
+UNKNOWN_TOKENS_MAX = 16_384
 # A token that becomes valid within this time is attributed to clock skew, and its client retries. A later time is a
 # fault in the token, such as a timestamp in milliseconds.
 CLOCK_SKEW_SECONDS_MAX = 86_400
@@ -33,9 +40,7 @@ class TokenVerifier:
         self._leeway = settings.leeway / 1000
         self._static_keys = KeySet(static_keys(settings))
         self._remote: RemoteKeys | None = None
-        self._cache: LRUCache[bytes, bytes] = LRUCache(CACHE_SIZE)
-        """The payloads of verified tokens, by SHA-256 digest. Tokens and parsed claims take far more memory."""
-        self._first_seen: LRUCache[int, int] = LRUCache(CACHE_SIZE)
+        self._first_seen: LRUCache[int, int] = LRUCache(UNKNOWN_TOKENS_MAX)
         """For each token with an unknown key, by hash: the number of JWK Set fetches that began before it arrived."""
         if settings.jwks_url is not None:
             self._remote = RemoteKeys(
@@ -44,7 +49,6 @@ class TokenVerifier:
                 lambda data: parse_set(data, settings.algorithms),
                 refresh=settings.jwks_refresh / 1000,
                 interval=settings.jwks_interval / 1000,
-                withdrawn=lambda key: self._cache.clear(),
             )
             self._remote.start()
         self.may_block = self._remote is not None
@@ -76,11 +80,9 @@ class TokenVerifier:
         """
         claims = self._verified_claims(text)
         now = time.time()
-        expires = _time_claim(claims, "exp")
-        if expires is not None and now >= expires + self._leeway:
-            raise CredentialError("expired", f"exp passed {now - expires:.0f} s ago; sub is {claims.get('sub', '')!r}")
+        check_expiry(claims, now, self._leeway)
         for name in ("nbf", "iat"):
-            early = (_time_claim(claims, name) or 0.0) - now
+            early = (numeric_date(claims, name) or 0.0) - now
             if early > CLOCK_SKEW_SECONDS_MAX:
                 raise CredentialError("early", f"{name} is {early:.0f} s in the future; it must be in seconds")
             if early > self._leeway:
@@ -89,41 +91,25 @@ class TokenVerifier:
         check_not_expired(claims, now)
         return claims
 
-    def _verified_claims(self, text: str) -> Mapping[str, Any]:
+    def _verified_claims(self, text: str) -> dict[str, Any]:
         """Return the claims of a token whose signature, issuer and audience are valid. Raises as `claims` does."""
         try:
-            encoded = text.encode()
+            token = Token(text.encode())
         except UnicodeEncodeError:
             raise CredentialError("malformed", "the token is not valid Unicode") from None
-        digest = hashlib.sha256(encoded).digest()
-        if (payload := self._cache.get(digest)) is not None:
-            cached: Mapping[str, Any] = json.loads(payload.decode())  # The strict parser has accepted it before.
-            return cached
-        token = parse(encoded)
-        claims = self._verify(token)
-        self._cache[digest] = token.payload
-        return claims
-
-    def _verify(self, token: Token) -> Mapping[str, Any]:
         self._check_signature(token)
-        claims = token.claims()
-        settings = self._settings
-        if settings.issuer and claims.get("iss") not in settings.issuer:
-            raise CredentialError("issuer", f"iss {str(claims.get('iss'))!r} is not in {self._name}.issuer")
-        audience = claims.get("aud")
-        audiences = audience if isinstance(audience, list) else [audience]
-        if settings.audience and not any(name in settings.audience for name in audiences):
-            raise CredentialError("audience", f"aud {str(audience)!r} is not in {self._name}.audience")
+        claims = json_object(token.payload)
+        check_parties(claims, self._settings.issuer, self._settings.audience, self._name)
         if claims.get("cnf"):
             raise CredentialError("claim", "a token with cnf requires a proof of possession, which is not supported")
         return claims
 
     def _check_signature(self, token: Token) -> None:
         keys = _candidate_keys(self._static_keys, token)
-        if any(key.verify(token.signed, token.signature) for key in keys):
+        if any(key.has_signed(token) for key in keys):
             return
         remote_keys = self._remote_keys(token)
-        if any(key.verify(token.signed, token.signature) for key in remote_keys):
+        if any(key.has_signed(token) for key in remote_keys):
             return
         if keys or remote_keys:
             raise CredentialError("signature", f"the signature does not match the {token.alg} key in {self._name}")
@@ -155,17 +141,10 @@ def _candidate_keys(keys: KeySet | None, token: Token) -> list[Key]:
     if keys is None:
         return []
     try:
-        return keys.candidates(token.alg, token.kid)
+        return keys.candidates(token)
     except CredentialError:
         return []
 
 
 def _describe_key(token: Token) -> str:
     return f"alg {token.alg[:20]!r}" + ("" if token.kid is None else f" and kid {token.kid[:80]!r}")
-
-
-def _time_claim(claims: Mapping[str, Any], name: str) -> float | None:
-    try:
-        return numeric_date(claims, name)  # type: ignore[arg-type]
-    except CredentialError:
-        raise CredentialError("malformed", f"the claim {name} must be a Unix time in seconds") from None

@@ -15,6 +15,7 @@ from fastcore._internal.proxy.spans cimport fc_records
 from fastcore._internal.cnet cimport (
     fc_h2_settings, fc_http1_limits, fc_http_server, fc_http_server_drain, fc_http_server_listen, fc_http_settings,
     fc_http_listener_settings, fc_http_settings_default, fc_http_stats, fc_securer, fc_budget, fc_bufpool_budget,
+    fc_buf, fc_buf_get, fc_bufpool,
 )
 
 
@@ -129,6 +130,8 @@ cdef extern from "fc/proxy/auth.h" nogil:
         unsigned char *fingerprint
         fc_auth_source source
         fc_slice name, cookie, query
+        fc_buf *(*verify)(void *verifier, fc_bufpool *pool, const unsigned char *key, fc_slice credential) noexcept
+        void *verifier
         bint forward
     ctypedef struct fc_auth_result:
         uint64_t expires_s

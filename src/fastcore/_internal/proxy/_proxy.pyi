@@ -62,6 +62,8 @@ class Credential:
         service: The provider's `ForwardAuth` settings. Without them, the "request" credential is empty.
         upstream: The name of the upstream that reaches the service.
         headers: The service's response headers that form the credential.
+        verify: Called on the reactor with the cache key and a credential that is not cached, and must not block. It
+            returns a result from `pack_auth_result`, or None to queue the credential for `Authenticator.take`.
     """
 
     id: int
@@ -74,6 +76,7 @@ class Credential:
     service: object = None
     upstream: str = ""
     headers: tuple[str, ...] = ()
+    verify: object = None
 
 @dataclass(frozen=True)
 class RouteAuth:

@@ -30,6 +30,8 @@ class Credential:
         service: The provider's `ForwardAuth` settings. Without them, the "request" credential is empty.
         upstream: The name of the upstream that reaches the service.
         headers: The service's response headers that form the credential.
+        verify: Called on the reactor with the cache key and a credential that is not cached, and must not block. It
+            returns a result from `pack_auth_result`, or None to queue the credential for `Authenticator.take`.
     """
 
     id: int
@@ -42,6 +44,7 @@ class Credential:
     service: object = None
     upstream: str = ""
     headers: tuple[str, ...] = ()
+    verify: object = None
 
 
 @dataclass(frozen=True)
@@ -78,6 +81,14 @@ cdef const fc_forward_auth *_service(_Memory memory, object credential, Upstream
     return service
 
 
+cdef fc_buf *_verify(void *verifier, fc_bufpool *pool, const unsigned char *key, fc_slice credential) noexcept with gil:
+    cdef bytes result = (<object>verifier)((<const char *>key)[:FC_AUTH_KEY_BYTES], credential.p[:credential.n])
+    cdef fc_buf *buf = NULL if result is None else fc_buf_get(pool, len(result))
+    if buf is not NULL:
+        memcpy(buf.data, PyBytes_AS_STRING(result), len(result))
+    return buf
+
+
 cdef const fc_auth_provider *_provider(_Memory memory, object credential, object source) except NULL:
     cdef fc_auth_provider *provider
     if credential in memory.shared:
@@ -92,6 +103,9 @@ cdef const fc_auth_provider *_provider(_Memory memory, object credential, object
     provider.cookie = memory.slice(credential.cookie)
     provider.query = memory.slice(credential.query)
     provider.forward = credential.forward
+    if credential.verify is not None:
+        memory.references.append(credential.verify)
+        provider.verify, provider.verifier = _verify, <void *>credential.verify
     if credential.service is not None:
         provider.service = _service(memory, credential, source.upstream(credential.upstream))
     memory.shared[credential] = <size_t>provider
@@ -138,13 +152,13 @@ def pack_auth_result(reason, *, expires=0, bytes subject=b"", bytes grants=b"", 
             "the authentication result is too large: its user name and headers total "
             f"{len(text)} bytes, and the maximum is {FC_AUTH_RESULT_MAX - sizeof(v)}"
         )
-    if not _HEADER_LINES.fullmatch(fields):
+    if fields and not _HEADER_LINES.fullmatch(fields):
         raise ValueError(
             "the `fields` of an authentication result must be HTTP header lines that end with CRLF and "
             "contain no control characters"
         )
     v.reason = REASONS.index(reason)
-    v.expires_s = max(0, int(expires))
+    v.expires_s = expires
     v.grants_len, v.claims_len, v.plan = len(grants), len(claims), plan
     if len(user_id) not in (0, <Py_ssize_t>sizeof(v.user_id)):
         raise ValueError(f"user_id must be empty or have 16 bytes, not {len(user_id)}")

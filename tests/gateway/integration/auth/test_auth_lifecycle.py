@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from fastcore_services.gateway.auth.revocation_file import RevocationFile
-from fastcore_services.gateway.auth.revocations import tag
+from fastcore_services.gateway.auth.verification import tag
 from tests.gateway.support.process import Gateway
 from tests.support.http1 import get
 from tests.support.issuers import DIGEST, KEY, Issuer, auth_metrics, bearer, make_token, revoke, send_tagged, settings
@@ -67,7 +67,7 @@ def test_many_pipelined_uncached_tokens_are_each_verified_once(gateway: Gateway)
             assert [client.read_response().status for _ in range(50)] == [200] * 50
     metrics = auth_metrics(gateway)
     assert metrics["auth_verified_total"] - before["auth_verified_total"] == 400
-    assert metrics["auth_parked_total"] - before["auth_parked_total"] == 400
+    assert metrics["auth_parked_total"] - before["auth_parked_total"] <= len(clients)  # These wait for keys.
 
 
 def test_uncached_tokens_from_many_clients_are_each_verified_once(gateway: Gateway) -> None:

@@ -39,8 +39,8 @@ def test_token_is_verified_once_and_cached_for_all_workers(gateway: Gateway) -> 
             client.send(get("/token", credential))
             assert client.read_response().status == 200
     metrics = auth_metrics(gateway)
-    assert metrics["auth_verified_total"] == 1  # Counts successful verifications in Python.
-    assert metrics["auth_parked_total"] == 1
+    assert metrics["auth_verified_total"] == 1
+    assert metrics["auth_parked_total"] <= 1  # The token waits only if the keys have not arrived yet.
     assert metrics["auth_cache_hits_total"] == 100
     assert metrics["auth_refused_total"] == 0
     assert not any("MonkeyPatchWarning" in line for line in gateway.log)
@@ -55,7 +55,7 @@ def test_invalid_token_is_verified_once_and_then_rejected_from_cache(gateway: Ga
             'Bearer realm="fastcore", error="invalid_token", error_description="the token\'s signature is invalid"'
         )
     metrics = auth_metrics(gateway)
-    assert metrics["auth_parked_total"] == 1 and metrics["auth_verified_total"] == 0
+    assert metrics["auth_parked_total"] <= 1 and metrics["auth_verified_total"] == 0
     assert metrics['auth_refused_total{reason="signature"}'] == 20
 
 

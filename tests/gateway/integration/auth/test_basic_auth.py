@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fastcore_services.common.jwt.parser import CredentialError
+from fastcore._internal.jwt import CredentialError
 from fastcore_services.gateway.auth.basic_verifier import BasicVerifier
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.reload.htpasswd import refresh_users

@@ -13,7 +13,7 @@ import pytest
 from fastcore_services.common.clients.redis import Client, Deployment
 from fastcore_services.common.config.redis import RedisConnection
 from fastcore_services.gateway.auth.revocation_file import RevocationRecord
-from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, tag
+from fastcore_services.gateway.auth.verification import ALL_PROVIDERS, tag
 from fastcore_services.gateway.sharing.change_log import HEARTBEAT_TIMEOUT_MS, RECORDS_MAX, ChangeLog, Cursor
 from fastcore_services.gateway.sharing.revocations import _encode
 from tests.gateway.support.fleet import Fleet, accepts, fetch, new_path, new_token, purge, revoke, settle, store

@@ -8,6 +8,7 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field, PrivateAttr, SecretStr
 
+from fastcore._internal.jwt import CredentialError, Key, base64url
 from fastcore_client._shared.units import parse_address
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import Finding, Listed, Section, split_url
@@ -15,7 +16,6 @@ from fastcore_services.common.config.referenced_files import describe_error, fin
 from fastcore_services.common.config.units import Duration, Timeout
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.jwt import jwk
-from fastcore_services.common.jwt.parser import CredentialError, base64url
 
 # Maximum allowed clock skew in ms. RFC 7519, section 4.1.4, suggests "no more than a few minutes".
 LEEWAY_MAX = 300_000
@@ -102,7 +102,7 @@ class KeySources(Section):
         return self.jwks_url is not None
 
 
-def static_keys(sources: KeySources) -> list[jwk.Key]:
+def static_keys(sources: KeySources) -> list[Key]:
     """Return the JWT verification keys given in the settings `keys` and `jwks_file`.
 
     The caller must have validated `sources`.
@@ -138,7 +138,7 @@ def check_sources(path: Path, sources: KeySources) -> Iterator[Finding]:
         yield (*path, "jwks_file"), problem
 
 
-def _build_key(key: TokenKey) -> jwk.Key:
+def _build_key(key: TokenKey) -> Key:
     data = key.key.get_secret_value().encode()
     if not key.alg.startswith("HS"):
         if key.encoding != "text":
@@ -152,7 +152,7 @@ def _build_key(key: TokenKey) -> jwk.Key:
         raise ValueError("the secret must be base64url without padding") from None
 
 
-def _parse_set(sources: KeySources) -> tuple[list[jwk.Key], list[str]]:
+def _parse_set(sources: KeySources) -> tuple[list[Key], list[str]]:
     if sources.jwks_file is None:
         return [], []
     if sources._document is None:

@@ -5,9 +5,9 @@ from collections.abc import Callable
 from contextlib import closing
 from urllib.parse import urlsplit
 
+from fastcore._internal.jwt import json_object
 from fastcore_services.common.clients.http import ConnectionPool, Response, tls_context
 from fastcore_services.common.jwt.config import check_https, issuer_url
-from fastcore_services.common.jwt.parser import json_object
 
 BYTES_MAX = 256 * 1024
 USER_AGENT = ("User-Agent", "fastcore")  # The firewalls in front of some issuers refuse requests without one.

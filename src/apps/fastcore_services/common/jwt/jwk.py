@@ -1,16 +1,9 @@
-"""JWT verification keys. Each is bound to one algorithm, which a token cannot override (RFC 8725, section 3.1).
+"""Reads JWT verification keys from secrets, PEM and JWK Sets, and binds each to one algorithm."""
 
-PyJWT and cryptography verify the signatures. Keys are created in the master, while settings are loaded, and used in
-workers. The master must not import PyJWT, because it imports ssl, which gevent has to patch first.
-"""
-
-import functools
-import hashlib
-from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass
+from collections.abc import Collection
 from typing import Any, Literal, get_args
 
-from fastcore_services.common.jwt.parser import KID_MAX, CredentialError, base64url, json_object
+from fastcore._internal.jwt import KID_MAX, CredentialError, Key, base64url, json_object
 
 Algorithm = Literal[
     "HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"
@@ -19,70 +12,9 @@ ALGORITHMS: tuple[str, ...] = get_args(Algorithm)
 
 RSA_BITS_MIN = 2048  # Minimum RSA key size, as RFC 7518, section 3.3, requires.
 SET_KEYS_MAX = 64
-KEYS_TRIED_MAX = 4  # Maximum number of keys to try for one token. A token without a key ID (`kid`) can match several.
 
 CURVES = {"ES256": "secp256r1", "ES384": "secp384r1", "ES512": "secp521r1"}
 PUBLIC = tuple(name for name in ALGORITHMS if not name.startswith("HS"))
-
-
-@dataclass(frozen=True, slots=True)
-class Key:
-    """A key that verifies signatures of one algorithm."""
-
-    alg: str
-    kid: str | None
-    thumbprint: str
-    """A hash of the algorithm and the key material. It identifies the key regardless of its source or `kid`."""
-    verify: Callable[[bytes, bytes], bool]
-    """`verify(data, signature)` returns whether the signature is valid."""
-
-
-class KeySet:
-    """A collection of verification keys, indexed by key ID."""
-
-    def __init__(self, keys: Iterable[Key]):
-        self.keys = tuple(keys)
-        self._by_kid: dict[str | None, list[Key]] = {}
-        for key in self.keys:
-            self._by_kid.setdefault(key.kid, []).append(key)
-
-    def candidates(self, alg: str, kid: str | None) -> list[Key]:
-        """Return the keys that may have signed a token with these `alg` and `kid` headers.
-
-        Raises:
-            CredentialError: The reason is "unknown_key", or "algorithm" if the key exists but has another algorithm.
-        """
-        named = list(self.keys) if kid is None else self._by_kid.get(kid, []) + self._by_kid.get(None, [])
-        if not named:
-            raise CredentialError("unknown_key")
-        matching = [key for key in named if key.alg == alg]
-        if not matching:
-            # No key fits the token. The reason is "unknown_key" if its key ID (`kid`) is unknown, and otherwise an
-            # algorithm mismatch.
-            raise CredentialError("algorithm" if kid is None or kid in self._by_kid else "unknown_key")
-        if len(matching) > KEYS_TRIED_MAX:
-            raise CredentialError("unknown_key", "too many keys match a token without a kid")
-        return matching
-
-
-@functools.cache
-def load_library() -> dict[str, Any]:
-    """Import PyJWT, and return its signature algorithms by name.
-
-    The import takes about 50 ms, so workers call this at start-up to avoid delaying a request.
-    """
-    from jwt import algorithms
-
-    return dict(algorithms.get_default_algorithms())
-
-
-def _make_key(alg: str, kid: str | None, material: Any, identity: bytes) -> Key:
-    thumbprint = hashlib.sha256(alg.encode() + b"\0" + identity).hexdigest()
-
-    def verify(signed: bytes, signature: bytes) -> bool:
-        return bool(load_library()[alg].verify(signed, material, signature))
-
-    return Key(alg, kid, thumbprint, verify)
 
 
 def from_secret(secret: bytes, alg: str, kid: str | None = None) -> Key:
@@ -96,7 +28,7 @@ def from_secret(secret: bytes, alg: str, kid: str | None = None) -> Key:
         raise ValueError(f"a secret for {alg} must have at least {bits // 8} bytes; this one has {len(secret)}")
     if b"-----BEGIN " in secret or secret.startswith((b"ssh-", b"ecdsa-sha2-")):
         raise ValueError(f"{alg} requires a shared secret, not a PEM or SSH key")
-    return _make_key(alg, kid, secret, secret)
+    return Key(alg, kid, secret)
 
 
 def from_pem(pem: bytes, alg: str, kid: str | None = None) -> Key:
@@ -122,8 +54,8 @@ def from_public(public: Any, alg: str, kid: str | None = None) -> Key:
 
     if alg not in supported_algorithms(public):
         raise ValueError(f"this key cannot be used with {alg}; the algorithm must match the key's type and curve")
-    identity = public.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
-    return _make_key(alg, kid, public, identity)
+    der = public.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    return Key(alg, kid, der)
 
 
 def supported_algorithms(public: Any) -> tuple[str, ...]:

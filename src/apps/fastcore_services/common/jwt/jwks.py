@@ -10,8 +10,8 @@ from collections.abc import Callable
 
 import gevent
 
+from fastcore._internal.jwt import Key, KeySet
 from fastcore_services.common.jwt.issuer_http import Fetch
-from fastcore_services.common.jwt.jwk import Key, KeySet
 from fastcore_services.common.runtime import background
 
 log = logging.getLogger("fastcore.jwt")

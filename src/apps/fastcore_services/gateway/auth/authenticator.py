@@ -1,8 +1,9 @@
 """Verifies the credentials that miss the shared auth cache, in one worker.
 
-On a cache miss, the proxy engine parks the request and queues its credential. A greenlet takes the credential from the
-queue, verifies it, caches the result and resumes the waiting requests. JWTs are verified on a background thread.
-The engine bounds the number of pending credentials, and `Permits` keeps one address from delaying the others.
+The proxy engine verifies a JWT at once, through `Credential.verify`, unless keys must be fetched first. For any other
+credential, it parks the request and queues the credential. A greenlet takes it from the queue, verifies it, caches the
+result and resumes the waiting requests. The engine bounds the number of pending credentials, and `Permits` keeps one
+address from delaying the others.
 """
 
 import hashlib
@@ -12,14 +13,15 @@ import logging
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Protocol
 
 import gevent
 import gevent.event
 
 from fastcore._internal import proxy as engine
+from fastcore._internal.jwt import CredentialError, Key, KeySet, Token, json_object, numeric_date
 from fastcore._internal.proxy import Authenticator, Credential, Proxy
-from fastcore.metrics import Counter, Metrics
+from fastcore.metrics import Metrics
 from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
@@ -28,26 +30,30 @@ from fastcore_services.common.jwt import jwk
 from fastcore_services.common.jwt.config import static_keys
 from fastcore_services.common.jwt.issuer_http import discovering_fetcher, fetcher
 from fastcore_services.common.jwt.jwks import RemoteKeys
-from fastcore_services.common.jwt.parser import CredentialError, json_object, numeric_date, parse
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.budget import Permits
 from fastcore_services.common.runtime.threads import in_thread
-from fastcore_services.gateway.auth.background_thread import BackgroundThread
+from fastcore_services.gateway.auth.api_key_verifier import ApiKeyVerifier
 from fastcore_services.gateway.auth.basic_verifier import BasicVerifier, PasswordHasher
 from fastcore_services.gateway.auth.certificate_verifier import CertificateVerifier
-from fastcore_services.gateway.auth.claims import Demands
+from fastcore_services.gateway.auth.demands import Demands
 from fastcore_services.gateway.auth.forward_verifier import ForwardVerifier
 from fastcore_services.gateway.auth.introspection import Introspector
-from fastcore_services.gateway.auth.jwt_verifier import JwtVerifier, Keys, StaticKeys
-from fastcore_services.gateway.auth.result_cache import REFUSED_SECONDS, AuthResult, AuthResultCache
 from fastcore_services.gateway.auth.revocation_file import (
     DefaultRevocationFile,
     NotSavedError,
     RevocationFile,
     RevocationRecord,
 )
-from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, INDEX_MEMORY, MEMORY, Revocations, tag, token_tag
-from fastcore_services.gateway.auth.verifiers import ApiKeyVerifier, KeysNeededError, Verifier
+from fastcore_services.gateway.auth.revocations import INDEX_MEMORY, MEMORY, Revocations
+from fastcore_services.gateway.auth.verification import (
+    ALL_PROVIDERS,
+    CachingVerifier,
+    Identity,
+    JwtVerifier,
+    tag,
+    token_tag,
+)
 from fastcore_services.gateway.config.auth import KINDS, Jwt, Provider, RouteAuth
 from fastcore_services.gateway.config.forward_auth import service_upstream_name
 from fastcore_services.gateway.config.model import Gateway
@@ -64,15 +70,27 @@ TAG_SLOTS = 65_536
 BLOCK_BYTES = 256  # The result for an API key fits in one or two such blocks.
 TIME_SLICE_SECONDS = 0.0005  # How long a worker verifies credentials before it yields to the event loop.
 QUEUE_SECONDS = 30.0  # How long a credential waits for its turn.
-# Concurrent verifications per provider and worker. This many tokens keep the background thread busy while the hub
-# serves requests. An authorization server gets fewer, because its responses are cached.
+# Concurrent verifications per provider and worker. An authorization server gets fewer, as its responses are cached.
 PERMITS = 64
 INTROSPECTION_PERMITS = 16
 DEFAULT_REVOCATION_SECONDS = 86_400.0  # Default lifetime of a revocation by `jti` or `sub`.
 RETRY_SECONDS = 1.0  # Delay between attempts to read the revocation file.
 MAX_REVOCATION_SECONDS = 366 * 86_400.0
 # Version of the format of cached auth results. It is hashed into the cache keys, so raising it invalidates old entries.
-FORMAT = 4
+FORMAT = 5
+
+
+class Verifier(Protocol):
+    """Verifies the credentials of one auth provider."""
+
+    def verify(self, credential: bytes, now: float) -> Identity:
+        """Verify `credential` at Unix time `now`, and return its identity.
+
+        Raises:
+            CredentialError: The credential is invalid.
+            KeysNeededError: The signing keys must be fetched first.
+        """
+        ...
 
 
 @dataclass(slots=True)
@@ -89,12 +107,8 @@ class ProviderState:
     verifier: Verifier
     remote: RemoteKeys | None
     credential: Credential
-    verified: Counter
+    results: CachingVerifier
     permits: Permits
-
-
-# A job of the background thread: the verification, and the function that receives its result.
-ThreadJob = tuple[Callable[[], AuthResult | None], Callable[[AuthResult | None], None]]
 
 
 class AuthService:
@@ -113,7 +127,6 @@ class AuthService:
             _open_cache(region, "gateway.auth.revoked", MEMORY, tag_slots=1, shards=1),
             _open_cache(region, "gateway.auth.revoked.index", INDEX_MEMORY, tag_slots=1, shards=1),
         )
-        self.results = AuthResultCache(self.verified, self.refused, self.revocations)
         path, default = settings.auth.revocations, DefaultRevocationFile()
         self.has_revocation_file = bool(path) or settings.redis is None
         """Whether the file is complete. Otherwise Redis is, and an existing default file only adds to it."""
@@ -132,7 +145,6 @@ class AuthService:
         self.prepare(settings)
         self.commit()
         self._wakeup = gevent.event.Event()
-        self._thread: BackgroundThread[ThreadJob, AuthResult | None] | None = None
 
     def start(self, reactor: Reactor, proxy: Proxy) -> None:
         """Start verifying the credentials that `proxy` receives, and start downloading the providers' JWK Sets."""
@@ -140,7 +152,6 @@ class AuthService:
             reactor, self.verified, self.refused, self._wakeup.set, pending=self._max_pending
         )
         proxy.use_auth(self.authenticator)
-        self._thread = BackgroundThread(lambda job: job[0](), lambda job, result: job[1](result))
         self._greenlets.append(background.spawn_critical(self._run))
         if self.revocations.problem:
             self._greenlets.append(background.spawn(self._retry_loading))
@@ -152,8 +163,6 @@ class AuthService:
     def stop(self) -> None:
         for greenlet in self._greenlets:
             greenlet.kill(block=False)
-        if self._thread is not None:
-            self._thread.stop()
         self._hasher.stop()
         for state in self._providers.values():
             if state.remote:
@@ -191,22 +200,31 @@ class AuthService:
     def _build_state(self, name: str, provider: Provider, demands: Demands, old: ProviderState | None) -> ProviderState:
         if old is not None and old.provider == provider and old.demands == demands:
             return old
-        number = next(self._numbers)
-        source = credential(number, name, provider, demands)
         if old is not None and old.provider == provider:
-            return replace(old, number=number, demands=demands, credential=source)
-        verifier, remote = self._create_verifier(name, provider)
-        if remote and self._started:
-            remote.start()
-        verified = self._metrics.counter(
+            verifier, remote, permits = old.verifier, old.remote, old.permits
+        else:
+            verifier, remote = self._create_verifier(name, provider)
+            if remote and self._started:
+                remote.start()
+            total = INTROSPECTION_PERMITS if provider.introspection else PERMITS
+            permits = self._hasher.permits if provider.basic else Permits(total)
+        counter = self._metrics.counter(
             f"{self._prefix}_auth_verified", "Credentials verified successfully", provider=name
         )
-        permits = (
-            self._hasher.permits
-            if provider.basic
-            else Permits(INTROSPECTION_PERMITS if provider.introspection else PERMITS)
+        results = CachingVerifier(
+            name,
+            provider,
+            demands,
+            verifier,
+            remote=remote,
+            verified=self.verified,
+            refused=self.refused,
+            revocations=self.revocations,
+            counter=counter,
         )
-        return ProviderState(number, name, provider, demands, verifier, remote, source, verified, permits)
+        number = next(self._numbers)
+        source = replace(credential(number, name, provider, demands), verify=results.verify if provider.jwt else None)
+        return ProviderState(number, name, provider, demands, verifier, remote, source, results, permits)
 
     # --- Route table ---
 
@@ -320,7 +338,7 @@ class AuthService:
         jwts = [state.provider.jwt for state in self._providers.values()]
         leeway = max((jwt.leeway / 1000 for jwt in jwts if jwt), default=0.0)
         try:
-            expires = numeric_date(json_object(parse(token).payload), "exp")
+            expires = numeric_date(json_object(Token(token).payload), "exp")
         except CredentialError:
             expires = None
         return MAX_REVOCATION_SECONDS if expires is None else max(1.0, expires + leeway - now)
@@ -341,7 +359,7 @@ class AuthService:
         # Only the auth providers of the current and the previous configuration are kept. If this credential stayed in
         # the queue through two reloads, its provider may no longer exist, so reject it.
         if (state := self._by_number.get(number)) is None:
-            self.authenticator.complete(key, self.results.refuse(key, "unavailable", 0.0).packed)
+            self.authenticator.complete(key, engine.pack_auth_result("unavailable"))
         elif (
             isinstance(state.verifier, ApiKeyVerifier | CertificateVerifier | ForwardVerifier)
             and not state.provider.has_consumers
@@ -352,43 +370,19 @@ class AuthService:
 
     def _resolve(self, state: ProviderState, key: bytes, client: int) -> None:
         """Verify a pending credential, and resume the requests that wait for it."""
-        result = self._verify_in_turn(state, key, client)
-        if result is None and state.remote:
-            # Verify again even if no fetch is due, because the keys may have arrived since the first attempt.
+        if state.remote:  # The engine queues a JWT only if its key is missing.
             state.remote.fetch()
-            result = self._verify_in_turn(state, key, client)
-        if result is None:
-            reason = "unavailable" if state.remote and state.remote.error else "unknown_key"
-            result = self.results.refuse(key, reason, REFUSED_SECONDS)
-        if result.error is not None:
-            log.error("auth provider %s: unexpected error verifying a credential", state.name, exc_info=result.error)
-        if result.cache_error is not None:
-            log.warning("failed to cache an auth result: %s", result.cache_error)
-        if result.accepted:
-            state.verified.inc()
-        self.authenticator.complete(key, result.packed)
+        self.authenticator.complete(key, self._verify_in_turn(state, key, client) or engine.pack_auth_result("busy"))
 
-    def _verify_in_turn(self, state: ProviderState, key: bytes, client: int) -> AuthResult | None:
-        """Wait for a permit and call `_verify`, unless all requests with the credential have ended by then."""
+    def _verify_in_turn(self, state: ProviderState, key: bytes, client: int) -> bytes | None:
+        """Wait for a permit and verify the credential. Return None without a permit, or if no request waits."""
         if not state.permits.acquire(client, QUEUE_SECONDS):
-            return self.results.refuse(key, "busy", 0.0)
+            return None
         try:
-            if (presented := self.authenticator.credential(key)) is None:
-                return self.results.refuse(key, "busy", 0.0)
-            if state.provider.jwt is None or self._thread is None:
-                return self._verify(state, key, presented)
-            result: gevent.event.AsyncResult[AuthResult | None] = gevent.event.AsyncResult()
-            self._thread.submit((lambda: self._verify(state, key, presented), result.set))
-            return result.get()
+            presented = self.authenticator.credential(key)
+            return None if presented is None else state.results.verify(key, presented, may_fetch=False)
         finally:
             state.permits.release(client)
-
-    def _verify(self, state: ProviderState, key: bytes, presented: bytes) -> AuthResult | None:
-        """Verify a credential. Return None if the signing keys must be fetched first."""
-        try:
-            return self.results.verify(state.name, state.provider, state.demands, state.verifier, key, presented)
-        except KeysNeededError:
-            return None
 
     def _create_verifier(self, name: str, provider: Provider) -> tuple[Verifier, RemoteKeys | None]:
         if provider.introspection is not None:
@@ -410,15 +404,14 @@ class AuthService:
         keys = self._keys(name, provider.jwt)
         return JwtVerifier(provider.jwt, keys), keys if isinstance(keys, RemoteKeys) else None
 
-    def _keys(self, name: str, jwt: Jwt) -> Keys:
-        jwk.load_library()
+    def _keys(self, name: str, jwt: Jwt) -> KeySet | RemoteKeys:
         static = static_keys(jwt)
         if jwt.jwks_url is not None:
             fetch = fetcher(jwt.jwks_url, jwt.jwks_timeout / 1000, jwt.jwks_ca_file)
         elif jwt.discovery:
             fetch = discovering_fetcher(jwt.issuer[0], jwt.jwks_timeout / 1000, jwt.jwks_ca_file, jwt.allow_http)
         else:
-            return StaticKeys(jwk.KeySet(static))
+            return KeySet(static)
         return RemoteKeys(
             name,
             fetch,
@@ -429,9 +422,7 @@ class AuthService:
         )
 
 
-def _with_static_keys(
-    static: list[jwk.Key], entries: tuple[list[jwk.Key], list[str]]
-) -> tuple[list[jwk.Key], list[str]]:
+def _with_static_keys(static: list[Key], entries: tuple[list[Key], list[str]]) -> tuple[list[Key], list[str]]:
     keys, skipped = entries
     return ([*static, *keys] if keys else []), skipped
 
@@ -458,11 +449,14 @@ def demands_of(settings: Gateway) -> Demands:
     routes = [(route, route.auth) for route in settings.routes if route.auth]
     scopes = sorted({scope for _, auth in routes for scope in auth.scopes})
     rules = {repr(rule): rule for _, auth in routes for rule in auth.claims.items()}
+    with_keys = {name for name, provider in settings.auth.providers.items() if provider.api_keys}
     return Demands(
         {scope: bit for bit, scope in enumerate(scopes)},
         {key: (bit, *rules[key]) for bit, key in enumerate(sorted(rules), len(scopes))},
         tuple(sorted({claim for route, _ in routes for claim in claims_read(settings, route)})),
         tuple(sorted(settings.plans)),
+        any(route.cache and route.cache.per_user for route, _ in routes),
+        any(len(auth.providers) > 1 and not with_keys.isdisjoint(auth.providers) for _, auth in routes),
     )
 
 

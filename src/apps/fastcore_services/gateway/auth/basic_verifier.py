@@ -6,10 +6,10 @@ import logging
 import gevent
 from gevent import subprocess
 
-from fastcore_services.common.jwt.parser import CredentialError
+from fastcore._internal.jwt import CredentialError
 from fastcore_services.common.process.helper_process import HelperProcess
 from fastcore_services.common.runtime.budget import Permits
-from fastcore_services.gateway.auth.verifiers import NEVER, Identity
+from fastcore_services.gateway.auth.verification import NEVER, Identity
 from fastcore_services.gateway.config.basic_auth import BasicAuth
 
 log = logging.getLogger("fastcore.gateway")

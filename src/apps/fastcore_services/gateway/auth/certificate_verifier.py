@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from fastcore_services.common.jwt.parser import CredentialError
-from fastcore_services.gateway.auth.verifiers import Identity
+from fastcore._internal.jwt import CredentialError
+from fastcore_services.gateway.auth.verification import Identity
 from fastcore_services.gateway.config.tls import CertificateAuth
 
 

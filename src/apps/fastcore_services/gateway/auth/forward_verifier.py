@@ -1,6 +1,6 @@
 """Turns the response headers of a forward auth service into an identity. The proxy engine calls the service."""
 
-from fastcore_services.gateway.auth.verifiers import NEVER, Identity
+from fastcore_services.gateway.auth.verification import NEVER, Identity
 from fastcore_services.gateway.config.auth import Provider
 
 

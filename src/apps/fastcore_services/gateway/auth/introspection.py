@@ -3,15 +3,13 @@
 import base64
 from urllib.parse import quote_plus, urlencode
 
+from fastcore._internal.jwt import CredentialError, json_object, numeric_date
 from fastcore_services.common.jwt.issuer_http import PostForm, form_poster
-from fastcore_services.common.jwt.parser import CredentialError, json_object, numeric_date
-from fastcore_services.gateway.auth.claims import get_claim
-from fastcore_services.gateway.auth.verifiers import (
+from fastcore_services.gateway.auth.verification import (
     Identity,
-    audience_matches,
-    check_required_claims,
-    parse_scopes,
-    reject_bound_token,
+    check_token_claims,
+    check_token_parties,
+    get_claim,
 )
 from fastcore_services.gateway.config.auth import Introspection
 
@@ -45,25 +43,20 @@ class Introspector:
         settings = self._settings
         if document.get("active") is not True or _is_refresh_token(document):
             raise CredentialError("inactive")
-        if settings.issuer and document.get("iss") not in settings.issuer:
-            raise CredentialError("issuer")
-        if settings.audience and not audience_matches(document.get("aud"), settings.audience):
-            raise CredentialError("audience")
+        check_token_parties(document, settings.issuer, settings.audience)
         expires, not_before = numeric_date(document, "exp"), numeric_date(document, "nbf")
         if expires is not None and expires <= now:
             raise CredentialError("expired")
         if not_before is not None and not_before > now:
             raise CredentialError("early")
-        if not settings.allow_bound_tokens:
-            reject_bound_token(document)
-        check_required_claims(document, settings.required_claims)
+        check_token_claims(document, settings.required_claims, settings.allow_bound_tokens)
         subject, jti = get_claim(document, settings.subject), document.get("jti")
         if not isinstance(subject, str) or not subject or not isinstance(jti, str | None):
             raise CredentialError("claim", settings.subject)
         until = now + settings.cache_ttl / 1000
         return Identity(
             subject,
-            parse_scopes(document.get("scope")),
+            document.get("scope"),
             document,
             until if expires is None else min(expires, until),
             jti,

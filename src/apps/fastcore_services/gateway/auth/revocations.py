@@ -4,7 +4,6 @@ The table is separate from the auth result cache, because clients can fill that 
 never evicts: when it is full, further revocations are refused.
 """
 
-import hashlib
 import logging
 import struct
 import time
@@ -15,6 +14,7 @@ import gevent
 
 from fastcore.sharedcache import SharedCache
 from fastcore_services.gateway.auth.revocation_file import RevocationRecord, not_covered, unexpired
+from fastcore_services.gateway.auth.verification import RevocationCheck
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -28,9 +28,8 @@ INDEX_SLOTS = 16_000
 INDEX_MEMORY = 2 * MEMORY
 LOCK_SECONDS = 5.0  # How long to wait for a worker that was descheduled while it held the table's lock.
 POLL_SECONDS = 0.01
-ALL_PROVIDERS = ""  # Pass this to `tag` as the provider name for a revocation that applies to every provider.
 
-_ISSUED = struct.Struct("<d")
+_ISSUED = struct.Struct("d")
 _COMPLETE = b"complete"  # A key in the index. Its value is b"1" while the table holds every known revocation.
 
 
@@ -42,29 +41,7 @@ class TableBusyError(Exception):
     """The revocation table in shared memory could not be updated, because another worker held its lock too long."""
 
 
-def tag(kind: str, provider: str, value: str | bytes) -> bytes:
-    """Return the hash that identifies a token, token ID, subject or signing key for revocation.
-
-    Cached auth results are tagged with these hashes, so that revoking an item can purge the results that depend on it.
-
-    `kind` says what `value` is: "token" for a token, "jti" for a token ID, "sub" for a subject, or "key" for a signing
-    key.
-    """
-    data = value.encode("utf-8", "surrogatepass") if isinstance(value, str) else value
-    return kind.encode() + hashlib.sha256(provider.encode() + b"\0" + data).digest()
-
-
-def token_tag(credential: bytes) -> bytes:
-    """Return the hash under which a token or API key is revoked. It is the same for all auth providers.
-
-    A JWT is hashed without its signature. Anyone can derive a second valid ECDSA signature from the first, and could
-    otherwise use it to bypass the revocation.
-    """
-    signed, _, _ = credential.rpartition(b".")
-    return tag("token", ALL_PROVIDERS, signed if credential.count(b".") == 2 else credential)
-
-
-class Revocations:
+class Revocations(RevocationCheck):
     """The set of revoked tokens, token IDs and subjects."""
 
     def __init__(self, table: SharedCache, index: SharedCache):
@@ -74,12 +51,10 @@ class Revocations:
             table: Maps the hash of each revoked item to the time of its revocation.
             index: Holds the keys of `table` in numbered slots, because a SharedCache cannot list its keys.
         """
+        super().__init__(table)
         self._table, self._index = table, index
-        self._saved: dict[bytes, RevocationRecord] = {}
         self._incomplete_until = 0.0
         """The Unix time until which `_saved` may hold revocations that the table lacks."""
-        self.problem: str | None = None
-        """Why this worker could not load the saved revocations. While it is set, the table may be incomplete."""
 
     def is_table_complete(self) -> bool:
         """Return whether a worker has loaded the saved revocations, and all of them are in the shared table."""
@@ -178,27 +153,6 @@ class Revocations:
         self._incomplete_until = max(self._incomplete_until, *(line.until for line in new))
         self._index.set(_COMPLETE, b"0")
         return new
-
-    def covers(self, marks: Iterable[bytes], subject: bytes, issued: float | None) -> bool:
-        """Return whether a token is revoked, either directly or because its subject was revoked after it was issued.
-
-        Args:
-            marks: The hashes of the token and of its ID, as returned by `tag`.
-            subject: The hash of the token's subject.
-            issued: The token's issue time in Unix seconds, or None if it is unknown.
-        """
-        if any(self._revoked_at(mark) is not None for mark in marks):
-            return True
-        revoked_at = self._revoked_at(subject)
-        return revoked_at is not None and (issued is None or issued <= revoked_at)
-
-    def _revoked_at(self, mark: bytes) -> float | None:
-        times: list[float] = []
-        if (value := self._table.get(mark)) is not None:
-            times += _ISSUED.unpack(value)
-        if (line := self._saved.get(mark)) is not None and line.until > time.time():
-            times.append(line.at)
-        return max(times, default=None)
 
     def _add_to_index(self, mark: bytes, seconds: float) -> bool:
         """Add a revoked item's hash, `mark`, to the index that lists all revocations. The entry expires after

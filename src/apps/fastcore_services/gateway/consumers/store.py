@@ -9,10 +9,10 @@ from typing import TypeVar
 import gevent
 from gevent.threadpool import ThreadPool
 
+from fastcore._internal.jwt import CredentialError
 from fastcore.sharedcache import SharedCache
-from fastcore_services.common.jwt.parser import CredentialError
 from fastcore_services.common.runtime.threads import in_thread_of
-from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, tag
+from fastcore_services.gateway.auth.verification import ALL_PROVIDERS, tag
 from fastcore_services.gateway.consumers.database import Database, Record
 from fastcore_services.gateway.state_directory import state_directory
 

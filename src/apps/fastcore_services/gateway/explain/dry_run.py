@@ -20,7 +20,7 @@ from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
 from fastcore_services.gateway.auth.authenticator import credential, demands_of, with_bearer_keys
-from fastcore_services.gateway.auth.claims import Demands
+from fastcore_services.gateway.auth.demands import Demands
 from fastcore_services.gateway.config.auth import RouteAuth
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.route_table import router_of

@@ -4,7 +4,7 @@ import uuid
 from collections.abc import Mapping
 from urllib.parse import parse_qs
 
-from fastcore_services.common.jwt.parser import CredentialError
+from fastcore._internal.jwt import CredentialError
 from fastcore_services.realtime.collab.editor import BUSY, FORBIDDEN, LONG_NAME, MALFORMED, UNAUTHORIZED
 from fastcore_services.realtime.config.collab import Collab
 from fastcore_services.realtime.core import room_access

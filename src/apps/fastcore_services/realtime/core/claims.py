@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from fastcore_services.common.jwt.parser import CredentialError, numeric_date
+from fastcore._internal.jwt import CredentialError, numeric_date
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.codes import EXPIRED, INVALID_TOKEN, CommandError, DisconnectError
 from fastcore_services.realtime.core.messages import encode, one_line, replace_lone_surrogates

@@ -5,7 +5,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from fastcore import __version__
-from fastcore_services.common.jwt.parser import CredentialError
+from fastcore._internal.jwt import CredentialError
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.claims import Grant, Identity, identity, seconds_left, webhook_identity
 from fastcore_services.realtime.core.codes import CommandError, DisconnectError

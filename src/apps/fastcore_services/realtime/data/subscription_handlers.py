@@ -5,7 +5,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from fastcore_services.common.jwt.parser import CredentialError
+from fastcore._internal.jwt import CredentialError
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core import claims, codes
 from fastcore_services.realtime.core.channel_rules import Action

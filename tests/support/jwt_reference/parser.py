@@ -1,5 +1,7 @@
 """A strict parser for JSON Web Tokens in compact form. It does not verify signatures, so its output is untrusted.
 
+This package is an independent verifier in plain Python, on the json module and PyJWT. The compiled one must agree.
+
 It is stricter than common libraries, because an attacker can exploit two parsers that interpret one token differently
 (RFC 8725, sections 2.5 and 3.2 to 3.11; RFC 7515, sections 4 and 5.2).
 """

@@ -1,25 +1,19 @@
-"""The interface of credential verifiers, the API key verifier, and the encoding of claims as headers."""
+"""The gateway's policy for JWTs, and the encoding of their identities."""
 
-import hashlib
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any
 
-from fastcore_services.common.jwt.parser import CredentialError
-from fastcore_services.gateway.auth.claims import Accepted, claim_matches, get_claim
-from fastcore_services.gateway.config.auth import ApiKeys
-from fastcore_services.gateway.consumers.database import Record
+from fastcore_services.gateway.auth.demands import Accepted, Demands
+from fastcore_services.gateway.config.auth import Jwt
+from tests.support.jwt_reference.keys import Key, KeySet
+from tests.support.jwt_reference.parser import CredentialError, Token, numeric_date, parse
 
 SUBJECT_BYTES_MAX = 256
 HEADER_BYTES_MAX = 16_384  # Maximum total size of the claim headers sent to the upstream.
-NEVER = float(1 << 40)  # Expiry time for API keys, which do not expire.
 
 # Bytes of a claim that can appear unescaped in a header. All others are percent-encoded.
 _PLAIN = frozenset(range(0x20, 0x7F)) - {ord("%")}
-
-
-class KeysNeededError(Exception):
-    """The token's signing key is not loaded. Fetch the keys and retry."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,44 +26,94 @@ class Identity:
     expires: float
     jti: str | None = None
     issued: float | None = None
-    key: str = ""
-    """Thumbprint of the key that signed the token. If the issuer removes that key, the token must be verified again."""
-    plan: str | None = None
-    """The plan of a consumer."""
-    request_lines: bytes = b""
-    """Header lines for the upstream, in addition to those from claims."""
 
 
-class Verifier(Protocol):
-    """Verifies the credentials of one auth provider."""
+class JwtVerifier:
+    """Verifies the signature and claims of JSON Web Tokens (RFC 7519)."""
 
-    def verify(self, credential: bytes, now: float) -> Identity:
-        """Verify `credential` at Unix time `now`, and return its identity.
-
-        Raises:
-            CredentialError: The credential is invalid.
-            KeysNeededError: The signing keys must be fetched first.
-        """
-        ...
-
-
-class ApiKeyVerifier:
-    """Verifies API keys by their SHA-256 hashes. `owner_of` finds the consumer of a hash that is not configured."""
-
-    def __init__(self, settings: ApiKeys, owner_of: Callable[[str], Record | None] = lambda digest: None):
-        self._by_digest, self._owner_of = {key.sha256: key for key in settings.keys}, owner_of
+    def __init__(self, settings: Jwt, keys: KeySet):
+        self._settings = settings
+        self._keys = keys
+        self._leeway = settings.leeway / 1000
 
     def verify(self, credential: bytes, now: float) -> Identity:
-        # An attacker cannot choose the hash, so the timing of the lookups reveals nothing about valid keys.
-        digest = hashlib.sha256(credential).hexdigest()
-        if key := self._by_digest.get(digest):
-            return Identity(
-                key.subject, frozenset(key.scopes), {"sub": key.subject, "scope": " ".join(key.scopes)}, NEVER
-            )
-        if (owner := self._owner_of(digest)) is None:
-            raise CredentialError("unknown")
-        claims = {"sub": owner.id, "scope": " ".join(owner.scopes), "plan": owner.plan, "groups": list(owner.groups)}
-        return Identity(owner.id, frozenset(owner.scopes), claims, NEVER, plan=owner.plan)
+        token = parse(credential)
+        expected = self._settings.type
+        if expected is not None and _media_type(token.typ or "") != _media_type(expected):
+            raise CredentialError("claim", "typ")
+        self._verify_signature(token)
+        return self._validate_claims(token.claims(), now)
+
+    def _verify_signature(self, token: Token) -> Key:
+        candidates = self._keys.candidates(token.alg, token.kid)
+        for key in candidates:
+            if key.verify(token.signed, token.signature):
+                return key
+        raise CredentialError("signature")
+
+    def _validate_claims(self, claims: dict[str, Any], now: float) -> Identity:
+        settings = self._settings
+        if settings.issuer and claims.get("iss") not in settings.issuer:
+            raise CredentialError("issuer")
+        if settings.audience and not audience_matches(claims.get("aud"), settings.audience):
+            raise CredentialError("audience")
+        expires = numeric_date(claims, "exp")
+        if expires is None:
+            raise CredentialError("claim", "exp")
+        if now >= expires + self._leeway:
+            raise CredentialError("expired")
+        not_before, issued = numeric_date(claims, "nbf"), numeric_date(claims, "iat")
+        if max(not_before or 0.0, issued or 0.0) > now + self._leeway:
+            raise CredentialError("early")
+        if not settings.allow_bound_tokens:
+            reject_bound_token(claims)
+        check_required_claims(claims, settings.required_claims)
+        subject, jti = get_claim(claims, settings.subject), claims.get("jti")
+        if isinstance(subject, int) and not isinstance(subject, bool):
+            subject = str(subject)
+        if not isinstance(subject, str) or not subject or not isinstance(jti, str | None):
+            raise CredentialError("claim", settings.subject)
+        scopes = parse_scopes(get_claim(claims, settings.scopes))
+        return Identity(subject, scopes, claims, expires + self._leeway, jti, issued)
+
+
+def _media_type(value: str) -> str:
+    """Normalize a `typ` value, in which the prefix application/ is optional (RFC 7515, section 4.1.9)."""
+    return value.lower().removeprefix("application/")
+
+
+def get_claim(claims: Any, path: str) -> Any:
+    """Return the claim at a dotted path, or None. A name may itself contain dots; the longest one that fits is used."""
+    if not isinstance(claims, Mapping):
+        return None
+    if path in claims:
+        return claims[path]
+    end = len(path)
+    while (end := path.rfind(".", 0, end)) > 0:
+        if (value := get_claim(claims.get(path[:end]), path[end + 1 :])) is not None:
+            return value
+    return None
+
+
+def claim_matches(value: Any, accepted: Accepted) -> bool:
+    """Return whether a claim's value is one of `accepted`. For a list, one matching element suffices.
+
+    An empty `accepted` only requires the claim to exist. Types must match too, so `true` does not equal 1.
+    """
+    if value is None:
+        return False
+    values = value if isinstance(value, list) else [value]
+    return not accepted or any(type(item) is type(wanted) and item == wanted for item in values for wanted in accepted)
+
+
+def granted(demands: Demands, identity: Identity, scope_claim: str) -> int:
+    """Return the bit mask of the scopes and rules that an identity meets."""
+    bits = {demands.scopes[scope] for scope in identity.scopes if scope in demands.scopes}
+    for bit, path, accepted in demands.rules.values():
+        value = list(identity.scopes) or None if path == scope_claim else get_claim(identity.claims, path)
+        if claim_matches(value, accepted):
+            bits.add(bit)
+    return sum(1 << bit for bit in bits)
 
 
 def header_lines(headers: Mapping[str, str], claims: Mapping[str, Any], form: bytes = b"%b: %b\r\n") -> bytes:

@@ -1,0 +1,154 @@
+# The identity that a credential proves: finding its claims, testing them and encoding them as headers.
+
+cdef enum:
+    SUBJECT_BYTES_MAX = 256
+    HEADER_BYTES_MAX = 16_384  # Maximum total size of the claim headers sent to the upstream.
+
+NEVER = float(1 << 40)  # Expiry time for API keys, which do not expire.
+
+
+@cython.final
+cdef class Identity:
+    """The identity that a valid credential proves. `expires` and `issued` are Unix times.
+
+    `scopes` is a space-separated string, or a list or frozenset of strings. Other values name no scope.
+
+    Attributes:
+        key: Thumbprint of the key that signed the token. If the issuer removes it, the token must be verified again.
+        plan: The plan of a consumer.
+        request_lines: Header lines for the upstream, in addition to those from claims.
+    """
+
+    cdef readonly str subject, jti, key, plan
+    cdef object scope_claim
+    cdef bint is_cheap  # Verifying the credential again costs less than caching the result.
+    cdef readonly dict claims
+    cdef readonly double expires
+    cdef readonly object issued
+    cdef readonly bytes request_lines
+
+    def __cinit__(self, subject, scopes, claims, expires, jti=None, issued=None, key="", plan=None, request_lines=b""):
+        self.subject, self.scope_claim, self.claims, self.expires, self.jti = subject, scopes, claims, expires, jti
+        self.issued, self.key, self.plan, self.request_lines = issued, key, plan, request_lines
+
+    @property
+    def scopes(self):
+        if isinstance(value := self.scope_claim, str):
+            return frozenset([name for name in (<str>value).split(" ") if name])
+        return frozenset([item for item in value if isinstance(item, str)] if isinstance(value, (list, frozenset)) else ())
+
+
+cpdef object get_claim(claims, str path):
+    """Return the claim at a dotted path, or None. A name may itself contain dots; the longest one that fits is used."""
+    if not isinstance(claims, dict):
+        return None
+    if (value := (<dict>claims).get(path, claims)) is not claims:
+        return value
+    cdef Py_ssize_t end = len(path)
+    while (end := path.rfind(".", 0, end)) > 0:
+        if (value := get_claim((<dict>claims).get(path[:end]), path[end + 1:])) is not None:
+            return value
+    return None
+
+
+cdef bint _claim_matches(value, tuple accepted) except -1:
+    """Return whether a claim's value is one of `accepted`. For a list, one matching element suffices.
+
+    An empty `accepted` only requires the claim to exist. Types must match too, so `true` does not equal 1.
+    """
+    if value is None:
+        return False
+    for item in value if isinstance(value, list) else (value,):
+        for wanted in accepted:
+            if type(item) is type(wanted) and item == wanted:
+                return True
+    return not accepted
+
+
+cpdef check_token_parties(dict claims, tuple issuers, tuple audiences):
+    """Check `iss` and `aud` as `check_parties` does, but also refuse a list of audiences with other values than text."""
+    check_parties(claims, issuers, audiences, "jwt")
+    if audiences and isinstance(listed := claims.get("aud"), list):
+        for name in listed:
+            if not isinstance(name, str):
+                raise CredentialError("audience")
+
+
+cpdef check_token_claims(dict claims, dict required, bint allow_bound):
+    """Raise CredentialError unless each claim in `required` has one of its accepted values.
+
+    Without `allow_bound`, also refuse a token that requires a proof of possession (RFC 7800, 8705 and 9449).
+    """
+    if not allow_bound:
+        kind = claims.get("token_type")
+        if claims.get("cnf") or (isinstance(kind, str) and kind.lower() == "dpop"):
+            raise CredentialError("claim", "cnf")
+    for name, accepted in required.items():
+        if not _claim_matches(get_claim(claims, name), accepted):
+            raise CredentialError("claim", name)
+
+
+cpdef bytes header_lines(dict headers, dict claims, bytes separator=b": ", bytes end=b"\r\n"):
+    """Encode token claims as HTTP header lines for the upstream request.
+
+    `headers` maps header names to the paths of claims. A claim is skipped unless it is a string, a number, a boolean or
+    a flat list of those.
+
+    Raises:
+        CredentialError: The lines exceed 16 KB.
+    """
+    if not headers:
+        return b""
+    cdef list parts = []
+    for name, path in headers.items():
+        if (text := _encode_claim(get_claim(claims, path))) is not None:
+            parts += ((<str>name).encode(), separator, text, end)
+    joined = b"".join(parts)
+    if len(joined) > HEADER_BYTES_MAX:
+        raise CredentialError("too_large", "the claims are too long for header fields")
+    return joined
+
+
+cpdef bytes subject_bytes(str subject):
+    """Encode a credential's subject for use in logs and rate limit keys. Raises CredentialError if it is too long."""
+    text = _escape(subject)
+    if len(text) > SUBJECT_BYTES_MAX:
+        raise CredentialError("too_large", "the subject is too long")
+    return text
+
+
+cdef bytes _encode_claim(value):
+    if isinstance(value, list):
+        items = [None if isinstance(item, list) else _encode_claim(item) for item in value]
+        return None if None in items else b",".join([item.replace(b",", b"%2C") for item in items])
+    if isinstance(value, bool):
+        return b"true" if value else b"false"
+    if isinstance(value, (int, float)):
+        return str(value).encode("ascii")
+    return _escape(value) if isinstance(value, str) else None
+
+
+cdef bytes _escape(str text):
+    """Percent-encode `%`, bytes outside printable ASCII, and the outer spaces that a header parser would trim."""
+    cdef bytes data
+    try:
+        data = text.encode("utf-8")
+    except UnicodeEncodeError:  # JSON can encode a lone surrogate, but UTF-8 cannot.
+        raise CredentialError("malformed", "text") from None
+    cdef const unsigned char *p = data
+    cdef const char *digits = b"0123456789ABCDEF"
+    cdef Py_ssize_t i, first = 0, end = len(data), n = 0
+    while first < end and p[first] == c" ":
+        first += 1
+    while first < end and p[end - 1] == c" ":
+        end -= 1
+    escaped = PyBytes_FromStringAndSize(NULL, 3 * len(data))
+    cdef char *out = PyBytes_AS_STRING(escaped)
+    for i in range(len(data)):
+        if first <= i < end and 0x20 <= p[i] < 0x7F and p[i] != c"%":
+            out[n] = p[i]
+            n += 1
+        else:
+            out[n], out[n + 1], out[n + 2] = c"%", digits[p[i] >> 4], digits[p[i] & 15]
+            n += 3
+    return data if n == len(data) else out[:n]

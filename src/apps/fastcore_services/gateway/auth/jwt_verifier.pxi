@@ -1,0 +1,74 @@
+# The gateway's policy for JWTs. The verifier does no I/O or caching.
+
+
+class KeysNeededError(Exception):
+    """The token's signing key is not loaded. Fetch the keys and retry."""
+
+
+@cython.final
+cdef class JwtVerifier:
+    """Verifies the signature and claims of JSON Web Tokens (RFC 7519).
+
+    `keys` is a KeySet, or an object such as RemoteKeys whose attribute `current` is a KeySet or None.
+    """
+
+    cdef object keys
+    cdef tuple issuers, audiences
+    cdef str media_type, subject, scopes
+    cdef dict required
+    cdef double leeway
+    cdef bint allow_bound, is_remote
+
+    def __cinit__(self, settings, keys):
+        self.keys, self.is_remote = keys, not isinstance(keys, KeySet)
+        self.issuers, self.audiences, self.leeway = settings.issuer, settings.audience, settings.leeway / 1000
+        self.subject, self.scopes, self.required = settings.subject, settings.scopes, settings.required_claims
+        self.allow_bound = settings.allow_bound_tokens
+        self.media_type = None if settings.type is None else _media_type(settings.type)
+
+    cpdef Identity verify(self, bytes credential, double now):
+        """Return the token's identity at Unix time `now`. Raises CredentialError or KeysNeededError."""
+        cdef Token token = Token.__new__(Token, credential)
+        if self.media_type is not None and _media_type(token.typ or "") != self.media_type:
+            raise CredentialError("claim", "typ")
+        cdef Key key = self.find_signer(token)
+        if key is None:
+            raise CredentialError("signature")
+        cdef dict claims = json_object(token.payload)
+        check_token_parties(claims, self.issuers, self.audiences)
+        if (expires := check_expiry(claims, now, self.leeway)) is None:
+            raise CredentialError("claim", "exp")
+        not_before, issued = numeric_date(claims, "nbf"), numeric_date(claims, "iat")
+        if max(<double>(not_before or 0.0), <double>(issued or 0.0)) > now + self.leeway:
+            raise CredentialError("early")
+        check_token_claims(claims, self.required, self.allow_bound)
+        subject, jti = get_claim(claims, self.subject), claims.get("jti")
+        if type(subject) is int:
+            subject = str(subject)
+        if not isinstance(subject, str) or not subject or not (jti is None or isinstance(jti, str)):
+            raise CredentialError("claim", self.subject)
+        cdef Identity identity = Identity.__new__(Identity, subject, get_claim(claims, self.scopes), claims, expires, jti,
+                                                  issued, key.thumbprint if self.is_remote else "")
+        identity.is_cheap = key.alg[0] == "H"
+        return identity
+
+    cdef Key find_signer(self, Token token):
+        cdef Key key
+        cdef KeySet keys = self.keys.current if self.is_remote else self.keys
+        if keys is None:
+            raise KeysNeededError
+        try:
+            candidates = keys.candidates(token)
+        except CredentialError as refused:
+            if refused.reason == "unknown_key":
+                raise KeysNeededError from None
+            raise
+        for key in candidates:
+            if key.has_signed(token):
+                return key
+        return None
+
+
+cdef str _media_type(str value):
+    """Normalize a `typ` value, in which the prefix application/ is optional (RFC 7515, section 4.1.9)."""
+    return value.lower().removeprefix("application/")

@@ -1,0 +1,166 @@
+# The cache of authentication results, shared by all workers.
+#
+# Each entry is tagged with hashes of its token, token ID and subject. Invalidating a tag invalidates its entries.
+#
+# A token can be revoked while it is being verified, so the order of steps matters. Verification records the current
+# versions of the tags, checks the revocation table, and then stores the entry with those versions. Revocation updates
+# the table and then invalidates the tag. Either the check sees the revocation, or the entry has an outdated tag version.
+#
+# A consumer is read before its tags are known. A change of consumers therefore clears the table of rejections before it
+# invalidates tags, and a consumer's result is cached only if that table was not cleared during the verification.
+#
+# Caching a result costs more than verifying an HMAC, and is wasted on a forged token that is never repeated. So these
+# are cached only when a worker sees them for the second time in a short while.
+
+log = logging.getLogger("fastcore.gateway")
+
+cdef double VERIFIED_SECONDS = 3600  # How long a successful verification is cached, unless its token expires earlier.
+cdef double REFUSED_SECONDS = 5  # How long a rejection is cached before the credential is verified again.
+cdef double LOG_SECONDS = 60  # The minimum time between two equal log messages.
+
+cdef uint32_t[4096] _recent  # Parts of the cache keys of results that were not cached.
+
+
+cdef bint _is_repeated(bytes key) noexcept:
+    """Remember a cache key, and return whether it was seen recently. A wrong answer affects only the speed."""
+    cdef uint32_t[8] words
+    memcpy(words, <const char *>key, min(sizeof(words), <size_t>len(key)))
+    cdef uint32_t *slot = &_recent[(words[0] ^ words[4]) % 4096]
+    cdef bint is_repeated = slot[0] == words[1]
+    slot[0] = words[1]
+    return is_repeated
+
+
+@cython.final
+cdef class CachingVerifier:
+    """Verifies the credentials of one provider, and caches successes and rejections in separate tables.
+
+    Args:
+        name: The provider's name.
+        remote: The RemoteKeys that `verifier` uses, or None.
+        counter: Counts the accepted credentials.
+    """
+
+    cdef public object verified, refused, verifier, remote
+    cdef RevocationCheck revocations
+    cdef object counter
+    cdef str name, scope_claim
+    cdef dict headers, claims, scope_bits, logged
+    cdef tuple rules, plans
+    cdef bint forwards_credential, has_header_claims, needs_user_id, caches_all
+
+    def __cinit__(self, name, provider, demands, verifier, *, remote, verified, refused, revocations, counter):
+        self.name, self.verifier, self.remote, self.counter, self.logged = name, verifier, remote, counter, {}
+        self.verified, self.refused, self.revocations = verified, refused, revocations
+        self.headers, self.forwards_credential = provider.headers, provider.forward
+        self.scope_claim = provider.jwt.scopes if provider.jwt else "scope"
+        self.has_header_claims = provider.forward_auth is not None
+        self.claims, self.plans = {path: path for path in demands.claims}, demands.plans
+        self.scope_bits, self.rules = dict(demands.scopes), tuple(demands.rules.values())
+        self.needs_user_id, self.caches_all = demands.user_ids, demands.cached_tokens
+
+    def verify(self, bytes key, bytes presented, bint may_fetch=True):
+        """Verify the credential `presented`, cache the result under `key`, and return it in the engine's format.
+
+        With `may_fetch`, return None if the signing key is missing and `remote` can fetch the keys now.
+        """
+        cdef double now = fc_wall_ns() / 1e9
+        cdef bint is_jwt = isinstance(self.verifier, JwtVerifier)
+        refusals = None if is_jwt else self.refused.stamp()
+        try:
+            if is_jwt:
+                return self.accept(key, presented, (<JwtVerifier>self.verifier).verify(presented, now), now, None)
+            return self.accept(key, presented, self.verifier.verify(presented, now), now, refusals)
+        except CredentialError as refused:
+            reason = refused.reason
+        except KeysNeededError:
+            if may_fetch and self.remote is not None and self.remote.would_fetch():
+                return None
+            reason = "unavailable" if self.remote is not None and self.remote.error else "unknown_key"
+        except Exception as error:  # Untrusted input must not crash the worker. The credential is never logged.
+            self.report(logging.ERROR, f"auth provider {self.name}: unexpected error verifying a credential", error)
+            reason = "unavailable"
+        packed = pack_auth_result(reason, expires=<long long>(now + REFUSED_SECONDS) + 1)
+        if reason != "unavailable" and (not is_jwt or _is_repeated(key)):  # A failure of the server may be transient.
+            self.store(self.refused, key, packed, REFUSED_SECONDS, refusals)
+        return packed
+
+    cdef bytes accept(self, bytes key, bytes presented, Identity identity, double now, bytes refusals):
+        subject = subject_bytes(identity.subject)
+        fields = header_lines(self.headers, identity.claims) + identity.request_lines
+        claims = header_lines(self.claims, identity.claims, b"\t", b"\n")
+        if self.revocations.problem:
+            raise CredentialError("unavailable")
+        cdef bint is_cached = self.caches_all or not identity.is_cheap or _is_repeated(key)
+        stamp = None
+        if is_cached or not self.revocations.is_unused():
+            stamp = self.check_revocation(presented, identity, is_cached)
+        if identity.plan is not None and identity.plan not in self.plans:
+            self.report(logging.WARNING,
+                        f"consumers with the plan {identity.plan!r} receive 403, because `plans` does not list it", None)
+            raise CredentialError("plan")
+        cdef long long expires = <long long>max(0.0, min(identity.expires, <double>NEVER))
+        packed = pack_auth_result(
+            "ok",
+            expires=expires,
+            grants=self.grants(identity) if self.scope_bits or self.rules else b"",
+            claims=claims,
+            plan=0 if identity.plan is None else self.plans.index(identity.plan) + 1,
+            subject=subject,
+            fields=fields,
+            user_id=self.user_id(identity, claims + fields, presented) if self.needs_user_id and subject else b"",
+        )
+        cdef double seconds = min(<double>expires - now, VERIFIED_SECONDS)
+        if is_cached and seconds > 0 and (identity.plan is None or refusals == self.refused.stamp()):
+            self.store(self.verified, key, packed, seconds, stamp)
+        self.counter.inc()
+        return packed
+
+    cdef bytes check_revocation(self, bytes presented, Identity identity, bint is_cached):
+        """Raise CredentialError if the credential is revoked. If `is_cached`, return the stamp for its cache entry."""
+        cdef list marks = [token_tag(presented)]
+        if identity.jti is not None:
+            marks += (tag("jti", self.name, identity.jti), tag("jti", ALL_PROVIDERS, identity.jti))
+        cdef list subjects = [tag("sub", self.name, identity.subject), tag("sub", ALL_PROVIDERS, identity.subject)]
+        cdef list keys = [tag("key", self.name, identity.key)] if is_cached and identity.key else []
+        stamp = self.verified.stamp(marks + subjects + keys) if is_cached else None
+        if self.revocations.covers(marks, subjects, identity.issued):
+            raise CredentialError("revoked")
+        return stamp
+
+    cdef bytes grants(self, Identity identity):
+        """Return the bit mask of the routes' scopes and claim rules that the identity meets."""
+        cdef bytearray mask = bytearray((len(self.scope_bits) + len(self.rules) + 7) // 8)
+        scopes = identity.scopes
+        cdef list bits = [self.scope_bits[scope] for scope in scopes if scope in self.scope_bits]
+        cdef dict claims = identity.claims
+        if self.has_header_claims and self.rules:  # An auth service can only send a list as a header with commas.
+            claims = {key: text if key == "sub" else [*map(str.strip, text.split(","))] for key, text in claims.items()}
+        for bit, path, accepted in self.rules:
+            if _claim_matches(list(scopes) or None if path == self.scope_claim else get_claim(claims, path), accepted):
+                bits.append(bit)
+        for bit in bits:
+            mask[bit // 8] |= 1 << bit % 8
+        return bytes(mask)
+
+    cdef bytes user_id(self, Identity identity, bytes fields, bytes presented):
+        """Return the digest that separates users in the response cache.
+
+        It covers everything that the upstream can learn about the user, and nothing that is specific to this node.
+        """
+        issuer = identity.claims.get("iss", identity.claims.get("issuer"))  # Certificates use the second name.
+        parts = (self.name, issuer, identity.subject, sorted(identity.scopes), fields,
+                 presented if self.forwards_credential else b"")
+        return sha256(ascii(parts).encode())[:16]
+
+    cdef store(self, table, bytes key, bytes packed, double seconds, bytes stamp):
+        try:
+            table.set(key, packed, seconds, stamp=stamp)
+        except (TimeoutError, ValueError) as error:  # The waiting requests still receive the result.
+            self.report(logging.WARNING, f"auth provider {self.name}: failed to cache an auth result", error)
+
+    cdef report(self, level, str message, error):
+        """Log a message unless it was logged recently, because clients can repeat its cause in every request."""
+        if (now := time.monotonic()) >= self.logged.get(message, now):
+            self.logged[message] = now + LOG_SECONDS
+            log.log(level, "%s", message, exc_info=error)

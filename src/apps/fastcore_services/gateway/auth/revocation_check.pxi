@@ -1,0 +1,70 @@
+# The side of revocations.py that runs for every verified credential.
+
+ALL_PROVIDERS = ""  # Pass this to `tag` as the provider name for a revocation that applies to every provider.
+
+
+cpdef bytes tag(str kind, str provider, value):
+    """Return the hash that identifies a token, token ID, subject or signing key for revocation.
+
+    Cached auth results are tagged with these hashes, so that revoking an item can purge the results that depend on it.
+
+    `kind` says what `value` is: "token" for a token, "jti" for a token ID, "sub" for a subject, or "key" for a signing
+    key.
+    """
+    cdef bytes data = (<str>value).encode("utf-8", "surrogatepass") if isinstance(value, str) else value
+    return kind.encode() + sha256(provider.encode() + b"\0" + data)
+
+
+cpdef bytes token_tag(bytes credential):
+    """Return the hash under which a token or API key is revoked. It is the same for all auth providers.
+
+    A JWT is hashed without its signature. Anyone can derive a second valid ECDSA signature from the first, and could
+    otherwise use it to bypass the revocation.
+    """
+    return tag("token", ALL_PROVIDERS, credential[:credential.rfind(b".")] if credential.count(b".") == 2 else credential)
+
+
+cdef class RevocationCheck:
+    """Looks up revocations by their hash. `table` has the Unix time of each revocation, as a double.
+
+    Attributes:
+        problem: Why this worker could not load the saved revocations. While it is set, the table may be incomplete.
+    """
+
+    cdef SharedCache table
+    cdef public dict _saved  # This worker's own RevocationRecords.
+    cdef public str problem
+
+    def __init__(self, SharedCache table not None):
+        self.table, self._saved = table, {}
+
+    cdef bint is_unused(self) noexcept:
+        """Return whether nothing has ever been revoked, so that there is no need to compute hashes for `covers`."""
+        cdef fc_cache_stats stats
+        fc_cache_stats_get(&self.table.c, &stats)
+        return not (stats.stored or self._saved)
+
+    def covers(self, marks, subjects, issued):
+        """Return whether a token is revoked, either directly or because its subject was revoked after it was issued.
+
+        Args:
+            marks: The hashes of the token and of its ID, as returned by `tag`.
+            subjects: The hashes of the token's subject.
+            issued: The token's issue time in Unix seconds, or None if it is unknown.
+        """
+        for mark in marks:
+            if self.is_revoked(mark, None):
+                return True
+        for mark in subjects:
+            if self.is_revoked(mark, issued):
+                return True
+        return False
+
+    cdef bint is_revoked(self, bytes mark, issued) except -1:
+        cdef double revoked_at
+        if (value := self.table.fetch(slice_of(mark), fc_monotonic_ns())) is not None:
+            memcpy(&revoked_at, <const char *><bytes>value, sizeof(revoked_at))
+            if issued is None or issued <= revoked_at:
+                return True
+        line = self._saved.get(mark) if self._saved else None
+        return line is not None and line.until > time.time() and (issued is None or issued <= line.at)

@@ -1,0 +1,24 @@
+"""Turns a credential into the proxy engine's auth result.
+
+The engine calls this module directly for a JWT that is not cached, so a valid token must run no interpreted code here.
+"""
+
+import logging
+import time
+
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from libc.stdint cimport uint32_t
+from libc.string cimport memcpy
+
+from fastcore._internal.cbase cimport fc_monotonic_ns, fc_wall_ns, slice_of
+from fastcore._internal.jwt cimport Key, KeySet, Token, check_expiry, check_parties, json_object, numeric_date, sha256
+from fastcore.sharedcache cimport SharedCache, fc_cache_stats, fc_cache_stats_get
+
+from fastcore._internal.jwt import CredentialError
+from fastcore._internal.proxy import pack_auth_result
+
+include "claims.pxi"
+include "jwt_verifier.pxi"
+include "revocation_check.pxi"
+include "result_cache.pxi"

@@ -1,0 +1,239 @@
+# cython: nonecheck=True
+"""Verification of JSON Web Tokens in compact form, for the gateway and the real-time server.
+
+The parser is stricter than common libraries, because an attacker can exploit two parsers that interpret one token
+differently (RFC 8725, sections 2.5 and 3.2 to 3.11; RFC 7515, sections 4 and 5.2). A valid token runs no interpreted
+code. The GIL protects the OpenSSL contexts, so nothing here releases it.
+"""
+
+import json
+
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from cpython.unicode cimport PyUnicode_DATA
+from libc.math cimport isfinite
+from libc.string cimport memcmp
+
+from fastcore._internal.cbase cimport fc_slice, slice_of
+
+
+cdef extern from "fc/proto/jws.h":
+    bint fc_jws_split(fc_slice token, fc_slice *parts)
+    size_t fc_base64url_size(size_t n)
+    bint fc_base64url_decode(fc_slice text, char *out)
+    fc_jws_key *fc_jws_key_new(const char *alg, fc_slice material)
+    void fc_jws_key_free(fc_jws_key *key)
+    bint fc_jws_verify(fc_jws_key *key, fc_slice input, fc_slice signature)
+
+cdef extern from "Python.h":
+    int Py_EnterRecursiveCall(const char *where) except *
+    void Py_LeaveRecursiveCall()
+
+cdef extern from "<openssl/evp.h>":
+    void *EVP_MD_CTX_new()
+    const void *EVP_sha256()
+    bint EVP_DigestInit_ex2(void *context, const void *md, const void *params)
+    bint EVP_DigestUpdate(void *context, const char *p, size_t n)
+    bint EVP_DigestFinal_ex(void *context, unsigned char *out, unsigned *n)
+
+
+KID_MAX = 256
+KEYS_TRIED_MAX = 4  # Maximum number of keys to try for one token. A token without a key ID (`kid`) can match several.
+
+
+class CredentialError(Exception):
+    """A token, API key or certificate was rejected.
+
+    `reason` is a short code from `fastcore._internal.proxy.REASONS`, such as "malformed" or "unknown_key".
+    """
+
+    def __init__(self, reason, detail=""):
+        Exception.__init__(self, f"{reason}: {detail}" if detail else reason)
+        self.reason = reason
+
+
+# --- Encodings ---
+
+cdef void *_sha256 = EVP_MD_CTX_new()
+if _sha256 is NULL or not EVP_DigestInit_ex2(_sha256, EVP_sha256(), NULL):
+    raise ImportError("OpenSSL does not provide SHA-256")
+
+
+cpdef bytes sha256(bytes data):
+    """Return the SHA-256 digest of `data`. Unlike hashlib, this reuses one context, which halves the cost."""
+    cdef unsigned char[32] digest
+    if not (EVP_DigestInit_ex2(_sha256, NULL, NULL) and EVP_DigestUpdate(_sha256, data, len(data))
+            and EVP_DigestFinal_ex(_sha256, digest, NULL)):
+        raise MemoryError
+    return digest[:32]
+
+
+cdef bytes _decode(fc_slice text):
+    data = PyBytes_FromStringAndSize(NULL, fc_base64url_size(text.n))
+    if not fc_base64url_decode(text, PyBytes_AS_STRING(data)):
+        raise CredentialError("malformed", "expected canonical base64url without padding")
+    return data
+
+
+def base64url(bytes text not None):
+    """Decode canonical base64url (RFC 7515).
+
+    Raises:
+        CredentialError: The input has padding, whitespace, characters of another alphabet or non-zero trailing bits.
+    """
+    return _decode(slice_of(text))
+
+
+include "jwt_json.pxi"
+
+
+# --- Tokens and keys ---
+
+# The latest valid header, encoded and parsed. An issuer gives the same one to all tokens of a key.
+cdef bytes _header_text = b"."
+cdef tuple _header
+
+
+cdef tuple _read_header(fc_slice text):
+    """Return the `alg`, `kid` and `typ` in an encoded header. Raises as Token does."""
+    global _header_text, _header
+    if <size_t>len(_header_text) == text.n and not memcmp(<const char *>_header_text, text.p, text.n):
+        return _header
+    header = json_object(_decode(text))
+    if "crit" in header or "b64" in header:
+        # The `crit` header lists JWS extensions that a verifier must understand, and `b64` is one of them.
+        raise CredentialError("critical", "the crit and b64 headers are not supported")
+    if "enc" in header or "zip" in header:
+        raise CredentialError("malformed", "encrypted or compressed tokens are not supported")
+    alg, kid, typ = header.get("alg"), header.get("kid"), header.get("typ")
+    if not isinstance(alg, str):
+        raise CredentialError("malformed", "the alg header must be a string")
+    if not isinstance(kid, (str, type(None))) or not isinstance(typ, (str, type(None))) or len(kid or "") > KID_MAX:
+        raise CredentialError("malformed", "invalid kid or typ header")
+    if alg.lower() == "none":
+        raise CredentialError("algorithm", "the token is not signed (alg is none)")
+    _header_text, _header = text.p[:text.n], (alg, kid, typ)
+    return _header
+
+
+@cython.final
+cdef class Token:
+    """A JWT of the form `header.payload.signature`. Its signature has not been verified, so it is untrusted.
+
+    Attributes:
+        payload: The claims as JSON. Parse them with `json_object` after verifying the signature.
+
+    Raises:
+        CredentialError: The token is invalid (reason "malformed"), requires a JWS extension ("critical") or is
+            unsigned ("algorithm").
+    """
+
+    def __cinit__(self, bytes text not None):
+        cdef fc_slice[3] parts
+        if not fc_jws_split(slice_of(text), parts):  # Encrypted tokens (JWE), which have five parts, are not supported.
+            raise CredentialError("malformed", f"expected 3 parts, not {text.count(b'.') + 1}")
+        self.text, self.signing_input = text, fc_slice(parts[0].p, parts[0].n + 1 + parts[1].n)
+        self.payload, self.signature = _decode(parts[1]), _decode(parts[2])
+        self.alg, self.kid, self.typ = _read_header(parts[0])
+        if not self.signature:
+            raise CredentialError("algorithm", "the token is not signed")
+
+
+@cython.final
+cdef class Key:
+    """A key that verifies signatures of one algorithm, which a token cannot override (RFC 8725, section 3.1).
+
+    `material` is an HMAC secret, or a SubjectPublicKeyInfo in DER whose size and curve the caller has checked.
+
+    Attributes:
+        thumbprint: A hash of the algorithm and the key material. It identifies the key regardless of its `kid`.
+
+    Raises:
+        ValueError: OpenSSL cannot use the key with `alg`.
+    """
+
+    def __cinit__(self, str alg not None, str kid, bytes material not None):
+        self.key = fc_jws_key_new(alg.encode(), slice_of(material))
+        if self.key is NULL:
+            raise ValueError(f"OpenSSL cannot use this key with {alg}")
+        self.alg, self.kid, self.thumbprint = alg, kid, sha256(alg.encode() + b"\0" + material).hex()
+
+    def __dealloc__(self):
+        fc_jws_key_free(self.key)
+
+    cpdef bint has_signed(self, Token token) except -1:
+        """Return whether `token` names this key's algorithm and has a valid signature."""
+        return token.alg == self.alg and fc_jws_verify(self.key, token.signing_input, slice_of(token.signature))
+
+
+@cython.final
+cdef class KeySet:
+    """A collection of verification keys."""
+
+    def __cinit__(self, keys):
+        self.keys = tuple(keys)
+
+    cpdef list candidates(self, Token token):
+        """Return the keys that may have signed `token`, according to its `alg` and `kid` headers.
+
+        Raises:
+            CredentialError: The reason is "unknown_key", or "algorithm" if the key exists but has another algorithm.
+        """
+        cdef Key key
+        cdef list matching = []
+        cdef bint is_named, is_known = False
+        for key in self.keys:
+            is_named = token.kid is None or key.kid == token.kid
+            is_known |= is_named
+            if key.alg == token.alg and (is_named or key.kid is None):
+                matching.append(key)
+        if not matching:
+            raise CredentialError("algorithm" if is_known else "unknown_key")
+        if len(matching) > KEYS_TRIED_MAX:
+            raise CredentialError("unknown_key", "too many keys match a token without a kid")
+        return matching
+
+
+# --- Registered claims (RFC 7519, section 4.1) ---
+
+cpdef object numeric_date(dict claims, str name):
+    """Return a time claim in seconds since the Unix epoch, or None if it is absent.
+
+    Raises:
+        CredentialError: The claim is not a finite number.
+    """
+    if (value := claims.get(name, claims)) is claims:
+        return None
+    try:
+        if (type(value) is int or type(value) is float) and isfinite(value):
+            return float(value)
+    except OverflowError:
+        pass
+    raise CredentialError("malformed", f"the claim {name} must be a Unix time in seconds")
+
+
+cpdef check_parties(dict claims, tuple issuers, tuple audiences, str section):
+    """Raise CredentialError unless `iss` is one of `issuers`, and `aud` is or lists one of `audiences`.
+
+    An empty tuple accepts anything. `section` names the settings in the error's text.
+    """
+    if issuers and claims.get("iss") not in issuers:
+        raise CredentialError("issuer", f"iss {str(claims.get('iss'))[:200]!r} is not in {section}.issuer")
+    if audiences:
+        audience = claims.get("aud")
+        if audience in audiences:
+            return
+        for name in audience if isinstance(audience, list) else ():
+            if name in audiences:
+                return
+        raise CredentialError("audience", f"aud {str(audience)[:200]!r} is not in {section}.audience")
+
+
+cpdef check_expiry(dict claims, double now, double leeway):
+    """Return the Unix time `exp` plus `leeway`, or None without `exp`. Raises CredentialError if it is not after `now`."""
+    if (expires := numeric_date(claims, "exp")) is None:
+        return None
+    if now >= <double>expires + leeway:
+        subject = str(claims.get("sub", ""))[:200]
+        raise CredentialError("expired", f"exp passed {now - expires:.0f} s ago; sub is {subject!r}")
+    return <double>expires + leeway
