@@ -51,7 +51,7 @@ def settings(target: int, port: int, control: int, adaptive: bool) -> str:
 listen: ["127.0.0.1:{port}"]
 control: "127.0.0.1:{control}"
 workers: 1
-upstreams: {{u: {{targets: ["127.0.0.1:{target}"], keepalive: 4096{more}}}}}
+upstreams: {{u: {{targets: ["127.0.0.1:{target}"]{more}}}}}
 routes:
   - {{path: /high, upstream: u, importance: high}}
   - {{path: /, upstream: u, importance: low}}
