@@ -83,8 +83,13 @@ static size_t put_fields(nghttp2_nv *out, size_t n, const char *base, const fc_h
 {
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
-        if (is_forwarded(f, base, request))
-            out[n++] = nv(base + f->name.off, f->name.len, base + f->value.off, f->value.len);
+        if (!is_forwarded(f, base, request))
+            continue;
+        out[n] = nv(base + f->name.off, f->name.len, base + f->value.off, f->value.len);
+        /* Values that never repeat would evict the useful entries of the HPACK table, and slow down its search. */
+        if (f->id == FC_FIELD_X_REQUEST_ID || f->id == FC_FIELD_TRACEPARENT)
+            out[n].flags = NGHTTP2_NV_FLAG_NO_INDEX;
+        n++;
     }
     return n;
 }
