@@ -1,5 +1,6 @@
 #include "fc/base/buf.h"
 
+#include <malloc.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -26,10 +27,18 @@
 #define SLAB_BYTES (256u * 1024u)
 #define CLASSES 3
 
+#define OBJECT_STEP 32u
+#define OBJECT_CLASSES 32u
+#ifdef SANITIZED
+#define SPARE_OBJECT_BYTES 0u /* The sanitizer must see each release. */
+#else
+#define SPARE_OBJECT_BYTES (2u << 20)
+#endif
+
 static const uint32_t class_bytes[CLASSES] = {4096, 16384, 65536};
 
-/* Header of a slab, stored in its first block. A slab is aligned to its size, so masking a block's address yields the
- * header. With 64 KB blocks the header wastes that much address space, but only one page of memory. */
+/* Header of a slab, stored in its first cache line. A slab is aligned to its size, so masking a block's address yields
+ * the header. */
 typedef struct slab {
     LIST_ENTRY(slab) link; /* Links in the partial or unused list. A fully allocated slab is in neither. */
     fc_buf *free;
@@ -47,11 +56,22 @@ typedef struct slab_class {
 
 struct fc_bufpool {
     slab_class classes[CLASSES];
+    /* List k has released objects of at least k * OBJECT_STEP bytes, linked through their first word. */
+    void *spare_objects[OBJECT_CLASSES];
+    size_t spare_object_bytes;
     size_t mapped, in_use, bytes_max;
     fc_budget budget;
 };
 
-static uint32_t slab_blocks(uint32_t size_class) { return SLAB_BYTES / class_bytes[size_class]; }
+static uint32_t slab_blocks(uint32_t size_class) { return SLAB_BYTES / class_bytes[size_class] - 1; }
+
+/* A gap precedes each block. Otherwise all blocks would start in the same few CPU cache sets, and most hold little data.
+ * The gaps of a slab add up to a page (Bonwick, "The Slab Allocator", 1994, section 4.3). */
+static fc_buf *block_at(slab *s, uint32_t index)
+{
+    size_t gap = 4096 / (slab_blocks(s->size_class) + 1);
+    return (fc_buf *)((char *)s + gap + index * (class_bytes[s->size_class] + gap));
+}
 
 static slab *slab_of(fc_buf *buf) { return (slab *)((uintptr_t)buf & ~(uintptr_t)(SLAB_BYTES - 1)); }
 
@@ -72,10 +92,47 @@ fc_bufpool *fc_bufpool_new(size_t bytes_max)
     return pool;
 }
 
+void *fc_object_get(fc_bufpool *pool, size_t n)
+{
+    size_t k = n / OBJECT_STEP + 1;
+    void **object = k < OBJECT_CLASSES ? pool->spare_objects[k] : NULL;
+    if (!object)
+        return malloc(k < OBJECT_CLASSES && SPARE_OBJECT_BYTES ? k * OBJECT_STEP : n);
+    pool->spare_objects[k] = *object;
+    pool->spare_object_bytes -= k * OBJECT_STEP;
+    return object;
+}
+
+void *fc_object_get_zeroed(fc_bufpool *pool, size_t n)
+{
+    void *object = fc_object_get(pool, n);
+    return object ? memset(object, 0, n) : NULL;
+}
+
+void fc_object_recycle(fc_bufpool *pool, void *object)
+{
+    size_t k = malloc_usable_size(object) / OBJECT_STEP;
+    if (!k || k >= OBJECT_CLASSES || pool->spare_object_bytes + k * OBJECT_STEP > SPARE_OBJECT_BYTES) {
+        free(object);
+        return;
+    }
+    *(void **)object = pool->spare_objects[k];
+    pool->spare_objects[k] = object;
+    pool->spare_object_bytes += k * OBJECT_STEP;
+}
+
+static void free_spare_objects(fc_bufpool *pool)
+{
+    for (size_t k = 1; k < OBJECT_CLASSES; k++)
+        while (pool->spare_objects[k])
+            free(fc_object_get(pool, (k - 1) * OBJECT_STEP));
+}
+
 void fc_bufpool_free(fc_bufpool *pool)
 {
     if (!pool)
         return;
+    free_spare_objects(pool);
     for (int c = 0; c < CLASSES; c++)
         for (slab *s = LIST_FIRST(&pool->classes[c].unused), *next; s; s = next) {
             next = LIST_NEXT(s, link);
@@ -137,6 +194,7 @@ bool fc_bufpool_has_spare(const fc_bufpool *pool)
 
 bool fc_bufpool_trim(fc_bufpool *pool)
 {
+    free_spare_objects(pool);
     for (int c = 0; c < CLASSES; c++) {
         slab_class *k = &pool->classes[c];
         for (; k->unused_low; k->unused_low--, k->unused_len--) {
@@ -165,7 +223,6 @@ static slab *slab_map(fc_bufpool *pool, uint32_t size_class)
         munmap(base + SLAB_BYTES, tail);
     slab *s = (slab *)base;
     s->size_class = size_class;
-    s->fresh = 1;
     pool->mapped += SLAB_BYTES;
     LIST_INSERT_HEAD(&pool->classes[size_class].partial, s, link);
     return s;
@@ -199,7 +256,7 @@ fc_buf *fc_buf_get(fc_bufpool *pool, size_t n)
     if (buf) {
         s->free = buf->next;
     } else {
-        buf = (fc_buf *)((char *)s + (size_t)s->fresh++ * class_bytes[c]);
+        buf = block_at(s, s->fresh++);
         buf->pool = pool;
         buf->cap = class_bytes[c] - (uint32_t)sizeof(fc_buf);
     }

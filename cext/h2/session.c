@@ -449,7 +449,7 @@ static int new_session(fc_h2 *h2)
 #endif
     nghttp2_mem heap = h2_heap(h2);
     int rc = h2->server ? nghttp2_session_server_new3(&h2->session, callbacks, h2, option, &heap)
-                        : nghttp2_session_client_new2(&h2->session, callbacks, h2, option);
+                        : nghttp2_session_client_new3(&h2->session, callbacks, h2, option, &heap);
     nghttp2_option_del(option);
     nghttp2_session_callbacks_del(callbacks);
     return rc ? -ENOMEM : 0;

@@ -1,7 +1,6 @@
 /* An fc_conn transport that lets HTTP/1.1 code read and write an HTTP/2 stream, by translating between the
  * protocols. */
 #include <errno.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
 
@@ -40,7 +39,7 @@ static void free_if_unused(fc_h2_stream *s, fc_loop *loop)
     fc_loop_timer_cancel(loop, &s->linger);
     if (s->link)
         FC_LIST_REMOVE(s);
-    free(s);
+    fc_object_recycle(loop->bufs, s);
 }
 
 static void on_task(fc_loop *loop, fc_task *task)
@@ -103,7 +102,7 @@ static void on_linger(fc_timer *timer, void *ctx)
 
 fc_h2_stream *h2_stream_new(fc_h2 *h2, int32_t id)
 {
-    fc_h2_stream *s = calloc(1, sizeof *s);
+    fc_h2_stream *s = fc_object_get_zeroed(h2->conn->loop->bufs, sizeof *s);
     if (!s)
         return NULL;
     s->base.ops = &transport_ops;

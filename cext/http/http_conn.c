@@ -201,7 +201,7 @@ static void on_closed(fc_conn *conn)
     server->stats.orphans -= c->orphan;
     fc_budget_release(&server->connections, c->peer_account, c->peer_account && !c->stream);
     bool stream = c->stream;
-    free(c);
+    fc_object_recycle(server->loop->bufs, c);
     fc_http_server_conn_closed(server, stream);
 }
 
@@ -550,7 +550,7 @@ int fc_http_conn_start(fc_http_server *server, int fd, const fc_addr *peer, cons
 fc_http_conn *fc_http_conn_new_stream(const fc_http_conn *session)
 {
     fc_http_server *server = session->server;
-    fc_http_conn *c = calloc(1, sizeof *c);
+    fc_http_conn *c = fc_object_get_zeroed(server->loop->bufs, sizeof *c);
     if (!c)
         return NULL;
     fc_conn_open_over(&c->conn, server->loop, NULL, false, &conn_ops);

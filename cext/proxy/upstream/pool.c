@@ -156,7 +156,7 @@ static int open_transport(fc_endpoint *e, const fc_lease *lease, fc_upconn *c)
 
 static int connect_to(fc_endpoint *e, fc_lease *lease)
 {
-    fc_upconn *c = calloc(1, sizeof *c);
+    fc_upconn *c = fc_object_get_zeroed(e->upstream->loop->bufs, sizeof *c);
     if (!c)
         return -ENOMEM;
     c->endpoint = e;
@@ -532,7 +532,7 @@ static void on_closed(fc_conn *conn)
     fc_upconn *c = upconn_of(conn);
     c->endpoint->open--;
     fc_endpoint_unref(c->endpoint);
-    free(c);
+    fc_object_recycle(conn->loop->bufs, c);
 }
 
 static const fc_conn_ops conn_ops = {

@@ -48,6 +48,13 @@ bool fc_bufpool_has_spare(const fc_bufpool *pool);
 fc_buf *fc_buf_get(fc_bufpool *pool, size_t n);
 void fc_buf_recycle(fc_buf *buf); /* Return a buffer to its pool. Called by fc_buf_unref. */
 
+/* Allocate like malloc and calloc, but reuse small objects that fc_object_recycle has released. The pool keeps up to
+ * 2 MB of them until it is trimmed. An HTTP/2 connection frees hundreds at once, and glibc caches seven per size. */
+void *fc_object_get(fc_bufpool *pool, size_t n);
+void *fc_object_get_zeroed(fc_bufpool *pool, size_t n);
+/* Release memory from these functions or from malloc. `object` may be NULL. */
+void fc_object_recycle(fc_bufpool *pool, void *object);
+
 /* Return the budget for the memory that clients hold. Its total starts as `bytes_max`.
  *
  * A request that has been admitted cannot be refused a buffer, so a client is slowed down before its share is gone:
