@@ -65,8 +65,8 @@ struct fc_bufpool {
 
 static uint32_t slab_blocks(uint32_t size_class) { return SLAB_BYTES / class_bytes[size_class] - 1; }
 
-/* A gap precedes each block. Otherwise all blocks would start in the same few CPU cache sets, and most hold little data.
- * The gaps of a slab add up to a page (Bonwick, "The Slab Allocator", 1994, section 4.3). */
+/* A gap precedes each block. Otherwise all blocks would start in the same few CPU cache sets, and most hold little
+ * data. The gaps of a slab add up to a page (Bonwick, "The Slab Allocator", 1994, section 4.3). */
 static fc_buf *block_at(slab *s, uint32_t index)
 {
     size_t gap = 4096 / (slab_blocks(s->size_class) + 1);

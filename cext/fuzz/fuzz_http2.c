@@ -43,21 +43,30 @@ static bool unpark(const fc_http_req *req)
 
 static void respond(fc_http_req *req)
 {
-    static const char *responses[] = {
-        "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
-        "HTTP/1.1 204 No Content\r\n\r\n",
-        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
-        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nx-sum: 1\r\n\r\n",
-        "HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\nHTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n",
-        "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nhalf",
+    static const struct {
+        fc_http1_head head;
+        const char *body;
+    } responses[] = {
+        {{.status = 200, .framing = FC_BODY_LENGTH, .has_length = true, .content_length = 2}, "ok"},
+        {{.status = 204}, ""},
+        {{.status = 200, .framing = FC_BODY_CHUNKED}, "2\r\nok\r\n0\r\n\r\n"},
+        {{.status = 200, .framing = FC_BODY_CHUNKED}, "2\r\nok\r\n0\r\nx-sum: 1\r\n\r\n"},
+        {{.status = 200, .has_length = true}, ""},
+        {{.status = 200, .framing = FC_BODY_LENGTH, .has_length = true, .content_length = 100}, "half"},
     };
     unpark(req);
     if (random_below(16) == 0) {
         fc_http_abort(req);
         return;
     }
-    const char *text = responses[random_below(FC_ARRAY_LEN(responses))];
-    size_t n = strlen(text), first = random_below(3) ? n : random_below((uint32_t)n);
+    uint32_t choice = random_below(FC_ARRAY_LEN(responses));
+    if (!req->ended && fc_h2_is_stream(&req->conn->conn)) {
+        if (random_below(6) == 0)
+            fc_h2_send_head(&req->conn->conn, NULL, &(fc_http1_head){.status = 103}, (fc_slice){NULL, 0});
+        fc_h2_send_head(&req->conn->conn, NULL, &responses[choice].head, (fc_slice){NULL, 0});
+    }
+    const char *text = responses[choice].body;
+    size_t n = strlen(text), first = random_below(3) ? n : random_below((uint32_t)n + 1);
     fc_http_send_copy(req, text, first);
     if (random_below(4) == 0)
         fc_http_flush(req);

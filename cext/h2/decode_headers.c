@@ -10,11 +10,13 @@
 
 static fc_slice slice_of(nghttp2_rcbuf *rc)
 {
+    if (!rc)
+        return LITERAL("");
     nghttp2_vec v = nghttp2_rcbuf_get_buf(rc);
     return (fc_slice){(const char *)v.base, v.len};
 }
 
-#define EQUALS(s, literal) fc_slice_equal((s), (fc_slice){(literal), sizeof(literal) - 1})
+#define EQUALS(s, literal) fc_slice_equal((s), LITERAL(literal))
 
 static void release(nghttp2_rcbuf **rc)
 {
@@ -30,69 +32,66 @@ static void retain(nghttp2_rcbuf **dest, nghttp2_rcbuf *rc)
     *dest = rc;
 }
 
-/* Append to *buf, growing it as needed. Sets too_large if the largest buffer size is exceeded. */
-static int put(fc_h2 *h2, fc_buf **buf, const char *p, size_t n)
+/* Grow *buf until `n` more bytes fit. Sets too_large instead if that exceeds the largest buffer size. */
+static int grow(fc_h2 *h2, fc_buf **buf, size_t n)
 {
-    if (h2->block.too_large || !n) /* `p` may be NULL if `n` is 0. */
+    size_t used = *buf ? (*buf)->used : 0, want = used + n;
+    if (want > FC_BUF_SMALL && !fc_conn_admits(h2->conn))
+        return -ENOMEM;
+    if ((h2->block.too_large = want > FC_BUF_LARGE))
         return 0;
-    if (!*buf || fc_buf_available(*buf) < n) {
-        size_t used = *buf ? (*buf)->used : 0, want = used + n;
-        if (want > FC_BUF_SMALL && !fc_conn_admits(h2->conn))
-            return -ENOMEM;
-        if (want > FC_BUF_LARGE) {
-            h2->block.too_large = true;
-            return 0;
-        }
-        fc_buf *grown = h2_alloc(h2, want <= FC_BUF_SMALL ? FC_BUF_SMALL : want);
-        if (!grown)
-            return -ENOMEM;
-        if (*buf) {
-            memcpy(grown->data, (*buf)->data, used);
-            fc_buf_unref(*buf);
-        }
-        grown->used = (uint32_t)used;
-        *buf = grown;
+    fc_buf *grown = h2_alloc(h2, want);
+    if (!grown)
+        return -ENOMEM;
+    if (*buf) {
+        memcpy(grown->data, (*buf)->data, used);
+        fc_buf_unref(*buf);
     }
-    memcpy((*buf)->data + (*buf)->used, p, n);
+    grown->used = (uint32_t)used;
+    *buf = grown;
+    return 0;
+}
+
+/* Append the concatenation of `count` slices to *buf, unless the block is too large. */
+static inline int put_parts(fc_h2 *h2, fc_buf **buf, const fc_slice *parts, size_t count)
+{
+    size_t n = 0;
+    for (size_t i = 0; i < count; i++)
+        n += parts[i].n;
+    int rc = h2->block.too_large || (*buf && fc_buf_available(*buf) >= n) ? 0 : grow(h2, buf, n);
+    if (rc < 0 || h2->block.too_large)
+        return rc;
+    char *to = (*buf)->data + (*buf)->used;
+#pragma GCC unroll 4
+    for (size_t i = 0; i < count; i++)
+        to = mempcpy(to, parts[i].p, parts[i].n);
     (*buf)->used += (uint32_t)n;
     return 0;
 }
 
-#define PUT(h2, literal) put((h2), &(h2)->block.buf, (literal), sizeof(literal) - 1)
-
-static int put_slice(fc_h2 *h2, fc_slice s) { return put(h2, &h2->block.buf, s.p, s.n); }
+#define PUT_INTO(h2, buf, ...) \
+    put_parts((h2), (buf), (fc_slice[]){__VA_ARGS__}, FC_ARRAY_LEN(((fc_slice[]){__VA_ARGS__})))
+#define PUT(h2, ...) PUT_INTO((h2), &(h2)->block.buf, __VA_ARGS__)
 
 static int put_line(fc_h2 *h2, fc_slice name, fc_slice value)
 {
-    int rc = put_slice(h2, name);
-    if (rc == 0 && (rc = PUT(h2, ": ")) == 0 && (rc = put_slice(h2, value)) == 0)
-        rc = PUT(h2, "\r\n");
-    return rc;
+    return PUT(h2, name, LITERAL(": "), value, LITERAL("\r\n"));
 }
 
 /* Write the request line or status line from the pseudo-headers, unless it is already written. */
 static int put_start_line(fc_h2 *h2)
 {
     h2_block *b = &h2->block;
-    int rc;
     if (b->begun || b->trailers)
         return 0;
     b->begun = true;
-    if (!h2->server) {
-        rc = PUT(h2, "HTTP/1.1 ");
-        if (rc == 0 && b->pseudo[H2_STATUS])
-            rc = put_slice(h2, slice_of(b->pseudo[H2_STATUS]));
-        return rc ? rc : PUT(h2, " \r\n");
-    }
-    fc_slice method = b->pseudo[H2_METHOD] ? slice_of(b->pseudo[H2_METHOD]) : (fc_slice){NULL, 0};
-    nghttp2_rcbuf *target = b->pseudo[EQUALS(method, "CONNECT") ? H2_AUTHORITY : H2_PATH];
+    if (!h2->server)
+        return PUT(h2, LITERAL("HTTP/1.1 "), slice_of(b->pseudo[H2_STATUS]), LITERAL(" \r\n"));
+    fc_slice method = slice_of(b->pseudo[H2_METHOD]);
+    fc_slice target = slice_of(b->pseudo[EQUALS(method, "CONNECT") ? H2_AUTHORITY : H2_PATH]);
     b->stream->method = (uint8_t)fc_http_method_id(method.p, method.n);
-    if ((rc = put_slice(h2, method)) || (rc = PUT(h2, " ")) || (target && (rc = put_slice(h2, slice_of(target)))) ||
-        (rc = PUT(h2, " HTTP/1.1\r\n")))
-        return rc;
-    if (b->pseudo[H2_AUTHORITY])
-        return put_line(h2, (fc_slice){"Host", 4}, slice_of(b->pseudo[H2_AUTHORITY]));
-    return 0;
+    int rc = PUT(h2, method, LITERAL(" "), target, LITERAL(" HTTP/1.1\r\n"));
+    return rc || !b->pseudo[H2_AUTHORITY] ? rc : put_line(h2, LITERAL("Host"), slice_of(b->pseudo[H2_AUTHORITY]));
 }
 
 void h2_block_clear(h2_block *b)
@@ -140,15 +139,12 @@ int h2_block_field(fc_h2 *h2, nghttp2_rcbuf *name_rc, nghttp2_rcbuf *value_rc)
     /* Drop a Host header that equals :authority. A different one yields two Host headers, which the HTTP/1.1 parser
      * rejects (RFC 9113 8.3.1). */
     if (h2->server && EQUALS(name, "host")) {
-        fc_slice authority = b->pseudo[H2_AUTHORITY] ? slice_of(b->pseudo[H2_AUTHORITY]) : (fc_slice){NULL, 0};
+        fc_slice authority = slice_of(b->pseudo[H2_AUTHORITY]);
         if (authority.n && fc_slice_equal_nocase(authority, value))
             return 0;
     }
-    if (h2->server && EQUALS(name, "cookie")) {
-        if (b->cookies)
-            rc = put(h2, &b->cookies, "; ", 2);
-        return rc ? rc : put(h2, &b->cookies, value.p, value.n);
-    }
+    if (h2->server && EQUALS(name, "cookie"))
+        return b->cookies || value.n ? PUT_INTO(h2, &b->cookies, {"; ", b->cookies ? 2 : 0}, value) : 0;
     if (EQUALS(name, "content-type") && value.n >= 16 && memcmp(value.p, "application/grpc", 16) == 0)
         b->grpc = value.n == 16 || value.p[16] != '-'; /* Exclude types such as application/grpc-web. */
     if (EQUALS(name, "content-length")) {
@@ -158,31 +154,27 @@ int h2_block_field(fc_h2 *h2, nghttp2_rcbuf *name_rc, nghttp2_rcbuf *value_rc)
     return put_line(h2, name, value);
 }
 
-static bool is_interim(const h2_block *b) { return b->pseudo[H2_STATUS] && slice_of(b->pseudo[H2_STATUS]).p[0] == '1'; }
+static bool is_interim(const h2_block *b) { return slice_of(b->pseudo[H2_STATUS]).p[0] == '1'; }
 
 /* Write the Content-Length or Transfer-Encoding header. */
 static int put_framing(fc_h2 *h2, bool end_stream)
 {
     h2_block *b = &h2->block;
     fc_h2_stream *s = b->stream;
-    /* `bare` means that the message has neither a body nor Content-Length. A gRPC response without a body
-     * ("Trailers-Only") is excluded: it is presented as an empty chunked body, so that no Content-Length is added to
-     * it. */
-    bool bare = !b->length && end_stream && !(b->grpc && !h2->server);
     bool no_body = !h2->server && (s->method == FC_METHOD_HEAD || EQUALS(slice_of(b->pseudo[H2_STATUS]), "204") ||
                                    EQUALS(slice_of(b->pseudo[H2_STATUS]), "304"));
     if (no_body)
-        return b->length ? put_line(h2, (fc_slice){"Content-Length", 14}, slice_of(b->length)) : 0;
-    if (bare)
-        return h2->server ? 0 : PUT(h2, "Content-Length: 0\r\n");
-    if (b->length && !b->grpc) {
+        return b->length ? put_line(h2, LITERAL("Content-Length"), slice_of(b->length)) : 0;
+    if (!b->length && end_stream)
+        return h2->server ? 0 : PUT(h2, LITERAL("Content-Length: 0\r\n"));
+    if (b->length && (!b->grpc || end_stream)) {
         fc_slice digits = slice_of(b->length); /* nghttp2 has validated the digits. */
         for (size_t i = 0; i < digits.n; i++)
             s->in_left = s->in_left * 10 + (uint64_t)(digits.p[i] - '0');
-        return put_line(h2, (fc_slice){"Content-Length", 14}, digits);
+        return put_line(h2, LITERAL("Content-Length"), digits);
     }
     s->in_chunked = true;
-    return PUT(h2, "Transfer-Encoding: chunked\r\n");
+    return PUT(h2, LITERAL("Transfer-Encoding: chunked\r\n"));
 }
 
 /* Move the decoded headers, as HTTP/1.1 text, to *dest. If *dest already holds text, such as a 1xx response, its unread
@@ -239,11 +231,11 @@ int h2_block_end(fc_h2 *h2, bool end_stream)
     int rc = put_start_line(h2);
     bool interim = !h2->server && is_interim(b);
     if (rc == 0 && b->cookies)
-        rc = put_line(h2, (fc_slice){"Cookie", 6}, (fc_slice){b->cookies->data, b->cookies->used});
+        rc = put_line(h2, LITERAL("Cookie"), (fc_slice){b->cookies->data, b->cookies->used});
     if (rc == 0 && !b->trailers && !interim)
         rc = put_framing(h2, end_stream);
     if (rc == 0)
-        rc = PUT(h2, "\r\n");
+        rc = PUT(h2, LITERAL("\r\n"));
     if (rc == 0 && b->too_large)
         rc = pad_oversized(h2);
     if (rc == 0 && b->trailers)

@@ -16,7 +16,9 @@
 /* Payloads up to this size are copied after the frame header, so that they form one segment instead of two. */
 #define H2_COPY_BYTES 1024u
 /* Maximum number of headers in an outgoing message. */
-#define H2_FIELDS_MAX 320u
+#define H2_FIELDS_MAX 512u
+
+#define LITERAL(text) ((fc_slice){(text), sizeof(text) - 1})
 
 typedef enum h2_pseudo { H2_METHOD, H2_SCHEME, H2_AUTHORITY, H2_PATH, H2_STATUS, H2_PSEUDOS } h2_pseudo;
 
@@ -158,9 +160,6 @@ int h2_block_end(fc_h2 *h2, bool end_stream);
 void h2_block_clear(h2_block *b);
 
 /* --- encode_headers.c */
-/* Remove the HTTP/1.1 headers from the front of the stream's output queue and submit them to nghttp2. Returns 1 if
- * submitted, 0 if they are incomplete, or -errno. */
-int h2_write_head(fc_h2_stream *s);
 /* Submit the trailers after the body has been framed. Returns 0 or -errno. */
 int h2_write_trailers(fc_h2_stream *s);
 /* Move body bytes from the output queue of the stream's fc_conn to s->ready, from which DATA frames are built. Returns

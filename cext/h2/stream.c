@@ -1,5 +1,4 @@
-/* An fc_conn transport that lets HTTP/1.1 code read and write an HTTP/2 stream, by translating between the
- * protocols. */
+/* An fc_conn transport that lets HTTP/1.1 code read an HTTP/2 stream, and write its body. */
 #include <errno.h>
 #include <string.h>
 #include <sys/epoll.h>
@@ -123,13 +122,13 @@ fc_transport *fc_h2_transport(fc_h2_stream *s, fc_conn *conn)
     return &s->base;
 }
 
-static bool is_stream(const fc_conn *c) { return c->transport && c->transport->ops == &transport_ops; }
+bool fc_h2_is_stream(const fc_conn *c) { return c->transport && c->transport->ops == &transport_ops; }
 
-fc_conn *fc_h2_underlying(fc_conn *c) { return is_stream(c) && stream_of(c)->h2 ? stream_of(c)->h2->conn : c; }
+fc_conn *fc_h2_underlying(fc_conn *c) { return fc_h2_is_stream(c) && stream_of(c)->h2 ? stream_of(c)->h2->conn : c; }
 
 bool fc_h2_await_window(fc_conn *c)
 {
-    if (!is_stream(c))
+    if (!fc_h2_is_stream(c))
         return false;
     fc_h2_stream *s = stream_of(c);
     s->awaits_window = !s->closed && nghttp2_session_get_stream_remote_window_size(s->h2->session, s->id) <=
@@ -138,13 +137,13 @@ bool fc_h2_await_window(fc_conn *c)
     return s->awaits_window;
 }
 
-bool fc_h2_awaits_window(const fc_conn *c) { return is_stream(c) && stream_of(c)->awaits_window; }
+bool fc_h2_awaits_window(const fc_conn *c) { return fc_h2_is_stream(c) && stream_of(c)->awaits_window; }
 
-bool fc_h2_refused(const fc_conn *c) { return is_stream(c) && stream_of(c)->error == -ECONNREFUSED; }
+bool fc_h2_refused(const fc_conn *c) { return fc_h2_is_stream(c) && stream_of(c)->error == -ECONNREFUSED; }
 
-bool fc_h2_rejected(const fc_conn *c) { return is_stream(c) && stream_of(c)->rejected; }
+bool fc_h2_rejected(const fc_conn *c) { return fc_h2_is_stream(c) && stream_of(c)->rejected; }
 
-bool fc_h2_collateral(const fc_conn *c) { return is_stream(c) && stream_of(c)->collateral; }
+bool fc_h2_collateral(const fc_conn *c) { return fc_h2_is_stream(c) && stream_of(c)->collateral; }
 
 void h2_stream_event(fc_h2_stream *s, uint32_t events)
 {
@@ -416,11 +415,6 @@ static int stream_send(fc_conn *c)
     fc_h2_stream *s = stream_of(c);
     if (s->error || !s->h2)
         return s->error ? s->error : -EPIPE;
-    while (s->out == H2_OUT_HEAD && c->out.len) {
-        int rc = h2_write_head(s);
-        if (rc <= 0)
-            return rc;
-    }
     int rc = h2_write_body(s);
     if (rc < 0)
         return rc;

@@ -61,6 +61,10 @@ void fc_http_send_continue(fc_http_req *req)
         c->body_clock_ms = now_ms(c);
         fc_http_conn_body_deadline(c);
     }
+    if (fc_h2_is_stream(&c->conn)) {
+        fc_h2_send_head(&c->conn, NULL, &(fc_http1_head){.status = 100}, (fc_slice){NULL, 0});
+        return;
+    }
     c->queued += sizeof interim - 1;
     if (fc_conn_write(&c->conn, NULL, interim, sizeof interim - 1) == 0)
         fc_http_conn_flush(c);

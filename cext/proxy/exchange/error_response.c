@@ -136,7 +136,6 @@ static response *begin_error(fc_exchange *ex, const exchange_error *error, size_
     if (ex->grpc.is_call) {
         message_add(m, SLICE("Content-Type"), SLICE("application/grpc"));
         exchange_add_grpc_status(ex, error->problem, error->detail, m);
-        m->head.framing = FC_BODY_CHUNKED;
     } else {
         m->head.reason = message_store(m, slice_of(problems[error->problem].title));
         message_add(m, SLICE("Content-Type"),

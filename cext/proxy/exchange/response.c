@@ -160,9 +160,27 @@ static void fail_head(fc_exchange *ex, response_source source, bool too_large)
 
 bool response_fits(const response *r) { return !r->message.text.overflow && head_size(&r->message) <= FC_BUF_LARGE; }
 
-/* Queue the head and `body` as one piece. Returns 0 or -errno. */
-static int queue_head(fc_exchange *ex, const response *r, fc_slice body)
+static int queue_http2_head(fc_exchange *ex, response *r, fc_slice body)
 {
+    fc_http1_head *head = &r->message.head;
+    if (!response_fits(r) || ex->req->ended)
+        return -EPIPE;
+    if (ex->grpc.is_call && !head->content_length) /* gRPC's Trailers-Only response has no Content-Length. */
+        head->has_length = false;
+    fc_h2_send_head(&ex->req->conn->conn, r->message.text.start, head, (fc_slice){NULL, 0});
+    ex->req->bytes_out += message_headers_size(&r->message);
+    ex->output.started = true;
+    if (!body.n)
+        return 0;
+    return r->body_buf ? fc_http_send(ex->req, r->body_buf, body.p, body.n)
+                       : fc_http_send_copy(ex->req, body.p, body.n);
+}
+
+/* Queue the head and `body` as one piece. Returns 0 or -errno. */
+static int queue_head(fc_exchange *ex, response *r, fc_slice body)
+{
+    if (fc_h2_is_stream(&ex->req->conn->conn))
+        return queue_http2_head(ex, r, body);
     if (r->body_buf && body.n) {
         fc_text out = fc_text_at(r->body_buf->data, (size_t)(body.p - r->body_buf->data));
         put_head(&out, ex, &r->message);

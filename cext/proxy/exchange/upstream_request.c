@@ -120,11 +120,28 @@ bool exchange_prepare(fc_exchange *ex)
     return exchange_set_request(ex, m);
 }
 
+static void send_http2_head(fc_exchange *ex)
+{
+    fc_http1_head head = ex->request->message.head;
+    if (ex->upload.buffered) {
+        head.framing = FC_BODY_LENGTH;
+        head.content_length = spool_length(ex->upload.spool);
+        head.has_length = true;
+        head.expect_continue = false;
+    }
+    fc_h2_send_head(exchange_upstream(ex), ex->request->message.text.start, &head,
+                    slice_of(ex->upstream.lease.conn->endpoint->spec.host));
+}
+
 int exchange_write_request(fc_exchange *ex)
 {
     const upstream_request *request = ex->request;
     const fc_text *text = &request->message.text;
     fc_conn *to = exchange_upstream(ex);
+    if (fc_h2_is_stream(to)) {
+        send_http2_head(ex);
+        return 0;
+    }
     char buffer[sizeof(fc_endpoint_spec) + MESSAGE_FRAMING_MAX];
     fc_text tail = fc_text_at(buffer, sizeof buffer);
     if (!request->has_host)

@@ -33,13 +33,10 @@ static unsigned served, failed_requests;
 
 static void on_request(fc_http_req *req)
 {
-    char head[256];
     const fc_http1_head *h = &req->head;
-    int n = h->framing == FC_BODY_CHUNKED
-                ? snprintf(head, sizeof head, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
-                : snprintf(head, sizeof head, "HTTP/1.1 200 OK\r\nContent-Length: %llu\r\n\r\n",
-                           (unsigned long long)(h->framing == FC_BODY_LENGTH ? h->content_length : 0));
-    CHECK(fc_http_send_copy(req, head, (size_t)n) == 0);
+    fc_http1_head head = {
+        .status = 200, .framing = h->framing, .has_length = true, .content_length = h->content_length};
+    fc_h2_send_head(&req->conn->conn, NULL, &head, (fc_slice){NULL, 0});
 }
 
 static void on_refuse(fc_http_req *req, int status, const char *reason)
@@ -137,12 +134,13 @@ static void produce(call *c)
 static void on_connected(fc_conn *conn)
 {
     call *c = call_of(conn);
-    char head[200];
-    int n = snprintf(head, sizeof head, "POST /%zu HTTP/1.1\r\nHost: a.test\r\nTE: trailers\r\n", c->size);
-    n += c->chunked ? snprintf(head + n, sizeof head - (size_t)n, "Transfer-Encoding: chunked\r\n\r\n")
-                    : snprintf(head + n, sizeof head - (size_t)n, "Content-Length: %zu\r\n\r\n", c->size);
+    fc_http1_field te = {.name = {5, 2}, .value = {7, 8}, .id = FC_FIELD_TE};
+    fc_http1_head head = {.method = {0, 4}, .target = {4, 1}, .fields = &te, .fields_len = 1};
+    head.framing = c->chunked ? FC_BODY_CHUNKED : FC_BODY_LENGTH;
+    head.has_length = !c->chunked;
+    head.content_length = c->size;
     c->connected = true;
-    fc_conn_write_copy(conn, head, (size_t)n);
+    fc_h2_send_head(conn, "POST/TEtrailers", &head, (fc_slice){"a.test", 6});
     if (c->chunked && !c->size)
         fc_conn_write_copy(conn, c->trailers ? "0\r\nx-sum: 1\r\n\r\n" : "0\r\n\r\n", c->trailers ? 15 : 5);
     produce(c);
@@ -176,8 +174,6 @@ static size_t parse_response(call *c)
         if (rc == FC_HTTP1_PARTIAL)
             return 0;
         CHECK(rc > 0 && head.status == 200);
-        if (!c->size && !c->trailers)
-            c->chunked = false; /* An empty message ends with its HEADERS frame and is not chunked. */
         CHECK(c->chunked ? head.framing == FC_BODY_CHUNKED : head.has_length && head.content_length == c->size);
         fc_chunked_init(&c->chunks, 0);
         c->left = c->size;

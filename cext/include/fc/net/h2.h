@@ -1,14 +1,13 @@
 /* HTTP/2 (RFC 9113) client and server sessions, based on nghttp2.
  *
  * A session runs on an fc_conn. Each stream is an fc_transport for another fc_conn (fc_conn_open_over), whose owner
- * reads and writes one request and its response as HTTP/1.1 text. HTTP/2 thus reuses the HTTP/1.1 code with its
- * timeouts, watermarks, strict parser and smuggling defences. The cost is one extra parse per header section, about 0.2
- * us.
+ * reads one message as HTTP/1.1 text. HTTP/2 thus reuses the HTTP/1.1 code with its timeouts, watermarks, strict parser
+ * and smuggling defences. The owner sends its own head as a parsed list (fc_h2_send_head), and then writes the body.
  *
  *     frames  <->  session (fc_conn, nghttp2)  <->  stream (fc_transport)  <->  fc_conn: HTTP/1.1 text
  *
  * Inbound: a body of unknown length is presented as chunked, with its trailers, and cookie fields are joined (RFC 9113
- * 8.2.3). application/grpc messages are always chunked, because their status is in the trailers.
+ * 8.2.3). application/grpc bodies are always chunked, because their status is in the trailers.
  *
  * Outbound: connection-specific headers are removed, chunks become DATA frames and trailers a HEADERS frame. The end of
  * the message half-closes the stream. Closing the fc_conn before that resets the stream.
@@ -30,6 +29,7 @@
 #define FC_NET_H2_H
 
 #include "fc/net/conn.h"
+#include "fc/proto/http1.h"
 
 /* Limits on the trailers of one message. gRPC clients accept up to 16 KB by default. */
 #define FC_H2_TRAILER_BYTES (16u * 1024u)
@@ -110,7 +110,7 @@ void fc_h2_ping(fc_h2 *h2);
 /* Send GOAWAY with the NGHTTP2 error `code` immediately. Does not call ops->failed. */
 void fc_h2_terminate(fc_h2 *h2, uint32_t code);
 
-/* Create a stream on a client session. The request is sent once its headers have been written to the stream. Returns
+/* Create a stream on a client session. The request is sent by fc_h2_send_head. Returns
  * NULL if out of memory. */
 fc_h2_stream *fc_h2_open(fc_h2 *h2);
 /* Send the client connection preface once the connection is established. Streams then wait for the server's SETTINGS
@@ -122,6 +122,11 @@ bool fc_h2_is_connected(const fc_h2 *h2);
 void fc_h2_fail_connect(fc_h2 *h2, int error, const char *why);
 /* Bind `conn` to a stream that has no connection yet, and return the transport for fc_conn_open_over. */
 fc_transport *fc_h2_transport(fc_h2_stream *stream, fc_conn *conn);
+bool fc_h2_is_stream(const fc_conn *c);
+/* Send a request head, or an interim or final response head, on stream `c`. Its spans are relative to `base`, and its
+ * fields must be valid and exclude Content-Length and Expect. The body that head->framing announces is then written to
+ * `c`. `default_host` is the :authority of a request without Host. A failure is reported like a reset of the stream. */
+void fc_h2_send_head(fc_conn *c, const char *base, const fc_http1_head *head, fc_slice default_host);
 /* Return the connection that carries `c` if it is a stream of a live session, and otherwise `c` itself. */
 fc_conn *fc_h2_underlying(fc_conn *c);
 /* Return whether `c` is a stream whose queued data fills its flow-control window. If so, ops->drain follows once the
