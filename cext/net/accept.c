@@ -46,9 +46,13 @@ uint32_t fc_fd_clients_max(bool proxied)
     return clients > 1 ? (uint32_t)clients : 1;
 }
 
-uint32_t fc_fd_extra_max(uint32_t clients)
+uint32_t fc_fd_extra_max(fc_loop *loop, uint32_t clients)
 {
-    int limit = fd_limit(), share = share_of(limit);
+    if (loop->fd_limit_ms != fc_loop_now_ms(loop)) { /* Most HTTP/2 requests get here, so avoid the system call. */
+        loop->fd_limit_ms = fc_loop_now_ms(loop);
+        loop->fd_limit = fd_limit();
+    }
+    int limit = loop->fd_limit, share = share_of(limit);
     int64_t extra = limit - (FC_FD_CLIENT + NEW_CLIENT_SHARES) * share - STARTUP_FILES;
     extra -= clients + (clients < UPSTREAM_RESERVE_MAX ? clients : UPSTREAM_RESERVE_MAX);
     return (uint32_t)(extra > share ? extra : share);

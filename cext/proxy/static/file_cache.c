@@ -152,7 +152,7 @@ static bool may_hold_descriptor(const static_cache *cache, const fc_http_req *re
 {
     bool extra = req->conn->extra_stream || req->conn->conn.out.len;
     return fc_fd_available(req->server->loop, FC_FD_UPSTREAM) &&
-           (!extra || cache->open < cache->keep_max + fc_fd_extra_max(req->server->stats.open) / 2);
+           (!extra || cache->open < cache->keep_max + fc_fd_extra_max(req->server->loop, req->server->stats.open) / 2);
 }
 
 static static_file *insert(static_cache *cache, fc_slice key, const struct stat *stat)

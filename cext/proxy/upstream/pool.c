@@ -243,7 +243,7 @@ static void wait_insert_sorted(fc_lease_queue *q, fc_lease *lease)
  * them, so that one stalled upstream cannot starve the others. */
 static bool extra_fits(const fc_upstream *u, const fc_lease *lease)
 {
-    uint32_t budget = fc_fd_extra_max(lease->extra_among);
+    uint32_t budget = fc_fd_extra_max(u->loop, lease->extra_among);
     if (lease->is_mirror)
         return u->loop->extra_leases < budget / 2;
     return u->loop->extra_leases < budget || (uint64_t)u->extra_leases * u->loop->extra_upstreams < fc_fd_share();

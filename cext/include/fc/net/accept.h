@@ -30,7 +30,7 @@ uint32_t fc_fd_clients_max(bool proxied);
 
 /* Return how many upstream connections a proxy with `clients` connected clients may open in addition to one per client.
  * The result is at least fc_fd_share(). */
-uint32_t fc_fd_extra_max(uint32_t clients);
+uint32_t fc_fd_extra_max(fc_loop *loop, uint32_t clients);
 
 /* Return whether a descriptor can be opened for `use` without taking one that is reserved for a higher priority. Closes
  * idle pooled connections if necessary. */

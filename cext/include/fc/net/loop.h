@@ -90,6 +90,8 @@ struct fc_loop {
     uint32_t extra_leases;
     /* Number of upstreams that have at least one of the connections counted in `extra_leases`. */
     uint32_t extra_upstreams;
+    int fd_limit; /* RLIMIT_NOFILE as of fd_limit_ms. */
+    uint64_t fd_limit_ms;
     fc_loop_stats stats;
 };
 
