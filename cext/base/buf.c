@@ -99,6 +99,7 @@ void *fc_object_get(fc_bufpool *pool, size_t n)
     if (!object)
         return malloc(k < OBJECT_CLASSES && SPARE_OBJECT_BYTES ? k * OBJECT_STEP : n);
     pool->spare_objects[k] = *object;
+    __builtin_prefetch(*object, 1);
     pool->spare_object_bytes -= k * OBJECT_STEP;
     return object;
 }
@@ -255,6 +256,7 @@ fc_buf *fc_buf_get(fc_bufpool *pool, size_t n)
     fc_buf *buf = s->free;
     if (buf) {
         s->free = buf->next;
+        __builtin_prefetch(s->free, 1);
     } else {
         buf = block_at(s, s->fresh++);
         buf->pool = pool;

@@ -166,6 +166,7 @@ static void run_tasks(fc_loop *loop)
     loop->tasks_end = &loop->tasks;
     while (task) {
         fc_task *next = task->next;
+        __builtin_prefetch(next, 1);
         task->queued = false;
         task->fn(loop, task);
         fc_loop_touch(loop);
@@ -207,6 +208,7 @@ int fc_loop_run(fc_loop *loop, int timeout_ms, uint64_t budget_ns)
         loop->stats.batches++;
         for (int i = 0; i < n; i++) {
             fc_io *io = events[i].data.ptr;
+            __builtin_prefetch(events[i + (i + 1 < n)].data.ptr, 1);
             if (io->fn)
                 io->fn(loop, io, events[i].events);
             fc_loop_touch(loop);
