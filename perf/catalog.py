@@ -42,7 +42,7 @@ BENCHMARKS = {
         "It caches responses in shared memory, and nginx in files.",
     ),
     "startup": Benchmark("perf.load.gateway.startup", "Gateway, latency after start", f"{SHORT} --settle 0", PROXY),
-    "soak": Benchmark("perf.load.gateway.soak", "Gateway, soak test", "--seconds 2 --rate 1000 --no-search", NO_PEER),
+    "soak": Benchmark("perf.load.gateway.soak", "Gateway, soak test", "--seconds 2 --rate 1000 --no-search", PROXY),
     "reloads": Benchmark(
         "perf.load.gateway.reloads", "Gateway, configuration reloads under load",
         "--seconds 2 --pairs 1 --reloads 2 --routes 100 --sockets 20", BASELINE,

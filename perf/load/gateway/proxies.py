@@ -175,11 +175,10 @@ def haproxy(
     return _haproxy(directory, "haproxy", rest, access_log=access_log)
 
 
-def haproxy_backend(directory: Path) -> Service:
+def haproxy_backend(directory: Path, *, cacheable: bool = False) -> Service:
     """Configure a backend on the generator's core that serves 99 bytes over HTTP/1.1 and HTTP/2."""
-    service = _haproxy(
-        directory, "upstream", f"    http-request return content-type text/plain string {'x' * SMALL_BYTES}"
-    )
+    rule = f"    http-request return content-type text/plain string {'x' * SMALL_BYTES}"
+    service = _haproxy(directory, "upstream", f"{rule} hdr cache-control max-age=3600" if cacheable else rule)
     service.core = LOAD_CORE
     return service
 

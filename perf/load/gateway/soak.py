@@ -1,14 +1,18 @@
-"""Run the gateway at a fixed request rate for a long time, with proxied and with cached responses.
+"""Run the gateway and HAProxy at a fixed rate of HTTP/2 requests for a long time, and record how they change.
 
 usage: python -m perf.load.gateway.soak [--rate R] [--seconds S] [--only NAMES] [--probe-seconds S] [--no-search]
 
-A run passes if no request fails, the generator keeps up, p99 is under 10 ms, and memory is flat: in the last quarter it
-is at most 5% higher than in the second. The load is open-loop, so a latency includes any wait to be sent.
+  proxied  50,000 requests per second, to an HTTP/2 upstream.
+  cached   100,000 cache hits per second.
+  jwt      Like proxied, with the HS256 tokens of 10,000 users at random and a limit of 1,000 per minute for each.
 
-If the rate fails, short probes bisect the rates below it. The best one is then run for the full time, and lowered by a
-fifth after each failure, at most three times. To find the highest rate that passes, start with a rate that is too high.
+A run passes if no request fails, p99 is under 10 ms, and memory is flat: in the last quarter it is at most 5% higher
+than in the second. The load is open-loop, so a latency includes any wait to be sent.
 
-One worker runs on one core. The generator and the backend share another, and can be the limit: see the gateway's CPU
+Short probes first find the highest rate, up to the goal, that each server sustains. Both then run at the lower of those
+rates for the full time. After a failure, that rate is lowered by a fifth, at most twice.
+
+One worker runs on one core. The generator and the upstream share another, and can be the limit: see the server's CPU
 use. Responses have 99 bytes.
 """
 
@@ -18,23 +22,28 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 
-from perf.load.gateway import proxies
+from perf.load.gateway import paced_http2, proxies
+from perf.load.gateway.tokens import Tokens
 from perf.support import loadlib, programs
-from perf.support.loadlib import Load, Row
+from perf.support.loadlib import Load, Row, Service
 from perf.support.results import Curve
 
 P99_LIMIT_MS = 10
 GROWTH_LIMIT = 0.05
-MEMORY_SAMPLES = 60
-PROBES, CONFIRMATIONS, BACKOFF = 5, 3, 0.8
-WARMUP_SECONDS = 1
-SCENARIOS = {
-    "proxied": ('  - {path: "/", upstream: backend}', ""),
-    "cached": ('  - {path: "/", upstream: backend, cache: {default_ttl: 1h}}', "cache: {memory: 64MB}"),
-}
+SAMPLES = 60
+PROBES, CONFIRMATIONS, BACKOFF = 4, 3, 0.8
+GOALS = {"proxied": 50_000, "cached": 100_000, "jwt": 50_000}
+SERVERS = ("fastcore", "haproxy")
+USERS = 10_000
+HAPROXY_CACHE = "    http-request cache-use responses\n    http-response cache-store responses"
+HAPROXY_LIMIT = """\
+    stick-table type string size 100k expire 2m store http_req_rate(1m)
+    http-request track-sc0 var(txn.token),jwt_payload_query('$.sub')
+    http-request deny deny_status 429 if { sc_http_req_rate(0) gt 1000 }"""
 
 
 @dataclass
@@ -43,7 +52,8 @@ class Soak:
     load: Load
     cores: float
     memory: list[tuple[float, float]]
-    """The seconds since the start and the gateway's memory in MB."""
+    """The seconds since the start and the server's memory in MB."""
+    each_second: list[Load] = field(default_factory=list)
 
     @property
     def growth(self) -> float:
@@ -54,82 +64,120 @@ class Soak:
 
     @property
     def keeps_up(self) -> bool:
-        # A request that became due just before the end may be unsent without being late.
-        on_time = self.load.p99_ms < P99_LIMIT_MS and self.load.unsent <= self.rate * P99_LIMIT_MS / 1000
-        return on_time and self.load.failed == self.load.unsent
+        return self.load.p99_ms < P99_LIMIT_MS and not self.load.failed
 
     @property
     def passed(self) -> bool:
         return self.keeps_up and self.growth <= GROWTH_LIMIT
 
 
-def soak(scenario: str, rate: int, seconds: int) -> Soak:
-    """Start a new gateway and run it at `rate`."""
-    route, settings = SCENARIOS[scenario]
-    with loadlib.temp_directory() as directory, loadlib.running(proxies.backend(directory), directory) as backend:
-        service = proxies.gateway(directory, scenario, backend.port, route, settings=settings)
-        with loadlib.running(service, directory), ThreadPoolExecutor(1) as pool:
-            loadlib.wrk(service.url, 64, 1)  # This also waits for the worker to start.
-            options = ("-c", "64", "-R", str(rate), "-d", f"{seconds}s", "-w", f"{WARMUP_SECONDS}s")
-            began, cpu, memory = time.monotonic(), loadlib.cpu_seconds(service.pid), []
-            running = pool.submit(loadlib.bench, service.url, *options)
-            while not memory or not wait([running], max(1, seconds / MEMORY_SAMPLES)).done:
-                memory.append((time.monotonic() - began, loadlib.memory_bytes(service.pid) / 2**20))
-            cores = (loadlib.cpu_seconds(service.pid) - cpu) / (seconds + WARMUP_SECONDS)
-    run = Soak(rate, running.result(), cores, memory)
-    print(f"{scenario}, {rate} requests/s: {run.load}, memory growth {run.growth:.1%}", file=sys.stderr)
+def _configure(server: str, scenario: str, directory: Path, target: int) -> Service:
+    route = settings = rules = sections = ""
+    if scenario == "cached":
+        route, rules, sections = "cache: true", HAPROXY_CACHE, "cache responses\n    total-max-size 64"
+    elif scenario == "jwt":
+        tokens = Tokens("HS256", USERS)
+        route, rules = "auth: issuer, rate_limits: [each]", tokens.haproxy_rules() + HAPROXY_LIMIT
+        settings = tokens.gateway_settings() + "\nrate_limits: {each: {rate: 1000, period: 1m, by: [user]}}"
+    if server == "haproxy":
+        return proxies.haproxy(directory, target, access_log=False, rules=rules, http2_upstream=True, sections=sections)
+    routes = f'  - {{path: "/", upstream: backend, {route}}}'
+    return proxies.gateway(directory, server, target, routes, settings=settings, backend=", http2: true")
+
+
+def soak(generator: paced_http2.Generator, scenario: str, server: str, rate: int, seconds: int) -> Soak:
+    """Start a new server and run it at `rate`."""
+    tokens = Tokens("HS256", USERS).file if scenario == "jwt" else None
+    with (
+        loadlib.temp_directory() as directory,
+        loadlib.running(proxies.haproxy_backend(directory, cacheable=scenario == "cached"), directory) as backend,
+        loadlib.running(_configure(server, scenario, directory, backend.port), directory) as service,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        generator.run(service, min(rate, USERS), 2, tokens)  # This also waits for the worker to start.
+        began, cpu, memory = time.monotonic(), loadlib.cpu_seconds(service.pid), []
+        running = pool.submit(generator.run, service, rate, seconds, tokens)
+        while not memory or not wait([running], max(1, seconds / SAMPLES)).done:
+            memory.append((time.monotonic() - began, loadlib.memory_bytes(service.pid) / 2**20))
+        cores = (loadlib.cpu_seconds(service.pid) - cpu) / seconds
+    load, each_second = running.result()
+    run = Soak(rate, load, cores, memory, each_second)
+    outcome = f"{load.failed} failed, p99 {load.p99_ms} ms, {cores:.0%} CPU, memory growth {run.growth:.1%}"
+    print(f"{scenario}, {server}, {rate} requests/s for {seconds} s: {outcome}", file=sys.stderr)
     return run
 
 
-def search(measure: Callable[[int, int], Soak], failed_rate: int, seconds: int, probe_seconds: int) -> list[Soak]:
-    """Look for the highest rate that passes, and return the runs of full length. Only the last can have passed."""
-    low, high = 0, failed_rate
+def highest_rate(probe: Callable[[int], Soak], goal: int) -> int:
+    """Return `goal` if the server keeps up with it, and otherwise bisect the rates below it. The result may be 0."""
+    if probe(goal).keeps_up:
+        return goal
+    low, high = 0, goal
     for _ in range(PROBES):
         rate = max(1, (low + high) // 2)
-        low, high = (rate, high) if measure(rate, probe_seconds).keeps_up else (low, rate)
-    runs: list[Soak] = []
-    while low and len(runs) < CONFIRMATIONS and not (runs and runs[-1].passed):
-        runs.append(measure(low, seconds))
-        low = int(low * BACKOFF)
+        low, high = (rate, high) if probe(rate).keeps_up else (low, rate)
+    return low
+
+
+def confirm(measure: Callable[[int], Soak], rate: int) -> list[Soak]:
+    """Lower the rate until a run passes, and return the runs. Only the last can have passed."""
+    runs = [measure(rate)]
+    while len(runs) < CONFIRMATIONS and not runs[-1].passed:
+        runs.append(measure(max(1, int(runs[-1].rate * BACKOFF))))
     return runs
 
 
-def report(scenario: str, runs: list[Soak], seconds: int) -> None:
-    rows, curves = [], []
-    for run in runs:
-        label = f"{scenario}, {run.rate} requests/s for {seconds} s ({'passed' if run.passed else 'failed'})"
-        values = {
-            "responses/s": run.load.rate,
-            "errors": run.load.failed - run.load.unsent,
-            "requests unsent at the end": run.load.unsent,
-            "p99 in ms": run.load.p99_ms,
-            "% memory growth": 100 * run.growth,
-            "% of a core": 100 * run.cores,
-        }
-        rows += [Row(label, unit, value) for unit, value in values.items()]
-        curves.append(Curve(label, "memory in MB", "seconds", [(at, [size]) for at, size in run.memory]))
-    if not runs[0].passed:
-        outcome = f"the highest rate that passed is {runs[-1].rate}" if runs[-1].passed else "no run passed"
-        loadlib.note(f"{scenario}: {runs[0].rate} requests/s failed, and {outcome}")
+def _describe(label: str, run: Soak) -> tuple[list[Row], list[Curve]]:
+    seconds = len(run.each_second)
+    label = f"{label}, {run.rate} requests/s for {seconds} s ({'passed' if run.passed else 'failed'})"
+    values = {
+        "errors": run.load.failed,
+        "p50 in ms": run.load.p50_ms,
+        "p99 in ms": run.load.p99_ms,
+        "% memory growth": 100 * run.growth,
+        "% of a core": 100 * run.cores,
+    }
+    step = max(1, seconds // SAMPLES)
+    periods = [(start, run.each_second[start : start + step]) for start in range(0, seconds, step)]
+    curves = [
+        Curve(label, "responses/s", "seconds", [(at, [each.rate for each in loads]) for at, loads in periods]),
+        Curve(label, "p99 in ms", "seconds", [(at, [each.p99_ms for each in loads]) for at, loads in periods]),
+        Curve(label, "memory in MB", "seconds", [(at, [size]) for at, size in run.memory]),
+    ]
+    return [Row(label, unit, value) for unit, value in values.items()], curves
+
+
+def compare(measure: Callable[[str, int, int], Soak], scenario: str, options: argparse.Namespace) -> None:
+    rate, rows, curves = options.rate or GOALS[scenario], [], []
+    if options.no_search:
+        ours = [measure(SERVERS[0], rate, options.seconds)]
+    else:
+        highest = [highest_rate(partial(measure, name, seconds=options.probe_seconds), rate) for name in SERVERS]
+        title = f"{scenario}, highest rate up to {rate} in probes of {options.probe_seconds} s (peer: haproxy)"
+        rows.append(loadlib.row(title, "requests/s", highest[:1], highest[1:]))
+        ours = confirm(partial(measure, SERVERS[0], seconds=options.seconds), max(1, min(highest)))
+    peer = measure(SERVERS[1], ours[-1].rate, options.seconds)
+    for server, run in (*((SERVERS[0], run) for run in ours), (SERVERS[1], peer)):
+        run_rows, run_curves = _describe(f"{scenario}, {server}", run)
+        rows, curves = rows + run_rows, curves + run_curves
+    title = f"{scenario}, {peer.rate} requests/s (peer: haproxy)"
+    rows.append(loadlib.row(title, "p99 in ms", [ours[-1].load.p99_ms], [peer.load.p99_ms], less_is_better=True))
     print(*rows, sep="\n", flush=True)
-    loadlib.write_results(f"soak: {scenario}", rows, runs, {}, curves)
+    loadlib.write_results(f"soak: {scenario}", rows, None, proxies.versions(), curves)
 
 
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rate", type=int, default=50_000, help="requests per second (50000)")
+    parser.add_argument("--rate", type=int, help="requests per second (the scenario's goal)")
     parser.add_argument("--seconds", type=int, default=600, help="length of a run (600)")
-    loadlib.add_only_option(parser, SCENARIOS)
-    parser.add_argument("--probe-seconds", type=int, default=15, metavar="S", help="length of a probe (15)")
-    parser.add_argument("--no-search", action="store_true", help="do not try lower rates after a failure")
-    args = parser.parse_args(argv)
-    programs.require("nginx", "wrk")
+    loadlib.add_only_option(parser, GOALS)
+    parser.add_argument("--probe-seconds", type=int, default=10, metavar="S", help="length of a probe (10)")
+    parser.add_argument("--no-search", action="store_true", help="run each server once, and try no lower rates")
+    options = parser.parse_args(argv)
+    programs.require("haproxy")
     print(loadlib.HEADER)
-    for scenario in args.only:
-        runs = [soak(scenario, args.rate, args.seconds)]
-        if not runs[0].passed and not args.no_search:
-            runs += search(partial(soak, scenario), args.rate, args.seconds, args.probe_seconds)
-        report(scenario, runs, args.seconds)
+    with paced_http2.built() as generator:
+        for scenario in options.only:
+            compare(partial(soak, generator, scenario), scenario, options)
 
 
 if __name__ == "__main__":

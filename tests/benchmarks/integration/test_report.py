@@ -108,8 +108,9 @@ def test_soak_search_lowers_a_rate_that_passes_only_the_short_probes() -> None:
         load = Load(rate * seconds, seconds, 0, 1, 2 if rate <= 30_000 else 50)
         return soak.Soak(rate, load, 1, [(at, 100 + leak * at) for at in range(8)])
 
-    runs = soak.search(measure, 64_000, 600, 15)
-    assert [(each.rate, each.passed) for each in runs] == [(30_000, False), (24_000, True)]
+    highest = soak.highest_rate(lambda rate: measure(rate, 15), 64_000)
+    runs = soak.confirm(lambda rate: measure(rate, 600), highest)
+    assert [(each.rate, each.passed) for each in runs] == [(28_000, False), (22_400, True)]
 
 
 @pytest.mark.full
