@@ -20,28 +20,27 @@ end
 
 # The sliding window log of fc/shm/window.h. These functions require `now_s` and `now_n` to be defined.
 #
-# A log is a list of "seconds:nanoseconds:units", oldest first, where the time is the entry's expiry. The last element
-# is the newest entry, followed by the sum of all units and by the entry's expiry before any request was merged into it.
+# A log is a list of entries, oldest first. Each holds three doubles: the seconds and nanoseconds of its expiry, and its
+# units. The newest entry also holds the sum of all units, and its expiry before any request was merged into it.
 #
 # `window_load` returns a table that describes the log without its expired entries: `first` is the index of the oldest
-# live entry and `last` that of the newest. After `window_add`, the caller must call `window_store`.
+# live entry and `last` that of the newest, and `exists` is whether the list has an element for the newest. After
+# `window_add`, the caller must call `window_store`.
+#
+# Indexes are passed to Redis as strings, because it formats a number slowly.
 WINDOW_FUNCTIONS = """
-local function numbers(text)
-  local found = {}
-  for digits in string.gmatch(text, '%d+') do found[#found + 1] = tonumber(digits) end
-  return unpack(found)
-end
 local function window_entry(w, i)
   if i == w.last then return w.s, w.n, w.units end
-  return numbers(redis.call('LINDEX', w.key, i))
+  local s, n, units = struct.unpack('<ddd', redis.call('LINDEX', w.key, string.format('%d', i)))
+  return s, n, units
 end
 local function window_load(key, period_s, period_n)
   local w = {key = key, first = 0, last = 0, s = 0, n = 0, units = 0, used = 0, opened_s = 0, opened_n = 0}
   w.period = period_s * 1e9 + period_n
   w.end_s, w.end_n = pair(now_s + period_s, now_n + period_n)
-  w.exists = redis.call('LINDEX', key, -1)
+  w.exists = redis.call('LINDEX', key, '-1')
   if not w.exists then return w end
-  w.s, w.n, w.units, w.used, w.opened_s, w.opened_n = numbers(w.exists)
+  w.s, w.n, w.units, w.used, w.opened_s, w.opened_n = struct.unpack('<dddddd', w.exists)
   w.last = redis.call('LLEN', key) - 1
   if above(now_s, now_n, w.s, w.n) then w.first, w.units, w.used = w.last, 0, 0 end
   while w.first < w.last do
@@ -71,9 +70,9 @@ local function window_add(w, units, s, n)
   local coarse = w.last - w.first + 1 >= 1024 and (s - w.opened_s) * 1e9 + (n - w.opened_n) <= w.period / 1024
   if w.units == 0 or not (coarse or (s == w.s and n == w.n)) then
     if w.units > 0 then
-      local entry = string.format('%d:%d:%d', w.s, w.n, w.units)
-      if w.exists then redis.call('LSET', w.key, -1, entry) else redis.call('RPUSH', w.key, entry) end
-      w.last, w.exists = w.last + 1, redis.call('RPUSH', w.key, '')
+      local entry = struct.pack('<ddd', w.s, w.n, w.units)
+      if w.exists then redis.call('LSET', w.key, '-1', entry) else redis.call('RPUSH', w.key, entry) end
+      w.last, w.exists = w.last + 1, false
     end
     w.units, w.opened_s, w.opened_n = 0, s, n
   end
@@ -82,9 +81,9 @@ end
 -- Write the changes. The key expires at least `extra` seconds after its newest entry.
 local function window_store(w, extra)
   if not w.changed then return end
-  local newest = string.format('%d:%d:%d:%d:%d:%d', w.s, w.n, w.units, w.used, w.opened_s, w.opened_n)
-  if w.exists then redis.call('LSET', w.key, -1, newest) else redis.call('RPUSH', w.key, newest) end
-  if w.first > 0 then redis.call('LTRIM', w.key, w.first, -1) end
+  local newest = struct.pack('<dddddd', w.s, w.n, w.units, w.used, w.opened_s, w.opened_n)
+  if w.exists then redis.call('LSET', w.key, '-1', newest) else redis.call('RPUSH', w.key, newest) end
+  if w.first > 0 then redis.call('LTRIM', w.key, w.first, '-1') end
   redis.call('EXPIRE', w.key, string.format('%d', math.max(0, w.s - now_s) + 1 + extra))
   w.first, w.last = 0, w.last - w.first
 end

@@ -1,19 +1,19 @@
 """The Lua scripts that grant quota in Redis for rate limits that are shared between gateways.
 
 `GRANT` implements the generic cell rate algorithm (GCRA) on Redis's clock. A Redis key holds GCRA's theoretical
-arrival time as "seconds:nanoseconds", and expires shortly after that time. Times are split into two numbers because
+arrival time in seconds and nanoseconds, and expires shortly after that time. Times are split into two numbers because
 Lua's doubles are not precise enough for nanosecond timestamps.
 
 With each call, the gateway reports how much quota it knows to be used, and the script keeps the higher of the stored
 and reported values. This restores the state after Redis loses its data or was unreachable. A report is slightly out of
 date when it arrives, so if the key exists, the gateway's Redis timeout is subtracted from it. Otherwise, network delay
-would be counted as usage. Reports are ignored if the stored value ends in "r", which marks an operator's reset.
+would be counted as usage. Reports are ignored if the third stored number is 1, which marks an operator's reset.
 
 `GRANT_WINDOW` implements the sliding window log. It raises the log to the reported usage only if the key is missing or
 the gateway has admitted requests without Redis. An operator's reset leaves an empty log, so that the key exists.
 
-The arguments and the reply of each script are one string of doubles, which costs both sides less than decimal numbers.
-`Batch` in `fastcore._internal.proxy.limits` writes and reads them.
+Arguments, replies and stored values are strings of little-endian doubles, which cost less than decimal numbers.
+`Batch` in `fastcore._internal.proxy.limits` writes the arguments and reads the replies.
 """
 
 from fastcore_services.common.clients.redis import Client
@@ -31,17 +31,17 @@ GRANT += """
 local want, cost, unit_s, unit_n, span_s, span_n, reported_s, reported_n, delay_s, delay_n =
   struct.unpack('<dddddddddd', ARGV[1])
 local now_s, now_n = server_time()
-local s, n, mark = 0, 0, ''
+local s, n, mark = 0, 0, 0
 local found = redis.call('GET', KEYS[1])
 if found then
-  local tat_s, tat_n, reset = string.match(found, '^(%d+):(%d+)(r?)$')
-  s, n = pair(tonumber(tat_s) - now_s, tonumber(tat_n) - now_n)
+  local tat_s, tat_n, reset = struct.unpack('<ddd', found)
+  s, n = pair(tat_s - now_s, tat_n - now_n)
   if s < 0 then s, n = 0, 0 end
   mark = reset
   if above(s, n, span_s + 60, span_n) then s, n = span_s, span_n end
   reported_s, reported_n = pair(reported_s - delay_s, reported_n - delay_n)
 end
-if mark == '' and above(reported_s, reported_n, s, n) then
+if mark == 0 and above(reported_s, reported_n, s, n) then
   s, n = reported_s, reported_n
   if above(s, n, span_s, span_n) then s, n = span_s, span_n end
 end
@@ -62,8 +62,8 @@ else
 end
 if units > 0 or s > 0 or n > 0 then
   local tat_s, tat_n = pair(now_s + s, now_n + n)
-  local keep = math.max(s, mark == 'r' and span_s or 0) + 2
-  redis.call('SET', KEYS[1], string.format('%d:%d', tat_s, tat_n) .. mark, 'EX', string.format('%d', keep))
+  local keep = math.max(s, mark * span_s) + 2
+  redis.call('SET', KEYS[1], struct.pack('<ddd', tat_s, tat_n, mark), 'EX', string.format('%d', keep))
 end
 return struct.pack('<ddddd', units, wait_s, wait_n, s, n)
 """
@@ -92,7 +92,7 @@ if refund_s > 0 and not above(now_s, now_n, refund_s, refund_n) then
   if own <= w.last then
     local s, n, units = window_entry(w, own)
     local left = math.max(0, units - cost)
-    if own == w.last then w.units = left else redis.call('LSET', w.key, own, string.format('%d:%d:%d', s, n, left)) end
+    if own == w.last then w.units = left else redis.call('LSET', w.key, own, struct.pack('<ddd', s, n, left)) end
     w.used, w.changed = w.used - units + left, true
   end
 end
@@ -107,11 +107,11 @@ return struct.pack('<ddddddddddd', units, wait_s, wait_n, w.used, oldest_units, 
   newest_n)
 """
 
-_RESET = "return redis.call('SET', KEYS[1], '0:0r', 'EX', ARGV[1], 'GET')"
+_RESET = "return redis.call('SET', KEYS[1], struct.pack('<ddd', 0, 0, 1), 'EX', ARGV[1], 'GET')"
 _RESET_WINDOW = """
 local before = redis.call('LINDEX', KEYS[1], -1)
 redis.call('DEL', KEYS[1])
-redis.call('RPUSH', KEYS[1], '0:0:0:0:0:0')
+redis.call('RPUSH', KEYS[1], struct.pack('<dddddd', 0, 0, 0, 0, 0, 0))
 redis.call('EXPIRE', KEYS[1], ARGV[1])
 return before
 """
@@ -126,4 +126,4 @@ def reset_key(client: Client, key: bytes, span_ns: int, is_window: bool) -> bool
     this key for at least `span_ns`, the nanoseconds that a fully used quota takes to refill.
     """
     (before,) = client.execute(("EVAL", _RESET_WINDOW if is_window else _RESET, 1, key, span_ns // NS + 2))
-    return before not in (None, b"0:0r", b"0:0:0:0:0:0")
+    return before is not None and any(before[:16])  # Both kinds of value begin with a time, which a reset clears.
