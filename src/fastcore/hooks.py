@@ -41,6 +41,7 @@ FRAMING = frozenset(
     }
 )
 _TOKEN = frozenset("!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ")
+_INVALID_IN_TARGET = re.compile(r'[^!"$-~]')
 _PUNCTUATION = re.compile(r"[^a-z0-9]+")
 
 
@@ -137,11 +138,16 @@ class _Message:
 
     def __init__(self, head: bytes, body: bytes | None):
         lines = head.decode("latin-1").removesuffix("\r\n\r\n").split("\r\n")
-        fields = [(name, value.strip(" \t")) for name, _, value in (line.partition(":") for line in lines[1:])]
-        self._start = lines[0]
-        self._framing = [field for field in fields if field[0].lower() in FRAMING]
-        self._declares_body = any(name.lower() in ("content-length", "transfer-encoding") for name, _ in self._framing)
-        self.headers = self._headers_type(field for field in fields if field[0].lower() not in FRAMING)
+        self._start, self._declares_body = lines[0], False
+        self._framing: list[tuple[str, str]] = []
+        self.headers = self._headers_type()
+        for line in lines[1:]:  # The gateway has already validated them.
+            name, _, value = line.partition(":")
+            if (lower := name.lower()) in FRAMING:
+                self._framing.append((name, value.strip(" \t")))
+                self._declares_body |= lower in ("content-length", "transfer-encoding")
+            else:
+                self.headers._fields.append((name, value.strip(" \t")))
         self._original = self.headers.fields(), body
         self._body = body
 
@@ -176,7 +182,7 @@ class _Message:
             framing = [field for field in framing if field[0].lower() not in dropped]
             if self._body or self._declares_body:
                 framing.append(("Content-Length", str(len(self._body))))
-        lines = [start, *(f"{name}: {value}" for name, value in (*self.headers.fields(), *framing)), "", ""]
+        lines = [start, *map(": ".join, self.headers.fields() + framing), "", ""]
         return "\r\n".join(lines).encode("latin-1")
 
 
@@ -229,7 +235,7 @@ class Request(_Message):
         """Serialize the request line and headers. Raise ValueError if the path or query is invalid."""
         if not self.path.startswith("/") and self.path != "*":
             raise ValueError(f"path must begin with '/', not {self.path.partition('?')[0]!r}")
-        if invalid := re.search(r"[^!-~]|#", self.target):
+        if invalid := _INVALID_IN_TARGET.search(self.target):
             # The message omits the target, because its query may hold a token.
             raise ValueError(
                 f"invalid request target: {invalid[0]!r} at offset {invalid.start()} must be percent-encoded"
