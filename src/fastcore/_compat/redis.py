@@ -57,30 +57,39 @@ class Pipelines:
 
     def __init__(self) -> None:
         self._connections: dict[Any, Any] = {}
-        self._idle_at = 0.0
+        self._idle_at, self._reader = 0.0, Reader(notEnoughData=...)
 
     def exchange(self, pipelines: Mapping[Any, Sequence[Any]]) -> dict[Any, list[Any]]:
-        """Send each connection pool's commands, and return its replies as a `Reader` parses them."""
+        """Send each connection pool's commands, and return its replies as a `Reader` parses them.
+
+        The caller must limit the time with `gevent.Timeout`. The sockets have none, which saves a timer.
+        """
         connections, replies = self._connections, {}
         while connections and time.monotonic() > self._idle_at:
             pool, connection = connections.popitem()
+            if connection._sock:
+                connection._sock.settimeout(connection.socket_timeout)
             pool.release(connection)
         try:
             for pool, commands in pipelines.items():
                 if pool not in connections:
                     connections[pool] = pool.get_connection()
-                connections[pool]._sock.sendall(pack_many(commands))
+                    connections[pool]._sock.settimeout(None)
+                sock, data = connections[pool]._sock, pack_many(commands)
+                if (sent := sock.send(data)) < len(data):  # gevent's sendall makes another system call.
+                    sock.sendall(data[sent:])
             for pool, commands in pipelines.items():
-                reader, received = Reader(notEnoughData=...), list[Any]()
+                received: list[Any] = []
                 while len(received) < len(commands):
                     if not (data := connections[pool]._sock.recv(65536)):
                         raise redis.ConnectionError("the server has closed the connection")
-                    reader.feed(data)
-                    received += iter(reader.gets, ...)
+                    self._reader.feed(data)
+                    received += iter(self._reader.gets, ...)
                 replies[pool] = received
         except BaseException:
-            self._idle_at = 0.0
-            for connection in connections.values():  # A late reply must not be taken for that of the next command.
+            # A late or partial reply must not be taken for that of the next command.
+            self._idle_at, self._reader = 0.0, Reader(notEnoughData=...)
+            for connection in connections.values():
                 connection.disconnect()
             raise
         self._idle_at = time.monotonic() + self.IDLE_SECONDS

@@ -3,12 +3,11 @@
 Import this module only when Redis is configured, because redis-py is an optional dependency.
 """
 
-import contextlib
 import hashlib
 import logging
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import gevent
@@ -160,11 +159,7 @@ class Client:
         Raises:
             RedisUnavailableError: A command failed. Any of the commands may have been executed.
         """
-        with self._reporting_failure():
-            # The timeout must not raise an exception of redis-py, whose cluster client would catch it and keep waiting.
-            with gevent.Timeout(deadline, False):  # type: ignore[arg-type]
-                return _execute(self._connect(), commands, wrong_type)
-            raise TimeoutError(f"no reply within {deadline} s")
+        return self._call(deadline, _execute, commands, wrong_type)
 
     def evaluate(self, calls: Sequence[Command], scripts: Mapping[bytes, str]) -> list[Any]:
         """Execute EVALSHA commands with one key each, like `execute` with the client's timeout as the deadline.
@@ -174,30 +169,21 @@ class Client:
         Args:
             scripts: The text of each script, by its `script_hash`.
         """
-        with self._reporting_failure():
-            with gevent.Timeout(self._timeout, False):  # type: ignore[arg-type]
-                replies = _exchange(self._pipelines, client := self._connect(), calls)
-                if failed := [at for at, reply in enumerate(replies) if type(reply) is ReplyError]:
-                    for at in failed:
-                        if not str(replies[at]).startswith(NOT_EXECUTED):
-                            raise replies[at]
-                    again = [("EVAL", scripts[calls[at][1]], *calls[at][2:]) for at in failed]
-                    for at, reply in zip(failed, _execute(client, again, None), strict=True):
-                        replies[at] = reply
-                return replies
-            raise TimeoutError(f"no reply within {self._timeout} s")
+        return self._call(self._timeout, _evaluate, self._pipelines, calls, scripts)
 
     def probe(self) -> None:
         """Raise RedisUnavailableError unless Redis accepts writes and, in a cluster, every primary replies."""
         self.execute(("SET", f"{self._deployment.settings.prefix}:probe", "", "PX", 1000))
         if self._deployment.settings.cluster:
-            with self._reporting_failure():
-                self._connect().ping(target_nodes=redis.RedisCluster.PRIMARIES)
+            self._call(None, lambda client: client.ping(target_nodes=redis.RedisCluster.PRIMARIES))
 
-    @contextlib.contextmanager
-    def _reporting_failure(self) -> Iterator[None]:
+    def _call(self, deadline: float | None, function: Callable[..., list[Any]], *arguments: object) -> list[Any]:
+        """Call `function` with the connected redis-py client and `arguments`."""
         try:
-            yield
+            # The timeout must not raise an exception of redis-py, whose cluster client would catch it and keep waiting.
+            with gevent.Timeout(deadline, False):  # type: ignore[arg-type]
+                return function(self._connect(), *arguments)
+            raise TimeoutError(f"no reply within {deadline} s")
         except Exception as error:
             self._has_failed = True
             raise RedisUnavailableError(mask_text(f"{type(error).__name__}: {error}")) from None
@@ -247,9 +233,21 @@ def _with_script_hash(command: Command) -> Command:
     return ("EVALSHA", script_hash(command[1]), *command[2:]) if command[0] == "EVAL" else command
 
 
+def _evaluate(client: Any, pipelines: Pipelines, calls: Sequence[Command], scripts: Mapping[bytes, str]) -> list[Any]:
+    replies = _exchange(pipelines, client, calls)
+    if ReplyError in map(type, replies):
+        errors = {at: reply for at, reply in enumerate(replies) if isinstance(reply, ReplyError)}
+        if fatal := [error for error in errors.values() if not str(error).startswith(NOT_EXECUTED)]:
+            raise fatal[0]
+        again = [("EVAL", scripts[calls[at][1]], *calls[at][2:]) for at in errors]
+        for at, reply in zip(errors, _execute(client, again, None), strict=True):
+            replies[at] = reply
+    return replies
+
+
 def _exchange(pipelines: Pipelines, client: Any, calls: Sequence[Command]) -> list[Any]:
     """Send each script call to the server that has its key, and return the replies. An error is a ReplyError."""
-    if not isinstance(client, redis.RedisCluster):
+    if type(client) is not redis.RedisCluster:  # isinstance is slow for this class, which is a Protocol.
         return pipelines.exchange({client.connection_pool: calls})[client.connection_pool]
     nodes = [client.nodes_manager.get_node_from_slot(crc16_slot(call[3])) for call in calls]
     pools = [client.get_redis_connection(node).connection_pool for node in nodes]
