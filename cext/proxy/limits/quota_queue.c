@@ -37,15 +37,14 @@ bool fc_quota_advance_epoch(fc_quota_queue *queue, uint64_t epoch)
     return __atomic_compare_exchange_n(queue->epoch, &epoch, epoch + 1, false, __ATOMIC_ACQ_REL, __ATOMIC_RELAXED);
 }
 
-fc_quota_wait *fc_quota_wait_new(fc_quota_queue *queue, void *owner, void (*on_complete)(fc_quota_wait *wait))
+fc_quota_wait *fc_quota_wait_new(fc_quota_queue *queue, uint32_t limits, void *owner,
+                                 void (*on_complete)(fc_quota_wait *wait))
 {
-    fc_quota_wait *wait = queue->waiting < queue->waiting_max ? malloc(sizeof *wait) : NULL;
+    fc_quota_wait *wait =
+        queue->waiting < queue->waiting_max ? malloc(sizeof *wait + limits * sizeof *wait->requests) : NULL;
     if (!wait)
         return NULL;
-    memset(wait, 0, offsetof(fc_quota_wait, requests));
-    wait->queue = queue;
-    wait->owner = owner;
-    wait->on_complete = on_complete;
+    *wait = (fc_quota_wait){.queue = queue, .owner = owner, .on_complete = on_complete};
     fc_grow_init(&wait->text, SIZE_MAX / 4);
     queue->waiting++;
     return wait;

@@ -26,7 +26,6 @@ struct fc_limit_state {
 };
 
 _Static_assert(sizeof(struct fc_limit_state) <= FC_BUF_SMALL, "fc_limit_state must fit in a small buffer");
-_Static_assert(FC_QUOTA_REQUESTS_MAX >= FC_LIMITS_MAX, "a quota waiter must be able to hold all limits of a route");
 
 static void end_limits(fc_exchange *ex, exchange_context *context);
 
@@ -359,7 +358,7 @@ static void refund_all(fc_exchange *ex, struct fc_limit_state *state, uint64_t n
         fc_limit_use *use = &state->uses[i];
         fc_quota_wait *wait = NULL;
         if (use->charged && use->allowance && use->limit->windows)
-            wait = fc_quota_wait_new(proxy_of(ex->req)->quotas, NULL, NULL);
+            wait = fc_quota_wait_new(proxy_of(ex->req)->quotas, 1, NULL, NULL);
         if (wait && add_quota_request(wait, ex, use))
             fc_quota_submit(wait);
         else if (wait)
@@ -373,7 +372,7 @@ static void on_complete(fc_quota_wait *wait);
 static void wait_for_quota(fc_exchange *ex, struct fc_limit_state *state)
 {
     fc_http_req *req = ex->req;
-    fc_quota_wait *wait = fc_quota_wait_new(proxy_of(req)->quotas, ex, on_complete);
+    fc_quota_wait *wait = fc_quota_wait_new(proxy_of(req)->quotas, state->n - state->first, ex, on_complete);
     bool ok = wait != NULL;
     for (uint32_t i = state->first; ok && i < state->n; i++)
         if (needs_quota(&state->uses[i]))

@@ -5,13 +5,13 @@ notifications and timeouts. redis-py still reads the socket and handles pushes. 
 """
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
 import redis
 from redis.exceptions import InvalidResponse
 
-from fastcore.resp import PushNotification, Reader, pack_many
+from fastcore.resp import PushNotification, Reader
 
 try:
     from redis._parsers.hiredis import NOT_ENOUGH_DATA, _HiredisParser
@@ -59,8 +59,8 @@ class Pipelines:
         self._connections: dict[Any, Any] = {}
         self._idle_at, self._reader = 0.0, Reader(notEnoughData=...)
 
-    def exchange(self, pipelines: Mapping[Any, Sequence[Any]]) -> dict[Any, list[Any]]:
-        """Send each connection pool's commands, and return its replies as a `Reader` parses them.
+    def exchange(self, pipelines: Mapping[Any, tuple[bytes, int]]) -> dict[Any, list[Any]]:
+        """Send each connection pool's (encoded commands, their number), and return the replies of each as a list.
 
         The caller must limit the time with `gevent.Timeout`. The sockets have none, which saves a timer.
         """
@@ -71,16 +71,16 @@ class Pipelines:
                 connection._sock.settimeout(connection.socket_timeout)
             pool.release(connection)
         try:
-            for pool, commands in pipelines.items():
+            for pool, (data, _) in pipelines.items():
                 if pool not in connections:
                     connections[pool] = pool.get_connection()
                     connections[pool]._sock.settimeout(None)
-                sock, data = connections[pool]._sock, pack_many(commands)
+                sock = connections[pool]._sock
                 if (sent := sock.send(data)) < len(data):  # gevent's sendall makes another system call.
                     sock.sendall(data[sent:])
-            for pool, commands in pipelines.items():
+            for pool, (_, count) in pipelines.items():
                 received: list[Any] = []
-                while len(received) < len(commands):
+                while len(received) < count:
                     if not (data := connections[pool]._sock.recv(65536)):
                         raise redis.ConnectionError("the server has closed the connection")
                     self._reader.feed(data)

@@ -90,6 +90,7 @@ cdef extern from "fc/proto/resp.h" nogil:
 
     fc_resp_out fc_resp_out_growing(size_t max, uint8_t protocol)
     void fc_resp_out_free(fc_resp_out *out)
+    void fc_resp_put_raw(fc_resp_out *out, const char *p, size_t n)
     void fc_resp_put_simple(fc_resp_out *out, const char *p, size_t n)
     void fc_resp_put_error(fc_resp_out *out, const char *p, size_t n)
     void fc_resp_put_blob_error(fc_resp_out *out, const char *p, size_t n)

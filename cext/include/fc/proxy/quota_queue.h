@@ -23,9 +23,6 @@
 #include "fc/net/loop.h"
 #include "fc/shm/gcra.h"
 
-/* Maximum rate limits that one request can wait for. Must be at least FC_LIMITS_MAX. */
-#define FC_QUOTA_REQUESTS_MAX 16u
-
 typedef struct fc_quota_queue fc_quota_queue;
 typedef struct fc_quota_wait fc_quota_wait;
 
@@ -36,6 +33,7 @@ typedef struct fc_quota_request {
     uint64_t window_limit, window_ns; /* If not 0, the limit is a sliding window, and `quota` is unused. */
     /* For a sliding window, the time at which Redis charged the request. The Redis client sets it with `granted`. */
     uint64_t charged_ns;
+    void *call;  /* For the Redis client. */
     bool refund; /* Return the units that were charged at `charged_ns`. The waiter has no owner. */
     bool reject_when_full;
     bool granted;               /* Set by the Redis client if Redis has charged `cost` for this request. */
@@ -52,7 +50,7 @@ struct fc_quota_wait {
     void (*on_complete)(fc_quota_wait *wait);
     uint32_t n;
     fc_grow text;
-    fc_quota_request requests[FC_QUOTA_REQUESTS_MAX]; /* Large, and therefore last: only `n` are initialized. */
+    fc_quota_request requests[];
 };
 
 struct fc_quota_queue {
@@ -80,9 +78,10 @@ static inline bool fc_quota_unreachable(const fc_quota_queue *queue) { return fc
  * such changes. `epoch` is the counter's expected value. Returns false if another process changed it first. */
 bool fc_quota_advance_epoch(fc_quota_queue *queue, uint64_t epoch);
 
-/* Allocate a waiter for a request (`owner`) that needs quota from Redis; fc_quota_submit enqueues it. Returns NULL if
- * waiting_max is reached or allocation fails. */
-fc_quota_wait *fc_quota_wait_new(fc_quota_queue *queue, void *owner, void (*on_complete)(fc_quota_wait *wait));
+/* Allocate a waiter for a request (`owner`) that needs quota for up to `limits` rate limits; fc_quota_submit enqueues
+ * it. Returns NULL if waiting_max is reached or allocation fails. */
+fc_quota_wait *fc_quota_wait_new(fc_quota_queue *queue, uint32_t limits, void *owner,
+                                 void (*on_complete)(fc_quota_wait *wait));
 /* Enqueue a waiter, so that the Redis client fetches the quota that it needs. */
 void fc_quota_submit(fc_quota_wait *wait);
 /* Cancel a waiter, so that its callback does not run. `submitted` is whether fc_quota_submit was called. */

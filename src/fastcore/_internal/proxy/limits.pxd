@@ -46,6 +46,7 @@ cdef extern from "fc/proxy/quota_queue.h" nogil:
         uint64_t cost, lease_ns
         fc_gcra quota
         uint64_t window_limit, window_ns, charged_ns
+        void *call
         bint refund, reject_when_full, granted
         uint32_t name_at, name_len, text_at, text_len
     ctypedef struct fc_quota_wait:
@@ -127,17 +128,19 @@ cdef struct tables:
 
 
 cdef enum:
-    LEASES = 65536
+    RECENT_KEYS = 65536
 
 
-cdef struct lease:  # The quota that was last reserved in advance for a key.
-    uint64_t fingerprint, until, requests
+cdef struct recent_key:
+    uint64_t fingerprint
+    char digits[32]               # The result of redis_digest.
+    uint64_t lease_until, leased  # The expiry of the last lease, and the number of requests that it was for.
 
 
 cdef struct owned_queue:
     fc_quota_queue queue
     PyObject *owner
-    lease leases[LEASES]  # Indexed by fingerprint. A key that has lost its entry starts again without a lease.
+    recent_key recent[RECENT_KEYS]  # By fingerprint. A key that has lost its entry starts again without a lease.
 
 
 @cython.final
@@ -148,8 +151,6 @@ cdef class QuotaQueue:
     cdef Reactor reactor
     cdef object wake
     cdef uint32_t pinned
-
-    cdef _wrap_request(self, fc_quota_wait *wait, fc_quota_request *raw)
 
 
 @cython.final

@@ -28,7 +28,7 @@ __all__ = [
     "Limit",
     "Limits",
     "QuotaQueue",
-    "redis_key",
+    "redis_digest",
     "validity_ns",
     "window_table_size",
 ]
@@ -109,20 +109,27 @@ def validity_ns(wait: int, lease: int, timeout: int) -> int:
     The time counts from the start of the call, so that a slow reply cannot extend it.
     """
 
-def redis_key(prefix: bytes, name: bytes, key: bytes) -> bytes:
-    """Return the Redis key for `key` of rate limit `name`. `key` is hashed because it can be long or secret."""
+def redis_digest(key: bytes) -> bytes:
+    """Return the 32 digits that stand for a rate limit key in Redis. It is hashed because it can be long or secret."""
 
 @final
 class Batch:
     """A batch of HTTP requests that wait for quota from a distributed rate limit, returned by `QuotaQueue.take`.
 
-    Send its `commands` to Redis, pass the replies to `record`, and then call `done`.
+    Send its `commands` to Redis, pass the replies to `record`, and then call `done`. The gateway's `quota_script`
+    module defines the scripts' arguments and replies, which are arrays of doubles.
+
+    Attributes:
+        count: The number of commands.
     """
 
-    def commands(
-        self, prefix: bytes, bucket_script: bytes, window_script: bytes, timeout: int
-    ) -> list[tuple[bytes, bytes, int, bytes, bytes]]:
-        """Return the EVALSHA commands that fetch the quota, given the scripts' hashes and a timeout in nanoseconds."""
+    @property
+    def count(self) -> int: ...
+    def commands(self, prefix: bytes, bucket_script: bytes, window_script: bytes, timeout: int) -> bytes:
+        """Return EVALSHA commands in RESP, given the scripts' hashes and the timeout of Redis in nanoseconds.
+
+        Each has one key, which consists of `prefix`, the limit's `shared_name()`, a colon and the `redis_digest`.
+        """
     def record(self, replies: list[bytes]) -> None:
         """Record Redis's replies to `commands`. Raises ValueError if they do not have the expected size."""
     def done(self) -> None:

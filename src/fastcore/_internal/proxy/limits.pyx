@@ -11,7 +11,6 @@ that a quota (see QUOTA_SECONDS) keeps it when only its rate or burst changes.
 import os
 import re
 import struct
-from binascii import hexlify
 from dataclasses import dataclass
 from hashlib import sha256
 
@@ -48,6 +47,9 @@ from fastcore.limiter cimport (
     fc_windows_size,
 )
 from fastcore.metrics cimport Counter, Metrics
+from fastcore.resp cimport (
+    fc_resp_out, fc_resp_out_free, fc_resp_out_growing, fc_resp_put_aggregate, fc_resp_put_blob, fc_resp_put_raw
+)
 
 from fastcore.limiter.headers import Policy, ratelimit_policy
 from fastcore.limiter.quota import Quota
@@ -55,7 +57,7 @@ from fastcore.shm import RegionError
 
 __all__ = [
     "CONCURRENT_MAX", "CAPACITY", "CAPACITY_MAX", "LIMITS_MAX", "PARTS_MAX", "SHARED_RATE_MAX", "SOURCES", "Limit",
-    "Limits", "QuotaQueue", "redis_key", "validity_ns", "window_table_size",
+    "Limits", "QuotaQueue", "redis_digest", "validity_ns", "window_table_size",
 ]
 
 # Default number of rate limit keys that can be tracked at once, for each algorithm. Untouched pages use no memory.

@@ -15,9 +15,9 @@ cdef void _wake_queue(fc_quota_queue *queue) noexcept with gil:
         owner.reactor.report(owner)
 
 
-cpdef bytes redis_key(bytes prefix, bytes name, bytes key):
-    """Return the Redis key for `key` of rate limit `name`. `key` is hashed because it can be long or secret."""
-    return b"".join((prefix, b":limit:", name, b":", hexlify(sha256(key).digest()[:16])))
+cpdef bytes redis_digest(bytes key):
+    """Return the 32 digits that stand for a rate limit key in Redis. It is hashed because it can be long or secret."""
+    return sha256(key).hexdigest()[:32].encode()
 
 
 cpdef uint64_t validity_ns(uint64_t wait, uint64_t lease, uint64_t timeout) noexcept:
@@ -36,95 +36,30 @@ cdef inline uint64_t get_time(const double *pair) noexcept:
     return <int64_t>pair[0] * NS + <int64_t>pair[1]
 
 
-@cython.final
-@cython.internal
-cdef class QuotaRequest:
-    """A call of a script in Redis that reserves quota for one key, such as a client IP, of a distributed rate limit.
-
-    The gateway's `quota_script` module defines the arguments and the replies, which are arrays of doubles.
-    """
-
-    cdef QuotaQueue queue
-    cdef fc_quota_wait *wait  # The first waiter for this key, which owns `raw`.
-    cdef const fc_quota_request *raw
-    cdef uint64_t waiting, admitted  # The HTTP requests that wait for this key, and those that Redis has charged.
-    cdef uint64_t charged_ns
-
-    cdef bytes pack_window_arguments(self, uint64_t now, uint64_t timeout):
-        cdef double arguments[12]
-        cdef fc_window_usage usage
-        fc_windows_get(&self.queue.held.windows, self.raw.fingerprint, now, &usage)
-        arguments[0], arguments[1], arguments[2] = self.waiting * self.raw.cost, self.raw.cost, self.raw.window_limit
-        # The key outlives this machine's summary of it, so that it is missing only if Redis has lost it.
-        arguments[3], arguments[4], arguments[5] = usage.used, usage.charged, timeout // NS + 2
-        put_time(arguments + 6, self.raw.window_ns)
-        put_time(arguments + 8, usage.newest_ns)
-        put_time(arguments + 10, self.raw.charged_ns if self.raw.refund else 0)
-        return (<char *>arguments)[:sizeof(arguments)]
-
-    cdef bytes pack_bucket_arguments(self, uint64_t now, uint64_t timeout):
-        cdef double arguments[10]
-        cdef fc_gcra_result known
-        cdef fc_window_usage usage
-        fc_limiter_peek(&self.queue.held.rates[0], &self.raw.quota, self.raw.fingerprint, now, 1, &known)
-        if not known.reset_ns and not self.raw.reject_when_full:
-            fc_windows_get(&self.queue.held.windows, self.raw.fingerprint, now, &usage)
-            known.reset_ns = min(usage.newest_ns, usage.used * self.raw.quota.interval)
-        arguments[0], arguments[1] = (self.waiting + self.plan_lease(now)) * self.raw.cost, self.raw.cost
-        put_time(arguments + 2, self.raw.quota.interval)
-        put_time(arguments + 4, self.raw.quota.span)
-        put_time(arguments + 6, known.reset_ns)
-        put_time(arguments + 8, timeout)
-        return (<char *>arguments)[:sizeof(arguments)]
-
-    cdef uint64_t plan_lease(self, uint64_t now) noexcept:
-        """Return for how many future requests to reserve quota."""
-        cdef lease *last = &self.queue.owned.leases[self.raw.fingerprint % LEASES]
-        # Reserve at most a quarter of the burst, so that other gateways still get quota.
-        cdef uint64_t most = min(LEASE_UNITS_MAX, self.raw.quota.burst // 4) // self.raw.cost
-        if not self.raw.lease_ns:
-            return 0
-        if last.fingerprint != self.raw.fingerprint:
-            last[0] = lease(self.raw.fingerprint, 0, 0)
-        last.requests = min(2 * last.requests + self.waiting, most) if now < last.until else last.requests // 2
-        last.until = now + self.raw.lease_ns
-        return last.requests
-
-    cdef void record(self, const double *reply, uint64_t started, uint64_t timeout, uint64_t now) noexcept:
-        cdef fc_limiter *allowances = &self.queue.held.allowances
-        cdef uint64_t key = self.raw.fingerprint, units = <uint64_t>reply[0], wait = get_time(reply + 1)
-        cdef uint64_t until = started + validity_ns(wait, self.raw.lease_ns, timeout)
-        cdef fc_window_usage usage
-        self.admitted = min(units // self.raw.cost, self.waiting)
-        if self.raw.window_ns:
-            usage.used, usage.oldest_units = <uint64_t>reply[3], <uint64_t>reply[4]
-            self.charged_ns = get_time(reply + 5)
-            usage.oldest_ns, usage.newest_ns = get_time(reply + 7), get_time(reply + 9)
-            fc_windows_set(&self.queue.held.windows, key, now, &usage)
-        else:
-            self.record_debt(now, get_time(reply + 3))
-        if wait:
-            fc_allowance_refuse(allowances, key, now, until)
-        elif self.raw.window_ns:
-            fc_limiter_reset(allowances, key, now)
-        else:
-            fc_allowance_grant(allowances, key, now, units - self.admitted * self.raw.cost, until)
-
-    cdef void record_debt(self, uint64_t now, uint64_t debt) noexcept:
-        cdef uint64_t tat = now + debt
-        cdef uint64_t key = self.raw.fingerprint, interval = self.raw.quota.interval
-        cdef fc_limiter *table = &self.queue.held.rates[1 if self.raw.reject_when_full else 0]
-        cdef fc_window_usage usage
-        if fc_limiter_update(table, key, now, _later, &tat) or self.raw.reject_when_full or not debt:
-            return
-        # The table is full, so the key is counted in a sliding window; see fc_limiter_limit.overflow.
-        usage.used = (debt - 1) // interval + 1
-        usage.oldest_units, usage.oldest_ns, usage.newest_ns = 1, (debt - 1) % interval + 1, debt
-        fc_windows_set(&self.queue.held.windows, key, now, &usage)
-
-
 cdef uint64_t _later(uint64_t word, void *tat) noexcept nogil:
     return word if word > (<uint64_t *>tat)[0] else (<uint64_t *>tat)[0]
+
+
+cdef void record_debt(tables *held, const fc_quota_request *request, uint64_t now, uint64_t debt) noexcept:
+    cdef uint64_t tat = now + debt, key = request.fingerprint, interval = request.quota.interval
+    cdef fc_limiter *table = &held.rates[1 if request.reject_when_full else 0]
+    cdef fc_window_usage usage
+    if fc_limiter_update(table, key, now, _later, &tat) or request.reject_when_full or not debt:
+        return
+    # The table is full, so the key is counted in a sliding window; see fc_limiter_limit.overflow.
+    usage.used = (debt - 1) // interval + 1
+    usage.oldest_units, usage.oldest_ns, usage.newest_ns = 1, (debt - 1) % interval + 1, debt
+    fc_windows_set(&held.windows, key, now, &usage)
+
+
+# A call of a script in Redis that reserves quota for one key and cost, or refunds one request.
+cdef struct script_call:
+    const fc_quota_request *request  # The first one for this key.
+    const char *text                 # That of its waiter.
+    uint64_t waiting, admitted       # The HTTP requests that wait for this key, and those that Redis has charged.
+    uint64_t charged_ns
+    script_call *bucket              # The array of calls is also a hash table by fingerprint, with chaining.
+    script_call *next
 
 
 @cython.final
@@ -133,63 +68,183 @@ cdef uint64_t _later(uint64_t word, void *tat) noexcept nogil:
 cdef class Batch:
     """A batch of HTTP requests that wait for quota from a distributed rate limit, returned by `QuotaQueue.take`.
 
-    Send its `commands` to Redis, pass the replies to `record`, and then call `done`.
+    Send its `commands` to Redis, pass the replies to `record`, and then call `done`. The gateway's `quota_script`
+    module defines the scripts' arguments and replies, which are arrays of doubles.
+
+    Attributes:
+        count: The number of commands.
     """
 
     cdef fc_quota_wait *waits
-    cdef list requests  # One QuotaRequest per key and cost, after any refunds.
+    cdef script_call *calls
+    cdef readonly uint32_t count
     cdef uint64_t started, timeout
-    cdef dict by_key  # Maps (fingerprint, cost) to an element of `requests`.
     # The queue that these requests came from. This reference keeps it from being freed before they resume.
     cdef QuotaQueue queue
 
     def __dealloc__(self):
         self.done()
 
+    cdef int group_requests(self) except -1:
+        """Create the calls. Refunds come first, so that the other calls can use their units."""
+        cdef uint32_t i, size = 1
+        cdef fc_quota_wait *wait = self.waits
+        cdef fc_quota_request *request
+        cdef script_call **link
+        while wait is not NULL:
+            size, wait = size + wait.n, wait.next
+        self.calls = <script_call *>calloc(size, sizeof(script_call))
+        if self.calls is NULL:
+            raise MemoryError
+        for is_refund in True, False:
+            wait = self.waits
+            while wait is not NULL:
+                if is_refund and wait.n and wait.requests[0].refund:
+                    self.add_call(wait, wait.requests)
+                for i in range(0 if is_refund or wait.owner is NULL else wait.n):
+                    request = &wait.requests[i]
+                    link = &self.calls[request.fingerprint % size].bucket
+                    while link[0] and (link[0].request.fingerprint != request.fingerprint
+                                       or link[0].request.cost != request.cost):
+                        link = &link[0].next
+                    if link[0] is NULL:
+                        link[0] = self.add_call(wait, request)
+                    link[0].waiting += 1
+                    request.call = link[0]
+                wait = wait.next
+        return 0
+
+    cdef script_call *add_call(self, const fc_quota_wait *wait, const fc_quota_request *request) except NULL:
+        cdef script_call *call = &self.calls[self.count]
+        if self.queue.held.windows.head is NULL and (request.window_ns or not request.reject_when_full):
+            self.queue.pinned += open_windows(&self.queue.held, self.queue.region)
+        call.request, call.text = request, wait.text.p
+        self.count += 1
+        return call
+
     def commands(self, bytes prefix, bytes bucket_script, bytes window_script, uint64_t timeout):
-        """Return the EVALSHA commands that fetch the quota, given the scripts' hashes and a timeout in nanoseconds."""
-        cdef QuotaRequest request
-        cdef list commands = []
+        """Return EVALSHA commands in RESP, given the scripts' hashes and the timeout of Redis in nanoseconds.
+
+        Each has one key, which consists of `prefix`, the limit's `shared_name()`, a colon and the `redis_digest`.
+        """
+        cdef fc_resp_out out = fc_resp_out_growing(1 << 30, 3)
+        cdef double arguments[12]
+        cdef script_call *call
+        cdef const fc_quota_request *request
+        cdef recent_key *recent
+        cdef uint32_t i
         self.started, self.timeout = fc_monotonic_ns(), timeout
-        for request in self.requests:
-            name = request.wait.text.p[request.raw.name_at:request.raw.name_at + request.raw.name_len]
-            key = request.wait.text.p[request.raw.text_at:request.raw.text_at + request.raw.text_len]
-            if request.raw.window_ns:
-                script, arguments = window_script, request.pack_window_arguments(self.started, timeout)
-            else:
-                script, arguments = bucket_script, request.pack_bucket_arguments(self.started, timeout)
-            commands.append((b"EVALSHA", script, 1, redis_key(prefix, name, key), arguments))
-        return commands
+        try:
+            for i in range(self.count):
+                call, request = &self.calls[i], self.calls[i].request
+                recent = &self.queue.owned.recent[request.fingerprint % RECENT_KEYS]
+                if recent.fingerprint != request.fingerprint:
+                    digits = redis_digest(call.text[request.text_at:request.text_at + request.text_len])
+                    memcpy(recent.digits, <char *>digits, 32)
+                    # An internal redirect may have changed the text since a refunded request got its fingerprint.
+                    recent.fingerprint = 0 if request.refund else request.fingerprint
+                    recent.lease_until = recent.leased = 0
+                fc_resp_put_raw(&out, b"*5\r\n$7\r\nEVALSHA\r\n", 17)
+                script = window_script if request.window_ns else bucket_script
+                fc_resp_put_blob(&out, script, len(script))
+                fc_resp_put_blob(&out, b"1", 1)
+                fc_resp_put_aggregate(&out, c"$", len(prefix) + request.name_len + 33)
+                fc_resp_put_raw(&out, prefix, len(prefix))
+                fc_resp_put_raw(&out, call.text + request.name_at, request.name_len)
+                fc_resp_put_raw(&out, b":", 1)
+                fc_resp_put_raw(&out, recent.digits, 32)
+                fc_resp_put_raw(&out, b"\r\n", 2)
+                arguments[0], arguments[1] = (call.waiting + self.plan_lease(call, recent)) * request.cost, request.cost
+                fc_resp_put_blob(&out, <char *>arguments, 8 * self.describe_usage(request, arguments))
+            if out.failed:
+                raise MemoryError
+            return out.p[:out.n] if out.n else b""
+        finally:
+            fc_resp_out_free(&out)
+
+    cdef uint64_t plan_lease(self, const script_call *call, recent_key *recent) noexcept:
+        """Return for how many future requests to reserve quota."""
+        # Reserve at most a quarter of the burst, so that other gateways still get quota.
+        cdef uint64_t most = min(LEASE_UNITS_MAX, call.request.quota.burst // 4) // call.request.cost
+        if call.request.window_ns or not call.request.lease_ns:
+            return 0
+        cdef bint is_used_up = self.started < recent.lease_until
+        recent.leased = min(2 * recent.leased + call.waiting if is_used_up else recent.leased // 2, most)
+        recent.lease_until = self.started + call.request.lease_ns
+        return recent.leased
+
+    cdef size_t describe_usage(self, const fc_quota_request *request, double *arguments) noexcept:
+        """Write a script's arguments from the third on, and return the number of all."""
+        cdef tables *held = &self.queue.held
+        cdef fc_gcra_result known
+        cdef fc_window_usage usage
+        if request.window_ns:
+            fc_windows_get(&held.windows, request.fingerprint, self.started, &usage)
+            arguments[2], arguments[3], arguments[4] = request.window_limit, usage.used, usage.charged
+            # The key outlives this machine's summary of it, so that it is missing only if Redis has lost it.
+            arguments[5] = self.timeout // NS + 2
+            put_time(arguments + 6, request.window_ns)
+            put_time(arguments + 8, usage.newest_ns)
+            put_time(arguments + 10, request.charged_ns if request.refund else 0)
+            return 12
+        fc_limiter_peek(&held.rates[0], &request.quota, request.fingerprint, self.started, 1, &known)
+        if not known.reset_ns and not request.reject_when_full:
+            fc_windows_get(&held.windows, request.fingerprint, self.started, &usage)
+            known.reset_ns = min(usage.newest_ns, usage.used * request.quota.interval)
+        put_time(arguments + 2, request.quota.interval)
+        put_time(arguments + 4, request.quota.span)
+        put_time(arguments + 6, known.reset_ns)
+        put_time(arguments + 8, self.timeout)
+        return 10
 
     def record(self, list replies):
         """Record Redis's replies to `commands`. Raises ValueError if they do not have the expected size."""
-        cdef QuotaRequest request
         cdef bytes reply
         cdef double numbers[11]
         cdef uint64_t now = fc_monotonic_ns()
-        for request, reply in zip(self.requests, replies, strict=True):
-            if len(reply) != 8 * (11 if request.raw.window_ns else 5):
+        cdef uint32_t i
+        for i, reply in enumerate(replies[:self.count]):
+            if len(reply) != 8 * (11 if self.calls[i].request.window_ns else 5):
                 raise ValueError(f"the rate limit script must not reply with {len(reply)} bytes")
             memcpy(numbers, <char *>reply, len(reply))
-            request.record(numbers, self.started, self.timeout, now)
+            self.record_reply(&self.calls[i], numbers, now)
+
+    cdef void record_reply(self, script_call *call, const double *reply, uint64_t now) noexcept:
+        cdef tables *held = &self.queue.held
+        cdef const fc_quota_request *request = call.request
+        cdef uint64_t key = request.fingerprint, units = <uint64_t>reply[0], wait = get_time(reply + 1)
+        cdef uint64_t until = self.started + validity_ns(wait, request.lease_ns, self.timeout)
+        cdef fc_window_usage usage
+        call.admitted = min(units // request.cost, call.waiting)
+        if request.window_ns:
+            usage.used, usage.oldest_units = <uint64_t>reply[3], <uint64_t>reply[4]
+            call.charged_ns = get_time(reply + 5)
+            usage.oldest_ns, usage.newest_ns = get_time(reply + 7), get_time(reply + 9)
+            fc_windows_set(&held.windows, key, now, &usage)
+        else:
+            record_debt(held, request, now, get_time(reply + 3))
+        if wait:
+            fc_allowance_refuse(&held.allowances, key, now, until)
+        elif request.window_ns:
+            fc_limiter_reset(&held.allowances, key, now)
+        else:
+            fc_allowance_grant(&held.allowances, key, now, units - call.admitted * request.cost, until)
 
     cpdef done(self):
         """Resume this batch's HTTP requests, which were waiting for quota from Redis. Each checks its limits again."""
-        cdef fc_quota_wait *wait = self.waits
-        cdef fc_quota_wait *after
-        cdef QuotaRequest request
+        cdef fc_quota_wait *wait
+        cdef script_call *call
         cdef uint32_t i
-        self.waits, self.requests = NULL, []
-        while wait is not NULL:
+        while self.waits is not NULL:
+            wait, self.waits = self.waits, self.waits.next
             for i in range(wait.n if wait.owner is not NULL else 0):
-                request = self.by_key.get((wait.requests[i].fingerprint, wait.requests[i].cost))
-                if request is not None and request.admitted:
-                    request.admitted -= 1
-                    wait.requests[i].granted = True
-                    wait.requests[i].charged_ns = request.charged_ns
-            after = wait.next
+                call = <script_call *>wait.requests[i].call
+                if call is not NULL and call.admitted:
+                    call.admitted -= 1
+                    wait.requests[i].granted, wait.requests[i].charged_ns = True, call.charged_ns
             fc_quota_complete(wait)
-            wait = after
+        free(self.calls)
+        self.calls, self.count = NULL, 0
 
 
 @cython.final
@@ -237,31 +292,9 @@ cdef class QuotaQueue:
     def take(self):
         """Dequeue all HTTP requests that are waiting for rate limit quota from Redis, and return them as a Batch."""
         cdef Batch batch = Batch.__new__(Batch)
-        cdef fc_quota_wait *wait = fc_quota_dequeue_all(&self.owned.queue)
-        cdef QuotaRequest request
-        cdef dict found = {}
-        cdef list refunds = []
-        cdef uint32_t i
-        batch.queue, batch.waits, batch.by_key = self, wait, found
-        while wait is not NULL:
-            if wait.n and wait.requests[0].refund:
-                refunds.append(self._wrap_request(wait, &wait.requests[0]))
-            for i in range(wait.n if wait.owner is not NULL else 0):
-                at = (wait.requests[i].fingerprint, wait.requests[i].cost)
-                request = found.get(at)
-                if request is None:
-                    found[at] = request = self._wrap_request(wait, &wait.requests[i])
-                request.waiting += 1
-            wait = wait.next
-        batch.requests = refunds + list(found.values())
+        batch.queue, batch.waits = self, fc_quota_dequeue_all(&self.owned.queue)
+        batch.group_requests()
         return batch
-
-    cdef _wrap_request(self, fc_quota_wait *wait, fc_quota_request *raw):
-        cdef QuotaRequest request = QuotaRequest.__new__(QuotaRequest)
-        request.queue, request.wait, request.raw = self, wait, raw
-        if self.held.windows.head is NULL and (raw.window_ns or not raw.reject_when_full):
-            self.pinned += open_windows(&self.held, self.region)
-        return request
 
     @property
     def unreachable(self):

@@ -123,6 +123,23 @@ def test_limit_is_kept_without_a_failure_if_redis_forgets_its_scripts_or_closes_
     assert gateway.metrics()["limit_redis_failures_total"] == 0
 
 
+@pytest.mark.parametrize("burst", ["", "burst: 3"])
+def test_each_key_in_a_batch_of_checks_gets_exactly_its_own_quota(
+    gateways: Callable[..., Gateway], redis_server: RedisServer, burst: str
+) -> None:
+    limits = f"k: {{rate: 3, period: 1h, by: 'header:k', shared: true, {burst}}}, all: {{rate: 999, shared: true}}"
+    gateway, keys = gateways(limits, "k, all", workers=1), [key for key in range(10) for _ in range(key)]
+    redis_server.freeze()
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(gateway.connect()) for _ in keys]
+        for key, client in zip(keys, clients, strict=True):
+            client.send(get("/", f"k: {key}"))
+        eventually(lambda: gateway.get("/limits")[1]["redis"]["waiting"] == len(keys), "the requests are queued")
+        redis_server.thaw()
+        admitted = [key for key, client in zip(keys, clients, strict=True) if client.read_response().status == 200]
+    assert admitted == [key for key in range(10) for _ in range(min(key, 3))]
+
+
 def test_rejections_are_cached_instead_of_querying_redis(gateways: Callable[..., Gateway]) -> None:
     gateway = gateways("k: {rate: 1, period: 1h, shared: true}")
     assert statuses(gateway, *[get("/")] * 200) == [200] + [429] * 199

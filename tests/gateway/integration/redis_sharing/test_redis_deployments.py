@@ -10,6 +10,7 @@ import gevent.socket
 import pytest
 
 from fastcore.hashing import crc16_slot
+from fastcore.resp import pack_many
 from fastcore_services.common.clients.redis import Client, Deployment, RedisUnavailableError, script_hash
 from fastcore_services.common.config.redis import RedisConnection
 from tests.gateway.support.fleet import (
@@ -121,11 +122,11 @@ def test_cluster_counts_as_unavailable_while_any_primary_is_down(tmp_path: Path)
 def test_script_calls_run_once_and_in_order_on_their_nodes_before_and_after_a_slot_has_moved(tmp_path: Path) -> None:
     script = "return {KEYS[1], redis.call('INCR', KEYS[1])}"
     keys, scripts = [b"%d" % number for number in range(3000)], {script_hash(script): script}
-    calls = [("EVALSHA", *scripts, 1, key) for key in keys]
+    calls = pack_many(("EVALSHA", *scripts, 1, key) for key in keys)
     with contextlib.closing(RedisCluster(tmp_path)) as cluster:
         client = Client(Deployment(RedisConnection(url=cluster.url, cluster=True)), SECONDS)
         for count in 1, 2, 3:
-            assert client.evaluate(calls, scripts) == [[key, count] for key in keys]
+            assert client.evaluate(calls, len(keys), scripts) == [[key, count] for key in keys]
             cluster.move(crc16_slot(keys[count]), 0)
 
 

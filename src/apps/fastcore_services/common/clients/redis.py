@@ -21,7 +21,7 @@ from redis.retry import Retry
 
 from fastcore._compat.redis import Pipelines
 from fastcore.hashing import crc16_slot
-from fastcore.resp import ReplyError
+from fastcore.resp import ReplyError, RequestReader, pack_many
 from fastcore_services.common.config.masking import mask_text
 from fastcore_services.common.config.redis import RedisConnection
 from fastcore_services.common.runtime import background
@@ -161,15 +161,15 @@ class Client:
         """
         return self._call(deadline, _execute, commands, wrong_type)
 
-    def evaluate(self, calls: Sequence[Command], scripts: Mapping[bytes, str]) -> list[Any]:
-        """Execute EVALSHA commands with one key each, like `execute` with the client's timeout as the deadline.
+    def evaluate(self, calls: bytes, count: int, scripts: Mapping[bytes, str]) -> list[Any]:
+        """Execute `count` EVALSHA commands in RESP, with one key each. The client's timeout is the deadline.
 
-        Compiled code writes the commands and reads the replies, which is many times cheaper than redis-py's pipeline.
+        This is like `execute`, but several times cheaper, because it bypasses redis-py's pipeline.
 
         Args:
             scripts: The text of each script, by its `script_hash`.
         """
-        return self._call(self._timeout, _evaluate, self._pipelines, calls, scripts)
+        return self._call(self._timeout, _evaluate, self._pipelines, calls, count, scripts)
 
     def probe(self) -> None:
         """Raise RedisUnavailableError unless Redis accepts writes and, in a cluster, every primary replies."""
@@ -233,28 +233,31 @@ def _with_script_hash(command: Command) -> Command:
     return ("EVALSHA", script_hash(command[1]), *command[2:]) if command[0] == "EVAL" else command
 
 
-def _evaluate(client: Any, pipelines: Pipelines, calls: Sequence[Command], scripts: Mapping[bytes, str]) -> list[Any]:
-    replies = _exchange(pipelines, client, calls)
+def _evaluate(client: Any, pipelines: Pipelines, data: bytes, count: int, scripts: Mapping[bytes, str]) -> list[Any]:
+    if type(client) is redis.Redis:
+        replies = pipelines.exchange({client.connection_pool: (data, count)})[client.connection_pool]
+    else:
+        replies = _exchange_in_cluster(client, pipelines, RequestReader().feed(data))
     if ReplyError in map(type, replies):
         errors = {at: reply for at, reply in enumerate(replies) if isinstance(reply, ReplyError)}
         if fatal := [error for error in errors.values() if not str(error).startswith(NOT_EXECUTED)]:
             raise fatal[0]
-        again = [("EVAL", scripts[calls[at][1]], *calls[at][2:]) for at in errors]
+        calls = RequestReader().feed(data)
+        again = [("EVAL", scripts[calls[at][1]], 1, *calls[at][3:]) for at in errors]
         for at, reply in zip(errors, _execute(client, again, None), strict=True):
             replies[at] = reply
     return replies
 
 
-def _exchange(pipelines: Pipelines, client: Any, calls: Sequence[Command]) -> list[Any]:
-    """Send each script call to the server that has its key, and return the replies. An error is a ReplyError."""
-    if type(client) is not redis.RedisCluster:  # isinstance is slow for this class, which is a Protocol.
-        return pipelines.exchange({client.connection_pool: calls})[client.connection_pool]
+def _exchange_in_cluster(client: Any, pipelines: Pipelines, calls: list[list[bytes]]) -> list[Any]:
+    """Send each script call to the node that has its key, and return the replies in order."""
     nodes = [client.nodes_manager.get_node_from_slot(crc16_slot(call[3])) for call in calls]
     pools = [client.get_redis_connection(node).connection_pool for node in nodes]
-    by_pool = defaultdict(list)
+    by_pool: dict[Any, list[Any]] = defaultdict(list)
     for pool, call in zip(pools, calls, strict=True):
         by_pool[pool].append(call)
-    replies = {pool: iter(received) for pool, received in pipelines.exchange(by_pool).items()}
+    received = pipelines.exchange({pool: (pack_many(own), len(own)) for pool, own in by_pool.items()})
+    replies = {pool: iter(own) for pool, own in received.items()}
     return [next(replies[pool]) for pool in pools]
 
 

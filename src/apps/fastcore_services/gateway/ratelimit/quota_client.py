@@ -15,7 +15,7 @@ import gevent
 import gevent.event
 
 from fastcore._internal.proxy import Proxy
-from fastcore._internal.proxy.limits import Batch, QuotaQueue, redis_key
+from fastcore._internal.proxy.limits import Batch, QuotaQueue, redis_digest
 from fastcore.metrics import Metrics
 from fastcore.reactor import Reactor
 from fastcore.shm import Region
@@ -45,7 +45,7 @@ class QuotaClient:
         prefix: str,
     ) -> None:
         self._settings = settings
-        self._prefix = settings.prefix.encode()
+        self._prefix = f"{settings.prefix}:limit:".encode()
         self._client = Client(deployment, settings.timeout / 1000)
         self._wakeup = gevent.event.Event()
         self.queue = QuotaQueue(
@@ -68,7 +68,7 @@ class QuotaClient:
         `span` is the time in nanoseconds that a full quota takes to refill. Raises OSError if Redis is unreachable.
         """
         try:
-            return reset_key(self._client, redis_key(self._prefix, name, key), span, is_window)
+            return reset_key(self._client, b"%b%b:%b" % (self._prefix, name, redis_digest(key)), span, is_window)
         except RedisUnavailableError as error:
             raise OSError(f"cannot reset the rate limit in Redis: {error}") from None
 
@@ -87,7 +87,7 @@ class QuotaClient:
             epoch = self.queue.epoch
             batch = self.queue.take()
             try:
-                if not epoch & 1:
+                if batch.count and not epoch & 1:
                     self._request_units(batch, epoch)
             finally:
                 batch.done()
@@ -99,11 +99,9 @@ class QuotaClient:
 
     def _request_units(self, batch: Batch, epoch: int) -> None:
         commands = batch.commands(self._prefix, BUCKET_HASH, WINDOW_HASH, self._settings.timeout * 1_000_000)
-        if not commands:
-            return
-        self._requested.inc(len(commands))
+        self._requested.inc(batch.count)
         try:
-            replies = self._client.evaluate(commands, SCRIPTS)
+            replies = self._client.evaluate(commands, batch.count, SCRIPTS)
         except RedisUnavailableError as error:
             log.warning("rate limits: Redis is unreachable: %s; applying each limit's on_redis_error policy", error)
             self._failed.inc()
