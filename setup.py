@@ -74,7 +74,7 @@ CYTHON_CFLAGS += ['-DCYTHON_SMALL_CODE=__attribute__((cold, optimize("O0")))', "
 # configure the C library, and compile 30% faster at -O1. No request runs in the others, and -Og halves their time.
 OPTIMIZATION = {
     "-O1": "limits proxy",
-    "-Og": "balance cpus disk filewatch integrity keyspace kvrdb kvserver kvsnapshot resilience router tls",
+    "-Og": "cpus disk filewatch integrity keyspace kvrdb kvserver kvsnapshot resilience router tls",
 }
 
 

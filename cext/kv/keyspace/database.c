@@ -70,28 +70,3 @@ fc_keyspace_stats fc_keyspace_database_stats(const fc_keyspace *k, uint8_t db)
 }
 
 /* --- the system database ------------------------------------------------------------------------------------------ */
-
-fc_slice ks_system_get(fc_keyspace *k, fc_slice key)
-{
-    uint8_t db = ks_select(k, FC_SYSTEM_DB);
-    const entry *e = ks_peek(k, key, 0);
-    ks_select(k, db);
-    return e != NULL && e->type == KV_STRING ? string_of(e) : (fc_slice){NULL, 0};
-}
-
-void ks_system_put(fc_keyspace *k, fc_slice key, fc_slice value, const fc_call *call)
-{
-    uint8_t db = ks_select(k, FC_SYSTEM_DB);
-    ks_put_string(k, key, ks_find(k, key, call), value, false, call);
-    ks_select(k, db);
-}
-
-bool ks_system_delete(fc_keyspace *k, fc_slice key)
-{
-    uint8_t db = ks_select(k, FC_SYSTEM_DB);
-    entry *e = ks_peek(k, key, 0);
-    if (e != NULL)
-        ks_remove_entry(k, e);
-    ks_select(k, db);
-    return e != NULL;
-}

@@ -60,12 +60,6 @@ const fc_hash_key *ks_hash_key(const fc_keyspace *k);
 /* Selects the database on which all other ks_* functions operate, and returns the previous one. A command starts in
  * call->db. An entry may be used only while its database is selected. */
 uint8_t ks_select(fc_keyspace *k, uint8_t db);
-/* These functions access a string in FC_SYSTEM_DB, and leave the selected database unchanged. They ignore memory
- * limits. A missing key yields a slice whose `p` is NULL. */
-fc_slice ks_system_get(fc_keyspace *k, fc_slice key);
-void ks_system_put(fc_keyspace *k, fc_slice key, fc_slice value, const fc_call *call);
-/* Deletes a key of any type from FC_SYSTEM_DB. Returns whether it existed. */
-bool ks_system_delete(fc_keyspace *k, fc_slice key);
 
 /* --- events.c ----------------------------------------------------------------------------------------------------- */
 

@@ -3,7 +3,6 @@ from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.hashing cimport fc_hash_key
 from fastcore._internal.cbase cimport fc_slice
-from fastcore._internal.proxy.balance cimport fc_balance_policy
 from fastcore._internal.proxy.limits cimport fc_quota_queue, fc_route_limits
 from fastcore.reactor cimport fc_loop
 from fastcore._internal.proxy.resilience cimport (
@@ -32,6 +31,11 @@ cdef extern from "fc/base/addr.h" nogil:
 
 
 cdef extern from "fc/proxy/upstream.h" nogil:
+    ctypedef enum fc_balance_policy:
+        FC_BALANCE_ROUND_ROBIN
+        FC_BALANCE_LEAST_CONN
+        FC_BALANCE_P2C_EWMA
+        FC_BALANCE_HASH
     const int FC_GRPC_STATUSES
     ctypedef struct fc_upstream_settings:
         fc_balance_policy balance

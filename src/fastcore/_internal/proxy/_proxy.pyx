@@ -41,11 +41,11 @@ from fastcore.shm cimport Region
 from fastcore._internal.proxy.spans cimport SpanQueue
 from fastcore._internal.tls cimport Context
 
-from fastcore._internal.proxy.balance import POLICIES as _POLICIES
 from fastcore.shm import RegionError
 
 
-BALANCE = dict(_POLICIES)
+BALANCE = {"round_robin": FC_BALANCE_ROUND_ROBIN, "least_connections": FC_BALANCE_LEAST_CONN,
+           "p2c_ewma": FC_BALANCE_P2C_EWMA, "consistent_hash": FC_BALANCE_HASH}
 
 RETRY_ON = {"reset": FC_RETRY_RESET, "timeout": FC_RETRY_TIMEOUT, "unavailable": FC_RETRY_UNAVAILABLE}
 

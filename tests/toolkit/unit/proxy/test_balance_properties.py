@@ -5,9 +5,9 @@ from collections import Counter
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from fastcore._internal.proxy.balance import Balancer
 from fastcore.hashing import hash64
 from tests.support.short_runs import runs
+from tests.toolkit.support.balancer import Balancer
 
 KEYS = [hash64(b"key %d" % i) for i in range(20_000)]
 weights = st.lists(st.integers(1, 12), min_size=1, max_size=12)

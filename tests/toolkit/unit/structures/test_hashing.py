@@ -10,7 +10,6 @@ import threading
 import pytest
 
 from fastcore import hashing
-from fastcore._internal.proxy.balance import Balancer
 from fastcore.hashing import (
     Rendezvous,
     crc16,
@@ -24,6 +23,7 @@ from fastcore.hashing import (
 )
 from tests.support.endurance import NOT_SANITIZED, resident_bytes
 from tests.support.models import hashing as model
+from tests.toolkit.support.balancer import Balancer
 
 NODES = ["10.0.0.1:6379", "10.0.0.2:6379", "10.0.0.3:6379", "10.0.0.4:6379", "10.0.0.5:6379"]
 WEIGHTED = {"small": 1, "middle": 2, "large": 5}
