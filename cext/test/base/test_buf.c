@@ -1,4 +1,5 @@
 /* Tests for the buffer pool: size classes, limits, reuse and trimming. */
+#include <malloc.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -120,6 +121,29 @@ static void test_random_allocations_preserve_contents(void)
     fc_bufpool_free(pool);
 }
 
+static void test_recycled_objects_are_large_enough_and_distinct(void)
+{
+    enum { N = 3000 };
+    static unsigned char *objects[N];
+    fc_bufpool *pool = fc_bufpool_new(SLAB);
+    fc_object_recycle(pool, NULL);
+    for (int round = 0; round < 4; round++) {
+        for (size_t i = 0; i < N; i++) {
+            size_t n = (i * 7 + (size_t)round * 13) % 1500 + 1;
+            objects[i] = i % 5 ? fc_object_get_zeroed(pool, n) : calloc(1, n);
+            CHECK(malloc_usable_size(objects[i]) >= n && !objects[i][0] && !objects[i][n - 1]);
+            memset(objects[i], (int)(i % 255 + 1), n);
+        }
+        for (size_t i = 0; i < N; i++) {
+            CHECK(objects[i][0] == i % 255 + 1);
+            fc_object_recycle(pool, objects[i]);
+        }
+        if (round == 1)
+            fc_bufpool_trim(pool);
+    }
+    fc_bufpool_free(pool);
+}
+
 int main(void)
 {
     test_buffer_allocation_selects_size_class_and_respects_limit();
@@ -127,5 +151,6 @@ int main(void)
     test_trim_unmaps_slabs_idle_for_full_interval();
     test_steady_load_maps_no_new_slabs();
     test_random_allocations_preserve_contents();
+    test_recycled_objects_are_large_enough_and_distinct();
     return check_done("test_buf");
 }

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import hpack
 import pytest
 import trustme
 from grpc_health.v1 import health_pb2
@@ -16,6 +17,8 @@ from grpc_health.v1 import health_pb2
 from fastcore_services.gateway.upstreams.probe_http2 import _grpc_request
 from tests.gateway.support.http2_frames import (
     CANCEL,
+    END_STREAM,
+    HEADERS,
     INTERNAL_ERROR,
     MAX_CONCURRENT_STREAMS,
     NO_ERROR,
@@ -122,6 +125,30 @@ def test_http1_request_is_translated_to_http2(gateway: Gateway, route: Route) ->
             sender.start()
             assert wire.read_response().body == body
             sender.join(SECONDS)
+
+
+def test_empty_grpc_response_stays_one_frame_without_content_length(gateway: Gateway, route: Route) -> None:
+    route.handler = lambda call: call.head(("content-type", "application/grpc"), ("grpc-status", "5"), ends=True)
+    with Client(gateway.connect()) as client:
+        headers = request("/", ("content-type", "application/grpc"), method="POST", authority=route.host)
+        stream = client.send_request(headers)
+        frame = client.until(lambda frame: frame.stream == stream and frame.type == HEADERS)
+    assert frame.flags & END_STREAM and ("grpc-status", "5") in frame.fields
+    assert "content-length" not in dict(frame.fields)
+
+
+def test_header_values_are_trimmed_and_request_ids_are_not_indexed(
+    start_gateway: Callable[..., Gateway], make_target: Callable[..., Http2Target]
+) -> None:
+    received: list[ReceivedRequest] = []
+    target = make_target(lambda call: (received.append(call), call.respond()))
+    edits = "{set: {X-Name: '{query.first} b {query.last}'}}"
+    gateway = start_gateway(settings(target.address, route=f", request_headers: {edits}, response_headers: {edits}"))
+    with Client(gateway.connect()) as client:
+        stream = client.send_request(request("/"))
+        frame = client.until(lambda frame: frame.stream == stream and frame.type == HEADERS)
+    assert dict(frame.fields)["x-name"] == received[0]["x-name"] == "b"
+    assert [field[0] for field in hpack.Decoder().decode(frame.payload) if not field.indexable] == ["x-request-id"]
 
 
 def test_bodies_and_trailers_round_trip_from_http2_client_to_http2_target(gateway: Gateway, route: Route) -> None:

@@ -638,3 +638,22 @@ routes: [{{path: /bad, upstream: bad}}, {{path: /, upstream: good}}]
     assert (response.status, response.problem["type"]) == (503, "urn:fastcore:problem:no-target")
     assert gateway.access_of("/bad")["error"] == "no_target"
     assert gateway.request(get("/")).body == b"ok", "other upstreams are served meanwhile"
+
+
+def test_pool_keeps_as_many_connections_as_the_traffic_needs(start_gateway: Callable[..., Gateway]) -> None:
+    with contextlib.ExitStack() as stack:
+        upstream = stack.enter_context(contextlib.closing(RawUpstream()))
+        gateway = start_gateway(
+            f"timeouts: {{upstream_idle: 1m}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
+            "routes: [{path: /, upstream: u}]\n"
+        )
+        clients = [stack.enter_context(gateway.connect()) for _ in range(200)]
+        for _ in range(2):
+            for client in clients:
+                client.send(get("/"))
+            for target in upstream.wires or [upstream.accept() for _ in clients]:
+                target.read_request()
+            for target in upstream.wires:
+                target.send(OK_RESPONSE)
+            assert {client.read_response().status for client in clients} == {200}
+        assert upstream.no_pending_connection()
