@@ -28,18 +28,23 @@ bool fc_jws_split(fc_slice token, fc_slice parts[3])
 static const uint8_t sextets[256] = {RUN26('A', 1), RUN26('a', 27), RUN8('0', 53),
                                      RUN2('8', 61), ['-'] = 63,     ['_'] = 64};
 
+/* Return all ones for a foreign character, which sets the high bit of any group that includes it. */
+static inline uint32_t sextet(char c) { return sextets[(uint8_t)c] - 1u; }
+
 bool fc_base64url_decode(fc_slice text, char *out)
 {
-    uint32_t bits = 0, all = 0;
-    for (size_t i = 0; i < text.n; i++) {
-        uint32_t sextet = sextets[(uint8_t)text.p[i]] - 1u;
-        all |= sextet;
-        bits = bits << 6 | sextet;
-        if (i % 4)
-            *out++ = (char)(bits >> (6 - i % 4 * 2));
+    uint32_t all = 0, bits;
+    for (; text.n >= 4; text.p += 4, text.n -= 4, out += 3) {
+        all |= bits = sextet(text.p[0]) << 18 | sextet(text.p[1]) << 12 | sextet(text.p[2]) << 6 | sextet(text.p[3]);
+        out[0] = (char)(bits >> 16), out[1] = (char)(bits >> 8), out[2] = (char)bits;
     }
-    uint32_t trailing = (1u << text.n * 6 % 8) - 1;
-    return all < 64 && text.n % 4 != 1 && !(bits & trailing);
+    bits = 0;
+    for (size_t i = 0; i < text.n; i++) {
+        all |= bits |= sextet(text.p[i]) << (18 - 6 * i);
+        if (i)
+            out[i - 1] = (char)(bits >> (24 - 8 * i));
+    }
+    return all >> 31 == 0 && text.n != 1 && !(bits & (text.n == 2 ? 0xffffu : 0xffu));
 }
 
 struct fc_jws_key {

@@ -287,6 +287,10 @@ class Gateway(Target):
         yield exchange(request("/claims", "X-Key: key")), b"hello"
         yield exchange(request("/auth"), client="t"), b"hello"
         yield steps("c", request("/auth?token=eyJhbGciOiJIUzI1NiJ9.e30.AAAA")), b" 401 "
+        claims = '{"iss":"i","aud":["b","a"],"sub":" \\u00e9%","exp":1e10,"iat":1,"jti":"j","scope":["read"],"a":{"b":[1,null]}}'
+        yield exchange(request("/auth", f"Authorization: Bearer <<{claims}>>")), b"hello"
+        forged = f"Authorization: Bearer eyJhbGciOiJFUzI1NiJ9.e30.{'AQEB' * 21}AQ"  # Its algorithm is ES256.
+        yield exchange(request("/")) + steps("c", request("/signed", forged) * 4), b"signature"
         forward = steps("c", request("/forward", "Cookie: a=b", "Accept: text/html"))
         yield forward + steps("x", response("X-User: user", "Set-Cookie: a=c", body="")) + steps("u", OK), b"hello"
         yield forward + steps("x", response(status=401)), b"login.test"

@@ -24,6 +24,7 @@ auth:
     jwt:
       jwt: {keys: [{alg: HS256, key: "$${SECRET}"}], issuer: [i], audience: [a], cookie: token, query: token}
       headers: {X-User: sub}
+    signed: {jwt: {keys: [{alg: ES256, key: "$${file:$ca}"}], issuer: [], audience: []}}
     key: {api_keys: {header: X-Key, keys: [{subject: user, sha256: "$key_hash"}]}}
     query: {api_keys: {query: key, keys: [{subject: user, sha256: "$key_hash"}]}}
     basic: {basic: {users: {user: "$password_hash"}}}
@@ -81,6 +82,7 @@ routes:
     upstream: http1
     hooks: {on_request: "hook_functions:uppercase_body", on_response: "hook_functions:rewrite", request_body: 32KB, response_body: 32KB, timeout: 1m}
   - {path: /auth, upstream: http1, auth: {providers: [jwt, key, query, basic, certificate]}, cache: {per_user: true}}
+  - {path: /signed, upstream: http1, auth: signed}
   - {path: /admin/, upstream: http1, auth: {providers: [key]}}
   - {path: /claims, upstream: http1, auth: {providers: [jwt, key], claims: {sub: [user]}}, request_headers: {set: {X-Sub: "{claim.sub}"}}}
   - {path: /forward, upstream: http1, auth: {providers: [forward]}}
