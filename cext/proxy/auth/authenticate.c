@@ -3,6 +3,7 @@
 #include "forward_auth.h"
 #include "proxy/exchange/request.h"
 #include "proxy/exchange/response.h"
+#include "throttle.h"
 
 /* Error details for clients. They are static, so they cannot leak any part of a credential. */
 static const char *const reasons[FC_AUTH_REASON_COUNT] = {
@@ -37,13 +38,17 @@ typedef struct auth_progress {
     fc_auth_reason reason; /* The reason to report if no provider accepts the request. */
     bool may_be_token;     /* `reason` says only that a bearer token is not an API key. */
     bool is_key;           /* The bearer token is a valid API key, so no other provider may see it. */
+    bool had_turn;         /* The request has waited in its address's throttle. */
+    bool is_forged;        /* A provider with `verify` has refused a token that was not merely expired. */
+    uint64_t verify_ns;    /* The time spent in `verify`. */
 } auth_progress;
 
-/* The context of a request that waits for its credential to be verified. */
+/* The context of a request that waits for its credential to be verified, or for its turn. */
 typedef struct auth_context {
     exchange_context context;
     fc_exchange *ex;
     fc_auth_wait wait;
+    fc_auth_turn turn;
     auth_progress progress;
 } auth_context;
 
@@ -52,6 +57,15 @@ static void count_auth(const fc_exchange *ex, uint32_t cell)
     const fc_proxy *proxy = proxy_of(ex->req);
     if (proxy->metrics.row)
         proxy->metrics.row[proxy->auth->cell[cell]]++;
+}
+
+/* Record that the worker has a legitimate request to serve, and return true. */
+static bool admit(const fc_exchange *ex)
+{
+    fc_auth *auth = proxy_of(ex->req)->auth;
+    if (auth)
+        auth->admitted_ns = auth->loop->now_ns;
+    return true;
 }
 
 /* Write the challenge for tokens, API keys and certificates. It has no error code if none was sent (RFC 6750 3). The
@@ -153,8 +167,10 @@ static bool apply_result(fc_exchange *ex, auth_progress *progress)
         ex->identity.subject = subject;
         ex->identity.claims = (fc_slice){grants.p + grants.n, v->claims_len};
         ex->identity.fields = (fc_slice){grants.p + grants.n + v->claims_len, v->fields_len};
-        return true;
+        return admit(ex);
     }
+    progress->is_forged |=
+        provider->verify && reason != FC_AUTH_SCOPE && reason != FC_AUTH_EXPIRED && reason != FC_AUTH_UNAVAILABLE;
     /* Report the first provider's error, unless a later one found a valid credential with insufficient scope. */
     if (progress->reason == FC_AUTH_MISSING || reason == FC_AUTH_SCOPE ||
         (progress->may_be_token && reason != FC_AUTH_MALFORMED)) {
@@ -202,7 +218,7 @@ static fc_auth_found find_credential(const fc_auth_provider *provider, fc_http_r
 
 static void end_wait(fc_exchange *ex, exchange_context *context)
 {
-    (void)ex;
+    throttle_leave(exchange_loop(ex), &((auth_context *)context)->turn);
     fc_auth_cancel(&((auth_context *)context)->wait);
 }
 
@@ -231,6 +247,48 @@ static void await_verification(fc_exchange *ex, auth_progress progress, const fc
     c->wait.on_complete = on_complete;
     count_auth(ex, FC_AUTH_CELL_QUEUED);
     exchange_suspend(ex, &c->context);
+}
+
+static fc_auth_debt *debt_of(const fc_exchange *ex)
+{
+    fc_auth *auth = proxy_of(ex->req)->auth;
+    return &auth->debts[fc_account_of(&auth->key, exchange_client(ex->req))];
+}
+
+static void on_turn(fc_auth_turn *turn);
+
+/* If the client's address is throttled, suspend the request and return true. It continues at `progress`. */
+static bool await_turn(fc_exchange *ex, auth_progress progress)
+{
+    if (progress.had_turn || !throttle_is_active(debt_of(ex), exchange_loop(ex)))
+        return false;
+    auth_context *c = exchange_attach(ex, &auth_type, sizeof *c);
+    if (!c) {
+        reject(ex, FC_AUTH_BUSY);
+        return true;
+    }
+    c->ex = ex;
+    c->progress = progress;
+    c->progress.had_turn = true;
+    c->turn.on_turn = on_turn;
+    throttle_join(debt_of(ex), exchange_loop(ex), &c->turn);
+    count_auth(ex, FC_AUTH_CELL_DELAYED);
+    exchange_suspend(ex, &c->context);
+    return true;
+}
+
+/* Charge the address for a request that is about to be refused, or return false if the request must wait first.
+ *
+ * Only refusals count, because a valid token may also fail at the providers before its own. A cheap verification does
+ * not wait, so that it never delays a valid token; its refusal waits instead. */
+static bool charge_for_refusal(fc_exchange *ex, auth_progress progress)
+{
+    if (!progress.is_forged)
+        return true;
+    if (await_turn(ex, progress))
+        return false;
+    throttle_charge(debt_of(ex), proxy_of(ex->req)->auth, progress.verify_ns);
+    return true;
 }
 
 /* Return the reason to report after all providers have failed. The result of forward auth overrides a rejected cookie,
@@ -272,8 +330,14 @@ static check_result check_credential(fc_exchange *ex, auth_progress *progress, f
     if (!cached && provider->source == FC_AUTH_BEARER_KEY && is_known_token(ex, progress->next, key))
         return REFUSED;
     fc_buf *result = cached;
-    if (!result && provider->verify)
+    if (!result && provider->verify) {
+        if (provider->is_costly && !is_known_token(ex, progress->next, key) && await_turn(ex, *progress))
+            return WAITING;
+        uint64_t start_ns = fc_monotonic_ns();
         result = provider->verify(provider->verifier, auth->loop->bufs, key, credential);
+        fc_loop_touch(auth->loop);
+        progress->verify_ns += auth->loop->now_ns - start_ns;
+    }
     if (!result) {
         await_verification(ex, *progress, provider, key, credential);
         return WAITING;
@@ -307,12 +371,13 @@ static bool try_providers(fc_exchange *ex, auth_progress progress)
         fc_auth_found found = find_credential(provider, req, buffer, &credential);
         if (found == FC_AUTH_ABSENT || (progress.is_key && provider->source == FC_AUTH_BEARER))
             continue;
-        if (found == FC_AUTH_AMBIGUOUS && provider->source == FC_AUTH_BASIC) {
-            reject(ex, FC_AUTH_PASSWORD);
-            return false;
-        }
         if (found == FC_AUTH_AMBIGUOUS) {
-            reject_ambiguous(ex);
+            if (!charge_for_refusal(ex, progress))
+                return false;
+            if (provider->source == FC_AUTH_BASIC)
+                reject(ex, FC_AUTH_PASSWORD);
+            else
+                reject_ambiguous(ex);
             return false;
         }
         check_result result = check_credential(ex, &progress, credential);
@@ -325,9 +390,10 @@ static bool try_providers(fc_exchange *ex, auth_progress progress)
             return false;
         }
         count_auth(ex, FC_AUTH_CELL_ANONYMOUS);
-        return true;
+        return admit(ex);
     }
-    reject(ex, final_reason(ex, progress.reason, buffer));
+    if (charge_for_refusal(ex, progress))
+        reject(ex, final_reason(ex, progress.reason, buffer));
     return false;
 }
 
@@ -356,6 +422,17 @@ static void on_complete(fc_auth_wait *wait, const fc_auth_result *result)
     continue_with(ex, progress, result);
 }
 
+static void on_turn(fc_auth_turn *turn)
+{
+    auth_context *c = FC_CONTAINER_OF(turn, auth_context, turn);
+    fc_exchange *ex = c->ex;
+    auth_progress progress = c->progress;
+    ex->state = EX_PHASES;
+    exchange_detach(ex, &c->context);
+    if (try_providers(ex, progress))
+        exchange_resume(ex);
+}
+
 /* Forward auth is always a route's last provider. */
 static void on_service_result(fc_exchange *ex, uint32_t earlier_reason, fc_auth_reason reason, fc_slice credential)
 {
@@ -373,7 +450,7 @@ static void on_service_result(fc_exchange *ex, uint32_t earlier_reason, fc_auth_
 bool auth_verify(fc_exchange *ex)
 {
     if (!ex->route->auth)
-        return true;
+        return admit(ex);
     fc_buf_clear(&ex->identity.result); /* An internal redirect does not carry over another route's result. */
     ex->identity = (exchange_identity){.withholds_key = ex->identity.withholds_key};
     return try_providers(ex, (auth_progress){.reason = FC_AUTH_MISSING});

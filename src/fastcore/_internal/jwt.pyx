@@ -205,8 +205,8 @@ cpdef object numeric_date(dict claims, str name):
     if (value := claims.get(name, claims)) is claims:
         return None
     try:
-        if (type(value) is int or type(value) is float) and isfinite(value):
-            return float(value)
+        if (type(value) is int or type(value) is float) and isfinite(seconds := float(value)):
+            return seconds
     except OverflowError:
         pass
     raise CredentialError("malformed", f"the claim {name} must be a Unix time in seconds")

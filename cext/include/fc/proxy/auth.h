@@ -80,6 +80,7 @@ typedef struct fc_auth_provider {
      * fc_auth_result, or NULL if the credential must be queued. */
     fc_buf *(*verify)(void *verifier, fc_bufpool *pool, const unsigned char *key, fc_slice credential);
     void *verifier;
+    bool is_costly; /* `verify` may check a public-key signature, which takes longer than a whole request. */
 } fc_auth_provider;
 
 /* Extract the provider's credential from a request head. On FC_AUTH_FOUND, *credential points into `base`. The body and
@@ -155,10 +156,19 @@ struct fc_auth_wait {
     void (*on_complete)(fc_auth_wait *wait, const fc_auth_result *result);
 };
 
+typedef struct fc_auth_turn fc_auth_turn;
+
+/* The time that an address has made the worker spend on forged tokens; see cext/proxy/auth/throttle.h. */
+typedef struct fc_auth_debt {
+    uint64_t paid_ns;    /* When the address is out of debt, on the loop's clock. */
+    fc_auth_turn *first; /* The request that has waited longest, or NULL. */
+} fc_auth_debt;
+
 typedef enum fc_auth_cell {
     FC_AUTH_CELL_CACHE_HITS, /* Requests authenticated from the cache. */
     FC_AUTH_CELL_QUEUED,     /* Requests that waited for verification. */
     FC_AUTH_CELL_ANONYMOUS,  /* requests without a credential where none is required */
+    FC_AUTH_CELL_DELAYED,    /* Requests that waited because their address had sent many forged tokens. */
     FC_AUTH_CELL_REFUSED,    /* First of the rejection counters, one per fc_auth_reason. */
     FC_AUTH_CELL_COUNT = FC_AUTH_CELL_REFUSED + FC_AUTH_REASON_COUNT
 } fc_auth_cell;
@@ -178,6 +188,8 @@ struct fc_auth {
     void (*wake)(fc_auth *auth);
     /* Indexes of the authentication counters in the worker's array of metric values. */
     uint32_t cell[FC_AUTH_CELL_COUNT];
+    uint64_t admitted_ns; /* When a request last passed authentication or needed none, on the loop's clock. */
+    fc_auth_debt debts[FC_BUDGET_ACCOUNTS];
 };
 
 /* Initialize `auth` with the shared caches for accepted and rejected credentials. At most `pending_max` credentials may

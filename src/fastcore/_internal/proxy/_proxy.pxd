@@ -136,6 +136,7 @@ cdef extern from "fc/proxy/auth.h" nogil:
         fc_slice name, cookie, query
         fc_buf *(*verify)(void *verifier, fc_bufpool *pool, const unsigned char *key, fc_slice credential) noexcept
         void *verifier
+        bint is_costly
         bint forward
     ctypedef struct fc_auth_result:
         uint64_t expires_s

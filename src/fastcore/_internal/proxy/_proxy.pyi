@@ -64,6 +64,7 @@ class Credential:
         headers: The service's response headers that form the credential.
         verify: Called on the reactor with the cache key and a credential that is not cached, and must not block. It
             returns a result from `pack_auth_result`, or None to queue the credential for `Authenticator.take`.
+        is_costly: `verify` takes longer than a request, so an address that sends forged tokens waits before the call.
     """
 
     id: int
@@ -77,6 +78,7 @@ class Credential:
     upstream: str = ""
     headers: tuple[str, ...] = ()
     verify: object = None
+    is_costly: bool = False
 
 @dataclass(frozen=True)
 class RouteAuth:
@@ -96,7 +98,6 @@ class RouteAuth:
 
 def pack_auth_result(
     reason: str,
-    *,
     expires: float = 0,
     subject: bytes = b"",
     grants: bytes = b"",

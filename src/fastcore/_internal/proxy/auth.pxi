@@ -32,6 +32,7 @@ class Credential:
         headers: The service's response headers that form the credential.
         verify: Called on the reactor with the cache key and a credential that is not cached, and must not block. It
             returns a result from `pack_auth_result`, or None to queue the credential for `Authenticator.take`.
+        is_costly: `verify` takes longer than a request, so an address that sends forged tokens waits before the call.
     """
 
     id: int
@@ -45,6 +46,7 @@ class Credential:
     upstream: str = ""
     headers: tuple[str, ...] = ()
     verify: object = None
+    is_costly: bool = False
 
 
 @dataclass(frozen=True)
@@ -105,7 +107,7 @@ cdef const fc_auth_provider *_provider(_Memory memory, object credential, object
     provider.forward = credential.forward
     if credential.verify is not None:
         memory.references.append(credential.verify)
-        provider.verify, provider.verifier = _verify, <void *>credential.verify
+        provider.verify, provider.verifier, provider.is_costly = _verify, <void *>credential.verify, credential.is_costly
     if credential.service is not None:
         provider.service = _service(memory, credential, source.upstream(credential.upstream))
     memory.shared[credential] = <size_t>provider
@@ -127,8 +129,8 @@ cdef const fc_route_auth *_auth(_Memory memory, object spec, object source) exce
     return auth
 
 
-def pack_auth_result(reason, *, expires=0, bytes subject=b"", bytes grants=b"", bytes claims=b"", bytes fields=b"",
-                     bytes user_id=b"", plan=0):
+def pack_auth_result(reason, uint64_t expires=0, bytes subject=b"", bytes grants=b"", bytes claims=b"", bytes fields=b"",
+                     bytes user_id=b"", uint16_t plan=0):
     """Serialize the result of verifying a credential, for caching and for `Authenticator.complete`.
 
     Args:
@@ -146,18 +148,18 @@ def pack_auth_result(reason, *, expires=0, bytes subject=b"", bytes grants=b"", 
     """
     cdef fc_auth_result v
     memset(&v, 0, sizeof(v))
-    text = subject + grants + claims + fields
-    if len(text) + sizeof(v) > FC_AUTH_RESULT_MAX:
+    cdef size_t size = len(subject) + len(grants) + len(claims) + len(fields)
+    if size + sizeof(v) > FC_AUTH_RESULT_MAX:
         raise ValueError(
             "the authentication result is too large: its user name and headers total "
-            f"{len(text)} bytes, and the maximum is {FC_AUTH_RESULT_MAX - sizeof(v)}"
+            f"{size} bytes, and the maximum is {FC_AUTH_RESULT_MAX - sizeof(v)}"
         )
     if fields and not _HEADER_LINES.fullmatch(fields):
         raise ValueError(
             "the `fields` of an authentication result must be HTTP header lines that end with CRLF and "
             "contain no control characters"
         )
-    v.reason = REASONS.index(reason)
+    v.reason = 0 if reason == "ok" else REASONS.index(reason)
     v.expires_s = expires
     v.grants_len, v.claims_len, v.plan = len(grants), len(claims), plan
     if len(user_id) not in (0, <Py_ssize_t>sizeof(v.user_id)):
@@ -165,7 +167,7 @@ def pack_auth_result(reason, *, expires=0, bytes subject=b"", bytes grants=b"", 
     memcpy(v.user_id, PyBytes_AS_STRING(user_id), len(user_id))
     v.subject_len = len(subject)
     v.fields_len = len(fields)
-    return (<char *>&v)[:sizeof(v)] + text
+    return b"".join(((<char *>&v)[:sizeof(v)], subject, grants, claims, fields))
 
 
 cdef struct owned_auth:
@@ -263,6 +265,7 @@ cdef class Authenticator:
             ("auth_cache_hits", "Requests whose credential was found in the auth cache"),
             ("auth_parked", "Requests that waited for their credential to be verified"),
             ("auth_anonymous", "Requests without a credential where none is required"),
+            ("auth_delayed", "Requests that were delayed because their address had sent many invalid tokens"),
         )):
             counter = metrics.counter(f"{prefix}_{name}", text)
             self.owned.auth.cell[i] = counter.cell

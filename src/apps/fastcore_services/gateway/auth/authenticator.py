@@ -223,7 +223,10 @@ class AuthService:
             counter=counter,
         )
         number = next(self._numbers)
-        source = replace(credential(number, name, provider, demands), verify=results.verify if provider.jwt else None)
+        source = credential(number, name, provider, demands)
+        if jwt := provider.jwt:
+            is_costly = bool(remote or jwt.jwks_file) or any(key.alg in jwk.PUBLIC for key in jwt.keys)
+            source = replace(source, verify=results.verify, is_costly=is_costly)
         return ProviderState(number, name, provider, demands, verifier, remote, source, results, permits)
 
     # --- Route table ---

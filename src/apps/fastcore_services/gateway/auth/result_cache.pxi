@@ -87,7 +87,9 @@ cdef class CachingVerifier:
 
     cdef bytes accept(self, bytes key, bytes presented, Identity identity, double now, bytes refusals):
         subject = subject_bytes(identity.subject)
-        fields = header_lines(self.headers, identity.claims) + identity.request_lines
+        fields = header_lines(self.headers, identity.claims)
+        if identity.request_lines:
+            fields += identity.request_lines
         claims = header_lines(self.claims, identity.claims, b"\t", b"\n")
         if self.revocations.problem:
             raise CredentialError("unavailable")
@@ -100,16 +102,10 @@ cdef class CachingVerifier:
                         f"consumers with the plan {identity.plan!r} receive 403, because `plans` does not list it", None)
             raise CredentialError("plan")
         cdef long long expires = <long long>max(0.0, min(identity.expires, <double>NEVER))
-        packed = pack_auth_result(
-            "ok",
-            expires=expires,
-            grants=self.grants(identity) if self.scope_bits or self.rules else b"",
-            claims=claims,
-            plan=0 if identity.plan is None else self.plans.index(identity.plan) + 1,
-            subject=subject,
-            fields=fields,
-            user_id=self.user_id(identity, claims + fields, presented) if self.needs_user_id and subject else b"",
-        )
+        grants = self.grants(identity) if self.scope_bits or self.rules else b""
+        user_id = self.user_id(identity, claims + fields, presented) if self.needs_user_id and subject else b""
+        plan = 0 if identity.plan is None else self.plans.index(identity.plan) + 1
+        packed = pack_auth_result("ok", expires, subject, grants, claims, fields, user_id, plan)
         cdef double seconds = min(<double>expires - now, VERIFIED_SECONDS)
         if is_cached and seconds > 0 and (identity.plan is None or refusals == self.refused.stamp()):
             self.store(self.verified, key, packed, seconds, stamp)
