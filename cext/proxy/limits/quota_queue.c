@@ -7,29 +7,18 @@ static void free_waiter(fc_quota_wait *wait)
     free(wait);
 }
 
-static void notify_waiters(fc_loop *loop, fc_job *job)
+static void notify_owner(fc_loop *loop, fc_job *job)
 {
     (void)loop;
-    fc_quota_queue *queue = FC_CONTAINER_OF(job, fc_quota_queue, job);
-    fc_quota_wait *wait = queue->completed;
-    queue->posted = false;
-    queue->completed = NULL;
-    queue->completed_end = &queue->completed;
-    while (wait) {
-        fc_quota_wait *next = wait->next;
-        if (wait->owner)
-            wait->on_complete(wait);
-        free_waiter(wait);
-        wait = next;
-    }
+    fc_quota_wait *wait = FC_CONTAINER_OF(job, fc_quota_wait, job);
+    if (wait->owner)
+        wait->on_complete(wait);
+    free_waiter(wait);
 }
 
 void fc_quota_queue_init(fc_quota_queue *queue, fc_loop *loop, uint32_t waiting_max, uint64_t *epoch)
 {
-    *queue =
-        (fc_quota_queue){.loop = loop, .waiting_max = waiting_max, .epoch = epoch, .job = {.done = notify_waiters}};
-    queue->end = &queue->first;
-    queue->completed_end = &queue->completed;
+    *queue = (fc_quota_queue){.loop = loop, .end = &queue->first, .waiting_max = waiting_max, .epoch = epoch};
 }
 
 bool fc_quota_advance_epoch(fc_quota_queue *queue, uint64_t epoch)
@@ -44,7 +33,7 @@ fc_quota_wait *fc_quota_wait_new(fc_quota_queue *queue, uint32_t limits, void *o
         queue->waiting < queue->waiting_max ? malloc(sizeof *wait + limits * sizeof *wait->requests) : NULL;
     if (!wait)
         return NULL;
-    *wait = (fc_quota_wait){.queue = queue, .owner = owner, .on_complete = on_complete};
+    *wait = (fc_quota_wait){.queue = queue, .owner = owner, .on_complete = on_complete, .job.done = notify_owner};
     fc_grow_init(&wait->text, SIZE_MAX / 4);
     queue->waiting++;
     return wait;
@@ -76,14 +65,4 @@ fc_quota_wait *fc_quota_dequeue_all(fc_quota_queue *queue)
     return all;
 }
 
-void fc_quota_complete(fc_quota_wait *wait)
-{
-    fc_quota_queue *queue = wait->queue;
-    wait->next = NULL;
-    *queue->completed_end = wait;
-    queue->completed_end = &wait->next;
-    if (!queue->posted) {
-        queue->posted = true;
-        fc_loop_post(queue->loop, &queue->job);
-    }
-}
+void fc_quota_complete(fc_quota_wait *wait) { fc_loop_post(wait->queue->loop, &wait->job); }

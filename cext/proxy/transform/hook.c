@@ -19,7 +19,6 @@ typedef struct hook_context {
     exchange_context context;
     body_filter filter; /* Collects the response body. */
     fc_hook_call *call;
-    bool submitted;
     bool body_ended; /* The upstream's response is complete. */
 } hook_context;
 
@@ -29,10 +28,7 @@ static void end_call(fc_exchange *ex, exchange_context *context)
     if (!c->call)
         return;
     fc_budget_release(exchange_memory(ex), fc_http_account(ex->req), c->call->body.len);
-    if (c->call->done)
-        c->call->owner = NULL;
-    else
-        fc_hook_cancel(c->call, c->submitted);
+    fc_hook_cancel(c->call);
 }
 
 static void collect_request_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n);
@@ -109,12 +105,6 @@ static hook_context *create_call(fc_exchange *ex, const message *m, void (*on_co
     return fc_grow_add(&call->subject, ex->identity.subject.p, ex->identity.subject.n) && put_head(&call->head, m)
                ? c
                : NULL;
-}
-
-static void submit(hook_context *c)
-{
-    c->submitted = true;
-    fc_hook_submit(c->call);
 }
 
 /* Buffer body bytes. Returns 0, -E2BIG at the hook's limit, or -ENOMEM at the client's share of memory. */
@@ -255,7 +245,7 @@ static void end_request_body(fc_exchange *ex)
 {
     ex->upload.done = true;
     ex->upload.filter = NULL;
-    submit(context_of(ex));
+    fc_hook_submit(context_of(ex)->call);
 }
 
 bool hook_request(fc_exchange *ex)
@@ -270,7 +260,7 @@ bool hook_request(fc_exchange *ex)
                                    "Retry-After: 1\r\n");
     if (!c->call->has_body || ex->upload.done) {
         exchange_suspend(ex, &c->context);
-        submit(c);
+        fc_hook_submit(c->call);
         return false;
     }
     ex->state = EX_SUSPENDED;
@@ -339,7 +329,7 @@ static int collect_response_body(fc_exchange *ex, body_filter *self, fc_buf *buf
     int rc = collect(ex, c->call, p, n);
     if (rc == 0 && c->call->truncated) {
         exchange_hold_response(ex, &c->context);
-        submit(c);
+        fc_hook_submit(c->call);
     }
     if (rc != -E2BIG)
         return rc;
@@ -353,8 +343,8 @@ static int end_response_body(fc_exchange *ex, body_filter *self)
     hook_context *c = FC_CONTAINER_OF(self, hook_context, filter);
     c->body_ended = true;
     exchange_hold_response(ex, &c->context);
-    if (!c->submitted)
-        submit(c);
+    if (!c->call->submitted)
+        fc_hook_submit(c->call);
     return -ECANCELED;
 }
 
@@ -374,7 +364,7 @@ bool hook_response(fc_exchange *ex, response *r)
         exchange_add_body_filter(ex, &c->filter, &collect_ops);
         exchange_relay_body(ex);
     } else {
-        submit(c);
+        fc_hook_submit(c->call);
     }
     return false;
 }

@@ -11,27 +11,13 @@ static void free_call(fc_hook_call *call)
     free(call);
 }
 
-static void notify_owners(fc_loop *loop, fc_job *job)
+static void notify_owner(fc_loop *loop, fc_job *job)
 {
     (void)loop;
-    fc_hooks *hooks = FC_CONTAINER_OF(job, fc_hooks, job);
-    fc_hook_call *call = hooks->completed;
-    hooks->posted = false;
-    hooks->completed = NULL;
-    hooks->completed_end = &hooks->completed;
-    while (call) {
-        fc_hook_call *next = call->next;
-        if (call->owner)
-            call->on_complete(call);
-        free_call(call);
-        call = next;
-    }
-}
-
-void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max)
-{
-    *hooks = (fc_hooks){.loop = loop, .waiting.total = waiting_max, .job = {.done = notify_owners}};
-    hooks->completed_end = &hooks->completed;
+    fc_hook_call *call = FC_CONTAINER_OF(job, fc_hook_call, job);
+    if (call->owner)
+        call->on_complete(call);
+    free_call(call);
 }
 
 fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*on_complete)(fc_hook_call *call), int32_t function,
@@ -59,14 +45,15 @@ fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*on_complete)(fc_h
 void fc_hook_submit(fc_hook_call *call)
 {
     fc_hooks *hooks = call->hooks;
+    call->submitted = true;
     if (hooks->calls)
         (*hooks->calls)++;
     hooks->start(call);
 }
 
-void fc_hook_cancel(fc_hook_call *call, bool submitted)
+void fc_hook_cancel(fc_hook_call *call)
 {
-    if (submitted)
+    if (call->submitted)
         call->owner = NULL;
     else
         free_call(call);
@@ -74,14 +61,8 @@ void fc_hook_cancel(fc_hook_call *call, bool submitted)
 
 void fc_hooks_complete(fc_hook_call *call, fc_hook_result result, fc_slice head, fc_slice body)
 {
-    fc_hooks *hooks = call->hooks;
     bool ok = fc_grow_add(&call->new_head, head.p, head.n) && fc_grow_add(&call->new_body, body.p, body.n);
     call->result = ok ? result : FC_HOOK_FAILED;
-    call->done = true;
-    *hooks->completed_end = call;
-    hooks->completed_end = &call->next;
-    if (!hooks->posted) {
-        hooks->posted = true;
-        fc_loop_post(hooks->loop, &hooks->job);
-    }
+    call->job.done = notify_owner;
+    fc_loop_post(call->hooks->loop, &call->job);
 }

@@ -236,6 +236,7 @@ def test_transform_of_a_small_document_is_not_queued_behind_a_large_one() -> Non
 
 HEADER_LINES = [
     *(f"Content-Type: application/{rest}" for rest in ("a+JSON; charset=utf-8", "json; charset=utf-7", "xml")),
+    "Content-Type: application/x-www-form-urlencoded+json",
     *("content_type: text/plain", "-Content.Type-: a", "Content-Encoding: br", "_content_encoding: br", "X-Empty: "),
     *("Content-Digest: a", "digest: a", "Repr-Digest: a", "Content-MD5: a", "TE: trailers", "Trailer: a"),
 ]

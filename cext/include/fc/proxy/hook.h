@@ -7,7 +7,7 @@
  *
  * Invariants
  *  1. A route without hooks costs one comparison.
- *  2. At most waiting_max calls are queued or running, of which a client gets a share (fc/base/budget.h).
+ *  2. At most waiting.total calls exist, of which a client gets a share (fc/base/budget.h).
  *  3. The completion callback runs in the next loop iteration, never inside fc_hooks_complete.
  *
  * Thread safety: use only from the owning event loop. */
@@ -52,14 +52,14 @@ typedef enum fc_hook_result {
 } fc_hook_result;
 
 struct fc_hook_call {
-    fc_hook_call *next;
+    fc_job job;
     fc_hooks *hooks;
     /* The request that waits for this hook call, or NULL once the call is cancelled. */
     void *owner;
     /* Called when the hook has finished. `call` is freed once this callback returns. */
     void (*on_complete)(fc_hook_call *call);
     int32_t function;
-    bool response, has_body, done;
+    bool response, has_body, submitted;
     bool truncated; /* `body` is only the start of the body. The hook must not change it. */
     fc_grow head, body;
     fc_grow subject;
@@ -74,15 +74,10 @@ struct fc_hook_call {
 
 struct fc_hooks {
     fc_loop *loop;
-    fc_hook_call *completed, **completed_end;
-    fc_budget waiting;
-    bool posted;
-    fc_job job;
+    fc_budget waiting;                 /* Counts the calls. The owner sets its total. */
     void (*start)(fc_hook_call *call); /* Receives each submitted call, and may complete it immediately. */
     uint64_t *calls;                   /* Optional counter of submitted calls. */
 };
-
-void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max);
 
 /* Allocate a call to the hook with ID `function`. The caller fills in call->head and up to `body_max` bytes of
  * call->body, and then calls fc_hook_submit. Returns NULL if the client has used its share or allocation fails. */
@@ -90,8 +85,8 @@ fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*on_complete)(fc_h
                           size_t body_max, fc_account client);
 /* Pass a call to the hook runner, after call->head and call->body have been filled in. */
 void fc_hook_submit(fc_hook_call *call);
-/* Cancel a call, so that its callback does not run. `submitted` is whether fc_hook_submit was called. */
-void fc_hook_cancel(fc_hook_call *call, bool submitted);
+/* Cancel a call, so that its callback does not run. */
+void fc_hook_cancel(fc_hook_call *call);
 
 /* Report a hook's result, with the HTTP `head` and `body` that it returned; both are copied. The result becomes
  * FC_HOOK_FAILED if allocation fails. */

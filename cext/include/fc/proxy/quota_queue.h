@@ -45,6 +45,7 @@ typedef struct fc_quota_request {
 
 struct fc_quota_wait {
     fc_quota_wait *next;
+    fc_job job;
     fc_quota_queue *queue;
     void *owner; /* The waiting request, or NULL once the wait is cancelled. */
     void (*on_complete)(fc_quota_wait *wait);
@@ -56,13 +57,10 @@ struct fc_quota_wait {
 struct fc_quota_queue {
     fc_loop *loop;
     fc_quota_wait *first, **end;
-    fc_quota_wait *completed, **completed_end;
     uint32_t waiting, waiting_max;
-    bool posted;
     /* Shared-memory counter of changes in Redis availability. It is odd while Redis is unreachable. */
     uint64_t *epoch;
     uint64_t retry_ns; /* Retry delay reported to rejected clients while Redis is unreachable. */
-    fc_job job;
     /* Called to wake the Redis client when the queue of waiting requests becomes non-empty. */
     void (*wake)(fc_quota_queue *queue);
 };

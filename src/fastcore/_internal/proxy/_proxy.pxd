@@ -344,11 +344,10 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         char *request_id
         char *trace_id
     ctypedef struct fc_hooks:
-        uint64_t waiting "waiting.used"
-        bint posted
+        fc_loop *loop
+        uint64_t waiting "waiting.used", waiting_max "waiting.total"
         void (*start)(fc_hook_call *call) noexcept
         uint64_t *calls
-    void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max)
     void fc_hooks_complete(fc_hook_call *call, fc_hook_result result, fc_slice head, fc_slice body)
     ctypedef struct fc_coding_policy:
         const fc_slice *types

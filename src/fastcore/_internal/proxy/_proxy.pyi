@@ -247,9 +247,6 @@ class Hooks:
 
     reactor: Reactor
     def __init__(self, reactor: Reactor, start: Callable[[HookCall], object], *, max_pending: int = 1024) -> None: ...
-    @property
-    def waiting(self) -> int:
-        """The number of hook calls that are queued or running."""
 
 @dataclass(frozen=True)
 class SpoolLimits:

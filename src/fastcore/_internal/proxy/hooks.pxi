@@ -191,17 +191,12 @@ cdef class Hooks:
         if self.owned is NULL:
             raise MemoryError
         self.reactor, self.start = reactor, start
-        fc_hooks_init(&self.owned.hooks, reactor.loop, _count(max_pending, "max_pending"))
+        self.owned.hooks.loop, self.owned.hooks.waiting_max = reactor.loop, _count(max_pending, "max_pending")
         self.owned.owner = <PyObject *>self
         self.owned.hooks.start = _start_hook
 
     def __dealloc__(self):
         # Free the C struct only if no waiting request or scheduled callback points to it. Otherwise leak it; that
         # happens only at process exit.
-        if self.owned is not NULL and not self.owned.hooks.waiting and not self.owned.hooks.posted:
+        if self.owned is not NULL and not self.owned.hooks.waiting:
             free(self.owned)
-
-    @property
-    def waiting(self):
-        """The number of hook calls that are queued or running."""
-        return self.owned.hooks.waiting

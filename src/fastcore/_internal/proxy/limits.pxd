@@ -57,7 +57,6 @@ cdef extern from "fc/proxy/quota_queue.h" nogil:
         void *owner
     ctypedef struct fc_quota_queue:
         uint32_t waiting
-        bint posted
         uint64_t retry_ns
         void (*wake)(fc_quota_queue *queue) noexcept with gil
     void fc_quota_queue_init(fc_quota_queue *queue, fc_loop *loop, uint32_t waiting_max, uint64_t *epoch)

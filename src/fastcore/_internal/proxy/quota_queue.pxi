@@ -283,7 +283,7 @@ cdef class QuotaQueue:
     def __dealloc__(self):
         # Free the C struct only if no waiting request or scheduled callback points to it. Otherwise leak it; that
         # happens only at process exit.
-        if self.owned is not NULL and not self.owned.queue.waiting and not self.owned.queue.posted:
+        if self.owned is not NULL and not self.owned.queue.waiting:
             free(self.owned)
         while self.pinned:
             self.pinned -= 1

@@ -3,7 +3,6 @@
 A transform may remove sensitive fields, so a body that cannot be transformed is rejected instead of forwarded.
 """
 
-import functools
 import operator
 import re
 import zlib
@@ -32,11 +31,12 @@ ANY_MEMBER = re.compile(rb'"\s*:')
 OTHER_HEADERS = (
     rf"(?:(?!content[\W_]+(?:type|encoding)|(?:{'|'.join((*FRAMING, *DIGEST_HEADERS))}):)[a-z][^\r]*+\r\n)*+"
 )
-# Matches a head that needs no other change than the length of the body. The groups are the head without its framing
-# headers, and the Content-Type.
+# Matches a head that declares JSON in the usual way, and needs no other change than the length of the body. The group
+# is the head without its framing headers.
 SIMPLE_HEAD = re.compile(
     rf'((?:HTTP/1\.1 (?!206)[^\r]*|\w+ /[!"$-~]* HTTP/1\.1)\r\n'
-    rf"{OTHER_HEADERS}content-type: ([^\r]*)\r\n{OTHER_HEADERS})"
+    rf"{OTHER_HEADERS}"
+    rf"content-type: application/(?:(?!x-www)[\w.-]+\+)?json(?:; ?charset=utf-8)?\r\n{OTHER_HEADERS})"
     r"(?:content-length: \d+|transfer-encoding: chunked)\r\n(?:expect: 100-continue\r\n)?\r\n".encode(),
     re.IGNORECASE,
 )
@@ -71,7 +71,7 @@ class JsonEditor:
         """
         if not body:
             return None if head.startswith(b"HTTP/1.1 206") else (head, body)
-        if not (simple := SIMPLE_HEAD.fullmatch(head)) or not _is_utf8_json(simple[2]):
+        if not (simple := SIMPLE_HEAD.fullmatch(head)):
             return None
         try:
             edited = (self._response_transform if is_response else self._request_transform).apply_inline(body)
@@ -173,12 +173,6 @@ class MediaTypeError(ValueError):
 
 class UnknownCodingError(ValueError):
     """The body's Content-Encoding is not supported."""
-
-
-@functools.lru_cache(maxsize=16)
-def _is_utf8_json(content_type: bytes) -> bool:
-    text = content_type.decode("latin-1").lower()
-    return bool(JSON_TYPE.fullmatch(text)) and not OTHER_CHARSET.search(text)
 
 
 def _compile(transforms: JsonTransforms, *, refuse_other_case: bool) -> JsonTransform:
