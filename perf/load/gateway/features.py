@@ -17,6 +17,7 @@ usage: python -m perf.load.gateway.features [--seconds S] [--pairs N] [--users N
   h2-h1, h2-h2   HTTP/2 clients (8 connections of 32 streams) with each kind of upstream, compared with HAProxy.
   grpc           Unary calls with trailers on the same connections, compared with HAProxy.
 
+In the last three, `haproxy-headers` adds the eight headers that the gateway adds by default, and `haproxy` adds none.
 Without a peer, the baseline is the gateway's plain route with the same requests. Responses have 99 bytes, and HTTP/1.1
 clients use 64 connections. One worker runs on one core; the generator, the upstream and Redis share another. The CPU
 time of the gateway's helper threads and processes counts. Not covered: TLS, several workers and real networks.
@@ -46,6 +47,16 @@ HTTP2_CONNECTIONS, HTTP2_STREAMS = 8, 32
 KEYS = 10_000
 VALID_RATE = 5_000  # Requests per second of the valid users during a flood.
 BEARER = '"Authorization: Bearer " .. token()'
+GATEWAY_HEADERS = """\
+    option forwardfor
+    unique-id-format %[rand,hex]
+    http-request set-header x-forwarded-proto http
+    http-request set-header x-forwarded-host %[req.hdr(host)]
+    http-request add-header via "2.0 haproxy"
+    http-request set-header x-request-id %[unique-id]
+    http-response add-header via "2.0 haproxy"
+    http-response set-header x-request-id %[unique-id]
+    http-response set-header date %[date,http_date] unless { res.hdr(date) -m found }"""
 
 Generator = Callable[[Service, float], Load]
 
@@ -241,11 +252,14 @@ def _compare_http2(rig: Rig, title: str, upstream: Service, keys: str, *options:
     port, route = rig.start(upstream).port, '  - {path: "/", upstream: backend}'
     ours = proxies.gateway(rig.directory, "fastcore", port, route, backend=keys)
     haproxy = proxies.haproxy(rig.directory, port, access_log=False, http2_upstream=bool(keys))
+    equal = proxies.haproxy(
+        rig.directory, port, access_log=False, http2_upstream=bool(keys), rules=GATEWAY_HEADERS, name="haproxy-headers"
+    )
 
     def generate(service: Service, seconds: float) -> Load:
         return loadlib.h2load(service.url, HTTP2_CONNECTIONS, HTTP2_STREAMS, seconds, *options)
 
-    rig.compare(title, [ours, haproxy], generate)
+    rig.compare(title, [ours, haproxy, equal], generate)
 
 
 def http2_client(rig: Rig) -> None:

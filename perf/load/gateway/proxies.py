@@ -167,12 +167,19 @@ frontend front
 
 
 def haproxy(
-    directory: Path, target: int, *, access_log: bool, rules: str = "", http2_upstream: bool = False, sections: str = ""
+    directory: Path,
+    target: int,
+    *,
+    access_log: bool,
+    rules: str = "",
+    http2_upstream: bool = False,
+    sections: str = "",
+    name: str = "haproxy",
 ) -> Service:
     """Configure HAProxy as a proxy, with additional frontend `rules` and top-level `sections`."""
     server = f"server one 127.0.0.1:{target}{' proto h2' if http2_upstream else ''}"
     rest = f"{rules}\n    default_backend back\nbackend back\n    {server}\n{sections}"
-    return _haproxy(directory, "haproxy", rest, access_log=access_log)
+    return _haproxy(directory, name, rest, access_log=access_log)
 
 
 def haproxy_backend(directory: Path, *, cacheable: bool = False) -> Service:
