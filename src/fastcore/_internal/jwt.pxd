@@ -28,7 +28,7 @@ cdef class KeySet:
     cpdef list candidates(self, Token token)
 
 
-cpdef bytes sha256(bytes data)
+cdef int sha256(fc_slice first, fc_slice second, char *digest) except -1
 cpdef dict json_object(bytes data)
 cpdef object numeric_date(dict claims, str name)
 cpdef check_parties(dict claims, tuple issuers, tuple audiences, str section)

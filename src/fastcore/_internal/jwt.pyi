@@ -20,9 +20,6 @@ class CredentialError(Exception):
     reason: str
     def __init__(self, reason: str, detail: str = "") -> None: ...
 
-def sha256(data: bytes) -> bytes:
-    """Return the SHA-256 digest of `data`. Unlike hashlib, this reuses one context, which halves the cost."""
-
 def base64url(text: bytes) -> bytes:
     """Decode canonical base64url (RFC 7515).
 

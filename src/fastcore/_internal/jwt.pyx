@@ -6,6 +6,7 @@ differently (RFC 8725, sections 2.5 and 3.2 to 3.11; RFC 7515, sections 4 and 5.
 code. The GIL protects the OpenSSL contexts, so nothing here releases it.
 """
 
+import hashlib
 import json
 
 cimport cython
@@ -59,13 +60,13 @@ if _sha256 is NULL or not EVP_DigestInit_ex2(_sha256, EVP_sha256(), NULL):
     raise ImportError("OpenSSL does not provide SHA-256")
 
 
-cpdef bytes sha256(bytes data):
-    """Return the SHA-256 digest of `data`. Unlike hashlib, this reuses one context, which halves the cost."""
-    cdef unsigned char[32] digest
-    if not (EVP_DigestInit_ex2(_sha256, NULL, NULL) and EVP_DigestUpdate(_sha256, data, len(data))
-            and EVP_DigestFinal_ex(_sha256, digest, NULL)):
+cdef int sha256(fc_slice first, fc_slice second, char *digest) except -1:
+    """Write the 32-byte SHA-256 digest of two joined slices. It reuses one context, at a third of hashlib's cost."""
+    if not (EVP_DigestInit_ex2(_sha256, NULL, NULL) and EVP_DigestUpdate(_sha256, first.p, first.n)
+            and EVP_DigestUpdate(_sha256, second.p, second.n)
+            and EVP_DigestFinal_ex(_sha256, <unsigned char *>digest, NULL)):
         raise MemoryError
-    return digest[:32]
+    return 0
 
 
 cdef bytes _decode(fc_slice text):
@@ -156,7 +157,8 @@ cdef class Key:
         self.key = fc_jws_key_new(alg.encode(), slice_of(material))
         if self.key is NULL:
             raise ValueError(f"OpenSSL cannot use this key with {alg}")
-        self.alg, self.kid, self.thumbprint = alg, kid, sha256(alg.encode() + b"\0" + material).hex()
+        self.alg, self.kid = alg, kid
+        self.thumbprint = hashlib.sha256(alg.encode() + b"\0" + material).hexdigest()
 
     def __dealloc__(self):
         fc_jws_key_free(self.key)

@@ -1,5 +1,7 @@
 """The shared-memory revocation table: matching, expiry and behaviour when full."""
 
+import hashlib
+
 import pytest
 
 from fastcore.sharedcache import SharedCache
@@ -36,6 +38,10 @@ def test_subject_revocation_does_not_cover_tokens_issued_later() -> None:
     assert revoked.covers([], [subject], 1000.0)
     assert revoked.covers([], [subject], None)
     assert not revoked.covers([], [subject], 1001.0)
+
+
+def test_tag_keeps_the_format_of_saved_revocations() -> None:
+    assert tag("sub", "é", "a\ud800") == b"sub" + hashlib.sha256(b"\xc3\xa9\0a\xed\xa0\x80").digest()
 
 
 def test_ecdsa_signature_malleability_does_not_evade_revocation() -> None:

@@ -104,3 +104,11 @@ def test_waiting_requests_are_served_after_others_have_left(gateway: Gateway, cl
     for stream in streams[1::2]:
         client.send(h2.RST_STREAM, 0, stream, bytes(4))
     assert set(statuses(client, streams[::2]).values()) == {401}
+
+
+@pytest.mark.parametrize("alg", ["RS256", "HS256"])
+def test_new_token_is_verified_without_the_queue(gateway: Gateway, client: h2.Client, alg: str) -> None:
+    before = gateway.metrics()["auth_verified_total"]
+    assert set(statuses(client, send(client, f"/{alg}", [(OTHER, valid(alg))] * 3)).values()) == {200}
+    metrics = gateway.metrics()
+    assert (metrics["auth_verified_total"], metrics["auth_parked_total"]) == (before + 1, 0)

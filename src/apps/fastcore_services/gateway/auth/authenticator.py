@@ -452,14 +452,12 @@ def demands_of(settings: Gateway) -> Demands:
     routes = [(route, route.auth) for route in settings.routes if route.auth]
     scopes = sorted({scope for _, auth in routes for scope in auth.scopes})
     rules = {repr(rule): rule for _, auth in routes for rule in auth.claims.items()}
-    with_keys = {name for name, provider in settings.auth.providers.items() if provider.api_keys}
     return Demands(
         {scope: bit for bit, scope in enumerate(scopes)},
         {key: (bit, *rules[key]) for bit, key in enumerate(sorted(rules), len(scopes))},
         tuple(sorted({claim for route, _ in routes for claim in claims_read(settings, route)})),
         tuple(sorted(settings.plans)),
         any(route.cache and route.cache.per_user for route, _ in routes),
-        any(len(auth.providers) > 1 and not with_keys.isdisjoint(auth.providers) for _, auth in routes),
     )
 
 

@@ -21,7 +21,6 @@ cdef class Identity:
 
     cdef readonly str subject, jti, key, plan
     cdef object scope_claim
-    cdef bint is_cheap  # Verifying the credential again costs less than caching the result.
     cdef readonly dict claims
     cdef readonly double expires
     cdef readonly object issued

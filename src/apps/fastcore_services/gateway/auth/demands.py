@@ -23,8 +23,6 @@ class Demands:
         claims: The claims whose values are needed.
         plans: The names of the plans, in the order in which the proxy engine numbers them.
         user_ids: Whether a route caches responses per user.
-        cached_tokens: Whether every accepted token must be cached, because that is how a route that also accepts API
-            keys avoids looking it up as a key.
     """
 
     scopes: Mapping[str, int] = field(default_factory=dict)
@@ -32,7 +30,6 @@ class Demands:
     claims: tuple[str, ...] = ()
     plans: tuple[str, ...] = ()
     user_ids: bool = False
-    cached_tokens: bool = False
 
     @cached_property
     def digest(self) -> str:

@@ -47,10 +47,8 @@ cdef class JwtVerifier:
             subject = str(subject)
         if not isinstance(subject, str) or not subject or not (jti is None or isinstance(jti, str)):
             raise CredentialError("claim", self.subject)
-        cdef Identity identity = Identity.__new__(Identity, subject, get_claim(claims, self.scopes), claims, expires, jti,
-                                                  issued, key.thumbprint if self.is_remote else "")
-        identity.is_cheap = key.alg[0] == "H"
-        return identity
+        return Identity.__new__(Identity, subject, get_claim(claims, self.scopes), claims, expires, jti, issued,
+                                key.thumbprint if self.is_remote else "")
 
     cdef Key find_signer(self, Token token):
         cdef Key key

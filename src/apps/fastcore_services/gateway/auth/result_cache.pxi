@@ -8,27 +8,12 @@
 #
 # A consumer is read before its tags are known. A change of consumers therefore clears the table of rejections before it
 # invalidates tags, and a consumer's result is cached only if that table was not cleared during the verification.
-#
-# Caching a result costs more than verifying an HMAC, and is wasted on a forged token that is never repeated. So these
-# are cached only when a worker sees them for the second time in a short while.
 
 log = logging.getLogger("fastcore.gateway")
 
 cdef double VERIFIED_SECONDS = 3600  # How long a successful verification is cached, unless its token expires earlier.
 cdef double REFUSED_SECONDS = 5  # How long a rejection is cached before the credential is verified again.
 cdef double LOG_SECONDS = 60  # The minimum time between two equal log messages.
-
-cdef uint32_t[4096] _recent  # Parts of the cache keys of results that were not cached.
-
-
-cdef bint _is_repeated(bytes key) noexcept:
-    """Remember a cache key, and return whether it was seen recently. A wrong answer affects only the speed."""
-    cdef uint32_t[8] words
-    memcpy(words, <const char *>key, min(sizeof(words), <size_t>len(key)))
-    cdef uint32_t *slot = &_recent[(words[0] ^ words[4]) % 4096]
-    cdef bint is_repeated = slot[0] == words[1]
-    slot[0] = words[1]
-    return is_repeated
 
 
 @cython.final
@@ -47,7 +32,7 @@ cdef class CachingVerifier:
     cdef str name, scope_claim
     cdef dict headers, claims, scope_bits, logged
     cdef tuple rules, plans
-    cdef bint forwards_credential, has_header_claims, needs_user_id, caches_all
+    cdef bint forwards_credential, has_header_claims, needs_user_id
 
     def __cinit__(self, name, provider, demands, verifier, *, remote, verified, refused, revocations, counter):
         self.name, self.verifier, self.remote, self.counter, self.logged = name, verifier, remote, counter, {}
@@ -57,7 +42,7 @@ cdef class CachingVerifier:
         self.has_header_claims = provider.forward_auth is not None
         self.claims, self.plans = {path: path for path in demands.claims}, demands.plans
         self.scope_bits, self.rules = dict(demands.scopes), tuple(demands.rules.values())
-        self.needs_user_id, self.caches_all = demands.user_ids, demands.cached_tokens
+        self.needs_user_id = demands.user_ids
 
     def verify(self, bytes key, bytes presented, bint may_fetch=True):
         """Verify the credential `presented`, cache the result under `key`, and return it in the engine's format.
@@ -81,7 +66,7 @@ cdef class CachingVerifier:
             self.report(logging.ERROR, f"auth provider {self.name}: unexpected error verifying a credential", error)
             reason = "unavailable"
         packed = pack_auth_result(reason, expires=<long long>(now + REFUSED_SECONDS) + 1)
-        if reason != "unavailable" and (not is_jwt or _is_repeated(key)):  # A failure of the server may be transient.
+        if reason != "unavailable":  # A failure of the server may be transient.
             self.store(self.refused, key, packed, REFUSED_SECONDS, refusals)
         return packed
 
@@ -93,10 +78,7 @@ cdef class CachingVerifier:
         claims = header_lines(self.claims, identity.claims, b"\t", b"\n")
         if self.revocations.problem:
             raise CredentialError("unavailable")
-        cdef bint is_cached = self.caches_all or not identity.is_cheap or _is_repeated(key)
-        stamp = None
-        if is_cached or not self.revocations.is_unused():
-            stamp = self.check_revocation(presented, identity, is_cached)
+        stamp = self.check_revocation(presented, identity)
         if identity.plan is not None and identity.plan not in self.plans:
             self.report(logging.WARNING,
                         f"consumers with the plan {identity.plan!r} receive 403, because `plans` does not list it", None)
@@ -107,19 +89,19 @@ cdef class CachingVerifier:
         plan = 0 if identity.plan is None else self.plans.index(identity.plan) + 1
         packed = pack_auth_result("ok", expires, subject, grants, claims, fields, user_id, plan)
         cdef double seconds = min(<double>expires - now, VERIFIED_SECONDS)
-        if is_cached and seconds > 0 and (identity.plan is None or refusals == self.refused.stamp()):
+        if seconds > 0 and (identity.plan is None or refusals == self.refused.stamp()):
             self.store(self.verified, key, packed, seconds, stamp)
         self.counter.inc()
         return packed
 
-    cdef bytes check_revocation(self, bytes presented, Identity identity, bint is_cached):
-        """Raise CredentialError if the credential is revoked. If `is_cached`, return the stamp for its cache entry."""
+    cdef bytes check_revocation(self, bytes presented, Identity identity):
+        """Raise CredentialError if the credential is revoked. Otherwise return the stamp for its cache entry."""
         cdef list marks = [token_tag(presented)]
         if identity.jti is not None:
             marks += (tag("jti", self.name, identity.jti), tag("jti", ALL_PROVIDERS, identity.jti))
         cdef list subjects = [tag("sub", self.name, identity.subject), tag("sub", ALL_PROVIDERS, identity.subject)]
-        cdef list keys = [tag("key", self.name, identity.key)] if is_cached and identity.key else []
-        stamp = self.verified.stamp(marks + subjects + keys) if is_cached else None
+        cdef list keys = [tag("key", self.name, identity.key)] if identity.key else []
+        stamp = self.verified.stamp(marks + subjects + keys)
         if self.revocations.covers(marks, subjects, identity.issued):
             raise CredentialError("revoked")
         return stamp
@@ -147,7 +129,10 @@ cdef class CachingVerifier:
         issuer = identity.claims.get("iss", identity.claims.get("issuer"))  # Certificates use the second name.
         parts = (self.name, issuer, identity.subject, sorted(identity.scopes), fields,
                  presented if self.forwards_credential else b"")
-        return sha256(ascii(parts).encode())[:16]
+        cdef char[32] digest
+        text = ascii(parts).encode()
+        sha256(slice_of(text), fc_slice(NULL, 0), digest)
+        return digest[:16]
 
     cdef store(self, table, bytes key, bytes packed, double seconds, bytes stamp):
         try:

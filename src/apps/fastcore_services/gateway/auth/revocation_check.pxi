@@ -11,8 +11,13 @@ cpdef bytes tag(str kind, str provider, value):
     `kind` says what `value` is: "token" for a token, "jti" for a token ID, "sub" for a subject, or "key" for a signing
     key.
     """
-    cdef bytes data = (<str>value).encode("utf-8", "surrogatepass") if isinstance(value, str) else value
-    return kind.encode() + sha256(provider.encode() + b"\0" + data)
+    cdef bytes data = PyUnicode_AsEncodedString(value, "utf-8", "surrogatepass") if isinstance(value, str) else value
+    cdef Py_ssize_t n
+    cdef const char *name = PyUnicode_AsUTF8AndSize(provider, &n)
+    mark = PyBytes_FromStringAndSize(NULL, len(kind) + 32)
+    memcpy(PyBytes_AS_STRING(mark), PyUnicode_AsUTF8(kind), len(kind))
+    sha256(fc_slice(name, n + 1), slice_of(data), PyBytes_AS_STRING(mark) + len(kind))  # A NUL ends the name.
+    return mark
 
 
 cpdef bytes token_tag(bytes credential):
@@ -38,12 +43,6 @@ cdef class RevocationCheck:
     def __init__(self, SharedCache table not None):
         self.table, self._saved = table, {}
 
-    cdef bint is_unused(self) noexcept:
-        """Return whether nothing has ever been revoked, so that there is no need to compute hashes for `covers`."""
-        cdef fc_cache_stats stats
-        fc_cache_stats_get(&self.table.c, &stats)
-        return not (stats.stored or self._saved)
-
     def covers(self, marks, subjects, issued):
         """Return whether a token is revoked, either directly or because its subject was revoked after it was issued.
 
@@ -52,6 +51,10 @@ cdef class RevocationCheck:
             subjects: The hashes of the token's subject.
             issued: The token's issue time in Unix seconds, or None if it is unknown.
         """
+        cdef fc_cache_stats stats
+        fc_cache_stats_get(&self.table.c, &stats)
+        if not (stats.stored or self._saved):  # Nothing has ever been revoked.
+            return False
         for mark in marks:
             if self.is_revoked(mark, None):
                 return True

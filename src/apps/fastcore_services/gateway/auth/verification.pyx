@@ -8,10 +8,10 @@ import time
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
-from libc.stdint cimport uint32_t
+from cpython.unicode cimport PyUnicode_AsEncodedString, PyUnicode_AsUTF8, PyUnicode_AsUTF8AndSize
 from libc.string cimport memcpy
 
-from fastcore._internal.cbase cimport fc_monotonic_ns, fc_wall_ns, slice_of
+from fastcore._internal.cbase cimport fc_monotonic_ns, fc_slice, fc_wall_ns, slice_of
 from fastcore._internal.jwt cimport Key, KeySet, Token, check_expiry, check_parties, json_object, numeric_date, sha256
 from fastcore.sharedcache cimport SharedCache, fc_cache_stats, fc_cache_stats_get
 
