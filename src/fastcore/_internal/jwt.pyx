@@ -11,7 +11,6 @@ import json
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
-from cpython.unicode cimport PyUnicode_DATA
 from libc.math cimport isfinite
 from libc.string cimport memcmp
 
@@ -25,10 +24,6 @@ cdef extern from "fc/proto/jws.h":
     fc_jws_key *fc_jws_key_new(const char *alg, fc_slice material)
     void fc_jws_key_free(fc_jws_key *key)
     bint fc_jws_verify(fc_jws_key *key, fc_slice input, fc_slice signature)
-
-cdef extern from "Python.h":
-    int Py_EnterRecursiveCall(const char *where) except *
-    void Py_LeaveRecursiveCall()
 
 cdef extern from "<openssl/evp.h>":
     void *EVP_MD_CTX_new()
@@ -85,7 +80,27 @@ def base64url(bytes text not None):
     return _decode(slice_of(text))
 
 
-include "jwt_json.pxi"
+def _unique_members(list pairs):
+    members = {name: value for name, value in pairs}
+    if len(members) != len(pairs):
+        raise ValueError("duplicate member name in a JSON object")
+    return members
+
+
+# CPython's C scanner, without the interpreted wrappers of json.loads. int raises ValueError for NaN and Infinity.
+cdef object _scan = json.JSONDecoder(object_pairs_hook=_unique_members, parse_constant=int).scan_once
+
+
+cpdef dict json_object(bytes data):
+    """Parse a UTF-8 JSON object. Raises CredentialError for invalid JSON, duplicate members, NaN or Infinity."""
+    try:
+        text = data.decode("utf-8").strip(" \t\n\r")
+        value, end = _scan(text, 0)
+    except (ValueError, RecursionError, StopIteration):
+        raise CredentialError("malformed", "JSON") from None
+    if not isinstance(value, dict) or end != len(text):
+        raise CredentialError("malformed", "expected one JSON object")
+    return value
 
 
 # --- Tokens and keys ---
@@ -223,9 +238,7 @@ cpdef check_parties(dict claims, tuple issuers, tuple audiences, str section):
         raise CredentialError("issuer", f"iss {str(claims.get('iss'))[:200]!r} is not in {section}.issuer")
     if audiences:
         audience = claims.get("aud")
-        if audience in audiences:
-            return
-        for name in audience if isinstance(audience, list) else ():
+        for name in audience if isinstance(audience, list) else (audience,):
             if name in audiences:
                 return
         raise CredentialError("audience", f"aud {str(audience)[:200]!r} is not in {section}.audience")

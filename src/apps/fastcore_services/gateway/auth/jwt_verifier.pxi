@@ -26,7 +26,7 @@ cdef class JwtVerifier:
         self.allow_bound = settings.allow_bound_tokens
         self.media_type = None if settings.type is None else _media_type(settings.type)
 
-    cpdef Identity verify(self, bytes credential, double now):
+    def verify(self, bytes credential, double now):
         """Return the token's identity at Unix time `now`. Raises CredentialError or KeysNeededError."""
         cdef Token token = Token.__new__(Token, credential)
         if self.media_type is not None and _media_type(token.typ or "") != self.media_type:

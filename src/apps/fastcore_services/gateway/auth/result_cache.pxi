@@ -50,11 +50,8 @@ cdef class CachingVerifier:
         With `may_fetch`, return None if the signing key is missing and `remote` can fetch the keys now.
         """
         cdef double now = fc_wall_ns() / 1e9
-        cdef bint is_jwt = isinstance(self.verifier, JwtVerifier)
-        refusals = None if is_jwt else self.refused.stamp()
+        refusals = self.refused.stamp()
         try:
-            if is_jwt:
-                return self.accept(key, presented, (<JwtVerifier>self.verifier).verify(presented, now), now, None)
             return self.accept(key, presented, self.verifier.verify(presented, now), now, refusals)
         except CredentialError as refused:
             reason = refused.reason
@@ -72,9 +69,7 @@ cdef class CachingVerifier:
 
     cdef bytes accept(self, bytes key, bytes presented, Identity identity, double now, bytes refusals):
         subject = subject_bytes(identity.subject)
-        fields = header_lines(self.headers, identity.claims)
-        if identity.request_lines:
-            fields += identity.request_lines
+        fields = header_lines(self.headers, identity.claims) + identity.request_lines
         claims = header_lines(self.claims, identity.claims, b"\t", b"\n")
         if self.revocations.problem:
             raise CredentialError("unavailable")
