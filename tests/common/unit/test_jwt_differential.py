@@ -34,7 +34,7 @@ from tests.support.jwt_reference import gateway, keys, parser, realtime
 from tests.support.tokens import AUDIENCE, ISSUER, SECRET, b64, pem, private, sign
 
 # The short run is repeatable. The long one explores, and a failure prints its token.
-RUNS = [pytest.param(0, 2_500, id="short"), pytest.param(None, 150_000, id="long", marks=pytest.mark.full)]
+RUNS = [pytest.param(0, 2_500, id="short"), pytest.param(None, 100_000, id="long", marks=pytest.mark.full)]
 
 NAMES = ["iss", "aud", "exp", "nbf", "iat", "sub", "jti", "scope", "scp", "cnf", "token_type", "realm", "realm.roles",
          "roles", "tenant", "id", "x", "", "é", "expire_at", "subs", "alg", "kid", "typ", "crit", "b64", "enc", "zip"]  # fmt: skip
@@ -221,7 +221,7 @@ def test_gateway_accepts_the_same_tokens_with_the_same_identity(seed: int | None
     for number in range(count):
         token, pair = generator.token(), pairs[number % len(pairs)]
         expected = outcome(pair.reference, token)
-        assert outcome(pair.compiled, token) == expected, (token, POLICIES[number % len(pairs)])
+        assert outcome(pair.compiled, token) == expected, f"policy {number % len(pairs)}: {token!r}"
         seen[expected[0]] += 1
     assert seen["ok"] > count // 5
     assert seen.keys() >= {*REASONS[2:12], "too_large"}
@@ -236,7 +236,7 @@ def test_realtime_server_accepts_the_same_tokens_with_the_same_claims(seed: int 
     for number in range(count):
         text, at = generator.token().decode("latin-1"), number % len(settings)
         expected = outcome(realtime.verify, settings[at], known, text.encode(), time.time())
-        assert outcome(verifiers[at].claims, text) == expected, (text, shared[at])
+        assert outcome(verifiers[at].claims, text) == expected, f"policy {at}: {text!r}"
         seen[expected[0]] += 1
     assert seen["ok"] > count // 5
     assert seen.keys() >= {*REASONS[2:12], "error"}

@@ -148,6 +148,8 @@ def test_oversized_or_unencodable_claim_is_rejected() -> None:
         subject_bytes("x" * 257)
     with pytest.raises(CredentialError):
         header_lines({"X-A": "a"}, {"a": "\ud800"})
+    with pytest.raises(CredentialError):
+        header_lines({"X-A": "a"}, {"a": [["\ud800"]]})
 
 
 # --- API keys ---------------------------------------------------------------------------------------------------------

@@ -118,8 +118,9 @@ cpdef bytes subject_bytes(str subject):
 
 cdef bytes _encode_claim(value):
     if isinstance(value, list):
-        items = [None if isinstance(item, list) else _encode_claim(item) for item in value]
-        return None if None in items else b",".join([item.replace(b",", b"%2C") for item in items])
+        items = [_encode_claim(item) for item in value]
+        is_flat = None not in items and list not in [type(item) for item in value]
+        return b",".join([item.replace(b",", b"%2C") for item in items]) if is_flat else None
     if isinstance(value, bool):
         return b"true" if value else b"false"
     if isinstance(value, (int, float)):
