@@ -88,7 +88,7 @@ class ConsumerStore:
         last, changed = database.changes(applied)
         if last == applied:
             return
-        # A client may have tried a key before it existed. This must come first; see auth/result_cache.py.
+        # A client may have tried a key before it existed. This must come first; see auth/result_cache.pxi.
         self._refused.clear()
         if applied is None or last < applied:
             self._verified.clear()
