@@ -38,7 +38,7 @@ BENCHMARKS = {
     ),
     "features": Benchmark(
         "perf.load.gateway.features", "Gateway with features on", f"{SHORT} --users 1000",
-        f"{PROXY} fastcore also checks a JWT's nbf, iat and revocation, and caches the results for RSA and ECDSA. "
+        f"{PROXY} fastcore also checks a JWT's nbf, iat and revocation, and caches the result. "
         "It caches responses in shared memory, and nginx in files.",
     ),
     "startup": Benchmark("perf.load.gateway.startup", "Gateway, latency after start", f"{SHORT} --settle 0", PROXY),

@@ -3,6 +3,7 @@
 usage: python -m perf.load.gateway.features [--seconds S] [--pairs N] [--users N] [--only NAMES] [--profile]
 
   jwt, jwt-rs256, jwt-es256  The token of one of --users users at random. HAProxy checks the same claims.
+                 The gateway caches results, so it is also measured with a cache that holds only 2% of 200,000.
   forged         Distinct RS256 tokens with wrong signatures, compared with HAProxy.
   flood          p99 of 5,000 valid requests per second, with and without forged tokens from another address.
   forward-auth   An auth server that responds with 204, compared with nginx's auth_request.
@@ -136,8 +137,9 @@ def many_users(algorithm: str, rig: Rig) -> None:
     tokens = Tokens(algorithm, users)
     ours, haproxy = _token_verifiers(rig, tokens)
     generate = rig.wrk(BEARER, definitions=tokens.random_user_script())
-    # HAProxy has no cache. For the gateway, two requests per user leave 14% of the users yet to be seen.
-    _warm_up(rig.start(ours), generate, 2 * users if algorithm != "HS256" else 1)
+    uncached = rig.gateway("auth: issuer", tokens.gateway_settings(", memory: 1MB"), name="uncached")
+    rig.compare(f"JWT ({algorithm}), a new token in each request", [uncached, haproxy], generate)
+    _warm_up(rig.start(ours), generate, 2 * users)  # This leaves 14% of the users yet to be seen.
     rig.compare(f"JWT ({algorithm}) of {users:,} users", [ours, haproxy], generate)
 
 

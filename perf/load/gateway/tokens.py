@@ -41,10 +41,11 @@ class Tokens:
         claims = ({**common, "sub": f"user-{user:06}", "jti": secrets.token_hex(8)} for user in range(users))
         self.file.write_text("".join(f"{jwt.encode(each, key, self.algorithm)}\n" for each in claims))
 
-    def gateway_settings(self) -> str:
-        """Return the `auth` section, whose provider is named "issuer"."""
+    def gateway_settings(self, more: str = "") -> str:
+        """Return the `auth` section, whose provider is named "issuer". `more` has further keys after a comma."""
         key = f"{{alg: {self.algorithm}, key: '${{file:{self.key_file}}}'}}"
-        return f"auth: {{providers: {{issuer: {{jwt: {{issuer: '{ISSUER}', audience: {AUDIENCE}, keys: [{key}]}}}}}}}}"
+        policy = f"{{issuer: '{ISSUER}', audience: {AUDIENCE}, keys: [{key}]}}"
+        return f"auth: {{providers: {{issuer: {{jwt: {policy}}}}}{more}}}"
 
     def haproxy_rules(self) -> str:
         """Return frontend rules that check the signature, `iss`, `aud` and `exp`. They leave the token in txn.token."""
