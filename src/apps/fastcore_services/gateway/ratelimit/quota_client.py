@@ -27,6 +27,7 @@ from fastcore_services.gateway.ratelimit.quota_script import GRANT, GRANT_WINDOW
 log = logging.getLogger("fastcore.gateway")
 
 CONNECT_SECONDS = 1.0
+FORMAT = 2  # The version of the values in Redis. It is part of their keys, so that scripts never read another one.
 BUCKET_HASH, WINDOW_HASH = script_hash(GRANT), script_hash(GRANT_WINDOW)
 SCRIPTS = {BUCKET_HASH: GRANT, WINDOW_HASH: GRANT_WINDOW}
 
@@ -45,7 +46,7 @@ class QuotaClient:
         prefix: str,
     ) -> None:
         self._settings = settings
-        self._prefix = f"{settings.prefix}:limit:".encode()
+        self._prefix = f"{settings.prefix}:limit:{FORMAT}:".encode()
         self._client = Client(deployment, settings.timeout / 1000)
         self._wakeup = gevent.event.Event()
         self.queue = QuotaQueue(
