@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "fc/base/hash.h"
 #include "fc/ds/list.h"
@@ -14,6 +15,9 @@
 /* Retry interval for requests that are waiting for a free file descriptor. They must poll, because any code in the
  * process may close one. */
 #define DESCRIPTOR_RETRY_MS 10
+/* How long idle connections beyond `keepalive` stay open. Under load, the next batch of requests needs them again. They
+ * must not stay longer, because a server that limits its connections cannot accept our other requests meanwhile. */
+#define SURPLUS_IDLE_MS 20u
 
 static const fc_conn_ops conn_ops;
 
@@ -50,7 +54,9 @@ static void idle_push(fc_upconn *c)
     c->lease = NULL;
     FC_LIST_PUSH(&e->idle, c);
     e->idle_count++;
-    fc_conn_deadline(&c->conn, fc_loop_now_ms(c->conn.loop) + e->upstream->settings.idle_timeout_ms);
+    const fc_upstream_settings *s = &e->upstream->settings;
+    uint32_t idle_ms = e->idle_count > s->keepalive ? MIN(SURPLUS_IDLE_MS, s->idle_timeout_ms) : s->idle_timeout_ms;
+    fc_conn_deadline(&c->conn, fc_loop_now_ms(c->conn.loop) + idle_ms);
     fc_conn_resume(&c->conn);
 }
 
@@ -418,7 +424,7 @@ void fc_lease_release(fc_lease *lease, bool reusable, uint64_t latency_ns, bool 
     c->conn.out.account = 0;
     /* A readable connection has trailing bytes or an EOF pending, so it cannot be reused. */
     bool keep = reusable && !u->settings.h2 && e->index >= 0 && !c->conn.readable && !c->conn.peer_closed &&
-                !c->conn.out.len && e->idle_count < u->settings.keepalive;
+                !c->conn.out.len && u->settings.keepalive;
     if (keep)
         idle_push(c);
     else

@@ -640,20 +640,26 @@ routes: [{{path: /bad, upstream: bad}}, {{path: /, upstream: good}}]
     assert gateway.request(get("/")).body == b"ok", "other upstreams are served meanwhile"
 
 
-def test_pool_keeps_as_many_connections_as_the_traffic_needs(start_gateway: Callable[..., Gateway]) -> None:
+def test_pool_reuses_surplus_connections_at_once_and_otherwise_closes_them(
+    start_gateway: Callable[..., Gateway],
+) -> None:
     with contextlib.ExitStack() as stack:
         upstream = stack.enter_context(contextlib.closing(RawUpstream()))
         gateway = start_gateway(
-            f"timeouts: {{upstream_idle: 1m}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
+            f"timeouts: {{upstream_idle: 1m}}\nupstreams: {{u: {{targets: ['{upstream.address}'], keepalive: 2}}}}\n"
             "routes: [{path: /, upstream: u}]\n"
         )
-        clients = [stack.enter_context(gateway.connect()) for _ in range(200)]
+        clients = [stack.enter_context(gateway.connect()) for _ in range(10)]
+        for client in clients:
+            client.send(get("/") * 2)
+        targets = [upstream.accept() for _ in clients]
         for _ in range(2):
-            for client in clients:
-                client.send(get("/"))
-            for target in upstream.wires or [upstream.accept() for _ in clients]:
+            for target in targets:
                 target.read_request()
-            for target in upstream.wires:
-                target.send(OK_RESPONSE)
+            with stopped_children(gateway.process.pid):  # All connections become idle before the next requests start.
+                for target in targets:
+                    target.send(OK_RESPONSE)
             assert {client.read_response().status for client in clients} == {200}
         assert upstream.no_pending_connection()
+        sockets = [target.sock for target in targets]
+        eventually(lambda: len(select.select(sockets, [], [], 0)[0]) == 8)

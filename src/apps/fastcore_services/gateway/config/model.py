@@ -196,9 +196,9 @@ class Upstream(Section):
     """Name of a cookie that the gateway sets to keep each client on one target, for as long as that is in service. Use
     a different name for each upstream of a host.
     """
-    keepalive: Annotated[int, Field(ge=0, le=65_536), Whole] = 65_536
-    """Maximum idle connections per target and worker. 0 closes each connection after its response. By default, the pool
-    follows demand: a connection closes when it has not been needed for `timeouts.upstream_idle`.
+    keepalive: Annotated[int, Field(ge=0, le=65_536), Whole] = 64
+    """Idle connections per target and worker that stay open for `timeouts.upstream_idle`. Further ones stay only while
+    traffic reuses them within 20ms. 0 closes each connection after its response.
     """
     max_connections: Annotated[int, Field(ge=0), Whole] = 0
     """Maximum connections per target and worker. 0 means no limit."""
