@@ -3,13 +3,13 @@
 
 #include <sys/param.h>
 
-#define SHARE 32u         /* An address gets one part in this many of the worker's time. */
+#define SHARE 8u          /* An address gets one part in this many of the worker's time. */
 #define SLICE_NS 100000u  /* The work that it may cause at once, which is what another request can be delayed by. */
 #define REQUEST_NS 15000u /* The cost of reading and refusing a request, apart from its verification. */
 /* A longer verification was probably preempted, which is not the client's fault. */
 #define CHARGE_NS_MAX 2000000u
-/* A request that has waited this long is served regardless of the debt. Otherwise, an attacker with thousands of
- * connections through a shared load balancer could make the other users' new tokens time out. */
+/* A request that has waited this long is served regardless of the debt, one at a time. Otherwise, an attacker with
+ * thousands of connections through a shared load balancer could make the other users' new tokens time out. */
 #define WAIT_MS_MAX 5000u
 #define IDLE_NS FC_NS_PER_S /* A worker that has admitted no request for this long has nobody to protect. */
 
@@ -44,7 +44,7 @@ static void serve_slice(fc_timer *timer, void *context)
     fc_auth_debt *debt = FC_CONTAINER_OF(timer, fc_auth_turn, timer)->debt;
     do
         debt->first->on_turn(debt->first);
-    while (debt->first && (!has_used_slice(debt, loop) || debt->first->deadline_ms <= fc_loop_now_ms(loop)));
+    while (debt->first && !has_used_slice(debt, loop));
     arm_first(debt, loop);
 }
 

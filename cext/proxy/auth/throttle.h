@@ -1,7 +1,7 @@
 /* Limits the share of a worker's time that goes to the forged tokens of one address.
  *
  * Each refusal is charged to the address. While the address is in debt, its requests wait in arrival order, and are
- * then served in short slices. Nothing is refused, because valid users may share the address. Like a fair queue, the
+ * then served in short slices. It refuses none, because valid users may share the address. Like a fair queue, the
  * throttle does not keep a worker idle: a refusal is free while the worker has nobody else to serve. */
 #ifndef FC_PROXY_AUTH_THROTTLE_H
 #define FC_PROXY_AUTH_THROTTLE_H
