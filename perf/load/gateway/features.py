@@ -27,6 +27,7 @@ time of the gateway's helper threads and processes counts. Not covered: TLS, sev
 import argparse
 import dataclasses
 import json
+import re
 import secrets
 import subprocess
 import urllib.request
@@ -314,6 +315,10 @@ def main(argv: list[str] | None = None) -> None:
         bench = Bench(options.seconds, options.pairs, idle=0)
         with loadlib.temp_directory() as directory, ExitStack() as stack:
             SCENARIOS[name](Rig(bench, options, directory, stack))
+            # A ratio is too good if the gateway has skipped work, as it does when Redis or the collector is too slow.
+            for line in (directory / "fastcore.log").read_text().splitlines():
+                if re.search(r"(?i)\b(warning|error)\b", line):
+                    loadlib.note(f"{name}: the gateway logged: {line}")
         loadlib.write_results(f"features: {name}", bench.rows, bench.raw, proxies.versions())
 
 

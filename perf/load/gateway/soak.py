@@ -10,7 +10,7 @@ A run passes if no request fails, p99 is under 10 ms, and memory is flat: in the
 than in the second. The load is open-loop, so a latency includes any wait to be sent.
 
 Short probes first find the highest rate, up to the goal, that each server sustains. Both then run at the lower of those
-rates for the full time. After a failure, that rate is lowered by a fifth, at most twice.
+rates once, for the full time.
 
 One worker runs on one core. The generator and the upstream share another, and can be the limit: see the server's CPU
 use. Responses have 99 bytes.
@@ -35,7 +35,7 @@ from perf.support.results import Curve
 P99_LIMIT_MS = 10
 GROWTH_LIMIT = 0.05
 SAMPLES = 60
-PROBES, CONFIRMATIONS, BACKOFF = 4, 3, 0.8
+PROBES = 4
 GOALS = {"proxied": 50_000, "cached": 100_000, "jwt": 50_000}
 SERVERS = ("fastcore", "haproxy")
 USERS = 10_000
@@ -118,14 +118,6 @@ def highest_rate(probe: Callable[[int], Soak], goal: int) -> int:
     return low
 
 
-def confirm(measure: Callable[[int], Soak], rate: int) -> list[Soak]:
-    """Lower the rate until a run passes, and return the runs. Only the last can have passed."""
-    runs = [measure(rate)]
-    while len(runs) < CONFIRMATIONS and not runs[-1].passed:
-        runs.append(measure(max(1, int(runs[-1].rate * BACKOFF))))
-    return runs
-
-
 def _describe(label: str, run: Soak) -> tuple[list[Row], list[Curve]]:
     seconds = len(run.each_second)
     label = f"{label}, {run.rate} requests/s for {seconds} s ({'passed' if run.passed else 'failed'})"
@@ -148,19 +140,17 @@ def _describe(label: str, run: Soak) -> tuple[list[Row], list[Curve]]:
 
 def compare(measure: Callable[[str, int, int], Soak], scenario: str, options: argparse.Namespace) -> None:
     rate, rows, curves = options.rate or GOALS[scenario], [], []
-    if options.no_search:
-        ours = [measure(SERVERS[0], rate, options.seconds)]
-    else:
+    if not options.no_search:
         highest = [highest_rate(partial(measure, name, seconds=options.probe_seconds), rate) for name in SERVERS]
         title = f"{scenario}, highest rate up to {rate} in probes of {options.probe_seconds} s (peer: haproxy)"
         rows.append(loadlib.row(title, "requests/s", highest[:1], highest[1:]))
-        ours = confirm(partial(measure, SERVERS[0], seconds=options.seconds), max(1, min(highest)))
-    peer = measure(SERVERS[1], ours[-1].rate, options.seconds)
-    for server, run in (*((SERVERS[0], run) for run in ours), (SERVERS[1], peer)):
+        rate = max(1, min(highest))
+    runs = [measure(server, rate, options.seconds) for server in SERVERS]
+    for server, run in zip(SERVERS, runs, strict=True):
         run_rows, run_curves = _describe(f"{scenario}, {server}", run)
         rows, curves = rows + run_rows, curves + run_curves
-    title = f"{scenario}, {peer.rate} requests/s (peer: haproxy)"
-    rows.append(loadlib.row(title, "p99 in ms", [ours[-1].load.p99_ms], [peer.load.p99_ms], less_is_better=True))
+    p99 = ([run.load.p99_ms] for run in runs)
+    rows.append(loadlib.row(f"{scenario}, {rate} requests/s (peer: haproxy)", "p99 in ms", *p99, less_is_better=True))
     print(*rows, sep="\n", flush=True)
     loadlib.write_results(f"soak: {scenario}", rows, None, proxies.versions(), curves)
 
@@ -171,7 +161,7 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--seconds", type=int, default=600, help="length of a run (600)")
     loadlib.add_only_option(parser, GOALS)
     parser.add_argument("--probe-seconds", type=int, default=10, metavar="S", help="length of a probe (10)")
-    parser.add_argument("--no-search", action="store_true", help="run each server once, and try no lower rates")
+    parser.add_argument("--no-search", action="store_true", help="skip the probes")
     options = parser.parse_args(argv)
     programs.require("haproxy")
     print(loadlib.HEADER)

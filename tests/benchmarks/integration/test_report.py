@@ -102,15 +102,11 @@ def test_every_benchmark_in_the_catalog_exists() -> None:
     assert [each.module for each in catalog.BENCHMARKS.values() if not importlib.util.find_spec(each.module)] == []
 
 
-def test_soak_search_lowers_a_rate_that_passes_only_the_short_probes() -> None:
-    def measure(rate: int, seconds: int) -> soak.Soak:
-        leak = 10 if seconds == 600 and rate > 25_000 else 0
-        load = Load(rate * seconds, seconds, 0, 1, 2 if rate <= 30_000 else 50)
-        return soak.Soak(rate, load, 1, [(at, 100 + leak * at) for at in range(8)])
+def test_soak_probes_find_the_highest_rate_that_keeps_up() -> None:
+    def probe(rate: int) -> soak.Soak:
+        return soak.Soak(rate, Load(rate, 1, 0, 1, 2 if rate <= 30_000 else 50), 1, [])
 
-    highest = soak.highest_rate(lambda rate: measure(rate, 15), 64_000)
-    runs = soak.confirm(lambda rate: measure(rate, 600), highest)
-    assert [(each.rate, each.passed) for each in runs] == [(28_000, False), (22_400, True)]
+    assert [soak.highest_rate(probe, goal) for goal in (64_000, 20_000)] == [28_000, 20_000]
 
 
 @pytest.mark.full
