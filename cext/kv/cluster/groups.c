@@ -195,12 +195,6 @@ void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uin
     kvs_client_complete_pending(c, 0);
 }
 
-void kvs_notify_metadata_changed(server *s)
-{
-    if (s->settings.ops)
-        s->settings.ops->on_metadata_changed(s->settings.owner);
-}
-
 fc_slice fc_kvserver_metadata(fc_kvserver *s)
 {
     fc_slice value = {NULL, 0}, key = {FC_KV_METADATA_KEY, sizeof FC_KV_METADATA_KEY - 1};

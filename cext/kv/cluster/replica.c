@@ -166,8 +166,6 @@ static void on_committed(void *owner, const fc_raft_committed_entry *e)
         kvs_forward_advance(sh);
     if (sh->s->held_first)
         kvs_clients_release_held(sh->s);
-    if (sh->number == 0)
-        kvs_notify_metadata_changed(sh->s);
 }
 
 static void on_failed(void *owner, int error) { fail_replica(owner, error); }

@@ -31,8 +31,6 @@ void kvs_replica_stop(shard *sh);
 void kvs_replica_drop(shard *sh);
 bool kvs_replica_is_electing(const shard *sh);
 
-void kvs_notify_metadata_changed(server *s);
-
 typedef struct replica_checksum {
     /* Log index of this leader's last checksum request. Later writes are not applied until that entry commits. */
     uint64_t proposed_index;

@@ -140,8 +140,6 @@ static void on_loaded(fc_loop *loop, fc_job *job)
         kvs_snapshot_restore_position(sh, &t->header);
         s->stats.snapshots_received++;
         kvs_snapshot_remove_others(s->disk, (snapshot_id){sh->number, t->header.position});
-        if (sh->number == 0)
-            kvs_notify_metadata_changed(s);
         if (is_replicated(sh))
             kvs_forward_on_snapshot(sh);
     }

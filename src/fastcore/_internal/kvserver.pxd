@@ -115,7 +115,6 @@ cdef extern from "fc/kv/kvserver.h" nogil:
 
     ctypedef struct fc_kv_ops:
         void (*on_message)(void *owner, uint64_t from_, fc_slice text) noexcept
-        void (*on_metadata_changed)(void *owner) noexcept
         cbool (*on_shutdown)(void *owner) noexcept
 
     ctypedef struct fc_kv_placement:
@@ -262,7 +261,6 @@ cdef class Node:
     cdef bint stopped
     cdef object on_message    # The callback for messages from other cluster nodes, or None.
     cdef object shut_down     # The callback for SHUTDOWN, or None.
-    cdef object changed       # The callback for changes to the cluster metadata, or None.
 
     cdef fc_kvserver *use(self) except NULL
     cdef fc_kvserver *started(self) except NULL

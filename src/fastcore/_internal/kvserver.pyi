@@ -275,8 +275,6 @@ class Node:
         """The encoded cluster metadata in the local replica of group 0, or None. It may be stale."""
     def watch_shutdown(self, shut_down: Callable[[], bool]) -> None:
         """Call `shut_down()` when a client sends SHUTDOWN. It must return whether it has started to stop the node."""
-    def watch_metadata(self, changed: Callable[[], object]) -> None:
-        """Call `changed()` whenever `metadata` may have changed."""
     def hold_writes(self, hold: bool) -> None:
         """Start or stop delaying the writes of all clients, independently of CLIENT PAUSE and CLIENT UNPAUSE."""
     def drain(self) -> None:

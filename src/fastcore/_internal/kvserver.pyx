@@ -111,18 +111,12 @@ cdef void on_peer_message(void *owner, uint64_t sender, fc_slice text) noexcept 
         node.on_message(sender, text.p[:text.n])
 
 
-cdef void on_metadata(void *owner) noexcept with gil:
-    cdef Node node = <Node>owner
-    if node.changed is not None:
-        node.changed()
-
-
 cdef cbool on_shutdown(void *owner) noexcept with gil:
     cdef Node node = <Node>owner
     return node.shut_down is not None and node.shut_down()
 
 
-cdef fc_kv_ops OPS = fc_kv_ops(on_peer_message, on_metadata, on_shutdown)
+cdef fc_kv_ops OPS = fc_kv_ops(on_peer_message, on_shutdown)
 
 
 ctypedef struct Call:
@@ -573,10 +567,6 @@ cdef class Node:
     def watch_shutdown(self, shut_down):
         """Call `shut_down()` when a client sends SHUTDOWN. It must return whether it has started to stop the node."""
         self.shut_down = shut_down
-
-    def watch_metadata(self, changed):
-        """Call `changed()` whenever `metadata` may have changed."""
-        self.changed = changed
 
     # --- shutdown ---
 

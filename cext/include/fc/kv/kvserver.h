@@ -83,7 +83,6 @@ typedef struct fc_kv_rule {
 typedef struct fc_kv_ops {
     /* Receives a message that another node sent with fc_kvserver_send. */
     void (*on_message)(void *owner, uint64_t from, fc_slice text);
-    void (*on_metadata_changed)(void *owner); /* The local cluster metadata may have changed. */
     /* Requests a graceful shutdown for SHUTDOWN. Returns false if the owner cannot stop the server. */
     bool (*on_shutdown)(void *owner);
 } fc_kv_ops;
