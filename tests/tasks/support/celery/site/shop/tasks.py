@@ -8,7 +8,7 @@ from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded
 from celery.utils.log import get_task_logger
 
 from shop.bases import Audited
-from shop.journal import record, until
+from shop.journal import record, until, wait
 
 log = get_task_logger(__name__)
 
@@ -146,6 +146,9 @@ def annotated():
 @shared_task(bind=True, base=Audited)
 def audited(self, outcome):
     if outcome == "retry":
+        if self.request.retries and not self.request.is_eager:
+            # Celery stores RETRY after it has sent the next attempt, and could overwrite that attempt's FAILURE.
+            wait(self.request.id, "on_retry")
         raise self.retry(exc=OutOfStockError("again"))
     if outcome == "fail":
         raise OutOfStockError("sku", 7)
