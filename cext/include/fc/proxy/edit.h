@@ -110,8 +110,6 @@ bool fc_cors_allows(const fc_cors *cors, fc_slice origin);
 
 /* --- direct responses --------------------------------------------------------------------------------------------- */
 
-#define FC_DIRECT_BODY_MAX (256u * 1024u)
-
 typedef struct fc_direct_response {
     uint16_t status;
     fc_slice type; /* Content-Type, or empty to omit it. */

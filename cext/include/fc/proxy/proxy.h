@@ -130,7 +130,6 @@ typedef struct fc_coding_policy {
 } fc_coding_policy;
 
 #define FC_EXTENSION_MAX 32
-#define FC_STATIC_VALUE_MAX 256 /* Maximum length of a static file's Content-Type or Cache-Control. */
 
 typedef struct fc_media_type {
     fc_slice extension, type; /* The extension is in lower case and has no dot. */
