@@ -315,7 +315,7 @@ def main(argv: list[str] | None = None) -> None:
         bench = Bench(options.seconds, options.pairs, idle=0)
         with loadlib.temp_directory() as directory, ExitStack() as stack:
             SCENARIOS[name](Rig(bench, options, directory, stack))
-            # A ratio is too good if the gateway has skipped work, as it does when Redis or the collector is too slow.
+            # A ratio is too good if the gateway has skipped work, as it does when Redis is too slow.
             for line in (directory / "fastcore.log").read_text().splitlines():
                 if re.search(r"(?i)\b(warning|error)\b", line):
                     loadlib.note(f"{name}: the gateway logged: {line}")
