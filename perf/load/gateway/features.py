@@ -183,7 +183,7 @@ def forward_auth(rig: Rig) -> None:
 
 def api_keys(rig: Rig) -> None:
     settings = """\
-control_token: perf
+control_token: 5f0c9a7e3b1d48c2a6e4
 auth: {providers: {keys: {api_keys: {consumers: true}, headers: {X-User: sub}}}}
 rate_limits: {monthly: {rate: 1000000000, period: 30d, by: [user]}}
 plans: {paid: {rate_limits: [monthly]}}
@@ -192,7 +192,7 @@ plans: {paid: {rate_limits: [monthly]}}
     ours = rig.gateway("auth: keys", settings)
     ours.environ = {**ours.environ, "STATE_DIRECTORY": f"{rig.directory}/state", "FASTCORE_GATEWAY_CONTROL": control}
     rig.start(ours)
-    headers = {"Authorization": "Bearer perf", "Content-Type": "application/json"}
+    headers = {"Authorization": "Bearer 5f0c9a7e3b1d48c2a6e4", "Content-Type": "application/json"}
     for start in range(0, count, 1000):
         numbers = range(start, min(start + 1000, count))
         batch = [{"name": f"consumer-{n:06}", "plan": "paid", "keys": [{"key": f"fc_{n:043}"}]} for n in numbers]
@@ -317,7 +317,7 @@ def main(argv: list[str] | None = None) -> None:
             SCENARIOS[name](Rig(bench, options, directory, stack))
             # A ratio is too good if the gateway has skipped work, as it does when Redis is too slow.
             for line in (directory / "fastcore.log").read_text().splitlines():
-                if re.search(r"(?i)\b(warning|error)\b", line):
+                if re.search('"level":"(WARNING|ERROR)"', line):
                     loadlib.note(f"{name}: the gateway logged: {line}")
         loadlib.write_results(f"features: {name}", bench.rows, bench.raw, proxies.versions())
 
