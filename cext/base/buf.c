@@ -97,7 +97,7 @@ void *fc_object_get(fc_bufpool *pool, size_t n)
     size_t k = n / OBJECT_STEP + 1;
     void **object = k < OBJECT_CLASSES ? pool->spare_objects[k] : NULL;
     if (!object)
-        return malloc(k < OBJECT_CLASSES && SPARE_OBJECT_BYTES ? k * OBJECT_STEP : n);
+        return malloc(k < OBJECT_CLASSES && SPARE_OBJECT_BYTES > 0 ? k * OBJECT_STEP : n);
     pool->spare_objects[k] = *object;
     __builtin_prefetch(*object, 1);
     pool->spare_object_bytes -= k * OBJECT_STEP;
