@@ -83,6 +83,7 @@ struct fc_h2_stream {
     uint8_t method;  /* The request method, as an fc_http_method value. */
     bool closed;     /* nghttp2 has closed the stream. */
     bool rejected;   /* The peer ended the stream in a way that may be the request's fault; see fc_h2_rejected. */
+    bool is_refused; /* The server will send REFUSED_STREAM when `linger` expires. */
     bool head_sent;  /* The stream's HEADERS frame has been queued on the connection. */
     bool collateral; /* The stream was lost with a connection that other streams also used; see fc_h2_collateral. */
     int error;       /* -errno if the stream was reset, otherwise 0. */
@@ -144,6 +145,8 @@ fc_h2_stream *h2_stream_new(fc_h2 *h2, int32_t id);
 void h2_stream_event(fc_h2_stream *s, uint32_t events);
 /* Queue a received DATA payload that is stored in `buf`. Returns 0 or -ENOMEM. */
 int h2_stream_data(fc_h2_stream *s, fc_buf *buf, const char *p, size_t n);
+/* Reset a stream that has no owner with REFUSED_STREAM, after a delay. */
+void h2_stream_refuse(fc_h2_stream *s);
 /* Handle nghttp2 closing the stream with error `code`. */
 void h2_stream_closed(fc_h2_stream *s, uint32_t code);
 void h2_stream_session_lost(fc_h2_stream *s); /* Fail a stream whose session is being freed. */

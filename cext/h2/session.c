@@ -142,8 +142,10 @@ static int on_headers(fc_h2 *h2, const nghttp2_frame *frame, fc_h2_stream *s)
         return 0;
     }
     fc_buf_clear(&s->text); /* The stream lasts until the peer has read the reset. */
-    nghttp2_submit_rst_stream(h2->session, NGHTTP2_FLAG_NONE, s->id,
-                              s->conn ? NGHTTP2_INTERNAL_ERROR : NGHTTP2_REFUSED_STREAM);
+    if (frame->headers.cat == NGHTTP2_HCAT_REQUEST && !s->conn)
+        h2_stream_refuse(s);
+    else
+        nghttp2_submit_rst_stream(h2->session, NGHTTP2_FLAG_NONE, s->id, NGHTTP2_INTERNAL_ERROR);
     return 0;
 }
 

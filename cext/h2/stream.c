@@ -3,12 +3,16 @@
 #include <string.h>
 #include <sys/epoll.h>
 
+#include "fc/base/hash.h"
 #include "fc/ds/list.h"
 #include "internal.h"
 
 /* The time between the end of an early response and the reset that cancels the rest of its request. curl 7.88 discards
  * a response if it receives the reset in the same read. */
 #define CANCEL_DELAY_MS 100
+/* A refused stream stays open for a random time below this. Clients retry it at once, so immediate resets would let one
+ * address keep the worker busy, and a fixed delay would make its retries arrive in bursts. */
+#define REFUSAL_DELAY_MS 2000
 
 static const fc_transport_ops transport_ops;
 
@@ -76,15 +80,16 @@ static uint64_t progress_ms(fc_h2_stream *s)
     return s->progress_ms;
 }
 
-/* Reset a stream that the application has already closed, if its output is sent or the peer has stopped reading it. */
+/* Reset a stream without an owner, if it was refused, its output is sent, or the peer has stopped reading it. */
 static void on_linger(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
     fc_h2_stream *s = FC_CONTAINER_OF(timer, fc_h2_stream, linger);
     if (s->closed)
         return;
-    if (s->h2->server && s->out_sent) {
-        nghttp2_submit_rst_stream(s->h2->session, NGHTTP2_FLAG_NONE, s->id, NGHTTP2_NO_ERROR);
+    if (s->h2->server && (s->out_sent || s->is_refused)) {
+        uint32_t code = s->is_refused ? NGHTTP2_REFUSED_STREAM : NGHTTP2_NO_ERROR;
+        nghttp2_submit_rst_stream(s->h2->session, NGHTTP2_FLAG_NONE, s->id, code);
         h2_schedule(s->h2);
         return;
     }
@@ -114,6 +119,14 @@ fc_h2_stream *h2_stream_new(fc_h2 *h2, int32_t id)
     FC_LIST_PUSH(&h2->streams, s);
     h2->open++;
     return s;
+}
+
+void h2_stream_refuse(fc_h2_stream *s)
+{
+    fc_loop *loop = s->h2->conn->loop;
+    s->is_refused = true;
+    fc_loop_timer(loop, &s->linger,
+                  fc_loop_now_ms(loop) + fc_hash_mix(loop->now_ns + (uint64_t)s->id) % REFUSAL_DELAY_MS);
 }
 
 fc_transport *fc_h2_transport(fc_h2_stream *s, fc_conn *conn)

@@ -52,8 +52,8 @@ fc_h2_settings fc_h2_settings_default(void);
 
 typedef struct fc_h2_ops {
     /* Called on a server when the client opens a stream. To accept it, pass the result of fc_h2_transport to
-     * fc_conn_open_over. Return a negative value to send REFUSED_STREAM instead, which lets the client retry. The
-     * callback runs inside nghttp2, so the new fc_conn gets no events until after it returns. */
+     * fc_conn_open_over. Return a negative value to send REFUSED_STREAM within two seconds, which lets the client
+     * retry. The callback runs inside nghttp2, so the new fc_conn gets no events until after it returns. */
     int (*opened)(fc_h2 *h2, fc_h2_stream *stream);
     /* Called when the stream count or the peer's limits change, and when a header block begins or ends. */
     void (*changed)(fc_h2 *h2);

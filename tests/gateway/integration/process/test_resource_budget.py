@@ -73,7 +73,8 @@ def leave_unread(wire: Wire, path: str, window: int = 0, *more: tuple[str, str])
     fields = [h2.request(f"{path}a.txt?{i}", ("accept-encoding", "br, gzip"), *more) for i in range(128)]
     wire.send(b"".join(client.head(client.new_stream(), each) for each in fields))
     for _ in fields:
-        client.until(lambda frame: frame.type in (h2.HEADERS, h2.RST_STREAM))
+        if client.until(lambda frame: frame.type in (h2.HEADERS, h2.RST_STREAM)).type == h2.RST_STREAM:
+            break  # The share is used up, and the remaining refusals are delayed.
 
 
 def leave_unfinished(wire: Wire, path: str) -> None:
@@ -134,6 +135,22 @@ def test_one_address_gets_a_fraction_of_the_default_memory_total(
 def synchronize(client: h2.Client) -> None:
     client.send(h2.PING, payload=bytes(8))
     client.until(lambda frame: frame.type == h2.PING)
+
+
+def test_refused_streams_are_reset_late_so_that_retries_cannot_keep_the_worker_busy(
+    start: Start, stack: contextlib.ExitStack
+) -> None:
+    gateway = start("buffering: {total_memory_bytes: 24MB}")
+    client = h2.Client(stack.enter_context(gateway.connect(ABUSER)))
+    while not gateway.metrics()["over_share_total"]:
+        leave_unread(stack.enter_context(gateway.connect(ABUSER)), "/static/")
+    for _ in range(8):  # Fill what the 503 responses have freed.
+        leave_unread(stack.enter_context(gateway.connect(ABUSER)), "/static/")
+    streams = [client.send_request(h2.request("/")) for _ in range(100)]
+    resets = [client.until(lambda frame: frame.type == h2.RST_STREAM) for _ in streams]
+    assert {frame.code for frame in resets} == {h2.REFUSED_STREAM}
+    # Immediate resets would arrive in the order of the requests.
+    assert sorted(order := [frame.stream for frame in resets]) == streams != order
 
 
 @pytest.mark.full
