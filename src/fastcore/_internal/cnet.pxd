@@ -102,8 +102,6 @@ cdef extern from "fc/net/conn.h" nogil:
 
 
 cdef extern from "fc/base/addr.h" nogil:
-    int FC_ADDR_TEXT_MAX
-
     ctypedef struct fc_addr:
         uint8_t ip[16]
         uint16_t port

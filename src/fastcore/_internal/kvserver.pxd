@@ -43,7 +43,6 @@ cdef extern from "fc/base/event.h" nogil:
 
 cdef extern from "fc/raft/raft.h" nogil:
     enum:
-        FC_RAFT_ENOTLEADER
         FC_RAFT_EMEMBERS
         FC_RAFT_EUNKNOWN
         FC_RAFT_VOTER

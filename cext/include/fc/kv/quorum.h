@@ -18,7 +18,6 @@ typedef struct fc_quorum {
 
 /* Validate N, R and W. Returns a static error message, or NULL if they are valid. */
 const char *fc_quorum_validate(fc_quorum q);
-static inline bool fc_quorum_overlaps(fc_quorum q) { return q.r + q.w > q.n; }
 
 typedef enum fc_quorum_status {
     FC_QUORUM_WAIT,

@@ -31,8 +31,6 @@ cdef extern from "fc/shm/limiter.h" nogil:
 
 
 cdef extern from "fc/shm/allowance.h" nogil:
-    enum:
-        FC_ALLOWANCE_UNITS_MAX
     bint fc_allowance_grant(fc_limiter *l, uint64_t key, uint64_t now_ns, uint64_t units, uint64_t until_ns)
     void fc_allowance_refuse(fc_limiter *l, uint64_t key, uint64_t now_ns, uint64_t until_ns)
 

@@ -9,16 +9,11 @@ cdef extern from "fc/proxy/status_set.h" nogil:
 
 
 cdef extern from "fc/proxy/health.h" nogil:
-    enum:
-        FC_HEALTH_ESIZE
-        FC_HEALTH_EVERSION
-        FC_HEALTH_EBUSY
     ctypedef enum fc_breaker_state:
         FC_BREAKER_CLOSED
         FC_BREAKER_OPEN
         FC_BREAKER_HALF_OPEN
     ctypedef enum fc_probe_state:
-        FC_PROBE_UNKNOWN
         FC_PROBE_HEALTHY
         FC_PROBE_UNHEALTHY
     ctypedef struct fc_breaker_settings:

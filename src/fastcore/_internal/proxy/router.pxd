@@ -116,7 +116,6 @@ cdef extern from "fc/proxy/router.h" nogil:
         fc_slice name
         fc_span value
     ctypedef enum fc_router_result:
-        FC_ROUTER_FOUND
         FC_ROUTER_NONE
         FC_ROUTER_METHOD
         FC_ROUTER_BAD_PATH
