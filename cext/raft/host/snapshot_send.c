@@ -1,6 +1,5 @@
 /* Sender side of InstallSnapshot (Raft paper, section 7). Each peer receives one snapshot at a time, in rate-limited
  * chunks. An interrupted transfer resumes at the receiver's offset. */
-#include <errno.h>
 #include <string.h>
 
 #include "internal.h"
@@ -121,8 +120,6 @@ static void send_chunks(peer *p)
            /* Keep the queue short, so that chunks do not delay Raft messages. */
            raft_peer_queued_bytes(p) < p->link->conn.out_high) {
         int64_t n = v->g->ops->snapshot_read(v->g->owner, v->reader, v->sent, chunk, sizeof chunk);
-        if (n == -EAGAIN)
-            return;
         const uint64_t fields[] = {v->g->number, v->snapshot.index, v->sent, n == 0};
         if (n < 0 || !raft_peer_write(p, FRAME_SNAPSHOT_CHUNK, fields, 4, (fc_slice){chunk, (size_t)n})) {
             end_transfer(p, 0);
@@ -151,15 +148,6 @@ void raft_snapshot_tick(peer *p)
     /* Refill the rate limit for this tick, less any bytes by which the previous tick exceeded it. */
     *allowance = *allowance < 0 ? *allowance + budget : budget;
     raft_snapshot_send(p);
-}
-
-void fc_raft_group_snapshot_ready(group *g)
-{
-    for (uint32_t i = 0; i < g->h->peers.len; i++) {
-        peer *p = g->h->peers.all[i];
-        if (p->snapshot_out.g == g)
-            send_chunks(p);
-    }
 }
 
 /* --- responses ---------------------------------------------------------------------------------------------------- */

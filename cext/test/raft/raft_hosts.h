@@ -57,7 +57,7 @@ static fc_loop *loop;
 static node nodes[NODES + 1];
 static fc_raft_members members_of_all;
 static uint32_t group_count = 1;
-static bool reject_snapshots, snapshot_not_ready, defer_restore;
+static bool reject_snapshots, defer_restore;
 static uint32_t write_flags;
 static bool acked[VALUES]; /* Values whose write has been acknowledged to the client. */
 static fc_raft_host_options host_options = {.secret = "correct secret", .heartbeat_ms = 20, .election_ms = 150};
@@ -126,8 +126,6 @@ static void *snapshot_open(void *self, fc_raft_snapshot_meta *snapshot)
 static int64_t snapshot_read(void *self, void *reader, uint64_t offset, char *p, size_t n)
 {
     (void)self;
-    if (snapshot_not_ready)
-        return -EAGAIN;
     size_t left = sizeof(applied_state) - offset;
     n = n < left ? n : left;
     memcpy(p, (char *)reader + offset, n);

@@ -349,17 +349,12 @@ static void interrupted_snapshot_transfer_resumes(void)
     end();
 }
 
-/* The sender has no snapshot data at first, and the receiver is slow to load it. */
+/* The receiver is slow to load the snapshot. */
 static void slow_snapshot_transfer_is_not_restarted_and_causes_no_leader_change(void)
 {
-    snapshot_not_ready = defer_restore = true;
+    defer_restore = true;
     uint64_t leader = begin_with_newcomer();
     owner *o = &nodes[4].owners[1];
-    AWAIT(o->snapshots_begun == 1);
-    run_for(100);
-    CHECK(o->received_bytes == 0);
-    snapshot_not_ready = false;
-    fc_raft_group_snapshot_ready(nodes[leader].owners[1].g);
     AWAIT(o->receive_complete);
     CHECK(write_one(1, 7));
     run_for(400); /* More than two election timeouts. */

@@ -107,8 +107,8 @@ typedef struct fc_raft_group_ops {
 
     /* Open the latest snapshot for reading and fill in its metadata. Returns a handle, or NULL to be retried later. */
     void *(*snapshot_open)(void *owner, fc_raft_snapshot_meta *snapshot);
-    /* Read snapshot bytes at `offset`. Returns the byte count, 0 at the end, -EAGAIN if no data is ready, or another
-     * error. Reopening a snapshot with the same index must yield the same bytes. */
+    /* Read snapshot bytes at `offset`. Returns the byte count, 0 at the end, or an error. Reopening a snapshot with the
+     * same index must yield the same bytes. */
     int64_t (*snapshot_read)(void *owner, void *reader, uint64_t offset, char *p, size_t n);
     void (*snapshot_close)(void *owner, void *reader);
 
@@ -256,8 +256,6 @@ int fc_raft_group_restore(fc_raft_group *g, const fc_raft_snapshot_meta *snapsho
 /* Abort the incoming snapshot; the sender offers it again later. The application must end every incoming snapshot
  * transfer with either this function or fc_raft_group_restore. */
 void fc_raft_group_snapshot_reject(fc_raft_group *g);
-/* Resume snapshot transfers after ops->snapshot_read returned -EAGAIN. */
-void fc_raft_group_snapshot_ready(fc_raft_group *g);
 
 /* --- reading a log without a host, for repair --------------------------------------------------------------------- */
 
