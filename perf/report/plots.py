@@ -6,7 +6,7 @@ import textwrap
 from collections.abc import Sequence
 from typing import Any
 
-from perf.support.results import Curve, Row, format_number
+from perf.support.results import Curve, Result, Row, format_number
 
 COLORS = {"win": "#0b6bb5", "loss": "#c2410c", "level": "#333333", "": "#808080"}
 RATIO_LIMITS = (1e-3, 1e5)  # A logarithmic axis cannot show a ratio of zero or infinity.
@@ -74,4 +74,28 @@ def plot_curve(curve: Curve) -> str:
     axes.set(xlabel=curve.x_label, ylabel=curve.unit)
     axes.set_title(textwrap.fill(curve.what, 60), fontsize=10)
     axes.grid(alpha=0.25)
+    return _to_svg(figure)
+
+
+def plot_over_time(results: Sequence[Result]) -> str:
+    """Plot one row for each result and one column for each unit, in which the servers' curves share the axes.
+
+    A curve's name must be "workload, server, load". Its line is the median, and its band spans the samples.
+    """
+    units = list(dict.fromkeys(curve.unit for result in results for curve in result.curves))
+    figure = _figure(3.6 * len(units), 2.3 * len(results))
+    grid = figure.subplots(len(results), len(units), sharex=True, squeeze=False)
+    for result, row in zip(results, grid, strict=True):
+        for curve in result.curves:
+            workload, server, _ = curve.what.split(", ", 2)
+            axes, (xs, samples) = row[units.index(curve.unit)], zip(*curve.points, strict=True)
+            color = COLORS["win" if server == "fastcore" else "loss"]
+            axes.plot(xs, list(map(statistics.median, samples)), color=color, label=server)
+            axes.fill_between(xs, list(map(min, samples)), list(map(max, samples)), color=color, alpha=0.2, linewidth=0)
+            axes.set_title(f"{workload}: {curve.unit}", fontsize=10)
+        for axes, unit in zip(row, units, strict=True):
+            axes.set(**({"yscale": "log"} if unit.endswith(" ms") else {"ylim": (0, 1.1 * axes.dataLim.ymax)}))
+            axes.grid(alpha=0.25)
+    grid[0][0].legend()
+    figure.supxlabel("seconds", fontsize=10)
     return _to_svg(figure)
