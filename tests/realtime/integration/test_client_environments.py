@@ -30,7 +30,10 @@ from tests.support.ports import free_ports
 pytestmark = pytest.mark.full
 
 # The defaults in the same order, with a ping interval of 1 s instead of 25 s.
-GATEWAY_TIMEOUTS = "timeouts: {header: 4s, body: 4s, write: 4s, first_byte: 4s, between_bytes: 4s, idle: 5s}\n"
+GATEWAY_TIMEOUTS = """\
+timeouts: {header: 4s, body: 4s, write: 4s, idle: 5s}
+defaults: {timeouts: {first_byte: 4s, between_bytes: 4s}}
+"""
 SUBSCRIBE = """async ([transport, origin, channel]) => {
     const endpoint = `${origin}/connection/${transport}`;
     const client = new Centrifuge([{ transport, endpoint }], {

@@ -72,10 +72,11 @@ class Deployment:
         if self.gateway is None:
             settings = f"""\
 tls: {self._pki.block(f"listen: '127.0.0.1:{self._tls_port}'")}
-defaults: {{compress: true}}
 access_log: "-"
 upstreams: {{realtime: {{targets: ["127.0.0.1:{self.server.port}"]}}}}
-routes: [{{path: /connection/, upstream: realtime}}, {{exact: /emulation, upstream: realtime}}]
+routes:
+  - {{path: /connection/, upstream: realtime, compress: true}}
+  - {{exact: /emulation, upstream: realtime, compress: true}}
 {self._gateway_settings}"""
             self.gateway = Gateway(self._directory, settings)
             self._processes.callback(self.gateway.stop)
