@@ -20,8 +20,8 @@ const pending = new Set();
 /** Returns whether an error means that no response came from the instance. */
 export const isUnreachable = (error) => !(error instanceof Problem) || error.status === 502 || error.status === 504;
 
-/** Returns the URL of an instance's default page. The URL "/" alone is this overview. */
-export const linkTo = ({ path, service }) => (path === "/" ? `/#/${service}` : path);
+/** Returns the URL of an instance's default page. The URL "/" alone is this overview, and no page is named "start". */
+export const linkTo = ({ path }) => (path === "/" ? "/#/start" : path);
 
 /** Returns the label and the CSS class for a /status response. */
 export function stateOf({ ready, degraded = [] }) {
