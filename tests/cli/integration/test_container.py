@@ -221,6 +221,8 @@ def test_sigterm_stops_a_worker_that_waits_for_the_data_directory_lock(container
     (master,) = children(container.init)
     (holder,) = children(master)
     os.kill(holder, signal.SIGSTOP)
+    # Change a setting that a running broker cannot apply, or the reload would start no worker.
+    service_command(container, name, "fastcore", "timeouts: {drain: 11m}\n")
     container.send_signal(signal.SIGHUP)
     (waiting,) = container.wait_until(lambda: children(master) - {holder}, "the new worker")
     container.wait_until(lambda: count_epoll_sets(waiting) > 1, "the new worker to open the data directory")

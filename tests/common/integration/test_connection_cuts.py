@@ -137,7 +137,8 @@ def gateway(directory: Path, short_timeouts: bool) -> Iterator[Server]:
             f"upstreams: {{u: {{targets: ['{upstream.address}']}}, g: {{targets: ['127.0.0.1:{grpc}'], http2: true, grpc: true}}}}\n"
             "routes: [{path: /, upstream: u}, {path: /fastcore.tasks.v1.Queue, upstream: g}]"
         )
-        with service("gateway", directory, settings, "header idle body total" * short_timeouts) as (port, server):
+        settings += "\ndefaults: {timeouts: {total: 3s}}" * short_timeouts
+        with service("gateway", directory, settings, "header idle body" * short_timeouts) as (port, server):
             server.conversations.extend(on_port(port, HTTP1, HTTP2, GRPC) + on_port(secure, client_hello(pki.client())))
             server.conversations.append(Conversation(partial(connect, secure, pki.client()), HTTP1))
             server.conversations.append(Conversation(partial(connect, secure, pki.client("h2")), HTTP2))
