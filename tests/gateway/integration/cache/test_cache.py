@@ -392,7 +392,9 @@ def test_purge_by_url_prefix_or_tag_removes_only_matching_entries(gateway: Gatew
     assert fetched(tag="all-of-them") == list(paths)
     assert fetched(prefix="http://a.test/") == list(paths)
     assert fetched(all=True) == list(paths)
-    assert fetched(url="http://a.test/shop/a", soft=True) == ["/shop/a"]
+    count = origin.request_count("/shop/a")
+    assert set(fetched(url="http://a.test/shop/a", soft=True)) <= {"/shop/a"}
+    eventually(lambda: origin.request_count("/shop/a") == count + 1, "the background refresh")
     for bad in (
         {},
         {"url": "nowhere"},
