@@ -15,19 +15,21 @@ from fastcore.shm import Region
 from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.realtime.core.messages import ClientInfo, encode
 from fastcore_services.realtime.engine.base import EngineError
-from fastcore_services.realtime.engine.embedded import EmbeddedEngine, Presence, PresenceCounts
+from fastcore_services.realtime.engine.embedded.presence import EmbeddedPresence
+from fastcore_services.realtime.engine.embedded.presence_counts import PresenceCounts
+from fastcore_services.realtime.engine.presence_table import PresenceTable
 from fastcore_services.realtime.service import counts_bytes
 from tests.support.waiting import SECONDS
 
 SIZE = 1 << 16
 
 
-def new_engine(region: Region, presence_bytes: int = SIZE) -> EmbeddedEngine:
-    return EmbeddedEngine(MagicMock(), Presence(region, presence_bytes), PresenceCounts(region, SIZE), MagicMock())
+def new_engine(region: Region, presence_bytes: int = SIZE) -> EmbeddedPresence:
+    return EmbeddedPresence(PresenceTable(region, presence_bytes), PresenceCounts(region, SIZE))
 
 
-def enter(engine: EmbeddedEngine, channel: str, user: str, client: str) -> None:
-    engine.add_presence(channel, client, encode(ClientInfo(user, client)))
+def enter(engine: EmbeddedPresence, channel: str, user: str, client: str) -> None:
+    engine.add(channel, client, encode(ClientInfo(user, client)))
 
 
 @contextlib.contextmanager
@@ -61,10 +63,10 @@ def test_client_and_user_counts_per_channel_match_a_reference_implementation(
                 enter(engine, channel, user, client)
                 members[channel][client] = user
             else:
-                engine.remove_presence(channel, client)
+                engine.remove(channel, client)
                 members[channel].pop(client, None)
             for name, users in members.items():
-                assert engine.presence_stats(name) == (len(users), len(set(users.values())))
+                assert engine.stats(name) == (len(users), len(set(users.values())))
 
 
 @pytest.mark.parametrize("presence_bytes", [SIZE, 8 * SIZE], ids=["presence table", "counters"])
@@ -74,10 +76,10 @@ def test_full_presence_table_rejects_the_client_and_stays_consistent(presence_by
         while True:
             enter(engine, "x", "ann", str(count))
             count += 1
-    assert engine.presence_stats("x") == (count, 1) and len(engine.get_presence("x")) == count
+    assert engine.stats("x") == (count, 1) and len(engine.get("x")) == count
     for number in range(count):
-        engine.remove_presence("x", str(number))
-    assert engine.presence_stats("x") == (0, 0)
+        engine.remove("x", str(number))
+    assert engine.stats("x") == (0, 0)
     engine.stop()
 
 
@@ -94,7 +96,7 @@ def test_presence_counters_allocated_for_one_worker_have_capacity_for_the_client
 def test_starting_worker_removes_presence_entries_left_by_crashed_workers() -> None:
     region, on_orphan = Region(1 << 20), MagicMock()
 
-    def work(user: str, dies_while_counting: bool) -> EmbeddedEngine:
+    def work(user: str, dies_while_counting: bool) -> EmbeddedPresence:
         engine = new_engine(region)
         enter(engine, "x", user, f"{user}-1")
         if dies_while_counting:
@@ -106,10 +108,10 @@ def test_starting_worker_removes_presence_entries_left_by_crashed_workers() -> N
         with stopped_worker(lambda: work("bob", False)), stopped_worker(lambda: work("cat", True)):
             pass
         successor = new_engine(region)
-        successor.start(MagicMock(), MagicMock(), on_orphan)
+        successor.start(on_orphan)
         assert on_orphan.call_count == 4
-        assert set(successor.get_presence("x")) == {"ann-1", "ann-2"}
-        assert successor.presence_stats("x") == (2, 2)
+        assert set(successor.get("x")) == {"ann-1", "ann-2"}
+        assert successor.stats("x") == (2, 2)
         successor.stop()
 
 
@@ -121,13 +123,13 @@ def test_presence_count_updates_are_deferred_while_another_worker_holds_the_lock
     enter(engine, "x", "ann", "1")
     with stopped_worker(engine._counts._table.become_writer):
         # Commands run in a callback of the event loop, which must not wait.
-        gevent.get_hub().loop.run_callback(lambda: (engine.remove_presence("x", "1"), enter(engine, "x", "bob", "2")))
+        gevent.get_hub().loop.run_callback(lambda: (engine.remove("x", "1"), enter(engine, "x", "bob", "2")))
         gevent.idle()
-        assert set(engine.get_presence("x")) == {"2"}
+        assert set(engine.get("x")) == {"2"}
         enter(engine, "x", "bob", "3")
-        assert engine.presence_stats("x") == (1, 1)
+        assert engine.stats("x") == (1, 1)
     with gevent.Timeout(SECONDS):
-        while engine.presence_stats("x") != (2, 1):
+        while engine.stats("x") != (2, 1):
             gevent.sleep(0.001)
     engine.stop()
 
@@ -137,8 +139,8 @@ def test_deferred_presence_count_updates_are_applied_when_the_worker_stops() -> 
     engine = new_engine(region)
     enter(engine, "x", "ann", "1")
     with stopped_worker(engine._counts._table.become_writer):
-        engine.remove_presence("x", "1")
+        engine.remove("x", "1")
     engine.stop()
     successor = new_engine(region)
-    assert successor.presence_stats("x") == (0, 0)
+    assert successor.stats("x") == (0, 0)
     successor.stop()

@@ -53,6 +53,7 @@ class Engine:
         self.present: dict[tuple[str, str], bytes] = {}
         self.slots: dict[str, int] = {}
         self.has_failed = False
+        self.broker = self.presence = self.control = self
 
     def _yield_or_fail(self, may_fail: bool = True) -> None:
         if self.may_block:
@@ -70,25 +71,21 @@ class Engine:
         self.subscribed.add(slot)
         return Cursor(slot, 0, Position(0, "e"), [])
 
-    def unsubscribe(self, client: "Client", slot: int, channel: str) -> None:
-        self._yield_or_fail(may_fail=False)
-        self.subscribed.discard(slot)
-
-    def add_presence(self, channel: str, client: str, info: bytes) -> None:
+    def add(self, channel: str, client: str, info: bytes) -> None:
         self._yield_or_fail()
         self.present[channel, client] = info
 
-    def remove_presence(self, channel: str, client: str) -> None:
+    def remove(self, channel: str, client: str) -> None:
         self._yield_or_fail(may_fail=False)
         self.present.pop((channel, client), None)
 
     def listen(self, *_: Any) -> None:
         pass
 
-    def push(self, channel: str, message: bytes) -> None:
+    def send(self, channel: str, message: bytes) -> None:
         self._yield_or_fail()
 
-    def start(self, on_control: Callable[[bytes], None], on_gap: object, on_orphan: object) -> None:
+    def start(self, on_control: Callable[[bytes], None], on_orphan: object) -> None:
         self.broadcast = on_control
         self.broadcast_command = lambda command, revokes: on_control(command)
 

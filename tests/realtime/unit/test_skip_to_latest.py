@@ -16,14 +16,14 @@ def test_revoked_subscription_receives_no_further_publication(revoked: str) -> N
     subscription = SkippingSubscription("news", 1, ChannelOptions(), b"", 0, False, False)
     session = Mock(subscriptions=(subscription,))  # Its `submit` runs nothing, as if the operations were still queued.
     session.subscription.return_value = subscription
-    session.node.engine.subscribe.return_value = Cursor(1, 0, Position(1, "epoch"), None)
+    session.node.engine.broker.subscribe.return_value = Cursor(1, 0, Position(1, "epoch"), None)
 
     def read_history(*arguments: object) -> tuple[list[bytes], Position]:
         if revoked == "while reading the history":
             subscription_handlers.revoke(session, "news")
         return [b'{"data":1,"offset":1}'], Position(1, "epoch")
 
-    session.node.engine.history = read_history
+    session.node.engine.broker.history = read_history
     if revoked == "while queued":
         subscription_handlers.revoke(session, "news")
     subscription_handlers.skip_to_latest(session, subscription)

@@ -34,13 +34,12 @@ from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.upgrade import UpgradeHandler
 from fastcore_services.realtime.data_plane import DataPlaneApp
 from fastcore_services.realtime.engine.base import Engine, EngineError
-from fastcore_services.realtime.engine.embedded import (
-    EmbeddedEngine,
-    IdempotencyKeys,
-    Presence,
-    PresenceCounts,
-    open_history,
-)
+from fastcore_services.realtime.engine.embedded.broker import EmbeddedBroker, open_history
+from fastcore_services.realtime.engine.embedded.engine import EmbeddedEngine
+from fastcore_services.realtime.engine.embedded.idempotency import IdempotencyKeys
+from fastcore_services.realtime.engine.embedded.presence import EmbeddedPresence
+from fastcore_services.realtime.engine.embedded.presence_counts import PresenceCounts
+from fastcore_services.realtime.engine.presence_table import PresenceTable
 from fastcore_services.realtime.metrics import CHART_COLUMNS, RealtimeMetrics
 
 log = logging.getLogger("fastcore.realtime")
@@ -137,11 +136,11 @@ class RealtimeService:
         return taken
 
     def _create_engine(self, worker: FastcoreWorker, metrics: RealtimeMetrics) -> Engine:
-        presence = Presence(worker.region, self.settings.memory.presence)
+        presence = PresenceTable(worker.region, self.settings.memory.presence)
         if self.settings.redis is None:
             counts = PresenceCounts(worker.region, counts_bytes(self.settings))
             keys = IdempotencyKeys(worker.region, self.settings.memory.idempotency)
-            return EmbeddedEngine(self.fanout, presence, counts, keys)
+            return EmbeddedEngine(self.fanout, EmbeddedBroker(self.fanout, keys), EmbeddedPresence(presence, counts))
         from fastcore_services.realtime.engine.redis import RedisEngine  # redis-py is an optional dependency.
 
         namespaces = [self.settings.channels, *self.settings.namespaces.values()]

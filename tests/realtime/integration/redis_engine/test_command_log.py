@@ -27,16 +27,17 @@ class Worker:
             link=lambda channel: self.link,
             servers=SimpleNamespace(publish="PUBLISH"),
             on_change=[],
+            check_length=bool,
             listen_always=lambda channel, on_message: None,
             open=lambda channel, is_pinned: None,
         )
         self.executed: list[dict[str, Any]] = []
-        self._channel = control.ControlChannel(self._topics)
+        self._channel = control.RedisControl(self._topics)
         self._channel._started -= 1
         self._channel._on_control = lambda message: self.executed.append(json.loads(message))
 
     def send(self, order: str) -> None:
-        self._channel.append(b'{"order":"%s"}' % order.encode(), order != "subscribe")
+        self._channel.broadcast_command(b'{"order":"%s"}' % order.encode(), order != "subscribe")
 
     def move(self, primary: redis.Redis) -> None:
         self._primary = primary

@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from fastcore_services.realtime.engine.base import EngineError
-from fastcore_services.realtime.engine.redis.engine import PAGE_BYTES, RedisEngine
+from fastcore_services.realtime.engine.redis.broker import PAGE_BYTES, RedisBroker
 
 
 @pytest.mark.parametrize(
@@ -16,9 +16,9 @@ from fastcore_services.realtime.engine.redis.engine import PAGE_BYTES, RedisEngi
 def test_paginated_history_read_fails_if_the_history_is_removed_between_pages(
     reverse: bool, second_epoch: bytes
 ) -> None:
-    engine = RedisEngine.__new__(RedisEngine)
-    engine._topics = topics = MagicMock()
+    broker = RedisBroker.__new__(RedisBroker)
+    broker._topics = topics = MagicMock()
     first_page = [b"9", b"old", [bytes(PAGE_BYTES)], b"9" if reverse else b"1"]
     topics.execute.side_effect = [first_page, [b"9", second_epoch, [], b"0"]]
     with pytest.raises(EngineError, match="removed while it was being read"):
-        engine.history("news", MagicMock(), None, 100, reverse)
+        broker.history("news", MagicMock(), None, 100, reverse)

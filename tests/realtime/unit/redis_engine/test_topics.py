@@ -14,7 +14,7 @@ from fastcore.metrics import Metrics
 from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.engine.redis import topics as module
-from fastcore_services.realtime.engine.redis.engine import RedisEngine
+from fastcore_services.realtime.engine.redis.broker import RedisBroker
 from fastcore_services.realtime.engine.redis.lost_writes import LostWriteDetector
 from fastcore_services.realtime.engine.redis.scripts import RENEW
 from fastcore_services.realtime.engine.redis.topics import REPLAY_BYTES_MAX, REPLAY_MAX, Topics
@@ -218,11 +218,11 @@ def test_history_metadata_of_an_idle_channel_does_not_expire_while_it_has_subscr
 
 
 def test_lock_timeout_during_subscribe_is_raised_as_engine_error() -> None:
-    engine, client = RedisEngine.__new__(RedisEngine), MagicMock()
-    engine._topics = MagicMock()
+    broker, client = RedisBroker.__new__(RedisBroker), MagicMock()
+    broker._topics = MagicMock()
     client.subscribe.side_effect = TimeoutError("the lock is held")
     with pytest.raises(EngineError, match="the lock is held"):
-        engine.subscribe(client, "news", MagicMock(), None, 0)
+        broker.subscribe(client, "news", MagicMock(), None, 0)
 
 
 def test_subscribe_fails_without_retries_if_the_channel_table_is_full(

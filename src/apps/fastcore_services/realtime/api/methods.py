@@ -144,7 +144,7 @@ class Methods:
         return b'{"responses":[%s]}' % b",".join(responses)
 
     def _publish(self, channel: str, entry: Entry, request: requests.Publish | requests.Broadcast) -> bytes:
-        position = self._node.engine.publish(
+        position = self._node.engine.broker.publish(
             channel,
             entry,
             self._node.rules.options(channel),
@@ -160,11 +160,11 @@ class Methods:
 
     def presence(self, request: requests.Channel) -> bytes:
         self._options(request.channel, "presence")
-        return b'{"presence":%s}' % presence_object(self._node.engine.get_presence(request.channel))
+        return b'{"presence":%s}' % presence_object(self._node.engine.presence.get(request.channel))
 
     def presence_stats(self, request: requests.Channel) -> bytes:
         self._options(request.channel, "presence")
-        return stats_object(*self._node.engine.presence_stats(request.channel))
+        return stats_object(*self._node.engine.presence.stats(request.channel))
 
     def history(self, request: requests.History) -> bytes:
         options = self._options(request.channel, "history_size")
@@ -173,7 +173,7 @@ class Methods:
 
     def history_remove(self, request: requests.Channel) -> bytes:
         self._options(request.channel, "history_size")
-        self._node.engine.remove_history(request.channel)
+        self._node.engine.broker.remove_history(request.channel)
         return b"{}"
 
     def channels(self, request: requests.Channels) -> bytes:

@@ -71,7 +71,7 @@ class Relay:
                 for message in _decoder.decode(data[SENDER_BYTES:]):
                     on_message(message)
 
-        return self._engine.listen(_channel(room), receive)
+        return self._engine.broker.listen(_channel(room), receive)
 
     def send_changes(self, room: str, changes: Changes) -> None:
         self.send(room, Stored(changes if sum(map(len, changes.updates)) <= UPDATE_BYTES_MAX else None))
@@ -104,7 +104,7 @@ class Relay:
     def _publish(self, room: str, batch: list[bytes]) -> bool:
         data = self._id + msgspec.msgpack.encode([msgspec.Raw(message) for message in batch])
         try:
-            self._engine.notify(_channel(room), data)
+            self._engine.broker.send(_channel(room), data)
         except (EngineError, ValueError) as error:
             level = error.level if isinstance(error, EngineError) else logging.WARNING
             log.log(level, "room %r: cannot relay a message to the other workers: %s", room, error)

@@ -106,8 +106,8 @@ class ChannelViews:
         node = self._workers.node
         options = self._options(channel)
         [stats] = self._summaries([channel])
-        latest, position = node.engine.history(channel, options, None, PUBLICATIONS_MAX, True)
-        presence = list(node.engine.get_presence(channel).values()) if options.presence else []
+        latest, position = node.engine.broker.history(channel, options, None, PUBLICATIONS_MAX, True)
+        presence = list(node.engine.presence.get(channel).values()) if options.presence else []
         # Payloads stay JSON text, because a client can publish numbers that do not fit a float.
         resp.data = msgspec.json.encode(
             ChannelDetails(
@@ -127,7 +127,7 @@ class ChannelViews:
         try:
             data.decode()
             msgspec.json.decode(data, type=msgspec.Raw)
-            position = self._workers.node.engine.publish(channel, Entry(one_line(data)), options)
+            position = self._workers.node.engine.broker.publish(channel, Entry(one_line(data)), options)
         except (UnicodeDecodeError, msgspec.DecodeError, RecursionError) as error:
             raise falcon.HTTPBadRequest(description=f"the request body must be valid JSON: {error}") from None
         self._workers.node.metrics.published(channel)

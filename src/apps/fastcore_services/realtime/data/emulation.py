@@ -82,7 +82,7 @@ class Emulation:
     def listen(self) -> None:
         """Ensure that this worker receives forwarded messages. Raises EngineError if the channel table is full."""
         if not self._is_listening:
-            self._node.engine.listen(_inbox(self._node.id), self._on_message)
+            self._node.engine.broker.listen(_inbox(self._node.id), self._on_message)
             self._is_listening = True
 
     def session_token(self, session: "Session") -> str:
@@ -146,7 +146,7 @@ class Emulation:
 
     def _send(self, node_id: str, message: _Forwarded | _Acknowledgement) -> None:
         try:
-            self._node.engine.notify(_inbox(node_id), msgspec.msgpack.encode(message))
+            self._node.engine.broker.send(_inbox(node_id), msgspec.msgpack.encode(message))
         except ValueError as error:  # The ring buffer is too small for the message.
             raise EngineError(str(error)) from None
 

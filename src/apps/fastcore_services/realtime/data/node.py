@@ -107,7 +107,8 @@ class Node:
         self._maintenance: gevent.Greenlet[[], None] | None = None
 
     def start(self) -> None:
-        self.engine.start(self._on_control_message, self.missed, partial(subscription_handlers.announce_orphan, self))
+        self.fanout.on_gap = self.missed
+        self.engine.start(self._on_control_message, partial(subscription_handlers.announce_orphan, self))
         with suppress(EngineError):  # A full channel table must not keep a worker from starting. Streams try again.
             self.emulation.listen()
         self._maintenance = background.spawn(self._run_maintenance)
@@ -223,14 +224,18 @@ class Node:
 
     def send_command(self, kind: str, **details: Any) -> None:
         """Send a control command to all workers, including this one, without waiting for replies."""
-        self.engine.broadcast_command(msgspec.json.encode({"order": kind, "details": details}), kind in REVOCATIONS)
+        self.engine.control.broadcast_command(
+            msgspec.json.encode({"order": kind, "details": details}), kind in REVOCATIONS
+        )
 
     def query(self, kind: str, seconds: float = QUERY_TIMEOUT_SECONDS, /, **details: Any) -> list[Any]:
         """Send a control command to all workers, and return the replies that arrive within `seconds`."""
         query_id = secrets.token_hex(8)
-        pending = self._queries[query_id] = _PendingQuery(self.engine.worker_count())
+        pending = self._queries[query_id] = _PendingQuery(self.engine.control.worker_count())
         try:
-            self.engine.broadcast(msgspec.json.encode({"order": kind, "details": details, "answer_to": query_id}))
+            self.engine.control.broadcast(
+                msgspec.json.encode({"order": kind, "details": details, "answer_to": query_id})
+            )
             pending.complete.wait(seconds)
         finally:
             del self._queries[query_id]
@@ -256,7 +261,7 @@ class Node:
 
     def _reply(self, query_id: str, result: object) -> None:
         with suppress(EngineError):  # The sender continues without this reply after its timeout.
-            self.engine.broadcast(msgspec.json.encode({"answer": result, "to": query_id}))
+            self.engine.control.broadcast(msgspec.json.encode({"answer": result, "to": query_id}))
 
 
 class _PendingQuery:

@@ -73,7 +73,7 @@ def _publish_through_webhook(
 
 def _publish(node: "Node", channel: str, entry: Entry, options: "ChannelOptions", **publish_options: Any) -> bytes:
     try:
-        node.engine.publish(channel, entry, options, **publish_options)
+        node.engine.broker.publish(channel, entry, options, **publish_options)
     except ValueError as error:
         raise CommandError(codes.ErrorCode(codes.BAD_REQUEST.code, f"{codes.BAD_REQUEST.message}: {error}")) from None
     node.metrics.published(channel)
@@ -83,7 +83,7 @@ def _publish(node: "Node", channel: str, entry: Entry, options: "ChannelOptions"
 def presence(session: "Session", request: ChannelRequest) -> bytes:
     """Check the client's permission and return the channel's presence set as JSON."""
     _options(session, request.channel, "presence", requires="presence")
-    return b'{"presence":%s}' % presence_object(session.node.engine.get_presence(request.channel))
+    return b'{"presence":%s}' % presence_object(session.node.engine.presence.get(request.channel))
 
 
 def presence_object(present: dict[str, bytes]) -> bytes:
@@ -94,7 +94,7 @@ def presence_object(present: dict[str, bytes]) -> bytes:
 def presence_stats(session: "Session", request: ChannelRequest) -> bytes:
     """Check the client's permission and return the channel's client and user counts as JSON."""
     _options(session, request.channel, "presence", requires="presence")
-    return stats_object(*session.node.engine.presence_stats(request.channel))
+    return stats_object(*session.node.engine.presence.stats(request.channel))
 
 
 def stats_object(clients: int, users: int) -> bytes:
@@ -118,7 +118,7 @@ def read_history(
     Raises CommandError if the history has been reset since the position `since` was issued.
     """
     start = Position(since.offset, since.epoch) if since is not None else None
-    publications, position = node.engine.history(channel, options, start, limit, reverse)
+    publications, position = node.engine.broker.history(channel, options, start, limit, reverse)
     if since is not None and since.epoch not in ("", position.epoch):
         raise CommandError(codes.UNRECOVERABLE_POSITION, "since.epoch is not the current epoch of the channel")
     return b'{"publications":[%s],"offset":%d,"epoch":%s}' % (

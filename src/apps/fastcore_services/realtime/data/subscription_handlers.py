@@ -186,7 +186,7 @@ def add_subscription(
 def _open_cursor(session: "Session", channel: str, options: ChannelOptions, since: Position | None = None) -> Cursor:
     node = session.node
     try:
-        return node.engine.subscribe(session.client, channel, options, since, node.settings.limits.history)
+        return node.engine.broker.subscribe(session.client, channel, options, since, node.settings.limits.history)
     except ConnectionError:  # The client has disconnected in the meantime.
         raise DisconnectError(codes.CONNECTION_CLOSED) from None
 
@@ -221,7 +221,7 @@ def _latest_publication(
     """
     node, delivery = session.node, subscription.delivery
     limit = 1 if delivery.tag_filter is None else node.settings.limits.history
-    newest, position = node.engine.history(subscription.channel, subscription.options, None, limit, True)
+    newest, position = node.engine.broker.history(subscription.channel, subscription.options, None, limit, True)
     budget.charge(newest, delivery)
     if isinstance(subscription, SkippingSubscription):
         excluded = subscription.last_excluded_offset(position.epoch)
@@ -244,7 +244,7 @@ def _join_presence(session: "Session", subscription: Subscription, join_leave: b
 def update_presence(session: "Session", subscription: Subscription) -> None:
     """Store the client's current info in the channel's presence set, if presence is enabled."""
     if subscription.options.presence:
-        session.node.engine.add_presence(subscription.channel, session.id, session.client_info(subscription))
+        session.node.engine.presence.add(subscription.channel, session.id, session.client_info(subscription))
 
 
 def _announce(session: "Session", subscription: Subscription, event: str) -> None:
@@ -254,7 +254,7 @@ def _announce(session: "Session", subscription: Subscription, event: str) -> Non
 
 
 def _publish_event(node: "Node", channel: str, event: str, info: bytes) -> None:
-    node.engine.push(joins_channel(channel), push(channel, event, b'{"info":%s}' % info))
+    node.engine.broker.send(joins_channel(channel), push(channel, event, b'{"info":%s}' % info))
 
 
 # --- unsubscribing ---
@@ -267,12 +267,12 @@ def _release(session: "Session", subscription: Subscription, *, has_joined: bool
     """
     engine, channel = session.node.engine, subscription.channel
     try:
-        engine.unsubscribe(session.client, subscription.slot, channel)
+        session.client.unsubscribe(subscription.slot)
         if subscription.joins is not None:
-            engine.unsubscribe(session.client, subscription.joins, joins_channel(channel))
+            session.client.unsubscribe(subscription.joins)
         if has_joined:
             if subscription.options.presence:
-                engine.remove_presence(channel, session.id)
+                engine.presence.remove(channel, session.id)
             _announce(session, subscription, "leave")
     except EngineError as failure:
         log.log(failure.level, "client %s: failed to unsubscribe from %s: %s", session.id, channel, failure)
@@ -367,10 +367,10 @@ def _end(session: "Session", subscription: Subscription, close_reason: CloseReas
 
 def skip_to_latest(session: "Session", subscription: Subscription) -> None:
     """Resubscribe a slow client at the channel's latest publication, skipping those that it has missed."""
-    engine, channel, options = session.node.engine, subscription.channel, subscription.options
+    channel, options = subscription.channel, subscription.options
     if session.subscription(channel) is not subscription:
         return
-    engine.unsubscribe(session.client, subscription.slot, channel)
+    session.client.unsubscribe(subscription.slot)
     cursor = _open_cursor(session, channel, options)
     subscription.slot = cursor.slot
     subscription.delivery.apply(session, cursor.slot)

@@ -40,8 +40,8 @@ class UserLimit:
         if not self._limit or not session.user:
             return
         engine, channel, connected_at = self._node.engine, _channel(session.user), time.time_ns()
-        engine.add_presence(channel, session.id, b"%d" % connected_at)
-        others = {client: int(at) for client, at in engine.get_presence(channel).items() if client != session.id}
+        engine.presence.add(channel, session.id, b"%d" % connected_at)
+        others = {client: int(at) for client, at in engine.presence.get(channel).items() if client != session.id}
         if len(others) < self._limit:
             return
         # The times only decide between simultaneous connections. A connection with a later time still counts once it
@@ -58,7 +58,7 @@ class UserLimit:
 
     def remove(self, session: "Session") -> None:
         if self._limit and session.user:
-            self._node.engine.remove_presence(_channel(session.user), session.id)
+            self._node.engine.presence.remove(_channel(session.user), session.id)
 
     def _is_limit_reached(self, session: "Session", clients: list[str]) -> bool:
         """Return whether enough of `clients` are still connected to reach the limit.

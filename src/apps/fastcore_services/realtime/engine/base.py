@@ -1,6 +1,6 @@
-"""The engine interface: publication delivery, history and presence.
+"""The engine interfaces: a broker for publications and history, presence, and control messages between workers.
 
-`embedded` implements it for one machine and `redis` for several. An engine with `may_block` set must be called only
+`embedded` implements them for one machine and `redis` for several. An engine with `may_block` set must be called only
 from greenlets.
 """
 
@@ -12,6 +12,7 @@ from fastcore._internal.fanout import Client
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.publications import Entry, Position
 
+CONTROL_CHANNEL = "\x00workers"  # The NUL prefix makes this channel inaccessible to clients.
 IDEMPOTENCY_SECONDS = 300
 """How long an idempotency key is remembered."""
 
@@ -63,11 +64,8 @@ class EngineUnavailableError(EngineError):
     level = logging.DEBUG
 
 
-class Engine(Protocol):
-    """Delivers publications and stores history and presence. Operations raise EngineError if the store fails."""
-
-    may_block: bool
-    """Whether a call can block on network I/O."""
+class Broker(Protocol):
+    """Delivers publications and stores their history. Operations raise EngineError if the store fails."""
 
     def publish(
         self,
@@ -93,23 +91,31 @@ class Engine(Protocol):
             ValueError: The entry is too long for the ring buffer or the history.
         """
 
-    def push(self, channel: str, message: bytes) -> None:
-        """Send an encoded message to all subscribers of a channel, without adding it to the history."""
+    def send(self, channel: str, message: bytes) -> None:
+        """Send bytes to the channel's subscribers and listeners on all workers, without adding them to the history.
+
+        Raises ValueError if they are too long.
+        """
+
+    def listen(self, channel: str, on_message: Callable[[bytes], None]) -> Callable[[], None]:
+        """Call `on_message` with each message that any worker passes to `send`, and return a function that stops it.
+
+        This never blocks, and `on_message` must not block either. A worker can have one listener per channel. Messages
+        are lost during an outage, after which the subscription is restored.
+        """
 
     def subscribe(
         self, client: Client, channel: str, options: ChannelOptions, since: Position | None, limit: int
     ) -> Cursor:
         """Subscribe `client` to `channel`, and return its starting position and any publications that it has missed.
 
-        No message is delivered until the caller passes that position to `Client.follow`.
+        No message is delivered until the caller passes that position to `Client.follow`. `Client.unsubscribe` ends
+        the subscription.
 
         Args:
             since: The client's last position, if it requests recovery.
             limit: Maximum number of publications to recover.
         """
-
-    def unsubscribe(self, client: Client, slot: int, channel: str) -> None:
-        """Stop delivering the channel's publications to the client."""
 
     def history(
         self, channel: str, options: ChannelOptions, since: Position | None, limit: int, reverse: bool
@@ -123,27 +129,25 @@ class Engine(Protocol):
     def remove_history(self, channel: str) -> None:
         """Delete the channel's history and change its epoch, which invalidates the offsets that clients have."""
 
-    def add_presence(self, channel: str, client: str, info: bytes) -> None:
+
+class Presence(Protocol):
+    """Records which clients are in each channel. Operations raise EngineError if the store fails."""
+
+    def add(self, channel: str, client: str, info: bytes) -> None:
         """Add the client to the channel's presence set. `info` is its encoded ClientInfo."""
 
-    def remove_presence(self, channel: str, client: str) -> None:
+    def remove(self, channel: str, client: str) -> None:
         """Remove the client from the channel's presence set."""
 
-    def get_presence(self, channel: str) -> dict[str, bytes]:
+    def get(self, channel: str) -> dict[str, bytes]:
         """Return the encoded ClientInfo of each client in the channel, by client ID."""
 
-    def presence_stats(self, channel: str) -> tuple[int, int]:
-        """Return the numbers of clients and of distinct users in the channel. This is cheaper than `get_presence`."""
+    def stats(self, channel: str) -> tuple[int, int]:
+        """Return the numbers of clients and of distinct users in the channel. This is cheaper than `get`."""
 
-    def listen(self, channel: str, on_message: Callable[[bytes], None]) -> Callable[[], None]:
-        """Call `on_message` with each message that any worker passes to `notify`, and return a function that stops it.
 
-        This never blocks, and `on_message` must not block either. A worker can have one listener per channel. Messages
-        are lost during an outage, after which the subscription is restored.
-        """
-
-    def notify(self, channel: str, message: bytes) -> None:
-        """Send arbitrary bytes to the channel's listeners on all workers. Raises ValueError if they are too long."""
+class Control(Protocol):
+    """Carries messages between the workers of all machines. Operations raise EngineError if the store fails."""
 
     def broadcast(self, message: bytes) -> None:
         """Send a control message to all workers on all machines, including this one."""
@@ -157,6 +161,22 @@ class Engine(Protocol):
     def worker_count(self) -> int:
         """Return the number of workers that receive control messages."""
 
+
+class Engine(Protocol):
+    """The three parts of one backend, and the health and lifetime that they share."""
+
+    may_block: bool
+    """Whether a call can block on network I/O."""
+
+    @property
+    def broker(self) -> Broker: ...
+
+    @property
+    def presence(self) -> Presence: ...
+
+    @property
+    def control(self) -> Control: ...
+
     def health(self) -> BackboneHealth:
         """Return the state of this worker's backbone. This never blocks."""
 
@@ -167,14 +187,11 @@ class Engine(Protocol):
             EngineError: That takes too long, so this worker should not replace them.
         """
 
-    def start(
-        self, on_control: Callable[[bytes], None], on_gap: Callable[[int], None], on_orphan: OrphanHandler
-    ) -> None:
+    def start(self, on_control: Callable[[bytes], None], on_orphan: OrphanHandler) -> None:
         """Start the pub/sub backend and register its event callbacks.
 
         Args:
-            on_control: Called with each message from `broadcast`.
-            on_gap: Called with the numeric ID of a channel whose subscribers have missed messages. Must not block.
+            on_control: Called with each message from `Control.broadcast`.
             on_orphan: Called for each presence entry that is removed because its worker has died.
         """
 

@@ -1,87 +1,53 @@
-"""Presence tables in shared memory. Each worker writes its own table and reads those of all workers."""
+"""Presence in shared memory."""
 
-from collections.abc import Iterator
-
-from fastcore.shm import Region
-from fastcore.skiplist import SharedSkipList
-
-# Maximum number of presence tables. Each worker process owns one, and the shared-memory channels support at most 64
-# processes (fc/shm/channels.h).
-TABLES_MAX = 64
+from fastcore.skiplist import SkipListFullError
+from fastcore_services.realtime.engine.base import EngineError, OrphanHandler
+from fastcore_services.realtime.engine.embedded.presence_counts import PresenceCounts
+from fastcore_services.realtime.engine.presence_table import PresenceTable
 
 
-class Presence:
-    """Records which clients are in each channel, in shared memory.
+class EmbeddedPresence:
+    """Implements `Presence` with the workers' presence tables, and counts their entries."""
 
-    Each worker writes to its own table of `size` bytes, and can read the tables of all workers.
-    """
+    def __init__(self, table: PresenceTable, counts: PresenceCounts):
+        self._table, self._counts = table, counts
 
-    def __init__(self, region: Region, size: int):
-        self._region, self._size = region, size
-        self._tables: dict[int, SharedSkipList[tuple[str, str]]] = {}
-        self._index = next(index for index in range(TABLES_MAX) if self._try_acquire(index))
-        self._own_table = self._table(self._index)
+    def start(self, on_orphan: OrphanHandler) -> None:
+        for entries in self._table.orphaned_entries():
+            for channel, client, info in entries:
+                self._counts.remove(channel, client, info)
+                on_orphan(channel, info)
+            for channel in {channel for channel, _, _ in entries}:
+                self._counts.recount(channel)
 
-    def _try_acquire(self, index: int) -> bool:
-        """Try to take ownership of presence table number `index`. Return False if another live worker owns it."""
-        try:
-            self._table(index).become_writer()
-        except TimeoutError:
-            return False
-        return True
+    def stop(self) -> None:
+        for entry in self._table.own_entries():
+            self._counts.remove(*entry)
+        self._counts.close()
+        self._table.close()
 
-    def _table(self, index: int) -> SharedSkipList[tuple[str, str]]:
-        if index not in self._tables:
-            self._tables[index] = SharedSkipList(self._region, f"presence-{index}", self._size, key=(str, str))
-        return self._tables[index]
-
-    def orphaned_entries(self) -> Iterator[list[tuple[str, str, bytes]]]:
-        """Yield the presence entries that each dead worker left behind, as a list of (channel, client ID, info).
-
-        A list's entries are deleted from shared memory when the caller advances the iterator.
-        """
-        yield self.own_entries()
-        self._own_table.clear()
-        for index, table in self._written_tables():
-            if index != self._index and self._try_acquire(index):
-                yield _entries(table)
-                table.clear()
-                table.release_writer()
-
-    def own_entries(self) -> list[tuple[str, str, bytes]]:
-        """Return (channel, client ID, encoded ClientInfo) for each of this worker's presence entries, by channel."""
-        return _entries(self._own_table)
+    # Order matters below: add a client to `_table` before `_counts`, and remove it from `_counts` before
+    # `_table`. Every counted client then has a presence entry, so if this worker crashes, its replacement knows
+    # which clients to subtract from the counts.
 
     def add(self, channel: str, client: str, info: bytes) -> None:
-        """Add or update a client's presence entry. Raises SkipListFullError if the table is full."""
-        self._own_table[channel, client] = info
-
-    def info(self, channel: str, client: str) -> bytes | None:
-        """Return the encoded ClientInfo of a client connected to this worker, or None if it is not in the channel."""
-        return self._own_table.get((channel, client))
+        is_new = self._table.info(channel, client) is None
+        try:
+            self._table.add(channel, client, info)
+            if is_new:
+                self._counts.add(channel, client, info)
+        except SkipListFullError:
+            if is_new:
+                self.remove(channel, client)
+            raise EngineError("the presence table is full; raise memory.presence") from None
 
     def remove(self, channel: str, client: str) -> None:
-        self._own_table.pop((channel, client), None)
+        if (info := self._table.info(channel, client)) is not None:
+            self._counts.remove(channel, client, info)
+            self._table.remove(channel, client)
 
     def get(self, channel: str) -> dict[str, bytes]:
-        """Return the encoded ClientInfo of each client in the channel, by client ID, across all workers."""
-        return {
-            client: info
-            for _, table in self._written_tables()
-            for (_, client), info in table.range((channel, ""), (channel, "\U0010ffff"))
-        }
+        return self._table.get(channel)
 
-    def _written_tables(self) -> list[tuple[int, SharedSkipList[tuple[str, str]]]]:
-        """Return (index, table) for each presence table that has an owning worker, even if that worker has died."""
-        existing = self._region.sections()
-        tables = ((index, self._table(index)) for index in range(TABLES_MAX) if f"presence-{index}" in existing)
-        return [(index, table) for index, table in tables if table.writer_pid is not None]
-
-    def close(self) -> None:
-        self._own_table.clear()
-        for table in self._tables.values():
-            table.close()
-
-
-def _entries(table: SharedSkipList[tuple[str, str]]) -> list[tuple[str, str, bytes]]:
-    return [(channel, client, info) for (channel, client), info in table.items()]
+    def stats(self, channel: str) -> tuple[int, int]:
+        return self._counts.get(channel)

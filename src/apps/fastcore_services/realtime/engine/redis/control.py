@@ -22,14 +22,13 @@ import gevent.lock
 import gevent.queue
 
 from fastcore_services.common.runtime import background
-from fastcore_services.realtime.engine.base import EngineError
+from fastcore_services.realtime.engine.base import CONTROL_CHANNEL, EngineError
 from fastcore_services.realtime.engine.redis import scripts
 from fastcore_services.realtime.engine.redis.link import BACKOFF_MAX_SECONDS
 from fastcore_services.realtime.engine.redis.topics import Topics
 
 log = logging.getLogger("fastcore.realtime")
 
-CONTROL_CHANNEL = "\x00workers"  # The NUL prefix makes this channel inaccessible to clients.
 QUEUE_MAX = 10_000  # Maximum number of control messages that may wait to be handled.
 LOG_MAX = 10_000  # Maximum number of commands in the log.
 LOG_SECONDS = 3600  # How long the log is kept after its last command.
@@ -55,8 +54,8 @@ class Revocation:
     """The monotonic time of the last request that left the command in the log."""
 
 
-class ControlChannel:
-    """Passes each control message to a handler, and each logged command at most once."""
+class RedisControl:
+    """Implements `Control`. It passes each control message to a handler, and each logged command at most once."""
 
     def __init__(self, topics: Topics):
         self._topics = topics
@@ -86,8 +85,16 @@ class ControlChannel:
         self._topics.before_restore = bool
         gevent.killall(self._greenlets)
 
-    def append(self, command: bytes, revokes: bool) -> None:
-        """Add a JSON object to the log, and send it to all workers. Raises EngineError."""
+    def worker_count(self) -> int:
+        self._topics.open(CONTROL_CHANNEL, is_pinned=True)  # Otherwise this worker would miss the replies to its query.
+        _, count = self._topics.execute(CONTROL_CHANNEL, *self._topics.servers.count, self._topics.key(CONTROL_CHANNEL))
+        return int(count)
+
+    def broadcast(self, message: bytes) -> None:
+        self._topics.send(CONTROL_CHANNEL, message)
+
+    def broadcast_command(self, command: bytes, revokes: bool) -> None:
+        self._topics.check_length(len(command))
         now, executions = time.monotonic(), self._executions
         log_id = self._append(command, b"new" if revokes else b"")
         if revokes:

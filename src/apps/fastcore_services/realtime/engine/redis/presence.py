@@ -14,7 +14,7 @@ import gevent
 from fastcore.skiplist import SkipListFullError
 from fastcore_services.common.runtime import background
 from fastcore_services.realtime.engine.base import EngineError, OrphanHandler
-from fastcore_services.realtime.engine.embedded.presence import Presence
+from fastcore_services.realtime.engine.presence_table import PresenceTable
 from fastcore_services.realtime.engine.redis import scripts
 from fastcore_services.realtime.engine.redis.topics import Command, Topics
 
@@ -27,14 +27,14 @@ REMOVALS_MAX = 20_000  # Maximum number of removals that are remembered. The ent
 CLIENTS_PER_COMMAND = 1000  # Maximum number of clients whose presence is updated by one Redis command.
 
 
-class SharedPresence:
+class RedisPresence:
     """Stores channel presence in Redis, where entries expire unless they are renewed.
 
     `table` is a shared-memory copy of this worker's entries. The worker uses it to renew them, and if the worker dies,
     its replacement uses it to delete them from Redis.
     """
 
-    def __init__(self, topics: Topics, table: Presence):
+    def __init__(self, topics: Topics, table: PresenceTable):
         self._topics, self._table = topics, table
         self._is_stopped = False
         self._is_repair_due = gevent.event.Event()

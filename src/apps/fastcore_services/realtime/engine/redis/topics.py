@@ -49,6 +49,7 @@ RESUBSCRIBE_BATCH = 16
 # recover them from the history.
 REPLAY_MAX = 300
 REPLAY_BYTES_MAX = 1 << 20
+HEADER_BYTES = 40  # Space reserved for a frame header and the digits of an offset.
 OFFSET_MAX = 1 << 62
 PIPELINE_DEPTH = 256  # Number of commands to pipeline before waiting for their replies.
 
@@ -178,6 +179,16 @@ class Topics:
                 for (channel, _), result in zip(batch, results, strict=True)
             ]
         return replies
+
+    def check_length(self, length: int) -> None:
+        """Raise ValueError if a message exceeds the ring buffer's limit, because no worker could deliver it."""
+        if length > self._ring.frame_max - HEADER_BYTES:
+            raise ValueError(f"a message of {length} bytes is too long for the ring buffer; raise memory.ring")
+
+    def send(self, channel: str, message: bytes, delay: int = 0) -> None:
+        """Publish a message that has no offset. Raises EngineError, or ValueError if it is too long."""
+        self.check_length(len(message))
+        self.execute(channel, self.servers.publish, self.key(channel), b"0 0 %d\n" % delay + message)
 
     def link(self, channel: str) -> Link:
         """Return the connection to the Redis server that owns the channel."""
