@@ -69,7 +69,7 @@ class Engine:
         slot = self.slots.setdefault(channel, len(self.slots))
         assert slot not in self.subscribed, "twice"
         self.subscribed.add(slot)
-        return Cursor(slot, 0, Position(0, "e"), [])
+        return Cursor(slot, 0, Position(0, "e"), since and [])
 
     def add(self, channel: str, client: str, info: bytes) -> None:
         self._yield_or_fail()

@@ -123,18 +123,17 @@ def add_subscription(
     if (options.force_recovery or options.force_positioning) and not options.history_size:
         raise CommandError(codes.NOT_AVAILABLE, "override enables recovery or positioning, but history_size is not set")
 
-    def allows(feature: Action) -> bool:
-        """Return whether the client may use a feature. As in Centrifugo, a denial does not fail the subscription."""
-        if reason := node.rules.denial(feature, channel, configured, session.user, True):
-            session.log_refusal(feature, codes.PERMISSION_DENIED.code, reason, channel)
-        return not reason
-
-    recoverable = options.force_recovery or (request.recoverable and allows("recovery"))
-    positioned = recoverable or options.force_positioning or (request.positioned and allows("positioning"))
-    join_leave = options.force_push_join_leave or (request.join_leave and allows("join_leave"))
-    may_recover = recoverable and not budget.is_used_up
-    by_stream = may_recover and request.recover and options.force_recovery_mode == "stream"
-    since = Position(request.offset, request.epoch) if by_stream else None
+    recoverable = options.force_recovery or (request.recoverable and _allows(session, "recovery", channel, configured))
+    positioned = (
+        recoverable
+        or options.force_positioning
+        or (request.positioned and _allows(session, "positioning", channel, configured))
+    )
+    wants_joins = options.force_push_join_leave or (
+        request.join_leave and _allows(session, "join_leave", channel, configured)
+    )
+    recovery_mode = options.force_recovery_mode if recoverable and not budget.is_used_up else None
+    since = Position(request.offset, request.epoch) if request.recover and recovery_mode == "stream" else None
     delivery = negotiate(request, options)
     cursor = _open_cursor(session, channel, options, since)
     channel, slot = interned(channel), interned(cursor.slot)
@@ -152,26 +151,15 @@ def add_subscription(
     has_joined = False
     try:
         delivery.apply(session, cursor.slot)
-        if may_recover and options.force_recovery_mode == "cache":
+        if recovery_mode == "cache":
             cursor = _recover_latest(session, subscription, request, cursor, result, budget)
         if isinstance(subscription, SkippingSubscription):
             subscription.start_after(cursor.position)
         if positioned:
             result.offset, result.epoch = cursor.position
-        if by_stream and cursor.missed is not None:
-            result.recovered = True
-            budget.charge(cursor.missed, delivery)
-            missed = list(delivery.select(cursor.missed))
-            result.publications = [Raw(entry) for entry in delivery.rewrite(missed, session, options)]
-            # Reply with the offset that the client sent instead of the channel's latest. The client advances its offset
-            # itself as it processes the recovered publications.
-            if missed:
-                result.offset = request.offset
         if request.recover and recoverable:
-            node.metrics.recoveries[str(result.recovered).lower()].inc()
-        if request.recover and recoverable and not result.recovered and request.flag & REJECT_UNRECOVERED:
-            raise CommandError(codes.UNRECOVERABLE_POSITION, "the missed publications are not all in the history")
-        _join_presence(session, subscription, join_leave)
+            _recover_missed(session, subscription, request, cursor, result, budget)
+        _join_presence(session, subscription, wants_joins)
         has_joined = True
         _announce(session, subscription, "join")
     except Exception:
@@ -183,12 +171,45 @@ def add_subscription(
     return result
 
 
+def _allows(session: "Session", feature: Action, channel: str, options: ChannelOptions) -> bool:
+    """Return whether the client may use a feature. As in Centrifugo, a denial does not fail the subscription."""
+    if reason := session.node.rules.denial(feature, channel, options, session.user, True):
+        session.log_refusal(feature, codes.PERMISSION_DENIED.code, reason, channel)
+    return not reason
+
+
 def _open_cursor(session: "Session", channel: str, options: ChannelOptions, since: Position | None = None) -> Cursor:
     node = session.node
     try:
         return node.engine.broker.subscribe(session.client, channel, options, since, node.settings.limits.history)
     except ConnectionError:  # The client has disconnected in the meantime.
         raise DisconnectError(codes.CONNECTION_CLOSED) from None
+
+
+def _recover_missed(
+    session: "Session",
+    subscription: Subscription,
+    request: SubscribeRequest,
+    cursor: Cursor,
+    result: SubscribeResult,
+    budget: RecoveryBudget,
+) -> None:
+    """Add the publications that the client has missed, if `cursor` has them, to the subscribe reply `result`.
+
+    Raises CommandError if the recovery has failed and the client does not want to subscribe without it.
+    """
+    if cursor.missed is not None:
+        delivery, result.recovered = subscription.delivery, True
+        budget.charge(cursor.missed, delivery)
+        missed = list(delivery.select(cursor.missed))
+        result.publications = [Raw(entry) for entry in delivery.rewrite(missed, session, subscription.options)]
+        # Reply with the offset that the client sent instead of the channel's latest. The client advances its offset
+        # itself as it processes the recovered publications.
+        if missed:
+            result.offset = request.offset
+    session.node.metrics.recoveries[str(result.recovered).lower()].inc()
+    if not result.recovered and request.flag & REJECT_UNRECOVERED:
+        raise CommandError(codes.UNRECOVERABLE_POSITION, "the missed publications are not all in the history")
 
 
 def _recover_latest(
