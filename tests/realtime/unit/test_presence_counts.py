@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from fastcore.shm import Region
 from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.realtime.core.messages import ClientInfo, encode
-from fastcore_services.realtime.engine.base import EngineError
+from fastcore_services.realtime.engine.base import EngineError, OrphanHandler
 from fastcore_services.realtime.engine.embedded.presence import EmbeddedPresence
 from fastcore_services.realtime.engine.embedded.presence_counts import PresenceCounts
 from fastcore_services.realtime.engine.presence_table import PresenceTable
@@ -24,8 +24,12 @@ from tests.support.waiting import SECONDS
 SIZE = 1 << 16
 
 
-def new_engine(region: Region, presence_bytes: int = SIZE) -> EmbeddedPresence:
-    return EmbeddedPresence(PresenceTable(region, presence_bytes), PresenceCounts(region, SIZE))
+def new_engine(
+    region: Region, presence_bytes: int = SIZE, on_orphan: OrphanHandler = lambda *_: None
+) -> EmbeddedPresence:
+    presence = EmbeddedPresence(PresenceTable(region, presence_bytes), PresenceCounts(region, SIZE), MagicMock())
+    presence.start(on_orphan)
+    return presence
 
 
 def enter(engine: EmbeddedPresence, channel: str, user: str, client: str) -> None:
@@ -107,8 +111,7 @@ def test_starting_worker_removes_presence_entries_left_by_crashed_workers() -> N
     with stopped_worker(lambda: work("ann", False)):
         with stopped_worker(lambda: work("bob", False)), stopped_worker(lambda: work("cat", True)):
             pass
-        successor = new_engine(region)
-        successor.start(on_orphan)
+        successor = new_engine(region, on_orphan=on_orphan)
         assert on_orphan.call_count == 4
         assert set(successor.get("x")) == {"ann-1", "ann-2"}
         assert successor.stats("x") == (2, 2)
@@ -144,3 +147,21 @@ def test_deferred_presence_count_updates_are_applied_when_the_worker_stops() -> 
     successor = new_engine(region)
     assert successor.stats("x") == (0, 0)
     successor.stop()
+
+
+def test_removal_that_waits_for_the_lock_is_counted_although_its_worker_dies() -> None:
+    region = Region(1 << 20)
+
+    def work() -> EmbeddedPresence:
+        engine = new_engine(region)
+        enter(engine, "x", "ann", "1")
+        engine._counts._apply_pending = MagicMock(side_effect=TimeoutError)  # type: ignore[method-assign]
+        engine.remove("x", "1")
+        return engine
+
+    with stopped_worker(work):
+        survivor = new_engine(region)
+        assert survivor.stats("x") == (1, 1)
+    survivor.remove_orphans()
+    assert survivor.stats("x") == (0, 0)
+    survivor.stop()

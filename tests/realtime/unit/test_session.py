@@ -33,8 +33,8 @@ from fastcore_services.realtime.engine.base import Cursor, EngineError
 SETTINGS = """
 anonymous: true
 channels:
-  {presence: true, force_push_join_leave: true, history_size: 9, history_ttl: 1m, force_recovery: true,
-   allow_subscribe_for_client: true, allow_subscribe_for_anonymous: true}
+  {presence: true, join_leave: true, force_push_join_leave: true, history_size: 9, history_ttl: 1m,
+   force_recovery: true, allow_subscribe_for_client: true, allow_subscribe_for_anonymous: true}
 """
 WEBHOOK_SETTINGS = SETTINGS.replace("{", "{subscribe_webhook: true, ") + "webhooks: {subscribe: 'http://127.0.0.1/'}"
 
@@ -51,6 +51,7 @@ class Engine:
         self.may_block, self._fails = may_block, iter(fails)
         self.subscribed: set[int] = set()
         self.present: dict[tuple[str, str], bytes] = {}
+        self.announced: set[str] = set()
         self.slots: dict[str, int] = {}
         self.has_failed = False
         self.broker = self.presence = self.control = self
@@ -72,18 +73,23 @@ class Engine:
         return Cursor(slot, 0, Position(0, "e"), since and [])
 
     def add(self, channel: str, client: str, info: bytes) -> None:
+        self.present[channel, client] = info  # A call that fails may have succeeded.
         self._yield_or_fail()
-        self.present[channel, client] = info
 
     def remove(self, channel: str, client: str) -> None:
-        self._yield_or_fail(may_fail=False)
         self.present.pop((channel, client), None)
+
+    def announce(self, channel: str, client: str, message: bytes) -> None:
+        assert (channel in self.announced) == (b'"leave"' in message), "joins and leaves must alternate"
+        self.announced ^= {channel}
+
+    def flush(self, channel: str) -> None:
+        self._yield_or_fail(may_fail=False)
+
+    def remove_orphans(self) -> None: ...
 
     def listen(self, *_: Any) -> None:
         pass
-
-    def send(self, channel: str, message: bytes) -> None:
-        self._yield_or_fail()
 
     def start(self, on_control: Callable[[bytes], None], on_orphan: object) -> None:
         self.broadcast = on_control
@@ -223,7 +229,8 @@ class Harness:
         expected = set() if self.client.closing else self.channels()
         assert [subscription.channel for subscription in self.session.subscriptions] == sorted(expected)
         assert {channel for channel, _ in self.engine.present} == expected
-        topics = expected | {joins_channel(channel) for channel in expected}
+        assert self.engine.announced == {joins_channel(channel) for channel in expected}
+        topics = expected | self.engine.announced
         assert self.engine.subscribed == {self.engine.slots[topic] for topic in topics}
         assert len(self.node.sessions) == (not self.client.closing)
 

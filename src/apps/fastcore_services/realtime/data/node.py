@@ -205,6 +205,7 @@ class Node:
             gevent.sleep(1)
             self.metrics.flush(self.fanout)
             self.refusals.flush_if_due()
+            self.engine.presence.remove_orphans()  # A worker that dies is not always replaced.
             while self._connect_deadlines and self._connect_deadlines[0][0] <= now:
                 for session in self._connect_deadlines.popleft()[1]:
                     session.enforce_connect_timeout()

@@ -37,6 +37,16 @@ class Subscription(msgspec.Struct, eq=False, gc=False):
     """Whether the server has stopped the delivery for good. The subscription's removal may still be queued."""
 
     @property
+    def presence_set(self) -> str:
+        """The name under which the client is registered in the engine's presence, or "" if it is not.
+
+        Without `presence`, join and leave events need a hidden entry, so that a leave event also follows a crash.
+        """
+        if self.options.presence:
+            return self.channel
+        return joins_channel(self.channel) if self.options.join_leave else ""
+
+    @property
     def forbids_gaps(self) -> bool:
         """Whether the client must receive every publication, or else be told to resubscribe."""
         return self.is_positioned and self.options.force_recovery_mode == "stream"

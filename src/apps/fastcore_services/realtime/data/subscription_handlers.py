@@ -1,6 +1,6 @@
 """Subscribing and unsubscribing: authorization, recovery, presence, and join and leave events."""
 
-import logging
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
@@ -34,13 +34,11 @@ from fastcore_services.realtime.data.subscription import (
     with_subscription,
     without_subscription,
 )
-from fastcore_services.realtime.engine.base import Cursor, EngineError
+from fastcore_services.realtime.engine.base import Cursor, EngineError, Presence
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.node import Node
     from fastcore_services.realtime.data.session import Session
-
-log = logging.getLogger("fastcore.realtime")
 
 DEFAULT_OPTIONS = ChannelOptions()
 TOO_MANY_CHANNELS = "the client would have more subscriptions than limits.channels allows"
@@ -123,15 +121,7 @@ def add_subscription(
     if (options.force_recovery or options.force_positioning) and not options.history_size:
         raise CommandError(codes.NOT_AVAILABLE, "override enables recovery or positioning, but history_size is not set")
 
-    recoverable = options.force_recovery or (request.recoverable and _allows(session, "recovery", channel, configured))
-    positioned = (
-        recoverable
-        or options.force_positioning
-        or (request.positioned and _allows(session, "positioning", channel, configured))
-    )
-    wants_joins = options.force_push_join_leave or (
-        request.join_leave and _allows(session, "join_leave", channel, configured)
-    )
+    recoverable, positioned, wants_joins = _features(session, channel, request, options, configured)
     recovery_mode = options.force_recovery_mode if recoverable and not budget.is_used_up else None
     since = Position(request.offset, request.epoch) if request.recover and recovery_mode == "stream" else None
     delivery = negotiate(request, options)
@@ -148,7 +138,6 @@ def add_subscription(
         was_recovering=request.recover,
         delta=delivery.uses_delta,
     )
-    has_joined = False
     try:
         delivery.apply(session, cursor.slot)
         if recovery_mode == "cache":
@@ -159,16 +148,29 @@ def add_subscription(
             result.offset, result.epoch = cursor.position
         if request.recover and recoverable:
             _recover_missed(session, subscription, request, cursor, result, budget)
-        _join_presence(session, subscription, wants_joins)
-        has_joined = True
-        _announce(session, subscription, "join")
+        if wants_joins or options.presence or options.join_leave:
+            _join(session, subscription, wants_joins)
     except Exception:
-        _release(session, subscription, has_joined=has_joined)
+        _release(session, subscription, has_joined=False)
         raise
     session.subscriptions = with_subscription(session.subscriptions, subscription)
     session.schedule_delivery(cursor)
     session.update_next_expiry()
     return result
+
+
+def _features(
+    session: "Session", channel: str, request: SubscribeRequest, options: ChannelOptions, configured: ChannelOptions
+) -> tuple[bool, bool, bool]:
+    """Return whether the subscription is recoverable, is positioned, and receives join and leave events."""
+    recovers = options.force_recovery or (request.recoverable and _allows(session, "recovery", channel, configured))
+    return (
+        recovers,
+        recovers
+        or options.force_positioning
+        or (request.positioned and _allows(session, "positioning", channel, configured)),
+        options.force_push_join_leave or (request.join_leave and _allows(session, "join_leave", channel, configured)),
+    )
 
 
 def _allows(session: "Session", feature: Action, channel: str, options: ChannelOptions) -> bool:
@@ -250,63 +252,61 @@ def _latest_publication(
     return delivery.rewrite(list(islice(delivery.select(newest), 1)), session, subscription.options), position
 
 
-def _join_presence(session: "Session", subscription: Subscription, join_leave: bool) -> None:
-    """Add the client to the channel's list of present clients, if that is enabled.
+def _join(session: "Session", subscription: Subscription, wants_joins: bool) -> None:
+    """Add the client to the channel's presence, and announce it. With `wants_joins`, it receives such events itself.
 
-    If `join_leave` is true, also subscribe the client to the channel's join and leave events.
+    Nothing fails once the join event has been sent, so a subscription that is rolled back needs no leave event.
     """
-    if join_leave:
-        cursor = _open_cursor(session, joins_channel(subscription.channel), DEFAULT_OPTIONS)
+    presence, channel = session.node.engine.presence, subscription.channel
+    if wants_joins:
+        cursor = _open_cursor(session, joins_channel(channel), DEFAULT_OPTIONS)
         subscription.joins = cursor.slot
+    if presence_set := subscription.presence_set:
+        info = session.client_info(subscription)
+        presence.add(presence_set, session.id, info)
+        if subscription.options.join_leave:
+            _announce(presence, channel, session.id, "join", info)
+            presence.flush(joins_channel(channel))
+    if wants_joins:
         session.schedule_delivery(cursor)
-    update_presence(session, subscription)
 
 
 def update_presence(session: "Session", subscription: Subscription) -> None:
-    """Store the client's current info in the channel's presence set, if presence is enabled."""
-    if subscription.options.presence:
-        session.node.engine.presence.add(subscription.channel, session.id, session.client_info(subscription))
+    """Store the client's current info in its presence entry, if it has one."""
+    if presence_set := subscription.presence_set:
+        try:
+            session.node.engine.presence.add(presence_set, session.id, session.client_info(subscription), wait=False)
+        except EngineError as error:  # The client's entries would keep the old info.
+            raise DisconnectError(codes.SERVER_ERROR, str(error)) from None
 
 
-def _announce(session: "Session", subscription: Subscription, event: str) -> None:
-    """Publish the client's `join` or `leave` event, if the channel has these events enabled."""
-    if subscription.options.join_leave:
-        _publish_event(session.node, subscription.channel, event, session.client_info(subscription))
-
-
-def _publish_event(node: "Node", channel: str, event: str, info: bytes) -> None:
-    node.engine.broker.send(joins_channel(channel), push(channel, event, b'{"info":%s}' % info))
+def _announce(presence: Presence, channel: str, client: str, event: str, info: bytes) -> None:
+    presence.announce(joins_channel(channel), client, push(channel, event, b'{"info":%s}' % info))
 
 
 # --- unsubscribing ---
 
 
 def _release(session: "Session", subscription: Subscription, *, has_joined: bool = True) -> None:
-    """Stop a subscription's message delivery. If it `has_joined`, remove its presence entry and publish a leave event.
+    """Stop a subscription's delivery, remove its presence entry, and publish a leave event if it `has_joined`.
 
-    Failures are logged instead of raised, because a presence entry that remains in Redis expires on its own.
+    This never blocks or fails. The entry is removed in any case, because adding it may have succeeded after a timeout.
     """
-    engine, channel = session.node.engine, subscription.channel
-    try:
-        session.client.unsubscribe(subscription.slot)
-        if subscription.joins is not None:
-            session.client.unsubscribe(subscription.joins)
-        if has_joined:
-            if subscription.options.presence:
-                engine.presence.remove(channel, session.id)
-            _announce(session, subscription, "leave")
-    except EngineError as failure:
-        log.log(failure.level, "client %s: failed to unsubscribe from %s: %s", session.id, channel, failure)
+    _stop_delivery(session, subscription)
+    if presence_set := subscription.presence_set:
+        presence = session.node.engine.presence
+        presence.remove(presence_set, session.id)
+        if has_joined and subscription.options.join_leave:
+            _announce(presence, subscription.channel, session.id, "leave", session.client_info(subscription))
 
 
-def announce_orphan(node: "Node", channel: str, info: bytes) -> None:
+def announce_orphan(node: "Node", presence_set: str, info: bytes) -> None:
     """Publish the leave event for a client whose worker has died."""
-    try:
-        options = node.rules.options(channel)
-    except CommandError:
-        return  # The channel is internal, or a configuration change has made its name invalid.
-    if options.join_leave:
-        _publish_event(node, channel, "leave", info)
+    channel = presence_set.removeprefix(joins_channel(""))
+    with suppress(CommandError):  # The channel is internal, or a configuration change has made its name invalid.
+        if node.rules.options(channel).join_leave:
+            # No event about this client follows, so any unique key can stand for its ID.
+            _announce(node.engine.presence, channel, repr(info), "leave", info)
 
 
 def unsubscribe_all(session: "Session") -> None:
@@ -323,6 +323,8 @@ def unsubscribe(session: "Session", request: ChannelRequest) -> bytes:
         session.subscriptions = without_subscription(session.subscriptions, subscription)
         _release(session, subscription)
         session.update_next_expiry()
+        if subscription.options.presence:
+            session.node.engine.presence.flush(request.channel)
     return b"{}"
 
 

@@ -131,13 +131,33 @@ class Broker(Protocol):
 
 
 class Presence(Protocol):
-    """Records which clients are in each channel. Operations raise EngineError if the store fails."""
+    """Records which clients are in each channel. Operations raise EngineError if the store fails.
 
-    def add(self, channel: str, client: str, info: bytes) -> None:
-        """Add the client to the channel's presence set. `info` is its encoded ClientInfo."""
+    A change takes effect in this worker's table at once. The engine brings its store in line with that table, however
+    often the store fails.
+    """
+
+    def add(self, channel: str, client: str, info: bytes, *, wait: bool = True) -> None:
+        """Add the client to the channel's presence set, or replace its `info`, which is an encoded ClientInfo.
+
+        With `wait`, all workers see the entry when this returns. Without, it fails only if the table is full. After
+        an error the entry may exist, so the caller must remove it.
+        """
 
     def remove(self, channel: str, client: str) -> None:
-        """Remove the client from the channel's presence set."""
+        """Remove the client from the channel's presence set. This never blocks or fails."""
+
+    def announce(self, channel: str, client: str, message: bytes) -> None:
+        """Send a join or leave event to the subscribers of `channel`. This never blocks or fails.
+
+        The event is retried until it has been sent, or until a later one about the same client replaces it.
+        """
+
+    def flush(self, channel: str) -> None:
+        """Wait until the store has processed this worker's changes and events for the channel, or has failed."""
+
+    def remove_orphans(self) -> None:
+        """Remove the entries of this machine's dead workers. This never blocks or fails."""
 
     def get(self, channel: str) -> dict[str, bytes]:
         """Return the encoded ClientInfo of each client in the channel, by client ID."""

@@ -21,6 +21,7 @@ class PresenceTable:
         self._tables: dict[int, SharedSkipList[tuple[str, str]]] = {}
         self._index = next(index for index in range(TABLES_MAX) if self._try_acquire(index))
         self._own_table = self._table(self._index)
+        self._has_inherited_entries = bool(self._own_table)
 
     def _try_acquire(self, index: int) -> bool:
         """Try to take ownership of presence table number `index`. Return False if another live worker owns it."""
@@ -40,8 +41,10 @@ class PresenceTable:
 
         A list's entries are deleted from shared memory when the caller advances the iterator.
         """
-        yield self.own_entries()
-        self._own_table.clear()
+        if self._has_inherited_entries:
+            self._has_inherited_entries = False
+            yield self.own_entries()
+            self._own_table.clear()
         for index, table in self._written_tables():
             if index != self._index and self._try_acquire(index):
                 yield _entries(table)

@@ -1,36 +1,52 @@
 """Presence in shared memory."""
 
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+
 from fastcore.skiplist import SkipListFullError
 from fastcore_services.realtime.engine.base import EngineError, OrphanHandler
 from fastcore_services.realtime.engine.embedded.presence_counts import PresenceCounts
 from fastcore_services.realtime.engine.presence_table import PresenceTable
 
+log = logging.getLogger("fastcore.realtime")
+
+LEAVING = "\x00leaving "  # The channel prefix of the removed entries that `_counts` may still include.
+
 
 class EmbeddedPresence:
-    """Implements `Presence` with the workers' presence tables, and counts their entries."""
+    """Implements `Presence` with the workers' presence tables, and counts their entries. `send` is `Broker.send`."""
 
-    def __init__(self, table: PresenceTable, counts: PresenceCounts):
-        self._table, self._counts = table, counts
+    def __init__(self, table: PresenceTable, counts: PresenceCounts, send: Callable[[str, bytes], None]):
+        self._table, self._counts, self._send = table, counts, send
+        self._leaving: list[tuple[str, str]] = []
 
     def start(self, on_orphan: OrphanHandler) -> None:
-        for entries in self._table.orphaned_entries():
-            for channel, client, info in entries:
-                self._counts.remove(channel, client, info)
-                on_orphan(channel, info)
-            for channel in {channel for channel, _, _ in entries}:
-                self._counts.recount(channel)
+        self._on_orphan = on_orphan
+        self.remove_orphans()
 
     def stop(self) -> None:
-        for entry in self._table.own_entries():
-            self._counts.remove(*entry)
+        for channel, client, info in self._table.own_entries():
+            self._counts.remove(channel, client, info)
+            self._on_orphan(channel, info)
         self._counts.close()
         self._table.close()
+
+    def remove_orphans(self) -> None:
+        for entries in self._table.orphaned_entries():
+            for channel, client, info in entries:
+                self._counts.remove(channel.removeprefix(LEAVING), client, info)
+                self._on_orphan(channel, info)
+            for channel in {channel.removeprefix(LEAVING) for channel, _, _ in entries}:
+                self._counts.recount(channel)
+        while self._leaving and not self._counts.is_behind:
+            self._table.remove(*self._leaving.pop())
 
     # Order matters below: add a client to `_table` before `_counts`, and remove it from `_counts` before
     # `_table`. Every counted client then has a presence entry, so if this worker crashes, its replacement knows
     # which clients to subtract from the counts.
 
-    def add(self, channel: str, client: str, info: bytes) -> None:
+    def add(self, channel: str, client: str, info: bytes, *, wait: bool = True) -> None:
         is_new = self._table.info(channel, client) is None
         try:
             self._table.add(channel, client, info)
@@ -44,7 +60,20 @@ class EmbeddedPresence:
     def remove(self, channel: str, client: str) -> None:
         if (info := self._table.info(channel, client)) is not None:
             self._counts.remove(channel, client, info)
+            if self._counts.is_behind:
+                with suppress(SkipListFullError):
+                    self._table.add(LEAVING + channel, client, info)
+                    self._leaving.append((LEAVING + channel, client))
             self._table.remove(channel, client)
+
+    def announce(self, channel: str, client: str, message: bytes) -> None:
+        try:
+            self._send(channel, message)
+        except (EngineError, ValueError) as error:
+            log.error("client %s: dropped a join or leave event: %s", client, error)
+
+    def flush(self, channel: str) -> None:
+        pass
 
     def get(self, channel: str) -> dict[str, bytes]:
         return self._table.get(channel)

@@ -48,6 +48,11 @@ class PresenceCounts:
         """
         self._retry: gevent.Greenlet[[], None] | None = None
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether changes are waiting for the table's lock. They are lost if this worker dies."""
+        return bool(self._pending)
+
     def get(self, channel: str) -> tuple[int, int]:
         """Return how many clients and how many distinct users are in the channel."""
         return self._counts(_digest(channel.encode(), CHANNEL_BYTES))

@@ -2,14 +2,17 @@
 vanish.
 """
 
-import logging
 import time
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
-from itertools import chain, groupby
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from itertools import chain, groupby, islice
 from operator import itemgetter
+from typing import Any
 
 import gevent
+import gevent.event
+from cachetools import FIFOCache
 
 from fastcore.skiplist import SkipListFullError
 from fastcore_services.common.runtime import background
@@ -18,79 +21,105 @@ from fastcore_services.realtime.engine.presence_table import PresenceTable
 from fastcore_services.realtime.engine.redis import scripts
 from fastcore_services.realtime.engine.redis.topics import Command, Topics
 
-log = logging.getLogger("fastcore.realtime")
-
 TTL_SECONDS = 60
 RENEW_SECONDS = 25.0
 RETRY_SECONDS = 1.0  # Interval between attempts to repair the entries in Redis after a failure.
-REMOVALS_MAX = 20_000  # Maximum number of removals that are remembered. The entries of older ones still expire.
+# Maximum number of removals, and of unsent events, that are remembered. The entries of older removals still expire.
+REMOVALS_MAX = 20_000
 CLIENTS_PER_COMMAND = 1000  # Maximum number of clients whose presence is updated by one Redis command.
 
 
 class RedisPresence:
-    """Stores channel presence in Redis, where entries expire unless they are renewed.
+    """Implements `Presence` in Redis, where entries expire unless they are renewed.
 
-    `table` is a shared-memory copy of this worker's entries. The worker uses it to renew them, and if the worker dies,
-    its replacement uses it to delete them from Redis.
+    `table` has this worker's entries, and Redis follows it. A connection executes commands in order, so a slow reply
+    needs no action. After an error or a reconnect, all entries and the recent removals are sent again. If the worker
+    dies, another one uses the table to delete its entries from Redis.
     """
 
     def __init__(self, topics: Topics, table: PresenceTable):
         self._topics, self._table = topics, table
         self._is_stopped = False
+        """Whether the table is closed. A slow Redis server can delay the operations of sessions beyond that."""
         self._is_repair_due = gevent.event.Event()
         topics.on_change.append(self._is_repair_due.set)
         self._removals: OrderedDict[tuple[str, str], float] = OrderedDict()
         """The time of each recent removal by channel and client ID, oldest first. They are repeated after a failure,
         because Redis may have missed them or lost them in a failover.
         """
+        self._unsent_events: FIFOCache[tuple[str, str], bytes] = FIFOCache(REMOVALS_MAX)
 
     def start(self, on_orphan: OrphanHandler) -> None:
         self._on_orphan = on_orphan
-        orphans = list(chain.from_iterable(self._table.orphaned_entries()))
-        for channel, client, _ in orphans:
-            self._record_removal(channel, client)
-        self._remove_all(orphans)
-        self._report_orphans((channel, info) for channel, _, info in orphans)
+        self.remove_orphans()
         self._greenlet = background.spawn(self._renew_entries)
 
     def stop(self) -> None:
         self._greenlet.kill()
+        self._evict(self._table.own_entries())
         self._is_stopped = True
-        self._remove_all(self._table.own_entries())
         self._table.close()
+        self._topics.wait_for_replies()
 
-    def add(self, channel: str, client: str, info: bytes) -> None:
-        self._check_running()
+    def add(self, channel: str, client: str, info: bytes, *, wait: bool = True) -> None:
+        if self._is_stopped:
+            raise EngineError("cannot update presence: the worker is shutting down")
         try:
             self._table.add(channel, client, info)
         except SkipListFullError:
             raise EngineError("the presence table is full; raise memory.presence") from None
         self._removals.pop((channel, client), None)
         command = scripts.ADD_PRESENCE.call(self._keys(channel), TTL_SECONDS * 1000, client, info)
-        self._report_orphans((channel, info) for info in self._topics.execute(channel, *command))
+        if wait:
+            self._report_orphans(channel, self._topics.execute(channel, *command))
+        else:
+            self._send(channel, command, lambda expired: self._report_orphans(channel, expired))
 
     def remove(self, channel: str, client: str) -> None:
-        self._check_running()
-        self._table.remove(channel, client)
-        self._record_removal(channel, client)
-        try:
-            self._topics.execute(channel, *scripts.REMOVE_PRESENCE.call(self._keys(channel), client))
-        except EngineError:
-            self._is_repair_due.set()
-            raise
+        if not self._is_stopped and self._table.info(channel, client) is not None:
+            self._table.remove(channel, client)
+            self._send_removal(channel, client)
 
-    def _record_removal(self, channel: str, client: str) -> None:
+    def remove_orphans(self) -> None:
+        self._evict(chain.from_iterable(self._table.orphaned_entries()))
+
+    def _evict(self, entries: Iterable[tuple[str, str, bytes]]) -> None:
+        for channel, client, info in entries:
+            self._send_removal(channel, client)
+            self._on_orphan(channel, info)
+
+    def _send_removal(self, channel: str, client: str) -> None:
         self._removals[channel, client] = time.monotonic()
         if len(self._removals) > REMOVALS_MAX:
             self._removals.popitem(last=False)
+        self._send(channel, scripts.REMOVE_PRESENCE.call(self._keys(channel), client))
 
-    def _check_running(self) -> None:
-        """Raise EngineError if `stop` has already closed the presence table.
+    def announce(self, channel: str, client: str, message: bytes) -> None:
+        def on_result(receivers: int | None) -> None:
+            self._unsent_events.pop((channel, client), None)
+            if receivers is None:
+                self._unsent_events[channel, client] = message
 
-        This can happen at shutdown, when a slow Redis server delays the cleanup of disconnected clients.
-        """
-        if self._is_stopped:
-            raise EngineError("cannot update presence: the worker is shutting down")
+        if not self._is_stopped:
+            self._unsent_events.pop((channel, client), None)
+            self._send(channel, self._topics.send_command(channel, message), on_result)
+
+    def flush(self, channel: str) -> None:
+        with suppress(EngineError):
+            self._topics.execute(channel, "EXISTS", self._topics.key(channel))
+
+    def _send(self, channel: str, command: tuple[object, ...], on_result: Callable[[Any], object] = bool) -> None:
+        """Send a command without waiting. `on_result` gets its reply, or None if it fails, which starts a repair."""
+
+        def on_reply(reply: Any) -> None:
+            if isinstance(reply, Exception):
+                self._is_repair_due.set()
+            on_result(None if isinstance(reply, Exception) else reply)
+
+        try:
+            self._topics.link(channel).send(*command, on_reply=on_reply)
+        except EngineError as error:
+            on_reply(error)
 
     def get(self, channel: str) -> dict[str, bytes]:
         with self._topics.link(channel).read_permit():
@@ -104,21 +133,18 @@ class RedisPresence:
         """Return how many clients and distinct users are in the channel, after removing expired presence entries."""
         while True:
             clients, users, expired = self._topics.execute(channel, *scripts.STATS.call(self._keys(channel)))
-            self._report_orphans((channel, info) for info in expired)
+            self._report_orphans(channel, expired)
             if not expired:
                 return clients, users
 
     def _keys(self, channel: str) -> list[bytes]:
         return [self._topics.key(channel, kind) for kind in (":present", ":until", ":users")]
 
-    def _report_orphans(self, orphans: Iterable[tuple[str, bytes]]) -> None:
-        for channel, info in orphans:
-            try:
-                self._on_orphan(channel, info)
-            except EngineError as error:
-                log.log(error.level, "channel %s: failed to publish a leave event: %s", channel, error)
+    def _report_orphans(self, channel: str, expired: list[bytes] | None) -> None:
+        for info in expired or ():
+            self._on_orphan(channel, info)
 
-    # --- batch operations ---
+    # --- renewal and repair ---
 
     def _renew_entries(self) -> None:
         failures = 0
@@ -129,14 +155,16 @@ class RedisPresence:
             self._is_repair_due.clear()
             while self._removals and next(iter(self._removals.values())) < time.monotonic() - TTL_SECONDS:
                 self._removals.popitem(last=False)
+            for channel, client in list(self._unsent_events):
+                self.announce(channel, client, self._unsent_events[channel, client])
             removed = self._topics.execute_all(self._repeated_removals() if needs_repair else ())
             renewed = self._topics.execute_all(self._renewals())
             failures = failures + 1 if any(reply is None for _, reply in removed + renewed) else 0
-            self._report_orphans((channel, info) for channel, expired in renewed for info in expired or ())
-            gevent.sleep(RETRY_SECONDS if failures else 0)
+            for channel, expired in renewed:
+                self._report_orphans(channel, expired)
+            gevent.sleep(RETRY_SECONDS if self._is_repair_due.is_set() else 0)
 
-    # These generators run just before each command is sent, so they skip the clients that have left or returned since
-    # the list was made.
+    # These generators run just before each command is sent, so they use the state of that moment.
 
     def _repeated_removals(self) -> Iterator[Command]:
         for channel, client in list(self._removals):
@@ -144,21 +172,7 @@ class RedisPresence:
                 yield channel, scripts.REMOVE_PRESENCE.call(self._keys(channel), client)
 
     def _renewals(self) -> Iterator[Command]:
-        for channel, clients in _by_channel(self._table.own_entries()):
-            present = (entry for entry in clients if (channel, entry[0]) not in self._removals)
-            yield channel, scripts.ADD_PRESENCE.call(self._keys(channel), TTL_SECONDS * 1000, *chain(*present))
-
-    def _remove_all(self, entries: list[tuple[str, str, bytes]]) -> None:
-        commands = [
-            (channel, scripts.REMOVE_PRESENCE.call(self._keys(channel), *(client for client, _ in clients)))
-            for channel, clients in _by_channel(entries)
-        ]
-        self._topics.execute_all(commands)
-
-
-def _by_channel(entries: Iterable[tuple[str, str, bytes]]) -> Iterable[tuple[str, list[tuple[str, bytes]]]]:
-    """Group presence entries by channel, in batches of at most CLIENTS_PER_COMMAND."""
-    for channel, group in groupby(entries, itemgetter(0)):
-        clients = [(client, info) for _, client, info in group]
-        for begin in range(0, len(clients), CLIENTS_PER_COMMAND):
-            yield channel, clients[begin : begin + CLIENTS_PER_COMMAND]
+        for channel, entries in groupby(self._table.own_entries(), itemgetter(0)):
+            current = ((client, info) for _, client, _ in entries if (info := self._table.info(channel, client)))
+            while batch := list(islice(current, CLIENTS_PER_COMMAND)):
+                yield channel, scripts.ADD_PRESENCE.call(self._keys(channel), TTL_SECONDS * 1000, *chain(*batch))

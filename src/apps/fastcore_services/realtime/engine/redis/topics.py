@@ -188,7 +188,10 @@ class Topics:
     def send(self, channel: str, message: bytes, delay: int = 0) -> None:
         """Publish a message that has no offset. Raises EngineError, or ValueError if it is too long."""
         self.check_length(len(message))
-        self.execute(channel, self.servers.publish, self.key(channel), b"0 0 %d\n" % delay + message)
+        self.execute(channel, *self.send_command(channel, message, delay))
+
+    def send_command(self, channel: str, message: bytes, delay: int = 0) -> tuple[object, ...]:
+        return self.servers.publish, self.key(channel), b"0 0 %d\n" % delay + message
 
     def link(self, channel: str) -> Link:
         """Return the connection to the Redis server that owns the channel."""
