@@ -7,7 +7,8 @@ from typing import Any
 
 from pycrdt import Doc, Text
 
-from fastcore_services.realtime.collab.protocol import block, number
+from fastcore._internal.yjs import number
+from fastcore_services.realtime.collab.protocol import block
 from tests.support import node
 
 IN_ROOT = b"\1" + block(b"array")

@@ -33,7 +33,16 @@ function typeSomething() {
   }
 }
 
+// Moves the 300 shapes of a whiteboard. Each move leaves two structs, or about 20 bytes.
+function drag(moves) {
+  const shapes = Array.from({ length: 300 }, (_, key) => doc.getMap("shapes").set(`${key}`, new Y.Map()));
+  for (let move = 0; move < moves; move++) for (const axis of "xy") shapes[move % 300].set(axis, move);
+}
+
 const calls = {
+  drag: (moves) => doc.transact(() => drag(moves)),
+  paste: (size) => doc.getArray("images").push([require("crypto").randomBytes(size).toString("base64").slice(0, size)]),
+  pasted: () => doc.getArray("images").toArray().join("").length,
   insert: (at, words) => text.insert(at, words),
   delete: (at, count) => text.delete(at, count),
   text: () => text.toString(),

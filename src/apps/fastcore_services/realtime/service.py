@@ -83,8 +83,8 @@ class RealtimeService:
         history = open_history(worker.region, memory.history)
         channels = Channels(worker.region, ring=memory.ring, channels=memory.channels, history=history)
         metrics = RealtimeMetrics(worker.metrics)
-        # The ring bounds the size of publications and documents, so a larger one also needs more buffer memory.
-        buffers = max(BUFFER_BYTES, 2 * memory.ring)
+        # The ring bounds the size of publications. Larger publications and documents need more buffer memory.
+        buffers = max(BUFFER_BYTES, 2 * memory.ring, 4 * settings.collab.limits.document if settings.collab else 0)
         self.fanout = Fanout(
             reactor,
             channels,

@@ -22,6 +22,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.frames import Frame, Opcode
 from websockets.sync.client import ClientConnection, connect
 
+from fastcore._internal.yjs import number
 from fastcore_services.realtime.collab.awareness import read_entries
 from fastcore_services.realtime.collab.protocol import (
     KEEPALIVE,
@@ -30,7 +31,6 @@ from fastcore_services.realtime.collab.protocol import (
     UPDATE,
     awareness_message,
     block,
-    number,
     permission_denied_message,
     read_messages,
     sync_message,
@@ -457,10 +457,18 @@ def test_document_at_size_limit_rejects_insertions_and_accepts_deletions(server:
         eventually(lambda: len(ann.text) == 11_000, "the previously rejected edit")
 
 
-def test_paste_larger_than_a_document_gets_a_final_close_code(default_server: RealtimeProcess) -> None:
-    with editors(default_server, "paste", 1) as (ann,):
+def test_paste_larger_than_a_document_gets_a_final_close_code(server: RealtimeProcess) -> None:
+    with editors(server, "paste", 1) as (ann,):
         ann.do("insert", 0, "x" * 5_000_000)
         assert ann.wait("closed")["code"] == 4413
+
+
+def test_pasted_screenshots_fit_into_a_document_by_default(default_server: RealtimeProcess) -> None:
+    with editors(default_server, "screenshots", 2) as (ann, bob):
+        for letter in "abc":
+            ann.do("insert", 0, letter * 1_600_000)
+        ann.do("insert", 0, "later")
+        eventually(lambda: bob.text.startswith("later"), "the text after the screenshots")
 
 
 def test_unusual_awareness_states_do_not_stop_an_editor_from_syncing(server: RealtimeProcess) -> None:

@@ -94,12 +94,15 @@ def test_reader_gets_only_the_updates_after_its_version_until_a_compaction(open_
     assert (second.id, second.last, second.bytes) == (first.id, 3, 4)
     assert one.read("room", missing.version) == (second, b"", [b"a", b"\0b", b"c"])
     assert one.read("room", first) == (second, None, [b"\0b", b"c"])
-    for pending in ([b"p"], []):
-        with one.locking("room") as writer:
-            compacted = writer.replace("room", writer.read("room", None).version, b"snapshot", pending)
-        assert other.read("room", second) == (compacted, b"snapshot", pending)
-        assert other.read("room", compacted) == (compacted, None, [])
-    assert (compacted.last, compacted.bytes) == (4, 8)
+    third = append(one, "room", b"d")
+    with one.locking("room") as writer:
+        writer.replace("room", second._replace(id=second.id + 1), b"of a removed document")
+        writer.replace("room", second, b"snapshot")
+        writer.replace("room", third, b"of a worker that was slower")
+    compacted = third._replace(bytes=9, last_compacted=3)
+    assert other.read("room", first) == (compacted, b"snapshot", [b"d"])
+    assert other.read("room", second) == (compacted, None, [b"d"])
+    assert other.read("room", compacted) == (compacted, None, [])
     assert other.positions(["none", "room"]) == [missing.version.position, compacted.position]
 
 
@@ -208,6 +211,8 @@ def test_workers_converge_across_each_others_compactions(open_store: Open) -> No
             position, received = changes.position, received + changes.updates
             assert text_of(*received) == str(ann.text)
     assert {text_of(worker.diff("room", b"\0")[1]) for worker in workers} == {str(ann.text)}
+    for worker in workers:
+        worker.wait()
     assert workers[0].store.read("room", None).snapshot
 
 

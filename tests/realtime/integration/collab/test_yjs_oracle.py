@@ -5,11 +5,8 @@ import random
 
 import pytest
 
-from fastcore_services.realtime.collab.compaction import compact
-from fastcore_services.realtime.collab.document import Document
-from fastcore_services.realtime.collab.protocol import MalformedError, block
-from fastcore_services.realtime.collab.update import parse_update
-from fastcore_services.realtime.collab.values import DEPTH_MAX
+from fastcore._internal.yjs import DEPTH_MAX, Document, MalformedError
+from fastcore_services.realtime.collab.protocol import block
 from tests.realtime.support.yjs_updates import (
     IN_ROOT,
     apply_in_yjs,
@@ -35,11 +32,16 @@ def serve(updates: list[bytes], rng: random.Random) -> tuple[list[bytes], list[b
     """Feed updates to a document that is sometimes compacted. Return the relayed updates, and a late joiner's."""
     document, relayed = Document(), []
     for update in updates:
-        with contextlib.suppress(MalformedError), document.applying(parse_update(update)) as change:
-            relayed += filter(None, [change.integrated])
+        with contextlib.suppress(MalformedError):
+            before = document.diff(), set(document.pending)
+            document.undo(document.apply(update))
+            assert (document.diff(), document.pending) == before
+            relayed += filter(None, [document.apply(update).integrated])
         if rng.random() < 0.1:
-            document = compact(document, 1 << 20).document
-    return relayed, [document.diff({})]
+            snapshot, summary, document = document.snapshot(1 << 20), document.summary(), Document()
+            document.load(snapshot)
+            assert document.summary() == summary
+    return relayed, [document.diff()]
 
 
 def test_shuffled_and_repeated_updates_give_the_same_document(histories: list[list[bytes]]) -> None:

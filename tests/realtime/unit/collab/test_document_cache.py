@@ -5,23 +5,22 @@ import sqlite3
 import subprocess
 import sys
 import time
-import weakref
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import gevent
 import gevent.event
 import pytest
 
-from fastcore_services.realtime.collab import document_cache
-from fastcore_services.realtime.collab.document import Document
+from fastcore._internal.yjs import Document, MalformedError
+from fastcore_services.realtime.collab import compaction, document_cache
 from fastcore_services.realtime.collab.document_cache import Changes, DocumentCache
-from fastcore_services.realtime.collab.protocol import MalformedError, block
-from fastcore_services.realtime.collab.store.base import Position, StorageLimitError
+from fastcore_services.realtime.collab.protocol import block
+from fastcore_services.realtime.collab.store.base import Log, Position, StorageLimitError
 from fastcore_services.realtime.collab.store.database import Database
 from fastcore_services.realtime.collab.store.local import LocalStore
-from fastcore_services.realtime.collab.update import Update, parse_update
 from fastcore_services.realtime.config.collab import Collab, CollabLimits
 from tests.realtime.support.yjs_updates import IN_ROOT, Typist, text_of, update_of
 from tests.support.waiting import SECONDS
@@ -39,6 +38,12 @@ class Worker(DocumentCache):
         if room == self.broken_room:
             raise TimeoutError
         self.relayed += changes.updates
+
+    def write(self, room: str, *updates: bytes, is_allowed: Callable[[], bool] = lambda: True) -> None:
+        """Write, and wait for the compaction that this causes."""
+        super().write(room, *updates, is_allowed=is_allowed)
+        while room in self._outdated:
+            gevent.sleep(0.001)
 
     def missed(self, known: Position) -> list[bytes]:
         changes = self.changes_since("room", known)
@@ -165,11 +170,37 @@ def test_update_that_could_not_be_stored_is_not_served(start: Start, monkeypatch
 def test_original_updates_are_kept_if_the_snapshot_fails_verification(
     start: Start, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("fastcore_services.realtime.collab.compaction.encode_update", lambda *_: b"\0\0")
+    monkeypatch.setattr(compaction, "load", lambda *_: Mock(snapshot=lambda size_max: b"\0\0"))
     ann, worker = Typist(), start(compact_after=1)
     worker.write("room", ann.write("hello"))
     assert worker.text() == start().text() == "hello"
     assert "keeping the original updates" in caplog.text
+
+
+def test_room_is_edited_on_all_workers_during_its_compaction(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    def compact_slowly(room: str, stored: Log, size_max: int) -> tuple[bytes, Document]:
+        has_begun.set()
+        may_finish.wait()
+        return compaction.compact(room, stored, size_max)
+
+    has_begun, may_finish = gevent.event.Event(), gevent.event.Event()
+    monkeypatch.setattr(document_cache, "compact", compact_slowly)
+    ann, worker, other = Typist(), start(compact_after=2), start()
+    other.write("room", ann.write("a secret"))
+    try:
+        with gevent.Timeout(SECONDS):
+            DocumentCache.write(worker, "room", ann.delete(1, 8))
+            has_begun.wait()
+            for cache, letter in ((worker, "b"), (other, "c"), (worker, "d")):
+                DocumentCache.write(cache, "room", ann.write(letter))
+    finally:
+        may_finish.set()
+    worker.wait()
+    stored = worker.store.read("room", None)
+    assert (stored.updates, stored.version.bytes) == (ann.updates[2:], stored.size)
+    other.write("room", ann.write("e"))
+    for cache in (worker, other, start()):
+        assert cache.text() == "abcde" and b"secret" not in cache.read()
 
 
 def test_write_waits_for_room_lock_until_holding_process_dies(start: Start, tmp_path: Path) -> None:
@@ -191,15 +222,15 @@ def test_write_waits_for_room_lock_until_holding_process_dies(start: Start, tmp_
 def test_concurrent_parsing_of_large_updates_is_limited_without_blocking_small_ones(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def parse_slowly(data: bytes) -> Update:
-        if data == long:
-            started.append(data)
+    def apply_slowly(self: DocumentCache, entry: Any, batch: Any) -> Any:
+        if entry.name != "other":
+            started.append(entry.name)
             may_finish.wait()
-        return parse_update(data)
+        return apply(self, entry, batch)
 
     long, may_finish = update_of(b"\4" + IN_ROOT + block(b"x" * 100_000)), gevent.event.Event()
-    started: list[bytes] = []
-    monkeypatch.setattr(document_cache, "parse_update", parse_slowly)
+    started, apply = list[str](), DocumentCache._apply
+    monkeypatch.setattr(DocumentCache, "_apply", apply_slowly)
     worker = start()
     writers = [gevent.spawn(worker.write, f"room {number % 10}", long) for number in range(20)]
     try:
@@ -212,21 +243,13 @@ def test_concurrent_parsing_of_large_updates_is_limited_without_blocking_small_o
     assert {worker.read(f"room {number}") for number in range(10)} == {long}
 
 
-def test_documents_are_evicted_at_the_cache_memory_limit_even_while_in_use(
-    start: Start, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def create_document() -> Document:
-        documents.add(document := Document())
-        return document
-
-    documents: weakref.WeakSet[Document] = weakref.WeakSet()
-    monkeypatch.setattr(document_cache, "Document", create_document)
+def test_documents_are_evicted_at_the_cache_memory_limit_even_while_in_use(start: Start) -> None:
     worker, update = start(memory=250_000), Typist().write("x" * 100_000)
     with contextlib.ExitStack() as stack:
         for room in "abcdefgh":
             stack.enter_context(worker._using(room))
             worker.write(room, update)
-        assert sum(bool(document.histories) for document in documents) <= 3
+        assert sum(bool(entry.document.structs) for entry in worker._entries.values()) <= 3
         assert {worker.read(room) for room in "abcdefgh"} == {update}
 
 

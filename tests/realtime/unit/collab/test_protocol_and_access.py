@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from fastcore._internal.yjs import MalformedError, number
 from fastcore_services.realtime.collab.awareness import (
     STATE_TTL_SECONDS,
     Awareness,
@@ -20,10 +21,8 @@ from fastcore_services.realtime.collab.protocol import (
     STEP1,
     SYNC,
     UPDATE,
-    MalformedError,
     Message,
     awareness_message,
-    number,
     read_messages,
     sync_message,
 )
@@ -212,9 +211,9 @@ def test_malformed_collab_claim_is_rejected(claim: Any) -> None:
 
 def test_invalid_collab_settings_are_reported(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    text = f"memory: {{ring: 1MB}}\ncollab: {{directory: {tmp_path}/file, anonymous: read}}"
+    text = f"memory: {{ring: 512KB}}\ncollab: {{directory: {tmp_path}/file, anonymous: read}}"
     problems = [str(problem) for problem in load_settings(text=text, environ={}).problems]
-    for words in ("is not a directory", "anonymous: true", "an eighth of memory.ring"):
+    for words in ("is not a directory", "anonymous: true", "memory.ring of at least"):
         assert any(words in problem for problem in problems), problems
 
 

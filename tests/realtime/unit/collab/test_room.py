@@ -25,6 +25,7 @@ def test_large_update_of_another_worker_is_not_copied_to_the_shared_ring_buffer(
     """One copy per worker could overrun the ring buffer, which disconnects the subscribers of all channels."""
     sent = gevent.queue.Queue[tuple[str, bytes]]()
     fanout, editor, ann, settings = Mock(), Mock(), Typist(), Collab(directory=str(tmp_path))
+    fanout.channels.frame_max = 8 << 20
     fanout.channels.publish = lambda channel, message, binary: sent.put(("ring", message))
     editor.client.send = lambda message, binary: sent.put(("direct", message))
     with contextlib.closing(LocalStore(settings)) as store:

@@ -175,6 +175,11 @@ class Realtime(Target):
             steps("Y", BINARY + "\0\0\1\0") + steps("y", update, awareness, BINARY + "\3", BINARY + "\0\0\3\1\1\2"),
             b"bold",
         )
+        # An update that waits for `update`, and splits a surrogate pair. Its ten successors cause a compaction.
+        edits = [b"\1\2\2\0\x84\1\0\4\xf0\x9f\x98\x80\x82\2\1\2\2{}\4true\1\2\1\1\2"]
+        edits += [b"\1\1\3%c\4\1\4text\2!%d\0" % (2 * number, number) for number in range(10)]
+        first, *later = (b"\x82" + create_update_message(edit) for edit in edits)
+        yield steps("y", first, update, *later, BINARY + "\0\0\3\1\2\1"), b"!9"
         result = {"user": "u", "expire_at": 9999999999, "channels": ["b"], "access": "write"}
         granted = steps("x", response("Connection: close", body=compact({"result": result})))
         queries = command("history", channel="a", limit=2), command("presence", channel="a")

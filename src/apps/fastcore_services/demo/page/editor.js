@@ -6,7 +6,7 @@ import { EditorView, keymap, placeholder } from "@codemirror/view";
 import { yCollab, yUndoManagerKeymap } from "y-codemirror.next";
 import { WebsocketProvider } from "y-websocket";
 import * as Y from "yjs";
-import { act, showToast } from "./dialog.js";
+import { act } from "./dialog.js";
 import { h, show } from "./dom.js";
 import { signOut, person, tint } from "./person.js";
 import { address, showConnectionState } from "./realtime.js";
@@ -24,11 +24,16 @@ const undoManager = new Y.UndoManager(shared);
 const { awareness } = provider;
 
 provider.on("status", ({ status }) => showConnectionState(status === "connected"));
-// The server has rejected this client permanently, so reconnecting would not help.
-provider.on("closed", ({ code, reason }) => (code === UNAUTHORIZED ? signOut() : showToast(reason, true)));
 const head = h("div", { class: "head" });
+const warning = h("p", { class: "bad", role: "alert", hidden: true });
 const container = h("div", { class: "card paper" });
-show(document.getElementById("main"), head, container);
+show(document.getElementById("main"), head, warning, container);
+// The server has rejected this client permanently, so the provider does not reconnect.
+provider.on("closed", ({ code, reason }) => {
+  if (code === UNAUTHORIZED) return signOut();
+  warning.textContent = `Your changes are not being saved: ${reason}. Copy them, and reload the page.`;
+  warning.hidden = false;
+});
 const color = getComputedStyle(document.querySelector("#you .face")).backgroundColor;
 const colorLight = `color-mix(in srgb, ${color} 30%, transparent)`; // The color of this user's selection.
 awareness.setLocalStateField("user", { name: me.name, id: me.user, color, colorLight });

@@ -28,15 +28,17 @@ def create_app(node: Node, tracer: ApiTracer, rooms: RoomManager | None = None) 
     app: falcon.App[Any, Any] = falcon.App(middleware=[HttpErrorLog(node), KeyGuard(node)])
     problems.install(app)
     methods = Methods(node, Documents(rooms).table if rooms is not None else {})
+    document = node.settings.collab.limits.document if node.settings.collab else 0
+    limits = {"collab_write": BODY_BYTES + document * 4 // 3}  # It can carry a whole document in base64.
     endpoints = [
         Endpoint(
             f"/api/{name}",
             method.summary,
-            tracer.wrap(partial(_execute, methods, name)),
+            tracer.wrap(partial(_execute, methods, name, limits.get(name, BODY_BYTES))),
             method="POST",
             body=method.request,
             body_types=(falcon.MEDIA_JSON, openapi.ANY_TYPE),  # Centrifugo's curl examples send no JSON type.
-            body_bytes=BODY_BYTES,
+            body_bytes=limits.get(name, BODY_BYTES),
             responses={200: "`result`, or `error` with `code` and `message`"},
             errors={401: "X-API-Key is missing or wrong"},
         )
@@ -61,8 +63,8 @@ def create_app(node: Node, tracer: ApiTracer, rooms: RoomManager | None = None) 
     return app
 
 
-def _execute(methods: Methods, name: str, req: falcon.Request) -> tuple[bytes, bytes]:
-    body = _read_body(req)
+def _execute(methods: Methods, name: str, limit: int, req: falcon.Request) -> tuple[bytes, bytes]:
+    body = _read_body(req, limit)
     return body, methods.handle(name, body, req.env)
 
 
@@ -74,10 +76,10 @@ def _execute_legacy(methods: Methods, req: falcon.Request) -> tuple[bytes, bytes
         raise falcon.HTTPBadRequest(description=f"invalid request to /api: {error}") from None
 
 
-def _read_body(req: falcon.Request) -> bytes:
-    body: bytes = req.stream.read(BODY_BYTES + 1)  # `bounded_stream` would be empty for a chunked request.
-    if len(body) > BODY_BYTES:
-        raise falcon.HTTPContentTooLarge(description=f"the request body must have at most {BODY_BYTES} bytes")
+def _read_body(req: falcon.Request, limit: int = BODY_BYTES) -> bytes:
+    body: bytes = req.stream.read(limit + 1)  # `bounded_stream` would be empty for a chunked request.
+    if len(body) > limit:
+        raise falcon.HTTPContentTooLarge(description=f"the request body must have at most {limit} bytes")
     return body
 
 

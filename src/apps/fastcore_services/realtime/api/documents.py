@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.realtime.api.methods import Method
 from fastcore_services.realtime.api.requests import Request
-from fastcore_services.realtime.collab.document_cache import UnreadableDocumentError
+from fastcore_services.realtime.collab.compaction import UnreadableDocumentError
 from fastcore_services.realtime.collab.room_manager import RoomManager
 from fastcore_services.realtime.collab.store.base import StorageLimitError
 from fastcore_services.realtime.collab.store.log_sync import SyncFailedError

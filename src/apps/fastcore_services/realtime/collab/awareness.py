@@ -11,14 +11,9 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import Any, NamedTuple
 
-from fastcore_services.realtime.collab.protocol import (
-    CLOCK_MAX,
-    Reader,
-    awareness_message,
-    block,
-    number,
-)
-from fastcore_services.realtime.collab.values import check_json
+from fastcore._internal.yjs import CLOCK_MAX, Reader, check_json, number
+from fastcore_services.common.runtime.time_slice import checkpoint
+from fastcore_services.realtime.collab.protocol import awareness_message, block
 
 # Yjs clients discard an awareness state that is not renewed for this long. They renew their own every 15 s.
 STATE_TTL_SECONDS = 30.0
@@ -96,6 +91,7 @@ def read_editor_entries(update: bytes) -> list[Entry]:
     # Validate in a first pass that keeps no entries. Validation yields to other connections, so building the list first
     # would let many large lists pile up in memory.
     for entry in _scan_entries(update, ENTRIES_MAX):
+        checkpoint()
         check_json(entry.state)
     entries = read_entries(update)
     # Ignore entries whose clock exceeds CLOCK_MAX, instead of disconnecting the sender. An attacker can make an honest

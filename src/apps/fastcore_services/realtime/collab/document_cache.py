@@ -3,9 +3,12 @@
 All workers share one store, and each catches up with a room's log before it uses the document. Work on a document runs
 in greenlets that yield to the event loop and holds only that room's lock.
 
+Compaction works on its own copy of the stored document, and takes the room's lock only to store the snapshot. The
+other workers then replace their copies in the same way, to free the deleted content.
+
 Parsed input can be a hundred times larger than its bytes. It is therefore parsed only under the room's lock, and with a
-permit that limits how many rooms do so at once. Locks are waited for in this order: entry, permit, room (between
-workers).
+permit that limits how many rooms do so at once. Locks are waited for in this order: compaction, entry, permit,
+room (between workers).
 """
 
 import contextlib
@@ -19,10 +22,9 @@ from gevent.event import AsyncResult
 from gevent.lock import Semaphore
 from gevent.pool import Group
 
+from fastcore._internal.yjs import CLIENTS_MAX, Change, Document, MalformedError, TooLargeError
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
-from fastcore_services.realtime.collab.compaction import compact
-from fastcore_services.realtime.collab.document import Change, Document
-from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, MalformedError
+from fastcore_services.realtime.collab.compaction import compact, load
 from fastcore_services.realtime.collab.store.base import (
     LARGE_BYTES,
     Log,
@@ -32,14 +34,12 @@ from fastcore_services.realtime.collab.store.base import (
     Version,
     Writer,
 )
-from fastcore_services.realtime.collab.update import Update, parse_state_vector, parse_update
 from fastcore_services.realtime.config.collab import Collab
 
 log = logging.getLogger("fastcore.realtime")
 
-# Estimated memory overhead per cached document, and per client or pending update in it. Both count towards
-# `collab.memory`.
-DOCUMENT_BYTES, ITEM_BYTES = 4096, 256
+# Estimated memory overhead of a cached document, of a client or pending update in it, and of a struct.
+DOCUMENT_BYTES, ITEM_BYTES, STRUCT_BYTES = 4096, 512, 16
 PENDING_MAX = 10_000  # Maximum number of updates per document that may wait for missing dependencies.
 # A document may grow to this multiple of its size limit through updates that only delete content. Deletions take extra
 # space until the next compaction, so users could otherwise not delete anything from a full document.
@@ -50,10 +50,6 @@ SNAPSHOT_TO_LOG_RATIO = 8
 # Maps an input size in bytes to the number of documents that may parse a larger input at the same time. This bounds the
 # memory used for parsing. For example, only 2 documents at a time may parse more than 1 MiB.
 PERMITS = {1 << 20: 2, 64 << 10: 4, 2 << 10: 32}
-
-
-class UnreadableDocumentError(Exception):
-    """A room's document cannot be loaded, because the Yjs data stored for it is invalid."""
 
 
 class Changes(NamedTuple):
@@ -67,6 +63,8 @@ class Changes(NamedTuple):
 class _Write(NamedTuple):
     updates: Sequence[bytes]
     is_allowed: Callable[[], bool]
+    stored_max: int
+    """Up to this stored size, the updates are known to fit into the document once it is compacted. -1 if unknown."""
     result: "AsyncResult[Exception | None]"
 
 
@@ -81,14 +79,10 @@ class _Entry:
         self.charged_bytes = 0
         self.reset(Document(), None)
 
-    def reset(self, document: Document, version: Version | None) -> None:
+    def reset(self, document: Document, version: Version | None, snapshot: bytes | None = None) -> None:
         self.document, self.version = document, version
-        self.new_updates = self.new_bytes = 0
-        """Number and total size of the updates since the last compaction attempt."""
-
-    def count(self, updates: Sequence[bytes]) -> None:
-        self.new_updates += len(updates)
-        self.new_bytes += sum(map(len, updates))
+        self.last_compacted, self.snapshot_bytes = version.last_compacted if version else 0, len(snapshot or b"")
+        """The `last_compacted` and the size of the snapshot that `document` was built from."""
 
     @property
     def stored_bytes(self) -> int:
@@ -116,10 +110,18 @@ class DocumentCache:
         self._bytes = 0
         self._writers = Group()
         self._permits = {size: Semaphore(count) for size, count in PERMITS.items()}
+        self._compaction = Semaphore()  # A compaction holds several copies of a document, so only one may run.
+        self._outdated: set[str] = set()
+        """The rooms for which `_rebuild_later` has started a greenlet."""
+
+    def wait(self) -> None:
+        """Wait for the queued writes and compactions."""
+        self._writers.join()
 
     def stop(self) -> None:
-        """Finish the queued writes and close the store."""
-        self._writers.join()
+        """Finish the queued writes and the running compaction, and close the store."""
+        self._outdated.clear()
+        self.wait()
         self.store.close()
 
     def diff(self, room: str, state_vector: bytes) -> tuple[bytes, bytes]:
@@ -132,12 +134,12 @@ class DocumentCache:
         if self._settings.retention and not self.store.failure:
             self.store.touch([room], int(time.time()))
         with self._using(room) as entry, entry.lock, self._caught_up(entry, len(state_vector)):
-            return entry.document.state_vector(), entry.document.diff(parse_state_vector(state_vector))
+            return entry.document.state_vector(), entry.document.diff(state_vector)
 
     def export(self, room: str) -> list[bytes]:
         """Return Yjs updates that reproduce the document, including its pending structs."""
         with self._using(room) as entry, entry.lock, self._caught_up(entry, 0):
-            return [entry.document.diff({}), *entry.document.pending]
+            return [entry.document.diff(), *entry.document.pending]
 
     def changes_since(self, room: str, known: Position) -> Changes | None:
         """Return the updates after position `known`, or None if there are none or that document no longer exists."""
@@ -151,7 +153,7 @@ class DocumentCache:
                 if missed.snapshot is None:
                     update = entry.document.extract(missed.updates[: version.last - known.last])
                     return Changes(known.last, version.position, [update])
-            return Changes(0, version.position, [entry.document.diff({})])  # The missed updates have been compacted.
+            return Changes(0, version.position, [entry.document.diff()])  # The missed updates have been compacted.
 
     def write(self, room: str, *updates: bytes, is_allowed: Callable[[], bool] = lambda: True) -> None:
         """Store the new parts of Yjs updates in one transaction, and send them to the room's editors.
@@ -170,19 +172,41 @@ class DocumentCache:
             SyncFailedError: An earlier disk sync failed. Nothing was stored.
             StoreUnavailableError: The database cannot be used. The write may have succeeded, and can be repeated.
         """
-        write = _Write(updates, is_allowed, AsyncResult())
-        with self._using(room) as entry:
-            entry.queue.append(write)
-            if len(entry.queue) == 1:
-                self._writers.spawn(self._write_queue, room)
-            error = write.result.get()
+        error = self._submit(room, updates, is_allowed)
+        if _is_full(error):
+            with self._compaction:
+                for data in updates:
+                    if error := self._write_to_full_document(room, data, is_allowed):
+                        break
         try:
             if error is not None:
                 raise error
         finally:
             # Break the reference cycle between the exception and this frame, which would keep the rejected update in
             # memory until the garbage collector runs.
-            del write, error
+            del error
+
+    def _submit(
+        self, room: str, updates: Sequence[bytes], is_allowed: Callable[[], bool], stored_max: int = -1
+    ) -> Exception | None:
+        write = _Write(updates, is_allowed, stored_max, AsyncResult())
+        with self._using(room) as entry:
+            entry.queue.append(write)
+            if len(entry.queue) == 1:
+                self._writers.spawn(self._write_queue, room)
+            return write.result.get()
+
+    def _write_to_full_document(self, room: str, data: bytes, is_allowed: Callable[[], bool]) -> Exception | None:
+        """Store an update if the compacted document with it is within the size limit. Return the error, if any."""
+        if not _is_full(error := self._submit(room, [data], is_allowed)):  # Another write may have made room.
+            return error
+        stored, limit = self.store.read(room, None), self._settings.limits.document
+        stored.updates.append(data)
+        free, stored_bytes = limit - len(load(room, stored, Document()).snapshot(limit)), stored.version.bytes
+        del stored
+        if free >= 0 and not (error := self._submit(room, [data], is_allowed, stored_bytes + free)):
+            self._rebuild(room, compacts=True)
+        return error
 
     def remove(self, room: str) -> None:
         """Delete a room's document from the store and the cache."""
@@ -208,31 +232,27 @@ class DocumentCache:
             size = sum(len(data) for write in batch for data in write.updates)
             try:
                 self._commit(entry, batch, size)
-                if self._is_compaction_due(entry, 0):
-                    with self._locked(entry, size) as writer:
-                        self._compact_if_due(entry, writer, 0)
             except Exception as error:
                 # Discard the cached document, because it may contain updates that were not written to the database.
                 entry.reset(Document(), None)
-                unfinished = [write.result for write in batch if not write.result.ready()]
-                for result in unfinished:
-                    result.set(error)
-                if not unfinished and not isinstance(error, StoreUnavailableError):
-                    log.exception("room %r: compaction failed", room)
+                for write in batch:
+                    write.result.set(error)
 
     def _commit(self, entry: _Entry, batch: Sequence[_Write], size: int) -> None:
         with self._locked(entry, size) as writer:
-            self._compact_if_due(entry, writer, size)
             rows, errors = self._apply(entry, batch)
             version = entry.version
             assert version is not None
             if rows:
                 entry.version = version = writer.append(entry.name, version, [data for data, _ in rows])
-                entry.count([data for data, _ in rows])
         if rows:
             self._on_read(entry.name, version.position)
             integrated = [data for data, is_integrated in rows if is_integrated]
             self._on_stored(entry.name, Changes(version.last - len(rows), version.position, integrated))
+            # Only one worker stores each multiple of `compact_after`, so workers do not repeat each other's work.
+            has_long_log = (version.bytes - entry.snapshot_bytes) * SNAPSHOT_TO_LOG_RATIO >= entry.snapshot_bytes
+            if has_long_log and version.last % self._settings.compact_after < len(rows):
+                self._rebuild_later(entry.name, compacts=True)
         for write, error in zip(batch, errors, strict=True):
             write.result.set(error)
 
@@ -247,12 +267,18 @@ class DocumentCache:
         for write in batch:
             try:
                 for data in write.updates if write.is_allowed() else ():
-                    update = parse_update(data)
-                    with entry.document.applying(update) as change:
-                        size = self._check_limits(entry.document, update, change, size, is_first=not rows)
+                    change = entry.document.apply(data)
+                    # `integrated` can include pending updates that this one released, which are already counted.
+                    added = min(len(data), len(change.integrated)) + sum(map(len, change.pending))
+                    if added and (refusal := self._check_limits(entry.document, change, size, added, write.stored_max)):
+                        entry.document.undo(change)
+                        raise StorageLimitError(*refusal)
+                    size += added
                     if change.integrated:
                         rows.append((change.integrated, True))
                     rows += [(pending, False) for pending in change.pending]
+            except TooLargeError as error:
+                errors.append(StorageLimitError("structs", str(error)))
             except (MalformedError, StorageLimitError) as error:
                 # Drop the traceback, which would keep the parsed update in memory.
                 errors.append(error.with_traceback(None))
@@ -261,67 +287,51 @@ class DocumentCache:
         return rows, errors
 
     def _check_limits(
-        self, document: Document, update: Update, change: Change, previous_size: int, *, is_first: bool
-    ) -> int:
-        """Check a document's storage limits after an update, and return its new size in bytes.
-
-        `change` is the part of `update` that was new, and `previous_size` is the document's size before it.
-        `is_first` tells whether it is the first change of its transaction.
-
-        Raises StorageLimitError if the document is too large, or has too many client IDs or updates with missing
-        dependencies.
-        """
-        # Count at most the incoming update's size towards the limit. `change.integrated` can be larger, because it
-        # includes earlier updates that were waiting for this one, and those have already been counted.
-        added = min(len(update.data), len(change.integrated)) + sum(map(len, change.pending))
-        if not added:
-            return previous_size
-        if max(len(document.histories), len(document.deleted)) > CLIENTS_MAX:
-            raise StorageLimitError(
-                "document",
-                f"update rejected: a document must not have edits from more than {CLIENTS_MAX} Yjs client IDs",
-            )
+        self, document: Document, change: Change, size: int, added: int, stored_max: int
+    ) -> tuple[str, str] | None:
+        """Return the exceeded limit and a message, if any. `change` has added `added` bytes to `size` bytes."""
+        if document.clients > CLIENTS_MAX:
+            message = f"a document must not have edits from more than {CLIENTS_MAX} Yjs client IDs"
+            return "structs", message
         if change.pending and len(document.pending) > PENDING_MAX:
-            raise StorageLimitError(
-                "pending",
-                f"Yjs update rejected: {PENDING_MAX} updates already depend on edits that the server has not "
-                "received; send those first",
-            )
-        size, limit = previous_size + added, self._settings.limits.document
-        only_deletes = change.integrated.startswith(b"\0") and not change.pending
-        if size <= limit * (DELETION_HEADROOM if only_deletes else 1):
-            return size
-        # The document is over its size limit. If the update deletes content, or follows others that could not be
-        # compacted yet, check whether compaction brings it back under the limit. Skip this if the update is too large
-        # to send to editors in one WebSocket message.
-        if (update.deleted or not is_first) and len(change.integrated) <= limit:
-            with contextlib.suppress(MalformedError):
-                compacted = compact(document, limit)
-                size = len(compacted.snapshot) + sum(map(len, compacted.pending))
-        if size > limit:
-            raise StorageLimitError("document")
-        return size
+            message = f"{PENDING_MAX} updates already depend on edits that the server lacks; send those first"
+            return "pending", message
+        shrinks = size <= stored_max or (change.integrated.startswith(b"\0") and not change.pending)
+        if size + added > self._settings.limits.document * (DELETION_HEADROOM if shrinks else 1):
+            return "document", "the update is not saved, because it would exceed collab.limits.document"
+        return None
 
-    def _is_compaction_due(self, entry: _Entry, incoming_bytes: int) -> bool:
-        is_full = entry.stored_bytes + incoming_bytes > self._settings.limits.document
-        has_long_log = (
-            entry.new_updates >= self._settings.compact_after
-            and entry.new_bytes * SNAPSHOT_TO_LOG_RATIO >= entry.stored_bytes - entry.new_bytes
-        )
-        return entry.new_updates > 0 and (is_full or has_long_log)
+    def _rebuild_later(self, room: str, *, compacts: bool) -> None:
+        def rebuild() -> None:
+            with self._compaction:
+                if room in self._outdated:
+                    self._rebuild(room, compacts=compacts)
+                    self._outdated.discard(room)
 
-    def _compact_if_due(self, entry: _Entry, writer: Writer, incoming_bytes: int) -> None:
-        if not self._is_compaction_due(entry, incoming_bytes):
-            return
-        assert entry.version is not None
+        if room not in self._outdated:
+            self._outdated.add(room)
+            self._writers.spawn(rebuild)
+
+    def _rebuild(self, room: str, *, compacts: bool) -> None:
+        """Replace the cached document with a new copy of the stored one, after compacting that if `compacts` is set."""
         try:
-            compacted = compact(entry.document, max(entry.stored_bytes, self._settings.limits.document))
-        except MalformedError as error:
-            log.warning("room %r: keeping the original updates, because compaction failed: %s", entry.name, error)
-            entry.reset(entry.document, entry.version)
-            return
-        version = writer.replace(entry.name, entry.version, compacted.snapshot, compacted.pending)
-        entry.reset(compacted.document, version)
+            stored = self.store.read(room, None)
+            version, snapshot, compacts = stored.version, stored.snapshot, compacts and bool(stored.updates)
+            if compacts:
+                snapshot, document = compact(room, stored, max(version.bytes, self._settings.limits.document))
+            else:
+                document = load(room, stored, Document())
+            del stored
+            with self._using(room) as entry, entry.lock:
+                if compacts and snapshot:
+                    with self.store.locking(room) as writer:
+                        writer.replace(room, version, snapshot)
+                    version = version._replace(bytes=len(snapshot), last_compacted=version.last)
+                entry.reset(document, version, snapshot)  # The next use loads the updates that have arrived meanwhile.
+        except StoreUnavailableError:
+            pass  # The store has logged the outage.
+        except Exception:
+            log.exception("room %r: keeping the original updates, because compaction failed", room)
 
     @contextlib.contextmanager
     def _caught_up(self, entry: _Entry, input_bytes: int) -> Iterator[None]:
@@ -346,20 +356,18 @@ class DocumentCache:
         """Lock the room against other workers, and catch up as `_caught_up` does.
 
         The lock can occupy a database connection that other rooms need. If the permit is not free, or if there is much
-        to load, the lock is therefore released, and requested again with the permit and the true size.
+        to load, the lock is therefore released, and requested again with the permit after loading.
         """
-        size = input_bytes + (entry.stored_bytes if self._is_compaction_due(entry, input_bytes) else 0)
-        with self.store.locking(entry.name, size) as writer:
+        with self.store.locking(entry.name, input_bytes) as writer:
             changes = writer.read(entry.name, entry.version)
-            missed_bytes = changes.size
-            permit = self._permit(input_bytes + missed_bytes)
-            if not permit.locked() and missed_bytes <= LARGE_BYTES:
+            permit = self._permit(input_bytes + changes.size)
+            if not permit.locked() and changes.size <= LARGE_BYTES:
                 with permit:
                     self._load(entry, changes)
                     yield writer
                 return
             del changes
-        with permit, self.store.locking(entry.name, size + missed_bytes) as writer:
+        with self._caught_up(entry, input_bytes), self.store.locking(entry.name, input_bytes) as writer:
             self._load(entry, writer.read(entry.name, entry.version))
             yield writer
 
@@ -367,22 +375,15 @@ class DocumentCache:
         return next((permit for above, permit in self._permits.items() if size > above), Semaphore())
 
     def _load(self, entry: _Entry, changes: Log) -> None:
-        version, snapshot, updates = changes
-        self._on_read(entry.name, version.position)
+        self._on_read(entry.name, changes.version.position)
+        if changes.snapshot is not None:
+            entry.reset(Document(), changes.version, changes.snapshot)
         # Clear the cached version first, so that the next attempt reloads the whole document if this one fails.
         entry.version = None
-        try:
-            if snapshot is not None:
-                entry.reset(Document(), None)
-            for update in [snapshot, *updates] if snapshot else updates:
-                entry.document.load(update)
-        except MalformedError as error:
-            raise UnreadableDocumentError(
-                f"the stored document of room {entry.name!r} is invalid and was left unchanged: {error}. To replace it,"
-                " call collab_remove, then collab_write with an editor's copy"
-            ) from None
-        entry.version = version
-        entry.count([update for update in updates if not snapshot or update not in entry.document.pending])
+        load(entry.name, changes, entry.document)
+        entry.version = changes.version
+        if entry.last_compacted != changes.version.last_compacted:
+            self._rebuild_later(entry.name, compacts=False)
 
     @contextlib.contextmanager
     def _using(self, room: str) -> Iterator[_Entry]:
@@ -412,7 +413,12 @@ class DocumentCache:
                 self._charge(entry)
 
     def _charge(self, entry: _Entry) -> None:
-        items = len(entry.document.histories) + len(entry.document.deleted) + len(entry.document.pending)
-        size = DOCUMENT_BYTES + ITEM_BYTES * items + entry.stored_bytes
+        document = entry.document
+        size = DOCUMENT_BYTES + entry.stored_bytes + STRUCT_BYTES * document.structs
+        size += ITEM_BYTES * (document.clients + len(document.pending))
         self._bytes += size - entry.charged_bytes
         entry.charged_bytes = size
+
+
+def _is_full(error: Exception | None) -> bool:
+    return isinstance(error, StorageLimitError) and error.limit == "document"

@@ -8,18 +8,18 @@ from typing import TYPE_CHECKING
 import gevent
 
 from fastcore._internal.fanout import Client, Reservation
+from fastcore._internal.yjs import MalformedError
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.realtime.collab import awareness
 from fastcore_services.realtime.collab.awareness import read_editor_entries
-from fastcore_services.realtime.collab.document_cache import UnreadableDocumentError
+from fastcore_services.realtime.collab.compaction import UnreadableDocumentError
 from fastcore_services.realtime.collab.protocol import (
     AWARENESS,
     KEEPALIVE,
     STEP1,
     STEP2,
     SYNC,
-    MalformedError,
     Message,
     permission_denied_message,
     read_messages,
@@ -47,9 +47,8 @@ INLINE_BYTES = 2048
 # Estimated memory overhead of each queued incoming message, added to its length when queue limits are checked.
 MESSAGE_BYTES = 128
 POLL_SECONDS = 0.1  # Interval for checking whether there is memory to send a document.
-# The WebSocket close code for each exceeded limit: document size, number of rooms, or updates waiting for missing
-# dependencies.
-CLOSE_CODES = {"document": FULL_DOCUMENT, "rooms": FULL_STORE, "pending": BUSY}
+# The WebSocket close code for each `StorageLimitError.limit`.
+CLOSE_CODES = {"document": FULL_DOCUMENT, "structs": FULL_DOCUMENT, "rooms": FULL_STORE, "pending": BUSY}
 TRANSPORT_FAILURES = codes.TRANSPORT_FAILURES | {FULL_DOCUMENT: "a message is larger than collab.limits.document"}
 # While the store is unavailable, a message is retried for this long before its editor is disconnected. y-websocket
 # reconnects without backoff after a successful handshake, so closing at once would cause a reconnect storm.

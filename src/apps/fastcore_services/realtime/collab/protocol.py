@@ -6,94 +6,12 @@ Integers are varints (7 bits per byte, least significant first). Byte arrays and
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+from fastcore._internal.yjs import MalformedError, Reader, number
+
 SYNC, AWARENESS, AUTH, QUERY_AWARENESS = range(4)
 STEP1, STEP2, UPDATE = range(3)
 
-NUMBER_MAX = 2**53 - 1  # JavaScript's Number.MAX_SAFE_INTEGER.
-CLOCK_MAX = 2**32 - 1  # Yrs, the Rust port of Yjs, has 32-bit clocks.
-CLIENTS_MAX = 100_000  # Maximum number of client IDs in one document or update.
 MESSAGES_MAX = 256  # Maximum number of Yjs messages in one WebSocket message. y-websocket sends one at a time.
-
-
-class MalformedError(ValueError):
-    """A message, update or awareness state is invalid."""
-
-
-class Reader:
-    """Decodes lib0, the binary encoding of Yjs. Every method raises MalformedError for invalid or truncated input."""
-
-    __slots__ = ("at", "data")
-
-    def __init__(self, data: bytes):
-        self.data, self.at = data, 0
-
-    def __bool__(self) -> bool:
-        """Return whether any input remains."""
-        return self.at < len(self.data)
-
-    def byte(self) -> int:
-        if self.at >= len(self.data):
-            raise MalformedError(f"truncated Yjs data: unexpected end at byte {self.at}")
-        self.at += 1
-        return self.data[self.at - 1]
-
-    def number(self) -> int:
-        data, at, number, shift = self.data, self.at, 0, 0
-        while at < len(data):
-            byte = data[at]
-            at += 1
-            number |= (byte & 127) << shift
-            if byte < 128:
-                if number > NUMBER_MAX:
-                    break
-                self.at = at
-                return number
-            shift += 7
-            if shift > 56:
-                break
-        raise MalformedError(f"invalid Yjs data: the varint at byte {self.at} is truncated or too large")
-
-    def count(self, limit: int, items: str) -> int:
-        count = self.number()
-        if count > limit:
-            raise MalformedError(f"the Yjs message is too large: it must not list more than {limit} {items}")
-        return count
-
-    def take(self, size: int) -> bytes:
-        begin, end = self.at, self.at + size
-        if end > len(self.data):
-            raise MalformedError(
-                f"truncated Yjs data: expected {size} bytes at byte {begin}, but only {len(self.data) - begin} remain"
-            )
-        self.at = end
-        return self.data[begin:end]
-
-    def block(self) -> bytes:
-        return self.take(self.number())
-
-    def text(self) -> str:
-        try:
-            return self.block().decode()
-        except UnicodeDecodeError:
-            raise MalformedError(f"invalid Yjs data: the string before byte {self.at} must be valid UTF-8") from None
-
-    def since(self, start: int) -> bytes:
-        """Return the input from `start` up to the cursor."""
-        return self.data[start : self.at]
-
-    def finish(self) -> None:
-        if self:
-            raise MalformedError(f"unexpected data after byte {self.at}, where the Yjs message should end")
-
-
-def number(value: int) -> bytes:
-    """Encode an unsigned integer as a varint."""
-    encoded = bytearray()
-    while value > 127:
-        encoded.append(value & 127 | 128)
-        value >>= 7
-    encoded.append(value)
-    return bytes(encoded)
 
 
 def block(data: bytes) -> bytes:

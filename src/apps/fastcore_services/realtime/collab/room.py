@@ -106,10 +106,14 @@ class Room:
                     editor.disconnect(codes.MISSED)
 
     def deliver(self, changes: Changes) -> None:
-        """Send stored updates to the editors, unless they already have them or lack earlier ones."""
+        """Send stored updates to the editors, unless they already have them or lack earlier ones.
+
+        Updates that would take up much of the ring buffer are read from the store again, and sent directly.
+        """
         known = self.position
         if known is not None:
-            if known.document != changes.position.document or known.last < changes.after:
+            is_large = sum(map(len, changes.updates)) > self._ring.frame_max // 2
+            if is_large or known.document != changes.position.document or known.last < changes.after:
                 self.catch_up()
                 return
             if known.last >= changes.position.last:

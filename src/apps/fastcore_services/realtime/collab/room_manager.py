@@ -43,6 +43,7 @@ MAINTENANCE_SECONDS = 5.0  # Interval of expiry checks and keepalives. Editors t
 RETENTION_SECONDS = 3600.0  # Interval at which open rooms are marked as used, and unused documents are deleted.
 HEADER_BYTES = 16  # Upper bound for the header that precedes the update in a sync message.
 MESSAGE_MAX_FLOOR = 1 << 20  # Leaves space for a room's awareness states even if `limits.document` is small.
+AWARENESS_BYTES_MAX = 2 << 20  # Limit on the total size of a room's awareness states.
 # Extra output buffer space per editor, for the awareness states and state vector that are sent before the document.
 INITIAL_SYNC_BYTES = 2 << 20
 # Interval at which open rooms are compared with the store. It bounds the delay of an update whose relay was lost.
@@ -126,7 +127,7 @@ class RoomManager:
     def _open(self, name: str) -> Room:
         # A new browser tab gets all states from another tab, and sends them to the server in one message. Half of that
         # message is reserved for states that have expired here, but not yet in the other tab.
-        states = Awareness(self._settings.limits.awareness, self._message_max // 2)
+        states = Awareness(self._settings.limits.awareness, min(self._message_max // 2, AWARENESS_BYTES_MAX))
         try:
             room = Room(name, self._node.fanout, self._relay, self.documents, states)
         except EngineError as error:

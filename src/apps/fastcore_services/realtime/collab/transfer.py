@@ -2,8 +2,9 @@
 
 from collections.abc import Iterator
 
-from fastcore_services.realtime.collab.document_cache import DELETION_HEADROOM, DocumentCache, UnreadableDocumentError
-from fastcore_services.realtime.collab.protocol import MalformedError
+from fastcore._internal.yjs import MalformedError
+from fastcore_services.realtime.collab.compaction import UnreadableDocumentError
+from fastcore_services.realtime.collab.document_cache import DELETION_HEADROOM, DocumentCache
 from fastcore_services.realtime.collab.store.base import StorageLimitError, Store
 from fastcore_services.realtime.config.collab import Collab
 
@@ -33,3 +34,4 @@ def copy_documents(source: Store, destination: Store, settings: Collab) -> Itera
             else:
                 yield name, None
         after = page[-1][0]
+    writer.wait()

@@ -13,13 +13,11 @@ from fastcore_services.common.config.yaml_source import Path
 
 Access = Literal["none", "read", "write"]
 DAY = 24 * 3600 * 1000  # In milliseconds.
-# The ring buffer (`memory.ring`) must be at least this many times the size of its largest message (fc/shm/channels.h).
-RING_TO_FRAME_RATIO = 8
-HEADER_BYTES = 1024  # Upper bound for the size of a message's header.
+RING_MIN = 1 << 20  # A smaller `memory.ring` cannot carry the messages that rooms send between workers.
 
 
 class CollabLimits(Section):
-    document: Annotated[Size, Field(ge=1 << 16, le=1 << 28)] = 4 << 20
+    document: Annotated[Size, Field(ge=1 << 16, le=1 << 28)] = 32 << 20
     """Maximum stored size of a document after compaction, and maximum size of a message. A full document accepts only
     deletions; an editor that adds to it is disconnected with 4413."""
     awareness: Annotated[Size, Field(ge=64, le=1 << 20)] = 16 << 10
@@ -48,10 +46,10 @@ class Collab(Section):
     anonymous: Access = "none"
     """Access for clients without a token, or whose token has no `sub`. Also requires the top-level setting `anonymous`.
     """
-    memory: Annotated[Size, Field(ge=1 << 20, le=1 << 40)] = 64 << 20
-    """Size of each worker's document cache, counted in stored bytes. Actual memory use is a few times higher."""
+    memory: Annotated[Size, Field(ge=1 << 20, le=1 << 40)] = 128 << 20
+    """Size of each worker's document cache. A document takes one to three times its stored size."""
     compact_after: Annotated[int, Field(ge=1, le=100_000), Whole] = 500
-    """Minimum number of updates between two compactions of a document. Large documents are compacted less often."""
+    """Number of updates between two compactions of a document. Large documents are compacted less often."""
     retention: Duration = 0
     """Delete documents that have not been opened or modified for this long. At least one day; 0 keeps them forever."""
     change_debounce: Annotated[Duration, Field(le=DAY)] = 2_000
@@ -67,7 +65,7 @@ def check_collab(collab: Collab, at: Path, anonymous: bool, ring: int, has_redis
 
     Args:
         anonymous: Whether the server accepts clients without a token.
-        ring: The size in bytes of the buffer that carries messages between workers. It limits the document size.
+        ring: The size in bytes of the buffer that carries messages between workers.
         has_redis: Whether the server is configured as one of several nodes.
     """
     if (collab.directory is None) == (collab.store is None):
@@ -88,8 +86,5 @@ def check_collab(collab: Collab, at: Path, anonymous: bool, ring: int, has_redis
         yield (*at, "retention"), "must be 0 or at least 1d, because document use is recorded only once an hour"
     if collab.anonymous != "none" and not anonymous:
         yield (*at, "anonymous"), "anonymous access also requires the top-level setting `anonymous: true`"
-    if collab.limits.document + HEADER_BYTES > ring // RING_TO_FRAME_RATIO:
-        yield (
-            (*at, "limits", "document"),
-            "must be less than an eighth of memory.ring; lower this limit or raise memory.ring",
-        )
+    if ring < RING_MIN:
+        yield at, "requires a memory.ring of at least 1MB"

@@ -43,10 +43,6 @@ class Version(NamedTuple):
         """Return the version that results from appending `updates`."""
         return self._replace(last=self.last + len(updates), bytes=self.bytes + sum(map(len, updates)))
 
-    def compacted(self, snapshot: Sequence[int], pending: Sequence[Sequence[int]]) -> "Version":
-        """Return the version that results from replacing the log with `snapshot`, followed by `pending`."""
-        return self._replace(bytes=len(snapshot), last_compacted=self.last).appended(pending)
-
 
 class Log(NamedTuple):
     """The changes to a stored document since the version that the caller has."""
@@ -77,8 +73,8 @@ class Notification(NamedTuple):
 class StorageLimitError(Exception):
     """A document update was rejected because it would exceed a storage limit.
 
-    The attribute `limit` is "document" for a document's size or number of client IDs, "rooms" for the number of stored
-    documents, or "pending" for the number of updates that are waiting for earlier ones.
+    The attribute `limit` is "document" for a document's size, "structs" for its number of structs or client IDs,
+    "rooms" for the number of stored documents, or "pending" for the number of updates that wait for earlier ones.
     """
 
     def __init__(self, limit: str, message: str = ""):
@@ -90,27 +86,30 @@ class Reader(Protocol):
     def read(self, name: str, known: Version | None) -> Log:
         """Return the updates that were stored for room `name` after `known`, the version that the caller has.
 
-        Returns the whole document if `known` is None, or if the document has since been compacted or recreated.
+        Returns the whole document if `known` is None, if some of those updates have been compacted, or if the document
+        has been recreated.
         """
 
 
 class Writer(Reader, Protocol):
-    """Changes the document of a locked room. `known` is the version that the caller has read under the lock.
-
-    `append` and `replace` return the new version, and raise LookupError if the document has expired in the meantime.
-    """
+    """Changes the document of a locked room."""
 
     def append(self, name: str, known: Version, updates: Sequence[bytes]) -> Version:
-        """Append Yjs updates, and create the document if there is none.
+        """Append Yjs updates, create the document if there is none, and return the new version.
 
-        If the store was opened with `notifies`, the same transaction records a notification.
+        `known` is the version that the caller has read under the lock. If the store was opened with `notifies`, the
+        same transaction records a notification.
 
         Raises:
             StorageLimitError: A new document would exceed `limits.rooms`.
+            LookupError: The document has expired in the meantime.
         """
 
-    def replace(self, name: str, known: Version, snapshot: bytes, pending: Sequence[bytes]) -> Version:
-        """Replace the update log with `snapshot`, followed by the updates in `pending`, which cannot be applied yet."""
+    def replace(self, name: str, known: Version, snapshot: bytes) -> None:
+        """Replace the snapshot and the updates of version `known` with `snapshot`, and keep the later updates.
+
+        Do nothing if the document has been compacted or removed since, or if the epoch has changed.
+        """
 
     def remove(self, name: str) -> None:
         """Delete the document and its notification."""

@@ -31,9 +31,10 @@ TABLES = (
         bytes INTEGER NOT NULL,  -- of everything that is kept
         used INTEGER NOT NULL  -- seconds since 1970: written, or seen to be open
     )""",
+    # WITHOUT ROWID would make SQLite read a large update whenever it compares a key with that update's.
     """CREATE TABLE updates (
         room INTEGER NOT NULL, number INTEGER NOT NULL, data BLOB NOT NULL, PRIMARY KEY (room, number)
-    ) WITHOUT ROWID""",
+    )""",
     """CREATE TABLE snapshots (
         room INTEGER PRIMARY KEY,
         number INTEGER NOT NULL,  -- of the last update in it
@@ -110,7 +111,7 @@ class Database:
         with self._transaction("BEGIN"):
             room = self._version(name)
             snapshot = None
-            if known is None or not room.id or (known.id, known.last_compacted) != (room.id, room.last_compacted):
+            if known is None or not room.id or known.id != room.id or known.last < room.last_compacted:
                 row = self._db.execute("SELECT data FROM snapshots WHERE room = ?", (room.id,)).fetchone()
                 snapshot, after = row[0] if row else b"", room.last_compacted
             else:
@@ -123,9 +124,11 @@ class Database:
     def append(self, name: str, known: Version, updates: Sequence[bytes]) -> Version:
         now = time.time()
         with self._writing():
-            self._check_version(name, known)
+            if self._version(name) != known:
+                raise LookupError(f"the document of room {name!r} was removed during a write")
             room = (known if known.id else known._replace(id=self._create(name))).appended(updates)
-            self._insert_updates(room.id, known.last, updates)
+            rows = [(room.id, number, update) for number, update in enumerate(updates, known.last + 1)]
+            self._db.executemany("INSERT INTO updates VALUES (?, ?, ?)", rows)
             self._db.execute(
                 "UPDATE rooms SET last = ?, bytes = ?, used = ? WHERE id = ?",
                 (room.last, room.bytes, int(now), room.id),
@@ -141,15 +144,14 @@ class Database:
                 )
         return room
 
-    def replace(self, name: str, known: Version, snapshot: bytes, pending: Sequence[bytes]) -> Version:
-        room = known.compacted(snapshot, pending)
+    def replace(self, name: str, known: Version, snapshot: bytes) -> None:
         with self._writing():
-            self._check_version(name, known)
-            self._db.execute("DELETE FROM updates WHERE room = ?", (room.id,))
-            self._db.execute("REPLACE INTO snapshots VALUES (?, ?, ?)", (room.id, room.last_compacted, snapshot))
-            self._insert_updates(room.id, room.last_compacted, pending)
-            self._db.execute("UPDATE rooms SET last = ?, bytes = ? WHERE id = ?", (room.last, room.bytes, room.id))
-        return room
+            room = self._version(name)
+            if (room.id, room.last_compacted) == (known.id, known.last_compacted):
+                size = room.bytes - known.bytes + len(snapshot)
+                self._db.execute("DELETE FROM updates WHERE room = ? AND number <= ?", (room.id, known.last))
+                self._db.execute("REPLACE INTO snapshots VALUES (?, ?, ?)", (room.id, known.last, snapshot))
+                self._db.execute("UPDATE rooms SET bytes = ? WHERE id = ?", (size, room.id))
 
     def positions(self, names: Sequence[str]) -> list[Position]:
         with self._transaction("BEGIN"):
@@ -222,20 +224,12 @@ class Database:
         ).fetchone()
         return Version(EPOCH, *found or (0, 0, 0, 0))
 
-    def _check_version(self, name: str, known: Version) -> None:
-        if self._version(name) != known:
-            raise LookupError(f"the document of room {name!r} was removed during a write")
-
     def _create(self, name: str) -> int:
         if self._db.execute("SELECT count(*) FROM rooms").fetchone()[0] >= self._settings.limits.rooms:
             raise StorageLimitError("rooms")
         room = self._db.execute("INSERT INTO rooms (name, last, bytes, used) VALUES (?, 0, 0, 0)", (name,)).lastrowid
         assert room is not None
         return room
-
-    def _insert_updates(self, room: int, after: int, updates: Sequence[bytes]) -> None:
-        rows = [(room, number, update) for number, update in enumerate(updates, after + 1)]
-        self._db.executemany("INSERT INTO updates VALUES (?, ?, ?)", rows)
 
     def _delete(self, room: int) -> None:
         for statement in (

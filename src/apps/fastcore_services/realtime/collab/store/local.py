@@ -55,8 +55,8 @@ class LocalStore:
     def append(self, name: str, known: Version, updates: Sequence[bytes]) -> Version:
         return self._modify(self._db.append, name, known, updates)
 
-    def replace(self, name: str, known: Version, snapshot: bytes, pending: Sequence[bytes]) -> Version:
-        return self._modify(self._db.replace, name, known, snapshot, pending)
+    def replace(self, name: str, known: Version, snapshot: bytes) -> None:
+        self._modify(self._db.replace, name, known, snapshot)
 
     def remove(self, name: str) -> None:
         self._modify(self._db.remove, name)

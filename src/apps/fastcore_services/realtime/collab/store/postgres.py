@@ -65,7 +65,7 @@ READ = f"""
             WHERE room = id AND number > CASE WHEN is_cached THEN %(last)s ELSE last_compacted END ORDER BY number
         )
     FROM {EPOCH} LEFT JOIN fastcore.collab_rooms ON name = %(name)s,
-        LATERAL (SELECT (epoch, id, last_compacted) = (%(epoch)s, %(id)s, %(last_compacted)s) AS is_cached) AS cache
+        LATERAL (SELECT (epoch, id) = (%(epoch)s, %(id)s) AND last_compacted <= %(last)s AS is_cached) AS cache
 """  # noqa: S608
 POSITIONS = f"""
     SELECT epoch, coalesce(id, 0), coalesce(last, 0)
@@ -94,20 +94,14 @@ APPEND = """
     )
     SELECT id FROM room
 """
-REPLACE = """
+REPLACE = f"""
     WITH room AS (
         UPDATE fastcore.collab_rooms
-        SET last = %(last)s, bytes = %(bytes)s, last_compacted = %(last_compacted)s, snapshot = %(snapshot)s
-        WHERE id = %(id)s RETURNING id
-    ), compacted AS (
-        DELETE FROM fastcore.collab_updates USING room WHERE room = room.id
-    ), pending AS (
-        INSERT INTO fastcore.collab_updates
-        SELECT id, %(last_compacted)s + index, data
-        FROM room, unnest(%(pending)b::bytea[]) WITH ORDINALITY AS new (data, index)
+        SET bytes = bytes - %(bytes)s + %(size)s, last_compacted = %(last)s, snapshot = %(snapshot)s FROM {EPOCH}
+        WHERE (epoch, id, last_compacted) = (%(epoch)s, %(id)s, %(last_compacted)s) RETURNING id
     )
-    SELECT id FROM room
-"""
+    DELETE FROM fastcore.collab_updates USING room WHERE room = room.id AND number <= %(last)s
+"""  # noqa: S608
 # A row that another transaction has locked is being written, touched or removed, so both statements can skip it.
 TOUCH = """
     UPDATE fastcore.collab_rooms SET used = %(now)s WHERE id IN (
@@ -269,11 +263,12 @@ class _Writer:
             "debounce": self._settings.change_debounce / 1000,
             "max_delay": self._settings.change_max_delay / 1000,
         }
-        return self._change(APPEND, name, version, parameters)
+        if not self._run(APPEND, {**version._asdict(), **parameters}):
+            raise LookupError(f"the document of room {name!r} was removed during a write")
+        return version
 
-    def replace(self, name: str, known: Version, snapshot: bytes, pending: Sequence[bytes]) -> Version:
-        version = known.compacted(snapshot, pending)
-        return self._change(REPLACE, name, version, {"snapshot": snapshot, "pending": list(pending)})
+    def replace(self, name: str, known: Version, snapshot: bytes) -> None:
+        self._run(REPLACE, {**known._asdict(), "snapshot": snapshot, "size": len(snapshot)})
 
     def remove(self, name: str) -> None:
         self._run("DELETE FROM fastcore.collab_rooms WHERE name = %(name)s", {"name": name.encode()})
@@ -285,11 +280,6 @@ class _Writer:
         if not rows:
             raise StorageLimitError("rooms")
         return int(rows[0][0])
-
-    def _change(self, statement: LiteralString, name: str, version: Version, parameters: Mapping[str, Any]) -> Version:
-        if not self._run(statement, {**version._asdict(), **parameters}):
-            raise LookupError(f"the document of room {name!r} was removed during a write")
-        return version
 
 
 def _read(run: Run, name: str, known: Version | None) -> Log:

@@ -20,6 +20,10 @@ CREATE TABLE fastcore.collab_updates (
     PRIMARY KEY (room, number)
 );
 
+-- Compressing many megabytes would keep the room locked for seconds.
+ALTER TABLE fastcore.collab_rooms ALTER snapshot SET STORAGE EXTERNAL;
+ALTER TABLE fastcore.collab_updates ALTER data SET STORAGE EXTERNAL;
+
 -- Documents whose latest change has not been reported to the application.
 CREATE TABLE fastcore.collab_notifications (
     room bigint PRIMARY KEY REFERENCES fastcore.collab_rooms ON DELETE CASCADE,

@@ -1,0 +1,77 @@
+# Compaction makes only the three changes that every Yjs client also makes to its own copy:
+#
+# - Deleted content becomes a tombstone with the same ID and position.
+# - The content of a deleted shared type becomes a range of garbage-collected clocks.
+# - A struct that was inserted directly after the same client's previous struct is joined to it. Splitting the result
+#   gives back the two original headers.
+
+
+# Writes the compacted structs of a document. Raises TooLargeError as soon as they exceed `free_bytes` or STRUCTS_MAX.
+@cython.final
+@cython.internal
+cdef class Compactor:
+    cdef Py_ssize_t free_bytes
+    cdef size_t structs
+    cdef Run run
+    # The last struct, which the next one may continue. It covers the clocks from `run.end` to `end`.
+    cdef Header header
+    cdef bytearray payload
+    cdef uint64_t end
+
+    cdef Run compact(self, Document document, Run history):
+        cdef Header header, part
+        cdef bytearray deleted = document.deleted.get(history.client, NO_BOUNDS), discarded = bytearray()
+        cdef Reader reader = Reader(b"")
+        cdef uint64_t start, stop, end
+        cdef size_t index
+        # Clients may show a struct with an ambiguous parent in a type that still exists, so all types must then stay.
+        cdef bint collects_types = not document.has_ambiguous_parents
+        self.run, self.payload, self.end = Run(history.client, 0), bytearray(), 0
+        for index in range(history.count):
+            history.open(index, reader, &header)
+            start, end = history.mark(index).clock, history.mark(index + 1).clock
+            if header.kind == GC or (collects_types and document.is_deleted(place_of(history, index))):
+                memset(&header, 0, sizeof(header))
+                self.add(header, end)
+                continue
+            while start < end:
+                passed = boundaries_to(deleted, start)
+                stop, part = boundary(deleted, passed, end), header
+                if passed % 2 and (collects_types or header.kind != TYPE):
+                    part.kind = DELETED
+                self.add(part, stop)
+                if part.kind != DELETED:
+                    move_content(reader, header.kind, stop - start, stop == end, self.payload)
+                elif stop < end:
+                    move_content(reader, header.kind, stop - start, False, discarded)
+                    PyByteArray_Resize(discarded, 0)
+                header, start = continued_after(header, ID(history.client, stop - 1)), stop
+        self.flush()
+        return self.run
+
+    # Start a struct that ends at `end`, or extend the last one. The caller adds the content to `payload`.
+    cdef int add(self, Header header, uint64_t end) except -1:
+        cdef Header following = continued_after(self.header, ID(self.run.client, self.end - 1))
+        if not (
+            self.end
+            and is_sequence(header.kind)
+            and header.kind == following.kind
+            and header.flags == following.flags
+            and memcmp(header.targets, following.targets, header.count * sizeof(ID)) == 0
+        ):
+            self.flush()
+            self.header = header
+        self.end = end
+        return work(1)
+
+    cdef int flush(self) except -1:
+        cdef Py_ssize_t before = len(self.run.data)
+        if self.end:
+            put_struct(self.run.data, &self.header, self.end - self.run.end, self.payload)
+            self.run.end_struct(self.end)
+            PyByteArray_Resize(self.payload, 0)
+            self.structs += 1
+        self.free_bytes -= len(self.run.data) - before
+        if self.free_bytes < 0:
+            raise TooLargeError
+        return check_structs(self.structs)

@@ -1,0 +1,121 @@
+# Delete sets. A delete set is a dict from client IDs to bounds: a non-empty bytearray with the strictly increasing
+# 32-bit boundaries of the client's deleted clock ranges (start, end, start, end). Ends are exclusive.
+
+cdef enum:
+    # Longer lists of ranges must arrive sorted, because sorting them would block the caller. Yjs and Yrs always sort.
+    UNSORTED_MAX = 10_000
+
+cdef bytearray NO_BOUNDS = bytearray()
+
+
+cdef inline uint32_t *boundaries(bytearray bounds) noexcept:
+    return <uint32_t *>PyByteArray_AS_STRING(bounds)
+
+
+# Return the number of boundaries up to `clock`, which is odd if the clock is deleted.
+cdef inline size_t boundaries_to(bytearray bounds, uint64_t clock) noexcept:
+    return rank(boundaries(bounds), len(bounds) // 4, 1, clock)
+
+
+# Return the boundary number `index`, or `limit` if that is lower or there is no such boundary.
+cdef inline uint64_t boundary(bytearray bounds, size_t index, uint64_t limit) noexcept:
+    return min(boundaries(bounds)[index], limit) if index < <size_t>len(bounds) // 4 else limit
+
+
+# Add a range that does not start before the last one.
+cdef int append_range(bytearray bounds, uint32_t start, uint32_t end) except -1:
+    cdef uint32_t[2] pair = [start, end]
+    cdef uint32_t *last = boundaries(bounds) + max(len(bounds) // 4 - 2, 0)
+    if not bounds or start > last[1]:
+        put(bounds, pair, sizeof(pair))
+    elif start >= last[0]:
+        last[1] = max(last[1], end)
+    else:
+        raise MalformedError(f"a Yjs update with over {<int>UNSORTED_MAX} deleted ranges of a client must sort them")
+    return work(1)
+
+
+# Return a range's start in the upper half, and its end in the lower half.
+cdef uint64_t read_range(Reader reader) except 0:
+    cdef uint64_t start = reader.number()
+    cdef uint64_t end = start + reader.number()
+    if not start < end <= UINT32_MAX:
+        raise MalformedError(
+            f"invalid Yjs update: a deleted range must have a positive length and end at or before clock {CLOCK_MAX}"
+        )
+    return start << 32 | end
+
+
+cdef dict read_delete_set(Reader reader):
+    cdef dict deleted = {}
+    cdef int64_t _, index
+    cdef uint64_t pair
+    for _ in range(reader.count(CLIENTS_MAX, "clients")):
+        work(OBJECT_STEPS)
+        client, count, bounds = reader.number(), reader.number(), bytearray()
+        if deleted.setdefault(client, bounds) is not bounds:
+            raise MalformedError(f"invalid Yjs update: client {client} must not appear twice in the delete set")
+        ranges = sorted([read_range(reader) for index in range(count)]) if count <= UNSORTED_MAX else None
+        for index in range(count):
+            pair = read_range(reader) if ranges is None else ranges[index]
+            append_range(bounds, pair >> 32, <uint32_t>pair)
+    return {key: value for key, value in deleted.items() if value}
+
+
+cdef int put_delete_set(bytearray out, dict deleted) except -1:
+    cdef bytearray bounds
+    cdef Py_ssize_t index
+    put_number(out, len(deleted))
+    for client in sorted(deleted, reverse=True):
+        work(OBJECT_STEPS)
+        bounds = deleted[client]
+        put_number(out, client)
+        put_number(out, len(bounds) // 8)
+        for index in range(0, len(bounds) // 4, 2):
+            work(1)
+            put_number(out, boundaries(bounds)[index])
+            put_number(out, boundaries(bounds)[index + 1] - boundaries(bounds)[index])
+    return 0
+
+
+# Add the ranges of the delete set `added` to `deleted`, and those that were not in it yet to the empty set `new`.
+cdef int add_deletions(dict deleted, dict added, dict new) except -1:
+    cdef bytearray bounds, known, missing
+    cdef uint64_t start, stop, end
+    cdef Py_ssize_t pair
+    for client, bounds in added.items():
+        work(OBJECT_STEPS)
+        known, missing = deleted.get(client, NO_BOUNDS), bytearray()
+        for pair in range(0, len(bounds) // 4, 2):
+            start, end = boundaries(bounds)[pair], boundaries(bounds)[pair + 1]
+            index = boundaries_to(known, start)
+            while start < end:
+                work(1)
+                stop = boundary(known, index, end)
+                if index % 2 == 0:
+                    append_range(missing, start, stop)
+                start, index = stop, index + 1
+        if missing:
+            toggle(deleted, client, missing)
+            new[client] = missing
+    return 0
+
+
+# Delete the clocks in `bounds` that are not deleted, and restore those that are. The result has the boundaries that
+# occur in exactly one of the two arrays, so a second call undoes the first.
+cdef int toggle(dict deleted, client, bytearray bounds) except -1:
+    cdef bytearray known = deleted.setdefault(client, bytearray()), merged = bytearray()
+    cdef uint32_t clock = boundaries(bounds)[0]
+    cdef size_t first = boundaries_to(known, clock - 1) if clock else 0
+    cdef size_t at = first, index, is_shared
+    for clock in boundaries(bounds)[:len(bounds) // 4]:
+        work(1)
+        index = boundaries_to(known, clock)
+        is_shared = index > at and boundaries(known)[index - 1] == clock
+        put(merged, boundaries(known) + at, 4 * (index - at - is_shared))
+        put(merged, &clock, 0 if is_shared else 4)
+        at = index
+    known[4 * first : 4 * at] = merged
+    if not known:
+        del deleted[client]
+    return work((len(known) - 4 * first) // (8 * BYTES_PER_STEP))

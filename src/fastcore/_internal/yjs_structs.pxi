@@ -1,0 +1,306 @@
+# Structs, the unit of content. A client numbers everything that it inserts with a clock, and a struct covers
+# consecutive clocks of one client. Its header says where it belongs: between two neighbours (the origin and the right
+# origin), or else in a parent. Its content stays opaque bytes.
+
+cdef enum:
+    GC, DELETED, JSON, BINARY, STRING, EMBED, FORMAT, TYPE, ANY, SUBDOCUMENT, SKIP
+    KIND_MASK = 0x1F, HAS_KEY = 0x20, HAS_RIGHT_ORIGIN = 0x40, HAS_ORIGIN = 0x80
+    XML_ELEMENT = 3, XML_HOOK = 5, LAST_TYPE = 6
+
+cdef struct ID:
+    uint64_t client, clock
+
+cdef struct Header:
+    int kind, flags
+    int count  # The number of `targets`.
+    ID[2] targets  # The structs that must be applied first: the neighbours, or else a parent that is not a root.
+    fc_slice location  # The encoded parent and map key. Empty if Yjs infers both from a neighbour.
+
+
+cdef int read_target(Reader reader, Header *header) except -1:
+    header.targets[header.count].client = reader.number()
+    header.targets[header.count].clock = reader.number()
+    header.count += 1
+    return 0
+
+
+cdef int read_header(Reader reader, Header *header) except -1:
+    cdef int info = reader.byte()
+    cdef size_t start = reader.at
+    memset(header, 0, sizeof(Header))
+    header.kind, header.flags = info & KIND_MASK, info & ~KIND_MASK
+    if header.kind == GC or header.kind == SKIP:
+        if header.flags:
+            raise MalformedError(f"the GC or Skip struct at byte {start - 1} of the Yjs update must not have flags")
+        return 0
+    if info & HAS_ORIGIN:
+        read_target(reader, header)
+    if info & HAS_RIGHT_ORIGIN:
+        read_target(reader, header)
+    if header.count:
+        return 0
+    is_root = reader.byte()
+    if is_root > 1:
+        raise MalformedError(f"invalid parent at byte {start} of the Yjs update: the parent flag must be 0 or 1")
+    if is_root:
+        reader.text()
+    else:
+        read_target(reader, header)
+    if info & HAS_KEY:
+        reader.text()
+    header.location = fc_slice(<const char *>reader.p + start, reader.at - start)
+    return 0
+
+
+# Return the header of the part of a struct that follows the element `origin`.
+cdef Header continued_after(Header header, ID origin) noexcept:
+    if header.kind != GC:
+        if header.flags & HAS_RIGHT_ORIGIN:
+            header.targets[1] = header.targets[header.count - 1]
+        header.targets[0] = origin
+        header.count = 2 if header.flags & HAS_RIGHT_ORIGIN else 1
+        header.flags |= HAS_ORIGIN
+        header.location.n = 0
+    return header
+
+
+# Return whether structs of this kind can cover several clocks. Their content starts with a length.
+cdef inline bint is_sequence(int kind) noexcept:
+    return kind in (GC, DELETED, STRING, ANY, JSON)
+
+
+cdef int skip_elements(Reader reader, int kind, uint64_t count) except -1:
+    cdef uint64_t _
+    for _ in range(count):
+        if kind == ANY:
+            skip_value(reader)
+            continue
+        work(1)
+        text = reader.span()
+        if not equals(text, b"undefined"):
+            scan_json(text)
+    return 0
+
+
+cdef uint64_t utf16_length(fc_slice text) noexcept:
+    cdef size_t at, length = fc_utf8_ascii(text.p, text.n)
+    for at in range(length, text.n):
+        length += (text.p[at] & 0xC0 != 0x80) + (<uint8_t>text.p[at] >= 0xF0)
+    return length
+
+
+# Validate a struct's content, and return the number of clocks that it covers.
+cdef int64_t skip_content(Reader reader, int kind) except -1:
+    cdef int64_t count = 1
+    if kind == STRING:
+        count = utf16_length(reader.text())
+    elif kind in (GC, DELETED, SKIP):
+        count = reader.number()
+    elif kind in (ANY, JSON):
+        count = reader.number()
+        skip_elements(reader, kind, count)
+    elif kind == BINARY:
+        reader.span()
+    elif kind == EMBED:
+        scan_json(reader.span())
+    elif kind == FORMAT:
+        reader.text()
+        scan_json(reader.span())
+    elif kind == TYPE:
+        shared_type = reader.number()
+        if shared_type > LAST_TYPE:
+            raise MalformedError(f"unknown shared type {shared_type} in the Yjs update")
+        if shared_type == XML_ELEMENT or shared_type == XML_HOOK:
+            reader.text()
+    elif kind == SUBDOCUMENT:
+        reader.text()
+        skip_subdocument_options(reader)
+    else:
+        raise MalformedError(f"unknown struct type {kind} in the Yjs update")
+    return count
+
+
+# Move the next `count` elements of the content that `Run.open` has opened to `out`. `is_rest` tells whether they are
+# the last ones. Text counts UTF-16 code units. As in Yjs, each half of a split surrogate pair becomes U+FFFD.
+cdef int move_content(Reader reader, int kind, uint64_t count, bint is_rest, bytearray out) except -1:
+    cdef const char *replacement = b"\xef\xbf\xbd"
+    if reader.is_split:
+        put(out, replacement, 3)
+        reader.take(4)
+        reader.is_split, count = False, count - 1
+    cdef size_t start = reader.at
+    if is_rest:
+        reader.at = reader.end
+    elif kind == ANY or kind == JSON:
+        skip_elements(reader, kind, count)
+    elif kind == STRING:
+        while count and not reader.is_split:
+            work(count % 8 == 0)
+            first = reader.byte()
+            if first >= 0xF0 and count == 1:
+                reader.is_split, reader.at = True, reader.at - 1
+            else:
+                reader.take((first >= 0xC0) + (first >= 0xE0) + (first >= 0xF0))
+                count -= 1 + (first >= 0xF0)
+    put(out, reader.p + start, reader.at - start)
+    return put(out, replacement, 3 * reader.is_split)
+
+
+# Encode a struct whose content, `payload`, covers `length` clocks.
+cdef int put_struct(bytearray out, const Header *header, uint64_t length, bytearray payload) except -1:
+    cdef uint8_t info = header.kind | header.flags
+    put(out, &info, 1)
+    put(out, header.location.p, header.location.n)
+    for index in range(0 if header.location.n else header.count):
+        put_number(out, header.targets[index].client)
+        put_number(out, header.targets[index].clock)
+    if is_sequence(header.kind):
+        put_number(out, <uint64_t>len(payload) if header.kind == STRING else length)
+    return put(out, PyByteArray_AS_STRING(payload), len(payload))
+
+
+cdef struct Mark:
+    uint32_t clock, offset
+
+
+# The encoded structs of one client, without gaps between their clocks. Struct `i` lies between marks `i` and `i + 1`.
+@cython.final
+@cython.internal
+cdef class Run:
+    cdef uint64_t client, start, end
+    cdef size_t count
+    cdef bytearray data, marks
+    # In a document, a run holds all structs of its client. It then has a serial number, and a Place for each struct.
+    cdef uint64_t serial
+    cdef bytearray places
+
+    def __cinit__(self, uint64_t client, uint32_t start):
+        cdef Mark mark = Mark(start, 0)
+        self.client, self.start, self.end, self.data, self.marks = client, start, start, bytearray(), bytearray()
+        put(self.marks, &mark, sizeof(mark))
+
+    cdef inline Mark mark(self, size_t index) noexcept:
+        return (<Mark *>PyByteArray_AS_STRING(self.marks))[index]
+
+    # Record that the bytes which were added to `data` are a struct that ends at the clock `end`.
+    cdef int end_struct(self, uint64_t end) except -1:
+        cdef Mark mark = Mark(end, len(self.data))
+        if mark.offset != len(self.data):
+            raise TooLargeError("a Yjs document must not have more than 4 GB from one client")
+        put(self.marks, &mark, sizeof(mark))
+        self.end, self.count = end, self.count + 1
+        return work(1)
+
+    # Return the index of the struct that covers `clock`, which must be at least `start`. From `end` on, it is `count`.
+    cdef size_t find(self, uint64_t clock) noexcept:
+        return rank(<uint32_t *>PyByteArray_AS_STRING(self.marks), self.count + 1, 2, clock) - 1
+
+    # Read the header of a struct, and leave `reader` at the first element of its content.
+    cdef int open(self, size_t index, Reader reader, Header *header) except -1:
+        reader.owner, reader.p = self.data, <const uint8_t *>PyByteArray_AS_STRING(self.data)
+        reader.at, reader.end = self.mark(index).offset, self.mark(index + 1).offset
+        reader.is_validated, reader.is_split = True, False
+        read_header(reader, header)
+        if is_sequence(header.kind):
+            reader.number()
+        return 0
+
+    # Copy the structs `index` to `stop` - 1 to `out`, without the part of the first one that precedes `clock`.
+    cdef int copy(self, size_t index, size_t stop, uint64_t clock, bytearray out) except -1:
+        cdef Header header
+        if clock > self.mark(index).clock:
+            reader, payload, length = Reader(b""), bytearray(), self.mark(index + 1).clock - clock
+            self.open(index, reader, &header)
+            move_content(reader, header.kind, clock - self.mark(index).clock, False, bytearray())
+            move_content(reader, header.kind, length, True, payload)
+            header = continued_after(header, ID(self.client, clock - 1))
+            put_struct(out, &header, length, payload)
+            index += 1
+        offset = self.mark(index).offset
+        return put(out, PyByteArray_AS_STRING(self.data) + offset, self.mark(stop).offset - offset)
+
+    # Encode this client's part of an update, with the structs from `clock` on. `clock` must be inside the run.
+    cdef int put_section(self, uint64_t clock, bytearray out) except -1:
+        cdef size_t index = self.find(clock)
+        put_number(out, self.count - index)
+        put_number(out, self.client)
+        put_number(out, clock)
+        return self.copy(index, self.count, clock, out)
+
+
+# A validated update.
+@cython.final
+@cython.internal
+cdef class Update:
+    cdef list runs
+    cdef dict deleted
+    cdef size_t structs
+    cdef bint is_contiguous  # Each client has at least one struct, and no gaps between its structs.
+
+    def __cinit__(self, Reader reader):
+        cdef int64_t _
+        self.runs, self.is_contiguous, clients = [], True, set()
+        for _ in range(reader.count(CLIENTS_MAX, "clients")):
+            work(OBJECT_STEPS)
+            count, client, clock = reader.number(), reader.number(), reader.number()
+            if client in clients:
+                raise MalformedError(f"invalid Yjs update: client {client} must not have two lists of structs")
+            clients.add(client)
+            self.is_contiguous &= count > 0
+            self.read_structs(reader, count, client, clock)
+        self.deleted = read_delete_set(reader)
+
+    cdef int read_structs(self, Reader reader, uint64_t count, uint64_t client, uint64_t clock) except -1:
+        cdef Header header
+        cdef Run run = None
+        cdef uint64_t _, end
+        for _ in range(count):
+            start = reader.at
+            read_header(reader, &header)
+            for target in header.targets[:header.count]:
+                if target.clock >= (clock if target.client == client else UINT32_MAX):
+                    raise MalformedError(
+                        f"invalid Yjs update: the item with ID {client}:{clock} must not refer to the later item "
+                        f"{target.client}:{target.clock}, which cannot exist yet"
+                    )
+            end = clock + skip_content(reader, header.kind)
+            if not clock < end <= UINT32_MAX:
+                raise MalformedError(
+                    f"invalid Yjs update: the struct with ID {client}:{clock} must have a positive length and must end "
+                    f"at or before clock {CLOCK_MAX}"
+                )
+            self.structs += 1
+            check_structs(self.structs)
+            if header.kind == SKIP:
+                work(1)
+                run, self.is_contiguous = None, False
+            else:
+                if run is None:
+                    if len(self.runs) == CLIENTS_MAX:
+                        raise MalformedError(
+                            f"a Yjs update must not have more than {CLIENTS_MAX} runs of one client's edits"
+                        )
+                    work(OBJECT_STEPS)
+                    run = Run(client, clock)
+                    self.runs.append(run)
+                put(run.data, reader.p + start, reader.at - start)
+                run.end_struct(end)
+            clock = end
+        return 0
+
+
+cdef int check_structs(size_t count) except -1:
+    if count > MAX_STRUCTS:
+        raise TooLargeError(f"a document must not have more than {STRUCTS_MAX} Yjs structs (separate insertions)")
+    return 0
+
+
+# Encode an update with the structs of `runs` from `clocks` on. Both are keyed by client. Yjs expects descending IDs.
+cdef bytes encode_update(dict runs, dict clocks, dict deleted):
+    cdef bytearray out = bytearray()
+    put_number(out, len(clocks))
+    for client in sorted(clocks, reverse=True):
+        work(OBJECT_STEPS)
+        (<Run>runs[client]).put_section(clocks[client], out)
+    put_delete_set(out, deleted)
+    return bytes(out)
