@@ -43,7 +43,6 @@ PEERS = ("picows", "socketify", "websockets")
 SETTINGS = """\
 api_key: bench
 anonymous: true
-workers: {workers}
 channels:
   history_size: 100
   history_ttl: 5m
@@ -75,10 +74,10 @@ class Bench:
         print(self.rows[-1], flush=True)
 
 
-def ours(directory: Path, workers: int = 1) -> Service:
+def ours(directory: Path, workers: int = 1, settings: str = SETTINGS) -> Service:
     port, control = free_port(), free_port()
     file = directory / f"realtime-{port}.yaml"
-    file.write_text(SETTINGS.format(workers=workers))
+    file.write_text(f"workers: {workers}\n{settings}")
     addresses = ["--listen", f"127.0.0.1:{port}", "--control", f"127.0.0.1:{control}"]
     return Service(OURS, [*fastcore_command(), "realtime", "-c", str(file), *addresses], port, environ=SOURCES)
 
@@ -147,7 +146,7 @@ def protobuf(bench: Bench) -> None:
             bench.compare(label, "deliveries per CPU-second", *rates, kind="baseline")
 
 
-def _on_both_cores(service: Service) -> Service:
+def on_both_cores(service: Service) -> Service:
     service.core = f"{loadlib.SERVER_CORE},{loadlib.LOAD_CORE}"  # type: ignore[assignment]
     return service
 
@@ -168,7 +167,7 @@ def idle(bench: Bench) -> None:
     for workers in (1, 2):
         clients = workers * CLIENTS_PER_PROCESS
         server = ours(bench.directory, workers)
-        our_bytes, runs = _measure_idle(bench, server if workers == 1 else _on_both_cores(server), workers, seconds=30)
+        our_bytes, runs = _measure_idle(bench, server if workers == 1 else on_both_cores(server), workers, seconds=30)
         if workers == 1:
             label = f"{clients} idle clients (peer: socketify)"
             bench.compare(label, "bytes per client", [our_bytes], [peer_bytes], less_is_better=True)
@@ -184,7 +183,7 @@ def capacity(bench: Bench) -> None:
     channels = bench.connections // processes // CHANNEL_SIZE
     clients = processes * channels * CHANNEL_SIZE
     options = {"c": channels * CHANNEL_SIZE, "k": channels, "r": channels, "s": 10 * bench.seconds}
-    with running(bench, _on_both_cores(ours(bench.directory, processes))) as [service]:
+    with running(bench, on_both_cores(ours(bench.directory, processes))) as [service]:
         first = bench.load(service, "idle", c=BASELINE_CLIENTS, s=1)  # Baseline that excludes fixed costs.
         runs = bench.load.together(service, "paced", [options | {"f": n * channels} for n in range(processes)])
     label = f"{clients} clients on {processes} workers"
@@ -205,7 +204,7 @@ def capacity(bench: Bench) -> None:
 
 def latency(bench: Bench) -> None:
     for rate in (20_000, 60_000):
-        with running(bench, _on_both_cores(ours(bench.directory, workers=2))) as [service]:
+        with running(bench, on_both_cores(ours(bench.directory, workers=2))) as [service]:
             run = bench.load(service, "paced", c=10_000, k=100, r=rate / 100, s=bench.seconds)
         label = f"10000 clients, {rate} deliveries/s"
         bench.raw[label] = run
@@ -214,7 +213,7 @@ def latency(bench: Bench) -> None:
 
 
 def storm(bench: Bench) -> None:
-    with running(bench, _on_both_cores(ours(bench.directory, workers=2))) as [service]:
+    with running(bench, on_both_cores(ours(bench.directory, workers=2))) as [service]:
         run = bench.load(service, "storm", c=10_000, m=50)
     bench.raw["storm"] = run
     bench.report("10000 clients reconnect and recover 50 messages each", "s", run.seconds)

@@ -30,6 +30,8 @@ class Run:
     recovered: int
     refused: int
     connect_seconds: float
+    connect_cpu: float
+    """CPU seconds of all server processes until the clients were connected."""
     generator_cpu: float
     memory: int
     """Server memory in bytes once all clients are connected."""
@@ -45,22 +47,24 @@ class Run:
 class Clients:
     program: Path
 
-    def __call__(self, service: Service, workload: str, **options: float) -> Run:
-        """Run one workload (fanout, paced, idle or storm) with realtime_load's options. Raise RuntimeError if it
+    def __call__(self, service: Service, workload: str, **options: object) -> Run:
+        """Run one workload with realtime_load's options. Raise RuntimeError if it
         fails.
         """
         return self.together(service, workload, [options])[0]
 
-    def together(self, service: Service, workload: str, generators: Sequence[Mapping[str, float]]) -> list[Run]:
+    def together(self, service: Service, workload: str, generators: Sequence[Mapping[str, object]]) -> list[Run]:
         """Run one generator for each set of options. The workload starts when all of them have connected.
 
         Each result holds the CPU time and the memory of the whole server.
         """
         command = [str(self.program), str(service.port), OURS if service.name == OURS else "plain", workload]
+        idle_cpu = loadlib.cpu_seconds(service.pid)
         with ExitStack() as stack:
             processes = [stack.enter_context(self._start(command, options)) for options in generators]
             connected = [self._line(process) for process in processes]
             memory, cpu = loadlib.memory_bytes(service.pid), loadlib.cpu_seconds(service.pid)
+            connect_cpu = cpu - idle_cpu
             self._resume(processes)
             results = [self._line(process) for process in processes]
             cpu = loadlib.cpu_seconds(service.pid) - cpu
@@ -79,6 +83,7 @@ class Clients:
                 found["recovered"],
                 found["refused"],
                 connection["connect_seconds"],
+                connect_cpu,
                 found["generator_cpu"],
                 memory,
                 memory_growth,
@@ -86,8 +91,18 @@ class Clients:
             for connection, found in zip(connected, results, strict=True)
         ]
 
+    @contextmanager
+    def listening(self, service: Service, options: Mapping[str, object]) -> Iterator[None]:
+        """Keep clients connected, which read and discard what another program publishes."""
+        with self._start([str(self.program), str(service.port), OURS, "idle"], options) as process:
+            try:
+                self._line(process)
+                yield
+            finally:
+                process.kill()
+
     @staticmethod
-    def _start(command: list[str], options: Mapping[str, float]) -> "subprocess.Popen[str]":
+    def _start(command: list[str], options: Mapping[str, object]) -> "subprocess.Popen[str]":
         words = [word for name, value in options.items() for word in (f"-{name}", str(value))]
         return subprocess.Popen(
             ["taskset", "-c", str(loadlib.LOAD_CORE), *command, *words],

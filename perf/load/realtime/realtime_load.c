@@ -1,14 +1,17 @@
 /* WebSocket load generator with many subscribers and one publisher. It prints JSON for realtime_client.py.
  *
- * usage: realtime_load PORT fastcore|plain fanout|paced|idle|storm [-c CLIENTS] [-k CHANNELS] [-b BURST]
+ * usage: realtime_load PORT fastcore|plain fanout|paced|room|idle|storm [-c CLIENTS] [-k CHANNELS] [-b BURST]
  *                      [-r MESSAGES_PER_SECOND] [-s SECONDS] [-m MISSED] [-x STALLED] [-f FIRST_CHANNEL] [-p 1]
+ *                      [-t TOKEN_FILE]
  *
  *   fanout  Publish -b messages, wait until all clients have them, and repeat for -s seconds.
  *   paced   Publish -r messages per second, round-robin over the channels, for -s seconds.
+ *   room    Broadcast -r messages per second, each to the next -b channels, for -s seconds.
  *   idle    Only reply to pings.
  *   storm   Disconnect all clients, publish -m messages per channel, and reconnect all clients at once.
  *
  * Client i subscribes to channel FIRST_CHANNEL + i % CHANNELS. Generators that share a server need separate channels.
+ * With -t, client i connects with the token in line i of the file, and then subscribes in a second message.
  * With -p 1, the clients use Protobuf instead of JSON. The last -x clients never read. A `plain` server broadcasts
  * messages from /publish to all clients at /. `fastcore` uses the Centrifugo protocol, and the HTTP API for publishing.
  * Each message is 128 bytes of JSON with a sequence number and a timestamp, which reveal losses, duplicates and
@@ -40,8 +43,8 @@
 #define TIMEOUT_US 30000000 /* Maximum time without progress. */
 #define LATENCY ((fc_hist_layout){.sub = 6, .min_log2 = 0, .max_log2 = 36})
 
-enum workload { FANOUT, PACED, IDLE, STORM };
-enum state { DISCONNECTED, CONNECTING, UPGRADING, SUBSCRIBING, LIVE };
+enum workload { FANOUT, PACED, ROOM, IDLE, STORM };
+enum state { DISCONNECTED, CONNECTING, UPGRADING, AUTHENTICATING, SUBSCRIBING, LIVE };
 
 typedef struct client {
     int fd;
@@ -71,7 +74,7 @@ static struct {
     unsigned connecting, live, next_client;
     uint64_t published, received, lost, duplicated, refused, disconnects, recovered, bytes;
     uint64_t *latency;
-    char *in;
+    char *in, **tokens;
 } l;
 
 static uint64_t now_us(void)
@@ -129,15 +132,35 @@ static void send_text(client *c, const char *format, ...)
 }
 
 /* Sends an HTTP API request without waiting for the response. */
-static void post(const char *body, size_t n)
+static void post(const char *method, const char *body, size_t n)
 {
     char head[200];
     int len = snprintf(head, sizeof head,
-                       "POST /api/batch HTTP/1.1\r\nHost: 127.0.0.1\r\nX-API-Key: " API_KEY
+                       "POST /api/%s HTTP/1.1\r\nHost: 127.0.0.1\r\nX-API-Key: " API_KEY
                        "\r\nContent-Type: application/json\r\nContent-Length: %zu\r\n\r\n",
-                       n);
+                       method, n);
     send_all(l.publisher.fd, head, (size_t)len);
     send_all(l.publisher.fd, body, n);
+}
+
+static void write_message(char message[MESSAGE_BYTES + 1], uint32_t number)
+{
+    int n = sprintf(message, "{\"n\":\"%010u\",\"t\":\"%020" PRIu64 "\",\"more\":\"", number, now_us());
+    memset(message + n, '.', MESSAGE_BYTES - (size_t)n);
+    memcpy(message + MESSAGE_BYTES - 2, "\"}", 3);
+}
+
+/* Broadcasts to `count` channels from `first`, which must all have had the same number of messages. */
+static void broadcast(unsigned first, unsigned count)
+{
+    static char out[CHANNELS_MAX * 20 + 2 * MESSAGE_BYTES];
+    char message[MESSAGE_BYTES + 1];
+    write_message(message, l.channel[first].next);
+    int n = sprintf(out, "{\"idempotency_key\":\"%" PRIu64 "\",\"data\":%s,\"channels\":", now_us(), message);
+    for (unsigned at = first; at < first + count; l.channel[at++].next++)
+        n += sprintf(out + n, "%c\"bench%u\"", at == first ? '[' : ',', l.first_channel + at);
+    post("broadcast", out, (size_t)(n + sprintf(out + n, "]}")));
+    l.published++;
 }
 
 static void publish(unsigned at, unsigned count)
@@ -146,10 +169,7 @@ static void publish(unsigned at, unsigned count)
     size_t len = 0;
     for (unsigned i = 0; i < count; i++) {
         char message[MESSAGE_BYTES + 1];
-        int n = snprintf(message, sizeof message, "{\"n\":\"%010u\",\"t\":\"%020" PRIu64 "\",\"more\":\"",
-                         l.channel[at].next++, now_us());
-        memset(message + n, '.', MESSAGE_BYTES - (size_t)n);
-        memcpy(message + MESSAGE_BYTES - 2, "\"}", 3);
+        write_message(message, l.channel[at].next++);
         if (l.plain)
             len += frame(out + len, message, MESSAGE_BYTES);
         else
@@ -159,7 +179,7 @@ static void publish(unsigned at, unsigned count)
             if (l.plain)
                 send_all(l.publisher.fd, out, len);
             else
-                post(out, len + (size_t)sprintf(out + len, "]}"));
+                post("batch", out, len + (size_t)sprintf(out + len, "]}"));
             len = 0;
         }
     }
@@ -237,6 +257,11 @@ static void on_upgraded(client *c)
         mark_live(c);
         return;
     }
+    if (l.tokens && c->state == UPGRADING) {
+        c->state = AUTHENTICATING;
+        send_text(c, "{\"id\":1,\"connect\":{\"token\":\"%s\"}}", l.tokens[c - l.all]);
+        return;
+    }
     c->state = SUBSCRIBING;
     unsigned at = (unsigned)(c - l.all) % l.channels;
     if (l.protobuf) {
@@ -251,7 +276,7 @@ static void on_upgraded(client *c)
     if (l.recovers)
         snprintf(recovery + n, sizeof recovery - (size_t)n, ",\"recover\":true,\"epoch\":\"%s\",\"offset\":%" PRIu64,
                  l.channel[at].epoch, c->offset);
-    send_text(c, "{\"id\":1,\"connect\":{}}\n{\"id\":2,\"subscribe\":{\"channel\":\"bench%u\"%s}}",
+    send_text(c, "%s{\"id\":2,\"subscribe\":{\"channel\":\"bench%u\"%s}}", l.tokens ? "" : "{\"id\":1,\"connect\":{}}\n",
               l.first_channel + at, recovery);
 }
 
@@ -284,6 +309,10 @@ static void on_message(client *c, const char *p, size_t n, uint64_t now)
     if (n <= 2) { /* A ping is an empty reply, and a pong is an empty command. Their bytes are the same. */
         char pong[16];
         send_all(c->fd, pong, frame(pong, p, n));
+        return;
+    }
+    if (c->state == AUTHENTICATING) {
+        on_upgraded(c);
         return;
     }
     bool is_subscribe_reply = c->state == SUBSCRIBING && after(p, n, l.protobuf ? "\x08\x02\x32" : "\"id\":2");
@@ -467,8 +496,12 @@ static void paced(uint64_t until)
     uint64_t start = now_us(), sent = 0, now;
     while ((now = now_us()) < until) {
         uint64_t due = (uint64_t)((double)(now - start) * l.rate / 1e6);
-        for (; sent < due; sent++)
-            publish((unsigned)(sent % l.channels), l.burst);
+        for (; sent < due; sent++) {
+            if (l.workload == ROOM)
+                broadcast((unsigned)(sent % (l.channels / l.burst)) * l.burst, l.burst);
+            else
+                publish((unsigned)(sent % l.channels), l.burst);
+        }
         poll_events(1);
     }
     uint64_t wanted = 0;
@@ -490,9 +523,20 @@ static void storm(void)
     await_deliveries((uint64_t)l.clients * l.missed);
 }
 
+/* Reads one token for each client. -c must precede -t. */
+static void read_tokens(const char *path)
+{
+    FILE *file = fopen(path, "r");
+    l.tokens = calloc(l.clients, sizeof *l.tokens);
+    for (unsigned i = 0; i < l.clients; i++)
+        if (!file || fscanf(file, "%ms", &l.tokens[i]) != 1)
+            die("-t must name a file with a token for each client");
+    fclose(file);
+}
+
 static void options(int argc, char **argv)
 {
-    static const char *const workloads[] = {"fanout", "paced", "idle", "storm"};
+    static const char *const workloads[] = {"fanout", "paced", "room", "idle", "storm"};
     if (argc < 4)
         die("usage: see the head of realtime_load.c");
     l.port = (uint16_t)atoi(argv[1]);
@@ -500,9 +544,9 @@ static void options(int argc, char **argv)
     l.plain = strcmp(argv[2], "plain") == 0;
     while (strcmp(argv[3], workloads[l.workload]) != 0)
         if (++l.workload > STORM)
-            die("the workload must be fanout, paced, idle or storm");
+            die("the workload must be fanout, paced, room, idle or storm");
     l.clients = 100, l.channels = 1, l.burst = 1, l.rate = 10, l.seconds = 3, l.missed = 50;
-    for (int option; (option = getopt(argc - 3, argv + 3, "c:k:b:r:s:m:x:f:p:")) != -1;) {
+    for (int option; (option = getopt(argc - 3, argv + 3, "c:k:b:r:s:m:x:f:p:t:")) != -1;) {
         double value = atof(optarg);
         switch (option) {
         case 'c':
@@ -531,6 +575,9 @@ static void options(int argc, char **argv)
             break;
         case 'p':
             l.protobuf = value != 0;
+            break;
+        case 't':
+            read_tokens(optarg);
             break;
         default:
             die("unknown option");
@@ -576,7 +623,7 @@ int main(int argc, char **argv)
     uint64_t until = start + (uint64_t)(l.seconds * 1e6);
     if (l.workload == FANOUT)
         fanout(until);
-    else if (l.workload == PACED)
+    else if (l.workload == PACED || l.workload == ROOM)
         paced(until);
     else if (l.workload == STORM)
         storm();

@@ -1,0 +1,171 @@
+"""Measure the real-time server as chat applications use it: each user has a token and a personal channel with history.
+
+usage: python -m perf.load.realtime.personal [--seconds S] [--pairs N] [--clients N] [--engines NAMES] [--only NAMES]
+
+  connect    Upgrade, connect with an HS256 token, and subscribe to a recoverable channel that is new to the server.
+  publish    POST /api/publish with 100 bytes, to one of 2,000 channels with one subscriber each.
+  broadcast  POST /api/broadcast with 300 bytes and an idempotency key, to 10,000 channels without subscribers.
+  room       Twice --clients clients on two workers, and one broadcast a second to a fifth of --clients. The run lasts
+             30 times --seconds. The latency starts when the request is sent.
+
+The first three report the server's CPU time in units of one request that the gateway proxies in the same run. One
+worker runs on one core; the generators, the gateway's upstream and the store share another, and their time is not
+counted. The engine `kv` is a replicated fastcore KV cluster of three nodes. Not covered: TLS and real networks.
+"""
+
+import argparse
+import itertools
+import json
+import secrets
+import urllib.request
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import jwt
+
+from perf.load.gateway import proxies
+from perf.load.realtime import fanout, realtime_client
+from perf.load.realtime.realtime_client import Clients
+from perf.support import loadlib, programs
+from perf.support.loadlib import Row, Service
+
+SECRET = secrets.token_hex(32)
+SETTINGS = """\
+api_key: bench
+tokens: {keys: [{alg: HS256, key: '${TOKEN_SECRET}'}]}
+channels: {history_size: 300, history_ttl: 10m, force_recovery: true, allow_subscribe_for_client: true}
+"""
+CONNECTIONS, SUBSCRIBERS, ROOM = 64, 2_000, 10_000
+PUBLISH_SCRIPT = f"""
+wrk.headers["X-API-Key"] = "bench"
+function request()
+  local body = '{{"channel":"bench' .. (math.random({SUBSCRIBERS}) - 1) .. '","data":"{"x" * 98}"}}'
+  return wrk.format("POST", "/api/publish", nil, body)
+end
+"""
+
+
+@dataclass
+class Rig:
+    """The servers of one scenario."""
+
+    options: argparse.Namespace
+    engine: str
+    directory: Path
+    load: Clients
+    stack: ExitStack
+
+    def start(self, service: Service) -> Service:
+        return self.stack.enter_context(loadlib.running(service, self.directory))
+
+    def server(self, workers: int = 1) -> Service:
+        service = fanout.ours(self.directory, workers, SETTINGS + self._start_store())
+        service.environ = {**service.environ, "TOKEN_SECRET": SECRET}
+        return self.start(service if workers == 1 else fanout.on_both_cores(service))
+
+    def _start_store(self) -> str:
+        if self.engine == "embedded":
+            return ""
+        port = loadlib.free_port()
+        command = ["redis-server", "--port", str(port), "--save", ""]
+        self.start(Service("redis", command, port, core=loadlib.LOAD_CORE))
+        return f"redis: redis://127.0.0.1:{port}\n"
+
+    def clients(self, count: int, first: int = 0) -> dict[str, object]:
+        """Return the generator's options for `count` users, each with its own channel."""
+        file = self.directory / f"tokens-{first}"
+        tokens = (jwt.encode({"sub": str(first + number), "exp": 1 << 32}, SECRET) for number in range(count))
+        file.write_text("\n".join(tokens))
+        return {"c": count, "k": count, "f": first, "t": file}
+
+    def in_proxied_requests(self, label: str, cpu_seconds: Callable[[], float]) -> list[Row]:
+        """Alternate `cpu_seconds`, which measures one operation, with runs of the gateway."""
+        backend = self.start(proxies.backend(self.directory))
+        gateway = self.start(proxies.gateway(self.directory, "gateway", backend.port, '  - {path: "/", upstream: backend}'))
+        proxy = partial(loadlib.wrk, gateway.url, CONNECTIONS, self.options.seconds)
+        cpu_seconds()
+        pairs = [(cpu_seconds(), 1 / loadlib.cost(gateway, proxy).per_cpu_second) for _ in range(self.options.pairs)]
+        ours, unit = ([1e6 * seconds for seconds in side] for side in zip(*pairs, strict=True))
+        title = f"{label}, {self.engine} (baseline: a proxied request)"
+        return [loadlib.row(title, "CPU microseconds", ours, unit, kind="baseline")]
+
+
+def connect(rig: Rig) -> list[Row]:
+    server, count = rig.server(), rig.options.clients
+    firsts = itertools.count(0, count)
+    return rig.in_proxied_requests(
+        "connect and subscribe",
+        lambda: rig.load(server, "idle", **rig.clients(count, next(firsts)), s=0).connect_cpu / count,
+    )
+
+
+def publish(rig: Rig) -> list[Row]:
+    server, script = rig.server(), rig.directory / "publish.lua"
+    script.write_text(PUBLISH_SCRIPT)
+    rig.stack.enter_context(rig.load.listening(server, rig.clients(SUBSCRIBERS)))
+    post = partial(loadlib.wrk, server.url, CONNECTIONS, rig.options.seconds, script=script)
+    return rig.in_proxied_requests("publish", lambda: 1 / loadlib.cost(server, post).per_cpu_second)
+
+
+def broadcast(rig: Rig) -> list[Row]:
+    server, count = rig.server(), max(1, round(10 * rig.options.seconds))
+    channels = [f"user-{number}" for number in range(ROOM)]
+
+    def cpu_seconds() -> float:
+        before = loadlib.cpu_seconds(server.pid)
+        for _ in range(count):
+            body = json.dumps({"channels": channels, "data": "x" * 298, "idempotency_key": secrets.token_hex(8)})
+            request = urllib.request.Request(f"{server.url.rstrip('/')}/api/broadcast", body.encode(), {"X-API-Key": "bench"})  # noqa: S310
+            with urllib.request.urlopen(request, timeout=120) as response:  # noqa: S310
+                if b'"error"' in (reply := response.read()):
+                    raise RuntimeError(f"the broadcast failed: {reply[reply.index(b'error') :][:200]!r}")
+        return (loadlib.cpu_seconds(server.pid) - before) / (count * ROOM)
+
+    return rig.in_proxied_requests("broadcast, per channel", cpu_seconds)
+
+
+def room(rig: Rig) -> list[Row]:
+    server, count, seconds = rig.server(workers=2), rig.options.clients, 30 * rig.options.seconds
+    rig.stack.enter_context(rig.load.listening(server, rig.clients(count, count)))
+    run = rig.load(server, "room", **rig.clients(count), b=count // 5, r=1, s=seconds + 0.5)
+    results = {
+        "p50 in ms": run.p50_ms,
+        "p99 in ms": run.p99_ms,
+        "MB in all processes": run.memory / 2**20,
+        "MB of growth": run.memory_growth / 2**20,
+        "lost or duplicated messages and disconnects": run.errors,
+    }
+    label = f"{2 * count} clients, broadcasts to {count // 5}, {rig.engine}"
+    return [Row(label, unit, value) for unit, value in results.items()]
+
+
+SCENARIOS = {scenario.__name__: scenario for scenario in (connect, publish, broadcast, room)}
+
+
+def main(argv: list[str] | None = None) -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seconds", type=float, default=2, help="length of one run (2)")
+    parser.add_argument("--pairs", type=int, default=loadlib.PAIRS, help="interleaved runs of each contender (11)")
+    parser.add_argument("--clients", type=int, default=10_000, help="clients for connect and room (10000)")
+    parser.add_argument("--engines", default="embedded,redis", metavar="NAMES", help="any of embedded,redis,kv")
+    loadlib.add_only_option(parser, SCENARIOS)
+    options = parser.parse_args(argv)
+    programs.require("nginx", "redis-server", "wrk")
+    loadlib.raise_file_limit()
+    print(loadlib.HEADER)
+    rows = []
+    with realtime_client.clients() as load:
+        for name, engine in itertools.product(options.only, options.engines.split(",")):
+            with loadlib.temp_directory() as directory, ExitStack() as stack:
+                for row in SCENARIOS[name](Rig(options, engine, directory, load, stack)):
+                    print(row, flush=True)
+                    rows.append(row)
+    loadlib.write_results(f"realtime-personal: {','.join(options.only)}", rows, {}, {})
+
+
+if __name__ == "__main__":
+    main()
