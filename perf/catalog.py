@@ -80,6 +80,10 @@ BENCHMARKS = {
         "perf.load.realtime.fanout", "Real-time server", f"{SHORT} --clients 500 --only fanout,bursts,protobuf,stalled",
         "fastcore checks permissions and keeps a history. The peers are minimal broadcast servers that do neither.",
     ),
+    "realtime-personal": Benchmark(
+        "perf.load.realtime.personal", "Real-time server, personal channels", "--seconds 0.1 --pairs 1 --clients 200",
+        "The baseline is one request that the gateway proxies, so a lower ratio is better.",
+    ),
     "kv": Benchmark(
         "perf.load.kv.standalone", "Key-value server", "--requests 4000 --pairs 1",
         "In the synced rows, all servers sync to disk before they reply (appendfsync always). In the others, none "

@@ -55,6 +55,8 @@ static void publish(fuzz_state *w, uint32_t k, uint8_t flags, uint32_t len, uint
                         .history = has_history ? HISTORY : 0,
                         .version = version,
                         .offset = has_history ? 0 : offset};
+    if (has_history && flags & 2)
+        p.shared = fc_channels_share(&w->c, &p, 1);
     bool is_new = !version || version > w->version[k];
     require(fc_channels_publish(&w->c, name_of(&k), &p, 1, &actual) == is_new);
     if (is_new && version)

@@ -92,7 +92,7 @@ static match_result match_entry(const fc_cache *c, const cache_shard *s, const c
                             .cursor_block = b,
                             .version = version};
     /* Write the flag only if it changes, so that repeated hits do not invalidate other CPUs' caches. */
-    if (!__atomic_load_n(&meta->visited, __ATOMIC_RELAXED))
+    if (!c->is_fifo && !__atomic_load_n(&meta->visited, __ATOMIC_RELAXED))
         __atomic_store_n(&meta->visited, 1, __ATOMIC_RELAXED);
     return MATCH;
 }

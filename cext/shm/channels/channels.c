@@ -68,6 +68,8 @@ int fc_channels_open(fc_channels *c, void *base, uint64_t size, const fc_channel
                        .reader = -1,
                        .fd = -1,
                        .history = history};
+    if (history)
+        history->is_fifo = true;
     return 0;
 }
 

@@ -6,6 +6,7 @@
 #include "fc/shm/pidlock.h"
 #include "fc/shm/region.h"
 
+#define CHANNELS_DIGITS_MAX 20u
 #define CHANNELS_NOT_NOTIFIED UINT32_MAX
 /* Largest millisecond timestamp that fits in 48 bits (almost 9,000 years). */
 #define CHANNELS_MS_MAX ((1ull << 48) - 1)
@@ -46,7 +47,8 @@ struct fc_channels_head {
     fc_hash_key key;
     /* RNG state for channel epochs, the random IDs that change when a channel's message numbering restarts. */
     uint64_t seed;
-    char line1[8];
+    uint32_t last_shared; /* ID of the latest shared payload. */
+    char line1[4];
     uint64_t written; /* The ring's write position. It starts a new cache line because readers poll it. */
     uint64_t oldest_valid;
     channels_intent intent;
@@ -72,6 +74,12 @@ static inline uint8_t *channels_touched(const fc_channels *c) { return (uint8_t 
 void channels_wake(const fc_channels *c, uint64_t readers, uint32_t max_delay_ms);
 /* Remove the subscriptions of dead readers. */
 void channels_reap_readers(const fc_channels *c);
+
+/* --- history.c: these require the lock --- */
+uint16_t channels_tenant(const fc_channels *c, const fc_publication *p);
+/* Store `p`, or its reference to a shared payload, at `offset`, and delete what no longer fits into the history. */
+void channels_store(const fc_channels *c, const channels_slot *s, const fc_publication *p, uint64_t offset,
+                    uint64_t now_ms);
 
 /* --- slots.c: all functions except channels_lock require the lock --- */
 /* Hash the channel `name` into `id`, and then lock the channel table. Returns false on timeout. */

@@ -97,7 +97,7 @@ static void test_history_retains_latest_publications_until_reset(void)
 
     fc_publication p = text(S("{\"data\":7,\"offset\":"), HISTORY); /* The offset is inserted into this payload. */
     p.after = S("}}");
-    p.entry_tail = 1;
+    p.tail = 1;
     CHECK(fc_channels_publish(&fx.c, S("news"), &p, NOW, &position) == 1);
     CHECK(has_entry(&fx.c, S("news"), position.epoch, 2, S("{\"data\":7,\"offset\":2}")));
     CHECK(!has_entry(&fx.c, S("news"), position.epoch + 1, 2, S("")));

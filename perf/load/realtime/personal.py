@@ -19,7 +19,6 @@ import json
 import secrets
 import urllib.request
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -28,6 +27,7 @@ from pathlib import Path
 import jwt
 
 from perf.load.gateway import proxies
+from perf.load.kv.cluster import Fastcore
 from perf.load.realtime import fanout, realtime_client
 from perf.load.realtime.realtime_client import Clients
 from perf.support import loadlib, programs
@@ -39,6 +39,7 @@ api_key: bench
 tokens: {keys: [{alg: HS256, key: '${TOKEN_SECRET}'}]}
 channels: {history_size: 300, history_ttl: 10m, force_recovery: true, allow_subscribe_for_client: true}
 """
+API_KEY = {"X-API-Key": "bench"}
 CONNECTIONS, SUBSCRIBERS, ROOM = 64, 2_000, 10_000
 PUBLISH_SCRIPT = f"""
 wrk.headers["X-API-Key"] = "bench"
@@ -70,6 +71,12 @@ class Rig:
     def _start_store(self) -> str:
         if self.engine == "embedded":
             return ""
+        if self.engine == "kv":
+            cluster = Fastcore(self.directory, "replicated")
+            cluster.services[0].core = loadlib.LOAD_CORE
+            node = self.start(cluster.services[0])
+            cluster.wait()
+            return f"redis: redis://127.0.0.1:{node.port}\n"
         port = loadlib.free_port()
         command = ["redis-server", "--port", str(port), "--save", ""]
         self.start(Service("redis", command, port, core=loadlib.LOAD_CORE))
@@ -85,7 +92,9 @@ class Rig:
     def in_proxied_requests(self, label: str, cpu_seconds: Callable[[], float]) -> list[Row]:
         """Alternate `cpu_seconds`, which measures one operation, with runs of the gateway."""
         backend = self.start(proxies.backend(self.directory))
-        gateway = self.start(proxies.gateway(self.directory, "gateway", backend.port, '  - {path: "/", upstream: backend}'))
+        gateway = self.start(
+            proxies.gateway(self.directory, "gateway", backend.port, '  - {path: "/", upstream: backend}')
+        )
         proxy = partial(loadlib.wrk, gateway.url, CONNECTIONS, self.options.seconds)
         cpu_seconds()
         pairs = [(cpu_seconds(), 1 / loadlib.cost(gateway, proxy).per_cpu_second) for _ in range(self.options.pairs)]
@@ -119,7 +128,9 @@ def broadcast(rig: Rig) -> list[Row]:
         before = loadlib.cpu_seconds(server.pid)
         for _ in range(count):
             body = json.dumps({"channels": channels, "data": "x" * 298, "idempotency_key": secrets.token_hex(8)})
-            request = urllib.request.Request(f"{server.url.rstrip('/')}/api/broadcast", body.encode(), {"X-API-Key": "bench"})  # noqa: S310
+            request = urllib.request.Request(
+                f"http://127.0.0.1:{server.port}/api/broadcast", body.encode(), API_KEY
+            )
             with urllib.request.urlopen(request, timeout=120) as response:  # noqa: S310
                 if b'"error"' in (reply := response.read()):
                     raise RuntimeError(f"the broadcast failed: {reply[reply.index(b'error') :][:200]!r}")

@@ -276,8 +276,8 @@ static void on_upgraded(client *c)
     if (l.recovers)
         snprintf(recovery + n, sizeof recovery - (size_t)n, ",\"recover\":true,\"epoch\":\"%s\",\"offset\":%" PRIu64,
                  l.channel[at].epoch, c->offset);
-    send_text(c, "%s{\"id\":2,\"subscribe\":{\"channel\":\"bench%u\"%s}}", l.tokens ? "" : "{\"id\":1,\"connect\":{}}\n",
-              l.first_channel + at, recovery);
+    send_text(c, "%s{\"id\":2,\"subscribe\":{\"channel\":\"bench%u\"%s}}",
+              l.tokens ? "" : "{\"id\":1,\"connect\":{}}\n", l.first_channel + at, recovery);
 }
 
 /* --- Receiving --- */

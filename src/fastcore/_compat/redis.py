@@ -5,7 +5,7 @@ notifications and timeouts. redis-py still reads the socket and handles pushes. 
 """
 
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import redis
@@ -46,6 +46,19 @@ class Parser(_HiredisParser):
             errors=encoder.encoding_errors,
             notEnoughData=NOT_ENOUGH_DATA,
         )
+
+
+def read_frames(connection: Any) -> Iterator[Any]:
+    """Yield the replies and pushes of a connection that uses Parser, at a fraction of the cost of `read_response`.
+
+    An error reply is yielded as an exception. Raises OSError or redis.RedisError when the connection fails.
+    """
+    reader, sock = connection._parser._reader, connection._sock
+    while True:
+        yield from iter(reader.gets, NOT_ENOUGH_DATA)
+        if not (data := sock.recv(65536)):
+            raise redis.ConnectionError("the server has closed the connection")
+        reader.feed(data)
 
 
 class Pipelines:

@@ -32,11 +32,12 @@ cdef extern from "fc/shm/channels.h" nogil:
         uint32_t slot
 
     ctypedef struct fc_publication:
+        fc_slice head
         fc_slice before
         fc_slice after
         uint8_t byte0
-        uint32_t entry_at
-        uint32_t entry_tail
+        uint32_t shared
+        uint32_t tail
         uint32_t history
         uint64_t history_ms
         uint32_t delay_ms
@@ -58,6 +59,7 @@ cdef extern from "fc/shm/channels.h" nogil:
     int fc_channels_lookup(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels_position *position)
     int fc_channels_publish(fc_channels *c, fc_slice name, const fc_publication *p, uint64_t now_ms,
                             fc_channels_position *position)
+    uint32_t fc_channels_share(fc_channels *c, const fc_publication *p, uint64_t now_ms)
     int fc_channels_reset_history(fc_channels *c, fc_slice name, uint64_t now_ms)
     int fc_channels_set_position(fc_channels *c, fc_slice name, uint64_t offset, uint32_t epoch, uint64_t now_ms)
     int fc_channels_entry(const fc_channels *c, fc_slice name, uint32_t epoch, uint64_t offset, uint64_t now_ms,

@@ -1,8 +1,8 @@
 """Publish/subscribe between the processes of one machine, through shared memory.
 
     channels = Channels(region, history=SharedCache(region, section="history"))
-    position = channels.publish("news", b'{"data":1,"offset":', b"}", history=100, ttl=60)
-    channels.entries("news", position.epoch, 1, position.offset)
+    [(offset, epoch)] = channels.append(["news"], b'{"data":1,"offset":', b"}", history=100, ttl=60)
+    channels.entries("news", epoch, 1, offset)
 
 `fanout` delivers the messages to WebSocket subscribers in all processes. See fc/shm/channels.h for the design.
 """
@@ -90,44 +90,66 @@ class Channels:
     def publish(
         self,
         channel: str | Buffer,
-        before: bytes,
-        after: bytes = b"",
+        message: bytes,
         *,
         binary: bool = False,
-        history: int = 0,
-        ttl: float = 0.0,
-        entry: tuple[int, int] = (0, 0),
         delay: int = 0,
-        version: int = 0,
-        version_epoch: str = "",
         offset: int = 0,
         epoch: int = 0,
-        publisher: str | Buffer = "",
-        anonymous: bool = False,
-    ) -> Position | None:
-        """Send a message to all subscribers of a channel.
+    ) -> None:
+        """Send a message to all subscribers of a channel, without adding it to the history.
 
         Args:
-            before: The message. If `after` is given, the message consists of `before`, then the message's offset (its
-                sequence number in the channel) in decimal, then `after`.
-            history: The number of recent messages that the channel keeps for clients that reconnect.
-            ttl: Seconds for which those messages are kept.
-            entry: The numbers of bytes to trim from the start and the end of the copy that is stored in the history.
             delay: Milliseconds for which delivery may be delayed to batch the message with others.
-            version: The message is sent only if `version` exceeds the last one published with the same `version_epoch`.
-            offset: With `epoch`, the stream position assigned by an external broker such as Redis. That broker then
-                also keeps the history.
-            publisher: The user that the stored message is accounted to. When the history is full, it evicts messages of
-                the user that occupies the most space.
-            anonymous: True if the `publisher` name is not authenticated. All such publishers are accounted as one user.
-
-        Returns:
-            The channel's new position, or None if `version` is outdated.
+            offset: With `epoch`, the stream position assigned by an external broker such as Redis, which then also
+                keeps the history.
 
         Raises:
             ValueError: The message is too large for the ring buffer.
-            ChannelsError: The maximum number of channels has been reached.
             TimeoutError: Another process has stalled while holding the channels' lock.
+        """
+    def append(
+        self,
+        channels: list[str],
+        before: bytes,
+        after: bytes = b"",
+        *,
+        heads: list[bytes] | None = None,
+        tail: int = 0,
+        history: int = 0,
+        ttl: float = 0.0,
+        delay: int = 0,
+        version: int = 0,
+        version_epoch: str = "",
+        publisher: str | Buffer = "",
+        anonymous: bool = False,
+        shared: int = 0,
+    ) -> list[tuple[int, int] | Exception]:
+        """Send a text message to the subscribers of each channel, and append it to the channel's history.
+
+        Args:
+            before: The message. If `after` is given, the message's offset in decimal and `after` follow.
+            heads: For each channel, bytes that precede the message. The history does not keep them.
+            tail: The number of bytes at the end of `after` that the history does not keep.
+            history: The number of recent messages that each channel keeps. With 0, it does not number them either.
+            ttl: Seconds for which this message is kept.
+            delay: As for `publish`.
+            version: The message is sent only if `version` exceeds the last one published with the same `version_epoch`.
+            publisher: The user that the stored message is accounted to. When the history is full, it evicts messages of
+                the user that occupies the most space.
+            anonymous: True if the `publisher` name is not authenticated. All such publishers are accounted as one user.
+            shared: The result of `share` for this message. Without it, each history stores a copy.
+
+        Returns:
+            For each channel, its (offset, epoch) afterwards, or (0, 0) without `history`. In place of that, an
+            exception that `publish` would raise, or ChannelsError if there are too many channels.
+        """
+    def share(self, before: bytes, after: bytes, tail: int, ttl: float, publisher: str | Buffer) -> int:
+        """Store a message once for the histories of many channels, and return its ID. See `append`."""
+    def oldest(self, channel: str | Buffer, epoch: int, first: int, last: int) -> int:
+        """Return the lowest offset of at least `first` from which all messages up to `last` are stored.
+
+        That is `last + 1` if the message at `last` is not stored.
         """
     def position(self, channel: str | Buffer) -> Position:
         """Return the Position of the channel's latest message, including its sequence number (`offset`)."""

@@ -1,8 +1,8 @@
 """Publish/subscribe between the processes of one machine, through shared memory.
 
     channels = Channels(region, history=SharedCache(region, section="history"))
-    position = channels.publish("news", b'{"data":1,"offset":', b"}", history=100, ttl=60)
-    channels.entries("news", position.epoch, 1, position.offset)
+    [(offset, epoch)] = channels.append(["news"], b'{"data":1,"offset":', b"}", history=100, ttl=60)
+    channels.entries("news", epoch, 1, offset)
 
 `fanout` delivers the messages to WebSocket subscribers in all processes. See fc/shm/channels.h for the design.
 """
@@ -14,6 +14,7 @@ from collections import namedtuple
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.errno cimport errno
+from libc.string cimport memset
 
 from fastcore._internal.cbase cimport fc_monotonic_ns, slice_of
 
@@ -62,11 +63,24 @@ cdef bytes encode_name(object name):
 
 
 cdef object position_from(const fc_channels_position *position):
-    return Position(position.offset, position.epoch, position.ring, position.slot)
+    return tuple.__new__(Position, (position.offset, position.epoch, position.ring, position.slot))
 
 
 cdef inline uint64_t now_ms() noexcept:
     return fc_monotonic_ns() // 1000000
+
+
+cdef fc_publication describe(bytes before, bytes after, uint32_t tail, double ttl, bytes publisher) except *:
+    """Return a publication that borrows the bytes. See `Channels.append`."""
+    cdef fc_publication p
+    if tail > len(after):
+        raise ValueError(f"tail must be at most the {len(after)} bytes of `after`, not {tail}")
+    if not 0 <= ttl < 1e9:
+        raise ValueError(f"ttl must be at least 0 and less than 1e9 seconds, not {ttl}")
+    memset(&p, 0, sizeof(p))
+    p.before, p.after, p.tail, p.byte0 = slice_of(before), slice_of(after), tail, 0x81
+    p.history_ms, p.publisher = <uint64_t>(ttl * 1000), slice_of(publisher)
+    return p
 
 
 cdef fc_channels_options options_of(object ring, object channels) except *:
@@ -148,59 +162,71 @@ cdef class Channels:
         """A tuple (capacity in bytes, total bytes ever written) for the ring buffer that carries published messages."""
         return self.c.mask + 1, fc_channels_written(&self.c)
 
-    def publish(self, channel, bytes before not None, bytes after not None=b"", *, bint binary=False,
-                uint32_t history=0, double ttl=0, entry=(0, 0), uint32_t delay=0, uint64_t version=0, version_epoch="",
-                uint64_t offset=0, uint32_t epoch=0, publisher="", bint anonymous=False):
-        """Send a message to all subscribers of a channel.
+    def publish(self, channel, bytes message not None, *, bint binary=False, uint32_t delay=0, uint64_t offset=0,
+                uint32_t epoch=0):
+        """Send a message to all subscribers of a channel, without adding it to the history.
 
         Args:
-            before: The message. If `after` is given, the message consists of `before`, then the message's offset (its
-                sequence number in the channel) in decimal, then `after`.
-            history: The number of recent messages that the channel keeps for clients that reconnect.
-            ttl: Seconds for which those messages are kept.
-            entry: The numbers of bytes to trim from the start and the end of the copy that is stored in the history.
             delay: Milliseconds for which delivery may be delayed to batch the message with others.
-            version: The message is sent only if `version` exceeds the last one published with the same `version_epoch`.
-            offset: With `epoch`, the stream position assigned by an external broker such as Redis. That broker then
-                also keeps the history.
-            publisher: The user that the stored message is accounted to. When the history is full, it evicts messages of
-                the user that occupies the most space.
-            anonymous: True if the `publisher` name is not authenticated. All such publishers are accounted as one user.
-
-        Returns:
-            The channel's new position, or None if `version` is outdated.
+            offset: With `epoch`, the stream position assigned by an external broker such as Redis, which then also
+                keeps the history.
 
         Raises:
             ValueError: The message is too large for the ring buffer.
-            ChannelsError: The maximum number of channels has been reached.
             TimeoutError: Another process has stalled while holding the channels' lock.
         """
-        cdef fc_publication p
+        cdef fc_publication p = describe(message, b"", 0, 0, b"")
         cdef fc_channels_position position
         cdef bytes name = encode_name(channel)
-        p.before = slice_of(before)
-        p.after = slice_of(after)
-        p.byte0 = 0x82 if binary else 0x81
-        p.entry_at, p.entry_tail = entry
-        if <uint64_t>p.entry_at + p.entry_tail > p.before.n + p.after.n:
-            raise ValueError(
-                f"cannot trim {p.entry_at} leading and {p.entry_tail} trailing bytes for the history entry: the "
-                f"message has only {p.before.n + p.after.n} bytes"
-            )
-        if not 0 <= ttl < 1e9:
-            raise ValueError(f"ttl must be at least 0 and less than 1e9 seconds, not {ttl}")
-        p.history = history
-        p.history_ms = <uint64_t>(ttl * 1000)
-        p.delay_ms = delay
-        p.version = version
-        p.version_epoch = zlib.crc32(version_epoch.encode())
-        p.offset = offset
-        p.epoch = epoch
+        p.delay_ms, p.offset, p.epoch, p.byte0 = delay, offset, epoch, 0x82 if binary else 0x81
+        check(fc_channels_publish(&self.c, slice_of(name), &p, now_ms(), &position), channel)
+
+    def append(self, list channels not None, bytes before not None, bytes after not None=b"", *, list heads=None,
+               uint32_t tail=0, uint32_t history=0, double ttl=0, uint32_t delay=0, uint64_t version=0,
+               str version_epoch="", publisher="", bint anonymous=False, uint32_t shared=0):
+        """Send a text message to the subscribers of each channel, and append it to the channel's history.
+
+        Args:
+            before: The message. If `after` is given, the message's offset in decimal and `after` follow.
+            heads: For each channel, bytes that precede the message. The history does not keep them.
+            tail: The number of bytes at the end of `after` that the history does not keep.
+            history: The number of recent messages that each channel keeps. With 0, it does not number them either.
+            ttl: Seconds for which this message is kept.
+            delay: As for `publish`.
+            version: The message is sent only if `version` exceeds the last one published with the same `version_epoch`.
+            publisher: The user that the stored message is accounted to. When the history is full, it evicts messages of
+                the user that occupies the most space.
+            anonymous: True if the `publisher` name is not authenticated. All such publishers are accounted as one user.
+            shared: The result of `share` for this message. Without it, each history stores a copy.
+
+        Returns:
+            For each channel, its (offset, epoch) afterwards, or (0, 0) without `history`. In place of that, an
+            exception that `publish` would raise, or ChannelsError if there are too many channels.
+        """
+        cdef fc_channels_position position
+        cdef bytes name, head, publisher_name = encode_name(publisher)
+        cdef fc_publication p = describe(before, after, tail, ttl, publisher_name)
+        cdef uint64_t now = now_ms()
+        p.history, p.delay_ms, p.is_anonymous, p.shared = history, delay, anonymous, shared
+        p.version, p.version_epoch = version, zlib.crc32(version_epoch.encode()) if version else 0
+        outcomes = []
+        for index, channel in enumerate(channels):
+            name = encode_name(channel)
+            if heads is not None:
+                head = heads[index]
+                p.head = slice_of(head)
+            try:
+                check(fc_channels_publish(&self.c, slice_of(name), &p, now, &position), channel)
+                outcomes.append((position.offset if history else 0, position.epoch if history else 0))
+            except (ChannelsError, TimeoutError, ValueError) as error:
+                outcomes.append(error)
+        return outcomes
+
+    def share(self, bytes before not None, bytes after not None, uint32_t tail, double ttl, publisher):
+        """Store a message once for the histories of many channels, and return its ID. See `append`."""
         cdef bytes publisher_name = encode_name(publisher)
-        p.publisher = slice_of(publisher_name)
-        p.is_anonymous = anonymous
-        cdef int published = check(fc_channels_publish(&self.c, slice_of(name), &p, now_ms(), &position), channel)
-        return position_from(&position) if published else None
+        cdef fc_publication p = describe(before, after, tail, ttl, publisher_name)
+        return fc_channels_share(&self.c, &p, now_ms())
 
     def position(self, channel):
         """Return the Position of the channel's latest message, including its sequence number (`offset`)."""
@@ -229,6 +255,17 @@ cdef class Channels:
         finally:
             fc_grow_reset(&entry, 0)
         return found
+
+    def oldest(self, channel, uint32_t epoch, uint64_t first, uint64_t last):
+        """Return the lowest offset of at least `first` from which all messages up to `last` are stored.
+
+        That is `last + 1` if the message at `last` is not stored.
+        """
+        cdef bytes name = encode_name(channel)
+        cdef uint64_t now = now_ms()
+        while last and last >= first and fc_channels_entry(&self.c, slice_of(name), epoch, last, now, NULL):
+            last -= 1
+        return last + 1
 
     def reset_history(self, channel):
         """Discard the channel's stored messages and restart its message numbering from 0.

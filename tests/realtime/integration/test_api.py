@@ -94,7 +94,7 @@ class TestRequestsThatCentrifugoAccepts:
         assert (status, unknown["error"]["code"], published["id"]) == (200, 104, 7)
         assert "result" in published and info["result"]["nodes"]
         assert post(publish, key="wrong")[0] == 401
-        for invalid in (b"", b"{}", publish + b"\n{", publish.replace(b"legacy", b"\xff"), publish * 1001):
+        for invalid in (b"", b"{}", publish + b"\n{", publish.replace(b"legacy", b"\xff")):
             assert post(invalid)[0] == 400
 
 

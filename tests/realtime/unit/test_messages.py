@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from fastcore_services.realtime.core.claims import validate_json
 from fastcore_services.realtime.core.messages import error_reply, one_line, push, read_commands, reply
-from fastcore_services.realtime.core.publications import Entry, push_parts
+from fastcore_services.realtime.core.publications import PUSH_TAIL, Entry, push_body, push_head
 
 texts = st.text(st.characters(exclude_categories=[]))  # Includes lone surrogates, which JavaScript allows.
 values = st.recursive(
@@ -64,11 +64,11 @@ def test_pre_encoded_publication_is_valid_as_both_client_message_and_history_ent
     entry = Entry(*(json.dumps(part).encode() if part else b"" for part in (data or [data], info, tags)))
     expected = {"data": data or [data], **({"info": info} if info else {}), **({"tags": tags} if tags else {})}
     for number in (b"", b"%d" % offset):
-        before, after, (head, tail) = push_parts(channel, entry, bool(number))
+        before, after = push_body(entry, bool(number))
         text = before + number + after
         wanted = {**expected, "offset": offset} if number else expected
-        assert json.loads(text) == {"push": {"channel": channel, "pub": wanted}}
-        assert json.loads(text[head : len(text) - tail]) == wanted
+        assert json.loads(push_head(channel) + text) == {"push": {"channel": channel, "pub": wanted}}
+        assert json.loads(text[:-PUSH_TAIL]) == wanted
 
 
 @given(values, st.sampled_from([None, 1]))

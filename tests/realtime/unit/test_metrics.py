@@ -23,7 +23,7 @@ def test_channel_rate_tracks_publications_and_decays_to_zero() -> None:
     seen = []
     for second in range(40):
         for _ in range(20 if second < 20 else 0):
-            rates.count("busy")
+            rates.count(["busy"])
         clock.now += 1
         seen.append(rates.of("busy"))
         rates.rotate()
@@ -38,8 +38,8 @@ def test_publication_rates_are_tracked_for_a_limited_number_of_channels(monkeypa
     monkeypatch.setattr("fastcore_services.realtime.metrics.CHANNELS_MAX", 10)
     rates = Rates()
     for number in range(100):
-        rates.count(f"c{number}")
-        rates.count("c0")
+        rates.count([f"c{number}"])
+        rates.count(["c0"])
     assert rates.channels() == {f"c{number}" for number in range(10)}
     assert rates.of("c0") > 10
 
@@ -51,7 +51,7 @@ def test_charted_publication_rate_is_the_sum_over_all_channel_namespaces() -> No
     history.sample()
     for namespace in ("chat", "news"):
         for _ in range(5):
-            counted.published(f"{namespace}:x")
+            counted.published([f"{namespace}:x"])
     counted.latency.observe(0.010)
     clock.now += 2
     history.sample()

@@ -90,9 +90,9 @@ def test_work_of_one_call_is_bounded_for_any_message() -> None:
 @pytest.mark.parametrize("tags", [b"", b'{"t":"v"}'])
 def test_full_payload_is_the_same_on_every_conversion_path(payload: bytes, tags: bytes) -> None:
     data, extra = publications.stored_payload(*payloads.from_bytes(payload))
-    before, after, (head, tail) = publications.push_parts("c", publications.Entry(data, tags=tags, extra=extra), True)
-    live = before + b"7" + after
-    recovered = delta.rewrite_publication(live[head:-tail], b"", True, True)
+    before, after = publications.push_body(publications.Entry(data, tags=tags, extra=extra), True)
+    live = publications.push_head("c") + before + b"7" + after
+    recovered = delta.rewrite_publication(before + b"7}", b"", True, True)
     expected = client_pb2.Publication(data=payload, offset=7, tags={"t": "v"} if tags else {})
     for message in (live, delta.rewrite_message(live, b"", True, bool), messages.push("c", "pub", recovered)):
         assert client_pb2.Reply.FromString(protobuf.write_reply(message)[1:]).push.pub == expected

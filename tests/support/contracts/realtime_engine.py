@@ -105,6 +105,47 @@ class EngineContract:
 
         check()
 
+    def test_broadcast_reaches_each_channel_once_per_idempotency_key(self, machines: Machines) -> None:
+        channels = [f"{namespace}room-{n}" for n in range(400) for namespace in ("", "few:", "plain:")]
+        request = {"data": "hello", "idempotency_key": "one"}
+        machines[0].api("publish", channel=channels[-3], data="before")
+        earlier = machines[0].api("publish", channel=channels[0], **request)
+        with machines[-1].connect() as client:
+            for channel in channels[-3:]:
+                client.subscribe(channel)
+            first = machines[0].api("broadcast", channels=[*channels, "unknown:x", channels[1]], **request)["responses"]
+            assert [each["result"].get("offset") for each in first[:-2]] == [1, 1, None] * 399 + [2, 1, None]
+            assert (first[0]["result"], first[-2]["error"]["code"], first[-1]) == (earlier, 102, first[1])
+            *repeated, added = machines[-1].api("broadcast", channels=[*channels[::-1], "room"], **request)["responses"]
+            assert (repeated[::-1], added["result"]["offset"]) == (first[:-2], 1)
+            assert machines[-1].api("publish", channel=channels[4], **request) == first[4]["result"]
+            machines[0].api("broadcast", channels=channels[-3:], data="after")
+            pushes = [client.push() for _ in range(6)]
+        for channel in channels[-3:]:
+            assert [push["pub"]["data"] for push in pushes if push["channel"] == channel] == ["hello", "after"]
+        history = machines[-1].api("history", channel=channels[-3], limit=-1)["publications"]
+        assert history == [{"data": data, "offset": n} for n, data in enumerate(["before", "hello", "after"], 1)]
+
+    def test_history_of_broadcasts_is_limited_to_its_size(self, machines: Machines) -> None:
+        channels = [f"few:{next(names)}" for _ in range(2)]
+        replies = machines[0].call("batch", {"commands": [{"broadcast": {"channels": channels, "data": 0}}] * 9})
+        epoch = replies["replies"][0]["broadcast"]["responses"][0]["result"]["epoch"]
+        with machines[-1].connect() as client:
+            for missed in (HISTORY_SIZE, HISTORY_SIZE + 1):
+                reply = client.subscribe(channels[0], recoverable=True, recover=True, offset=9 - missed, epoch=epoch)
+                assert reply.get("recovered", False) == (missed == HISTORY_SIZE)
+                client.command("unsubscribe", channel=channels[0])
+
+    @pytest.mark.parametrize("parallel", [False, True])
+    def test_large_batch_replies_in_the_order_of_its_commands(self, machines: Machines, parallel: bool) -> None:
+        channels = [f"batch-{next(names)}" for _ in range(400)]
+        commands = [{"publish": {"channel": channel, "data": n}} for n in range(3) for channel in channels]
+        commands += [{"history": {"channel": channel, "limit": 1}} for channel in [*channels, "unknown:x"]]
+        *replies, last = machines[0].call("batch", {"commands": commands, "parallel": parallel})["replies"]
+        assert [reply["publish"]["offset"] for reply in replies[:1200]] == [1] * 400 + [2] * 400 + [3] * 400
+        assert [reply["history"]["offset"] for reply in replies[1200:]] == [3] * 400
+        assert last["error"]["code"] == 102
+
     def test_concurrent_publications_reach_all_subscribers_in_the_same_order(self, machines: Machines) -> None:
         clients = [machine.connect() for machine in machines for _ in range(3)]
         for client in clients:

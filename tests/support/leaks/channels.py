@@ -10,12 +10,13 @@ CHANNELS = Channels(ring=1 << 16, channels=64, history=SharedCache(capacity=1 <<
 
 @operation("publish, read and reset history")
 def publish() -> None:
-    position = CHANNELS.publish("news", b"one ", b" two", history=10, ttl=60, version=1, version_epoch="a")
-    assert position is not None
-    CHANNELS.publish(b"news", b"", version=1, version_epoch="a")
+    CHANNELS.append(["news"], b"one ", b" two", history=10, ttl=60, version=1, version_epoch="a")
+    shared = CHANNELS.share(b"one ", b" two", 1, 60, "")
+    CHANNELS.append(["news", "sport"], b"one ", b" two", heads=[b"", bytes(10_000)], history=10, ttl=60, shared=shared)
+    position = CHANNELS.position("news")
+    CHANNELS.oldest("news", position.epoch, 1, 2)
     CHANNELS.entries("news", position.epoch, 1, 1)
     CHANNELS.entries("news", position.epoch, 1, 9)
-    CHANNELS.position("news")
     CHANNELS.set_position("news", 7, 1)
     CHANNELS.reset_history("news")
 
@@ -24,7 +25,7 @@ def publish() -> None:
 def invalid_arguments() -> None:
     for call in (
         lambda: CHANNELS.publish("news", bytes(10_000)),
-        lambda: CHANNELS.publish("news", b"", entry=(1, 1)),
+        lambda: CHANNELS.append(["news"], b"", tail=1),
         lambda: CHANNELS.publish(7, b""),
         lambda: Channels(ring=7),
     ):

@@ -97,6 +97,7 @@ typedef struct fc_cache {
     uint64_t shards_at, stride;          /* Offset of the first shard, and bytes per shard. */
     uint64_t index_at, meta_at, data_at; /* Offsets within a shard. */
     uint64_t wait_ns;                    /* Lock timeout. The caller may change it. */
+    bool is_fifo; /* Lookups through this handle do not delay an eviction. The caller may change it. */
     /* For each shard, the value that its lock had when a wait for it last timed out. If the lock still has that value,
      * the same owner is still stuck, so writers fail immediately instead of waiting again. */
     uint64_t stuck[FC_CACHE_SHARDS_MAX];

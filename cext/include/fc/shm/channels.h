@@ -11,7 +11,7 @@
  *
  * A channel with history numbers its publications from 1 within an epoch, and stores them in a cache (fc/shm/cache.h)
  * under (channel, epoch, offset). Expired or evicted publications leave detectable gaps, so partial history is never
- * mistaken for complete history.
+ * mistaken for complete history. A payload for many channels is stored once, and costs each of them eight bytes.
  *
  * All channels share one ring. Several rings would allow parallel publishing, but the lock is held for under a
  * microsecond, and one ring gives a total order and a single position per client.
@@ -25,7 +25,8 @@
  *      Three quarters of the slots can have subscribers at a time, and about half if all other slots hold history;
  *      beyond that, some new channels are rejected.
  *   3. The lock owner may crash at any instruction. It records each update in `intent` before applying it, and the next
- *      owner replays it. A publication, its offset and its version therefore appear atomically.
+ *      owner replays it. A publication, its offset and its version therefore appear atomically. Only
+ *      the reference to a shared payload can be missing, which is a gap like any other.
  *   4. Notifications are datagrams to abstract Unix sockets, because the workers of a new master would not inherit an
  *      eventfd. If a publisher dies just before sending one, delivery waits for the reader's next poll (within 1 s).
  *   5. All processes share the PID and network namespaces.
@@ -37,7 +38,7 @@
 #include "fc/base/grow.h"
 #include "fc/shm/cache.h"
 
-#define FC_CHANNELS_VERSION 1
+#define FC_CHANNELS_VERSION 2
 #define FC_CHANNELS_READERS 64u
 #define FC_CHANNELS_FRAME_MAX_DIVISOR 8u /* The maximum frame size is the ring size divided by this value. */
 #define FC_CHANNELS_WAIT_NS 100000000ull /* Lock timeout, so that a stopped owner cannot block all processes. */
@@ -78,13 +79,13 @@ typedef struct fc_channels_position {
 } fc_channels_position;
 
 typedef struct fc_publication {
-    /* The message payload, in two parts so that it can contain its own sequence number, which is assigned during
-     * publishing. That number is inserted between the parts in decimal. If `after` is empty, the payload is just
-     * `before`. */
-    fc_slice before, after;
+    /* The payload is `head`, `before`, the offset in decimal, and `after`. The offset, which is assigned during
+     * publishing, is omitted if `after` is empty. The history keeps neither `head` nor the last `tail` bytes of
+     * `after`. */
+    fc_slice head, before, after;
+    uint32_t tail;
+    uint32_t shared;     /* The result of fc_channels_share for this payload, or 0 to store a copy. */
     uint8_t byte0;       /* First byte of the WebSocket frame: FC_WS_FIN and an opcode. */
-    uint32_t entry_at;   /* Bytes to strip from the start of the payload when it is saved in the channel's history. */
-    uint32_t entry_tail; /* Bytes to strip from the end of the payload when it is saved in the channel's history. */
     uint32_t history;    /* Number of publications to retain; 0 disables history and offsets. */
     uint64_t history_ms; /* TTL of the history entry. */
     uint32_t delay_ms;   /* How long readers may delay delivery for batching. */
@@ -131,6 +132,8 @@ void fc_channels_unsubscribe(fc_channels *c, uint32_t slot);
  * or a negative error code. */
 int fc_channels_publish(fc_channels *c, fc_slice name, const fc_publication *p, uint64_t now_ms,
                         fc_channels_position *position);
+/* Store the payload of `p` once for the histories of many channels. Returns the value for p->shared. */
+uint32_t fc_channels_share(fc_channels *c, const fc_publication *p, uint64_t now_ms);
 /* Discard the channel's history by starting a new epoch at offset 0. Returns 0 or FC_CHANNELS_EBUSY. */
 int fc_channels_reset_history(fc_channels *c, fc_slice name, uint64_t now_ms);
 /* Set the latest offset and the epoch of a channel whose messages an external broker numbers. Subscribers at a
@@ -138,7 +141,8 @@ int fc_channels_reset_history(fc_channels *c, fc_slice name, uint64_t now_ms);
  * code. */
 int fc_channels_set_position(fc_channels *c, fc_slice name, uint64_t offset, uint32_t epoch, uint64_t now_ms);
 
-/* Append the history entry at `offset` to `out`. Returns 1, or 0 if the entry is unavailable or does not fit. */
+/* Append the history entry at `offset` to `out`, unless that is NULL. Returns 1, or 0 if the entry is unavailable or
+ * does not fit. Up to 31 entries beyond the size of the history may be available. */
 int fc_channels_entry(const fc_channels *c, fc_slice name, uint32_t epoch, uint64_t offset, uint64_t now_ms,
                       fc_grow *out);
 

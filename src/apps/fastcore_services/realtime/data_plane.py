@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 from urllib.parse import parse_qs
 
-from fastcore_services.realtime.api import create_app
+from fastcore_services.realtime.api import ServerApi
 from fastcore_services.realtime.api.tracing import ApiTracer
 from fastcore_services.realtime.collab.editor import FORBIDDEN
 from fastcore_services.realtime.collab.room_manager import RoomManager
@@ -32,7 +32,7 @@ class DataPlaneApp:
         """Create the app. `rooms` is None if collaborative editing is disabled."""
         self._node, self._upgrade_handler, self._rooms = node, upgrade_handler, rooms
         self._origins = node.settings.origins
-        self._api = create_app(node, tracer, rooms)
+        self._api = ServerApi(node, tracer, rooms)
         self._streams = http_streams.HttpStreams(node, upgrade_handler)
         self._forwarded_headers = {f"HTTP_{name.upper().replace('-', '_')}": name for name in node.webhooks.headers}
 

@@ -47,6 +47,7 @@ SHARED_GAUGES = {
     "history_bytes": "Memory used by channel history",
     "history_capacity_bytes": "Memory available for channel history",
     "history_entries": "Entries in the history store, including metadata entries",
+    "idempotency_used_percent": "Use of memory.idempotency. New keys fail from 90%, and in broadcasts from 70%",
 }
 SHARED_COUNTERS = {
     "ring_written_bytes": "Bytes written to the ring buffer",
@@ -144,6 +145,7 @@ class RealtimeMetrics:
         self._shared_gauges = [metrics.gauge(f"{PREFIX}_{name}", text) for name, text in SHARED_GAUGES.items()]
         self._shared_counters = [metrics.counter(f"{PREFIX}_{name}", text) for name, text in SHARED_COUNTERS.items()]
         self.rates = Rates()
+        self.idempotency_fill: Callable[[], float] = float
 
     def backend_calls(self, name: str) -> LabelledCounters:
         """Return the counters of a webhook by outcome. Those that alerts use are exported as 0 at once."""
@@ -158,10 +160,10 @@ class RealtimeMetrics:
         text = "Duration of calls of webhooks, including the time in the queue"
         return self._metrics.histogram(f"{PREFIX}_backend_call_seconds", text, layout=CALL_BUCKETS, name=name)
 
-    def published(self, channel: str) -> None:
-        """Count a publication to `channel`."""
-        self.publications[split_namespace(channel)[0] or ""].inc()
-        self.rates.count(channel)
+    def published(self, channels: list[str]) -> None:
+        """Count a publication to each of `channels`, which must be in the same namespace."""
+        self.publications[split_namespace(channels[0])[0] or ""].inc(len(channels))
+        self.rates.count(channels)
 
     def disconnected(self, code: int) -> None:
         """Count a disconnect, labelled with its WebSocket close code.
@@ -193,7 +195,7 @@ class RealtimeMetrics:
         assert history is not None, "the service must create the channels with a history"
         stats = history.stats()
         size, written = channels.ring
-        values = (size, stats.bytes, stats.capacity, stats.entries)
+        values = (size, stats.bytes, stats.capacity, stats.entries, round(100 * self.idempotency_fill()))
         for gauge, value in zip(self._shared_gauges, values, strict=True):
             gauge.set(value if is_reporter else 0)
         for counter, total in zip(self._shared_counters, (written, stats.evictions), strict=True):
@@ -213,10 +215,13 @@ class Rates:
         self._current: dict[str, int] = {}
         self._previous: dict[str, int] = {}
 
-    def count(self, channel: str) -> None:
-        number = self._current.get(channel, 0)
-        if number or len(self._current) < CHANNELS_MAX:
-            self._current[channel] = number + 1
+    def count(self, channels: list[str]) -> None:
+        counts = self._current
+        for channel in channels:
+            if channel in counts:
+                counts[channel] += 1
+            elif len(counts) < CHANNELS_MAX:
+                counts[channel] = 1
 
     def rotate(self) -> None:
         """Start a new window for counting publications if the current one is RATE_WINDOW_SECONDS old.

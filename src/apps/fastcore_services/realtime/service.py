@@ -140,6 +140,7 @@ class RealtimeService:
         if self.settings.redis is None:
             counts = PresenceCounts(worker.region, counts_bytes(self.settings))
             keys = IdempotencyKeys(worker.region, self.settings.memory.idempotency)
+            metrics.idempotency_fill = keys.fill
             broker = EmbeddedBroker(self.fanout, keys)
             return EmbeddedEngine(self.fanout, broker, EmbeddedPresence(presence, counts, broker.send))
         from fastcore_services.realtime.engine.redis import RedisEngine  # redis-py is an optional dependency.

@@ -3,6 +3,7 @@
 from typing import Any
 from unittest.mock import MagicMock
 
+import gevent
 import pytest
 import redis
 
@@ -27,3 +28,15 @@ def test_slot_migration_during_sunsubscribe_does_not_shift_later_replies(is_redi
     link._handle_reply({b"role": b"master"})
     link._handle_reply(b"value")
     assert replies == [b"value"] and not link.is_busy
+
+
+def test_command_times_out_only_once_redis_is_silent() -> None:
+    link = Link("here", dict, 0.2, 100, MagicMock(), needs_primary=False)
+    link.close()
+    link.is_up = True
+    waiting = gevent.spawn(link.send_all([("GET", b"key")] * 9).wait)
+    for number in range(8):  # These replies take twice the timeout.
+        gevent.sleep(0.05)
+        link._handle_reply(number)
+    *replies, last = waiting.get()
+    assert replies == list(range(8)) and "timed out" in str(last)

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import MagicMock
 
-import gevent
+import gevent.lock
 import pytest
 import redis
 
@@ -13,6 +13,7 @@ from fastcore._internal.channels import ChannelsError
 from fastcore.metrics import Metrics
 from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.engine.base import EngineError
+from fastcore_services.realtime.engine.redis import link as link_module
 from fastcore_services.realtime.engine.redis import topics as module
 from fastcore_services.realtime.engine.redis.broker import RedisBroker
 from fastcore_services.realtime.engine.redis.lost_writes import LostWriteDetector
@@ -42,12 +43,13 @@ class Ring:
         return SimpleNamespace(epoch=1, slot=0)
 
 
-class Link:
+class Link(link_module.Link):
     """A fake Redis connection whose replies the test supplies."""
 
     name, is_up, is_busy = "here", True, False
 
     def __init__(self) -> None:
+        self._timeout, self.last_reply_time, self._reads = 3.0, 0.0, gevent.lock.Semaphore()
         self.sent: list[tuple[Callable[[Any], object], tuple[Any, ...]]] = []
 
     def await_connection(self) -> None:
@@ -188,7 +190,8 @@ def test_worker_unsubscribes_from_a_redis_channel_that_has_no_clients_left(
     topics._greenlets = [gevent.spawn(topics._sweep_idle)]
     open_topic(topics, link)
     gevent.sleep(0.02)
-    assert not link.sent
+    assert [command[1] for _, command in link.sent] in ([], [RENEW.sha])
+    link.sent.clear()
     ring.clients = 0
     assert link.next()[1] == ("UNSUBSCRIBE", KEY)
     ring.clients = 1

@@ -18,16 +18,21 @@ def make_channels(**options: Any) -> Channels:
     return Channels(history=SharedCache(capacity=1 << 20, shards=1), **{"ring": 1 << 16, "channels": 64, **options})
 
 
+def append(channels: Channels, name: str, *parts: bytes, **options: Any) -> Position:
+    [outcome] = channels.append([name], *parts, **options)
+    assert isinstance(outcome, tuple), outcome
+    return channels.position(name)
+
+
 def test_publish_assigns_offsets_and_keeps_bounded_history() -> None:
     channels = make_channels()
     assert channels.position("news") == Position(0, 0, 0, 0)
-    assert channels.publish("news", b"no subscribers") == Position(0, 0, 0, 0)
-    first = channels.publish("news", b"one", history=2, ttl=60)
-    assert first is not None
+    assert channels.append(["news"], b"no subscribers") == [(0, 0)]
+    first = append(channels, "news", b"one", history=2, ttl=60)
     assert first.offset == 1
     assert first.epoch
     for offset, message in enumerate([b"two", b"three"], 2):
-        assert channels.publish(b"news", message, history=2, ttl=60) == first._replace(offset=offset)
+        assert channels.append(["news"], message, history=2, ttl=60) == [(offset, first.epoch)]
     assert channels.position("news").offset == 3
     assert channels.entries("news", first.epoch, 2, 3) == [b"two", b"three"]
     assert channels.entries("news", first.epoch, 1, 3) is None
@@ -41,15 +46,13 @@ def test_publish_assigns_offsets_and_keeps_bounded_history() -> None:
 
 def test_publish_embeds_the_assigned_stream_offset_in_the_stored_message() -> None:
     channels = make_channels()
-    position = channels.publish("a", b'{"pub":{"data":1,"offset":', b"}}", history=9, ttl=9, entry=(7, 1))
-    assert position is not None
+    position = append(channels, "a", b'{"data":1,"offset":', b"}}", heads=[b'{"pub":'], history=9, ttl=9, tail=1)
     assert channels.entries("a", position.epoch, 1, 1) == [b'{"data":1,"offset":1}']
 
 
 def test_channel_keeps_its_stream_position_after_its_history_expires() -> None:
     channels = make_channels()
-    position = channels.publish("a", b"x", history=9, ttl=0.02)
-    assert position is not None
+    position = append(channels, "a", b"x", history=9, ttl=0.02)
     while channels.entries("a", position.epoch, 1, 1) is not None:
         time.sleep(0.005)
     assert channels.position("a") == position
@@ -58,15 +61,17 @@ def test_channel_keeps_its_stream_position_after_its_history_expires() -> None:
 def test_publication_with_outdated_version_is_skipped() -> None:
     channels = make_channels()
     publications = [("", 3), ("", 3), ("", 2), ("b", 1), ("b", 2), ("", 4), ("", 0)]
-    sent = [channels.publish("a", b"x", version=version, version_epoch=epoch) for epoch, version in publications]
-    assert [position is not None for position in sent] == [True, False, False, True, True, True, True]
+    offsets = [
+        append(channels, "a", b"x", history=9, version=n, version_epoch=epoch).offset for epoch, n in publications
+    ]
+    assert offsets == [1, 1, 1, 2, 3, 4, 5]
 
 
 @given(
     st.lists(
         st.tuples(
             st.sampled_from("abc"),
-            st.sampled_from(["publish", "reset_history", "set_position"]),
+            st.sampled_from(["publish", "share", "reset_history", "set_position"]),
             st.binary(max_size=300),
         ),
         max_size=60,
@@ -77,10 +82,10 @@ def test_channel_history_matches_list_model(steps: list[tuple[str, str, bytes]])
     model: dict[str, list[bytes | None]] = {name: [] for name in "abc"}
     epochs = dict.fromkeys("abc", 0)
     for number, (name, operation, data) in enumerate(steps, 1):
-        if operation == "publish":
-            position = channels.publish(name, data, history=5, ttl=60)
+        if operation in ("publish", "share"):
+            shared = channels.share(data, b"", 0, 60, "") if operation == "share" else 0
+            position = append(channels, name, data, history=5, ttl=60, shared=shared)
             model[name].append(data)
-            assert position is not None
             assert not epochs[name] or position.epoch == epochs[name]
         elif operation == "reset_history":
             channels.reset_history(name)
@@ -106,10 +111,10 @@ def test_forked_processes_share_channels() -> None:
     child = os.fork()
     if not child:
         for _ in range(100):
-            channels.publish("a", b"x", history=100, ttl=60)
+            append(channels, "a", b"x", history=100, ttl=60)
         os.kill(os.getpid(), signal.SIGKILL)
     while os.waitpid(child, os.WNOHANG) == (0, 0):
-        channels.publish("a", b"y", history=100, ttl=60)
+        append(channels, "a", b"y", history=100, ttl=60)
     position = channels.position("a")
     publications = channels.entries("a", position.epoch, max(1, position.offset - 99), position.offset)
     assert publications is not None
@@ -127,17 +132,16 @@ def test_invalid_arguments_are_rejected() -> None:
         with pytest.raises(ValueError, match="must be a power of two"):
             section_size(**sizes)
     assert channels.frame_max == (1 << 16) // 8
-    channels.publish("a", bytes(channels.frame_max - 4), history=1, ttl=1)
+    append(channels, "a", bytes(channels.frame_max - 4), history=1, ttl=1)
     with pytest.raises(ValueError, match="too long for the ring"):
         channels.publish("a", bytes(channels.frame_max - 3))
-    for entry in ((4, 0), (0, 4), (2, 2), ((1 << 32) - 1, 1)):
-        with pytest.raises(ValueError, match="history entry: the message has only"):
-            channels.publish("a", b"abc", entry=entry)
+    with pytest.raises(ValueError, match="tail must be"):
+        channels.append(["a"], b"abc", b"d", tail=2)
     for ttl in (-1, float("nan"), 1e10):
         with pytest.raises(ValueError, match="ttl must be"):
-            channels.publish("a", b"abc", ttl=ttl)
+            append(channels, "a", b"abc", ttl=ttl)
     with pytest.raises(OverflowError):
-        channels.publish("a", b"abc", history=-1)
+        append(channels, "a", b"abc", history=-1)
     for call in (
         lambda: channels.publish(1, b""),
         lambda: channels.publish("a", "text"),
@@ -160,4 +164,4 @@ def test_subscribe_raises_when_channel_table_is_full() -> None:
             fanout.listen(f"c{number}", print)
     fanout.close()
     assert (channels.reader_id, channels.reader_count) == (None, 0)
-    channels.publish("c", b"", history=1, ttl=1)
+    append(channels, "c", b"", history=1, ttl=1)

@@ -2,11 +2,15 @@
 
 import itertools
 import time
+from collections.abc import Iterator
+from typing import TypeVar
 
 import gevent
 
 SLICE_SECONDS = 0.002
 STEPS_PER_CLOCK_READ = 64
+
+Item = TypeVar("Item")
 
 
 def yield_to_loop() -> None:
@@ -57,3 +61,13 @@ def checkpoint() -> None:
         if gevent.getcurrent() is not gevent.get_hub():
             yield_to_loop()
         _slice_end = time.monotonic() + SLICE_SECONDS
+
+
+def in_chunks(items: list[Item], size: int) -> Iterator[list[Item]]:
+    """Split `items` into chunks of `size`, and let the event loop run between them whenever a time slice is used up."""
+    time_slice = TimeSlice()
+    for begin in range(0, len(items), size):
+        time_slice.yield_if_used_up()
+        began = time.monotonic()
+        yield items[begin : begin + size]
+        time_slice.charge(began)

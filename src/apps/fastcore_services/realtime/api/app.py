@@ -1,6 +1,8 @@
 """Routes and API key check for `POST /api/<method>`."""
 
 import json
+import re
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -19,17 +21,42 @@ from fastcore_services.realtime.collab.room_manager import RoomManager
 from fastcore_services.realtime.core.client_address import client_address
 from fastcore_services.realtime.data.node import Node
 
-BODY_BYTES = 8 << 20
+BODY_BYTES = 64 << 20
+ERROR_MODE = "HTTP_X_CENTRIFUGO_ERROR_MODE"
+ERROR_STATUSES = {102: 404, 104: 404, 107: 400, 108: 400, 112: 416}  # By error code. All others are 500.
+_ERROR = re.compile(rb'{"error":{"code":(\d+)')
 OPENAPI_PATH = "/api/openapi.json"
 
 
-def create_app(node: Node, tracer: ApiTracer, rooms: RoomManager | None = None) -> "falcon.App[Any, Any]":
-    """Create the Falcon app of the server API. If `rooms` is given, it includes the `collab_*` methods."""
-    app: falcon.App[Any, Any] = falcon.App(middleware=[HttpErrorLog(node), KeyGuard(node)])
-    problems.install(app)
-    methods = Methods(node, Documents(rooms).table if rooms is not None else {})
-    document = node.settings.collab.limits.document if node.settings.collab else 0
-    limits = {"collab_write": BODY_BYTES + document * 4 // 3}  # It can carry a whole document in base64.
+class ServerApi:
+    """The WSGI app of the server API. If `rooms` is given, it includes the `collab_*` methods.
+
+    Falcon would double the cost of a publication, so it handles only the requests that are traced, refused or unusual.
+    """
+
+    def __init__(self, node: Node, tracer: ApiTracer, rooms: RoomManager | None = None):
+        self._methods = Methods(node, Documents(rooms).table if rooms is not None else {})
+        self._names = {f"/api/{name}": name for name in self._methods.table}
+        self._guard = KeyGuard(node)
+        self._falcon: falcon.App[Any, Any] = falcon.App(middleware=[HttpErrorLog(node), self._guard, ErrorMode()])
+        problems.install(self._falcon)
+        document = node.settings.collab.limits.document if node.settings.collab else 0
+        limits = {"collab_write": BODY_BYTES + document * 4 // 3}  # It can carry a whole document in base64.
+        openapi.add_routes(self._falcon, _endpoints(self._methods, tracer, limits))
+
+    def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+        name, length = self._names.get(environ["PATH_INFO"]), int(environ.get("CONTENT_LENGTH") or 0)
+        is_usual = name and environ["REQUEST_METHOD"] == "POST" and "HTTP_TRACEPARENT" not in environ
+        if not (is_usual and 0 < length <= BODY_BYTES and self._guard.accepts(environ.get("HTTP_X_API_KEY", ""))):
+            return self._falcon(environ, start_response)
+        status, body = "200 OK", self._methods.handle(name or "", environ["wsgi.input"].read(length), environ)
+        if environ.get(ERROR_MODE) == "transport":
+            status, body = _transport_error(body)
+        start_response(status, [("Content-Type", falcon.MEDIA_JSON), ("Content-Length", str(len(body)))])
+        return [body]
+
+
+def _endpoints(methods: Methods, tracer: ApiTracer, limits: dict[str, int]) -> list[Endpoint]:
     endpoints = [
         Endpoint(
             f"/api/{name}",
@@ -40,6 +67,7 @@ def create_app(node: Node, tracer: ApiTracer, rooms: RoomManager | None = None) 
             body_types=(falcon.MEDIA_JSON, openapi.ANY_TYPE),  # Centrifugo's curl examples send no JSON type.
             body_bytes=limits.get(name, BODY_BYTES),
             responses={200: "`result`, or `error` with `code` and `message`"},
+            headers={"X-Centrifugo-Error-Mode": "`transport` reports errors with an HTTP status"},
             errors={401: "X-API-Key is missing or wrong"},
         )
         for name, method in methods.table.items()
@@ -59,8 +87,26 @@ def create_app(node: Node, tracer: ApiTracer, rooms: RoomManager | None = None) 
         resp.media = openapi.document("fastcore realtime: server API", endpoints)
 
     endpoints.append(Endpoint(OPENAPI_PATH, "Return this OpenAPI document.", describe))
-    openapi.add_routes(app, endpoints)
-    return app
+    return endpoints
+
+
+def _transport_error(body: bytes) -> tuple[str, bytes]:
+    """Return the status and body of a reply for a caller that wants errors as HTTP statuses, as Centrifugo maps them.
+
+    A broadcast also fails if a retry could reach further channels, because such a caller does not read the body.
+    """
+    if found := _ERROR.match(body):
+        return falcon.code_to_http_status(ERROR_STATUSES.get(int(found[1]), 500)), body[len(b'{"error":') : -1]
+    is_incomplete = body.startswith(b'{"result":{"responses":') and b'{"error":{"code":100,' in body
+    return falcon.HTTP_500 if is_incomplete else falcon.HTTP_200, body
+
+
+class ErrorMode:
+    """Falcon middleware that applies `X-Centrifugo-Error-Mode: transport`."""
+
+    def process_response(self, req: falcon.Request, resp: falcon.Response, resource: object, succeeded: bool) -> None:
+        if succeeded and resp.data and req.env.get(ERROR_MODE) == "transport" and req.path != "/api":
+            resp.status, resp.data = _transport_error(resp.data)
 
 
 def _execute(methods: Methods, name: str, limit: int, req: falcon.Request) -> tuple[bytes, bytes]:
@@ -107,13 +153,16 @@ class KeyGuard:
     def __init__(self, node: Node):
         self._keys, self._proxies = accepted_values(node.settings, "api_key"), node.settings.trusted_proxies
 
+    def accepts(self, key: str) -> bool:
+        return is_accepted(key.encode("latin-1", "replace"), self._keys)
+
     def process_resource(self, req: falcon.Request, resp: falcon.Response, resource: object, params: object) -> None:
         if not self._keys:
             raise falcon.HTTPUnauthorized(description="the server API is disabled; set api_key to enable it")
         supplied = req.get_header("X-API-Key") or req.get_param("api_key") or ""
         if not supplied and (req.auth or "").startswith("apikey "):
             supplied = (req.auth or "").removeprefix("apikey ")
-        if not is_accepted(supplied.encode("latin-1", "replace"), self._keys):
+        if not self.accepts(supplied):
             if supplied:
                 failed_logins.record("api_key", client_address(req.env, self._proxies))
             raise falcon.HTTPUnauthorized(description="X-API-Key is missing or wrong")

@@ -3,12 +3,16 @@
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
-from typing import Any, NamedTuple
+from functools import partial
+from itertools import groupby
+from typing import Any, NamedTuple, cast
 
+import gevent.pool
 import msgspec
 
+from fastcore_services.common.runtime.time_slice import in_chunks
 from fastcore_services.realtime.api import requests
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core import claims, codes, payloads
@@ -19,9 +23,16 @@ from fastcore_services.realtime.core.publications import USE_DELTA, Entry, store
 from fastcore_services.realtime.data.emulation import client_id
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.request_handlers import presence_object, read_history, stats_object
-from fastcore_services.realtime.engine.base import EngineError
+from fastcore_services.realtime.engine.base import EngineError, Outcome, Publication
 
-COMMANDS_MAX = 1_000  # Maximum number of commands in a batch.
+CHUNK = 512  # Channels that are validated or reported between two checks of the time slice.
+CONCURRENT_MAX = 256  # Commands of a batch that wait for Redis at the same time.
+POSITION = b'{"offset":%d,"epoch":"%08x"}'
+PUBLISHING = ("publish", "broadcast")
+FAILURES = (CommandError, EngineError, ValueError, RecursionError)
+
+Command = tuple[str, bytes | msgspec.Raw]
+"""The name of a method, and the body of its request."""
 
 # The WSGI environ of the request that this greenlet executes. The caller's address is looked up only for a refusal.
 _environ: ContextVar[Mapping[str, Any]] = ContextVar("environ")
@@ -33,6 +44,15 @@ class Method(NamedTuple):
     summary: str
     request: type[Any]
     handler: Callable[[Any], bytes]
+
+
+class _Plan(NamedTuple):
+    """A validated `publish` or `broadcast` request."""
+
+    name: str
+    publications: list[Publication]
+    parts: list[int | ErrorCode]
+    """For each channel of the request, the `id` of its publication's options, or else why it has none."""
 
 
 class Methods:
@@ -62,6 +82,7 @@ class Methods:
             "batch": Method("Execute several methods in one request.", requests.Batch, self.batch),
             **extra_methods,
         }
+        self._sequential = {"batch", *extra_methods}  # Their commands take several steps, which must not overlap.
         self._decoders = {name: msgspec.json.Decoder(method.request) for name, method in self.table.items()}
 
     def handle(self, name: str, body: bytes, environ: Mapping[str, Any]) -> bytes:
@@ -73,13 +94,11 @@ class Methods:
             # Validate the UTF-8. Payloads are forwarded unparsed in WebSocket text frames, and clients disconnect on
             # invalid text.
             body.decode()
-            if name == "batch":
-                return self._execute(name, body)
-            return b'{"result":%s}' % self._execute(name, body)
         except UnicodeDecodeError as error:
             return _error(self._refuse(name, error))
-        except CommandError as rejection:
-            return _error(rejection.error)
+        if isinstance(result := self._execute((name, body)), ErrorCode):
+            return _error(result)
+        return result if name == "batch" else b'{"result":%s}' % result
 
     def handle_legacy(self, body: bytes, environ: Mapping[str, Any]) -> bytes:
         """Execute the commands of a request to `/api`, and return one line per reply.
@@ -88,32 +107,55 @@ class Methods:
         """
         body.decode()
         commands = msgspec.json.Decoder(requests.LegacyCommand).decode_lines(replace_lone_surrogates(body))
-        if not 0 < len(commands) <= COMMANDS_MAX:
-            raise ValueError(f"the body must have between 1 and {COMMANDS_MAX} commands")
-        replies = []
-        for command in commands:
-            reply = self.handle(command.method.lower(), encode(command.params or {}), environ)
-            replies.append(b'{"id":%d,%s' % (command.id, reply[1:]) if command.id else reply)
-        return b"\n".join(replies)
+        if not commands:
+            raise ValueError("the body must have at least one command")
+        _environ.set(environ)
+        results = self._execute_all([(command.method.lower(), encode(command.params or {})) for command in commands])
+        replies = (_error(each) if isinstance(each, ErrorCode) else b'{"result":%s}' % each for each in results)
+        return b"\n".join(
+            b'{"id":%d,%s' % (command.id, reply[1:]) if command.id else reply
+            for command, reply in zip(commands, replies, strict=True)
+        )
 
-    def _execute(self, name: str, body: bytes | msgspec.Raw) -> bytes:
-        method = self.table.get(name)
-        request = None
+    def _decode(self, name: str, body: bytes | msgspec.Raw) -> Any:
+        if not name:
+            raise CommandError(codes.BAD_REQUEST, "a command must name one method other than batch")
+        if name not in self.table:
+            raise CommandError(codes.METHOD_NOT_FOUND, f"the method {name!r} does not exist")
         try:
-            if method is None:
-                raise CommandError(codes.METHOD_NOT_FOUND, f"the method {name!r} does not exist")
-            try:
-                request = self._decoders[name].decode(body)
-            except msgspec.DecodeError:
-                request = self._decoders[name].decode(_normalize(bytes(body)))
-            return method.handler(request)
-        except (CommandError, EngineError, ValueError, RecursionError) as error:
-            channel, user = getattr(request, "channel", ""), getattr(request, "user", "")
-            raise CommandError(self._refuse(name if method else "batch", error, channel, user)) from None
+            return self._decoders[name].decode(body)
+        except msgspec.DecodeError:
+            return self._decoders[name].decode(_normalize(bytes(body)))
+
+    def _execute(self, command: Command) -> bytes | ErrorCode:
+        name, request = command[0], None
+        try:
+            request = self._decode(*command)
+            return self.table[name].handler(request)
+        except FAILURES as error:
+            return self._refuse(name, error, getattr(request, "channel", ""), getattr(request, "user", ""))
+
+    def _execute_in_greenlet(self, environ: Mapping[str, Any], command: Command) -> bytes | ErrorCode:
+        _environ.set(environ)
+        return self._execute(command)
+
+    def _execute_all(self, commands: list[Command]) -> list[bytes | ErrorCode]:
+        """Execute the commands in order. Consecutive ones of the same method do not wait for each other's replies."""
+        results: list[bytes | ErrorCode] = []
+        by_turns = (command for (command,) in in_chunks(commands, 1))
+        for name, run in groupby(by_turns, lambda command: "publish" if command[0] in PUBLISHING else command[0]):
+            if name == "publish":
+                results += self._publish_all(run)
+            elif self._node.engine.may_block and name not in self._sequential:
+                execute = partial(self._execute_in_greenlet, _environ.get())
+                results += gevent.pool.Pool(CONCURRENT_MAX).map(execute, list(run))
+            else:
+                results += map(self._execute, run)
+        return results
 
     def _refuse(self, name: str, cause: Exception, channel: str = "", user: str = "") -> ErrorCode:
         """Log why the method `name` failed, and return the error for the response."""
-        level = logging.INFO
+        level, name = logging.INFO, name if name in self.table else "batch"
         if isinstance(cause, CommandError):
             error, detail = cause.error, cause.detail
         elif isinstance(cause, EngineError):
@@ -129,32 +171,75 @@ class Methods:
     # --- publishing ---
 
     def publish(self, request: requests.Publish) -> bytes:
-        return self._publish(request.channel, _entry(request), request)
+        publication = _publication(
+            request, [request.channel], _entry(request), self._node.rules.options(request.channel)
+        )
+        [[outcome]] = self._node.engine.broker.publish([publication])
+        if isinstance(outcome, Exception):
+            raise outcome
+        self._node.metrics.published(publication.channels)
+        return POSITION % outcome if outcome[1] else b"{}"
 
     def broadcast(self, request: requests.Broadcast) -> bytes:
-        if not request.channels:
-            raise ValueError("channels must not be empty in a broadcast request")
-        entry = _entry(request)
-        responses = []
-        for channel in request.channels:
+        plan = self._plan(request)
+        return cast("bytes", self._report(plan, iter(self._node.engine.broker.publish(plan.publications))))
+
+    def _publish_all(self, commands: Iterable[Command]) -> list[bytes | ErrorCode]:
+        """Execute `publish` and `broadcast` commands with one call of the broker."""
+        plans: list[_Plan | ErrorCode] = []
+        for name, body in commands:
             try:
-                responses.append(b'{"result":%s}' % self._publish(channel, entry, request))
-            except (CommandError, EngineError, ValueError) as error:
-                responses.append(_error(self._refuse("broadcast", error, channel)))
+                plans.append(self._plan(self._decode(name, body)))
+            except FAILURES as error:
+                plans.append(self._refuse(name, error))
+        publications = [each for plan in plans if isinstance(plan, _Plan) for each in plan.publications]
+        outcomes = iter(self._node.engine.broker.publish(publications))
+        return [self._report(plan, outcomes) if isinstance(plan, _Plan) else plan for (plan,) in in_chunks(plans, 1)]
+
+    def _plan(self, request: requests.Publish | requests.Broadcast) -> _Plan:
+        """Validate a request, and divide it into one publication per namespace."""
+        channels = [request.channel] if isinstance(request, requests.Publish) else request.channels
+        if not channels:
+            raise ValueError("channels must not be empty in a broadcast request")
+        entry, options_of = _entry(request), self._node.rules.options
+        publications: dict[int, Publication] = {}
+        plan = _Plan("publish" if isinstance(request, requests.Publish) else "broadcast", [], [])
+        for chunk in in_chunks(channels, CHUNK):
+            for channel in chunk:
+                try:
+                    options = options_of(channel)
+                except CommandError as error:
+                    plan.parts.append(self._refuse(plan.name, error, channel))
+                    continue
+                if (publication := publications.get(id(options))) is None:
+                    publication = publications[id(options)] = _publication(request, [], entry, options)
+                publication.channels.append(channel)
+                plan.parts.append(id(options))
+        plan.publications.extend(publications.values())
+        return plan
+
+    def _report(self, plan: _Plan, outcomes: Iterator[list[Outcome]]) -> bytes | ErrorCode:
+        """Take the outcomes of the plan's publications, and return the request's result, or its ErrorCode."""
+        results = {id(each.options): iter(self._results(plan.name, each, next(outcomes))) for each in plan.publications}
+        ordered = [next(results[part]) if isinstance(part, int) else part for part in plan.parts]
+        if plan.name == "publish":
+            return ordered[0]
+        responses = (b'{"result":%s}' % each if isinstance(each, bytes) else _error(each) for each in ordered)
         return b'{"responses":[%s]}' % b",".join(responses)
 
-    def _publish(self, channel: str, entry: Entry, request: requests.Publish | requests.Broadcast) -> bytes:
-        position = self._node.engine.broker.publish(
-            channel,
-            entry,
-            self._node.rules.options(channel),
-            key=request.idempotency_key,
-            version=request.version,
-            version_epoch=request.version_epoch,
-            history=not request.skip_history,
-        )
-        self._node.metrics.published(channel)
-        return encode({"offset": position.offset, "epoch": position.epoch}) if position.epoch else b"{}"
+    def _results(self, name: str, publication: Publication, outcomes: list[Outcome]) -> list[bytes | ErrorCode]:
+        results: list[bytes | ErrorCode] = []
+        for chunk in in_chunks(publication.channels, CHUNK):
+            published = []
+            for channel, outcome in zip(chunk, outcomes[len(results) : len(results) + CHUNK], strict=True):
+                if isinstance(outcome, tuple):
+                    results.append(POSITION % outcome if outcome[1] else b"{}")
+                    published.append(channel)
+                else:
+                    results.append(self._refuse(name, outcome, channel))
+            if published:
+                self._node.metrics.published(published)
+        return results
 
     # --- queries ---
 
@@ -247,22 +332,17 @@ class Methods:
         return b"{}"
 
     def batch(self, request: requests.Batch) -> bytes:
-        """Execute a batch of commands sequentially, and return their replies as JSON.
-
-        `parallel` allows any order of execution, so it changes nothing here.
-        """
-        if len(request.commands) > COMMANDS_MAX:
-            raise CommandError(codes.LIMIT_EXCEEDED, f"a batch must have at most {COMMANDS_MAX} commands")
-        replies = []
-        for command in request.commands:
-            name, body = next(iter(command.items()), ("", msgspec.Raw(b"{}")))
-            try:
-                if name == "batch" or len(command) > 1:
-                    invalid = CommandError(codes.BAD_REQUEST, "a batch command must name one method other than batch")
-                    raise CommandError(self._refuse("batch", invalid))
-                replies.append(b'{"%s":%s}' % (name.encode(), self._execute(name, body)))
-            except CommandError as rejection:
-                replies.append(_error(rejection.error))
+        """Execute a batch of commands, and return their replies as JSON. `parallel` lets them be grouped by method."""
+        commands = [
+            ("", b"") if len(each) > 1 or "batch" in each else next(iter(each.items()), ("(none)", b""))
+            for each in request.commands
+        ]
+        ranks = {name: rank * request.parallel for rank, name in enumerate(dict(commands))}
+        order = sorted(range(len(commands)), key=lambda index: ranks[commands[index][0]])
+        replies = [b""] * len(commands)
+        for index, result in zip(order, self._execute_all([commands[index] for index in order]), strict=True):
+            name = commands[index][0].encode()
+            replies[index] = _error(result) if isinstance(result, ErrorCode) else b'{"%s":%s}' % (name, result)
         return b'{"replies":[%s]}' % b",".join(replies)
 
     def _options(self, channel: str, setting: str) -> ChannelOptions:
@@ -270,6 +350,14 @@ class Methods:
         if not getattr(options, setting):
             raise CommandError(codes.NOT_AVAILABLE, f"{setting} is not set for the channel")
         return options
+
+
+def _publication(
+    request: requests.Publish | requests.Broadcast, channels: list[str], entry: Entry, options: ChannelOptions
+) -> Publication:
+    return Publication(
+        channels, entry, options, request.idempotency_key, request.version, request.version_epoch, request.skip_history
+    )
 
 
 def _normalize(body: bytes) -> bytes:

@@ -6,4 +6,4 @@ from fastcore_services.common.config.units import Timeout
 
 class Redis(RedisConnection):
     timeout: Timeout = 1_000
-    """Maximum time to wait for a reply from Redis."""
+    """Commands fail once Redis has been silent for this long."""

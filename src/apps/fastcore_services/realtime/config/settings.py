@@ -60,6 +60,9 @@ class ChannelOptions(Section):
     """Number of publications to keep per channel. Requires `history_ttl`. History enables offsets and recovery."""
     history_ttl: Duration = 0
     """How long a publication stays in the history."""
+    history_meta_ttl: Duration = 30 * 24 * 3_600_000
+    """How long Redis keeps a channel's offset, epoch and version after its last publication; at least `history_ttl`,
+    and a minute. Lower it if channels are short-lived. A client that returns later cannot recover."""
     force_positioning: bool = False
     """Track every subscriber's offset. A subscriber that misses a publication is made to resubscribe."""
     allow_positioning: bool = False
@@ -177,7 +180,8 @@ class Memory(Section):
     channels with history, a publication larger than about a sixteenth of this size is rejected.
     """
     idempotency: Annotated[Size, Field(ge=1 << 20, le=1 << 38)] = 256 << 20
-    """Idempotency keys of the last five minutes, at about 300 bytes each. When it is full, publications with a new key
+    """Idempotency keys of the last five minutes, at about 300 bytes each, or a few bytes per channel of a broadcast.
+    When it is full, publications with a new key
     fail with a temporary error. Only the part in use takes memory."""
     channels: Annotated[int, Field(ge=64, le=1 << 26), Whole, AfterValidator(_power_of_two)] = 1 << 17
     """Capacity of the table of channels with subscribers or history. Three quarters of the entries may have subscribers

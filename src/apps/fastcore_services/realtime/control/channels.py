@@ -13,6 +13,8 @@ from fastcore_services.realtime.control.queries import PAGING, Workers, check_qu
 from fastcore_services.realtime.core.codes import CommandError
 from fastcore_services.realtime.core.messages import one_line
 from fastcore_services.realtime.core.publications import Entry
+from fastcore_services.realtime.data.request_handlers import publish_one
+from fastcore_services.realtime.engine.base import Publication
 
 PUBLICATIONS_MAX = 20  # Maximum number of recent publications in a channel's details.
 PRESENCE_MAX = 100  # Maximum number of presence entries in a channel's details.
@@ -127,10 +129,11 @@ class ChannelViews:
         try:
             data.decode()
             msgspec.json.decode(data, type=msgspec.Raw)
-            position = self._workers.node.engine.broker.publish(channel, Entry(one_line(data)), options)
-        except (UnicodeDecodeError, msgspec.DecodeError, RecursionError) as error:
+            position = publish_one(self._workers.node, Publication([channel], Entry(one_line(data)), options))
+        except (ValueError, RecursionError) as error:
             raise falcon.HTTPBadRequest(description=f"the request body must be valid JSON: {error}") from None
-        self._workers.node.metrics.published(channel)
+        except CommandError as rejection:
+            raise falcon.HTTPBadRequest(description=rejection.error.message) from None
         details(req).update(bytes=len(data))
         resp.media = {"offset": position.offset, "epoch": position.epoch} if position.epoch else {}
 

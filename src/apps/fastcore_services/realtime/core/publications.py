@@ -3,10 +3,13 @@
 import base64
 from typing import NamedTuple
 
+import msgspec
+
 from fastcore_services.realtime.core import payloads
 from fastcore_services.realtime.core.messages import encode, one_line
 
 SHALLOW_BYTES = 800  # JSON of up to this length cannot be nested too deeply.
+PUSH_TAIL = 2
 USE_DELTA = b',"use_delta":true'
 """Marks a publication for which the publisher has requested delta compression."""
 
@@ -29,8 +32,11 @@ class Position(NamedTuple):
         return self.epoch == epoch or self == (0, "")
 
 
-class Entry(NamedTuple):
-    """A message to publish to a channel. `data`, `info` and `tags` are JSON without line breaks."""
+class Entry(msgspec.Struct, frozen=True):
+    """A message to publish. `data`, `info` and `tags` are JSON without line breaks.
+
+    Raises ValueError if the data is nested too deeply.
+    """
 
     data: bytes
     info: bytes = b""
@@ -41,6 +47,10 @@ class Entry(NamedTuple):
     is_anonymous: bool = False
     extra: bytes = b""
     """Further members of the publication's JSON object, each with a leading comma."""
+
+    def __post_init__(self) -> None:
+        if len(self.data) > SHALLOW_BYTES:
+            payloads.check_nesting(self.data)
 
 
 def stored_payload(data: bytes, binary: bool) -> tuple[bytes, bytes]:
@@ -61,31 +71,24 @@ def epoch_text(epoch: int) -> str:
 
 
 def stored_offset(publication: bytes) -> int:
-    """Return the offset of a publication from the history. `push_parts` makes it the object's last member."""
+    """Return the offset of a publication from the history. `push_body` makes it the object's last member."""
     return int(publication[publication.rindex(b":") + 1 : -1])
 
 
-def push_parts(channel: str, entry: Entry, numbered: bool) -> tuple[bytes, bytes, tuple[int, int]]:
-    """Encode the JSON message that delivers a publication to subscribers.
+def push_head(channel: str) -> bytes:
+    """Encode the start of the message that delivers a publication. `push_body` supplies the rest."""
+    return b'{"push":{"channel":%s,"pub":' % encode(channel)
 
-    If `numbered` is true, the message is split in two, so that the publication's sequence number (offset) can be
-    inserted once it has been assigned.
 
-    Returns:
-        The first part; the second part (empty unless `numbered`); and the numbers of leading and trailing bytes to
-        strip from the message to get the bare publication that the history stores.
+def push_body(entry: Entry, is_numbered: bool) -> tuple[bytes, bytes]:
+    """Encode the part of a message that is the same in all channels.
 
-    Raises:
-        ValueError: The payload is nested too deeply.
+    Returns the parts before and after the offset. The second is empty unless `is_numbered`. The history stores them
+    without the last PUSH_TAIL bytes.
     """
-    if len(entry.data) > SHALLOW_BYTES:
-        payloads.check_nesting(entry.data)
-    head = b'{"push":{"channel":%s,"pub":' % encode(channel)
     body = b'{"data":' + entry.data + entry.extra
     if entry.info:
         body += b',"info":' + entry.info
     if entry.tags:
         body += b',"tags":' + entry.tags
-    if numbered:
-        return head + body + b',"offset":', b"}}}", (len(head), 2)
-    return head + body + b"}}}", b"", (len(head), 2)
+    return (body + b',"offset":', b"}}}") if is_numbered else (body + b"}}}", b"")

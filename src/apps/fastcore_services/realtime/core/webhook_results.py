@@ -39,7 +39,8 @@ def publication(entry: Entry, result: Fields) -> tuple[Entry, PublishOptions]:
     options = msgspec.convert({name: value for name, value in result.items() if value is not None}, PublishOptions)
     data, extra = _payload(result) or (entry.data, entry.extra)
     tags = encode(options.tags) if options.tags else b""
-    return entry._replace(data=data, tags=tags, extra=extra + USE_DELTA if options.delta else extra), options
+    extra += USE_DELTA if options.delta else b""
+    return Entry(data, entry.info, tags, entry.publisher, entry.is_anonymous, extra), options
 
 
 def rpc_result(result: Fields) -> bytes:

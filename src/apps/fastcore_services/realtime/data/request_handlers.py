@@ -1,7 +1,7 @@
 """Handlers for the `publish`, `presence`, `presence_stats`, `history` and `rpc` commands."""
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from fastcore_services.realtime.core import channel_rules, codes, webhook_results
 from fastcore_services.realtime.core.codes import CommandError
@@ -14,8 +14,9 @@ from fastcore_services.realtime.core.messages import (
     encode,
     reject_keyed_fields,
 )
-from fastcore_services.realtime.core.publications import Entry, Position, stored_payload
+from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, stored_payload
 from fastcore_services.realtime.data.pending_commands import BackendCall
+from fastcore_services.realtime.engine.base import Publication
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.config.settings import ChannelOptions
@@ -43,10 +44,14 @@ def publish(session: "Session", request: PublishRequest) -> bytes | BackendCall:
     if not data:
         raise CommandError(codes.BAD_REQUEST, "a publication must have data")
     info = session.client_info(session.subscription(request.channel))
-    entry = Entry(data, info, publisher=session.user or session.id, is_anonymous=not session.user, extra=extra)
+    try:
+        entry = Entry(data, info, publisher=session.user or session.id, is_anonymous=not session.user, extra=extra)
+    except ValueError as error:
+        raise _bad_request(error) from None
     if options.publish_webhook:
         return partial(_publish_through_webhook, session, request, entry, options)
-    return _publish(session.node, request.channel, entry, options)
+    publish_one(session.node, Publication([request.channel], entry, options))
+    return b"{}"
 
 
 def _publish_through_webhook(
@@ -59,25 +64,24 @@ def _publish_through_webhook(
     )
     if not session.is_closed:
         _options(session, channel, "publish")  # The subscription to a private channel may have been revoked.
-    return _publish(
-        node,
-        channel,
-        entry,
-        options,
-        key=result.idempotency_key,
-        version=result.version,
-        version_epoch=result.version_epoch,
-        history=not result.skip_history,
-    )
-
-
-def _publish(node: "Node", channel: str, entry: Entry, options: "ChannelOptions", **publish_options: Any) -> bytes:
-    try:
-        node.engine.broker.publish(channel, entry, options, **publish_options)
-    except ValueError as error:
-        raise CommandError(codes.ErrorCode(codes.BAD_REQUEST.code, f"{codes.BAD_REQUEST.message}: {error}")) from None
-    node.metrics.published(channel)
+    settings = result.idempotency_key, result.version, result.version_epoch, result.skip_history
+    publish_one(node, Publication([channel], entry, options, *settings))
     return b"{}"
+
+
+def publish_one(node: "Node", publication: Publication) -> Position:
+    """Publish to a single channel. Raises EngineError, or CommandError if the entry is too long."""
+    [[outcome]] = node.engine.broker.publish([publication])
+    if isinstance(outcome, ValueError):
+        raise _bad_request(outcome)
+    if isinstance(outcome, Exception):
+        raise outcome
+    node.metrics.published(publication.channels)
+    return Position(outcome[0], epoch_text(outcome[1]))
+
+
+def _bad_request(error: ValueError) -> CommandError:
+    return CommandError(codes.ErrorCode(codes.BAD_REQUEST.code, f"{codes.BAD_REQUEST.message}: {error}"))
 
 
 def presence(session: "Session", request: ChannelRequest) -> bytes:

@@ -8,6 +8,8 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Literal, NamedTuple, Protocol
 
+import msgspec
+
 from fastcore._internal.fanout import Client
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.publications import Entry, Position
@@ -15,6 +17,33 @@ from fastcore_services.realtime.core.publications import Entry, Position
 CONTROL_CHANNEL = "\x00workers"  # The NUL prefix makes this channel inaccessible to clients.
 IDEMPOTENCY_SECONDS = 300
 """How long an idempotency key is remembered."""
+
+
+class Publication(msgspec.Struct):
+    """A message for one or more channels of the same namespace."""
+
+    channels: list[str]
+    entry: Entry
+    options: ChannelOptions
+    key: str = ""
+    """An idempotency key. A channel that got a publication with it within IDEMPOTENCY_SECONDS gets nothing, and reports
+    the position of that one.
+    """
+    version: int = 0
+    """An optional number from the publisher. The entry is dropped as outdated unless this exceeds the last one."""
+    version_epoch: str = ""
+    """Identifies the publisher's version sequence. Different sequences are not compared."""
+    skip_history: bool = False
+
+    @property
+    def history_size(self) -> int:
+        return 0 if self.skip_history else self.options.history_size
+
+
+Outcome = tuple[int, int] | Exception
+"""A channel's (offset, epoch) after a publication, or (0, 0) without history. A failure is an EngineError, or a
+ValueError if the entry is too long for the ring buffer or the history.
+"""
 
 
 class Cursor(NamedTuple):
@@ -67,28 +96,10 @@ class EngineUnavailableError(EngineError):
 class Broker(Protocol):
     """Delivers publications and stores their history. Operations raise EngineError if the store fails."""
 
-    def publish(
-        self,
-        channel: str,
-        entry: Entry,
-        options: ChannelOptions,
-        *,
-        key: str = "",
-        version: int = 0,
-        version_epoch: str = "",
-        history: bool = True,
-    ) -> Position:
-        """Send `entry` to all subscribers, add it to the history if the channel has one, and return its position.
+    def publish(self, publications: list[Publication]) -> list[list[Outcome]]:
+        """Send the publications in order, add them to the histories, and return the outcome in each of their channels.
 
-        Args:
-            key: An idempotency key. If a publication with it succeeded within IDEMPOTENCY_SECONDS, nothing is sent
-                and that publication's position is returned.
-            version: An optional number from the publisher. The entry is dropped as outdated unless this exceeds the
-                last version published to the channel.
-            version_epoch: Identifies the publisher's version sequence. Different sequences are not compared.
-
-        Raises:
-            ValueError: The entry is too long for the ring buffer or the history.
+        With more than one channel in total, or with an idempotency key, this may let other greenlets run.
         """
 
     def send(self, channel: str, message: bytes) -> None:

@@ -1,18 +1,22 @@
 """Publications and history in shared memory."""
 
-from bisect import bisect_left
 from collections.abc import Callable
 from functools import partial
+from itertools import chain
 
 from fastcore._internal.channels import Channels, ChannelsError
 from fastcore._internal.fanout import Client, Fanout
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
+from fastcore_services.common.runtime.time_slice import in_chunks
 from fastcore_services.realtime.config.settings import ChannelOptions
-from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, push_parts
-from fastcore_services.realtime.engine.base import Cursor, EngineError
+from fastcore_services.realtime.core.publications import PUSH_TAIL, Position, epoch_text, push_body, push_head
+from fastcore_services.realtime.engine.base import Cursor, EngineError, Outcome, Publication
 from fastcore_services.realtime.engine.embedded.idempotency import IdempotencyKeys
 
+TABLE_ERRORS = (ChannelsError, TimeoutError)
+# Other clients are served between the chunks of a broadcast, which also empties the ring buffer.
+CHUNK_CHANNELS, CHUNK_BYTES = 512, 1 << 20
 HISTORY_SHARDS = 8
 # Bytes that a history entry needs in addition to the message, for its cache key and its sequence number (offset).
 ENTRY_OVERHEAD = 64
@@ -33,70 +37,67 @@ class EmbeddedBroker:
     def __init__(self, fanout: Fanout, keys: IdempotencyKeys):
         self._fanout, self._keys = fanout, keys
         self._channels: Channels = fanout.channels
+        assert self._channels.history is not None
+        self._entry_max = self._channels.history.item_max - ENTRY_OVERHEAD
 
     # --- publishing ---
 
-    def publish(
-        self,
-        channel: str,
-        entry: Entry,
-        options: ChannelOptions,
-        *,
-        key: str = "",
-        version: int = 0,
-        version_epoch: str = "",
-        history: bool = True,
-    ) -> Position:
-        numbered = history and bool(options.history_size)
-        before, after, cut = push_parts(channel, entry, numbered)
+    def publish(self, publications: list[Publication]) -> list[list[Outcome]]:
+        if len(publications) == 1:
+            return [self._publish(publications[0])]
+        return [self._publish(each) for (each,) in in_chunks(publications, 1)]
 
-        def send() -> Position:
-            if numbered:
-                self._check_history_size(len(before) + len(after) - sum(cut))
-            try:
-                head = self._channels.publish(
-                    channel,
-                    before,
-                    after,
-                    history=options.history_size if numbered else 0,
-                    ttl=options.history_ttl / 1000,
-                    entry=cut,
-                    delay=options.batch,
-                    version=version,
-                    version_epoch=version_epoch,
-                    publisher=entry.publisher,
-                    anonymous=entry.is_anonymous,
-                )
-            except (ChannelsError, TimeoutError) as error:
-                raise EngineError(str(error)) from None
-            if not numbered:
-                return Position()
-            if head is None:
-                head = self._channels.position(channel)
-            return Position(head.offset, epoch_text(head.epoch))
-
-        return self._keys.publish_once(channel, key, send) if key else send()
-
-    def _check_history_size(self, size: int) -> None:
-        """Raise ValueError if the history cannot store a publication of `size` bytes."""
-        assert self._channels.history is not None
-        limit = self._channels.history.item_max - ENTRY_OVERHEAD
-        if size > limit:
-            raise ValueError(
-                f"a publication of {size} bytes is too long for the channel history, which accepts at most {limit} "
-                "bytes per publication; increase the memory.history setting"
+    def _publish(self, publication: Publication) -> list[Outcome]:
+        channels, entry, history_size = publication.channels, publication.entry, publication.history_size
+        before, after = push_body(entry, history_size > 0)
+        tail, ttl = PUSH_TAIL if after else 0, publication.options.history_ttl / 1000
+        publisher, shared = entry.publisher, 0
+        if history_size and (size := len(before) + len(after) - tail) > self._entry_max:
+            error = ValueError(
+                f"a publication of {size} bytes is too long for the channel history, which accepts at most "
+                f"{self._entry_max} bytes per publication; increase the memory.history setting"
             )
+            return [error] * len(channels)
+        if history_size and len(channels) > 1:
+            # Rooms of each order of magnitude count as a publisher, so that a large one evicts only its own messages.
+            publisher = f"\x00{len(str(len(channels)))}"
+            shared = self._channels.share(before, after, tail, ttl, publisher)
+
+        def append(chunk: list[str]) -> list[Outcome]:
+            outcomes = self._channels.append(
+                chunk,
+                before,
+                after,
+                heads=[*map(push_head, chunk)],
+                tail=tail,
+                history=history_size,
+                ttl=ttl,
+                delay=publication.options.batch,
+                version=publication.version,
+                version_epoch=publication.version_epoch,
+                publisher=publisher,
+                anonymous=entry.is_anonymous,
+                shared=shared,
+            )
+            return [EngineError(str(each)) if isinstance(each, TABLE_ERRORS) else each for each in outcomes]
+
+        if len(channels) == 1 and not publication.key:
+            return append(channels)
+        chunks = in_chunks(channels, min(CHUNK_CHANNELS, CHUNK_BYTES // len(before) + 1))
+        if publication.key:
+            return self._keys.publish_once(publication.key, chunks, append)
+        return [*chain.from_iterable(map(append, chunks))]
 
     def listen(self, channel: str, on_message: Callable[[bytes], None]) -> Callable[[], None]:
         try:
             return partial(self._fanout.unlisten, self._fanout.listen(channel, on_message))
-        except (ChannelsError, TimeoutError) as error:
+        except TABLE_ERRORS as error:
             raise EngineError(str(error)) from None
 
     def send(self, channel: str, message: bytes) -> None:
         try:
             self._channels.publish(channel, message)
-        except (ChannelsError, TimeoutError) as error:
+        except TABLE_ERRORS as error:
             raise EngineError(str(error)) from None
 
     # --- subscribing ---
@@ -106,9 +107,10 @@ class EmbeddedBroker:
     ) -> Cursor:
         try:
             head = client.subscribe(channel)
-        except (ChannelsError, TimeoutError) as error:
+        except TABLE_ERRORS as error:
             raise EngineError(str(error)) from None
         position = Position(head.offset, epoch_text(head.epoch)) if options.history_size else Position()
+        limit = min(limit, options.history_size)
         missed = None if since is None else self._missed(channel, head.epoch, position, since, limit)
         return Cursor(head.slot, head.ring, position, missed)
 
@@ -127,20 +129,20 @@ class EmbeddedBroker:
         position = Position(head.offset, epoch_text(head.epoch))
         if not limit or not head.epoch:
             return [], position
-        oldest = max(1, head.offset - options.history_size + 1)
+        first = max(1, head.offset - options.history_size + 1)
         if reverse:
             last = head.offset if since is None else min(head.offset, since.offset - 1)
-            return self._read_entries(channel, head.epoch, range(last, max(oldest, last - limit + 1) - 1, -1)), position
-        offsets = range(oldest if since is None else max(oldest, since.offset + 1), head.offset + 1)
-        is_stored: Callable[[int], bool] = lambda at: self._channels.entries(channel, head.epoch, at, at) is not None  # noqa: E731
-        offsets = offsets[bisect_left(offsets, True, key=is_stored) :]  # Skip expired and evicted publications.
-        return self._read_entries(channel, head.epoch, offsets[:limit]), position
-
-    def _read_entries(self, channel: str, epoch: int, offsets: range) -> list[bytes]:
-        found: list[bytes] = []
-        for offset in offsets:
-            found += self._channels.entries(channel, epoch, offset, offset) or []
-        return found
+            first = max(first, last - limit + 1)
+        elif since is not None:
+            first = max(first, since.offset + 1)
+        # The parts of the cache evict independently, so a few older publications may remain beyond a missing one.
+        first = self._channels.oldest(channel, head.epoch, first, head.offset)
+        if not reverse:
+            last = min(head.offset, first + limit - 1)
+        skipped = 0  # The oldest ones may have expired or been evicted in the meantime.
+        while (found := self._channels.entries(channel, head.epoch, first + skipped, max(0, last))) is None:
+            skipped = 2 * skipped + 1
+        return found[::-1] if reverse else found, position
 
     def remove_history(self, channel: str) -> None:
         self._channels.reset_history(channel)

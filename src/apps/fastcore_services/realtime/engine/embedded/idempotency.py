@@ -1,20 +1,25 @@
 """Idempotency keys of recent publications, shared by the workers of one machine."""
 
-import hashlib
-import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from hashlib import blake2b
+from typing import Any
+
+import gevent
+from msgspec import msgpack
 
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
-from fastcore_services.realtime.core.publications import Position
-from fastcore_services.realtime.engine.base import IDEMPOTENCY_SECONDS, EngineError
+from fastcore_services.common.runtime.time_slice import in_chunks
+from fastcore_services.realtime.engine.base import IDEMPOTENCY_SECONDS, EngineError, Outcome
 
-# How long an idempotency key stays reserved during publishing. It expires so that a retry works if the worker dies.
+# How long a key stays reserved while a chunk is published. It expires so that a retry works if the worker dies.
 CLAIM_SECONDS = 5.0
-# Maximum time to wait for another worker that holds the cache's lock or is publishing with the same idempotency key.
-WAIT_SECONDS = 0.1
-FILL_MAX = 0.9  # New keys are refused above this fill ratio, because a full cache would evict unexpired keys.
+POLL_SECONDS = 0.001  # Interval between attempts to reserve a key.
+LOCK_SECONDS = 0.1  # Maximum time to wait for another worker that holds the cache's lock.
+# New keys are refused above this fill ratio, because a full cache would evict unexpired keys. Broadcasts stop earlier,
+# so that they cannot keep other publications out.
+FILL_MAX, BROADCAST_FILL_MAX = 0.9, 0.7
 SWEEP_SECONDS = 60.0  # Expired keys are freed this often, so that their memory is reused.
 FULL_SWEEP_SECONDS = 1.0  # Interval for freeing expired keys while the table is full.
 
@@ -22,69 +27,115 @@ FULL_SWEEP_SECONDS = 1.0  # Interval for freeing expired keys while the table is
 class IdempotencyKeys:
     """Prevents duplicate publications by storing their idempotency keys in shared memory for IDEMPOTENCY_SECONDS.
 
-    When that memory is full, new keys are rejected. Unexpired keys are never evicted.
+    When that memory is full, new keys are rejected. Unexpired keys are never evicted. The entries of a hashed key K:
+
+        K + "claim"        present while a worker publishes with the key
+        K + ":" + channel  the outcome of a publication to that one channel
+        K                  for each chunk of a broadcast, the digests of its channels with epochs, and of their offsets
+
+    The lists are stored under their digests, so the broadcasts to one room share the first, which is much larger.
     """
 
     def __init__(self, region: Region, capacity: int, clock: Callable[[], float] = time.monotonic):
-        self._cache = SharedCache(region, section="idempotency", capacity=capacity, shards=1, wait=WAIT_SECONDS)
+        item_max = min(capacity // 4, 1 << 30)
+        self._cache = SharedCache(
+            region, section="idempotency", capacity=capacity, item_max=item_max, shards=1, wait=LOCK_SECONDS
+        )
         self._clock = clock
         self._swept_at = clock()
 
-    def publish_once(self, channel: str, key: str, publish: Callable[[], Position]) -> Position:
-        """Call `publish` and return its result, or return the result of an earlier call with the same channel and key.
+    def publish_once(
+        self, key: str, chunks: Iterable[list[str]], publish: Callable[[list[str]], list[Outcome]]
+    ) -> list[Outcome]:
+        """Call `publish` with the channels of each chunk that have not succeeded with `key` before.
 
-        If `publish` raises an exception, the key remains unused.
-
-        Raises:
-            EngineError: The table is full, or another worker has not finished publishing with this key.
+        Returns each channel's new or earlier outcome. That is an EngineError if the table is full or locked.
         """
-        name = hashlib.blake2b(f"{len(channel)}:{channel}{key}".encode(errors="surrogatepass"), digest_size=16).digest()
+        name, chunks = _digest(key.encode(errors="surrogatepass")), iter(chunks)
+        outcomes: list[Outcome] = []
+        chunk: list[str] = []
         try:
-            if (earlier := self._claim(name)) is not None:
-                return earlier
+            self._claim(name + b"claim")
             try:
-                position = publish()
-            except BaseException:
-                self._cache.delete(name, now=self._clock())
-                raise
-            value = f"{position.offset} {position.epoch}".encode()
-            self._cache.set(name, value, IDEMPOTENCY_SECONDS, now=self._clock())
-        except TimeoutError as error:
-            raise EngineError(
-                f"the idempotency keys are locked by another worker; retry the publication: {error}"
-            ) from None
-        return position
+                known, records = self._load_broadcasts(name)
+                for chunk in chunks:
+                    self._cache.set(name + b"claim", b"", CLAIM_SECONDS, now=self._clock())
+                    if channels := self._find_new(name, chunk, known):
+                        self._check_capacity(FILL_MAX if len(channels) == 1 else BROADCAST_FILL_MAX)
+                        published = dict(zip(channels, publish(channels), strict=True))
+                        known |= published
+                        self._remember(name, published, records)
+                    outcomes += map(known.__getitem__, chunk)
+                    chunk = []
+            finally:
+                self._cache.delete(name + b"claim", now=self._clock())
+        except (EngineError, TimeoutError) as error:
+            outcomes += [EngineError(str(error))] * (len(chunk) + sum(map(len, chunks)))
+        return outcomes
 
-    def _claim(self, name: bytes) -> Position | None:
-        """Try to reserve the hashed idempotency key `name`.
-
-        Returns None if the key is now reserved for the caller, or the history position of the publication that already
-        used it.
-        """
-        deadline = time.monotonic() + WAIT_SECONDS
-        while True:
-            is_last_attempt, now = time.monotonic() > deadline, self._clock()
-            value = self._cache.get(name, now=now)
-            if value:
-                offset, _, epoch = value.decode().partition(" ")
-                return Position(int(offset), epoch)
-            if value is None:
-                self._check_capacity(now)
-                if self._cache.add(name, b"", CLAIM_SECONDS, now=now):
-                    return None
-            if is_last_attempt:
+    def _claim(self, name: bytes) -> None:
+        deadline = self._clock() + 2 * CLAIM_SECONDS
+        while not self._cache.add(name, b"", CLAIM_SECONDS, now=self._clock()):
+            if self._clock() > deadline:
                 raise EngineError("a publication with this idempotency_key is still in progress; retry it")
-            os.sched_yield()
+            gevent.sleep(POLL_SECONDS)
 
-    def _check_capacity(self, now: float) -> None:
-        is_full = self._is_full()
-        if now - self._swept_at >= (FULL_SWEEP_SECONDS if is_full else SWEEP_SECONDS):
+    def _load_broadcasts(self, name: bytes) -> tuple[dict[str, Outcome], list[tuple[bytes, bytes]]]:
+        """Return the outcomes of the key's broadcasts by channel, and the digests of their unexpired chunks."""
+        known: dict[str, Outcome] = {}
+        records = []
+        for ((members_name, offsets_name),) in in_chunks(self._get(name) or [], 1):
+            if (members := self._get(members_name)) and (offsets := self._get(offsets_name)):
+                channels, epochs = members
+                known.update(zip(channels, zip(offsets, epochs, strict=True), strict=True))
+                records.append((members_name, offsets_name))
+        return known, records
+
+    def _find_new(self, name: bytes, chunk: list[str], known: dict[str, Outcome]) -> list[str]:
+        """Return the distinct channels that the key has not been used for, and add the others to `known`."""
+        prefix, get, now, new = name + b":", self._cache.get, self._clock(), []
+        for channel in dict.fromkeys(chunk):
+            if channel not in known:
+                if value := get(prefix + channel.encode(), now=now):
+                    known[channel] = tuple(msgpack.decode(value))
+                else:
+                    new.append(channel)
+        return new
+
+    def _remember(self, name: bytes, published: dict[str, Outcome], records: list[tuple[bytes, bytes]]) -> None:
+        succeeded = {channel: outcome for channel, outcome in published.items() if isinstance(outcome, tuple)}
+        if len(succeeded) == 1:
+            [(channel, outcome)] = succeeded.items()
+            self._set(outcome, name + b":" + channel.encode())
+        elif succeeded:
+            offsets, epochs = zip(*succeeded.values(), strict=True)
+            records.append((self._set((list(succeeded), epochs)), self._set(offsets)))
+            self._set(records, name)
+
+    def _get(self, name: bytes) -> Any:
+        value = self._cache.get(name, now=self._clock())
+        return value and msgpack.decode(value)
+
+    def _set(self, value: object, name: bytes = b"") -> bytes:
+        """Store `value` under `name`, or else under its digest. Returns the name."""
+        encoded = msgpack.encode(value)
+        name = name or _digest(encoded) + b"list"
+        self._cache.set(name, encoded, IDEMPOTENCY_SECONDS, now=self._clock())
+        return name
+
+    def _check_capacity(self, fill_max: float) -> None:
+        now = self._clock()
+        if now - self._swept_at >= (FULL_SWEEP_SECONDS if self.fill() >= fill_max else SWEEP_SECONDS):
             self._swept_at = now
             self._cache.expire(now=now)
-            is_full = self._is_full()
-        if is_full:
+        if self.fill() >= fill_max:
             raise EngineError("too many idempotency keys were used in the last five minutes; raise memory.idempotency")
 
-    def _is_full(self) -> bool:
+    def fill(self) -> float:
+        """Return the fraction of the memory that is in use."""
         stats = self._cache.stats()
-        return stats.bytes >= FILL_MAX * stats.capacity
+        return stats.bytes / stats.capacity
+
+
+def _digest(data: bytes) -> bytes:
+    return blake2b(data, digest_size=16).digest()

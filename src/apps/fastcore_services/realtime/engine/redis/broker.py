@@ -2,26 +2,46 @@
 
 from collections.abc import Callable
 
+import msgspec
+import redis
+
 from fastcore._internal.channels import ChannelsError
 from fastcore._internal.fanout import Client, Fanout
 from fastcore_services.realtime.config.settings import ChannelOptions
-from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, push_parts
+from fastcore_services.realtime.core.publications import Position, epoch_text, push_body, push_head
 from fastcore_services.realtime.engine.base import (
     IDEMPOTENCY_SECONDS,
     Cursor,
     EngineError,
+    Outcome,
+    Publication,
 )
 from fastcore_services.realtime.engine.redis import scripts
+from fastcore_services.realtime.engine.redis.link import Link
 from fastcore_services.realtime.engine.redis.lost_writes import LostWriteDetector
 from fastcore_services.realtime.engine.redis.topics import Topics, new_epoch
 
+CHANNELS_PER_CALL = 64  # One script serves this many channels, in about a millisecond.
+# The publications that are sent before waiting for replies. Redis closes a subscriber that is 32 MB behind.
+WINDOW_CHANNELS, WINDOW_BYTES = 1024, 2 << 20
 PAGE_BYTES = 256 << 10  # History is read from Redis in pages of about this many bytes.
+
+
+class _Call(msgspec.Struct):
+    """The part of a publication that one Redis command executes."""
+
+    publication: Publication
+    channels: list[str]
+    before: bytes
+    after: bytes
+    outcomes: list[Outcome]
 
 
 class RedisBroker:
     """Implements `Broker` with Pub/Sub, and with a stream for each channel's history."""
 
-    def __init__(self, fanout: Fanout, topics: Topics):
+    def __init__(self, fanout: Fanout, topics: Topics, is_cluster: bool):
+        self._channels_per_call = 1 if is_cluster else CHANNELS_PER_CALL  # A script must stay within one slot.
         self._fanout, self._topics = fanout, topics
         self._lost_writes = LostWriteDetector(topics)
 
@@ -30,43 +50,69 @@ class RedisBroker:
 
     # --- publishing ---
 
-    def publish(
-        self,
-        channel: str,
-        entry: Entry,
-        options: ChannelOptions,
-        *,
-        key: str = "",
-        version: int = 0,
-        version_epoch: str = "",
-        history: bool = True,
-    ) -> Position:
-        is_numbered = history and bool(options.history_size)
-        before, after, cut = push_parts(channel, entry, is_numbered)
-        if not (is_numbered or key or version):
-            self._topics.send(channel, before, options.batch)
-            return Position()
-        self._topics.check_length(len(before) + len(after))
-        command = scripts.PUBLISH.call(
-            [self._topics.key(channel, kind) for kind in (":meta", ":history", f":key:{key}")],
-            self._topics.servers.publish,
-            self._topics.key(channel),
-            before,
-            after,
-            *cut,
-            options.history_size if is_numbered else 0,
+    def publish(self, publications: list[Publication]) -> list[list[Outcome]]:
+        outcomes: list[list[Outcome]] = [[] for _ in publications]
+        failed: dict[Link, EngineError] = {}
+        calls: list[_Call] = []
+        channels_in_flight = bytes_in_flight = 0
+        for publication, results in zip(publications, outcomes, strict=True):
+            before, after = push_body(publication.entry, publication.history_size > 0)
+            size = min(self._channels_per_call, WINDOW_BYTES // len(before) + 1)
+            for begin in range(0, len(publication.channels), size):
+                if channels_in_flight >= WINDOW_CHANNELS or bytes_in_flight >= WINDOW_BYTES:
+                    self._execute(calls, failed)
+                    calls, channels_in_flight, bytes_in_flight = [], 0, 0
+                channels = publication.channels[begin : begin + size]
+                calls.append(_Call(publication, channels, before, after, results))
+                channels_in_flight += len(channels)
+                bytes_in_flight += len(channels) * len(before)
+        self._execute(calls, failed)
+        return outcomes
+
+    def _execute(self, calls: list[_Call], failed: dict[Link, EngineError]) -> None:
+        """Pipeline the calls, and append to their `outcomes`."""
+        replies = self._topics.pipeline([(call.channels[0], self._command(call)) for call in calls], failed)
+        for call, reply in zip(calls, replies, strict=True):
+            if isinstance(reply, list):
+                for channel, position in zip(call.channels, reply, strict=True):
+                    offset, epoch = position.decode().split(" ")
+                    call.outcomes.append((int(offset), int(epoch, 16)))
+                    if epoch != "0":
+                        self._lost_writes.record(channel, epoch)
+            elif not isinstance(reply, Exception):
+                call.outcomes.append((0, 0))
+            elif isinstance(reply.__cause__, redis.exceptions.ClusterCrossSlotError) and len(call.channels) > 1:
+                self._channels_per_call = 1  # The address belongs to a proxy for a cluster, or to its only node.
+                call.outcomes += self.publish([msgspec.structs.replace(call.publication, channels=call.channels)])[0]
+            else:
+                call.outcomes += [reply] * len(call.channels)
+
+    def _command(self, call: _Call) -> tuple[object, ...] | ValueError:
+        topics, publication, options = self._topics, call.publication, call.publication.options
+        heads, names = [*map(push_head, call.channels)], [*map(topics.key, call.channels)]
+        try:
+            topics.check_length(max(map(len, heads)) + len(call.before) + len(call.after))
+        except ValueError as error:
+            return error
+        if len(names) == 1 and not (call.after or publication.key or publication.version):
+            return topics.servers.publish, names[0], b"0 0 %d\n" % options.batch + heads[0] + call.before
+        suffixes = b":meta", b":history", b":key:" + publication.key.encode(errors="surrogatepass")
+        return scripts.PUBLISH.call(
+            [name + suffix for name in names for suffix in suffixes],
+            topics.servers.publish,
+            call.before,
+            call.after,
+            publication.history_size,
             options.history_ttl,
+            options.history_meta_ttl,
             options.batch,
             new_epoch(),
-            f"{version:020d}" if version else "",
-            version_epoch,
-            IDEMPOTENCY_SECONDS if key else 0,
-            self._topics.detects_rollbacks,
+            f"{publication.version:020d}" if publication.version else "",
+            publication.version_epoch,
+            IDEMPOTENCY_SECONDS if publication.key else 0,
+            topics.detects_rollbacks,
+            *heads,
         )
-        offset, _, epoch = self._topics.execute(channel, *command).decode().partition(" ")
-        if epoch:
-            self._lost_writes.record(channel, epoch)
-        return Position(int(offset), epoch)
 
     def listen(self, channel: str, on_message: Callable[[bytes], None]) -> Callable[[], None]:
         try:

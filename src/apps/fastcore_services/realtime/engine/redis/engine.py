@@ -9,6 +9,7 @@ from fastcore_services.realtime.core.publications import Entry
 from fastcore_services.realtime.engine.base import (
     BackboneHealth,
     OrphanHandler,
+    Publication,
 )
 from fastcore_services.realtime.engine.presence_table import PresenceTable
 from fastcore_services.realtime.engine.redis import scripts
@@ -42,7 +43,7 @@ class RedisEngine:
         self._topics = Topics(fanout, settings, metrics)
         self.control = RedisControl(self._topics)
         self.presence = RedisPresence(self._topics, presence)
-        self.broker = RedisBroker(fanout, self._topics)
+        self.broker = RedisBroker(fanout, self._topics, settings.cluster)
         self._tested_options = max(namespaces, key=lambda options: options.history_size)
         self._monitor = HealthMonitor(self._topics, metrics, self._self_test)
 
@@ -68,7 +69,10 @@ class RedisEngine:
     def _self_test(self) -> None:
         """Subscribe and publish as clients would. Raises EngineError."""
         self.control.worker_count()
-        if self.broker.publish(SELF_TEST_CHANNEL, Entry(b"0"), self._tested_options).epoch:
+        [[outcome]] = self.broker.publish([Publication([SELF_TEST_CHANNEL], Entry(b"0"), self._tested_options)])
+        if isinstance(outcome, Exception):
+            raise outcome
+        if self._tested_options.history_size:
             keys = (self._topics.key(SELF_TEST_CHANNEL, kind) for kind in (":meta", ":history"))
             self._topics.execute(SELF_TEST_CHANNEL, "DEL", *keys)
             # Another user may have loaded the scripts, but the next primary will not have them.

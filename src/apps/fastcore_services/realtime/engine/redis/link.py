@@ -12,6 +12,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, Protocol
 
 import gevent
@@ -19,7 +20,8 @@ import gevent.event
 import gevent.lock
 import redis
 
-from fastcore.resp import PushNotification
+from fastcore._compat.redis import read_frames
+from fastcore.resp import PushNotification, pack_command
 from fastcore.resp.redis import Packer, Parser
 from fastcore_services.common.clients.redis import Options, address
 from fastcore_services.common.runtime import background
@@ -33,6 +35,8 @@ PROBE_SECONDS = 1.0  # Interval between checks that the server still replies and
 SILENCE_SECONDS = 5.0  # A connection on which nothing arrives for this long is dropped.
 BACKOFF_MAX_SECONDS = 2.0  # Maximum delay between connection attempts.
 STABLE_SECONDS = 5.0  # A connection that lasts this long resets the reconnect backoff.
+WAIT_TIMEOUTS_MAX = 10  # While replies keep arriving, a caller waits for at most this many times `redis.timeout`.
+STALL_SECONDS = 0.005  # Time to read the replies that have arrived while the worker was busy, before a timeout counts.
 FRAMES_PER_YIELD = 128  # Number of frames to read before yielding to other greenlets.
 COMMANDS_PER_WRITE = 512  # Maximum number of commands per write.
 READS_MAX = 8  # Maximum concurrent reads of history or presence per connection.
@@ -78,7 +82,7 @@ class Link:
     Args:
         name: The server's address for messages, until a connection is attempted.
         locate: Returns the options for the next connection. May block or raise redis.ConnectionError.
-        timeout: Seconds to wait for a connection or a reply.
+        timeout: Seconds to wait for a connection, or for any reply while commands are pending.
         max_pending: Maximum number of commands awaiting a reply.
         needs_primary: Whether to refuse a server that is a replica.
     """
@@ -100,6 +104,7 @@ class Link:
         self._timeout, self._max_pending, self._listener = timeout, max_pending, listener
         self._connection: Any = None
         self.last_reply_time = 0.0
+        self._loading = 0
         self._unsent: deque[tuple[Any, ...]] = deque()
         self._pending: deque[tuple[ReplyCallback, tuple[Any, ...]]] = deque()
         self._has_work = gevent.event.Event()
@@ -152,7 +157,8 @@ class Link:
 
         This never raises; `send` fails if Redis is still down.
         """
-        self._connected.wait(self._timeout)
+        if not self.is_up:
+            self._connected.wait(self._timeout)
 
     @contextmanager
     def read_permit(self, *, is_long: bool = False) -> Iterator[None]:
@@ -163,8 +169,9 @@ class Link:
         pages (`is_long`) use a separate semaphore, so that they cannot delay short ones. Raises EngineError on a
         timeout.
         """
-        permits, seconds = (self._long_reads, LONG_READ_WAIT_SECONDS) if is_long else (self._reads, self._timeout)
-        if not permits.acquire(timeout=seconds):
+        permits = self._long_reads if is_long else self._reads
+        acquire = partial(permits.acquire, True)
+        if not (acquire(LONG_READ_WAIT_SECONDS) if is_long else self.wait(acquire)):
             kind = EngineError if self.is_up else EngineUnavailableError
             raise kind(
                 f"too many reads are waiting for Redis at {self.name}; retry the history or presence request later"
@@ -184,15 +191,36 @@ class Link:
             return self._execute_once(command)
 
     def _execute_once(self, command: tuple[Any, ...]) -> Any:
-        result: gevent.event.AsyncResult[Any] = gevent.event.AsyncResult()
-        self.send(*command, on_reply=result.set)
-        try:
-            reply = result.get(timeout=self._timeout)
-        except gevent.Timeout:
-            raise EngineError(f"timed out waiting for a reply from Redis at {self.name}") from None
+        [reply] = self.send_all([command]).wait()
         if isinstance(reply, Exception):
             raise reply
         return reply
+
+    def send_all(self, commands: list[tuple[Any, ...]]) -> "Replies":
+        """Queue the commands, and return the object that collects their replies."""
+        replies = Replies(self, len(commands))
+        for command in commands:
+            try:
+                self.send(*command, on_reply=replies.add)
+            except EngineError as error:
+                replies.add_unsent(error)
+        return replies
+
+    def wait(self, attempt: Callable[[float], object]) -> bool:
+        """Wait for something that needs replies from Redis, and return whether it has happened.
+
+        `attempt` waits for at most the given seconds, and returns the same. The timeout applies to the silence of
+        Redis. A queue of the worker's own commands prolongs the wait, because giving up on them would only add retries.
+        """
+        began, seconds = time.monotonic(), self._timeout
+        while not attempt(seconds):
+            if self.is_busy and attempt(STALL_SECONDS):
+                break
+            now = time.monotonic()
+            seconds = min(self.last_reply_time, began + WAIT_TIMEOUTS_MAX * self._timeout) + self._timeout - now
+            if seconds <= 0 or not (self.is_busy or self._reads.locked()):
+                return bool(attempt(0))
+        return True
 
     # --- the connection ---
 
@@ -267,7 +295,11 @@ class Link:
 
     def _load_scripts(self) -> None:
         for script in SCRIPTS:
-            self.send("SCRIPT", "LOAD", script.text)
+            self.send("SCRIPT", "LOAD", script.text, on_reply=self._on_loaded)
+            self._loading += 1
+
+    def _on_loaded(self, _: object) -> None:
+        self._loading -= 1
 
     def _on_disconnected(self) -> None:
         was_up, self.is_up = self.is_up, False
@@ -287,33 +319,26 @@ class Link:
             while self._unsent:
                 batch = [self._unsent.popleft() for _ in range(min(COMMANDS_PER_WRITE, len(self._unsent)))]
                 try:
-                    connection.send_packed_command(connection.pack_commands(batch))
+                    connection.send_packed_command([b"".join(map(pack_command, batch))], check_health=False)
                 except Exception as error:
                     log.debug("failed to write to Redis at %s: %s", self.name, error)
                     connection.disconnect()  # The reader notices the closed socket and reconnects.
                     return
 
     def _read(self) -> None:
-        frames = 0
-        while True:
-            try:
-                frame = self._connection.read_response(
-                    timeout=SILENCE_SECONDS, disconnect_on_error=False, push_request=True
-                )
-            except redis.exceptions.ReadOnlyError:
-                raise
-            except redis.ResponseError as error:
-                frame = error
+        for number, frame in enumerate(read_frames(self._connection), 1):
             if isinstance(frame, PushNotification):
                 self._handle_push(frame)
+            elif isinstance(frame, CONNECTION_ERRORS):
+                raise frame
             else:
                 self._handle_reply(frame)
-            frames += 1
-            if frames % FRAMES_PER_YIELD == 0:
+            if number % FRAMES_PER_YIELD == 0:
+                self.last_reply_time = time.monotonic()  # Replies may be queued behind many messages.
                 gevent.sleep(0)
 
     def _handle_reply(self, reply: Any) -> None:
-        if isinstance(reply, redis.exceptions.NoScriptError):  # Another client has run SCRIPT FLUSH.
+        if isinstance(reply, redis.exceptions.NoScriptError) and not self._loading:  # A client has run SCRIPT FLUSH.
             self._load_scripts()
         if isinstance(reply, Exception) and self._pending[0][1][0] == "SUNSUBSCRIBE":
             return  # The reply to HELLO follows; see `send`.
@@ -333,3 +358,29 @@ class Link:
                 self._listener.on_subscription_dropped(self, key)
             elif kind != b"sunsubscribe":
                 self._handle_reply(rest)
+
+
+class Replies:
+    """The replies to `count` consecutive commands on one connection."""
+
+    def __init__(self, link: Link, count: int):
+        self._link, self._count = link, count
+        self._received: list[Any] = []
+        self._unsent: list[EngineError] = []
+        self._is_complete = gevent.event.Event()
+
+    def add(self, reply: Any) -> None:
+        self._received.append(reply)
+        if len(self._received) + len(self._unsent) == self._count:
+            self._is_complete.set()
+
+    def add_unsent(self, error: EngineError) -> None:
+        """Record that a command could not be queued. The same is then true of all later ones."""
+        self._unsent.append(error)
+
+    def wait(self) -> list[Any]:
+        """Return the replies in order. Some may be a redis.ResponseError, and the last ones an EngineError."""
+        if len(self._unsent) < self._count and not self._link.wait(self._is_complete.wait):
+            error = EngineError(f"timed out waiting for a reply from Redis at {self._link.name}")
+            return self._received + [error] * (self._count - len(self._received))
+        return self._received + self._unsent

@@ -18,11 +18,10 @@ import hashlib
 from typing import NamedTuple
 
 from fastcore_services.realtime.core.messages import CLIENT_FIELD
+from fastcore_services.realtime.core.publications import PUSH_TAIL
 
-META_SECONDS = 30 * 24 * 3600
-"""How long a channel keeps its epoch and offset after its publications have expired."""
 UNUSED_SECONDS = 60
-"""Seconds for which Redis keeps the metadata of a channel that has never had a publication.
+"""Seconds for which Redis keeps the metadata of a channel without publications, and the minimum for others.
 
 Workers renew it while the channel has subscribers. The TTL is short so that clients cannot fill Redis by subscribing to
 many channel names.
@@ -45,7 +44,7 @@ class Script(NamedTuple):
 
 
 _SHARED = f"""
-local META_MS, UNUSED_MS = {META_SECONDS * 1000}, {UNUSED_SECONDS * 1000}
+local UNUSED_MS = {UNUSED_SECONDS * 1000}
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 -- Deletes expired publications. The stream's own TTL covers only the newest one.
@@ -72,15 +71,17 @@ local function replication_id()
   end
   return string.sub(info, at + 14, at + 53)
 end
--- Returns the channel's epoch and offset. If it has no valid epoch, starts `new_epoch`, unless that is empty.
-local function current_epoch(new_epoch, detects_rollbacks)
-  local id = detects_rollbacks == '1' and replication_id() or ''
-  local meta = redis.call('HMGET', KEYS[1], 'epoch', 'offset', 'replication_id')
+local function keep_for(key, ms)
+  if redis.call('PTTL', key) < ms then redis.call('PEXPIRE', key, ms) end
+end
+-- Returns the channel's epoch and offset. If it has no valid epoch, starts `new_epoch`, unless that is empty. `id` is
+-- the replication ID, or empty to ignore it.
+local function current_epoch(meta_key, history_key, new_epoch, id)
+  local meta = redis.call('HMGET', meta_key, 'epoch', 'offset', 'replication_id')
   if meta[1] and (id == '' or meta[3] == id) then return meta[1], meta[2] end
   if new_epoch ~= '' then
-    redis.call('HSET', KEYS[1], 'epoch', new_epoch, 'started', now, 'offset', 0, 'replication_id', id)
-    redis.call('DEL', KEYS[2])
-    if redis.call('PTTL', KEYS[1]) < UNUSED_MS then redis.call('PEXPIRE', KEYS[1], UNUSED_MS) end
+    redis.call('HSET', meta_key, 'epoch', new_epoch, 'started', now, 'offset', 0, 'replication_id', id)
+    redis.call('DEL', history_key)
   end
   return new_epoch, '0'
 end
@@ -92,51 +93,55 @@ def _script(text: str) -> Script:
     return Script(text, hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest())
 
 
-# Publishes a message and appends it to the channel's history. Returns 'OFFSET EPOCH', the message's sequence number and
-# the ID of the history, or '0 ' if the message is not kept in the history.
+# Publishes a message to several channels and appends it to their histories. Returns 'OFFSET EPOCH' for each channel, or
+# '0 0' if the message is not kept in the history.
 #
-# KEYS: the metadata hash, the history stream and the idempotency key.
+# KEYS: for each channel, the metadata hash, the history stream and the idempotency key.
 # ARGV:
-#   command, channel: PUBLISH or SPUBLISH, and the Pub/Sub channel.
+#   command: PUBLISH or SPUBLISH.
 #   before, after: The two parts of the message, between which the script inserts the offset.
-#   head, tail: Number of leading and trailing bytes to strip from the copy stored in the history.
-#   size, ttl: The history's maximum length (0 for no history) and its TTL in milliseconds.
+#   size, ttl, meta_ttl: The history's maximum length (0 for no history), and the TTLs in milliseconds.
 #   delay: Milliseconds for which delivery may be delayed to batch messages.
 #   new_epoch: The epoch to use if the channel has no valid one.
 #   version, version_epoch: The publisher's version number as 20 digits (or ''), and the series it belongs to.
 #     The message is dropped unless its version is higher than the previous one in the same series.
 #   key_ttl: The idempotency key's TTL in seconds, or 0 if there is no key.
 #   detects_rollbacks: 1 to start a new epoch after a Redis restart or failover.
+#   For each channel, the start of the message, which the history does not keep.
 PUBLISH = _script(
     _EPOCHS
-    + """
-local command, channel, before, after, head, tail, size, ttl, delay, new_epoch, version, version_epoch, key_ttl,
-  detects_rollbacks = unpack(ARGV)
-if key_ttl ~= '0' then
-  local previous = redis.call('GET', KEYS[3])
-  if previous then return previous end
-end
-local epoch, offset
-if size ~= '0' then epoch, offset = current_epoch(new_epoch, detects_rollbacks) end
-local last = version ~= '' and redis.call('HMGET', KEYS[1], 'version', 'version_epoch')
-local is_old = last and last[1] and last[2] == version_epoch and last[1] >= version
-if not is_old then
-  local message, number = before .. after, '0 0'
-  if size ~= '0' then
-    offset = string.format('%.0f', redis.call('HINCRBY', KEYS[1], 'offset', 1))
-    message, number = before .. offset .. after, offset .. ' ' .. epoch
-    local id, entry = offset .. '-' .. now, string.sub(message, head + 1, -tail - 1)
-    redis.call('XADD', KEYS[2], 'MAXLEN', size, id, 'p', entry)
-    trim_expired(KEYS[2], ttl)
-    redis.call('PEXPIRE', KEYS[2], ttl)
+    + f"""
+local command, before, after, size, ttl, meta_ttl, delay, new_epoch, version, version_epoch, key_ttl,
+  detects_rollbacks = unpack(ARGV, 1, 12)
+local id = size ~= '0' and detects_rollbacks == '1' and replication_id() or ''
+local function publish(meta, history, head)
+  local epoch, offset = '0', '0'
+  if size ~= '0' then epoch, offset = current_epoch(meta, history, new_epoch, id) end
+  local last = version ~= '' and redis.call('HMGET', meta, 'version', 'version_epoch')
+  local is_old = last and last[1] and last[2] == version_epoch and last[1] >= version
+  local body = before
+  if size ~= '0' and not is_old then
+    offset = string.format('%.0f', redis.call('HINCRBY', meta, 'offset', 1))
+    body = before .. offset .. after
+    redis.call('XADD', history, 'MAXLEN', size, offset .. '-' .. now, 'p', string.sub(body, 1, -{PUSH_TAIL + 1}))
+    trim_expired(history, ttl)
+    redis.call('PEXPIRE', history, ttl)
   end
-  if version ~= '' then redis.call('HSET', KEYS[1], 'version', version, 'version_epoch', version_epoch) end
-  redis.call('PEXPIRE', KEYS[1], ttl + META_MS)
-  redis.call(command, channel, number .. ' ' .. delay .. '\\n' .. message)
+  if version ~= '' and not is_old then redis.call('HSET', meta, 'version', version, 'version_epoch', version_epoch) end
+  if size ~= '0' or version ~= '' then keep_for(meta, math.max(ttl, meta_ttl, UNUSED_MS)) end
+  local position = offset .. ' ' .. epoch
+  if not is_old then redis.call(command, string.sub(meta, 1, -6), position .. ' ' .. delay .. '\\n' .. head .. body) end
+  return position
 end
-local position = size == '0' and '0 ' or offset .. ' ' .. epoch
-if key_ttl ~= '0' then redis.call('SET', KEYS[3], position, 'EX', key_ttl) end
-return position
+local positions = {{}}
+for i = 1, #KEYS / 3 do
+  positions[i] = key_ttl ~= '0' and redis.call('GET', KEYS[3 * i])
+  if not positions[i] then
+    positions[i] = publish(KEYS[3 * i - 2], KEYS[3 * i - 1], ARGV[12 + i])
+    if key_ttl ~= '0' then redis.call('SET', KEYS[3 * i], positions[i], 'EX', key_ttl) end
+  end
+end
+return positions
 """
 )
 
@@ -154,8 +159,9 @@ READ = _script(
     _EPOCHS
     + """
 local new_epoch, ttl, command, first, last, limit, max_bytes, detects_rollbacks = unpack(ARGV)
-local epoch, offset = current_epoch(new_epoch, detects_rollbacks)
+local epoch, offset = current_epoch(KEYS[1], KEYS[2], new_epoch, detects_rollbacks == '1' and replication_id() or '')
 if epoch == '' then return {'0', '', {}, '0'} end
+if new_epoch ~= '' then keep_for(KEYS[1], UNUSED_MS) end
 local found, reached, bytes_left = {}, '0', tonumber(max_bytes)
 if limit ~= '0' then trim_expired(KEYS[2], ttl) end
 while #found < tonumber(limit) and bytes_left > 0 do

@@ -6,9 +6,9 @@ slow clients and gaps are therefore handled as in the embedded engine.
 
 import logging
 import math
-import secrets
+import random
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -41,7 +41,7 @@ REDIRECT_SECONDS = 0.05  # The shortest such interval, which applies while a clu
 SWEEP_SECONDS = 15.0
 # Minimum number of new Redis subscriptions that triggers the cleanup of unused ones before its regular interval.
 OPENED_MAX = 4096
-RENEW_SECONDS = 600.0  # Minimum interval between TTL renewals for the Redis metadata of a channel without publications.
+RENEW_SECONDS = 600.0  # Minimum interval between TTL renewals for the Redis metadata of a channel with subscribers.
 # Number of channels to resubscribe at a time after a reconnect. It is small because the missed publications of all of
 # them must fit into Redis's client output buffer.
 RESUBSCRIBE_BATCH = 16
@@ -59,6 +59,7 @@ Command = tuple[str, tuple[object, ...]]
 # Errors from publishing to the shared-memory ring buffer that delivers messages to local clients: too many channels
 # (ChannelsError), a lock timeout (TimeoutError), or an oversized message (ValueError).
 RING_ERRORS = (ChannelsError, TimeoutError, ValueError)
+RETRIED_ERRORS = (redis.exceptions.AskError, redis.exceptions.TryAgainError, redis.exceptions.NoScriptError)
 
 
 @dataclass(slots=True, eq=False)
@@ -160,24 +161,59 @@ class Topics:
         try:
             return self.servers.execute(self.key(channel), *command)
         except redis.RedisError as error:
-            raise EngineError(f"a Redis command for channel {channel!r} failed: {explain(error)}") from error
+            raise _command_error(channel, error) from error
+
+    def pipeline(
+        self, commands: Sequence[tuple[str, tuple[object, ...] | Exception]], failed: dict[Link, EngineError]
+    ) -> list[Any]:
+        """Send all commands before waiting for any reply. Returns each one's reply, or else an exception.
+
+        Args:
+            commands: Each with its channel. An exception in place of a command is returned as its reply.
+            failed: The connections that have timed out or are down. They are skipped, and further ones are added.
+        """
+        replies: list[Any] = [command for _, command in commands]
+        queues: dict[Link, list[int]] = {}
+        for index, (channel, command) in enumerate(commands):
+            if isinstance(command, tuple):
+                queues.setdefault(self.link(channel), []).append(index)
+        for link in queues.keys() - failed.keys():
+            link.await_connection()
+        batches = {
+            link: link.send_all([replies[index] for index in queue])
+            for link, queue in queues.items()
+            if link not in failed
+        }
+        for link, queue in queues.items():
+            received = batches[link].wait() if link in batches else [failed[link]] * len(queue)
+            if isinstance(received[-1], EngineError):
+                failed[link] = received[-1]
+                self.servers.refresh_topology()  # A replica may have taken over.
+            for index, reply in zip(queue, received, strict=True):
+                replies[index] = (
+                    self._handle_error(*commands[index], reply) if isinstance(reply, redis.RedisError) else reply
+                )
+        return replies
+
+    def _handle_error(self, channel: str, command: Any, error: redis.RedisError) -> Any:
+        """Repeat a command that Redis has redirected or could not execute yet. Returns its reply or an EngineError."""
+        try:
+            if isinstance(error, RETRIED_ERRORS):
+                return self.execute(channel, *command)
+            raise _command_error(channel, error) from error
+        except EngineError as failure:
+            return failure
 
     def execute_all(self, commands: Iterable[Command]) -> list[tuple[str, Any]]:
         """Pipeline the commands, and return the channel and reply of each one. The reply is None after a failure."""
         replies: list[tuple[str, Any]] = []
         remaining = iter(commands)
+        failed: dict[Link, EngineError] = {
+            link: EngineUnavailableError(link.error) for link in self.servers.links() if not link.is_up
+        }
         while batch := list(islice(remaining, PIPELINE_DEPTH)):
-            results: list[gevent.event.AsyncResult[Any]] = [gevent.event.AsyncResult() for _ in batch]
-            for (channel, command), result in zip(batch, results, strict=True):
-                try:
-                    self.link(channel).send(*command, on_reply=result.set)
-                except EngineError as error:
-                    result.set(error)
-            gevent.wait(results, timeout=self._timeout)
-            replies += [
-                (channel, (result.value or []) if result.ready() and not isinstance(result.value, Exception) else None)
-                for (channel, _), result in zip(batch, results, strict=True)
-            ]
+            for (channel, _), reply in zip(batch, self.pipeline(batch, failed), strict=True):
+                replies.append((channel, None if isinstance(reply, Exception) else reply or []))
         return replies
 
     def check_length(self, length: int) -> None:
@@ -220,7 +256,7 @@ class Topics:
             if is_new:
                 self.servers.link_for(key).await_connection()
                 self._subscribe(topic)
-            is_open = topic.is_open.wait(self._timeout)
+            is_open = topic.is_open.is_set() or self.servers.link_for(key).wait(topic.is_open.wait)
         except EngineError as error:
             self._mark_lost(topic, error)
             raise
@@ -483,13 +519,13 @@ class Topics:
             self._is_sweep_due.clear()
 
     def _renew_epoch(self, topic: Topic) -> None:
-        """Keep the Redis metadata of a channel that has never had a publication from expiring.
+        """Keep the Redis metadata of a channel with subscribers from expiring.
 
         If it expired, the channel would get a new epoch (history ID), and reconnecting clients could not recover. The
         new TTL lasts at least `history_ttl` beyond their disconnect.
         """
         now = time.monotonic()
-        if topic.history_ttl and not topic.offset and now >= topic.renew_at:
+        if topic.history_ttl and now >= topic.renew_at:
             interval = max(RENEW_SECONDS, topic.history_ttl / 1000)
             lifetime = int((2 * interval + scripts.UNUSED_SECONDS) * 1000)
             with suppress(EngineError):
@@ -506,6 +542,10 @@ class Topics:
         return bool(head.epoch and self._fanout.count(head.slot))
 
 
+def _command_error(channel: str, error: redis.RedisError) -> EngineError:
+    return EngineError(f"a Redis command for channel {channel!r} failed: {explain(error)}")
+
+
 def new_epoch() -> str:
     """Return a random ID (epoch) for a new channel history, as eight hexadecimal digits. It is never zero."""
-    return f"{secrets.randbelow((1 << 32) - 1) + 1:08x}"
+    return f"{random.getrandbits(32) or 1:08x}"
