@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import operator
 import os
 import signal
 from collections.abc import Iterator
@@ -30,6 +31,7 @@ class Observer:
 
     def __init__(self, server: RealtimeProcess, name: str):
         self._server, self.client = server, server.connect(token=signed(sub=f"observer-{name}"))
+        self._name = name
         self.channels = [f"{name}-a", f"{name}-b", f"unlisted:{name}"]
         for channel in self.channels:
             self.client.subscribe(channel, join_leave=True)
@@ -50,14 +52,17 @@ class Observer:
             view.append(self._server.call("presence_stats", {"channel": channel}).get("result"))
         return view
 
-    def expect(self, user: str = "", info: str | None = None, seconds: float = SECONDS) -> None:
+    def expect(self, user: str = "", info: str | None = None, seconds: float = SECONDS, report: Report = bool) -> None:
         """Wait until the channels have only the observer, and `user` if that is given."""
-        members = [*([(user, info)] if user else []), (f"observer-{self.channels[0][:-2]}", None)]
+        members = [*([(user, info)] if user else []), (f"observer-{self._name}", None)]
         stats = {"num_clients": len(members), "num_users": len(members)}
         expected = [[name for name, _ in members]] * 3 + [members, stats] * 2
         with contextlib.suppress(AssertionError):
             eventually(lambda: self.view() == expected, seconds=seconds)
-        assert self.view() == expected
+        view = self.view()
+        wrong = sum(map(operator.ne, view, expected))
+        report(FaultCounts("realtime", f"presence, {self._name}", 1, len(view), wrong, 0))
+        assert view == expected
 
 
 def start(stack: contextlib.ExitStack, directory: Path, port: int = 0, workers: int = 1) -> RealtimeProcess:
@@ -117,7 +122,7 @@ def test_presence_matches_the_sessions_after_redis_stalls_at_a_step(
     deployment: Deployment, step: str, fault: str, report: Report
 ) -> None:
     server, user, stall = deployment.subject, f"bob-{step}-{fault}", getattr(deployment, fault)
-    observer = Observer(deployment.other, f"{step}-{fault}")
+    observer = Observer(deployment.other, f"redis-{fault}-at-{step}")
     # This also opens the worker's subscriptions in Redis, so that the stall hits the changes of presence.
     with observer.client, join(server, observer, user) as client:
         observer.expect(user)
@@ -143,11 +148,10 @@ def test_presence_matches_the_sessions_after_redis_stalls_at_a_step(
             observer.expect(user, "new")
         if step in ("refresh", "assign"):
             client.close()
-        observer.expect()
+        observer.expect(report=report)
     connections = f"fastcore{{:\x00user {user}}}:present"
     eventually(lambda: not deployment.redis.client().exists(connections), "the user has no connections")
     assert "failed to" not in server.log_text() and "Traceback" not in server.log_text()
-    report(FaultCounts("realtime", f"presence, Redis: {fault} at {step}", 1, 1, 0, 0))
 
 
 @pytest.mark.parametrize("is_replaced", [True, False], ids=["replaced", "not replaced"])
@@ -175,11 +179,11 @@ def test_clients_of_a_killed_worker_leave(
 
 
 @pytest.mark.timeout(180)
-def test_clients_of_a_killed_node_leave(deployment: Deployment, tmp_path: Path) -> None:
+def test_clients_of_a_killed_node_leave(deployment: Deployment, tmp_path: Path, report: Report) -> None:
     with contextlib.ExitStack() as stack:
-        server, observer = start(stack, tmp_path, deployment.redis.port), Observer(deployment.other, "node")
+        server, observer = start(stack, tmp_path, deployment.redis.port), Observer(deployment.other, "node-killed")
         stack.enter_context(observer.client)
         stack.enter_context(join(server, observer, "bob"))
         observer.expect("bob")
         server.kill()
-        observer.expect(seconds=100)
+        observer.expect(seconds=100, report=report)

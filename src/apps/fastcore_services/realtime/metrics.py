@@ -115,6 +115,7 @@ class RealtimeMetrics:
         )
         for webhook in webhooks.NAMES:
             self.backend_calls(webhook)
+        self.lifecycle_drops = metrics.counter(f"{PREFIX}_lifecycle_drops", "Lifecycle events that were dropped")
         self.publications = labelled("publications", "Messages published, by namespace", "namespace")
         self.updates = metrics.counter(f"{PREFIX}_document_updates", "Document updates stored and relayed")
         self.document_sync_failures = metrics.counter(

@@ -13,6 +13,7 @@ from fastcore_services.common.process.service_descriptor import Launch, ServiceD
 from fastcore_services.common.process.shared_region import SPAN_BYTES, size_region
 from fastcore_services.common.process.worker_account import load_plan, prepare_directory
 from fastcore_services.realtime.config.settings import WORKERS_MAX, Memory, Realtime, checked
+from fastcore_services.realtime.engine.embedded.schedule import LEASE_BYTES, schedule_bytes
 from fastcore_services.realtime.service import RealtimeApp, counts_bytes
 
 # Limits concurrent webhook calls, which need one socket each. The unit is `descriptor_share()`, a small fraction of the
@@ -56,7 +57,7 @@ def table_bytes(settings: Realtime) -> int:
     """
     memory = settings.memory
     ring = channels.section_size(ring=memory.ring, channels=memory.channels)
-    presence = 2 * WORKERS_MAX * memory.presence
+    presence = 2 * WORKERS_MAX * memory.presence + schedule_bytes(memory.presence) + LEASE_BYTES
     return ring + 2 * (memory.history + memory.idempotency) + presence + counts_bytes(settings) + SPAN_BYTES
 
 

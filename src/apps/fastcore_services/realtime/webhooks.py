@@ -11,7 +11,7 @@ from fastcore_services.common.clients.http import ConnectionPool, tls_context
 from fastcore_services.common.config import masking
 from fastcore_services.common.runtime.budget import Permits, account_of
 from fastcore_services.realtime.call_monitor import CallMonitor, admit_call
-from fastcore_services.realtime.config.webhooks import SECRET_HEADER, Webhook, Webhooks
+from fastcore_services.realtime.config.webhooks import NOTIFICATIONS, SECRET_HEADER, Webhook, Webhooks
 from fastcore_services.realtime.core import claims, codes, room_access, webhook_results
 from fastcore_services.realtime.core.claims import Fields
 from fastcore_services.realtime.core.codes import CloseReason, CommandError, DisconnectError, ErrorCode
@@ -98,7 +98,7 @@ class WebhookClient:
         self.headers = {header for endpoint in self._endpoints.values() for header in endpoint.forwarded}
         """The names of the handshake headers that any webhook receives."""
         later = [
-            endpoint for name, endpoint in self._endpoints.items() if name not in (*HANDSHAKE_WEBHOOKS, "collab_change")
+            endpoint for name, endpoint in self._endpoints.items() if name not in HANDSHAKE_WEBHOOKS + NOTIFICATIONS
         ]
         self._retained = {header for endpoint in later for header in endpoint.forwarded}
 
@@ -158,11 +158,14 @@ class WebhookClient:
         )
 
     def report_change(self, room: str) -> bool:
-        """Call the collab_change webhook, and return whether it has responded with a 2xx status."""
-        endpoint = self._endpoints["collab_change"]
+        return self.notify("collab_change", {"room": room}, room)
+
+    def notify(self, name: str, payload: Fields, key: str = "") -> bool:
+        """Call one of the NOTIFICATIONS webhooks, and return whether it has responded with a 2xx status."""
+        endpoint = self._endpoints[name]
         try:
             with endpoint.monitor.observe():
-                endpoint.post({"room": room}, {}, "", key=room)
+                endpoint.post(payload, {}, "", key)
         except (CommandError, OSError, ValueError) as failure:
             endpoint.monitor.log_failure(failure)  # No client is refused, so the refusal log would not show it.
             return False

@@ -11,7 +11,8 @@ from fastcore_services.common.config.referenced_files import find_problem, read
 from fastcore_services.common.config.units import Timeout, Whole
 from fastcore_services.common.config.yaml_source import Path
 
-NAMES = ("connect", "refresh", "subscribe", "sub_refresh", "publish", "rpc", "collab", "collab_change")
+NOTIFICATIONS = ("collab_change", "lifecycle")  # No client waits for these webhooks.
+NAMES = ("connect", "refresh", "subscribe", "sub_refresh", "publish", "rpc", "collab", *NOTIFICATIONS)
 SECRET_HEADER = "X-Webhook-Secret"  # noqa: S105
 # A client that could set a framing header could smuggle a request of its own onto a pooled connection.
 _RESERVED_HEADERS = ("connection", "content-length", "expect", "transfer-encoding", "upgrade", SECRET_HEADER.lower())
@@ -71,6 +72,8 @@ class Webhooks(Section):
     """Called to decide the access of each editor that joins a room at `/collab/`, with or without a token."""
     collab_change: OptionalWebhook = None
     """Called after a document has changed (see `collab.change_debounce`), and retried until the status is 2xx."""
+    lifecycle: OptionalWebhook = None
+    """Called with batches of `disconnect`, `occupied` and `vacated` events, and retried until the status is 2xx."""
     client_emulated_headers: Annotated[tuple[HeaderName, ...], Listed] = ()
     """Headers that a client may set in its `connect` command (the `headers` option of centrifuge-js); any other is an
     error. Webhooks that list one in `headers` receive it, unless the handshake has it too. Clients choose the values,
@@ -101,9 +104,9 @@ def check_webhooks(webhooks: Webhooks, at: Path) -> Iterator[Finding]:
         for header, value in webhook.static_headers.items():
             if not _is_header_value(value):
                 yield (*at, name, "static_headers", header), _NOT_A_HEADER_VALUE
-    if (change := webhooks.collab_change) is not None:
-        for key in sorted({"headers", "binary_encoding"} & change.model_dump(exclude_defaults=True).keys()):
-            yield (*at, "collab_change", key), "does not apply, because no client causes this call; remove it"
+        if name in NOTIFICATIONS:
+            for key in sorted({"headers", "binary_encoding"} & webhook.model_dump(exclude_defaults=True).keys()):
+                yield (*at, name, key), "does not apply, because no client causes this call; remove it"
     forwarded = {header.lower() for webhook in webhooks.configured().values() for header in webhook.headers}
     for index, header in enumerate(webhooks.client_emulated_headers):
         if header.lower() not in forwarded:

@@ -28,6 +28,7 @@ from fastcore_services.realtime.data import subscription_handlers
 from fastcore_services.realtime.data.control_commands import ControlCommands
 from fastcore_services.realtime.data.emulation import Emulation
 from fastcore_services.realtime.data.encodings import Encodings
+from fastcore_services.realtime.data.lifecycle import Lifecycle
 from fastcore_services.realtime.data.refresher import Refresher
 from fastcore_services.realtime.data.user_index import UserIndex
 from fastcore_services.realtime.data.user_limit import UserLimit
@@ -104,6 +105,8 @@ class Node:
         self._handlers: dict[str, Callable[[Any], object]] = {}
         ControlCommands(self)
         self.user_limit = UserLimit(self)
+        lifecycle = settings.webhooks.lifecycle
+        self.lifecycle = Lifecycle(self, lifecycle.timeout) if lifecycle else None
         self._maintenance: gevent.Greenlet[[], None] | None = None
 
     def start(self) -> None:
@@ -118,6 +121,9 @@ class Node:
             self._maintenance.kill()
         for refresher in filter(None, (self.refresher, self.sub_refresher)):
             refresher.stop()
+        self.engine.presence.stop()
+        if self.lifecycle is not None:
+            self.lifecycle.stop()
         self.webhooks.close()
         for verifier in self.verifiers:
             verifier.stop()

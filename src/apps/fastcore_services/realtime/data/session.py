@@ -292,7 +292,7 @@ class Session:
         self.node.metrics.errors[str(error.code)].inc()
         if kind == "connect":
             self.may_retry = error.temporary or error.code == codes.TOKEN_EXPIRED.code
-            self.leave()
+            self.leave(codes.CONNECTION_CLOSED)
         return error_reply(command.id, *error)
 
     def _start_command(self, kind: str, command: Command, request: object) -> bytes:
@@ -466,7 +466,7 @@ class Session:
         if detail and not self.client.closing:
             self.log_refusal("connection", close_reason.code, detail)
         self.client.close(close_reason.code, close_reason.reason)
-        self.leave()
+        self.leave(close_reason)
 
     def close_message(self, code: int, reason: str) -> bytes:
         """Return the push that ends an SSE or HTTP stream, which has no Close frame."""
@@ -476,13 +476,15 @@ class Session:
         self.node.metrics.disconnected(code)
         if not self.is_closed and code in codes.TRANSPORT_FAILURES:
             self.log_refusal("connection", code, codes.TRANSPORT_FAILURES[code])
-        self.leave()
+        self.leave(CloseReason(code, ""))
 
-    def leave(self) -> None:
+    def leave(self, close_reason: CloseReason) -> None:
         """Unregister the session and end its subscriptions and presence, without waiting for the socket to close."""
         if self.is_closed:
             return
         self.is_closed, self.pending = True, None
         if not self.awaits_connect:
             self.node.remove_session(self)
+            if self.node.lifecycle is not None:
+                self.node.lifecycle.disconnected(self, close_reason)
             self.submit(subscription_handlers.unsubscribe_all, self)

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import gevent
@@ -9,6 +10,7 @@ import gevent
 from fastcore.limiter import RateLimiter
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.codes import CommandError, DisconnectError
+from fastcore_services.realtime.engine.base import EngineError
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.node import Node
@@ -21,10 +23,11 @@ POLL_SECONDS = 0.05
 
 
 class UserLimit:
-    """Counts each user's connections on all workers. It does nothing if there is no limit."""
+    """Counts each user's connections on all workers. It does nothing without a limit or `webhooks.lifecycle`."""
 
     def __init__(self, node: "Node"):
         self._node, self._limit = node, node.settings.limits.user_connections
+        self._is_enabled = bool(self._limit or node.settings.webhooks.lifecycle)
         self._queries = RateLimiter(QUERIES_PER_SECOND, 1.0, QUERIES_PER_SECOND) if self._limit else None
         self._yields_to: dict[Session, set[str]] = {}
         """For each session that is being checked, the IDs of the clients that take precedence over it."""
@@ -37,9 +40,13 @@ class UserLimit:
             DisconnectError: The user already has as many connections as the limit allows.
             CommandError: It is temporarily unknown whether those connections still exist.
         """
-        if not self._limit or not session.user:
+        if not self._is_enabled or not session.user:
             return
         engine, channel, connected_at = self._node.engine, _channel(session.user), time.time_ns()
+        if not self._limit:
+            with suppress(EngineError):  # Without the entry, a quick reconnect is merely reported as a disconnect.
+                engine.presence.add(channel, session.id, b"%d" % connected_at, wait=False)
+            return
         engine.presence.add(channel, session.id, b"%d" % connected_at)
         others = {client: int(at) for client, at in engine.presence.get(channel).items() if client != session.id}
         if len(others) < self._limit:
@@ -57,8 +64,12 @@ class UserLimit:
             del self._yields_to[session]
 
     def remove(self, session: "Session") -> None:
-        if self._limit and session.user:
+        if self._is_enabled and session.user:
             self._node.engine.presence.remove(_channel(session.user), session.id)
+
+    def last_connected(self, user: str) -> int:
+        """Return the Unix time in milliseconds at which the user's newest open connection began, or 0."""
+        return max(map(int, self._node.engine.presence.get(_channel(user)).values()), default=0) // 10**6
 
     def _is_limit_reached(self, session: "Session", clients: list[str]) -> bool:
         """Return whether enough of `clients` are still connected to reach the limit.

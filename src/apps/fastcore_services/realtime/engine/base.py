@@ -5,7 +5,7 @@ from greenlets.
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Literal, NamedTuple, Protocol
 
 import msgspec
@@ -141,12 +141,40 @@ class Broker(Protocol):
         """Delete the channel's history and change its epoch, which invalidates the offsets that clients have."""
 
 
+ScheduleChange = tuple[bytes, int, int | None]
+"""An entry's name, its new state, and the milliseconds after which it is due again, or None to delete it."""
+
+
+class Schedule(Protocol):
+    """Named entries with a state (0 to 3) and a due time, which all workers share. Operations raise EngineError."""
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether the entries will be lost, because all workers have stopped their presence. All are due then."""
+
+    def touch(self, delays: Mapping[bytes, int]) -> None:
+        """Mark each entry as touched, and make it due within its delay in milliseconds. A new entry has state 0."""
+
+    def claim(self, limit: int) -> tuple[int, list[tuple[bytes, int, bool]]]:
+        """Take the lease on the schedule, unless nothing is due or another worker has it.
+
+        Returns the Unix time in milliseconds, and the name, state and mark of up to `limit` entries that have been due
+        longest. Their marks are cleared.
+        """
+
+    def update(self, changes: Iterable[ScheduleChange], *, release: bool) -> None:
+        """Change claimed entries, and renew or `release` the lease. An entry that was touched meanwhile stays due."""
+
+
 class Presence(Protocol):
     """Records which clients are in each channel. Operations raise EngineError if the store fails.
 
     A change takes effect in this worker's table at once. The engine brings its store in line with that table, however
     often the store fails.
     """
+
+    on_change: Callable[[str], object]
+    """Called with each channel that this worker may have made occupied or empty. It must not block."""
 
     def add(self, channel: str, client: str, info: bytes, *, wait: bool = True) -> None:
         """Add the client to the channel's presence set, or replace its `info`, which is an encoded ClientInfo.
@@ -175,6 +203,15 @@ class Presence(Protocol):
 
     def stats(self, channel: str) -> tuple[int, int]:
         """Return the numbers of clients and of distinct users in the channel. This is cheaper than `get`."""
+
+    def lifetimes(self, channels: Sequence[str]) -> dict[str, int]:
+        """Return 0 for each empty channel, and for the others the milliseconds after which a crash could empty them."""
+
+    def open_schedule(self, lease_ms: int) -> Schedule:
+        """Return the schedule that is stored with presence. A dead worker keeps its lease for at most `lease_ms`."""
+
+    def stop(self) -> None:
+        """Remove this worker's entries. Call it before `Engine.stop`."""
 
 
 class Control(Protocol):
@@ -227,4 +264,4 @@ class Engine(Protocol):
         """
 
     def stop(self) -> None:
-        """Remove this worker's presence entries and release the engine's resources."""
+        """Release the engine's resources."""

@@ -1,6 +1,7 @@
 """Presence tables in shared memory. Each worker writes its own table and reads those of all workers."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import product
 
 from fastcore.shm import Region
 from fastcore.skiplist import SharedSkipList
@@ -17,7 +18,7 @@ class PresenceTable:
     """
 
     def __init__(self, region: Region, size: int):
-        self._region, self._size = region, size
+        self.region, self.size = region, size
         self._tables: dict[int, SharedSkipList[tuple[str, str]]] = {}
         self._index = next(index for index in range(TABLES_MAX) if self._try_acquire(index))
         self._own_table = self._table(self._index)
@@ -33,7 +34,7 @@ class PresenceTable:
 
     def _table(self, index: int) -> SharedSkipList[tuple[str, str]]:
         if index not in self._tables:
-            self._tables[index] = SharedSkipList(self._region, f"presence-{index}", self._size, key=(str, str))
+            self._tables[index] = SharedSkipList(self.region, f"presence-{index}", self.size, key=(str, str))
         return self._tables[index]
 
     def orphaned_entries(self) -> Iterator[list[tuple[str, str, bytes]]]:
@@ -74,16 +75,24 @@ class PresenceTable:
             for (_, client), info in table.range((channel, ""), (channel, "\U0010ffff"))
         }
 
+    def occupied(self, channels: Iterable[str]) -> set[str]:
+        """Return those of `channels` that have a client in any worker."""
+        tables = product(self._written_tables(), channels)
+        return {channel for (_, table), channel in tables if any(table.irange((channel, ""), (channel, "\U0010ffff")))}
+
     def _written_tables(self) -> list[tuple[int, SharedSkipList[tuple[str, str]]]]:
         """Return (index, table) for each presence table that has an owning worker, even if that worker has died."""
-        existing = self._region.sections()
+        existing = self.region.sections()
         tables = ((index, self._table(index)) for index in range(TABLES_MAX) if f"presence-{index}" in existing)
         return [(index, table) for index, table in tables if table.writer_pid is not None]
 
+    def count_workers(self) -> int:
+        return len(self._written_tables())
+
     def close(self) -> None:
+        """Give up this worker's table. The other tables remain readable."""
         self._own_table.clear()
-        for table in self._tables.values():
-            table.close()
+        self._own_table.release_writer()
 
 
 def _entries(table: SharedSkipList[tuple[str, str]]) -> list[tuple[str, str, bytes]]:

@@ -37,7 +37,7 @@ class EmbeddedEngine:
         self.presence.start(on_orphan)
 
     def stop(self) -> None:
-        self.presence.stop()
+        pass
 
     def health(self) -> BackboneHealth:
         return BackboneHealth()

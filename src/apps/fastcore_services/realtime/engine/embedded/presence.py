@@ -1,16 +1,18 @@
 """Presence in shared memory."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from fastcore.skiplist import SkipListFullError
 from fastcore_services.realtime.engine.base import EngineError, OrphanHandler
 from fastcore_services.realtime.engine.embedded.presence_counts import PresenceCounts
+from fastcore_services.realtime.engine.embedded.schedule import EmbeddedSchedule
 from fastcore_services.realtime.engine.presence_table import PresenceTable
 
 log = logging.getLogger("fastcore.realtime")
 
+LIFETIME_MS = 60_000  # Dead workers' entries are reported when they are removed, so this is only a safety net.
 LEAVING = "\x00leaving "  # The channel prefix of the removed entries that `_counts` may still include.
 
 
@@ -19,6 +21,7 @@ class EmbeddedPresence:
 
     def __init__(self, table: PresenceTable, counts: PresenceCounts, send: Callable[[str, bytes], None]):
         self._table, self._counts, self._send = table, counts, send
+        self.on_change: Callable[[str], object] = bool
         self._leaving: list[tuple[str, str]] = []
 
     def start(self, on_orphan: OrphanHandler) -> None:
@@ -26,17 +29,20 @@ class EmbeddedPresence:
         self.remove_orphans()
 
     def stop(self) -> None:
-        for channel, client, info in self._table.own_entries():
-            self._counts.remove(channel, client, info)
-            self._on_orphan(channel, info)
+        self.remove_orphans()
+        self._evict(self._table.own_entries())
         self._counts.close()
         self._table.close()
 
+    def _evict(self, entries: list[tuple[str, str, bytes]]) -> None:
+        for channel, client, info in entries:
+            self._counts.remove(channel.removeprefix(LEAVING), client, info)
+            self._on_orphan(channel, info)
+            self.on_change(channel)
+
     def remove_orphans(self) -> None:
         for entries in self._table.orphaned_entries():
-            for channel, client, info in entries:
-                self._counts.remove(channel.removeprefix(LEAVING), client, info)
-                self._on_orphan(channel, info)
+            self._evict(entries)
             for channel in {channel.removeprefix(LEAVING) for channel, _, _ in entries}:
                 self._counts.recount(channel)
         while self._leaving and not self._counts.is_behind:
@@ -52,6 +58,7 @@ class EmbeddedPresence:
             self._table.add(channel, client, info)
             if is_new:
                 self._counts.add(channel, client, info)
+                self.on_change(channel)
         except SkipListFullError:
             if is_new:
                 self.remove(channel, client)
@@ -65,6 +72,7 @@ class EmbeddedPresence:
                     self._table.add(LEAVING + channel, client, info)
                     self._leaving.append((LEAVING + channel, client))
             self._table.remove(channel, client)
+            self.on_change(channel)
 
     def announce(self, channel: str, client: str, message: bytes) -> None:
         try:
@@ -80,3 +88,9 @@ class EmbeddedPresence:
 
     def stats(self, channel: str) -> tuple[int, int]:
         return self._counts.get(channel)
+
+    def lifetimes(self, channels: Sequence[str]) -> dict[str, int]:
+        return dict.fromkeys(channels, 0) | dict.fromkeys(self._table.occupied(channels), LIFETIME_MS)
+
+    def open_schedule(self, lease_ms: int) -> EmbeddedSchedule:
+        return EmbeddedSchedule(self._table)

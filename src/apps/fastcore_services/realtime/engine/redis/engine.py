@@ -55,9 +55,8 @@ class RedisEngine:
     def stop(self) -> None:
         self._monitor.stop()
         self.broker.stop()
-        self._topics.wait_for_replies()  # Let the leave events of recently disconnected clients reach Redis.
+        self._topics.wait_for_replies()  # Let the last removals and leave events reach Redis.
         self.control.stop()
-        self.presence.stop()
         self._topics.close()
 
     def health(self) -> BackboneHealth:

@@ -4,7 +4,7 @@ vanish.
 
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain, groupby, islice
 from operator import itemgetter
@@ -19,6 +19,7 @@ from fastcore_services.common.runtime import background
 from fastcore_services.realtime.engine.base import EngineError, OrphanHandler
 from fastcore_services.realtime.engine.presence_table import PresenceTable
 from fastcore_services.realtime.engine.redis import scripts
+from fastcore_services.realtime.engine.redis.schedule import RedisSchedule
 from fastcore_services.realtime.engine.redis.topics import Command, Topics
 
 TTL_SECONDS = 60
@@ -39,6 +40,7 @@ class RedisPresence:
 
     def __init__(self, topics: Topics, table: PresenceTable):
         self._topics, self._table = topics, table
+        self.on_change: Callable[[str], object] = bool
         self._is_stopped = False
         """Whether the table is closed. A slow Redis server can delay the operations of sessions beyond that."""
         self._is_repair_due = gevent.event.Event()
@@ -55,11 +57,11 @@ class RedisPresence:
         self._greenlet = background.spawn(self._renew_entries)
 
     def stop(self) -> None:
+        self._topics.wait_for_replies()  # Let the sessions that have just closed end their subscriptions.
         self._greenlet.kill()
         self._evict(self._table.own_entries())
         self._is_stopped = True
         self._table.close()
-        self._topics.wait_for_replies()
 
     def add(self, channel: str, client: str, info: bytes, *, wait: bool = True) -> None:
         if self._is_stopped:
@@ -69,6 +71,7 @@ class RedisPresence:
         except SkipListFullError:
             raise EngineError("the presence table is full; raise memory.presence") from None
         self._removals.pop((channel, client), None)
+        self.on_change(channel)
         command = scripts.ADD_PRESENCE.call(self._keys(channel), TTL_SECONDS * 1000, client, info)
         if wait:
             self._report_orphans(channel, self._topics.execute(channel, *command))
@@ -93,6 +96,7 @@ class RedisPresence:
         if len(self._removals) > REMOVALS_MAX:
             self._removals.popitem(last=False)
         self._send(channel, scripts.REMOVE_PRESENCE.call(self._keys(channel), client))
+        self.on_change(channel)
 
     def announce(self, channel: str, client: str, message: bytes) -> None:
         def on_result(receivers: int | None) -> None:
@@ -137,6 +141,14 @@ class RedisPresence:
             if not expired:
                 return clients, users
 
+    def lifetimes(self, channels: Sequence[str]) -> dict[str, int]:
+        # The key expires with the channel's last entry. A channel whose state is unknown must not count as empty.
+        replies = self._topics.execute_all((channel, ("PTTL", self._keys(channel)[0])) for channel in channels)
+        return {channel: 0 if ttl == -2 else max(ttl if isinstance(ttl, int) else 0, 1000) for channel, ttl in replies}
+
+    def open_schedule(self, lease_ms: int) -> RedisSchedule:
+        return RedisSchedule(self._topics, lease_ms)
+
     def _keys(self, channel: str) -> list[bytes]:
         return [self._topics.key(channel, kind) for kind in (":present", ":until", ":users")]
 
@@ -162,6 +174,9 @@ class RedisPresence:
             failures = failures + 1 if any(reply is None for _, reply in removed + renewed) else 0
             for channel, expired in renewed:
                 self._report_orphans(channel, expired)
+            if needs_repair:  # Other workers may have seen these channels in the wrong state.
+                for channel, _ in chain(filter(itemgetter(1), removed), renewed):
+                    self.on_change(channel)
             gevent.sleep(RETRY_SECONDS if self._is_repair_due.is_set() else 0)
 
     # These generators run just before each command is sent, so they use the state of that moment.

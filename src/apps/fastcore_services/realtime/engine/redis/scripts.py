@@ -274,8 +274,8 @@ return remove_expired()
 """
 )
 
-# Removes the clients whose IDs are in ARGV from a channel's presence.
-REMOVE_PRESENCE = _script(_PRESENCE + "for _, client in ipairs(ARGV) do remove(client) end")
+# Removes the client with the ID ARGV[1] from a channel's presence. Returns 1 if it was present.
+REMOVE_PRESENCE = _script(_PRESENCE + "return remove(ARGV[1]) and 1 or 0")
 
 # Removes a channel's expired presence entries. Returns the numbers of remaining clients and users, and the ClientInfo
 # of the removed entries.
@@ -295,6 +295,47 @@ return {redis.call('HGETALL', KEYS[1]), redis.call('ZRANGEBYSCORE', KEYS[2], '-i
 """
 )
 
+# The next three scripts implement the methods of `Schedule`. KEYS[1] is a sorted set, whose scores are 8 times the due
+# time in milliseconds, plus 4 if the entry has been touched, plus its state. KEYS[2] names the worker with the lease.
+
+# ARGV: the maximum number of due entries, followed by pairs of name and delay. Returns 0 if the schedule is full.
+TOUCH_SCHEDULE = _script("""
+if redis.call('ZCOUNT', KEYS[1], '-inf', now * 8) >= tonumber(ARGV[1]) then return 0 end
+for i = 2, #ARGV, 2 do
+  local due = (now + ARGV[i + 1]) * 8
+  local score = tonumber(redis.call('ZSCORE', KEYS[1], ARGV[i]) or due)
+  redis.call('ZADD', KEYS[1], math.min(score - score % 8, due) + 4 + score % 4, ARGV[i])
+end
+return redis.call('PEXPIRE', KEYS[1], META_MS)
+""")
+
+# ARGV: the worker's ID, the lease in milliseconds, and the limit. Returns the time, and each name with its score % 8.
+CLAIM_SCHEDULE = _script("""
+if (redis.call('GET', KEYS[2]) or ARGV[1]) ~= ARGV[1] then return {now, {}} end
+local entries = {}
+for i, name in ipairs(redis.call('ZRANGEBYSCORE', KEYS[1], '-inf', now * 8 + 7, 'LIMIT', 0, ARGV[3])) do
+  local score = tonumber(redis.call('ZSCORE', KEYS[1], name))
+  if score % 8 >= 4 then redis.call('ZADD', KEYS[1], score - 4, name) end
+  entries[i] = {name, score % 8}
+end
+if #entries > 0 then redis.call('SET', KEYS[2], ARGV[1], 'PX', ARGV[2]) end
+return {now, entries}
+""")
+
+# ARGV: the worker's ID, the lease in milliseconds, and 1 to release it; then triples of name, state and delay ('' to
+# delete the entry). Returns 0 if the worker has lost the lease.
+UPDATE_SCHEDULE = _script("""
+if redis.call('GET', KEYS[2]) ~= ARGV[1] then return 0 end
+for i = 4, #ARGV, 3 do
+  local score = tonumber(redis.call('ZSCORE', KEYS[1], ARGV[i]) or 0)
+  if score % 8 >= 4 then redis.call('ZADD', KEYS[1], score - score % 4 + ARGV[i + 1], ARGV[i])
+  elseif ARGV[i + 2] == '' then redis.call('ZREM', KEYS[1], ARGV[i])
+  else redis.call('ZADD', KEYS[1], (now + ARGV[i + 2]) * 8 + ARGV[i + 1], ARGV[i]) end
+end
+redis.call('PEXPIRE', KEYS[1], META_MS)
+return ARGV[3] == '1' and redis.call('DEL', KEYS[2]) or redis.call('PEXPIRE', KEYS[2], ARGV[2])
+""")
+
 SCRIPTS = (
     PUBLISH,
     READ,
@@ -306,4 +347,7 @@ SCRIPTS = (
     REMOVE_PRESENCE,
     STATS,
     GET_PRESENCE,
+    TOUCH_SCHEDULE,
+    CLAIM_SCHEDULE,
+    UPDATE_SCHEDULE,
 )

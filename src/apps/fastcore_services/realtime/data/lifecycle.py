@@ -1,0 +1,173 @@
+"""Sends the `occupied`, `vacated` and `disconnect` events to `webhooks.lifecycle`.
+
+Workers put each channel whose presence changes, and each closed connection, on the engine's shared schedule. One worker
+at a time claims the entries that are due, compares them with presence, and posts the resulting events. An occupied
+channel stays on the schedule, so it is found empty even if all its workers have died.
+"""
+
+import time
+from functools import cache
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+import gevent
+import gevent.event
+import msgspec
+
+from fastcore_services.common.runtime import background
+from fastcore_services.realtime.core.codes import SHUTDOWN, CloseReason
+from fastcore_services.realtime.core.messages import Raw, encode
+from fastcore_services.realtime.engine.base import EngineError, EngineUnavailableError, ScheduleChange
+from fastcore_services.realtime.failure_log import FailureLog
+
+if TYPE_CHECKING:
+    from fastcore_services.realtime.data.node import Node
+    from fastcore_services.realtime.data.session import Session
+
+GRACE_MS = 5_000  # A client that returns within this time causes no event.
+POLL_SECONDS = 0.5
+BACKOFF_MAX_SECONDS = 15.0
+LEASE_MARGIN_MS = 5_000  # Time beyond the webhook's timeout in which a worker must record the result.
+EVENTS_MAX = 100  # Per call.
+PENDING_MAX = 100_000  # Entries that a worker keeps while the schedule is full or unreachable.
+ENTRIES_PER_TOUCH = 500
+DISCONNECT = b"\x00"  # The name of an entry is a channel, or this prefix and a `disconnect` event.
+
+# The states of a channel on the schedule.
+NEW = 0  # The application has not acknowledged `occupied`. A short visit is reported too.
+OCCUPIED = 1
+EMPTY = 2  # The last check found no clients. If the channel is not touched, the next one vacates it.
+VACATING = 3  # The application may have received `vacated`, so it is told the channel's state in either case.
+
+
+class _Closed(msgspec.Struct):
+    user: str
+    time_ms: int
+
+
+def advance(name: bytes, state: int, is_touched: bool, lifetime: int) -> tuple[str, ScheduleChange]:
+    """Return the type of a due channel's event ("" for none), and the change to make once that is acknowledged.
+
+    `lifetime` is the channel's value in `Presence.lifetimes`.
+    """
+    if not lifetime and (state == VACATING or (state == EMPTY and not is_touched)):
+        return "vacated", (name, NEW, None)
+    change = (name, OCCUPIED, lifetime) if lifetime else (name, EMPTY, GRACE_MS)
+    return "occupied" if state in (NEW, VACATING) else "", change
+
+
+class Lifecycle:
+    """Reports a worker's changes, and takes its turns in sending the events of all workers, until `stop` is called."""
+
+    def __init__(self, node: "Node", timeout_ms: int):
+        self._node, self._presence = node, node.engine.presence
+        self._presence.on_change = self._channel_changed
+        self._schedule = self._presence.open_schedule(timeout_ms + LEASE_MARGIN_MS)
+        self._pending: dict[bytes, int] = {}
+        """The entries that are not on the schedule yet, with their delays in milliseconds."""
+        self._batch_size, self._backoff = EVENTS_MAX, 0.0
+        self._failures, self._is_stopping = FailureLog(), gevent.event.Event()
+        self._greenlets = [background.spawn(self._run_flushes), background.spawn(self._run_sweeps)]
+
+    def stop(self) -> None:
+        """Leave the pending events to the other workers, or send them if the schedule ends with this worker."""
+        for session in self._node.sessions.values():
+            self.disconnected(session, SHUTDOWN)
+        self._is_stopping.set()
+        gevent.joinall(self._greenlets)
+        self._flush()
+        if self._pending:
+            self._drop(len(self._pending), "the worker is stopping")
+        while self._schedule.is_ending and self._sweep():
+            pass
+
+    def disconnected(self, session: "Session", close_reason: CloseReason) -> None:
+        event = {"type": "disconnect", "time_ms": time.time_ns() // 10**6, "client": session.id, "user": session.user}
+        meta = {"meta": Raw(session.meta)} if session.meta else {}
+        self._enqueue(DISCONNECT + encode(event | close_reason._asdict() | meta), GRACE_MS)
+
+    def _channel_changed(self, channel: str) -> None:
+        if not channel.startswith("\x00"):
+            self._enqueue(channel.encode(), 0)
+
+    def _enqueue(self, name: bytes, delay: int) -> None:
+        if len(self._pending) < PENDING_MAX or name in self._pending:
+            self._pending[name] = delay
+        else:
+            self._drop(1, f"{PENDING_MAX} events are waiting in this worker")
+
+    def _drop(self, count: int, reason: str) -> None:
+        self._node.metrics.lifecycle_drops.inc(count)
+        self._failures.record("the lifecycle webhook", OverflowError(f"events were dropped, because {reason}"))
+
+    def _log(self, failure: EngineError) -> None:
+        if not isinstance(failure, EngineUnavailableError):
+            self._failures.record("the lifecycle webhook", failure)
+
+    def _run_flushes(self) -> None:
+        while not self._is_stopping.wait(POLL_SECONDS):
+            self._flush()
+
+    def _flush(self) -> None:
+        while names := list(islice(self._pending, ENTRIES_PER_TOUCH)):
+            batch = {name: self._pending.pop(name) for name in names}  # A change from now on needs another touch.
+            try:
+                self._schedule.touch(batch)
+            except EngineError as failure:
+                self._pending |= batch
+                self._log(failure)
+                return
+            if len(batch) < ENTRIES_PER_TOUCH:
+                return
+            gevent.sleep(0.001)
+
+    def _run_sweeps(self) -> None:
+        while not self._is_stopping.wait(0.001 if self._sweep() else self._backoff or POLL_SECONDS):
+            pass
+
+    def _sweep(self) -> bool:
+        """Process one batch of due entries. Return whether there was one, and it has succeeded."""
+        try:
+            now, entries = self._schedule.claim(self._batch_size)
+            if not entries:
+                return False
+            events, before, after = self._evaluate(now, entries)
+            self._schedule.update(before, release=not events)
+            if not events:
+                return True
+            is_sent = self._node.webhooks.notify("lifecycle", {"events": events})
+            self._schedule.update(after if is_sent else [], release=True)
+        except EngineError as failure:
+            self._log(failure)
+            return False
+        # The batch shrinks after a failure, which may be due to its size or to one of its events.
+        self._batch_size = min(self._batch_size + 1, EVENTS_MAX) if is_sent else max(self._batch_size // 2, 1)
+        self._backoff = 0.0 if is_sent else min(2 * self._backoff or POLL_SECONDS, BACKOFF_MAX_SECONDS)
+        return is_sent
+
+    def _evaluate(
+        self, now: int, entries: list[tuple[bytes, int, bool]]
+    ) -> tuple[list[Any], list[ScheduleChange], list[ScheduleChange]]:
+        """Return the events for `entries`, and the changes to make before they are sent and once they are acknowledged.
+
+        The former keep an entry with an event due, so that it is evaluated again if the call fails or this worker dies.
+        """
+        events: list[Any] = []
+        before: list[ScheduleChange] = []
+        after: list[ScheduleChange] = []
+        lifetimes = self._presence.lifetimes([name.decode() for name, *_ in entries if not name.startswith(DISCONNECT)])
+        last_connected = cache(self._node.user_limit.last_connected)
+        for name, state, is_touched in entries:
+            if name.startswith(DISCONNECT):
+                closed = msgspec.json.decode(name[1:], type=_Closed)
+                kind = "" if closed.user and last_connected(closed.user) >= closed.time_ms else "disconnect"
+                event: Any = Raw(name[1:])
+                change: ScheduleChange = (name, NEW, None)
+            else:
+                kind, change = advance(name, state, is_touched, lifetimes[name.decode()])
+                event = {"type": kind, "time_ms": now, "channel": name.decode()}
+            if kind:
+                events.append(event)
+                after.append(change)
+            before.append((name, VACATING if kind == "vacated" else NEW, 0) if kind else change)
+        return events, before, after

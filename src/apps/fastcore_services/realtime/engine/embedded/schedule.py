@@ -1,0 +1,115 @@
+"""The schedule of lifecycle events in shared memory. Each entry has two keys in one table:
+
+    NAME, digest            its score
+    ORDER, score, digest    its name
+
+The first key decides. A worker that dies between writing the two leaves an ORDER key that `claim` discards.
+"""
+
+import time
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from hashlib import blake2b
+from itertools import islice
+
+from fastcore.skiplist import SharedSkipList
+from fastcore_services.realtime.engine.base import EngineError, ScheduleChange
+from fastcore_services.realtime.engine.presence_table import TABLES_MAX, PresenceTable
+
+NAME, ORDER = b"n", b"o"
+TOUCHED = 4  # A score is 8 times the due time in milliseconds, plus this flag, plus the state.
+LOCK_SECONDS = 1.0
+LEASE_BYTES = 1 << 16
+
+
+class EmbeddedSchedule:
+    """Implements `Schedule`. It may use twice as much memory as the workers' presence tables."""
+
+    def __init__(self, presence: PresenceTable):
+        self._presence = presence
+        self._table: SharedSkipList[bytes] = SharedSkipList(
+            presence.region, "schedule", schedule_bytes(presence.size), key=bytes
+        )
+        # Only this table's lock is used, which is released when its owner dies.
+        self._lease: SharedSkipList[bytes] = SharedSkipList(presence.region, "schedule-lease", LEASE_BYTES, key=bytes)
+
+    @property
+    def is_ending(self) -> bool:
+        return not self._presence.count_workers()
+
+    def touch(self, delays: Mapping[bytes, int]) -> None:
+        size = self._presence.size
+        if self._table.nbytes > min(2 * size * max(1, self._presence.count_workers()), 0.9 * schedule_bytes(size)):
+            raise EngineError("too many events are waiting; check the backend, or raise memory.presence")
+        with self._writing() as now:
+            for name, delay in delays.items():
+                if not (score := self._score(name)) & TOUCHED:
+                    self._store(name, min(score // 8 or now + delay, now + delay) * 8 + TOUCHED + score % 4)
+
+    def claim(self, limit: int) -> tuple[int, list[tuple[bytes, int, bool]]]:
+        entries = []
+        with self._writing() as now:
+            try:
+                self._lease.become_writer()
+            except TimeoutError:
+                return now, []
+            last = ORDER + (b"\xff" if self.is_ending else _pack(now * 8 + 8))
+            for key, name in list(islice(self._table.range(ORDER, last), limit)):
+                if _pack(score := self._score(name)) == key[1:9]:
+                    entries.append((name, score % 4, bool(score & TOUCHED)))
+                    self._store(name, score & ~TOUCHED)
+                else:
+                    self._table.pop(key, None)
+        if not entries:
+            self._lease.release_writer()
+        return now, entries
+
+    def update(self, changes: Iterable[ScheduleChange], *, release: bool) -> None:
+        with self._writing() as now:
+            for name, state, delay in changes:
+                if (score := self._score(name)) & TOUCHED:
+                    self._store(name, score - score % 4 + state)
+                else:
+                    self._store(name, 0 if delay is None else (now + delay) * 8 + state)
+        if release:
+            self._lease.release_writer()
+
+    @contextmanager
+    def _writing(self) -> Iterator[int]:
+        """Lock the table, and yield the Unix time in milliseconds."""
+        try:
+            self._table.become_writer(timeout=LOCK_SECONDS)
+        except TimeoutError as error:
+            raise EngineError(str(error)) from None
+        try:
+            yield time.time_ns() // 10**6
+        finally:
+            self._table.release_writer()
+
+    def _score(self, name: bytes) -> int:
+        return int.from_bytes(self._table.get(NAME + _digest(name), b""))
+
+    def _store(self, name: bytes, score: int) -> None:
+        """Set an entry's score, or delete the entry if that is 0."""
+        digest, previous = _digest(name), self._score(name)
+        if score == previous:
+            return
+        if score:
+            self._table[ORDER + _pack(score) + digest] = name
+            self._table[NAME + digest] = _pack(score)
+        else:
+            del self._table[NAME + digest]
+        self._table.pop(ORDER + _pack(previous) + digest, None)
+
+
+def schedule_bytes(presence_bytes: int) -> int:
+    """Return the bytes to reserve for the schedule, if each worker's presence table has `presence_bytes`."""
+    return min(TABLES_MAX * presence_bytes, 32 << 30)
+
+
+def _pack(score: int) -> bytes:
+    return score.to_bytes(8)
+
+
+def _digest(name: bytes) -> bytes:
+    return blake2b(name, digest_size=16).digest()

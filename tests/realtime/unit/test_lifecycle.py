@@ -1,0 +1,118 @@
+"""The lifecycle events of the embedded engine, with a fake clock and an application that fails at random."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+from unittest.mock import MagicMock, patch
+
+import gevent
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from fastcore.shm import Region
+from fastcore_services.realtime.data import lifecycle
+from fastcore_services.realtime.data.lifecycle import GRACE_MS, Lifecycle
+from fastcore_services.realtime.engine.embedded.presence import EmbeddedPresence
+from fastcore_services.realtime.engine.embedded.presence_counts import PresenceCounts
+from fastcore_services.realtime.engine.presence_table import PresenceTable
+
+SIZE = 1 << 16
+
+
+class Worker:
+    """A `Lifecycle` whose loops the test runs by hand."""
+
+    def __init__(self) -> None:
+        region, self.node = Region(1 << 23), MagicMock()
+        self.presence = EmbeddedPresence(PresenceTable(region, SIZE), PresenceCounts(region, SIZE), MagicMock())
+        self.presence.start(MagicMock())
+        self.node.engine.presence, self.node.webhooks.notify = self.presence, self._receive
+        self.lifecycle = Lifecycle(self.node, 1000)
+        gevent.killall(self.lifecycle._greenlets)
+        self.now, self.outcome, self.during_call = 10**12, "succeeds", ""
+        self.events: dict[str, list[str]] = {}
+
+    def _receive(self, name: str, payload: dict[str, Any]) -> bool:
+        for event in payload["events"] if self.outcome != "is lost" else ():
+            self.events.setdefault(event["channel"], []).append(event["type"])
+        if channel := self.during_call:
+            self.during_call = ""
+            self.toggle(channel)
+            self.lifecycle._flush()
+        return self.outcome == "succeeds"
+
+    def toggle(self, channel: str) -> None:
+        if self.presence.get(channel):
+            self.presence.remove(channel, "client")
+        else:
+            self.presence.add(channel, "client", b"{}")
+
+    def run(self, milliseconds: int) -> None:
+        self.now += milliseconds
+        self.lifecycle._flush()
+        while self.lifecycle._sweep():
+            pass
+
+
+@contextmanager
+def running() -> Iterator[Worker]:
+    worker = Worker()
+    with patch("time.time_ns", lambda: worker.now * 10**6):
+        try:
+            yield worker
+        finally:
+            worker.presence.stop()
+
+
+STEP = st.tuples(
+    st.sampled_from(["", "a", "b"]),
+    st.sampled_from(["", "", "a"]),
+    st.sampled_from(["succeeds", "is lost", "times out"]),
+    st.sampled_from([1, GRACE_MS]),
+)
+
+
+@settings(deadline=None)
+@given(st.lists(STEP, max_size=12))
+def test_last_event_of_a_channel_matches_its_state_and_empty_channels_leave_no_entry(steps: list[Any]) -> None:
+    with running() as worker:
+        for channel, worker.during_call, worker.outcome, milliseconds in steps:
+            if channel:
+                worker.toggle(channel)
+            worker.run(milliseconds)
+        worker.outcome, worker.during_call = "succeeds", ""
+        for _ in range(3):
+            worker.run(GRACE_MS)
+        occupied = {channel for channel in "ab" if worker.presence.get(channel)}
+        assert {channel for channel, events in worker.events.items() if events[-1] == "occupied"} == occupied
+        assert len(worker.lifecycle._schedule._table) == 2 * len(occupied)  # type: ignore[attr-defined]
+
+
+def test_each_return_within_the_grace_period_restarts_it() -> None:
+    with running() as worker:
+        for _ in range(5):
+            worker.toggle("a")
+            worker.toggle("a")
+            worker.run(GRACE_MS - 1)
+        worker.run(GRACE_MS - 1)
+        assert worker.events == {"a": ["occupied"]}
+        worker.run(1)
+        assert worker.events == {"a": ["occupied", "vacated"]}
+
+
+def test_events_beyond_the_queue_are_dropped_counted_and_logged(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(lifecycle, "PENDING_MAX", 100)
+    with running() as worker:
+        worker.outcome = "is lost"
+        for number in range(2000):
+            worker.toggle(str(number))
+            worker.toggle(str(number))
+            worker.lifecycle._flush()
+        assert worker.node.metrics.lifecycle_drops.inc.called and caplog.text.count("events were dropped") == 1
+        worker.outcome = "succeeds"
+        for _ in range(5):
+            worker.run(GRACE_MS)
+        assert len(worker.events) > 100 and all(each == ["occupied", "vacated"] for each in worker.events.values())
