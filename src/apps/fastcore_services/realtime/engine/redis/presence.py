@@ -167,9 +167,10 @@ class RedisPresence:
             self._is_repair_due.clear()
             while self._removals and next(iter(self._removals.values())) < time.monotonic() - TTL_SECONDS:
                 self._removals.popitem(last=False)
-            for channel, client in list(self._unsent_events):
-                self.announce(channel, client, self._unsent_events[channel, client])
             removed = self._topics.execute_all(self._repeated_removals() if needs_repair else ())
+            for (channel, client), message in list(self._unsent_events.items()):
+                if self._topics.link(channel).is_up:  # Otherwise the reconnect starts another repair.
+                    self.announce(channel, client, message)
             renewed = self._topics.execute_all(self._renewals())
             failures = failures + 1 if any(reply is None for _, reply in removed + renewed) else 0
             for channel, expired in renewed:
