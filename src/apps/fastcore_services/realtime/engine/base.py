@@ -87,6 +87,10 @@ class EngineError(Exception):
     """The level at which callers log this error."""
 
 
+class EngineBusyError(EngineError):
+    """A command got no reply in time, or too many earlier ones have none. Redis itself may be healthy."""
+
+
 class EngineUnavailableError(EngineError):
     """Redis is unreachable. The outage is logged once, so callers log this error only at debug level."""
 

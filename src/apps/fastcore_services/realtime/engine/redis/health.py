@@ -9,7 +9,13 @@ import gevent
 import redis
 
 from fastcore_services.common.runtime import background
-from fastcore_services.realtime.engine.base import BACKBONE_STATES, BackboneHealth, BackboneState, EngineError
+from fastcore_services.realtime.engine.base import (
+    BACKBONE_STATES,
+    BackboneHealth,
+    BackboneState,
+    EngineBusyError,
+    EngineError,
+)
 from fastcore_services.realtime.engine.redis.diagnosis import explain
 from fastcore_services.realtime.engine.redis.topics import Topics
 from fastcore_services.realtime.metrics import RealtimeMetrics
@@ -115,16 +121,18 @@ class HealthMonitor:
         if time.monotonic() < self._test_at or not self._count_connections():
             return
         self._test_at = time.monotonic() + SELF_TEST_SECONDS
-        deployment_error = _error_of(servers.verify)
-        self._test_error = "" if deployment_error else _error_of(self._self_test)
+        deployment_error = self._error_of(servers.verify, self._deployment_error)
+        self._test_error = "" if deployment_error else self._error_of(self._self_test, self._test_error)
         self._deployment_error = deployment_error
         if deployment_error or self._test_error:
             self._schedule_test()
 
-
-def _error_of(check: Callable[[], None]) -> str:
-    try:
-        check()
-    except (EngineError, redis.RedisError) as error:
-        return explain(error)
-    return ""
+    def _error_of(self, check: Callable[[], None], previous: str) -> str:
+        """Return the error of `check`, or the `previous` one if it only waited behind work that Redis is serving."""
+        try:
+            check()
+        except (EngineError, redis.RedisError) as error:
+            recently, links = time.monotonic() - CHECK_SECONDS, self._topics.servers.links()
+            is_replying = all(link.last_reply_time > recently for link in links if link.is_busy)
+            return previous if isinstance(error, EngineBusyError) and is_replying else explain(error)
+        return ""

@@ -25,7 +25,7 @@ from fastcore.resp import PushNotification, pack_command
 from fastcore.resp.redis import Packer, Parser
 from fastcore_services.common.clients.redis import Options, address
 from fastcore_services.common.runtime import background
-from fastcore_services.realtime.engine.base import EngineError, EngineUnavailableError
+from fastcore_services.realtime.engine.base import EngineBusyError, EngineError, EngineUnavailableError
 from fastcore_services.realtime.engine.redis.diagnosis import explain
 from fastcore_services.realtime.engine.redis.scripts import SCRIPTS
 
@@ -140,7 +140,7 @@ class Link:
         if not self.is_up:
             raise EngineUnavailableError(f"no connection to Redis at {self.name}: {self.error}")
         if len(self._pending) >= self._max_pending:
-            raise EngineError(
+            raise EngineBusyError(
                 f"cannot send the command to Redis at {self.name}: the limit of {self._max_pending} pending commands "
                 "has been reached"
             )
@@ -381,6 +381,6 @@ class Replies:
     def wait(self) -> list[Any]:
         """Return the replies in order. Some may be a redis.ResponseError, and the last ones an EngineError."""
         if len(self._unsent) < self._count and not self._link.wait(self._is_complete.wait):
-            error = EngineError(f"timed out waiting for a reply from Redis at {self._link.name}")
+            error = EngineBusyError(f"timed out waiting for a reply from Redis at {self._link.name}")
             return self._received + [error] * (self._count - len(self._received))
         return self._received + self._unsent
