@@ -2,7 +2,7 @@
 
 import gevent
 
-from fastcore_services.common.runtime.budget import Budget, Permits, account_of
+from fastcore_services.common.runtime.budget import URGENT_TURNS, Budget, Permits, account_of
 
 LONG = 3600
 
@@ -37,6 +37,22 @@ def test_waiting_keys_take_turns_and_a_timed_out_waiter_takes_no_permit() -> Non
     permits.release("first")
     gevent.joinall(calls, raise_error=True)
     assert "".join(order) == "abcaba"
+
+
+def test_urgent_calls_go_first_but_do_not_starve_the_others() -> None:
+    permits, order = Permits(1), []
+
+    def call(key: str) -> None:
+        permits.acquire(key, LONG, key == "urgent")
+        order.append(key)
+        permits.release(key)
+
+    permits.acquire("first", LONG)
+    calls = [gevent.spawn(call, key) for key in ["ordinary"] + ["urgent"] * 2 * URGENT_TURNS]
+    gevent.idle()
+    permits.release("first")
+    gevent.joinall(calls, raise_error=True)
+    assert order.index("ordinary") == URGENT_TURNS - 1
 
 
 def test_client_may_hold_three_quarters_of_what_the_others_leave() -> None:

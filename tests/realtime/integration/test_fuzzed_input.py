@@ -36,7 +36,7 @@ pytestmark = pytest.mark.timeout(120 + MESSAGES // 10)
 SETTINGS = f"""{TOKENS}\
 anonymous: true
 timeouts: {{ping: 1h}}  # The raw sessions do not answer pings.
-limits: {{message_bytes: 16k, accept_rate: 0}}
+limits: {{message_bytes: 16k}}
 channels: {{{ALLOWED}, allowed_delta_types: [fossil], delta_publish: true, allow_tags_filter: true}}
 """
 CHANNEL = "shared"

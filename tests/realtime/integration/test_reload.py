@@ -1,6 +1,7 @@
 """Reloads, upgrades and shutdown: clients are disconnected gradually, reconnect, and miss no publications."""
 
 import asyncio
+import contextlib
 import json
 import signal
 import threading
@@ -13,10 +14,11 @@ import pytest
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed
 
-from tests.realtime.support.process import RealtimeProcess
+from tests.realtime.support.process import OPEN, RealtimeProcess
 from tests.support.waiting import SECONDS, eventually
 
 CLIENTS = 120
+SHORT_DRAIN = OPEN + "timeouts: {drain: 5s}\n"
 
 
 class Member:
@@ -100,7 +102,7 @@ def run_under_load(server: RealtimeProcess, action: Callable[[], None]) -> list[
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
-    running = RealtimeProcess(tmp_path_factory.mktemp("reload"))
+    running = RealtimeProcess(tmp_path_factory.mktemp("reload"), SHORT_DRAIN)
     yield running
     running.kill()
 
@@ -138,13 +140,14 @@ def test_reload_applies_new_settings_without_losing_messages(server: RealtimePro
     assert {code for member in members for _, code in member.disconnects} == {3001}
     moves = sum(len(member.disconnects) for member in members)
     assert CLIENTS <= moves < 1.2 * CLIENTS, "too many clients reconnected to a worker that was about to shut down"
-    assert spread(members) > 0.1
+    assert spread(members) > 1
     server.api("publish", channel="added:x", data=1)
 
 
-def test_shutdown_with_few_clients_does_not_wait_for_drain_timeout(server: RealtimeProcess) -> None:
-    """This test stops the shared server, so it must be the last one to use it."""
-    with server.connect() as client:
+def test_shutdown_with_few_clients_does_not_wait_for_drain_timeout(tmp_path: Path) -> None:
+    server = RealtimeProcess(tmp_path)
+    with contextlib.ExitStack() as stack, server.connect() as client:
+        stack.callback(server.kill)
         begin = time.monotonic()
         server.process.send_signal(signal.SIGTERM)
         with pytest.raises(ConnectionClosed) as closed:
@@ -156,7 +159,7 @@ def test_shutdown_with_few_clients_does_not_wait_for_drain_timeout(server: Realt
 
 def test_binary_upgrade_loses_no_messages(tmp_path: Path) -> None:
     """SIGUSR2 starts a second master, whose workers share channels and history with those of the first."""
-    server = RealtimeProcess(tmp_path)
+    server = RealtimeProcess(tmp_path, SHORT_DRAIN)
 
     def upgrade() -> None:
         server.process.send_signal(signal.SIGUSR2)

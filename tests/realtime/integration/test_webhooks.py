@@ -34,7 +34,6 @@ webhooks:
   publish: '{webhooks.url}/publish'
   rpc: '{webhooks.url}/rpc'
   max_concurrent: 2
-  max_pending: 2
 channels: {{{ALLOWED}}}
 namespaces:
   hooked: {{{ALLOWED}, subscribe_webhook: true, allow_user_limited_channels: true}}
@@ -140,6 +139,22 @@ def test_subscribe_webhook_grants_rejects_or_disconnects(server: RealtimeProcess
         assert closed.value.rcvd.code == 4501
 
 
+def test_temporary_disconnect_of_a_new_client_is_delayed_but_ends_its_subscriptions_at_once(
+    server: RealtimeProcess, webhooks: WebhookBackend
+) -> None:
+    """A successful connect resets a client's back-off, which is only 0.1 s in centrifuge-python."""
+    webhooks.responses["/subscribe"] = {"disconnect": {"code": 4000, "reason": "later"}}
+    began = time.monotonic()
+    with server.connect() as client, pytest.raises(ConnectionClosed) as closed:
+        client.subscribe("delayed")
+        client.socket.send('{"id":9,"subscribe":{"channel":"hooked:a"}}')
+        eventually(lambda: not server.api("channels", pattern="delayed")["channels"], "the session has ended")
+        server.api("publish", channel="delayed", data=1)
+        client._line()
+    assert closed.value.rcvd is not None and closed.value.rcvd.code == 4000
+    assert time.monotonic() - began > 0.9
+
+
 @pytest.mark.parametrize(
     ("data", "received"),
     [
@@ -243,15 +258,29 @@ class TestStalledWebhook:
         assert refusal(server) == TEMPORARY
         assert 1.5 <= time.monotonic() - begin < 5
 
-    def test_full_webhook_queue_returns_too_many_requests_error(
+    def test_call_that_cannot_start_in_time_returns_too_many_requests_error(
         self, server: RealtimeProcess, webhooks: WebhookBackend
     ) -> None:
         with contextlib.ExitStack() as stack:
-            sockets = [stack.enter_context(connect(server.url)) for _ in range(5)]
+            sockets = [stack.enter_context(connect(server.url)) for _ in range(7)]
             for ws in sockets:
                 ws.send('{"id":1,"connect":{}}')
             codes = {json.loads(ws.recv(SECONDS))["error"]["code"] for ws in sockets}
-        assert codes == {100, 111}  # Two calls were sent, two were queued, and one exceeded the queue.
+        assert codes == {100, 111}  # Only two calls are made at a time, and each takes its whole timeout.
+
+    def test_no_call_is_made_for_a_client_that_left_while_it_waited(
+        self, server: RealtimeProcess, webhooks: WebhookBackend
+    ) -> None:
+        with contextlib.ExitStack() as stack:
+            sockets = [stack.enter_context(connect(server.url)) for _ in range(3)]
+            for ws in sockets[:2]:
+                ws.send('{"id":1,"connect":{}}')
+            eventually(lambda: len(webhooks.requests) == 2, "all permits are taken")
+            sockets[2].send('{"id":1,"connect":{"name":"impatient"}}')
+            sockets[2].close()
+            webhooks.released.set()
+            eventually(lambda: 'outcome="abandoned"' in server.get("/metrics"), "the call has been dropped")
+        assert "impatient" not in str(webhooks.requests)
 
     def test_client_that_disconnects_during_webhook_is_not_registered(
         self, server: RealtimeProcess, webhooks: WebhookBackend

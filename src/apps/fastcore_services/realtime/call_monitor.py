@@ -1,30 +1,13 @@
-"""The admission, the metrics and the error log of one webhook."""
+"""The metrics and the error log of one webhook."""
 
 import contextlib
 import time
 from collections.abc import Iterator
 
-from fastcore_services.common.runtime.budget import Permits
-from fastcore_services.realtime.core.codes import INTERNAL, TOO_MANY_REQUESTS, CommandError, DisconnectError
+from fastcore_services.realtime.admission import ClientLeftError, OverloadedError
+from fastcore_services.realtime.core.codes import INTERNAL, CommandError, DisconnectError
 from fastcore_services.realtime.failure_log import FailureLog
 from fastcore_services.realtime.metrics import RealtimeMetrics
-
-# The part of its timeout for which a call may wait. A call that started later would load the backend, which is already
-# overloaded, with little chance of finishing.
-WAIT_FRACTION = 0.75
-
-
-class OverloadedError(CommandError):
-    """A call was not made, because the limit on concurrent calls was reached."""
-
-    def __str__(self) -> str:
-        return self.detail
-
-
-def admit_call(permits: Permits, key: str, timeout: float) -> None:
-    """Take a permit for a call that has `timeout` seconds in total. Raises OverloadedError if none becomes free."""
-    if not permits.acquire(key, timeout * WAIT_FRACTION):
-        raise OverloadedError(TOO_MANY_REQUESTS, "too many earlier calls to the application have not finished")
 
 
 class CallMonitor:
@@ -47,6 +30,9 @@ class CallMonitor:
         except OverloadedError as error:
             outcome = "overloaded"
             self.log_failure(error)
+            raise
+        except ClientLeftError:
+            outcome = "abandoned"
             raise
         except (CommandError, DisconnectError) as rejection:
             if isinstance(rejection, DisconnectError) or rejection.error.code != INTERNAL.code:

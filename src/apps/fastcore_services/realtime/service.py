@@ -45,6 +45,7 @@ from fastcore_services.realtime.metrics import CHART_COLUMNS, RealtimeMetrics
 log = logging.getLogger("fastcore.realtime")
 
 SKIPLIST_BYTES_MAX = 32 << 30
+CLOSING_SECONDS = 2  # The end of `timeouts.drain` is left for the last clients to close, and to store their edits.
 BUFFER_BYTES = 128 << 20  # A worker's budget for the input and output of its clients.
 
 
@@ -155,7 +156,8 @@ class RealtimeService:
         self._server.drain(self._requests_finished.set)
         assert self.node is not None
         editors = self.rooms.editors if self.rooms is not None else tuple
-        gevent.spawn(self.node.drain, self.settings.timeouts.drain / 1000 * 2 / 3, editors)
+        seconds = self.settings.timeouts.drain / 1000
+        gevent.spawn(self.node.drain, seconds - min(seconds / 3, CLOSING_SECONDS), editors)
 
     def drained(self) -> bool:
         """Return whether all requests and connections have finished after `drain`."""

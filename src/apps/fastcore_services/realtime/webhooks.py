@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import msgspec
 
-from fastcore_services.common.clients.http import ConnectionPool, tls_context
+from fastcore_services.common.clients.http import ConnectionPool, Response, tls_context
 from fastcore_services.common.config import masking
-from fastcore_services.common.runtime.budget import Permits, account_of
-from fastcore_services.realtime.call_monitor import CallMonitor, admit_call
+from fastcore_services.common.runtime.budget import account_of
+from fastcore_services.realtime.admission import CONNECT_SECONDS, REPLY_SECONDS, Admission, ClientLeftError
+from fastcore_services.realtime.call_monitor import CallMonitor
 from fastcore_services.realtime.config.webhooks import NOTIFICATIONS, SECRET_HEADER, Webhook, Webhooks
 from fastcore_services.realtime.core import claims, codes, room_access, webhook_results
 from fastcore_services.realtime.core.claims import Fields
@@ -27,12 +28,15 @@ EXCERPT_BYTES = 100  # How much of the body of a refusal is logged.
 ADDRESS_HEADERS = ("X-Real-Ip", "X-Forwarded-For")
 TRACE_HEADERS = ("Traceparent", "Tracestate")
 HANDSHAKE_WEBHOOKS = ("connect", "collab")
+SETUP_WEBHOOKS = ("connect", "subscribe")
 NOT_IDEMPOTENT = ("publish", "rpc")
 PAYLOAD_FIELDS = ("data", "info", "meta")
 NO_PAYLOAD = PayloadRequest()
 NO_HEADERS: Mapping[str, str] = {}  # Shared by all sessions that keep none.
 
 Result = TypeVar("Result")
+Setup = tuple["Session", float] | None
+"""For a call of SETUP_WEBHOOKS, the client and the time at which its command arrived."""
 
 
 class _Error(msgspec.Struct, frozen=True):
@@ -88,8 +92,13 @@ class WebhookClient:
     """Calls the configured webhooks."""
 
     def __init__(self, settings: Webhooks, metrics: RealtimeMetrics, *, is_traced: bool = False):
+        configured = settings.configured()
+        timeout = min((configured[name].timeout for name in SETUP_WEBHOOKS if name in configured), default=0) / 1000
+        self.setup = Admission("the application", settings.max_concurrent, timeout)
+        """SETUP_WEBHOOKS share this, so that the subscriptions of admitted clients overtake new clients."""
         self._endpoints = {
-            name: _Endpoint(name, webhook, settings, metrics) for name, webhook in settings.configured().items()
+            name: _Endpoint(name, webhook, settings, metrics, self.setup if name in SETUP_WEBHOOKS else None)
+            for name, webhook in configured.items()
         }
         for name, endpoint in self._endpoints.items():
             # The other webhooks are called up to days after the handshake, so they are not part of its trace.
@@ -120,11 +129,13 @@ class WebhookClient:
         parse: Callable[[Fields], Result],
         request: PayloadRequest = NO_PAYLOAD,
         /,
+        since: float = 0.0,
         **fields: Any,
     ) -> Result:
         """Call the webhook `name` about `session`, and return the `result` of its response, converted by `parse`.
 
         The body contains the payload of the client's `request`, and those of the `fields` that are not empty.
+        For SETUP_WEBHOOKS, `since` is the monotonic time at which the client's command arrived.
 
         Raises:
             CommandError: The webhook cannot take the payload, refused the client, or failed.
@@ -144,7 +155,8 @@ class WebhookClient:
             **({} if name == "connect" else {"user": session.user}),
             **{field: value for field, value in {**fields, "meta": Raw(session.meta)}.items() if value},
         }
-        return endpoint.call(payload, session.headers, session.address, parse)
+        setup = (session, since) if name in SETUP_WEBHOOKS else None
+        return endpoint.call(payload, session.headers, session.address, parse, setup)
 
     def authorize_editor(self, client: str, room: str, user: str, headers: Mapping[str, str], address: str) -> Permit:
         """Call the collab webhook and return the Yjs editor's access rights to `room`.
@@ -173,13 +185,16 @@ class WebhookClient:
 
 
 class _Endpoint:
-    """One webhook. It has its own connections and limits, so that it cannot starve the others when it is slow."""
+    """One webhook. It has its own connections, and its own limit unless that is `shared`, so it starves no other."""
 
-    def __init__(self, name: str, webhook: Webhook, settings: Webhooks, metrics: RealtimeMetrics):
+    def __init__(
+        self, name: str, webhook: Webhook, settings: Webhooks, metrics: RealtimeMetrics, shared: Admission | None
+    ):
         self._name, self.settings, self._refusal_statuses = name, webhook, settings.refusal_statuses
         tls = tls_context(webhook.url, settings.ca_file)
         self.connections = ConnectionPool(webhook.url, tls, is_idempotent=name not in NOT_IDEMPOTENT)
-        self._permits = Permits(settings.max_concurrent, settings.max_pending)
+        timeout = webhook.timeout / 1000 if name == "collab" else None  # Editors also return all at once.
+        self._admission = shared or Admission("the application", settings.max_concurrent, timeout)
         self.monitor = CallMonitor(metrics, name, f"the {name} webhook {masking.dump(webhook)['url']}")
         self._has_succeeded = False
         secrets = webhook.static_headers | ({SECRET_HEADER: settings.secret} if settings.secret else {})
@@ -190,12 +205,17 @@ class _Endpoint:
         self.forwarded = [header for header in map(str.title, webhook.headers) if header.replace("_", "-") not in own]
 
     def call(
-        self, payload: Fields, headers: Mapping[str, str], address: str, parse: Callable[[Fields], Result]
+        self,
+        payload: Fields,
+        headers: Mapping[str, str],
+        address: str,
+        parse: Callable[[Fields], Result],
+        setup: Setup = None,
     ) -> Result:
         key = caller_key(payload.get("user", ""), address, payload["client"])
         try:
             with self.monitor.observe():
-                return parse(self._read_result(self.post(payload, headers, address, key)))
+                return parse(self._read_result(self.post(payload, headers, address, key, setup)))
         except (OSError, ValueError, RecursionError) as failure:
             self.monitor.log_failure(failure)
             raise CommandError(codes.INTERNAL, f"the {self._name} webhook failed: {failure}") from None
@@ -215,23 +235,29 @@ class _Endpoint:
         claims.check_not_expired(result, time.time())
         return result
 
-    def post(self, payload: Fields, headers: Mapping[str, str], address: str, key: str) -> bytes:
+    def post(self, payload: Fields, headers: Mapping[str, str], address: str, key: str, setup: Setup = None) -> bytes:
         """POST `payload` to the webhook and return the body of a successful response.
 
-        Time spent waiting behind other calls counts towards the timeout, because the client library gives up on its
-        command after 5 s in total.
+        Time spent waiting behind other calls counts towards the timeout. With `setup`, it counts towards the time for
+        which the client waits instead, which is usually longer.
         """
-        seconds = self.settings.timeout / 1000
-        deadline = time.monotonic() + seconds
+        timeout = self.settings.timeout / 1000
+        session, since = setup or (None, time.monotonic())
+        seconds = REPLY_SECONDS if session else timeout
         sent = {name: headers[name] for name in self.forwarded if name in headers}
         sent |= dict.fromkeys(ADDRESS_HEADERS if address else (), address) | self._static
-        admit_call(self._permits, key, seconds)
-        try:
-            seconds = max(0.001, deadline - time.monotonic())
-            request = msgspec.json.encode(payload)
-            status, _, body = self.connections.request("POST", sent.items(), request, seconds, RESPONSE_BYTES_MAX)
-        finally:
-            self._permits.release(key)
+
+        def request() -> Response:
+            if session and session.is_closed:
+                raise ClientLeftError
+            left = min(timeout, since + seconds - time.monotonic())
+            return self.connections.request(
+                "POST", sent.items(), msgspec.json.encode(payload), left, RESPONSE_BYTES_MAX
+            )
+
+        is_urgent = session is not None and (session.is_from_webhook or bool(session.subscriptions))
+        budget = CONNECT_SECONDS if self._name == "connect" else seconds
+        status, _, body = self._admission.run(request, key, since, budget, is_urgent)
         if status in self._refusal_statuses:
             raise CommandError(
                 codes.UNAUTHORIZED if status == 401 else codes.PERMISSION_DENIED, self._describe_refusal(status, body)

@@ -19,6 +19,9 @@ def account_of(address: str) -> str:
 
 
 _NOBODY = object()  # Any hashable value can name a client, including None.
+URGENT_TURNS = 16  # Urgent calls go first in all but one of this many turns, so that they cannot starve the others.
+
+_Waiters = OrderedDict[Hashable, deque[gevent.event.Event]]
 
 
 class Budget:
@@ -57,35 +60,44 @@ class Permits:
     """
 
     def __init__(self, total: int, max_waiting: int = sys.maxsize):
-        self._running, self._waiting = Budget(total), Budget(max_waiting)
-        self._waiters: OrderedDict[Hashable, deque[gevent.event.Event]] = OrderedDict()
+        self.running, self.waiting = Budget(total), Budget(max_waiting)
+        self._urgent: _Waiters = OrderedDict()
+        self._ordinary: _Waiters = OrderedDict()
+        self._turn = 0
 
-    def acquire(self, client: Hashable, timeout: float) -> bool:
+    def acquire(self, client: Hashable, timeout: float, is_urgent: bool = False) -> bool:
         """Take a permit. Return False if the client may not wait, or if it gets none within `timeout` seconds."""
-        if self._running.acquire(client):
+        if self.running.acquire(client):
             return True
-        if not self._waiting.acquire(client):
+        if not self.waiting.acquire(client):
             return False
-        granted = gevent.event.Event()
-        self._waiters.setdefault(client, deque()).append(granted)
+        granted, waiters = gevent.event.Event(), self._urgent if is_urgent else self._ordinary
+        waiters.setdefault(client, deque()).append(granted)
         granted.wait(timeout)
         if not granted.is_set():
-            self._remove_waiter(client, granted)
+            self._remove_waiter(waiters, client, granted)
         return granted.is_set()
 
     def release(self, client: Hashable) -> None:
         """Return a permit, and pass free permits to the next waiting clients that may have one."""
-        self._running.release(client)
-        while self._running.used < self._running.total:
-            if (waiter := next(filter(self._running.acquire, self._waiters), _NOBODY)) is _NOBODY:
+        self.running.release(client)
+        while self.waiting.used and self.running.used < self.running.total:
+            self._turn = (self._turn + 1) % URGENT_TURNS
+            queues = (self._urgent, self._ordinary) if self._turn else (self._ordinary, self._urgent)
+            if not any(map(self._grant, queues)):
                 return
-            self._waiters.move_to_end(waiter)
-            granted = self._waiters[waiter][0]
-            self._remove_waiter(waiter, granted)
-            granted.set()
 
-    def _remove_waiter(self, client: Hashable, granted: gevent.event.Event) -> None:
-        self._waiting.release(client)
-        self._waiters[client].remove(granted)
-        if not self._waiters[client]:
-            del self._waiters[client]
+    def _grant(self, waiters: _Waiters) -> bool:
+        if (client := next(filter(self.running.acquire, waiters), _NOBODY)) is _NOBODY:
+            return False
+        waiters.move_to_end(client)
+        granted = waiters[client][0]
+        self._remove_waiter(waiters, client, granted)
+        granted.set()
+        return True
+
+    def _remove_waiter(self, waiters: _Waiters, client: Hashable, granted: gevent.event.Event) -> None:
+        self.waiting.release(client)
+        waiters[client].remove(granted)
+        if not waiters[client]:
+            del waiters[client]

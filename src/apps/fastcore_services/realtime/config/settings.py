@@ -142,7 +142,8 @@ class Timeouts(Section):
     write: Timeout = 10_000
     """A client that reads none of its pending output for this long is disconnected with code 3008."""
     drain: Timeout = 30_000
-    """Graceful shutdown timeout. Disconnects are spread over up to two thirds of it, to avoid a reconnect storm."""
+    """Graceful shutdown timeout. Disconnects are spread over it, to avoid a reconnect storm. A worker with fewer
+    than 100 clients needs proportionally less."""
 
 
 class Limits(Section):
@@ -163,10 +164,6 @@ class Limits(Section):
     """
     history: Annotated[int, Field(ge=1, le=100_000), Whole] = 300
     """Maximum publications that a client receives in one recovery or history reply. The server API has no limit."""
-    accept_rate: Count = 2_000
-    """Maximum new connections per second per worker. Excess handshakes get 503, and clients retry. 0 means
-    unlimited.
-    """
 
 
 class Memory(Section):

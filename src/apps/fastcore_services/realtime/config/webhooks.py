@@ -41,7 +41,7 @@ class Webhook(Section):
     url: Annotated[str, AfterValidator(_url), masking.SecretUrl]
     """URL that receives the webhook as a POST request with a JSON body."""
     timeout: Timeout = 1_000
-    """Time limit for the whole webhook call. Client libraries wait 5 s for their reply."""
+    """Time limit for the webhook call. Client libraries wait 5 s for their reply."""
     headers: Annotated[tuple[HeaderName, ...], Listed] = ("Cookie", "Authorization")
     """Headers of the client's handshake that are forwarded to the webhook. `X-Real-IP` and `X-Forwarded-For` are always
     sent, and contain only the client's address according to `trusted_proxies`."""
@@ -86,10 +86,8 @@ class Webhooks(Section):
     """HTTP statuses with which your backend refuses a client: 401 becomes error 101, and the others error 103. Any
     other status outside 2xx is a failure of the backend, and becomes the temporary error 100."""
     max_concurrent: Annotated[int, Field(ge=1, le=10_000), Whole] = 64
-    """Concurrent calls per webhook and worker; further ones wait. One user can occupy three quarters of them. The limit
-    on open files can lower it."""
-    max_pending: Annotated[int, Field(ge=0, le=1_000_000), Whole] = 4_096
-    """Maximum queued calls per webhook and worker. Beyond it, clients get a temporary error and retry."""
+    """Maximum concurrent calls per webhook and worker; further ones wait. `connect` and `subscribe` share theirs, and
+    make fewer while your backend's latency rises. The limit on open files can lower it."""
 
     def configured(self) -> dict[str, Webhook]:
         """Return the webhooks that are set, by name."""

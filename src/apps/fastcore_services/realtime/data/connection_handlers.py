@@ -1,6 +1,7 @@
 """Handlers for the `connect` and `refresh` commands, which authenticate a client and set its expiry."""
 
 import time
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -38,6 +39,9 @@ def connect(session: "Session", request: ConnectRequest) -> bytes:
         session.client.set_too_big_code(codes.MESSAGE_TOO_LARGE.code)
     if request.headers:
         session.headers = {**_emulated_headers(session, request), **session.headers}
+    if node.admission and node.admission.is_congested:
+        session.client.resume()  # Notice if the client leaves while it waits.
+        node.admission.await_turn(caller_key("", session.address, session.id), session.received_at)
     principal = _authenticate(session, request)
     if session.client.closing:  # The client disconnected during authentication.
         raise DisconnectError(codes.CONNECTION_CLOSED)
@@ -94,7 +98,9 @@ def _authenticate(session: "Session", request: ConnectRequest) -> Identity:
     principal = Identity()
     if node.settings.webhooks.connect is not None:
         fields = {"name": request.name, "version": request.version, "channels": list(request.subs)}
-        principal = node.webhooks.call("connect", session, webhook_identity, request, **fields)
+        if node.webhooks.setup.is_congested:
+            session.client.resume()
+        principal = node.webhooks.call("connect", session, webhook_identity, request, session.received_at, **fields)
     if not principal.user and not node.settings.anonymous:
         cause = "the client sent no token" if node.settings.webhooks.connect is None else "the webhook named no user"
         raise DisconnectError(codes.BAD_COMMAND, f"{cause}, and the anonymous setting is false")
@@ -130,6 +136,14 @@ def _subscribe_server_side(
             channels[name] = Grant()
     if len(channels) > settings.limits.channels:
         raise DisconnectError(codes.CHANNEL_LIMIT, subscription_handlers.TOO_MANY_CHANNELS)
+    return (
+        session.node.admit(session, partial(_subscribe_all, session, request, principal, channels)) if channels else {}
+    )
+
+
+def _subscribe_all(
+    session: "Session", request: ConnectRequest, principal: Identity, channels: dict[str, Grant]
+) -> dict[str, SubscribeResult]:
     results, budget = {}, RecoveryBudget()
     for name, grant in channels.items():
         wanted = request.subs.get(name, SubscribeRequest())

@@ -21,6 +21,7 @@ from fastcore._internal.fanout import Fanout
 from fastcore.limiter import RateLimiter
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.time_slice import TimeSlice
+from fastcore_services.realtime.admission import REPLY_SECONDS, Admission, Result
 from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.realtime.core.channel_rules import Rules
 from fastcore_services.realtime.core.codes import SHUTDOWN, CloseReason
@@ -36,7 +37,7 @@ from fastcore_services.realtime.engine.base import Engine, EngineError
 from fastcore_services.realtime.metrics import RealtimeMetrics
 from fastcore_services.realtime.refusal_log import RefusalLog
 from fastcore_services.realtime.tokens import TokenVerifier
-from fastcore_services.realtime.webhooks import WebhookClient
+from fastcore_services.realtime.webhooks import WebhookClient, caller_key
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.session import Session
@@ -44,8 +45,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("fastcore.realtime")
 
 QUERY_TIMEOUT_SECONDS = 2.0  # Maximum time to wait for other workers to reply to a query.
-# Clients disconnected per second during graceful shutdown. The rate is raised if needed to meet `timeouts.drain`.
-DRAIN_RATE = 500
+SUBSCRIBING_MAX = 256
+DRAIN_CLIENTS_MIN = 100  # A worker with fewer clients disconnects them at the same pace as this many, and exits early.
 # Delay before the first disconnect at shutdown. It lets the gunicorn master signal all exiting workers, so that clients
 # do not reconnect to one of them.
 DRAIN_DELAY_SECONDS = 0.2
@@ -85,6 +86,9 @@ class Node:
         self.webhooks = WebhookClient(settings.webhooks, metrics, is_traced=settings.tracing is not None)
         self.refresher = Refresher("refresh", settings.webhooks) if settings.webhooks.refresh else None
         self.sub_refresher = Refresher("sub_refresh", settings.webhooks)
+        redis = settings.redis
+        self.admission = Admission("Redis", SUBSCRIBING_MAX, redis.timeout / 1000) if redis else None
+        """Limits the subscriptions that are being created in Redis."""
         self.backend_calls = gevent.pool.Group()
         """The greenlets of the commands that wait for a webhook. They outlive their clients."""
         rate = settings.limits.commands
@@ -141,6 +145,16 @@ class Node:
             self._connect_deadlines.append((deadline + DEADLINE_GROUP_SECONDS, []))
         self._connect_deadlines[-1][1].append(session)
 
+    def admit(self, session: "Session", subscribe: Callable[[], Result], since: float = 0.0) -> Result:
+        """Return the result of `subscribe`, once Redis can take it. Raises OverloadedError.
+
+        `since` is the arrival time of the client's command. Omit it after a webhook call, which a refusal would waste.
+        """
+        if self.admission is None:
+            return subscribe()
+        key = caller_key(session.user, session.address, session.id)
+        return self.admission.run(subscribe, key, since or time.monotonic(), REPLY_SECONDS, is_urgent=True)
+
     def add_session(self, session: "Session") -> None:
         """Register an authenticated session."""
         self.sessions[session.id] = session
@@ -178,22 +192,28 @@ class Node:
             others: Returns further connections to close, such as those of collaborative editing clients.
         """
         disconnected: set[Connection] = set()
-        begin = time.monotonic() + DRAIN_DELAY_SECONDS
+        end = time.monotonic() + seconds
         while True:
+            gevent.sleep(DRAIN_DELAY_SECONDS)
             remaining = {*self.sessions.values(), *self._not_connected(), *others()} - disconnected
-            pause = min(seconds / max(1, len(remaining)), 1 / DRAIN_RATE)
+            begin = time.monotonic()
+            pause = max(0, end - begin) / max(DRAIN_CLIENTS_MIN, len(remaining))
+            if remaining and not disconnected:
+                log.info("disconnecting %d clients over %.1f s", len(remaining), pause * len(remaining))
             for index, connection in enumerate(remaining):
                 if (delay := begin + index * pause - time.monotonic()) > 0.005:
                     gevent.sleep(delay)
                 connection.disconnect(SHUTDOWN)
             disconnected |= remaining
-            gevent.sleep(DRAIN_DELAY_SECONDS)
-            begin = time.monotonic()
 
     def _not_connected(self) -> "Iterable[Session]":
         """Return the sessions that have not sent `connect` yet, or whose `connect` was rejected."""
         recent = (session for _, group in self._connect_deadlines for session in group)
-        return (session for session in recent if session.awaits_connect or session.is_closed)
+        return (
+            session
+            for session in recent
+            if (session.awaits_connect or session.is_closed) and not session.client.closing
+        )
 
     def missed(self, slot: int) -> None:
         """Notify the sessions subscribed to a channel that messages were lost. `slot` is the channel's numeric ID."""

@@ -34,6 +34,7 @@ class PendingCommand:
     command: Command
     channel: str
     reservation: Reservation | None
+    received_at: float
     is_started: bool = False
     completion: Completion | None = None
     """Set once the command's backend call has ended."""
@@ -48,11 +49,12 @@ class PendingCommands:
     waits for earlier subscriptions, and all later commands wait for it, because webhooks receive its `meta`.
     """
 
-    __slots__ = ("_commands", "_session")
+    __slots__ = ("_commands", "_session", "starting")
 
     def __init__(self, session: "Session"):
         self._session = session
         self._commands: deque[PendingCommand] = deque()
+        self.starting: PendingCommand | None = None
 
     @property
     def blocks_reading(self) -> bool:
@@ -64,12 +66,14 @@ class PendingCommands:
     def add(self, kind: str, command: Command) -> PendingCommand:
         if reservation := self._session.reservation:
             reservation.add(COMMAND_BYTES)
-        pending = PendingCommand(kind, command, getattr(getattr(command, kind), "channel", ""), reservation)
+        channel = getattr(getattr(command, kind), "channel", "")
+        pending = PendingCommand(kind, command, channel, reservation, self._session.received_at)
         self._commands.append(pending)
         return pending
 
     def execute(self, pending: PendingCommand, handler: Handler) -> bytes:
         """Start or complete a command that `find_ready` has returned. Return its result, or b"" if it has none yet."""
+        self.starting = pending
         try:
             if pending.completion is not None:
                 return pending.completion()
@@ -79,6 +83,7 @@ class PendingCommands:
             self.start(pending, result)
             return b""
         finally:
+            self.starting = None
             if pending.completion is not None or not pending.is_started:
                 self._commands.remove(pending)
                 if not self._commands:

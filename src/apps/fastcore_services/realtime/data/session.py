@@ -41,6 +41,7 @@ GRACE_SECONDS = 25  # Time that a client has to refresh an expired token.
 UNREAD_BYTES = 256 << 10  # A client's commands are paused while it has more than this many bytes of unread replies.
 POLL_SECONDS = 0.02  # Interval for checking whether a paused client has read its replies.
 MESSAGE_COPIES = 4  # A message is also held in parsed form, and as a request to the application.
+LIFETIME_MIN_SECONDS = 2  # See `Session._refuse`. `connected_at` is rounded down, which adds jitter.
 WORK_MAX = 1_000  # Maximum queued operations per session. Exceeding it disconnects the client.
 
 HANDLERS: Mapping[str, Handler] = {
@@ -55,6 +56,16 @@ HANDLERS: Mapping[str, Handler] = {
     "refresh": connection_handlers.refresh,
     "sub_refresh": subscription_handlers.refresh,
 }
+
+
+class Batch(deque[Command | memoryview]):
+    """The commands that a client has sent since its session was last idle."""
+
+    __slots__ = ("received_at",)
+
+    def __init__(self, *messages: memoryview):
+        self.extend(messages)
+        self.received_at = time.monotonic()
 
 
 class Session:
@@ -114,7 +125,7 @@ class Session:
         self.is_closed = False
         """Whether the connection has been rejected or closed."""
         self.may_retry = False
-        """Whether `connect` failed with an error after which the client reconnects. No final close code may follow."""
+        """Whether the client was refused in a way after which it reconnects. No final close code may follow."""
         self.expires = 0
         self.next_expiry = 0
         """The earliest expiry (Unix time) of the connection and its subscriptions, or 0 if none expires."""
@@ -125,10 +136,17 @@ class Session:
         """Accounts for the messages that are being executed. Their pending commands keep it alive."""
         self.subscriptions: Subscriptions = ()
         # The next three are None instead of empty, because an idle connection should take little memory.
-        self._commands: deque[Command | memoryview] | None = None
+        self._commands: Batch | None = None
         """Received commands that have not been executed yet. A memoryview has not been parsed either."""
         self._pending_deliveries: list[tuple[int, int, int]] | None = None
         self._work: deque[tuple[Callable[..., object], tuple[Any, ...]]] | None = None
+
+    @property
+    def received_at(self) -> float:
+        """The monotonic time at which the command that is being executed arrived."""
+        assert self._commands is not None
+        started = self.pending.starting if self.pending else None
+        return (started or self._commands).received_at
 
     def subscription(self, channel: str) -> Subscription | None:
         """Return the client's subscription to `channel`, or None if it has none."""
@@ -188,7 +206,7 @@ class Session:
             self._commands.append(memoryview(data))
             self.client.pause()
             return
-        self._commands = deque([memoryview(data)])
+        self._commands = Batch(memoryview(data))
         if self.node.may_block or self._work is not None:
             self.client.pause()
         self.submit(self._execute, self._commands)
@@ -196,10 +214,10 @@ class Session:
     def execute_pending(self) -> None:
         """Continue with the commands in `pending`, because a call to the application has ended."""
         if self._commands is None:
-            self._commands = deque()
+            self._commands = Batch()
             self.submit(self._execute, self._commands)
 
-    def _execute(self, commands: deque[Command | memoryview]) -> None:
+    def _execute(self, commands: Batch) -> None:
         """Execute the client's queued commands and send the replies.
 
         If the client uses up its CPU time slice or has too many unread replies, the remaining commands are postponed.
@@ -223,7 +241,7 @@ class Session:
         except DisconnectError as error:
             commands.clear()
             self._flush_replies(replies)
-            self.disconnect(error.close_reason)
+            self._refuse(error.close_reason)
         unread = self.client.unread if self.client.unread > UNREAD_BYTES else 0
         if not self.client.closing and (commands or ready or unread):
             self.client.pause()
@@ -235,7 +253,23 @@ class Session:
             else:
                 self.client.resume()
 
-    def _pop_command(self, commands: deque[Command | memoryview]) -> Command:
+    def _refuse(self, close_reason: CloseReason) -> None:
+        """End the session because of a command, but delay a close code after which the client would return at once.
+
+        A successful `connect` resets the back-off of the client libraries, and the client will repeat its commands.
+        """
+        delay = self.connected_at + LIFETIME_MIN_SECONDS - time.time()
+        will_repeat = not close_reason.is_final and close_reason is not codes.MISSED  # It follows a change of token.
+        if self.awaits_connect or self.is_closed or not will_repeat or not 0 < delay <= LIFETIME_MIN_SECONDS:
+            self.disconnect(close_reason)
+        else:
+            for subscription in self.subscriptions:
+                subscription_handlers.stop_delivery(self, subscription)
+            self.may_retry = True
+            self.leave(close_reason)
+            gevent.spawn_later(delay, self.disconnect, close_reason)
+
+    def _pop_command(self, commands: Batch) -> Command:
         """Remove and return the first of `commands`, and parse it if necessary. Raises DisconnectError."""
         while isinstance(first := commands.popleft(), memoryview):
             try:
@@ -245,7 +279,7 @@ class Session:
                 raise DisconnectError(codes.BAD_COMMAND) from None
         return first
 
-    def _continue_later(self, commands: deque[Command | memoryview], unread: int, time_slice: TimeSlice) -> None:
+    def _continue_later(self, commands: Batch, unread: int, time_slice: TimeSlice) -> None:
         """Wait until a throttled client may continue, then queue its remaining `commands` for execution.
 
         This yields the CPU to other clients. If the client had a backlog of `unread` reply bytes, it also waits until

@@ -47,18 +47,18 @@ REJECT_UNRECOVERED = 2  # Bit in `SubscribeRequest.flag`: fail the subscription 
 
 def subscribe(session: "Session", request: SubscribeRequest) -> bytes | BackendCall:
     """Authorize a `subscribe` command by token, or else by the namespace's rules and webhook, and execute it."""
-    node, channel = session.node, request.channel
+    node, channel, since = session.node, request.channel, session.received_at
     reject_keyed_fields(request, "type", "phase", "cursor", "limit", "asc")
     options = node.rules.options(channel)
     _check_can_add(session, channel)
     if request.token:
-        return _subscribe(session, request, _verify_token(session, channel, request.token))
+        return _subscribe(session, request, _verify_token(session, channel, request.token), since)
     node.rules.require("subscribe", channel, options, session.user, False)
     if not node.rules.needs_webhook(channel, options):
-        return _subscribe(session, request, Grant())
+        return _subscribe(session, request, Grant(), since)
 
     def authorize() -> Completion:
-        grant = node.webhooks.call("subscribe", session, claims.grant, request, channel=channel)
+        grant = node.webhooks.call("subscribe", session, claims.grant, request, since, channel=channel)
         return partial(complete, grant)
 
     def complete(grant: Grant) -> bytes:
@@ -75,10 +75,12 @@ def _check_can_add(session: "Session", channel: str) -> None:
         raise CommandError(codes.LIMIT_EXCEEDED, TOO_MANY_CHANNELS)
 
 
-def _subscribe(session: "Session", request: SubscribeRequest, grant: Grant) -> bytes:
-    result = add_subscription(
-        session, request.channel, request, grant, is_server_side=False, is_from_token=bool(request.token)
+def _subscribe(session: "Session", request: SubscribeRequest, grant: Grant, since: float = 0.0) -> bytes:
+    has_token = bool(request.token)
+    add = partial(
+        add_subscription, session, request.channel, request, grant, is_server_side=False, is_from_token=has_token
     )
+    result = session.node.admit(session, add, since)
     # Report the expiry time only to clients that have to refresh a subscription token. For the others, the sub_refresh
     # webhook is called on expiry. Without one, they are unsubscribed, and are authorized again when they resubscribe.
     if request.token and not session.node.rules.options(request.channel).sub_refresh_webhook:
@@ -292,7 +294,7 @@ def _release(session: "Session", subscription: Subscription, *, has_joined: bool
 
     This never blocks or fails. The entry is removed in any case, because adding it may have succeeded after a timeout.
     """
-    _stop_delivery(session, subscription)
+    stop_delivery(session, subscription)
     if presence_set := subscription.presence_set:
         presence = session.node.engine.presence
         presence.remove(presence_set, session.id)
@@ -333,7 +335,7 @@ def end(session: "Session", subscription: Subscription, close_reason: CloseReaso
 
     Message delivery stops at once. The remaining cleanup runs after the session's pending operations.
     """
-    _stop_delivery(session, subscription)
+    stop_delivery(session, subscription)
     session.submit(_end, session, subscription, close_reason)
 
 
@@ -355,7 +357,7 @@ def revoke(session: "Session", channel: str) -> None:
     channels.
     """
     for subscription in _selected(session, channel):
-        _stop_delivery(session, subscription)
+        stop_delivery(session, subscription)
     if session.pending is not None:
         session.pending.revoke(channel)
     session.submit(_revoke, session, channel)
@@ -370,7 +372,7 @@ def _selected(session: "Session", channel: str) -> list[Subscription]:
     return [subscription for subscription in session.subscriptions if channel in ("", subscription.channel)]
 
 
-def _stop_delivery(session: "Session", subscription: Subscription) -> None:
+def stop_delivery(session: "Session", subscription: Subscription) -> None:
     subscription.is_ending = True
     session.client.unsubscribe(subscription.slot)
     if subscription.joins is not None:

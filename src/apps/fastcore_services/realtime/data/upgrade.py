@@ -1,13 +1,12 @@
 """Turns an HTTP request into a WebSocket or a stream.
 
-This validates the handshake, and enforces the connection and accept-rate limits. `DataPlaneApp` checks the origin.
+This validates the handshake, and enforces the connection limit. `DataPlaneApp` checks the origin.
 """
 
 from collections.abc import Sequence
 from typing import Any
 
 from fastcore._internal.fanout import Client, ConnectionOptions, Fanout
-from fastcore.limiter import RateLimiter
 from fastcore.websocket.handshake import Deflate, Handshake, HandshakeError, server_handshake
 from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.realtime.core.client_address import client_address
@@ -51,8 +50,6 @@ class UpgradeHandler:
 
     def __init__(self, settings: Realtime, fanout: Fanout):
         self._settings, self._fanout = settings, fanout
-        rate = settings.limits.accept_rate
-        self._accept_limiter = RateLimiter(rate, 1.0, rate) if rate else None
         # Disable compression context takeover. Each message is compressed once for all recipients, so the result must
         # not depend on any connection's earlier messages.
         self._deflate = Deflate(server_no_context_takeover=True, client_no_context_takeover=True)
@@ -138,14 +135,10 @@ class UpgradeHandler:
             raise UpgradeRejectedError("400 Bad Request", unread_body) from None
 
     def _admit(self, environ: dict[str, Any], session: object, user: str) -> str:
-        """Return the client's account. Enforce the connection and accept-rate limits with 503, so that it retries."""
+        """Return the client's account. Enforce the connection limit with 503, so that it retries."""
         account = caller_key(user, client_address(environ, self._settings.trusted_proxies), str(id(session)))
         if not self._fanout.admits(account):
             raise UpgradeRejectedError(
                 "503 Service Unavailable", "too many connections to this worker (limits.connections)"
-            )
-        if self._accept_limiter is not None and not self._accept_limiter.hit("accept"):
-            raise UpgradeRejectedError(
-                "503 Service Unavailable", "too many new connections per second (limits.accept_rate)"
             )
         return account
