@@ -2,9 +2,6 @@
 
 import base64
 import contextlib
-import socket
-import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -12,12 +9,12 @@ import pytest
 
 from tests.realtime.support import backbones
 from tests.realtime.support.delivery_checker import Publisher
+from tests.realtime.support.load_balancer import haproxy
 from tests.realtime.support.process import RealtimeProcess
 from tests.realtime.support.recording_clients import RecordingClients
 from tests.realtime.support.yjs_updates import text_of
 from tests.support.chaos_report import FaultCounts, Report
-from tests.support.ports import free_ports
-from tests.support.postgres_server import PostgresServer, binary
+from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import SECONDS, eventually
 
 SUBSCRIBERS, EDITORS = 1000, 20
@@ -31,31 +28,6 @@ channels:
   allow_subscribe_for_client: true
   allow_subscribe_for_anonymous: true
 """
-
-
-@contextlib.contextmanager
-def haproxy(directory: Path, nodes: list[RealtimeProcess]) -> Iterator[int]:
-    """Run a load balancer that uses the nodes' readiness checks, and yield its port."""
-    (port,) = free_ports(1)
-    config = directory / "haproxy.cfg"
-    config.write_text(
-        f"global\n maxconn {4 * SUBSCRIBERS}\n"
-        "defaults\n mode http\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n option redispatch 1\n"
-        " timeout check 20s\n"  # A node that is merely slow must not be taken out of rotation.
-        f"listen realtime\n bind 127.0.0.1:{port}\n balance roundrobin\n option httpchk GET /readyz\n"
-        + "".join(f" server node{node.port} 127.0.0.1:{node.port} check port {node.control}\n" for node in nodes)
-    )
-
-    def is_listening() -> bool:
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) == 0
-
-    with subprocess.Popen([binary("haproxy"), "-db", "-f", config]) as process:
-        try:
-            eventually(is_listening, "haproxy listens")
-            yield port
-        finally:
-            process.kill()
 
 
 def converged_texts(clients: RecordingClients) -> dict[str, str] | None:

@@ -68,11 +68,16 @@ class ClientHost:
             self._process.stdin.write(json.dumps(command) + "\n")
             self._process.stdin.flush()
 
-    def call(self, client: int, channel: str, method: str, arguments: tuple[Any, ...]) -> Any:
-        """Call a method of a client or subscription and return its result. Raises OSError with the error's code."""
+    def start(self, client: int, channel: str, method: str, arguments: tuple[Any, ...]) -> int:
+        """Call a method of a client or subscription without waiting, and return the number of the call."""
         number = next(self._numbers)
         target = {"channel": channel} if channel else {}
         self.send(client=client, **target, call=number, method=method, arguments=arguments)
+        return number
+
+    def call(self, client: int, channel: str, method: str, arguments: tuple[Any, ...]) -> Any:
+        """Call a method of a client or subscription and return its result. Raises OSError with the error's code."""
+        number = self.start(client, channel, method, arguments)
         with self._changed:
             assert self._changed.wait_for(lambda: number in self._results, SECONDS), f"no reply to {method}"
             reply = self._results.pop(number)
@@ -117,6 +122,9 @@ class RemoteClient:
 
     def __init__(self, clients: ClientHost, number: int, channel: str = ""):
         self._clients, self._number, self._channel = clients, number, channel
+
+    def start(self, method: str, *arguments: Any) -> None:
+        self._clients.start(self._number, self._channel, method, arguments)
 
     def call(self, method: str, *arguments: Any) -> Any:
         return self._clients.call(self._number, self._channel, method, arguments)

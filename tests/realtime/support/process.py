@@ -59,9 +59,9 @@ class RealtimeProcess(ServiceProcess):
 
     def ready(self) -> bool:
         """Return whether all workers are serving."""
-        return super().ready() and (self.expected == 1 or len(self._own_nodes()) == self.expected)
+        return super().ready() and (self.expected == 1 or len(self.own_nodes()) == self.expected)
 
-    def _own_nodes(self) -> list[Any]:
+    def own_nodes(self) -> list[Any]:
         """Return the `info` entries of this server's workers, excluding other servers that share its Redis."""
         workers = {str(pid) for pid in self.workers()}
         return [node for node in self.api("info")["nodes"] if node["name"].rpartition("-")[2] in workers]

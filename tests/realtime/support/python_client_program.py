@@ -14,6 +14,7 @@ from typing import Any
 
 import centrifuge
 
+DURATIONS = ("timeout", "maxServerPingDelay", "minReconnectDelay", "maxReconnectDelay")
 NUMBERS = itertools.count(1)
 clients: dict[int, Any] = {}
 protobuf_clients: set[int] = set()
@@ -90,7 +91,7 @@ def keyword_arguments(options: dict[str, Any], source: dict[str, Any]) -> dict[s
         "data": lambda value: encode_payload(source["client"], value),
         "delta": lambda value: centrifuge.DeltaType(value),
         "tagsFilter": lambda value: centrifuge.FilterNode(value),
-        **dict.fromkeys(["timeout", "maxServerPingDelay"], lambda milliseconds: milliseconds / 1000),
+        **dict.fromkeys(DURATIONS, lambda milliseconds: milliseconds / 1000),
     }
     events = forwarders[source["client"], source.get("channel", "")] = EventForwarder(source)
     converted = {snake_case(name): converters.get(name, lambda same: same)(value) for name, value in options.items()}
@@ -130,9 +131,7 @@ def make(command: dict[str, Any]) -> None:
     clients[client] = centrifuge.Client(
         command["make"]["url"],
         use_protobuf=client in protobuf_clients,
-        min_reconnect_delay=0.02,
-        max_reconnect_delay=0.2,
-        **keyword_arguments(options, {"client": client}),
+        **keyword_arguments({"minReconnectDelay": 20, "maxReconnectDelay": 200} | options, {"client": client}),
     )
 
 

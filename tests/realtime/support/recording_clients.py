@@ -32,10 +32,14 @@ class RecordingClients:
         return json.loads(self._process.stdout.readline())
 
     def subscribe(
-        self, count: int, kinds: Sequence[str] = ("websocket/json",), channels: Sequence[str] = CHANNELS
+        self,
+        count: int,
+        kinds: Sequence[str] = ("websocket/json",),
+        channels: Sequence[str] = CHANNELS,
+        per_client: int = 1,
     ) -> None:
-        """Add `count` subscribers, spread over `channels` and over `kinds` of transport and encoding."""
-        self.do("subscribe", channels, kinds, count)
+        """Add `count` clients with `per_client` of the `channels` each, and with all `kinds` of transport and encoding."""
+        self.do("subscribe", channels, kinds, count, per_client)
         eventually(lambda: not self.do("unsubscribed"), "all clients are subscribed", 3 * SECONDS)
 
     def wait_for_delivery(self, publisher: Publisher) -> None:

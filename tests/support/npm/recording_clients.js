@@ -29,8 +29,7 @@ function createClient(kind) {
 }
 
 // `runs` has the numbers that were received between failed recoveries, and `failed_at` the Unix time of the last failure.
-function addSubscriber(channel, kind) {
-  const client = createClient(kind);
+function addSubscriber(client, channel, kind) {
   const subscription = client.newSubscription(channel, { recoverable: true, maxResubscribeDelay: 2000 });
   const log = { channel, kind, runs: [[]], failed_at: 0, subscriptions: 0 };
   subscription.on("subscribed", ({ recovered }) => {
@@ -41,7 +40,6 @@ function addSubscriber(channel, kind) {
   });
   subscription.on("publication", ({ data }) => log.runs.at(-1).push(data instanceof Uint8Array ? JSON.parse(Buffer.from(data)) : data));
   subscription.subscribe();
-  client.connect();
   subscribers.push({ subscription, log });
 }
 
@@ -59,8 +57,13 @@ function addEditor(room) {
 }
 
 const calls = {
-  subscribe: (channels, kinds, count) => {
-    for (let i = 0; i < count; i++) addSubscriber(channels[i % channels.length], kinds[Math.floor(i / channels.length) % kinds.length]);
+  subscribe: (channels, kinds, count, perClient) => {
+    for (let i = 0; i < count; i++) {
+      const kind = kinds[Math.floor(i / channels.length) % kinds.length];
+      const client = createClient(kind);
+      for (let j = i; j < i + perClient; j++) addSubscriber(client, channels[j % channels.length], kind);
+      client.connect();
+    }
   },
   unsubscribed: () => subscribers.filter(({ subscription }) => subscription.state !== "subscribed").length,
   // Counts the subscribers that have neither received their channel's last number nor failed to recover since `times`.
