@@ -5,6 +5,7 @@ import http.client
 import json
 import socket
 import time
+import uuid
 from collections.abc import Iterator
 from typing import Any
 
@@ -375,4 +376,6 @@ class TestHandshake:
     def test_malformed_handshake_header_is_never_a_server_error(
         self, server: RealtimeProcess, path: str, query: str, headers: dict[str, str]
     ) -> None:
+        # A refusal would delay the next handshakes of an editor with the same URL.
+        query += f"{'&' if query else '?'}{uuid.uuid4()}" if path.startswith("/collab") else ""
         assert status(server, "GET", path + query, {**HANDSHAKE, **headers}) < 500

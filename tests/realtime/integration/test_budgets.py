@@ -1,6 +1,7 @@
 """One user or address gets a bounded share of a worker's memory and connections (S105)."""
 
 import contextlib
+import itertools
 import json
 import re
 import socket
@@ -25,6 +26,7 @@ ANN = jwt.encode({"sub": "ann", "collab": {"a": "write", "b": "write"}}, SECRET)
 EVE = jwt.encode({"sub": "eve", "collab": {"a": "read"}}, SECRET)
 WEBSOCKET = UPGRADE + b"\r\n"
 READER = WEBSOCKET.replace(b"/connection/websocket", f"/collab/a?token={EVE}".encode())
+TABS = itertools.count()
 SYNC_REQUEST = sync_message(STEP1, b"\0")
 
 
@@ -41,6 +43,7 @@ LOGIN = command("connect", token=EVE)
 # The number of connections, and what each of them sends.
 ATTACKS: dict[str, Callable[[], tuple[int, list[bytes]]]] = {
     "unfinished updates": lambda: (300, [READER, unfinished(4_190_000)]),
+    "unfinished documents": lambda: (30, [READER, unfinished(33_000_000)]),
     "unread documents": lambda: (300, [READER, frame(BINARY, SYNC_REQUEST)]),
     "unread pongs": lambda: (4, [WEBSOCKET, LOGIN + frame(PING) * 150_000]),
     "unfinished commands": lambda: (14_000, [WEBSOCKET, LOGIN + unfinished(65_000)]),
@@ -78,6 +81,12 @@ def edit(server: RealtimeProcess, room: str, size: int) -> None:
         assert len(reply) > size
 
 
+def flood(abuser: Abuser, server: RealtimeProcess, count: int, handshake: bytes, *parts: bytes) -> None:
+    """Vary the query string of an editor, so that its refusals do not delay its next handshakes."""
+    for _ in range(count):
+        abuser.flood(server.port, 1, handshake.replace(b"?token", b"?%d&token" % next(TABS)), *parts)
+
+
 def test_unread_pongs_do_not_occupy_a_buffer_each(start: Start) -> None:
     server = start()
     before = peak_megabytes(server)
@@ -93,8 +102,8 @@ def test_unread_pongs_do_not_occupy_a_buffer_each(start: Start) -> None:
 def test_unfinished_messages_of_a_reader_do_not_block_the_edits_of_another_user(start: Start) -> None:
     server = start()
     with Abuser() as abuser:
-        abuser.flood(server.port, 32, READER, unfinished(4_190_000))
-        abuser.flood(server.port, 4, READER, unfinished(70_000))
+        flood(abuser, server, 32, READER, unfinished(4_190_000))
+        flood(abuser, server, 4, READER, unfinished(70_000))
         edit(server, "b", 300_000)
     server.wait_log("share of the worker's buffer memory")
 
@@ -154,7 +163,7 @@ def test_flood_stays_within_the_shipped_memory_limit(start: Start, attack: str) 
         workers, news = server.workers(), "x" * 1_000_000
         edit(server, "a", 3_500_000)
         server.api("publish", channel="news", data=news)
-        abuser.flood(server.port, count, *parts)
+        flood(abuser, server, count, *parts)
         with server.connect(token=ANN) as other:
             other.subscribe("news")
             server.api("publish", channel="news", data=news)

@@ -6,6 +6,7 @@ from urllib.parse import parse_qs
 
 from fastcore_services.realtime.api import ServerApi
 from fastcore_services.realtime.api.tracing import ApiTracer
+from fastcore_services.realtime.collab.backoff import client_key
 from fastcore_services.realtime.collab.editor import FORBIDDEN
 from fastcore_services.realtime.collab.room_manager import RoomManager
 from fastcore_services.realtime.core.client_address import client_address
@@ -45,6 +46,8 @@ class DataPlaneApp:
         address = client_address(environ, self._node.settings.trusted_proxies)
         cors: http_streams.Headers = []
         origin, response = environ.get("HTTP_ORIGIN"), None
+        if self._rooms is not None and is_editor:
+            self._rooms.backoff.wait(client_key(environ, address))
         try:
             # Without this check, any website could connect with its visitor's cookies (RFC 6455, section 10.2).
             if origin is not None and not is_origin_allowed(origin, environ.get("HTTP_HOST", ""), self._origins):
@@ -94,6 +97,8 @@ class DataPlaneApp:
             except UpgradeRejectedError:
                 raise UpgradeRejectedError("403 Forbidden", reason) from None
             client.close(code, FORBIDDEN_ORIGIN.reason)
+            if self._rooms is not None and is_editor:
+                self._rooms.backoff.record(client_key(environ, address))
         self._node.metrics.connections_rejected["403"].inc()
         self._node.refusals.record("handshake", code, reason, address=address)
         return response

@@ -44,6 +44,7 @@ from tests.support.endurance import SOAK_SECONDS, SOAK_TIMEOUT
 from tests.support.waiting import SECONDS, eventually
 
 SECRET = "a secret of thirty-two characters"
+TABS = itertools.count()  # Distinct query strings keep a refusal from delaying the next handshake.
 Start = Callable[..., RealtimeProcess]
 
 
@@ -345,7 +346,7 @@ def test_collab_webhook_decides_room_access(start: Start) -> None:
         (b"nonsense", 4503),
     ):
         webhooks.responses["/collab"] = reply
-        with connect(f"{url(server)}/plans") as rejected, pytest.raises(ConnectionClosed) as closed:
+        with connect(f"{url(server)}/plans?{next(TABS)}") as rejected, pytest.raises(ConnectionClosed) as closed:
             for _ in itertools.count():
                 rejected.recv(SECONDS)
         assert closed.value.rcvd is not None and closed.value.rcvd.code == code
@@ -398,7 +399,8 @@ def test_api_reads_writes_lists_and_removes_documents(server: RealtimeProcess) -
         server.api("collab_remove", room="api/one")
         for editor in all_editors:
             assert editor.wait("closed")["code"] == 4404
-    with editors(server, "api/one", 1) as (newcomer,):
+    with Editor(url(server), "api/one", tab="new") as newcomer:
+        newcomer.wait("sync", True)
         assert newcomer.text == ""
     for request in ({"room": "", "update": update}, {"room": "r", "update": "////"}, {"room": "r", "update": "?"}):
         with pytest.raises(OSError, match="bad request"):
@@ -561,7 +563,7 @@ def test_awareness_flood_from_read_only_connections_does_not_disturb_other_edito
 def test_editors_per_room_are_limited(server: RealtimeProcess) -> None:
     """Each of the two workers allows 12 editors."""
     with contextlib.ExitStack() as stack:
-        all_editors = [stack.enter_context(connect(f"{url(server)}/small")) for _ in range(25)]
+        all_editors = [stack.enter_context(connect(f"{url(server)}/small?{tab}")) for tab in range(25)]
         for editor in all_editors:
             with contextlib.suppress(ConnectionClosed):
                 editor.send(sync_message(STEP1, b"\0"))  # Ensures that every editor receives a message.
@@ -588,7 +590,7 @@ HOSTILE = {
 
 @pytest.mark.parametrize("message", HOSTILE.values(), ids=HOSTILE)
 def test_malformed_message_closes_only_its_sender_connection(server: RealtimeProcess, message: str | bytes) -> None:
-    with connect(f"{url(server)}/hostile") as witness, connect(f"{url(server)}/hostile") as hostile:
+    with connect(f"{url(server)}/hostile") as witness, connect(f"{url(server)}/hostile?{next(TABS)}") as hostile:
         hostile.send(message)
         with pytest.raises(ConnectionClosed) as closed:
             for _ in itertools.count():
@@ -601,7 +603,7 @@ def test_malformed_message_closes_only_its_sender_connection(server: RealtimePro
 
 def test_invalid_update_leaves_the_earlier_ones_in_place(server: RealtimeProcess) -> None:
     workers = server.workers()
-    with connect(f"{url(server)}/panic") as hostile:
+    with connect(f"{url(server)}/panic?hostile") as hostile:
         for update in ("01010100040101740361626300", "010001ffc401000101017800"):  # "abc", then a corrupt update.
             hostile.send(sync_message(UPDATE, bytes.fromhex(update)))
         with pytest.raises(ConnectionClosed) as closed:

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("fastcore.realtime")
 
-# After close codes 4400 to 4499, y-websocket emits `closed` and does not reconnect. After all others it reconnects.
+# After close codes 4400 to 4499, y-websocket 3.1 emits `closed` and does not reconnect. It does after all others.
 MALFORMED, UNAUTHORIZED, FORBIDDEN, REMOVED, FULL_DOCUMENT, LONG_NAME = 4400, 4401, 4403, 4404, 4413, 4414
 FAILED, BUSY, FULL_STORE = 4500, 4503, 4507
 NO_CHANGE = b"\0\0"  # The update that y-websocket sends when it has no changes.
@@ -50,8 +50,7 @@ POLL_SECONDS = 0.1  # Interval for checking whether there is memory to send a do
 # The WebSocket close code for each `StorageLimitError.limit`.
 CLOSE_CODES = {"document": FULL_DOCUMENT, "structs": FULL_DOCUMENT, "rooms": FULL_STORE, "pending": BUSY}
 TRANSPORT_FAILURES = codes.TRANSPORT_FAILURES | {FULL_DOCUMENT: "a message is larger than collab.limits.document"}
-# While the store is unavailable, a message is retried for this long before its editor is disconnected. y-websocket
-# reconnects without backoff after a successful handshake, so closing at once would cause a reconnect storm.
+# While the store is unavailable, a message is retried for this long, so that a short outage disconnects no editor.
 OUTAGE_SECONDS, RETRY_SECONDS = 10.0, 0.5
 # Queued updates are stored together up to this size, so that an editor can type faster than the store commits.
 BATCH_BYTES = 32 << 10
@@ -77,12 +76,13 @@ class Editor:
         "client",
         "connected_at",
         "has_document",
+        "key",
         "permit",
         "room",
     )
 
-    def __init__(self, rooms: "RoomManager", room: "Room", permit: Permit, address: str, connected_at: int):
-        self.address = address
+    def __init__(self, rooms: "RoomManager", room: "Room", permit: Permit, address: str, connected_at: int, key: int):
+        self.address, self.key = address, key
         self.connected_at = connected_at
         """The time at which the handshake began, as Unix time in seconds."""
         self.client: Client

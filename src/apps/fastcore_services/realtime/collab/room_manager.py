@@ -15,6 +15,7 @@ from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError
 from fastcore_services.realtime.collab.authorizer import EXPIRED_REASON, AccessDeniedError, Authorizer
 from fastcore_services.realtime.collab.awareness import Awareness
+from fastcore_services.realtime.collab.backoff import DELAY_SECONDS, Backoff, client_key
 from fastcore_services.realtime.collab.change_notifier import ChangeNotifier
 from fastcore_services.realtime.collab.document_cache import DELETION_HEADROOM, Changes, DocumentCache
 from fastcore_services.realtime.collab.editor import (
@@ -48,6 +49,7 @@ AWARENESS_BYTES_MAX = 2 << 20  # Limit on the total size of a room's awareness s
 INITIAL_SYNC_BYTES = 2 << 20
 # Interval at which open rooms are compared with the store. It bounds the delay of an update whose relay was lost.
 POLL_SECONDS = 1.0
+CLIENT_CODES = (1000, 1001, 1005, 1006)  # The close codes of an editor that leaves or loses its connection.
 POLL_ROOMS = 1_000  # Maximum number of rooms in one query.
 
 
@@ -58,6 +60,7 @@ class RoomManager:
         self._node, self._upgrade_handler, self._settings = node, upgrade_handler, settings
         self.authorizer = Authorizer(node, settings)
         self.documents = DocumentCache(settings, _open_store(node, settings), self._on_stored, self._on_read)
+        self.backoff = Backoff()
         self._relay = Relay(node.engine)
         self._rooms: dict[str, Room] = {}
         self.inbox_max = settings.limits.document
@@ -102,6 +105,7 @@ class RoomManager:
         """
         connection_options, message_max = self._connection_options, self._message_max
         address, connected_at = client_address(environ, self._node.settings.trusted_proxies), int(time.time())
+        key = client_key(environ, address)
         try:
             name = self.authorizer.parse_room_name(path.encode("latin-1"))
             permit = self.authorizer.authorize(name, environ["QUERY_STRING"], headers, address)
@@ -110,11 +114,12 @@ class RoomManager:
                 raise AccessDeniedError(BUSY, "too many editors in this room (collab.limits.editors)")
         except AccessDeniedError as denied:
             self.log_refusal(denied.code, denied.detail, address, path, denied.user)
+            self.backoff.record(key)
             reject(
                 self._upgrade_handler.accept(environ, RejectedSession(), connection_options), denied.code, str(denied)
             )
             return
-        editor = Editor(self, room, permit, address, connected_at)
+        editor = Editor(self, room, permit, address, connected_at, key)
         try:
             self._upgrade_handler.accept(environ, editor, connection_options, message_max=message_max, user=permit.user)
             self._node.metrics.connects.inc()
@@ -215,6 +220,9 @@ class RoomManager:
         `code` is the WebSocket close code, which is counted in the metrics.
         """
         self._node.metrics.disconnected(code)
+        # A connection that has lasted for a while is not part of a loop, as when its token has expired.
+        if code not in CLIENT_CODES and time.time() < editor.connected_at + 2 * DELAY_SECONDS:
+            self.backoff.record(editor.key)
         editor.room.leave(editor)
         self._close_if_empty(editor.room)
 
