@@ -473,6 +473,15 @@ def test_pasted_screenshots_fit_into_a_document_by_default(default_server: Realt
         eventually(lambda: bob.text.startswith("later"), "the text after the screenshots")
 
 
+@pytest.mark.full
+def test_largest_update_reaches_more_editors_than_the_buffer_memory_holds_copies(start: Start) -> None:
+    server, update = start("", workers=1), update_of(b"\4" + IN_ROOT + block(b"x" * 33_500_000))
+    with contextlib.ExitStack() as stack:
+        all_editors = [stack.enter_context(connect(f"{url(server)}/large", max_size=None)) for _ in range(8)]
+        all_editors[0].send(sync_message(UPDATE, update))
+        assert [len(receive(editor)) for editor in all_editors] == [len(sync_message(UPDATE, update))] * 8
+
+
 def test_unusual_awareness_states_do_not_stop_an_editor_from_syncing(server: RealtimeProcess) -> None:
     cut_emoji, avatar = {"name": "Ann \ud83d"}, {"avatar": "x" * 20_000}
     with editors(server, "avatars", 2) as (ann, bob):
@@ -628,7 +637,7 @@ OVERSIZED = {
 @pytest.mark.parametrize("name", OVERSIZED)
 def test_oversized_yjs_structure_disconnects_only_its_sender(default_server: RealtimeProcess, name: str) -> None:
     workers, room, ann = default_server.workers(), f"{url(default_server)}/{name.replace(' ', '-')}", Typist()
-    with connect(room) as witness, connect(room) as hostile:
+    with connect(room) as witness, connect(f"{room}?hostile") as hostile:
         hostile.send(OVERSIZED[name]())
         with pytest.raises(ConnectionClosed) as closed:
             for _ in itertools.count():

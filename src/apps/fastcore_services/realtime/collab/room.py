@@ -8,6 +8,7 @@ import logging
 import time
 
 import gevent
+import gevent.pool
 
 from fastcore._internal.channels import ChannelsError
 from fastcore._internal.fanout import Fanout
@@ -17,7 +18,7 @@ from fastcore_services.realtime.collab import awareness
 from fastcore_services.realtime.collab.awareness import Awareness, Entry, read_entries
 from fastcore_services.realtime.collab.awareness_queue import AwarenessQueue
 from fastcore_services.realtime.collab.document_cache import Changes, DocumentCache
-from fastcore_services.realtime.collab.editor import FAILED, Editor
+from fastcore_services.realtime.collab.editor import FAILED, POLL_SECONDS, Editor
 from fastcore_services.realtime.collab.protocol import KEEPALIVE, UPDATE, read_messages, sync_message
 from fastcore_services.realtime.collab.relay import UPDATE_BYTES_MAX, AwarenessQuery, AwarenessUpdate, Message, Relay
 from fastcore_services.realtime.collab.store.base import Position
@@ -27,6 +28,9 @@ log = logging.getLogger("fastcore.realtime")
 
 ECHOES_MAX = 1024
 BACKLOG_BYTES_MAX = 64 << 10  # An editor with more unsent output than this gets no awareness entries.
+# A large update waits this long for buffer memory in each editor's share. Those that still have none are disconnected.
+WAIT_SECONDS = 30.0
+_waiting_updates = gevent.pool.Pool(4)  # Each occupies memory outside of those shares. Further ones do not wait.
 
 
 class Room:
@@ -140,7 +144,11 @@ class Room:
                 self._is_behind = False
                 if changes := self._documents.changes_since(self.name, self.position):
                     if sum(map(len, changes.updates)) > UPDATE_BYTES_MAX:
-                        self._send_directly([sync_message(UPDATE, update) for update in changes.updates])
+                        [message] = [sync_message(UPDATE, update) for update in changes.updates]
+                        if _waiting_updates.full():
+                            self._send_directly(message, 0)
+                        else:
+                            _waiting_updates.spawn(self._send_directly, message, WAIT_SECONDS)
                         changes = changes._replace(updates=[])
                     self.deliver(changes)
         except StoreUnavailableError:
@@ -152,18 +160,25 @@ class Room:
         finally:
             self._reader = None
 
-    def _send_directly(self, messages: list[bytes]) -> None:
-        """Send large messages without the ring buffer, which a copy from every worker could overrun.
+    def _send_directly(self, message: bytes, seconds: float) -> None:
+        """Send a large message without the ring buffer, which a copy from every worker could overrun.
 
-        They can overtake messages that a slow editor has not received yet. Yjs accepts them in any order.
+        It waits up to `seconds` for buffer memory, and can overtake other messages. Yjs accepts them in any order.
         """
+        clients, deadline = [editor.client for editor in self.editors], time.monotonic() + seconds
         time_slice = TimeSlice()
-        for editor in list(self.editors):
-            began = time.monotonic()
-            for message in messages:
-                editor.client.send(message, binary=True)
-            time_slice.charge(began)
-            time_slice.yield_if_used_up()
+        while clients:
+            waiting = []
+            for client in clients:
+                began = time.monotonic()
+                if client.closing or client.has_room(len(message)) or began >= deadline:
+                    client.send(message, binary=True)
+                else:
+                    waiting.append(client)
+                time_slice.charge(began)
+                time_slice.yield_if_used_up()
+            if clients := waiting:
+                gevent.sleep(POLL_SECONDS)
 
     # --- awareness ---
 
