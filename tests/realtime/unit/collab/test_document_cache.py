@@ -187,20 +187,22 @@ def test_room_is_edited_on_all_workers_during_its_compaction(start: Start, monke
     monkeypatch.setattr(document_cache, "compact", compact_slowly)
     ann, worker, other = Typist(), start(compact_after=2), start()
     other.write("room", ann.write("a secret"))
+    idle = start()
     try:
         with gevent.Timeout(SECONDS):
             DocumentCache.write(worker, "room", ann.delete(1, 8))
             has_begun.wait()
             for cache, letter in ((worker, "b"), (other, "c"), (worker, "d")):
                 DocumentCache.write(cache, "room", ann.write(letter))
+            idle.read()
     finally:
         may_finish.set()
     worker.wait()
     stored = worker.store.read("room", None)
     assert (stored.updates, stored.version.bytes) == (ann.updates[2:], stored.size)
     other.write("room", ann.write("e"))
-    for cache in (worker, other, start()):
-        assert cache.text() == "abcde" and b"secret" not in cache.read()
+    for cache in (worker, other, idle, start()):
+        assert b"secret" not in cache.read() and cache.text() == "abcde"
 
 
 def test_write_waits_for_room_lock_until_holding_process_dies(start: Start, tmp_path: Path) -> None:

@@ -133,7 +133,7 @@ class DocumentCache:
         """
         if self._settings.retention and not self.store.failure:
             self.store.touch([room], int(time.time()))
-        with self._using(room) as entry, entry.lock, self._caught_up(entry, len(state_vector)):
+        with self._using(room) as entry, entry.lock, self._caught_up(entry, len(state_vector), is_download=True):
             return entry.document.state_vector(), entry.document.diff(state_vector)
 
     def export(self, room: str) -> list[bytes]:
@@ -334,13 +334,16 @@ class DocumentCache:
             log.exception("room %r: keeping the original updates, because compaction failed", room)
 
     @contextlib.contextmanager
-    def _caught_up(self, entry: _Entry, input_bytes: int) -> Iterator[None]:
+    def _caught_up(self, entry: _Entry, input_bytes: int, *, is_download: bool = False) -> Iterator[None]:
         """Bring the cached document in `entry` up to date with the database before the `with` block runs.
 
         Parsing takes much memory, so this also waits until few enough other rooms are parsing large inputs.
         `input_bytes` is the size of the input that the block will parse.
         """
         changes = self.store.read(entry.name, entry.version)
+        if is_download and changes.snapshot is None and changes.version.last_compacted != entry.last_compacted:
+            entry.reset(Document(), None)  # It has deleted content that another worker's compaction has removed.
+            changes = self.store.read(entry.name, None)
         permit = self._permit(input_bytes + changes.size)
         must_wait = permit.locked()
         if must_wait:
