@@ -128,9 +128,7 @@ def broadcast(rig: Rig) -> list[Row]:
         before = loadlib.cpu_seconds(server.pid)
         for _ in range(count):
             body = json.dumps({"channels": channels, "data": "x" * 298, "idempotency_key": secrets.token_hex(8)})
-            request = urllib.request.Request(
-                f"http://127.0.0.1:{server.port}/api/broadcast", body.encode(), API_KEY
-            )
+            request = urllib.request.Request(f"http://127.0.0.1:{server.port}/api/broadcast", body.encode(), API_KEY)
             with urllib.request.urlopen(request, timeout=120) as response:  # noqa: S310
                 if b'"error"' in (reply := response.read()):
                     raise RuntimeError(f"the broadcast failed: {reply[reply.index(b'error') :][:200]!r}")

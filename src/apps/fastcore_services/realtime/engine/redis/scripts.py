@@ -26,6 +26,8 @@ UNUSED_SECONDS = 60
 Workers renew it while the channel has subscribers. The TTL is short so that clients cannot fill Redis by subscribing to
 many channel names.
 """
+SCHEDULE_SECONDS = 30 * 24 * 3600
+"""How long Redis keeps the schedule of lifecycle events after its last use."""
 EPOCH_ENDED = b"epoch ended"
 """The Pub/Sub message that makes the workers read a channel's position again."""
 LOGGED = b'{"log":"'
@@ -299,14 +301,14 @@ return {redis.call('HGETALL', KEYS[1]), redis.call('ZRANGEBYSCORE', KEYS[2], '-i
 # time in milliseconds, plus 4 if the entry has been touched, plus its state. KEYS[2] names the worker with the lease.
 
 # ARGV: the maximum number of due entries, followed by pairs of name and delay. Returns 0 if the schedule is full.
-TOUCH_SCHEDULE = _script("""
+TOUCH_SCHEDULE = _script(f"""
 if redis.call('ZCOUNT', KEYS[1], '-inf', now * 8) >= tonumber(ARGV[1]) then return 0 end
 for i = 2, #ARGV, 2 do
   local due = (now + ARGV[i + 1]) * 8
   local score = tonumber(redis.call('ZSCORE', KEYS[1], ARGV[i]) or due)
   redis.call('ZADD', KEYS[1], math.min(score - score % 8, due) + 4 + score % 4, ARGV[i])
 end
-return redis.call('PEXPIRE', KEYS[1], META_MS)
+return redis.call('EXPIRE', KEYS[1], {SCHEDULE_SECONDS})
 """)
 
 # ARGV: the worker's ID, the lease in milliseconds, and the limit. Returns the time, and each name with its score % 8.
@@ -324,7 +326,7 @@ return {now, entries}
 
 # ARGV: the worker's ID, the lease in milliseconds, and 1 to release it; then triples of name, state and delay ('' to
 # delete the entry). Returns 0 if the worker has lost the lease.
-UPDATE_SCHEDULE = _script("""
+UPDATE_SCHEDULE = _script(f"""
 if redis.call('GET', KEYS[2]) ~= ARGV[1] then return 0 end
 for i = 4, #ARGV, 3 do
   local score = tonumber(redis.call('ZSCORE', KEYS[1], ARGV[i]) or 0)
@@ -332,7 +334,7 @@ for i = 4, #ARGV, 3 do
   elseif ARGV[i + 2] == '' then redis.call('ZREM', KEYS[1], ARGV[i])
   else redis.call('ZADD', KEYS[1], (now + ARGV[i + 2]) * 8 + ARGV[i + 1], ARGV[i]) end
 end
-redis.call('PEXPIRE', KEYS[1], META_MS)
+redis.call('EXPIRE', KEYS[1], {SCHEDULE_SECONDS})
 return ARGV[3] == '1' and redis.call('DEL', KEYS[2]) or redis.call('PEXPIRE', KEYS[2], ARGV[2])
 """)
 
