@@ -2,6 +2,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <pthread.h>
 #include <sched.h>
 #include <signal.h>
 #include <stdio.h>
@@ -9,6 +10,14 @@
 #include <unistd.h>
 
 #include "fc/base/clock.h"
+
+/* These are cached, because a system call costs more than most critical sections. */
+static __thread uint32_t own_pid, own_tid;
+
+static void forget_ids(void) { own_pid = own_tid = 0; }
+__attribute__((constructor)) static void watch_forks(void) { pthread_atfork(NULL, NULL, forget_ids); }
+
+uint32_t fc_thread_id(void) { return own_tid ? own_tid : (own_tid = (uint32_t)gettid()); }
 
 bool fc_pid_alive(uint32_t pid)
 {
@@ -36,7 +45,7 @@ bool fc_pid_alive(uint32_t pid)
 
 uint32_t fc_pidlock_acquire(fc_pidlock *lock, uint64_t wait_ns)
 {
-    uint32_t self = (uint32_t)getpid();
+    uint32_t self = own_pid ? own_pid : (own_pid = (uint32_t)getpid());
     uint64_t deadline = 0;
     for (unsigned spins = 0;; spins++) {
         uint32_t owner = 0;

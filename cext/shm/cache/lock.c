@@ -31,7 +31,7 @@ static inline void pause_cpu(void)
 int cache_lock(fc_cache *c, uint32_t shard_index)
 {
     cache_shard *s = cache_shard_of(c, shard_index);
-    uint32_t self = (uint32_t)gettid();
+    uint32_t self = fc_thread_id();
     uint64_t timed_out_word = __atomic_load_n(&c->stuck[shard_index], __ATOMIC_RELAXED), deadline = 0;
     for (uint32_t spins = 1;; spins++) {
         uint64_t word = __atomic_load_n(&s->lock, __ATOMIC_RELAXED);

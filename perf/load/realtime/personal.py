@@ -97,8 +97,8 @@ class Rig:
         )
         proxy = partial(loadlib.wrk, gateway.url, CONNECTIONS, self.options.seconds)
         cpu_seconds()
-        pairs = [(cpu_seconds(), 1 / loadlib.cost(gateway, proxy).per_cpu_second) for _ in range(self.options.pairs)]
-        ours, unit = ([1e6 * seconds for seconds in side] for side in zip(*pairs, strict=True))
+        pairs = [(1 / loadlib.cost(gateway, proxy).per_cpu_second, cpu_seconds()) for _ in range(self.options.pairs)]
+        unit, ours = ([1e6 * seconds for seconds in side] for side in zip(*pairs, strict=True))
         title = f"{label}, {self.engine} (baseline: a proxied request)"
         return [loadlib.row(title, "CPU microseconds", ours, unit, kind="baseline")]
 

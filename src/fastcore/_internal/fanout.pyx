@@ -346,7 +346,8 @@ cdef class Client:
         o.deflate = &deflate.params if deflate is not None else NULL
         o.transport = tls.state if tls is not None else NULL
         o.response = slice_of(response)
-        sock.setblocking(False)
+        if sock.getblocking():
+            sock.setblocking(False)
         fanout.reactor.sync_clock()
         # Keep this object alive while the C event loop points to it. on_closed releases the reference.
         Py_INCREF(self)

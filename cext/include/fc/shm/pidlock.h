@@ -33,5 +33,7 @@ bool fc_pidlock_release_dead(fc_pidlock *lock, uint32_t pid);
 
 /* Return whether the process exists and is not a zombie. */
 bool fc_pid_alive(uint32_t pid);
+/* Return the ID of the calling thread, like gettid, but usually without a system call. */
+uint32_t fc_thread_id(void);
 
 #endif

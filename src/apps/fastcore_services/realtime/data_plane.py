@@ -104,7 +104,7 @@ class DataPlaneApp:
         return response
 
     def _connect(self, environ: dict[str, Any], headers: Mapping[str, str], address: str) -> None:
-        node, query = self._node, parse_qs(environ["QUERY_STRING"])
+        node, query = self._node, parse_qs(environ["QUERY_STRING"]) if environ["QUERY_STRING"] else {}
         wire = _websocket_format(query, environ.get("HTTP_SEC_WEBSOCKET_PROTOCOL", ""))
         uses_ping_frames = query.get("cf_ws_frame_ping_pong") == ["true"]
         session = Session(node, headers, 0 if uses_ping_frames else node.ping, address, wire)
@@ -119,4 +119,7 @@ def _websocket_format(query: Mapping[str, list[str]], subprotocols: str) -> Wire
         if (wire := SUBPROTOCOLS.get(f"centrifuge-{name}")) is None:
             raise UpgradeRejectedError("400 Bad Request", f"cf_protocol must be json or protobuf, not {name[:20]!r}")
         return wire
-    return next(filter(None, (SUBPROTOCOLS.get(name.strip()) for name in subprotocols.split(","))), WEBSOCKET_JSON)
+    for name in subprotocols.split(","):
+        if wire := SUBPROTOCOLS.get(name.strip()):
+            return wire
+    return WEBSOCKET_JSON

@@ -88,7 +88,8 @@ class TokenVerifier:
             if early > self._leeway:
                 detail = f"the token's {name} is {early:.0f} s in the future, beyond {self._name}.leeway"
                 raise CommandError(INTERNAL, f"{detail}; synchronize the clocks")
-        check_not_expired(claims, now)
+        if "expire_at" in claims or "subs" in claims:
+            check_not_expired(claims, now)
         return claims
 
     def _verified_claims(self, text: str) -> dict[str, Any]:
@@ -106,8 +107,9 @@ class TokenVerifier:
 
     def _check_signature(self, token: Token) -> None:
         keys = _candidate_keys(self._static_keys, token)
-        if any(key.has_signed(token) for key in keys):
-            return
+        for key in keys:
+            if key.has_signed(token):
+                return
         remote_keys = self._remote_keys(token)
         if any(key.has_signed(token) for key in remote_keys):
             return

@@ -1,5 +1,6 @@
 """The implementation of `fastcore._internal.wsgi`. Import these names from that package."""
 
+import _socket
 import errno
 import inspect
 import io

@@ -428,7 +428,8 @@ cdef class Request:
         Raises:
             OSError: The connection uses HTTP/2 or TLS, the request body is incomplete, or the response has started.
         """
-        return self.release(NULL)
+        fd, rest = self.release(NULL)
+        return socket.socket(fileno=fd), rest
 
     def take_connection(self):
         """Transfer the connection to the application like `take_socket`, but also support TLS.
@@ -439,7 +440,9 @@ cdef class Request:
             The socket, the bytes read after the request head, and the opaque TLS state (None without TLS).
         """
         cdef Transport tls = Transport.__new__(Transport)
-        sock, rest = self.release(&tls.state)
+        fd, rest = self.release(&tls.state)
+        # The caller only passes the socket on, so it does not need gevent's, which takes ten times as long to create.
+        sock = _socket.socket(_socket.AF_UNSPEC, _socket.SOCK_STREAM | _socket.SOCK_NONBLOCK, 0, fd)
         return sock, rest, tls if tls.state is not NULL else None
 
     cdef tuple release(self, fc_transport **transport):
@@ -463,7 +466,7 @@ cdef class Request:
         self.status = self.status or "101 Switching Protocols"
         read = PyBytes_FromStringAndSize(rest.p, rest.len)
         fc_grow_reset(&rest, 0)
-        return socket.socket(fileno=fd), read
+        return fd, read
 
     def early_hints(self, headers):
         """Send a 103 Early Hints response with the given (name, value) headers. Does nothing for HTTP/1.0 clients."""

@@ -224,7 +224,7 @@ class Methods:
         ordered = [next(results[part]) if isinstance(part, int) else part for part in plan.parts]
         if plan.name == "publish":
             return ordered[0]
-        responses = (b'{"result":%s}' % each if isinstance(each, bytes) else _error(each) for each in ordered)
+        responses = [b'{"result":%s}' % each if isinstance(each, bytes) else _error(each) for each in ordered]
         return b'{"responses":[%s]}' % b",".join(responses)
 
     def _results(self, name: str, publication: Publication, outcomes: list[Outcome]) -> list[bytes | ErrorCode]:

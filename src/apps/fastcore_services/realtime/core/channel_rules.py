@@ -20,6 +20,8 @@ def split_namespace(channel: str) -> tuple[str | None, str]:
     The `$` prefix of a private channel is dropped. A colon after `#` is part of a user ID and is not a separator.
     """
     name = channel.removeprefix(PRIVATE_PREFIX)
+    if ":" not in name:
+        return None, name
     namespace, colon, _ = name.partition(USER_SEPARATOR)[0].partition(":")
     return (namespace or None, name[len(namespace) + 1 :]) if colon else (None, name)
 

@@ -6,7 +6,7 @@ import base64
 import json
 import time
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -23,7 +23,7 @@ Fields = Mapping[str, Any]
 TTL_MAX = (1 << 32) - 1  # The largest value of the Protobuf field `ttl`.
 
 
-class Grant(NamedTuple):
+class Grant(msgspec.Struct, frozen=True):
     """Permission to subscribe to a channel, granted by a token, a webhook or the server API."""
 
     info: bytes = b""
@@ -43,7 +43,7 @@ class Grant(NamedTuple):
         return all(getattr(actual, name) == self.override.get(name, getattr(configured, name)) for name in OVERRIDES)
 
 
-class Identity(NamedTuple):
+class Identity(msgspec.Struct, frozen=True):
     """The result of authenticating a connection."""
 
     user: str = ""
@@ -100,7 +100,7 @@ def channel_token(claims: Fields, channel: str, user: str, client: str) -> Grant
         if actual[name] != expected:
             detail = f"the subscription token's {name} claim is {actual[name]!r}, but must be {expected!r}"
             raise DisconnectError(INVALID_TOKEN, detail)
-    return grant(claims)._replace(expires=_expiry(claims))
+    return msgspec.structs.replace(grant(claims), expires=_expiry(claims))
 
 
 def grant(fields: Fields) -> Grant:
@@ -157,6 +157,8 @@ def _reject_unsupported(fields: Fields) -> None:
 
 
 def _channels(fields: Fields) -> Mapping[str, Grant]:
+    if "channels" not in fields and "subs" not in fields:
+        return {}
     names = fields.get("channels") or []
     if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
         raise ValueError("the field `channels` must be a list of channel names as strings")
@@ -179,12 +181,12 @@ def _expiry(claims: Fields) -> int:
 
 
 def _seconds(fields: Fields, name: str) -> int | None:
+    if (value := fields.get(name)) is None:
+        return None
     try:
-        seconds = numeric_date(dict(fields), name) if fields.get(name) is not None else None
+        seconds = numeric_date({name: value}, name)
     except CredentialError:
         raise ValueError(f"the field {name} must be a Unix time in seconds") from None
-    if seconds is None:
-        return None
     # Callers treat 0 as "never expires". Clamp other timestamps to at least 1, so that a past time such as 0.5 is not
     # truncated to 0.
     return max(1, int(seconds)) if seconds else 0

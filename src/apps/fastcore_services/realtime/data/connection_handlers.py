@@ -134,6 +134,8 @@ def _subscribe_server_side(
     for name in islice(request.subs, settings.limits.channels):
         if name not in channels and _may_request(session, name):
             channels[name] = Grant()
+    if not channels:
+        return {}
     if len(channels) > settings.limits.channels:
         raise DisconnectError(codes.CHANNEL_LIMIT, subscription_handlers.TOO_MANY_CHANNELS)
     return (

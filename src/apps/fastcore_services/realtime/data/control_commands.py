@@ -7,6 +7,8 @@ from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from fastcore import __version__
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.claims import Grant, grant, json_field, seconds_left
@@ -42,7 +44,7 @@ class ControlCommands:
         # channel's options do not let clients request it.
         if since:
             request = SubscribeRequest(recover=True, **since)
-            channel_grant = channel_grant._replace(override={"force_recovery": True, **channel_grant.override})
+            channel_grant = replace(channel_grant, override={"force_recovery": True, **channel_grant.override})
         for session in self._selected_sessions(details):
             session.submit(_subscribe, session, details["channel"], request, channel_grant)
 

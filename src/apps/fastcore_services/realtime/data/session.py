@@ -1,8 +1,8 @@
 """A client session: executes the client's commands and sends replies and pushes."""
 
 import logging
+import os
 import time
-import uuid
 from collections import deque
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
@@ -68,6 +68,19 @@ class Batch(deque[Command | memoryview]):
         self.received_at = time.monotonic()
 
 
+def _request_of(command: Command) -> tuple[str | None, object]:
+    for kind in HANDLERS:
+        if (request := getattr(command, kind)) is not None:
+            return kind, request
+    return None, None
+
+
+def _random_uuid() -> str:
+    """Return a version 4 UUID (RFC 9562, section 5.4), five times as fast as the `uuid` module does."""
+    digits = os.urandom(16).hex()
+    return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-a{digits[17:20]}-{digits[20:]}"
+
+
 class Session:
     """The protocol state of one connection. `fastcore._internal.fanout.Client` calls it for connection events.
 
@@ -113,7 +126,7 @@ class Session:
         self.client: Client
         self.headers: Mapping[str, str] = headers
         """The handshake headers to forward to webhooks."""
-        self.id = str(uuid.uuid4())
+        self.id = _random_uuid()
         self.ping = ping
         """Seconds between pings, or 0 if the client receives WebSocket Ping frames."""
         self.user = ""
@@ -174,7 +187,7 @@ class Session:
             self._work.appendleft((function, arguments))
         else:
             self._work = deque([(function, arguments)])
-            gevent.spawn(self._run_queue, self._work)
+            gevent.spawn_raw(self._run_queue, self._work)
 
     def _run_queue(self, work: deque[tuple[Callable[..., object], tuple[Any, ...]]]) -> None:
         while work:
@@ -296,12 +309,11 @@ class Session:
 
         `ready` is the command's entry in `pending`, if it has been there.
         """
-        kind = next((kind for kind in HANDLERS if getattr(command, kind) is not None), None)
+        kind, request = _request_of(command)
         if self.is_closed:
             if self.may_retry:  # Clients may send further commands without waiting for the reply to `connect`.
                 return b""
             raise DisconnectError(codes.BAD_COMMAND)
-        request = getattr(command, kind) if kind else None
         try:
             if self.awaits_connect == (kind != "connect"):
                 raise DisconnectError(codes.BAD_COMMAND, "connect must be the first command, and be sent only once")
@@ -481,8 +493,11 @@ class Session:
 
     def update_next_expiry(self) -> None:
         """Recompute `next_expiry`. Call it whenever an expiry time or the set of subscriptions changes."""
-        expiries = [self.expires, *(subscription.expires for subscription in self.subscriptions)]
-        self.next_expiry = min((expiry for expiry in expiries if expiry), default=0)
+        earliest = self.expires
+        for subscription in self.subscriptions:
+            if subscription.expires and not 0 < earliest <= subscription.expires:
+                earliest = subscription.expires
+        self.next_expiry = earliest
 
     def enforce_connect_timeout(self) -> None:
         """Close the connection if it has not been authenticated. The code is final only if the client is at fault."""

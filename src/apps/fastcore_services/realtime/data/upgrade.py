@@ -90,7 +90,7 @@ class UpgradeHandler:
             UpgradeRejectedError: The handshake is invalid, or a connection limit is reached.
         """
         handshake = self.negotiate(environ, protocols)
-        header_lines = b"".join(b"%s: %s\r\n" % header for header in handshake.headers)
+        header_lines = b"\r\n".join(map(b": ".join, handshake.headers))
         account = self._admit(environ, session, user)
         sock, rest, tls = self._take_connection(environ, "a WebSocket handshake must not have a request body")
         return Client(
@@ -101,7 +101,7 @@ class UpgradeHandler:
             message_max=message_max or self._settings.limits.message_bytes,
             deflate=handshake.deflate,
             rest=rest,
-            response=b"HTTP/1.1 101 Switching Protocols\r\n%s\r\n" % header_lines,
+            response=b"HTTP/1.1 101 Switching Protocols\r\n%s\r\n\r\n" % header_lines,
             tls=tls,
             account=account,
         )
