@@ -26,6 +26,9 @@ cdef extern from "fc/base/varint.h" nogil:
     char *fc_put_varint(char *p, uint64_t v)
     const char *fc_get_varint(const char *p, const char *end, uint64_t *v)
 
+cdef extern from "fc/proto/json.h" nogil:
+    bint fc_json_parses_in_javascript(fc_slice text)
+
 cdef extern from "fc/proto/utf8.h" nogil:
     size_t fc_utf8_check(uint8_t *state, const char *p, size_t n)
     size_t fc_utf8_ascii(const char *p, size_t n)

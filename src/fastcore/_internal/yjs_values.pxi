@@ -1,5 +1,5 @@
 # Validation of the values in updates and awareness states: lib0's binary encoding, and JSON. Values are never decoded,
-# and neither scanner recurses. fc/proto/json.h does not fit, because it rejects some JSON that JavaScript writes.
+# and neither scanner recurses.
 
 cdef enum:
     BINARY_TAG = 116, ARRAY_TAG, OBJECT_TAG, STRING_TAG, TRUE_TAG, FALSE_TAG, BIGINT_TAG, FLOAT64_TAG, FLOAT32_TAG
@@ -74,109 +74,12 @@ cdef int skip_subdocument_options(Reader reader) except -1:
     return 0
 
 
-cdef struct Json:
-    fc_slice text
-    size_t at
-
-
-# Consume the next byte if it is one of `choices`.
-cdef inline bint accept(Json *json, const char *choices) noexcept:
-    while choices[0] and json.at < json.text.n:
-        if choices[0] == json.text.p[json.at]:
-            json.at += 1
-            return True
-        choices += 1
-    return False
-
-
-cdef inline bint accept_all(Json *json, const char *choices) except -1:
-    cdef size_t start = json.at
-    while accept(json, choices):
-        work(1)
-    return json.at > start
-
-
-cdef bint accept_word(Json *json, const char *word) noexcept:
-    cdef size_t size = min(strlen(word), json.text.n - json.at)
-    found = equals(fc_slice(json.text.p + json.at, size), word)
-    json.at += size * found
-    return found
-
-
-cdef bint accept_mark(Json *json, const char *mark) except -1:
-    accept_all(json, b" \t\r\n")
-    return accept(json, mark)
-
-
-cdef int require(Json *json, bint is_valid) except -1:
-    if not is_valid:
-        raise MalformedError(f"invalid JSON at byte {json.at} of a value in the Yjs message")
-    return 0
-
-
-# Skip the rest of a string after its opening quote.
-cdef int skip_json_string(Json *json) except -1:
-    while not accept(json, b'"'):
-        if not accept(json, b"\\"):
-            require(json, json.at < json.text.n and <uint8_t>json.text.p[json.at] >= 0x20)
-            json.at += 1
-            work(json.at % 8 == 0)
-        elif accept(json, b"u"):
-            for _ in range(4):
-                require(json, accept(json, b"0123456789abcdefABCDEF"))
-            work(1)
-        else:
-            require(json, accept(json, b'"\\/bfnrt'))
-            work(1)
-    return 0
-
-
-cdef int skip_json_scalar(Json *json) except -1:
-    cdef const char *digits = b"0123456789"
-    if accept_mark(json, b'"'):
-        return skip_json_string(json)
-    if accept_word(json, b"true") or accept_word(json, b"false") or accept_word(json, b"null"):
-        return 0
-    accept(json, b"-")
-    require(json, accept(json, b"0") or accept_all(json, digits))
-    if accept(json, b"."):
-        require(json, accept_all(json, digits))
-    if accept(json, b"eE"):
-        accept(json, b"+-")
-        require(json, accept_all(json, digits))
-    return 0
-
-
 cdef int scan_json(fc_slice text) except -1:
-    cdef Json json = Json(text, 0)
-    cdef uint8_t[MAX_DEPTH + 1] in_object
-    cdef size_t depth = 0
     check_utf8(text)
-    in_object[0] = False
-    while True:
-        work(1)
-        if in_object[depth]:
-            require(&json, accept_mark(&json, b'"'))
-            skip_json_string(&json)
-            require(&json, accept_mark(&json, b":"))
-        is_object = accept_mark(&json, b"{")
-        if not is_object and not accept(&json, b"["):
-            skip_json_scalar(&json)
-        elif not accept_mark(&json, closing(is_object)):
-            depth += 1
-            check_depth(depth)
-            in_object[depth] = is_object
-            continue
-        while depth and not accept_mark(&json, b","):
-            require(&json, accept(&json, closing(in_object[depth])))
-            depth -= 1
-        if not depth:
-            accept_all(&json, b" \t\r\n")
-            return require(&json, json.at == text.n)
-
-
-cdef inline const char *closing(bint is_object) noexcept:
-    return <const char *>b"}" if is_object else <const char *>b"]"
+    if not fc_json_parses_in_javascript(text):
+        excerpt = text.p[:min(text.n, <size_t>20)]
+        raise MalformedError(f"the Yjs value {excerpt!r}... must be valid JSON, at most {DEPTH_MAX} levels deep")
+    return work(text.n // 4)
 
 
 def check_json(bytes text not None):

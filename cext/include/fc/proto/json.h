@@ -12,6 +12,7 @@
 #include "fc/base/base.h"
 
 #define FC_JSON_DEPTH_MAX 512u
+#define FC_JSON_JAVASCRIPT_DEPTH_MAX 1000u
 
 /* Skips whitespace. Never returns NULL. */
 static inline const char *fc_json_skip_space(const char *p, const char *end)
@@ -24,6 +25,10 @@ static inline const char *fc_json_skip_space(const char *p, const char *end)
 /* Scans one JSON value and stores its raw text in *value. Returns a pointer past the value, or NULL if it is
  * invalid. */
 const char *fc_json_value(const char *p, const char *end, fc_slice *value);
+
+/* Returns whether `JSON.parse` accepts `text`, and it is nested at most FC_JSON_JAVASCRIPT_DEPTH_MAX levels deep.
+ * Unlike the other functions, this accepts lone surrogates and all numbers. */
+bool fc_json_parses_in_javascript(fc_slice text);
 
 /* Scans the next object member. Start after the opening brace with `first` set, then continue from each returned
  * pointer. value->p is NULL once the closing brace has been consumed. *name excludes the quotes and is not unescaped.

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from fastcore._internal.yjs import CLOCK_MAX, Reader, check_json, number
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.realtime.collab.protocol import awareness_message, block
+from fastcore_services.realtime.config.collab import AWARENESS_MAX
 
 # Yjs clients discard an awareness state that is not renewed for this long. They renew their own every 15 s.
 STATE_TTL_SECONDS = 30.0
@@ -92,7 +93,8 @@ def read_editor_entries(update: bytes) -> list[Entry]:
     # would let many large lists pile up in memory.
     for entry in _scan_entries(update, ENTRIES_MAX):
         checkpoint()
-        check_json(entry.state)
+        if len(entry.state) <= AWARENESS_MAX:  # Larger states are dropped, and checking one would block the worker.
+            check_json(entry.state)
     entries = read_entries(update)
     # Ignore entries whose clock exceeds CLOCK_MAX, instead of disconnecting the sender. An attacker can make an honest
     # Yjs client send one: the attacker announces the client's removal at CLOCK_MAX, and the client replies with

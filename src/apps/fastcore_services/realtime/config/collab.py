@@ -13,6 +13,7 @@ from fastcore_services.common.config.yaml_source import Path
 
 Access = Literal["none", "read", "write"]
 DAY = 24 * 3600 * 1000  # In milliseconds.
+AWARENESS_MAX = 1 << 20
 RING_MIN = 1 << 20  # A smaller `memory.ring` cannot carry the messages that rooms send between workers.
 
 
@@ -20,7 +21,7 @@ class CollabLimits(Section):
     document: Annotated[Size, Field(ge=1 << 16, le=1 << 28)] = 32 << 20
     """Maximum stored size of a document after compaction, and maximum size of a message. A full document accepts only
     deletions; an editor that adds to it is disconnected with 4413."""
-    awareness: Annotated[Size, Field(ge=64, le=1 << 20)] = 16 << 10
+    awareness: Annotated[Size, Field(ge=64, le=AWARENESS_MAX)] = 16 << 10
     """Maximum size of an editor's awareness state, such as its name, colour and cursor position. Larger states are
     dropped.
     """
