@@ -191,6 +191,10 @@ def test_editor_merges_offline_edits_after_reconnect(demo: DemoProcess, people: 
     eventually(
         lambda: ann.run("document.querySelector('.cm-ySelectionInfo')?.innerText") == "Bob", "Bob's cursor label"
     )
+    assert not ann.sees("not being saved")
+    demo.backend.api("collab_remove", room="novel")
+    for browser in people:
+        browser.wait_for("Your changes are not being saved")
 
 
 def test_analytics_chart_updates_and_is_restored_after_reload(demo: DemoProcess, people: list[Browser]) -> None:
