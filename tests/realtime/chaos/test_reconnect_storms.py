@@ -11,6 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -27,6 +28,7 @@ from tests.realtime.support.tokens import ENVIRONMENT, TOKENS, signed
 from tests.realtime.support.webhook_backend import WebhookBackend
 from tests.support.chaos_report import FaultCounts, Report
 from tests.support.redis_server import RedisServer
+from tests.support.relay import Relay
 from tests.support.short_runs import IS_SHORT
 from tests.support.waiting import SECONDS, eventually
 
@@ -125,12 +127,15 @@ class Crowd:
 
 
 @contextlib.contextmanager
-def two_nodes(directory: Path, settings: str, has_redis: bool) -> Iterator[tuple[list[RealtimeProcess], int]]:
-    """Yield two nodes with two workers each, and the port of their load balancer."""
+def two_nodes(
+    directory: Path, settings: str, has_redis: bool, latency: float = 0
+) -> Iterator[tuple[list[RealtimeProcess], int]]:
+    """Yield two nodes with two workers each, and the port of their load balancer. Redis is `latency` seconds away."""
     with contextlib.ExitStack() as stack:
         if has_redis:
             redis = stack.enter_context(contextlib.closing(RedisServer(directory)))
-            settings += f"redis: redis://127.0.0.1:{redis.port}\n"
+            port = stack.enter_context(contextlib.closing(Relay(redis.port, latency))).port if latency else redis.port
+            settings += f"redis: redis://127.0.0.1:{port}\n"
         nodes = []
         for _ in range(2):
             nodes.append(RealtimeProcess(directory, settings, environment=ENVIRONMENT))
@@ -194,7 +199,7 @@ def test_clients_of_a_stopped_node_return_without_repeating_webhook_calls(
         if number == signal.SIGTERM:
             assert re.search(r"disconnecting \d+ clients over", stopped.log_text())
         if total(survivor, 'backend_calls_total{.*outcome="overloaded"}'):
-            assert "too many earlier" in survivor.log_text()
+            survivor.wait_log("too many earlier")
 
 
 def test_all_clients_return_after_an_outage_of_all_nodes(tmp_path: Path, report: Report) -> None:
@@ -217,7 +222,7 @@ def test_webhooks_that_time_out_get_few_calls_and_spare_clients_with_tokens(tmp_
         stopped.kill()
         for outcome, line in ("failed", "failed: TimeoutError"), ("overloaded", "too many earlier"):
             survivor.wait_log(line)
-            assert total(survivor, f'backend_calls_total{{name="connect",outcome="{outcome}"}}')
+            eventually(partial(total, survivor, f'backend_calls_total{{name="connect",outcome="{outcome}"}}'), outcome)
         with survivor.connect(token=signed(sub="ann", channels=["news"])) as client:
             assert "news" in client.connect_result["subs"]
         assert survivor.readiness()[0] == 200
@@ -245,14 +250,16 @@ def polled_readiness(node: RealtimeProcess) -> Iterator[Counter[int]]:
         polling.result()
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=["term", "kill"])
+@pytest.mark.parametrize(
+    ("number", "latency"), [(signal.SIGTERM, 0), (signal.SIGKILL, 0.015)], ids=["term", "kill-distant-redis"]
+)
 def test_rolling_restart_with_tokens_loses_no_message_and_keeps_the_other_node_ready(
-    tmp_path: Path, number: signal.Signals, report: Report
+    tmp_path: Path, number: signal.Signals, latency: float, report: Report
 ) -> None:
     count = 800 if IS_SHORT else 3000
     settings = f"{TOKENS}channels: {{{ALLOWED}}}\ntimeouts: {{drain: 5s}}\n"  # A short drain is the harder case.
     with (
-        two_nodes(tmp_path, settings, has_redis=True) as (nodes, port),
+        two_nodes(tmp_path, settings, has_redis=True, latency=latency) as (nodes, port),
         contextlib.closing(RecordingClients(port, token=signed(sub="ann"))) as clients,
     ):
         clients.subscribe(count, per_client=2)
