@@ -153,7 +153,9 @@ class Node:
         if self.admission is None:
             return subscribe()
         key = caller_key(session.user, session.address, session.id)
-        return self.admission.run(subscribe, key, since or time.monotonic(), REPLY_SECONDS, is_urgent=True)
+        # A command that is late only because of the client's own earlier ones is no reason for a refusal.
+        since = since if since and self.admission.is_congested else time.monotonic()
+        return self.admission.run(subscribe, key, since, REPLY_SECONDS, is_urgent=True)
 
     def add_session(self, session: "Session") -> None:
         """Register an authenticated session."""
