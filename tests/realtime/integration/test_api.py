@@ -94,7 +94,7 @@ class TestRequestsThatCentrifugoAccepts:
         assert (status, unknown["error"]["code"], published["id"]) == (200, 104, 7)
         assert "result" in published and info["result"]["nodes"]
         assert post(publish, key="wrong")[0] == 401
-        for invalid in (b"", b"{}", publish + b"\n{", publish.replace(b"legacy", b"\xff")):
+        for invalid in (b"", b"1", publish + b"\n{", publish.replace(b"legacy", b"\xff")):
             assert post(invalid)[0] == 400
 
 
@@ -169,7 +169,7 @@ class TestQueries:
     def test_failed_batch_command_does_not_stop_later_ones(self, server: RealtimeProcess) -> None:
         commands = [{"batch": {}}, {"unknown": {}}, {}, {"publish": {}}, {"publish": {"channel": "batch", "data": 2}}]
         replies = server.call("batch", {"commands": commands})["replies"]
-        assert [reply["error"]["code"] for reply in replies[:4]] == [107, 104, 104, 107]
+        assert [reply["error"]["code"] for reply in replies[:4]] == [104, 104, 104, 107]
         assert "publish" in replies[4]
 
 
@@ -233,7 +233,7 @@ class TestClients:
             api.subscribe(cent.SubscribeRequest(user="", client=client.connect_result["client"], channel="mine"))
             assert client.push()["channel"] == "mine"
             other.subscribe("mine")
-            assert_error(107, api.disconnect, cent.DisconnectRequest(user=""))
+            assert_error(107, api.subscribe, cent.SubscribeRequest(user="", channel="mine"))
 
     def test_server_api_refresh_call_updates_the_client_info_shown_in_presence(
         self, server: RealtimeProcess, api: cent.Client

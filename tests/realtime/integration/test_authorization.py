@@ -216,13 +216,13 @@ class TestWebhooks:
         self, server: RealtimeProcess, webhooks: WebhookBackend, reply: Any
     ) -> None:
         webhooks.responses = dict.fromkeys(webhooks.responses, reply)
-        assert connect_outcome(server) == 100
+        assert connect_outcome(server) == (3501 if reply in ({}, {"result": None}) else 100)
         with server.connect(token=signed(sub="ann")) as client:
             assert outcome(client, "subscribe", channel="hooked:x") == 100
         with editor(server) as ws:
             assert editor_outcome(ws) == 4503
 
-    @pytest.mark.parametrize(("result", "code"), [({}, 100), ({"user": None}, 100), ({"user": ""}, 3501)], ids=str)
+    @pytest.mark.parametrize(("result", "code"), [({}, 3501), ({"user": None}, 3501), ({"user": ""}, 3501)], ids=str)
     def test_connect_webhook_result_without_user_is_rejected(
         self, server: RealtimeProcess, webhooks: WebhookBackend, result: Any, code: int
     ) -> None:
@@ -278,10 +278,6 @@ class TestServerApi:
         [
             ("subscribe", {"user": "ann", "channel": ""}, 107),
             ("subscribe", {"user": "ann", "channel": "a", "expire_at": 1}, 110),
-            ("subscribe", {"user": "ann", "channel": "hidden:a", "recover_since": {"offset": 1}}, 108),
-            ("subscribe", {"user": "ann", "channel": "hidden:a", "override": {"force_recovery": {"value": True}}}, 108),
-            ("disconnect", {"client": "one", "session": "another"}, 107),
-            ("refresh", {"user": "ann"}, 107),
             ("broadcast", {"channels": [], "data": 1}, 107),
         ],
         ids=str,

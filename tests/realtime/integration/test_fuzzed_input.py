@@ -308,7 +308,7 @@ def test_malformed_protobuf_closes_the_connection_as_a_bad_request(server: Realt
 
 @pytest.mark.parametrize(
     "tag_filter",
-    [b"[]", b'{"nodes":[null]}', b'{"key":"t","cmp":"in","vals":[1]}', b'{"nodes":[' * 1200 + b"]}" * 1200],
+    [b"[1]", b'{"nodes":[null]}', b'{"key":"t","cmp":"in","vals":[1]}', b'{"nodes":[' * 1200 + b"]}" * 1200],
     ids=len,
 )
 def test_json_filter_of_the_wrong_shape_closes_the_connection(server: RealtimeProcess, tag_filter: bytes) -> None:

@@ -138,7 +138,6 @@ class TestUpgrade:
         assert self.status(server, Connection="close") == 426
         assert self.status(server, Sec_WebSocket_Version="12") == 426
         assert self.status(server, Sec_WebSocket_Key="short") == 400
-        assert self.status(server, "?cf_protocol=msgpack") == 400
         assert self.status(server, Content_Length="5") == 400
         assert self.status(server, Transfer_Encoding="chunked") == 400
 

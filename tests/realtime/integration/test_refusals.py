@@ -111,7 +111,7 @@ class TestLog:
             (jwt.encode({"sub": "ann"}, "x" * 64, "HS512"), 3500, "no key for alg 'HS512'"),
             (signed(86_400, sub=42), 3500, "sub must be a string"),
             (signed(86_400, sub="\ud83d"), 3500, "sub must be valid Unicode"),
-            (signed(86_400, caps=[{"allow": ["sub"]}]), 3500, "caps is not supported"),
+            (signed(86_400, server_tags_filter={"key": "a"}), 3500, "server_tags_filter is not supported"),
             (signed(-60, sub="ann"), 109, "exp passed"),
             (signed(86_400, channels=["no:such"]), 102, "subscription to 'no:such'"),
             ("", 3501, "the anonymous setting is false"),
@@ -139,9 +139,6 @@ class TestLog:
             ("history", {"channel": "read:a"}, 103, "the client is not subscribed"),
             ("presence", {"channel": "closed:a"}, 108, "presence is not set"),
             *(("subscribe", {"channel": f"map{n}", "type": n}, 108, "map and shared poll") for n in (1, 4)),
-            ("publish", {"channel": "a", "data": 1, "key": "k"}, 108, "field key"),
-            ("publish", {"channel": "a", "data": 1, "removed": True}, 108, "field removed"),
-            ("sub_refresh", {"channel": "a", "track": [{"signature": "s"}]}, 108, "field track"),
         ],
         ids=lambda part: "" if isinstance(part, dict) else None,
     )
@@ -198,8 +195,8 @@ class TestLog:
         assert_logged(server, "X-API-Key", code=401, address="127.0.0.1", path="/api/info")
         server.api("broadcast", channels=["a", "no:such"], data=1)
         assert_logged(server, "namespace 'no'", action="api.broadcast", code=102, channel="no:such")
-        assert server.call("disconnect", {"user": "ann", "label_filter": {}})["error"]["code"] == 107
-        assert_logged(server, "unknown field `label_filter`", action="api.disconnect", address="127.0.0.1")
+        assert server.call("disconnect", {"user": 42})["error"]["code"] == 107
+        assert_logged(server, "$.user", action="api.disconnect", address="127.0.0.1")
 
     def test_admin_api_shows_address_and_connection_time(self, server: RealtimeProcess) -> None:
         before = int(time.time())
@@ -245,15 +242,11 @@ class TestCentrifugoSemantics:
         self, server: RealtimeProcess, backend: WebhookBackend
     ) -> None:
         subscribe = {"subscribe": {"channel": "hooked:a"}}
-        for headers, code in (({"x-tenant": "a"}, 0), ({"X-User": "root"}, 107), ({"X-Tenant": "a\r\nX-User: b"}, 107)):
+        for headers, code in (({"x-tenant": "a", "X-User": "root"}, 0), ({"X-Tenant": "a\r\nX-User: b"}, 107)):
             assert outcome(server.url, {"connect": {"token": signed(sub="ann"), "headers": headers}}, subscribe) == code
         ((_, _, received),) = backend.requests
-        assert received["X-Tenant"] == "a"
-        assert_logged(server, "webhooks.client_emulated_headers", action="connect")
-
-    def test_override_that_needs_history_is_rejected_without_it(self, server: RealtimeProcess) -> None:
-        token = signed(sub="ann", channel="closed:a", override={"force_recovery": {"value": True}})
-        assert outcome(server.url, login(), {"subscribe": {"channel": "closed:a", "token": token}}) == 108
+        assert received["X-Tenant"] == "a" and "X-User" not in received
+        assert_logged(server, "webhooks.client_emulated_headers", action="header")
 
     @pytest.mark.parametrize(("channels", "code"), [(["$a"], 0), ([], 3010), (["$a", "$b"], 3010)])
     def test_refresh_with_other_channels_makes_the_client_reconnect(

@@ -96,11 +96,7 @@ def test_connect_webhook_receives_client_data_and_sets_identity(
         assert present == {"user": "ann", "client": hello["client"], "conn_info": {"name": "Ann"}}
 
 
-def test_anonymous_connection_requires_an_explicit_empty_user(
-    server: RealtimeProcess, webhooks: WebhookBackend
-) -> None:
-    webhooks.responses["/connect"] = {"result": {}}
-    assert refusal(server) == TEMPORARY
+def test_empty_user_is_an_anonymous_connection(server: RealtimeProcess, webhooks: WebhookBackend) -> None:
     webhooks.responses["/connect"] = {"result": {"user": ""}}
     with server.connect() as client:
         assert client.connect_result["client"]
@@ -215,15 +211,18 @@ RESPONSES: dict[str, tuple[Any, Any]] = {
         {"code": 401, "message": ""},
     ),
     "a disconnect with a null reason": ({"disconnect": {"code": 4500, "reason": None}}, (4500, "")),
-    "invalid disconnect code": ({"disconnect": {"code": 1}}, TEMPORARY),
+    "invalid disconnect code": ({"disconnect": {"code": 1}}, (3503, "force disconnect")),
     "expired result": ({"result": {"user": "ann", "expire_at": 1}}, {"code": 110, "message": "expired"}),
     "a status of 500": (b"", TEMPORARY),
     "a status of 401": (401, {"code": 101, "message": "unauthorized"}),
     "a status of 403": (403, {"code": 103, "message": "permission denied"}),
     "a status of 404": (404, TEMPORARY),
     "a redirect": (307, TEMPORARY),
-    "unsupported field": ({"result": {"user": "ann", "caps": [{"channels": ["a"]}]}}, TEMPORARY),
-    "unsupported field in subs": ({"result": {"user": "ann", "subs": {"a": {"cache_recover": True}}}}, TEMPORARY),
+    "unsupported field": ({"result": {"user": "ann", "server_tags_filter": {"key": "a"}}}, TEMPORARY),
+    "unsupported field in subs": (
+        {"result": {"user": "ann", "subs": {"a": {"Server_Tags_Filter": {"key": "a"}}}}},
+        TEMPORARY,
+    ),
     "invalid JSON": (b"<html>", TEMPORARY),
     "a list": (b"[]", TEMPORARY),
     "invalid UTF-8": (b'{"result":{"user":"\xff"}}', TEMPORARY),

@@ -48,7 +48,7 @@ def code(call: object, *arguments: object) -> int:
 def test_valid_channel_names_are_accepted_and_invalid_ones_are_rejected(
     rules: Rules, channel: str, expected: int
 ) -> None:
-    assert code(rules.options, channel) == expected
+    assert code(rules.client_options, channel) == expected
 
 
 def test_channel_gets_options_of_its_namespace(rules: Rules) -> None:

@@ -77,15 +77,8 @@ def test_subscription_token_must_match_channel_user_and_client() -> None:
             channel_token({**token, "client": "c"}, channel, user, client)
 
 
-@pytest.mark.parametrize(
-    "fields",
-    [
-        {"caps": [{"channels": ["a"], "allow": ["sub"]}]},
-        {"allow": ["pub"]},
-        {"server_tags_filter": {"key": "t", "cmp": "eq", "val": "a"}},
-    ],
-)
-def test_access_control_fields_of_centrifugo_pro_are_rejected(fields: dict[str, Any]) -> None:
+def test_server_tags_filter_is_rejected() -> None:
+    fields = {"server_tags_filter": {"key": "t", "cmp": "eq", "val": "a"}}
     for parse in (identity, webhook_identity, grant, lambda claims: channel_token(claims, "a", "", "c")):
         with pytest.raises(ValueError, match="not supported"):
             parse({**fields, "user": "", **({} if parse is identity else {"channel": "a"})})
@@ -93,9 +86,8 @@ def test_access_control_fields_of_centrifugo_pro_are_rejected(fields: dict[str, 
         identity({"subs": {"a": fields}})
 
 
-def test_unknown_override_is_rejected_and_an_empty_one_means_false() -> None:
-    with pytest.raises(ValueError, match="does not support 'recover'"):
-        grant({"override": {"recover": {"value": True}}})
+def test_unknown_override_is_ignored_and_an_empty_one_means_false() -> None:
+    assert grant({"override": {"recover": {"value": True}}}).override == {}
     assert grant({"override": {"presence": {}}}).override == {"presence": False}
 
 

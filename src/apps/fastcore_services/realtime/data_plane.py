@@ -114,11 +114,9 @@ class DataPlaneApp:
 
 
 def _websocket_format(query: Mapping[str, list[str]], subprotocols: str) -> WireFormat:
-    """Return the encoding that the query string names, or else that of the client's first known subprotocol."""
-    for name in (*query.get("cf_protocol", ()), *query.get("format", ())):
-        if (wire := SUBPROTOCOLS.get(f"centrifuge-{name}")) is None:
-            raise UpgradeRejectedError("400 Bad Request", f"cf_protocol must be json or protobuf, not {name[:20]!r}")
-        return wire
+    """Return Protobuf if the query string asks for it, or else the encoding of the first known subprotocol."""
+    if "protobuf" in (*query.get("cf_protocol", ()), *query.get("format", ())):
+        return WEBSOCKET_PROTOBUF
     for name in subprotocols.split(","):
         if wire := SUBPROTOCOLS.get(name.strip()):
             return wire

@@ -21,8 +21,10 @@ from fastcore_services.realtime.service import RealtimeApp, counts_bytes
 WEBHOOK_SHARES = 2
 RESTART_ONLY = [f"memory.{name}" for name in Memory.model_fields]
 HTTP_OPTIONS = {
-    # The URL of an SSE request contains the connect command. This leaves only the 64 KB limit on the request head.
+    # The URL of an SSE request contains the connect command, and browsers send all cookies in one header. This leaves
+    # only the 64 KB limit on the request head.
     "limit_request_line": 0,
+    "limit_request_field_size": 0,
     # A POST fails if it is sent just as the server closes the idle connection. Clients and load balancers avoid that by
     # closing first, typically after 4 to 60 seconds, so gunicorn's default of 2 seconds is too short.
     "keepalive": 75,

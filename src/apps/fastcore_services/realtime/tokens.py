@@ -1,5 +1,6 @@
 """The real-time server's policy for JWTs."""
 
+import logging
 import time
 from collections.abc import Mapping
 from typing import Any
@@ -22,6 +23,9 @@ from fastcore_services.common.jwt.jwks import RemoteKeys
 from fastcore_services.realtime.config.settings import Tokens
 from fastcore_services.realtime.core.claims import check_not_expired
 from fastcore_services.realtime.core.codes import INTERNAL, CommandError
+from fastcore_services.realtime.core.lenient_json import lowercase_names
+
+log = logging.getLogger("fastcore.realtime")
 
 UNKNOWN_TOKENS_MAX = 16_384
 # A token that becomes valid within this time is attributed to clock skew, and its client retries. A later time is a
@@ -39,6 +43,8 @@ class TokenVerifier:
         self._settings, self._name = settings, name
         self._leeway = settings.leeway / 1000
         self._static_keys = KeySet(static_keys(settings))
+        if settings.allow_short_secrets:
+            log.warning("%s.allow_short_secrets is set; a short secret can be guessed, so replace it soon", name)
         self._remote: RemoteKeys | None = None
         self._first_seen: LRUCache[int, int] = LRUCache(UNKNOWN_TOKENS_MAX)
         """For each token with an unknown key, by hash: the number of JWK Set fetches that began before it arrived."""
@@ -70,7 +76,7 @@ class TokenVerifier:
         return f"{self._name}.jwks_url cannot be fetched: {self._remote.error or 'the first request is in progress'}"
 
     def claims(self, text: str) -> Mapping[str, Any]:
-        """Verify the JWT `text` and return its claims. `exp`, `nbf` and `iat` may be off by the configured leeway.
+        """Verify the JWT `text` and return its claims. `exp` and `nbf` may be off by the configured leeway.
 
         Raises:
             CredentialError: The token is invalid. Its `reason` is `expired` if `exp` has passed.
@@ -81,13 +87,12 @@ class TokenVerifier:
         claims = self._verified_claims(text)
         now = time.time()
         check_expiry(claims, now, self._leeway)
-        for name in ("nbf", "iat"):
-            early = (numeric_date(claims, name) or 0.0) - now
-            if early > CLOCK_SKEW_SECONDS_MAX:
-                raise CredentialError("early", f"{name} is {early:.0f} s in the future; it must be in seconds")
-            if early > self._leeway:
-                detail = f"the token's {name} is {early:.0f} s in the future, beyond {self._name}.leeway"
-                raise CommandError(INTERNAL, f"{detail}; synchronize the clocks")
+        early = (numeric_date(claims, "nbf") or 0.0) - now
+        if early > CLOCK_SKEW_SECONDS_MAX:
+            raise CredentialError("early", f"nbf is {early:.0f} s in the future; it must be in seconds")
+        if early > self._leeway:
+            detail = f"the token's nbf is {early:.0f} s in the future, beyond {self._name}.leeway"
+            raise CommandError(INTERNAL, f"{detail}; synchronize the clocks")
         if "expire_at" in claims or "subs" in claims:
             check_not_expired(claims, now)
         return claims
@@ -99,7 +104,7 @@ class TokenVerifier:
         except UnicodeEncodeError:
             raise CredentialError("malformed", "the token is not valid Unicode") from None
         self._check_signature(token)
-        claims = json_object(token.payload)
+        claims = lowercase_names(json_object(token.payload))
         check_parties(claims, self._settings.issuer, self._settings.audience, self._name)
         if claims.get("cnf"):
             raise CredentialError("claim", "a token with cnf requires a proof of possession, which is not supported")

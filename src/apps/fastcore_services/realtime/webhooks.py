@@ -13,10 +13,10 @@ from fastcore_services.common.runtime.budget import account_of
 from fastcore_services.realtime.admission import CONNECT_SECONDS, REPLY_SECONDS, Admission, ClientLeftError
 from fastcore_services.realtime.call_monitor import CallMonitor
 from fastcore_services.realtime.config.webhooks import NOTIFICATIONS, SECRET_HEADER, Webhook, Webhooks
-from fastcore_services.realtime.core import claims, codes, room_access, webhook_results
+from fastcore_services.realtime.core import claims, codes, lenient_json, room_access
 from fastcore_services.realtime.core.claims import Fields
 from fastcore_services.realtime.core.codes import CloseReason, CommandError, DisconnectError, ErrorCode
-from fastcore_services.realtime.core.messages import CloseCode, PayloadRequest, Raw, replace_lone_surrogates
+from fastcore_services.realtime.core.messages import PayloadRequest, Raw
 from fastcore_services.realtime.core.room_access import Permit
 from fastcore_services.realtime.metrics import RealtimeMetrics
 
@@ -29,6 +29,7 @@ ADDRESS_HEADERS = ("X-Real-Ip", "X-Forwarded-For")
 TRACE_HEADERS = ("Traceparent", "Tracestate")
 HANDSHAKE_WEBHOOKS = ("connect", "collab")
 SETUP_WEBHOOKS = ("connect", "subscribe")
+APPROVING = ("subscribe", "publish", "collab")
 NOT_IDEMPOTENT = ("publish", "rpc")
 PAYLOAD_FIELDS = ("data", "info", "meta")
 NO_PAYLOAD = PayloadRequest()
@@ -39,53 +40,42 @@ Setup = tuple["Session", float] | None
 """For a call of SETUP_WEBHOOKS, the client and the time at which its command arrived."""
 
 
-class _Error(msgspec.Struct, frozen=True):
+class _Error(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     code: Annotated[int, msgspec.Meta(ge=1, le=(1 << 32) - 1)]
-    message: str | None = None
-    temporary: bool | None = None
+    message: str = ""
+    temporary: bool = False
 
 
-class _Disconnect(msgspec.Struct, frozen=True):
-    code: CloseCode
-    reason: str | None = None
+class _Disconnect(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    code: int = 0
+    reason: str = ""
 
 
-class _Response(msgspec.Struct, frozen=True):
+class _WebhookReply(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     result: dict[str, Raw] | None = None
     error: _Error | None = None
     disconnect: _Disconnect | None = None
 
 
-_response_decoder = msgspec.json.Decoder(_Response)
+_reply_decoder = msgspec.json.Decoder(_WebhookReply)
+_subs_decoder = msgspec.json.Decoder(dict[str, dict[str, Raw]])
 
 
-def _parse_response(body: bytes) -> _Response:
-    try:
-        return _response_decoder.decode(body)
-    except msgspec.DecodeError:
-        return _response_decoder.decode(replace_lone_surrogates(body))
+def _has_values(body: bytes) -> bool:
+    return any(value is not None for value in msgspec.json.decode(body, type=dict).values())
 
 
-def _decode_result(result: Mapping[str, Raw]) -> Fields:
+def _decode_result(result: dict[str, Raw]) -> Fields:
     """Decode the fields of a result. Payloads stay JSON text, also in `subs`, because decoding would round numbers."""
-    return {name: _decode_subs(text) if name == "subs" else _decode_field(name, text) for name, text in result.items()}
+    return {name: _decode_field(name, text) for name, text in lenient_json.lowercase_names(result).items()}
 
 
 def _decode_field(name: str, text: Raw) -> Any:
+    if name == "subs":
+        return {channel: _decode_result(each) for channel, each in lenient_json.decode(_subs_decoder, text).items()}
     if name in PAYLOAD_FIELDS and bytes(text) != b"null":
         return Raw(claims.validate_json(bytes(text)))
     return msgspec.json.decode(text)
-
-
-def _decode_subs(subs: Raw) -> Any:
-    try:
-        channels = msgspec.json.decode(subs, type=dict[str, dict[str, Raw]])
-    except msgspec.ValidationError:
-        return msgspec.json.decode(subs)  # `claims` treats an empty value as no subscriptions, and rejects others.
-    return {
-        channel: {name: _decode_field(name, text) for name, text in options.items()}
-        for channel, options in channels.items()
-    }
 
 
 class WebhookClient:
@@ -145,7 +135,7 @@ class WebhookClient:
         is_binary = endpoint.settings.binary_encoding
         if request.binary and not is_binary:  # A backend that checks only `data` would accept `b64data` unchecked.
             reason = f"the data must be JSON, because webhooks.{name}.binary_encoding is not set"
-            raise CommandError(ErrorCode(codes.BAD_REQUEST.code, f"{codes.BAD_REQUEST.message}: {reason}"))
+            raise CommandError(codes.BAD_REQUEST.because(reason))
         fields |= {"b64data": base64.b64encode(request.payload()).decode()} if is_binary else {"data": request.data}
         payload = {
             "client": session.id,
@@ -221,17 +211,17 @@ class _Endpoint:
             raise CommandError(codes.INTERNAL, f"the {self._name} webhook failed: {failure}") from None
 
     def _read_result(self, body: bytes) -> Fields:
-        response = _parse_response(body)
+        response = lenient_json.decode(_reply_decoder, body)
         if (disconnect := response.disconnect) is not None:
             detail = f"the {self._name} webhook requested a disconnect: {disconnect.reason!r}"
-            raise DisconnectError(CloseReason(disconnect.code, disconnect.reason or ""), detail)
+            raise DisconnectError(CloseReason.requested(disconnect.code, disconnect.reason), detail)
         if (error := response.error) is not None:
             detail = f"the {self._name} webhook returned the error {error.message!r}"
-            raise CommandError(ErrorCode(error.code, error.message or "", bool(error.temporary)), detail)
-        if response.result is None:
+            raise CommandError(ErrorCode(error.code, error.message, error.temporary), detail)
+        # An empty reply stands for an empty result where that grants nothing. {"detail":"forbidden"} never does.
+        if response.result is None and (self._name in APPROVING or _has_values(body)):
             raise ValueError("the webhook's reply must contain one of the fields `result`, `error` or `disconnect`")
-        result = _decode_result(response.result)
-        webhook_results.check_supported(result)
+        result = _decode_result(response.result or {})
         claims.check_not_expired(result, time.time())
         return result
 

@@ -86,7 +86,7 @@ class KeySources(Section):
     algorithm that matches its type. An RSA key without `alg` uses RS256 if that is allowed.
     """
     leeway: Duration = 30_000
-    """Allowed clock skew when `exp`, `nbf` and `iat` are checked. At most 5m."""
+    """Allowed clock skew when a token's times are checked. At most 5m."""
 
     _document: bytes | None = PrivateAttr(None)
     """The cached contents of `jwks_file`."""
@@ -101,13 +101,16 @@ class KeySources(Section):
         """Whether keys are downloaded from the issuer."""
         return self.jwks_url is not None
 
+    def accepts_short_secrets(self) -> bool:
+        return False
+
 
 def static_keys(sources: KeySources) -> list[Key]:
     """Return the JWT verification keys given in the settings `keys` and `jwks_file`.
 
     The caller must have validated `sources`.
     """
-    return [*(_build_key(key) for key in sources.keys), *_parse_set(sources)[0]]
+    return [*(_build_key(key, sources) for key in sources.keys), *_parse_set(sources)[0]]
 
 
 def check_sources(path: Path, sources: KeySources) -> Iterator[Finding]:
@@ -127,7 +130,7 @@ def check_sources(path: Path, sources: KeySources) -> Iterator[Finding]:
         yield (*path, "jwks_ca_file"), problem
     for index, key in enumerate(sources.keys):
         try:
-            _build_key(key)
+            _build_key(key, sources)
         except ValueError as error:
             yield (*path, "keys", index), str(error)
     try:
@@ -138,7 +141,7 @@ def check_sources(path: Path, sources: KeySources) -> Iterator[Finding]:
         yield (*path, "jwks_file"), problem
 
 
-def _build_key(key: TokenKey) -> Key:
+def _build_key(key: TokenKey, sources: KeySources) -> Key:
     data = key.key.get_secret_value().encode()
     if not key.alg.startswith("HS"):
         if key.encoding != "text":
@@ -147,7 +150,8 @@ def _build_key(key: TokenKey) -> Key:
             )
         return jwk.from_pem(data, key.alg, key.kid)
     try:
-        return jwk.from_secret(base64url(data) if key.encoding == "base64url" else data, key.alg, key.kid)
+        secret = base64url(data) if key.encoding == "base64url" else data
+        return jwk.from_secret(secret, key.alg, key.kid, sources.accepts_short_secrets())
     except CredentialError:
         raise ValueError("the secret must be base64url without padding") from None
 

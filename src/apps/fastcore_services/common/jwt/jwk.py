@@ -17,14 +17,14 @@ CURVES = {"ES256": "secp256r1", "ES384": "secp384r1", "ES512": "secp521r1"}
 PUBLIC = tuple(name for name in ALGORITHMS if not name.startswith("HS"))
 
 
-def from_secret(secret: bytes, alg: str, kid: str | None = None) -> Key:
+def from_secret(secret: bytes, alg: str, kid: str | None = None, may_be_short: bool = False) -> Key:
     """Return an HMAC key.
 
     Raises:
         ValueError: The secret is shorter than the hash (RFC 7518, section 3.2), or is a PEM or SSH key.
     """
     bits = int(alg[2:])
-    if len(secret) * 8 < bits:
+    if len(secret) * 8 < bits and not (may_be_short and secret):
         raise ValueError(f"a secret for {alg} must have at least {bits // 8} bytes; this one has {len(secret)}")
     if b"-----BEGIN " in secret or secret.startswith((b"ssh-", b"ecdsa-sha2-")):
         raise ValueError(f"{alg} requires a shared secret, not a PEM or SSH key")

@@ -15,12 +15,11 @@ import msgspec
 from fastcore_services.common.runtime.time_slice import in_chunks
 from fastcore_services.realtime.api import requests
 from fastcore_services.realtime.config.settings import ChannelOptions
-from fastcore_services.realtime.core import claims, codes, payloads
+from fastcore_services.realtime.core import claims, codes, lenient_json, payloads
 from fastcore_services.realtime.core.client_address import client_address
-from fastcore_services.realtime.core.codes import CommandError, ErrorCode
-from fastcore_services.realtime.core.messages import UNSET, encode, one_line, replace_lone_surrogates
+from fastcore_services.realtime.core.codes import CloseReason, CommandError, ErrorCode
+from fastcore_services.realtime.core.messages import UNSET, encode, one_line
 from fastcore_services.realtime.core.publications import USE_DELTA, Entry, stored_payload
-from fastcore_services.realtime.data.emulation import client_id
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.request_handlers import presence_object, read_history, stats_object
 from fastcore_services.realtime.engine.base import EngineError, Outcome, Publication
@@ -29,6 +28,10 @@ CHUNK = 512  # Channels that are validated or reported between two checks of the
 CONCURRENT_MAX = 256  # Commands of a batch that wait for Redis at the same time.
 POSITION = b'{"offset":%d,"epoch":"%08x"}'
 PUBLISHING = ("publish", "broadcast")
+NUMBERED = (  # The methods of `/api`, in the order of their numbers.
+    "publish broadcast unsubscribe disconnect presence presence_stats history history_remove channels info rpc "
+    "subscribe refresh"
+)
 FAILURES = (CommandError, EngineError, ValueError, RecursionError)
 
 Command = tuple[str, bytes | msgspec.Raw]
@@ -64,17 +67,11 @@ class Methods:
             "publish": Method("Publish a message to a channel.", requests.Publish, self.publish),
             "broadcast": Method("Publish one message to several channels.", requests.Broadcast, self.broadcast),
             "subscribe": Method("Subscribe a user's clients to a channel.", requests.Subscribe, self.subscribe),
-            "unsubscribe": Method(
-                "Unsubscribe a user's clients from a channel.", requests.Unsubscribe, self.unsubscribe
-            ),
+            "unsubscribe": Method("Unsubscribe a user's clients.", requests.Unsubscribe, self.unsubscribe),
             "disconnect": Method("Disconnect a user's clients.", requests.Disconnect, self.disconnect),
-            "refresh": Method(
-                "Update the expiry time or info of a user's connections.", requests.Refresh, self.refresh
-            ),
+            "refresh": Method("Update the expiry or info of a user's clients.", requests.Refresh, self.refresh),
             "presence": Method("List the clients in a channel.", requests.Channel, self.presence),
-            "presence_stats": Method(
-                "Count the clients and users in a channel.", requests.Channel, self.presence_stats
-            ),
+            "presence_stats": Method("Count a channel's clients and users.", requests.Channel, self.presence_stats),
             "history": Method("Read a channel's history.", requests.History, self.history),
             "history_remove": Method("Delete a channel's history.", requests.Channel, self.history_remove),
             "channels": Method("List the channels that have subscribers.", requests.Channels, self.channels),
@@ -83,6 +80,7 @@ class Methods:
             **extra_methods,
         }
         self._sequential = {"batch", *extra_methods}  # Their commands take several steps, which must not overlap.
+        self._batchable = self.table.keys() - {"batch"}
         self._decoders = {name: msgspec.json.Decoder(method.request) for name, method in self.table.items()}
 
     def handle(self, name: str, body: bytes, environ: Mapping[str, Any]) -> bytes:
@@ -106,11 +104,12 @@ class Methods:
         Raises ValueError or RecursionError if the body is malformed. No command is executed in that case.
         """
         body.decode()
-        commands = msgspec.json.Decoder(requests.LegacyCommand).decode_lines(replace_lone_surrogates(body))
+        commands = lenient_json.decode_lines(msgspec.json.Decoder(requests.LegacyCommand), body)
         if not commands:
             raise ValueError("the body must have at least one command")
         _environ.set(environ)
-        results = self._execute_all([(command.method.lower(), encode(command.params or {})) for command in commands])
+        names: dict[int | str, str] = dict(enumerate(NUMBERED.split()))
+        results = self._execute_all([(names.get(c.method, str(c.method).lower()), encode(c.params)) for c in commands])
         replies = (_error(each) if isinstance(each, ErrorCode) else b'{"result":%s}' % each for each in results)
         return b"\n".join(
             b'{"id":%d,%s' % (command.id, reply[1:]) if command.id else reply
@@ -119,13 +118,10 @@ class Methods:
 
     def _decode(self, name: str, body: bytes | msgspec.Raw) -> Any:
         if not name:
-            raise CommandError(codes.BAD_REQUEST, "a command must name one method other than batch")
+            raise CommandError(codes.BAD_REQUEST, "a command must name only one method")
         if name not in self.table:
             raise CommandError(codes.METHOD_NOT_FOUND, f"the method {name!r} does not exist")
-        try:
-            return self._decoders[name].decode(body)
-        except msgspec.DecodeError:
-            return self._decoders[name].decode(_normalize(bytes(body)))
+        return lenient_json.decode(self._decoders[name], body)
 
     def _execute(self, command: Command) -> bytes | ErrorCode:
         name, request = command[0], None
@@ -133,7 +129,7 @@ class Methods:
             request = self._decode(*command)
             return self.table[name].handler(request)
         except FAILURES as error:
-            return self._refuse(name, error, getattr(request, "channel", ""), getattr(request, "user", ""))
+            return self._refuse(name, error, getattr(request, "channel", ""), getattr(request, "user", "") or "")
 
     def _execute_in_greenlet(self, environ: Mapping[str, Any], command: Command) -> bytes | ErrorCode:
         _environ.set(environ)
@@ -161,7 +157,7 @@ class Methods:
         elif isinstance(cause, EngineError):
             error, detail, level = codes.INTERNAL._replace(message=str(cause)), str(cause), cause.level
         else:
-            error, detail = codes.BAD_REQUEST._replace(message=f"{codes.BAD_REQUEST.message}: {cause}"), str(cause)
+            error, detail = codes.BAD_REQUEST.because(cause), str(cause)
         address = client_address(_environ.get(), self._node.settings.trusted_proxies)
         self._node.refusals.record(
             f"api.{name}", error.code, detail, address=address, level=level, channel=channel, user=user
@@ -262,8 +258,6 @@ class Methods:
         return b"{}"
 
     def channels(self, request: requests.Channels) -> bytes:
-        if "{" in request.pattern or "\\" in request.pattern:
-            raise ValueError("pattern supports only the wildcards *, ? and [...]; write [{] for a literal brace")
         totals: Counter[str] = Counter()
         for counts in self._node.query("channels", pattern=request.pattern):
             totals.update(counts)
@@ -277,10 +271,10 @@ class Methods:
     def subscribe(self, request: requests.Subscribe) -> bytes:
         details = msgspec.to_builtins(request)
         claims.check_not_expired(details, time.time())
-        options = claims.grant(details).applied_to(self._node.rules.options(request.channel))
-        needs_history = request.recover_since is not None or options.force_recovery or options.force_positioning
-        if needs_history and not options.history_size:
-            raise CommandError(codes.NOT_AVAILABLE, "recovery and positioning require history_size")
+        claims.grant(details)
+        self._node.rules.options(request.channel)
+        if request.label_filter or not (request.user or request.client or request.session):
+            raise ValueError("the request must select its clients with `user`, `client` or `session`, and no filter")
         return self._send_command("subscribe", request)
 
     def unsubscribe(self, request: requests.Unsubscribe) -> bytes:
@@ -290,53 +284,39 @@ class Methods:
 
     def refresh(self, request: requests.Refresh) -> bytes:
         if request.expired or (request.expire_at and request.expire_at <= time.time()):
-            expired = requests.CloseReason(*codes.CONNECTION_EXPIRED)
-            return self.disconnect(
-                requests.Disconnect(
-                    user=request.user, client=request.client, session=request.session, disconnect=expired
-                )
-            )
+            return self._disconnect(request, codes.CONNECTION_EXPIRED, [])
         if request.expire_at is None and request.info is None:
-            raise ValueError("a refresh request must set at least one of the fields `expired`, `expire_at` and `info`")
+            lenient_json.log_ignored("a refresh request without `expired`, `expire_at` or `info`")
         if request.expire_at is not None and self._selects_editors(request):
             self._node.send_command("collab_refresh", user=request.user, expire_at=request.expire_at)
         return self._send_command("refresh", request)
 
     def disconnect(self, request: requests.Disconnect) -> bytes:
-        close_reason = request.disconnect
-        if close_reason is None or not close_reason.code:
-            reason = (close_reason and close_reason.reason) or codes.FORCE_DISCONNECT.reason
-            close_reason = requests.CloseReason(codes.FORCE_DISCONNECT.code, reason)
-        if not 3000 <= close_reason.code <= 4999:
-            raise ValueError(f"disconnect.code must be between 3000 and 4999, not {close_reason.code}")
-        if self._selects_editors(request):
-            self._node.send_command(
-                "collab_disconnect", user=request.user, code=close_reason.code, reason=close_reason.reason
-            )
-        return self._send_command("disconnect", msgspec.structs.replace(request, disconnect=close_reason))
+        close_reason = CloseReason.requested(request.disconnect.code, request.disconnect.reason)
+        return self._disconnect(request, close_reason, request.whitelist)
 
-    def _selects_editors(self, request: requests.Disconnect | requests.Refresh) -> bool:
+    def _disconnect(self, request: requests.ClientSelector, close_reason: CloseReason, whitelist: list[str]) -> bytes:
+        if self._selects_editors(request):
+            self._node.send_command("collab_disconnect", user=request.user, **close_reason._asdict())
+        return self._send_command("disconnect", request, disconnect=close_reason._asdict(), whitelist=whitelist)
+
+    def _selects_editors(self, request: requests.ClientSelector) -> bool:
         """Return whether a disconnect or refresh request also applies to collaborative editing (Yjs) connections.
 
         Those connections have no client ID, so only a request for all of a user's connections includes them.
         """
         return self._node.settings.collab is not None and bool(request.user) and not (request.client or request.session)
 
-    def _send_command(self, kind: str, request: requests.ClientSelector) -> bytes:
+    def _send_command(self, kind: str, request: requests.ClientSelector, **details: Any) -> bytes:
         """Send a control command to all workers, which apply it to the clients that `request` selects."""
-        if not (request.user or request.client or request.session):
+        if request.user is None and not (request.client or request.session):  # A misspelled name must not cancel a ban.
             raise ValueError("the request must set `user`, `client` or `session` to select the connections")
-        if request.client and request.session and request.client != client_id(request.session):
-            raise ValueError("the request fields `client` and `session` must name the same connection if both are set")
-        self._node.send_command(kind, **msgspec.to_builtins(request))
+        self._node.send_command(kind, **msgspec.to_builtins(request) | details)
         return b"{}"
 
     def batch(self, request: requests.Batch) -> bytes:
         """Execute a batch of commands, and return their replies as JSON. `parallel` lets them be grouped by method."""
-        commands = [
-            ("", b"") if len(each) > 1 or "batch" in each else next(iter(each.items()), ("(none)", b""))
-            for each in request.commands
-        ]
+        commands = [self._batch_command(each) for (each,) in in_chunks(request.commands, 1)]
         ranks = {name: rank * request.parallel for rank, name in enumerate(dict(commands))}
         order = sorted(range(len(commands)), key=lambda index: ranks[commands[index][0]])
         replies = [b""] * len(commands)
@@ -344,6 +324,12 @@ class Methods:
             name = commands[index][0].encode()
             replies[index] = _error(result) if isinstance(result, ErrorCode) else b'{"%s":%s}' % (name, result)
         return b'{"replies":[%s]}' % b",".join(replies)
+
+    def _batch_command(self, members: dict[str, msgspec.Raw]) -> Command:
+        """Return the command in an entry of a batch. Several are an error, because all but one would be lost."""
+        named = lenient_json.lowercase_names(members).items()
+        found = [(name, body) for name, body in named if name in self._batchable and bytes(body) != b"null"]
+        return ("", b"") if len(found) > 1 else found[0] if found else (f"({', '.join(members)})", b"")
 
     def _options(self, channel: str, setting: str) -> ChannelOptions:
         options = self._node.rules.options(channel)
@@ -358,12 +344,6 @@ def _publication(
     return Publication(
         channels, entry, options, request.idempotency_key, request.version, request.version_epoch, request.skip_history
     )
-
-
-def _normalize(body: bytes) -> bytes:
-    """Rewrite a request as Centrifugo reads it: an option that is null is absent, and a lone surrogate is U+FFFD."""
-    fields = msgspec.json.decode(replace_lone_surrogates(body), type=dict[str, msgspec.Raw])
-    return encode({name: value for name, value in fields.items() if name == "data" or bytes(value) != b"null"})
 
 
 def _entry(request: requests.Publish | requests.Broadcast) -> Entry:

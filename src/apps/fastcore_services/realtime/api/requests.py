@@ -1,4 +1,4 @@
-"""Request bodies of `/api/<method>`. Unknown fields are rejected, so that no option is silently lost."""
+"""Request bodies of `/api/<method>`. They are strict, and `lenient_json` reads whatever they reject."""
 
 from typing import Any
 
@@ -9,6 +9,10 @@ from fastcore_services.realtime.core.messages import Offset, Since
 
 class Request(Struct, frozen=True, forbid_unknown_fields=True):
     """The base class of request bodies."""
+
+
+class StreamPosition(Since, frozen=True, forbid_unknown_fields=True):
+    """The position in a channel's history from which to read or recover."""
 
 
 class _Publication(Request, frozen=True):
@@ -43,7 +47,8 @@ class Broadcast(_Publication, frozen=True, kw_only=True):
 class ClientSelector(Request, frozen=True, kw_only=True):
     """Selects all clients of `user`, or the one client with the id `client` or `session`."""
 
-    user: str = ""
+    user: str | None = None
+    """The empty string by itself selects all anonymous clients, except in `subscribe`."""
     client: str = ""
     session: str = ""
 
@@ -56,9 +61,13 @@ class Subscribe(ClientSelector, frozen=True, kw_only=True):
     b64info: str | None = None
     data: Any = None
     b64data: str | None = None
-    recover_since: Since | None = None
+    recover_since: StreamPosition | None = None
     expire_at: int = 0
     override: dict[str, Any] | None = None
+    server_tags_filter: Any = None
+    """Not supported. It is refused, because ignoring it would grant access."""
+    label_filter: Any = None
+    """Not supported. It is refused, because ignoring it would grant access."""
 
 
 class Unsubscribe(ClientSelector, frozen=True, kw_only=True):
@@ -72,7 +81,7 @@ class CloseReason(Request, frozen=True):
     """The WebSocket close code and reason that disconnected clients receive."""
 
     code: int = 0
-    """WebSocket close code, 3000 to 4999. 0 selects 3503, after which the client does not reconnect."""
+    """WebSocket close code, usually 4000 to 4999. An invalid one selects 3503, which clients treat as final."""
     reason: str = ""
 
 
@@ -81,7 +90,7 @@ class Disconnect(ClientSelector, frozen=True, kw_only=True):
 
     whitelist: list[str] = []
     """IDs of the clients that stay connected."""
-    disconnect: CloseReason | None = None
+    disconnect: CloseReason = CloseReason()
 
 
 class Refresh(ClientSelector, frozen=True, kw_only=True):
@@ -107,7 +116,7 @@ class History(Request, frozen=True, kw_only=True):
     channel: str
     limit: int = 0
     """Maximum number of publications. 0 returns only the channel's position; -1 returns the whole history."""
-    since: Since | None = None
+    since: StreamPosition | None = None
     reverse: bool = False
 
 
@@ -125,13 +134,13 @@ class Info(Request, frozen=True):
 class LegacyCommand(Request, frozen=True):
     """A line in the body of `POST /api`. `params` is the body of `/api/<method>`, and the reply repeats `id`."""
 
-    method: str
-    params: dict[str, Raw] | tuple[()] | None = None  # PHP encodes an empty object as [].
+    method: str | int = "publish"
+    params: dict[str, Raw] = {}
     id: int = 0
 
 
 class Batch(Request, frozen=True):
     """A request that runs several API commands. Each maps one method name to its body: `{"publish": {...}}`."""
 
-    commands: list[dict[str, Raw]]
+    commands: list[dict[str, Raw]] = []
     parallel: bool = False

@@ -100,8 +100,8 @@ class ChannelOptions(Section):
     allow_user_limited_channels: bool = False
     """Restrict a channel such as `name#ann,bob` to the users listed after `#`."""
     channel_regex: Annotated[str, AfterValidator(_pattern)] = ""
-    """Regular expression that the whole channel name, without its namespace, must match. Without one, names must be
-    ASCII."""
+    """Regular expression that a channel name from a client must match entirely, without its namespace. Without one,
+    such names must be ASCII."""
     subscribe_webhook: bool = False
     """Call `webhooks.subscribe` to authorize each subscription that has no token."""
     sub_refresh_webhook: bool = False
@@ -130,6 +130,12 @@ class Tokens(KeySources):
     """Accepted values of the `iss` claim. If empty, the claim is not checked."""
     audience: Annotated[tuple[str, ...], Listed] = ()
     """Accepted values of the `aud` claim; one must match. If empty, the claim is not checked."""
+    allow_short_secrets: bool = False
+    """Accept an HS secret that is shorter than its hash, while you migrate. Anyone who has a token can try to guess
+    such a secret offline, and then forge tokens."""
+
+    def accepts_short_secrets(self) -> bool:
+        return self.allow_short_secrets
 
 
 class Timeouts(Section):
@@ -227,9 +233,9 @@ class Realtime(ProcessSettings):
     """Options for channels without a namespace."""
     namespaces: Annotated[dict[Name, ChannelOptions], Field(max_length=10_000, default_factory=dict)]
     """Options for channels named `NAMESPACE:...`, by namespace."""
-    user_channels: Annotated[str, Field(max_length=64)] = ""
-    """Prefix of a personal channel to which each user is subscribed automatically. With `personal`, user 42 is
-    subscribed to `personal#42`.
+    user_channels: Annotated[str, Field(max_length=64)] | None = None
+    """Prefix of a personal channel to which each user is subscribed automatically. User 42 is subscribed to `#42` with
+    `""`, and to `personal:#42` with `"personal:"`.
     """
     webhooks: Webhooks = Webhooks()
     """HTTP callbacks to your backend that authorize clients, validate publications and execute RPCs."""

@@ -75,8 +75,8 @@ class Webhooks(Section):
     lifecycle: OptionalWebhook = None
     """Called with batches of `disconnect`, `occupied` and `vacated` events, and retried until the status is 2xx."""
     client_emulated_headers: Annotated[tuple[HeaderName, ...], Listed] = ()
-    """Headers that a client may set in its `connect` command (the `headers` option of centrifuge-js); any other is an
-    error. Webhooks that list one in `headers` receive it, unless the handshake has it too. Clients choose the values,
+    """Headers that a client may set in its `connect` command (the `headers` option of centrifuge-js); any other is
+    ignored. Webhooks that list one in `headers` receive it, unless the handshake has it too. Clients choose the values,
     so never list a header that a proxy sets."""
     secret: SecretStr | None = None
     """Sent to every webhook in the header `X-Webhook-Secret`, so that your backend can reject other callers."""

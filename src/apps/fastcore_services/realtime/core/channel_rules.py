@@ -41,22 +41,29 @@ class Rules:
             if options.channel_regex
         }
         self._max_name_length = settings.limits.channel_bytes
-        self._personal = f"{settings.user_channels}{USER_SEPARATOR}" if settings.user_channels else None
+        self._personal = None if settings.user_channels is None else settings.user_channels + USER_SEPARATOR
 
     def options(self, channel: str) -> ChannelOptions:
         """Return a channel's options. Raises CommandError if the name is invalid or its namespace is unknown."""
-        is_ascii = channel.isascii()
         if not channel or (not channel.isprintable() and _CONTROL_OR_SURROGATE.search(channel)):
             raise CommandError(BAD_REQUEST, "the channel name must not be empty or contain control characters")
-        if len(channel if is_ascii else channel.encode()) > self._max_name_length:
+        if len(channel.encode()) > self._max_name_length:
             detail = f"the channel name is longer than {self._max_name_length} bytes (limits.channel_bytes)"
             raise CommandError(BAD_REQUEST, detail)
-        namespace, rest = split_namespace(channel)
+        namespace = split_namespace(channel)[0]
         options = self._options.get(namespace)
         if options is None:
             raise CommandError(UNKNOWN_CHANNEL, f"the namespace {namespace!r} is not in the namespaces setting")
+        return options
+
+    def client_options(self, channel: str) -> ChannelOptions:
+        """Return the options of a channel that a client has named. Unlike the application, it must obey the regex."""
+        options = self.options(channel)
+        if not self._patterns and channel.isascii():
+            return options
+        namespace, rest = split_namespace(channel)
         pattern = self._patterns.get(namespace)
-        is_valid = is_ascii if pattern is None else pattern.matches(rest.encode())
+        is_valid = channel.isascii() if pattern is None else pattern.matches(rest.encode())
         if not is_valid and not self._is_personal(channel):  # A personal channel's name may end in any user ID.
             rule = "match channel_regex" if pattern else "be ASCII, unless its namespace has a channel_regex"
             raise CommandError(BAD_REQUEST, f"the channel name must {rule}")

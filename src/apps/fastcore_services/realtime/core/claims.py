@@ -13,11 +13,12 @@ import msgspec
 from fastcore._internal.jwt import CredentialError, numeric_date
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.codes import EXPIRED, INVALID_TOKEN, CommandError, DisconnectError
-from fastcore_services.realtime.core.messages import encode, one_line, replace_lone_surrogates
+from fastcore_services.realtime.core.lenient_json import log_ignored, lowercase_names, replace_lone_surrogates
+from fastcore_services.realtime.core.messages import encode, one_line
 
 OVERRIDES = ("presence", "join_leave", "force_recovery", "force_positioning", "force_push_join_leave")
-# Fields with which Centrifugo PRO controls access. Ignoring one would give a client other rights than its issuer meant.
-UNSUPPORTED = ("caps", "allow", "server_tags_filter")
+# Fields of Centrifugo PRO. The filter restricts a client, so it cannot be ignored like those that only add rights.
+UNSUPPORTED = frozenset({"server_tags_filter", "caps", "allow", "labels", "cache_recover"})
 Fields = Mapping[str, Any]
 
 TTL_MAX = (1 << 32) - 1  # The largest value of the Protobuf field `ttl`.
@@ -36,11 +37,16 @@ class Grant(msgspec.Struct, frozen=True):
 
     def applied_to(self, options: ChannelOptions) -> ChannelOptions:
         """Return the channel's `options` with this subscription's overrides (`self.override`) applied."""
-        return options.model_copy(update=dict(self.override)) if self.override else options
+        if not self.override:
+            return options
+        without_history = {} if options.history_size else {"force_recovery": False, "force_positioning": False}
+        if any(map(self.override.get, without_history)):
+            log_ignored("recovery or positioning in a channel without history")
+        return options.model_copy(update={**self.override, **without_history})
 
     def results_in(self, actual: ChannelOptions, configured: ChannelOptions) -> bool:
         """Return whether the overrides turn a channel's `configured` options into a subscription's `actual` ones."""
-        return all(getattr(actual, name) == self.override.get(name, getattr(configured, name)) for name in OVERRIDES)
+        return all(getattr(actual, name) == getattr(self.applied_to(configured), name) for name in OVERRIDES)
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -62,50 +68,33 @@ def identity(claims: Fields) -> Identity:
 
     A token with a `channel` claim is meant for subscribing, and is rejected (RFC 8725, section 3.12).
     """
-    if "channel" in claims:
+    if claims.get("channel") not in (None, ""):
         raise ValueError("a connection token must not have a channel claim")
-    _reject_unsupported(claims)
-    return Identity(
-        user=_text(claims, "sub"),
-        info=json_field(claims, "info"),
-        expires=_expiry(claims),
-        channels=_channels(claims),
-        meta=json_field(claims, "meta"),
-    )
+    return _identity(claims, _text(claims, "sub"), _expiry(claims), b"")
 
 
 def webhook_identity(result: Fields) -> Identity:
-    """Parse the connect webhook's result. It must have a `user` field; an empty value means an anonymous client."""
-    if result.get("user") is None:
-        raise ValueError(
-            "result.user is required in the connect webhook's reply; use an empty string for an anonymous client"
-        )
-    _reject_unsupported(result)
-    return Identity(
-        user=_text(result, "user"),
-        info=json_field(result, "info"),
-        expires=_seconds(result, "expire_at") or 0,
-        data=json_field(result, "data"),
-        channels=_channels(result),
-        meta=json_field(result, "meta"),
-    )
+    """Parse the connect webhook's result. One without a `user` stands for an anonymous client."""
+    return _identity(result, _text(result, "user"), _seconds(result, "expire_at") or 0, json_field(result, "data"))
+
+
+def _identity(fields: Fields, user: str, expires: int, data: bytes) -> Identity:
+    _check_unsupported(fields)
+    return Identity(user, json_field(fields, "info"), expires, data, _channels(fields), json_field(fields, "meta"))
 
 
 def channel_token(claims: Fields, channel: str, user: str, client: str) -> Grant:
     """Parse a subscription token's claims. Raises DisconnectError if it is for another channel, user or client."""
-    if "channel" not in claims:
-        raise DisconnectError(INVALID_TOKEN, "a subscription token must have a channel claim")
-    actual = {"channel": claims["channel"], "sub": _text(claims, "sub"), "client": _text(claims, "client") or client}
     for name, expected in (("channel", channel), ("sub", user), ("client", client)):
-        if actual[name] != expected:
-            detail = f"the subscription token's {name} claim is {actual[name]!r}, but must be {expected!r}"
+        if (actual := _text(claims, name)) != expected and (actual or name != "client"):
+            detail = f"the subscription token's {name} claim is {actual!r}, but must be {expected!r}"
             raise DisconnectError(INVALID_TOKEN, detail)
     return msgspec.structs.replace(grant(claims), expires=_expiry(claims))
 
 
 def grant(fields: Fields) -> Grant:
     """Parse the permission to subscribe to a channel from a webhook result or a server API request."""
-    _reject_unsupported(fields)
+    _check_unsupported(fields)
     return Grant(
         json_field(fields, "info"), json_field(fields, "data"), _seconds(fields, "expire_at") or 0, _overrides(fields)
     )
@@ -135,7 +124,7 @@ def json_field(fields: Fields, name: str) -> bytes:
             return encode(json.loads(replace_lone_surrogates(json.dumps(value).encode())))
     encoded = _text(fields, f"b64{name}")
     try:
-        return validate_json(base64.b64decode(encoded, validate=True)) if encoded else b""
+        return validate_json(base64.b64decode(encoded)) if encoded else b""
     except ValueError:
         raise ValueError(f"the field b64{name} must be base64-encoded JSON") from None
 
@@ -150,28 +139,23 @@ def validate_json(data: bytes) -> bytes:
     return one_line(data)
 
 
-def _reject_unsupported(fields: Fields) -> None:
-    for name in UNSUPPORTED:
-        if fields.get(name):
-            raise ValueError(f"the field {name} is not supported; use the namespace's allow_* settings or a webhook")
+def _check_unsupported(fields: Fields) -> None:
+    for name in filter(fields.get, UNSUPPORTED.intersection(fields)):
+        if name == "server_tags_filter":
+            raise ValueError("the field server_tags_filter is not supported; use separate channels")
+        log_ignored(f"the field {name!r} of a token or webhook result")
 
 
 def _channels(fields: Fields) -> Mapping[str, Grant]:
     if "channels" not in fields and "subs" not in fields:
         return {}
-    names = fields.get("channels") or []
-    if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
-        raise ValueError("the field `channels` must be a list of channel names as strings")
+    names = _field(fields, "channels", list[str]) or []
     return {**{name: Grant() for name in names}, **{name: grant(sub) for name, sub in _subs(fields).items()}}
 
 
 def _subs(fields: Fields) -> Mapping[str, Fields]:
-    subs = fields.get("subs") or {}
-    if not isinstance(subs, Mapping) or not all(isinstance(sub, Mapping) for sub in subs.values()):
-        raise ValueError(
-            "the field subs must be an object that maps channel names to objects with subscription options"
-        )
-    return subs
+    subs = _field(fields, "subs", dict[str, dict[str, Any]]) or {}
+    return {channel: lowercase_names(options) for channel, options in subs.items()}
 
 
 def _expiry(claims: Fields) -> int:
@@ -194,20 +178,25 @@ def _seconds(fields: Fields, name: str) -> int | None:
 
 def _overrides(fields: Fields) -> Mapping[str, bool]:
     """Parse per-client overrides of namespace options, such as `{"presence": {"value": true}}`."""
-    override = fields.get("override") or {}
-    if not isinstance(override, Mapping):
-        raise ValueError("the field `override` must be an object that maps channel options to their values")
-    overrides = {}
-    for name, setting in override.items():
+    overrides, override = {}, _field(fields, "override", dict)
+    for name, setting in lowercase_names(override).items() if override else ():
         if name not in OVERRIDES:
-            raise ValueError(f"override does not support {name!r}; the options are {', '.join(OVERRIDES)}")
-        if setting is not None:
+            log_ignored(f"the option {name[:64]!r} of override")
+        elif setting is not None:
             # Go's JSON encoder omits a false `value`, so an empty object means false.
-            value = setting.get("value", None if setting else False) if isinstance(setting, Mapping) else None
+            value = lowercase_names(setting or {"value": False}).get("value") if isinstance(setting, dict) else None
             if not isinstance(value, bool):
                 raise ValueError(f'override.{name} must be {{"value": true}} or {{"value": false}}')
             overrides[name] = value
     return overrides
+
+
+def _field(fields: Fields, name: str, expected: Any) -> Any:
+    """Return the field `name`, which must have the type `expected`, or None if it is absent or empty."""
+    try:
+        return msgspec.convert(value, expected) if (value := fields.get(name)) else None
+    except msgspec.ValidationError as error:
+        raise ValueError(f"the field {name} is invalid: {error}") from None
 
 
 def _text(fields: Fields, name: str) -> str:

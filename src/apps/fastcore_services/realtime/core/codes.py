@@ -13,6 +13,10 @@ class ErrorCode(NamedTuple):
     message: str
     temporary: bool = False
 
+    def because(self, cause: object) -> "ErrorCode":
+        """Return this error with `cause` in its message, which the client or the caller sees."""
+        return self._replace(message=f"{self.message}: {cause}")
+
 
 INTERNAL = ErrorCode(100, "internal server error", True)
 UNAUTHORIZED = ErrorCode(101, "unauthorized")
@@ -39,6 +43,12 @@ class CloseReason(NamedTuple):
     def is_final(self) -> bool:
         """Whether clients stay disconnected after this disconnect code."""
         return 3500 <= self.code < 4000 or 4500 <= self.code < 5000
+
+    @classmethod
+    def requested(cls, code: int, reason: str) -> "CloseReason":
+        """Return what the application has asked for. A code that RFC 6455, section 7.4, forbids becomes 3503."""
+        is_valid = 3000 <= code <= 4999 or (1000 <= code <= 1014 and code not in (1004, 1005, 1006))
+        return cls(code, reason) if is_valid else cls(FORCE_DISCONNECT.code, reason or FORCE_DISCONNECT.reason)
 
 
 # Unsubscribe codes. Clients resubscribe automatically after codes of 2500 and above.

@@ -1,11 +1,9 @@
 """JSON messages of the Centrifugo client protocol, version 2. See PROTOCOL.md.
 
-Unknown fields are ignored, because newer clients send more. The fields of map and shared poll subscriptions are
-declared so that `reject_keyed_fields` can reject them. Application payloads in `data` and `info` are forwarded
+Unknown fields are ignored, because newer clients send more. Application payloads in `data` and `info` are forwarded
 without being decoded.
 """
 
-import re
 from typing import Annotated, Any, NamedTuple
 
 import msgspec
@@ -13,15 +11,14 @@ from msgspec import UNSET as UNSET
 from msgspec import Meta, Struct, UnsetType
 from msgspec import Raw as Raw
 
-from fastcore_services.realtime.core import payloads
+from fastcore_services.realtime.core import lenient_json, payloads
 from fastcore_services.realtime.core.codes import NOT_AVAILABLE, CommandError
 
 NO_DATA = Raw(b"")
+LENIENT_OBJECTS = range(1024)  # Limits the time for which one message from a stranger can block the worker.
 
 CommandId = Annotated[int, Meta(ge=0, le=(1 << 32) - 1)]
 Offset = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
-CloseCode = Annotated[int, Meta(ge=3000, le=4999)]
-"""The close codes that RFC 6455, section 7.4.2, reserves for libraries and applications."""
 
 
 class PayloadRequest(Struct, frozen=True, kw_only=True):
@@ -63,10 +60,6 @@ class SubscribeRequest(PayloadRequest, frozen=True):
     tf: FilterNode | None = None
     flag: int = 0
     type: int = 0
-    phase: int = 0
-    cursor: str = ""
-    limit: int = 0
-    asc: bool = False
 
 
 class ConnectRequest(PayloadRequest, frozen=True):
@@ -86,8 +79,6 @@ class ChannelRequest(Struct, frozen=True):
 class PublishRequest(PayloadRequest, frozen=True):
     channel: str = ""
     type: int = 0
-    key: str = ""
-    removed: bool = False
 
 
 class Since(Struct, frozen=True):
@@ -108,20 +99,11 @@ class RpcRequest(PayloadRequest, frozen=True):
     method: str = ""
 
 
-class SendRequest(Struct, frozen=True):
-    data: Raw = NO_DATA
-
-
 class RefreshRequest(Struct, frozen=True):
-    token: str = ""
+    """The request of `refresh` and, with `channel`, of `sub_refresh`."""
 
-
-class SubRefreshRequest(Struct, frozen=True):
     channel: str = ""
     token: str = ""
-    type: int = 0
-    track: list[Any] = []
-    untrack: list[Any] = []
 
 
 class Command(Struct, frozen=True):
@@ -136,10 +118,10 @@ class Command(Struct, frozen=True):
     presence_stats: ChannelRequest | None = None
     history: HistoryRequest | None = None
     ping: dict[str, Any] | None = None
-    send: SendRequest | None = None
+    send: PayloadRequest | None = None
     rpc: RpcRequest | None = None
     refresh: RefreshRequest | None = None
-    sub_refresh: SubRefreshRequest | None = None
+    sub_refresh: RefreshRequest | None = None
 
 
 class EmulationRequest(NamedTuple):
@@ -209,17 +191,12 @@ class RefreshResult(Struct, omit_defaults=True):
 encode = msgspec.json.Encoder().encode
 
 _commands = msgspec.json.Decoder(Command)
-_HIGH, _LOW = rb"\\u[dD][89abAB][0-9a-fA-F]{2}", rb"\\u[dD][c-fC-F][0-9a-fA-F]{2}"  # JSON escapes of UTF-16 surrogates.
-_SURROGATES = re.compile(rb"(?<!\\)(?P<backslashes>(?:\\\\)*+)(?:(?P<pair>%s%s)|%s|%s)" % (_HIGH, _LOW, _HIGH, _LOW))
 
 
 def read_commands(data: bytes | memoryview) -> list[Command]:
     """Parse the newline-delimited commands of a message. Raises ValueError if there is none or one is invalid."""
     try:
-        try:
-            commands = _commands.decode_lines(data)
-        except msgspec.DecodeError:
-            commands = _commands.decode_lines(replace_lone_surrogates(bytes(data)))
+        commands = lenient_json.decode_lines(_commands, data, iter(LENIENT_OBJECTS))
     except RecursionError:
         raise ValueError("the command's JSON is nested too deeply") from None
     if not commands:
@@ -236,21 +213,10 @@ def read_emulation_request(data: bytes) -> EmulationRequest:
     return EmulationRequest(request.node, request.session, request.data.encode())
 
 
-def replace_lone_surrogates(data: bytes) -> bytes:
-    """Replace each unpaired surrogate escape in the JSON text `data` with U+FFFD.
-
-    JavaScript can slice a string inside a surrogate pair, and JSON.stringify then emits a lone surrogate, which is not
-    valid Unicode.
-    """
-    return _SURROGATES.sub(lambda found: found[0] if found["pair"] else found["backslashes"] + b"\\ufffd", data)
-
-
-def reject_keyed_fields(request: Struct, *names: str) -> None:
-    """Raise CommandError if `request` sets one of the fields `names`, which belong to maps and shared polls."""
-    for name in names:
-        if getattr(request, name):
-            message = f"{NOT_AVAILABLE.message}: map and shared poll subscriptions are not supported (field {name})"
-            raise CommandError(NOT_AVAILABLE._replace(message=message))
+def require_stream_type(request: SubscribeRequest | PublishRequest) -> None:
+    """Raise CommandError if `request` is for a map or a shared poll, whose messages the client would misread."""
+    if request.type:
+        raise CommandError(NOT_AVAILABLE, "map and shared poll subscriptions are not supported")
 
 
 def reply(command_id: int, kind: str, result: bytes = b"{}") -> bytes:

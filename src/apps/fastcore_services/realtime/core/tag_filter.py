@@ -71,15 +71,11 @@ def _compile(node: FilterNode) -> TagFilter:
         return _negate(test) if node.cmp in _NEGATIONS else test
     if node.op not in ("and", "or", "not"):
         raise ValueError(f"a tag filter's `op` must be 'and', 'or', 'not' or empty, but is {node.op[:20]!r}")
-    if node.key or node.cmp or node.val or node.vals:
-        raise ValueError(f"the tag filter operator {node.op!r} takes only `nodes`")
     tests = [_compile(child) for child in node.nodes]
+    if not tests or (node.op == "not" and len(tests) > 1):
+        raise ValueError(f"the tag filter operator {node.op!r} requires `nodes`, and 'not' exactly one")
     if node.op == "not":
-        if len(tests) != 1:
-            raise ValueError("the tag filter operator 'not' requires exactly one entry in `nodes`")
         return _negate(tests[0])
-    if not tests:
-        raise ValueError(f"the tag filter operator {node.op!r} requires `nodes`")
     combine = all if node.op == "and" else any
     return lambda tags: combine(test(tags) for test in tests)
 
@@ -87,8 +83,8 @@ def _compile(node: FilterNode) -> TagFilter:
 def _compile_comparison(node: FilterNode, comparison: str) -> TagFilter:
     if comparison not in ("ex", "in", *_TEXT_TESTS, *_NUMBER_TESTS):
         raise ValueError(f"the tag filter comparison {node.cmp[:20]!r} is unknown")
-    required = {"ex": ["key"], "in": ["key", "vals"]}.get(comparison, ["key", "val"])
-    if [name for name in ("key", "val", "vals", "nodes") if getattr(node, name)] != required:
+    required = {"ex": ["key"] if node.key else [], "in": ["key", "vals"]}.get(comparison, ["key", "val"])
+    if [name for name in ("key", "val", "vals") if getattr(node, name)] != required:
         raise ValueError(f"the tag filter comparison {node.cmp!r} takes exactly {' and '.join(required)}")
     key, value = node.key, node.val
     if comparison == "ex":
@@ -100,6 +96,6 @@ def _compile_comparison(node: FilterNode, comparison: str) -> TagFilter:
     if text_test := _TEXT_TESTS.get(comparison):
         return lambda tags: key in tags and text_test(tags[key], value)
     if not _NUMBER.fullmatch(value):
-        raise ValueError(f"the tag filter comparison {node.cmp!r} requires a decimal number, not {value[:20]!r}")
+        return lambda tags: False
     number_test, number = _NUMBER_TESTS[comparison], Decimal(value)
     return lambda tags: bool(_NUMBER.fullmatch(tags.get(key, ""))) and number_test(Decimal(tags[key]), number)

@@ -1,7 +1,6 @@
 """Parses the `result` of the publish, rpc and refresh webhooks. Invalid fields raise ValueError."""
 
 import time
-from collections.abc import Mapping
 from typing import NamedTuple
 
 import msgspec
@@ -11,18 +10,6 @@ from fastcore_services.realtime.core.claims import Fields, json_field
 from fastcore_services.realtime.core.codes import EXPIRED, CommandError
 from fastcore_services.realtime.core.messages import Offset, encode
 from fastcore_services.realtime.core.publications import USE_DELTA, Entry, stored_payload
-
-# Fields of Centrifugo's proxy protocol that this server does not implement. Some of them restrict a client.
-UNSUPPORTED_FIELDS = ("allow", "cache_recover", "caps", "labels", "server_tags_filter")
-
-
-def check_supported(result: Fields) -> None:
-    """Raise ValueError if any webhook's `result`, or one of its `subs`, uses a field that would have no effect."""
-    subs = result.get("subs")
-    for part in (result, *(subs.values() if isinstance(subs, Mapping) else ())):
-        for name in UNSUPPORTED_FIELDS:
-            if isinstance(part, Mapping) and part.get(name):
-                raise ValueError(f"the field {name} is not supported; remove it from the result")
 
 
 class PublishOptions(msgspec.Struct, frozen=True):
@@ -53,7 +40,7 @@ def _payload(result: Fields) -> tuple[bytes, bytes] | None:
     """Return the result's `data` or `b64data` in the form of `stored_payload`, or None if it has neither."""
     if (data := result.get("data")) is not None:
         return encode(data), b""
-    encoded = result.get("b64data")
+    encoded = "".join(msgspec.convert(result.get("b64data") or "", str).split())
     return stored_payload(*payloads.from_bytes(msgspec.convert(encoded, bytes))) if encoded else None
 
 
@@ -67,8 +54,6 @@ class Extension(NamedTuple):
 
 def extension(result: Fields) -> Extension:
     """Parse the result of `refresh` or `sub_refresh`. Raises CommandError unless it sets an expiry in the future."""
-    if not isinstance(result.get("expired") or False, bool):
-        raise ValueError("the field `expired` must be true or false")
     grant = claims.grant(result)
     if result.get("expired") or grant.expires <= time.time():
         raise CommandError(EXPIRED, "the webhook returned `expired`, or no `expire_at` in the future")

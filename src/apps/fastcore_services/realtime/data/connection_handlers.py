@@ -28,8 +28,6 @@ from fastcore_services.realtime.webhooks import caller_key
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.session import Session
 
-HEADER_BYTES_MAX = 8190  # The default limit of common HTTP servers.
-
 
 def connect(session: "Session", request: ConnectRequest) -> bytes:
     """Authenticate the client, create its server-side subscriptions, and return the encoded result."""
@@ -81,14 +79,13 @@ def connect(session: "Session", request: ConnectRequest) -> bytes:
 def _emulated_headers(session: "Session", request: ConnectRequest) -> dict[str, str]:
     """Validate and return the `headers` of a connect command, which browsers use because they cannot set real ones."""
     allowed = {name.lower(): name.title() for name in session.node.settings.webhooks.client_emulated_headers}
-    for name, value in request.headers.items():
-        if name.lower() not in allowed:
-            detail = f"the header {name!r} of the connect command is not in webhooks.client_emulated_headers"
-            raise CommandError(codes.BAD_REQUEST, detail)
-        if not (value.isascii() and value.isprintable()) or len(value) > HEADER_BYTES_MAX:
-            detail = f"the header {name!r} must be at most {HEADER_BYTES_MAX} printable ASCII characters"
-            raise CommandError(codes.BAD_REQUEST, detail)
-    return {allowed[name.lower()]: value.strip() for name, value in request.headers.items()}
+    if ignored := [name for name in request.headers if name.lower() not in allowed]:
+        detail = f"{ignored[0]!r} is ignored, because it is not in webhooks.client_emulated_headers"
+        session.log_refusal("header", codes.BAD_REQUEST.code, detail)
+    headers = {allowed[name.lower()]: value for name, value in request.headers.items() if name.lower() in allowed}
+    if not all(value.isascii() and value.isprintable() for value in headers.values()):
+        raise CommandError(codes.BAD_REQUEST, "the headers of the connect command must be printable ASCII")
+    return {name: value.strip() for name, value in headers.items()}
 
 
 def _authenticate(session: "Session", request: ConnectRequest) -> Identity:
@@ -129,7 +126,7 @@ def _subscribe_server_side(
     """Create the client's server-side subscriptions, including its personal channel."""
     settings = session.node.settings
     channels = dict(principal.channels)
-    if settings.user_channels and principal.user:
+    if settings.user_channels is not None and principal.user:
         channels.setdefault(f"{settings.user_channels}#{principal.user}", Grant())
     for name in islice(request.subs, settings.limits.channels):
         if name not in channels and _may_request(session, name):
@@ -138,9 +135,7 @@ def _subscribe_server_side(
         return {}
     if len(channels) > settings.limits.channels:
         raise DisconnectError(codes.CHANNEL_LIMIT, subscription_handlers.TOO_MANY_CHANNELS)
-    return (
-        session.node.admit(session, partial(_subscribe_all, session, request, principal, channels)) if channels else {}
-    )
+    return session.node.admit(session, partial(_subscribe_all, session, request, principal, channels))
 
 
 def _subscribe_all(
@@ -166,7 +161,7 @@ def _may_request(session: "Session", channel: str) -> bool:
     """
     rules = session.node.rules
     try:
-        options = rules.options(channel)
+        options = rules.client_options(channel)
         rules.require("subscribe", channel, options, session.user, False)
         if rules.needs_webhook(channel, options):
             raise CommandError(codes.PERMISSION_DENIED, "the subscribe webhook is not called for the subs of connect")

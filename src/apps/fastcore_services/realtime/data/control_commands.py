@@ -1,6 +1,8 @@
 """Control commands from the server API. Every worker receives each command and applies it to its own clients."""
 
+import glob
 import math
+import re
 import resource
 import time
 from collections.abc import Iterable, Mapping
@@ -23,6 +25,8 @@ if TYPE_CHECKING:
     from fastcore_services.realtime.data.session import Session
 
 Details = Mapping[str, Any]
+
+_INNERMOST_BRACES = re.compile(r"(?<![\\[]){([^{}]*)}")
 
 
 class ControlCommands:
@@ -53,11 +57,9 @@ class ControlCommands:
             subscription_handlers.revoke(session, details["channel"])
 
     def _disconnect(self, details: Details) -> None:
-        requested = details["disconnect"]
-        close_reason = CloseReason(requested["code"], requested["reason"]) if requested else codes.FORCE_DISCONNECT
         for session in self._selected_sessions(details):
             if session.id not in details["whitelist"]:
-                session.disconnect(close_reason)
+                session.disconnect(CloseReason(**details["disconnect"]))
 
     def _refresh(self, details: Details) -> None:
         for session in self._selected_sessions(details):
@@ -67,15 +69,19 @@ class ControlCommands:
         """Return this worker's sessions that match the `user`, `client` and `session` fields of a server API
         request. A request that arrives late does not apply to the clients that have connected since it was sent.
         """
-        sessions = self._node.find_sessions(details["user"], details["client"] or client_id(details["session"]))
-        sent_at = details.get("sent_at", math.inf)
-        return [session for session in sessions if session.connected_at <= sent_at]
+        user, client, token = details["user"] or "", details["client"], details["session"]
+        if token and (not client_id(token) or client not in ("", client_id(token))):
+            return []
+        if user or client or token:
+            sessions = self._node.find_sessions(user, client or client_id(token))
+        else:
+            sessions = [session for session in self._node.sessions.values() if not session.user]
+        return [session for session in sessions if session.connected_at <= details.get("sent_at", math.inf)]
 
     def _channels(self, details: Details) -> dict[str, int]:
         """Return this worker's number of subscribers by channel, for the channels that match the glob `pattern`."""
-        pattern = details.get("pattern")
-        counts = self._node.count_subscribers()
-        return {name: count for name, count in counts.items() if not pattern or fnmatchcase(name, pattern)}
+        patterns, counts = _expand(details.get("pattern") or "*"), self._node.count_subscribers()
+        return {name: count for name, count in counts.items() if any(fnmatchcase(name, each) for each in patterns)}
 
     def _info(self, details: Details) -> dict[str, Any]:
         sessions = self._node.sessions
@@ -96,6 +102,14 @@ class ControlCommands:
             "backbone": self._node.engine.health().state,
             "slow": stats["slow"] + stats["overrun"],
         }
+
+
+def _expand(pattern: str) -> list[str]:
+    """Return the `fnmatch` patterns for a glob that may also have `{a,b}` and backslash escapes."""
+    if found := _INNERMOST_BRACES.search(pattern):
+        before, after = pattern[: found.start()], pattern[found.end() :]
+        return [each for option in found[1].split(",") for each in _expand(before + option + after)]
+    return [re.sub(r"\\(.)", lambda escape: glob.escape(escape[1]), pattern)]
 
 
 def _subscribe(session: "Session", channel: str, request: SubscribeRequest, channel_grant: Grant) -> None:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core import codes, delta
-from fastcore_services.realtime.core.codes import CommandError, ErrorCode
+from fastcore_services.realtime.core.codes import CommandError
 from fastcore_services.realtime.core.messages import SubscribeRequest
 from fastcore_services.realtime.core.tag_filter import TagFilter, compile_filter, publication_tags
 
@@ -85,4 +85,4 @@ def negotiate(request: SubscribeRequest, options: ChannelOptions) -> DeliveryOpt
             raise ValueError("a tag filter requires the channel option allow_tags_filter")
         return DeliveryOptions(compile_filter(request.tf))
     except ValueError as error:
-        raise CommandError(ErrorCode(codes.BAD_REQUEST.code, f"{codes.BAD_REQUEST.message}: {error}")) from None
+        raise CommandError(codes.BAD_REQUEST.because(error)) from None

@@ -86,12 +86,9 @@ class HttpStreams:
         if method not in METHODS[path]:
             allowed = ", ".join((*METHODS[path], "OPTIONS"))
             raise UpgradeRejectedError("405 Method Not Allowed", f"allowed methods: {allowed}", [("Allow", allowed)])
-        is_binary = _is_binary(environ)
         if path == EMULATION_PATH:
-            self._emulate(environ, is_binary)
+            self._emulate(environ, _is_binary(environ))
             return Response("204 No Content", cors)
-        if path == SSE_PATH and is_binary:
-            raise UpgradeRejectedError("415 Unsupported Media Type", "server-sent events support only JSON")
         wire = _stream_format(environ)
         session = Session(self._node, forwarded, self._node.ping, address, wire)
         try:

@@ -12,7 +12,7 @@ from fastcore_services.realtime.core.messages import (
     RpcRequest,
     Since,
     encode,
-    reject_keyed_fields,
+    require_stream_type,
 )
 from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, stored_payload
 from fastcore_services.realtime.data.pending_commands import BackendCall
@@ -29,16 +29,17 @@ def _options(session: "Session", channel: str, action: channel_rules.Action, *, 
 
     `requires` names a channel option that must be enabled, such as "presence". Raises CommandError if a check fails.
     """
-    options = session.node.rules.options(channel)
+    rules, is_subscribed = session.node.rules, session.subscription(channel) is not None
+    options = rules.options(channel) if is_subscribed else rules.client_options(channel)
     if requires and not getattr(options, requires):
         raise CommandError(codes.NOT_AVAILABLE, f"{requires} is not set for the channel")
-    session.node.rules.require(action, channel, options, session.user, session.subscription(channel) is not None)
+    rules.require(action, channel, options, session.user, is_subscribed)
     return options
 
 
 def publish(session: "Session", request: PublishRequest) -> bytes | BackendCall:
     """Check the client's permission and publish its message, with its ClientInfo attached."""
-    reject_keyed_fields(request, "type", "key", "removed")
+    require_stream_type(request)
     options = _options(session, request.channel, "publish")
     data, extra = stored_payload(bytes(request.data), request.binary)
     if not data:
@@ -47,7 +48,7 @@ def publish(session: "Session", request: PublishRequest) -> bytes | BackendCall:
     try:
         entry = Entry(data, info, publisher=session.user or session.id, is_anonymous=not session.user, extra=extra)
     except ValueError as error:
-        raise _bad_request(error) from None
+        raise CommandError(codes.BAD_REQUEST.because(error)) from None
     if options.publish_webhook:
         return partial(_publish_through_webhook, session, request, entry, options)
     publish_one(session.node, Publication([request.channel], entry, options))
@@ -73,15 +74,11 @@ def publish_one(node: "Node", publication: Publication) -> Position:
     """Publish to a single channel. Raises EngineError, or CommandError if the entry is too long."""
     [[outcome]] = node.engine.broker.publish([publication])
     if isinstance(outcome, ValueError):
-        raise _bad_request(outcome)
+        raise CommandError(codes.BAD_REQUEST.because(outcome))
     if isinstance(outcome, Exception):
         raise outcome
     node.metrics.published(publication.channels)
     return Position(outcome[0], epoch_text(outcome[1]))
-
-
-def _bad_request(error: ValueError) -> CommandError:
-    return CommandError(codes.ErrorCode(codes.BAD_REQUEST.code, f"{codes.BAD_REQUEST.message}: {error}"))
 
 
 def presence(session: "Session", request: ChannelRequest) -> bytes:

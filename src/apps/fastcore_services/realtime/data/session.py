@@ -210,8 +210,9 @@ class Session:
 
     def message(self, data: bytes, is_binary: bool) -> None:
         """Execute the commands in a message from the client."""
-        if is_binary != self.wire.is_binary:
-            self.disconnect(codes.INAPPROPRIATE_PROTOCOL, "JSON requires text messages, and Protobuf binary messages")
+        # Payloads are forwarded unparsed in text messages, so JSON must be valid UTF-8 in a binary message too.
+        if is_binary and not self.wire.is_binary and data.decode(errors="ignore").encode() != data:
+            self.disconnect(codes.INAPPROPRIATE_PROTOCOL, "a JSON client sent a binary message that is not UTF-8")
             return
         self.reservation = self.reservation or Reservation(self.client, 0)
         self.reservation.add(MESSAGE_COPIES * len(data))

@@ -16,13 +16,13 @@ from fastcore_services.realtime.core.messages import (
     UNSET,
     ChannelRequest,
     Raw,
+    RefreshRequest,
     RefreshResult,
-    SubRefreshRequest,
     SubscribeRequest,
     SubscribeResult,
     encode,
     push,
-    reject_keyed_fields,
+    require_stream_type,
 )
 from fastcore_services.realtime.core.publications import Position, stored_offset
 from fastcore_services.realtime.data.delivery_options import RecoveryBudget, negotiate
@@ -48,8 +48,8 @@ REJECT_UNRECOVERED = 2  # Bit in `SubscribeRequest.flag`: fail the subscription 
 def subscribe(session: "Session", request: SubscribeRequest) -> bytes | BackendCall:
     """Authorize a `subscribe` command by token, or else by the namespace's rules and webhook, and execute it."""
     node, channel, since = session.node, request.channel, session.received_at
-    reject_keyed_fields(request, "type", "phase", "cursor", "limit", "asc")
-    options = node.rules.options(channel)
+    require_stream_type(request)
+    options = node.rules.client_options(channel)
     _check_can_add(session, channel)
     if request.token:
         return _subscribe(session, request, _verify_token(session, channel, request.token), since)
@@ -120,9 +120,6 @@ def add_subscription(
     node, budget = session.node, budget or RecoveryBudget()
     configured = node.rules.options(channel)
     options = grant.applied_to(configured)
-    if (options.force_recovery or options.force_positioning) and not options.history_size:
-        raise CommandError(codes.NOT_AVAILABLE, "override enables recovery or positioning, but history_size is not set")
-
     recoverable, positioned, wants_joins = _features(session, channel, request, options, configured)
     recovery_mode = options.force_recovery_mode if recoverable and not budget.is_used_up else None
     since = Position(request.offset, request.epoch) if request.recover and recovery_mode == "stream" else None
@@ -413,9 +410,8 @@ def skip_to_latest(session: "Session", subscription: Subscription) -> None:
     session.start_delivery()
 
 
-def refresh(session: "Session", request: SubRefreshRequest) -> bytes:
+def refresh(session: "Session", request: RefreshRequest) -> bytes:
     """Execute a `sub_refresh` command: apply a new subscription token, and return the JSON result."""
-    reject_keyed_fields(request, "type", "track", "untrack")
     subscription = session.subscription(request.channel)
     if subscription is None:
         raise CommandError(codes.PERMISSION_DENIED, "the client is not subscribed to the channel")

@@ -125,7 +125,7 @@ class StockWorker(FastcoreWorker):
             unserved.close()
         for name in ("worker_connections", "graceful_timeout"):
             self.cfg.set(name, plan.options[name])
-        for name in plan.options.keys() & {"keepalive", "limit_request_line"}:
+        for name in plan.options.keys() & {"keepalive", "limit_request_line", "limit_request_field_size"}:
             if getattr(self.cfg, name) == self.cfg.settings[name].default:  # An explicit gunicorn option wins.
                 self.cfg.set(name, plan.options[name])
         self.metrics.claim()
