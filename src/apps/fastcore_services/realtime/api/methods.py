@@ -21,7 +21,7 @@ from fastcore_services.realtime.core.codes import CloseReason, CommandError, Err
 from fastcore_services.realtime.core.messages import UNSET, encode, one_line
 from fastcore_services.realtime.core.publications import USE_DELTA, Entry, stored_payload
 from fastcore_services.realtime.data.node import Node
-from fastcore_services.realtime.data.request_handlers import presence_object, read_history, stats_object
+from fastcore_services.realtime.data.request_handlers import presence_object, publication_of, read_history, stats_object
 from fastcore_services.realtime.engine.base import EngineError, Outcome, Publication
 
 CHUNK = 512  # Channels that are validated or reported between two checks of the time slice.
@@ -167,9 +167,8 @@ class Methods:
     # --- publishing ---
 
     def publish(self, request: requests.Publish) -> bytes:
-        publication = _publication(
-            request, [request.channel], _entry(request), self._node.rules.options(request.channel)
-        )
+        options = self._node.rules.options(request.channel)
+        publication = publication_of(request, [request.channel], _entry(request), options)
         [[outcome]] = self._node.engine.broker.publish([publication])
         if isinstance(outcome, Exception):
             raise outcome
@@ -208,7 +207,7 @@ class Methods:
                     plan.parts.append(self._refuse(plan.name, error, channel))
                     continue
                 if (publication := publications.get(id(options))) is None:
-                    publication = publications[id(options)] = _publication(request, [], entry, options)
+                    publication = publications[id(options)] = publication_of(request, [], entry, options)
                 publication.channels.append(channel)
                 plan.parts.append(id(options))
         plan.publications.extend(publications.values())
@@ -336,14 +335,6 @@ class Methods:
         if not getattr(options, setting):
             raise CommandError(codes.NOT_AVAILABLE, f"{setting} is not set for the channel")
         return options
-
-
-def _publication(
-    request: requests.Publish | requests.Broadcast, channels: list[str], entry: Entry, options: ChannelOptions
-) -> Publication:
-    return Publication(
-        channels, entry, options, request.idempotency_key, request.version, request.version_epoch, request.skip_history
-    )
 
 
 def _entry(request: requests.Publish | requests.Broadcast) -> Entry:

@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec import UNSET, Raw, Struct, UnsetType
 
-from fastcore_services.realtime.core.messages import Offset, Since
+from fastcore_services.realtime.core.messages import PublishOptions, Since
 
 
 class Request(Struct, frozen=True, forbid_unknown_fields=True):
@@ -15,21 +15,11 @@ class StreamPosition(Since, frozen=True, forbid_unknown_fields=True):
     """The position in a channel's history from which to read or recover."""
 
 
-class _Publication(Request, frozen=True):
+class _Publication(PublishOptions, frozen=True, forbid_unknown_fields=True):
     """A publication. Its payload is either `data` (any JSON value) or `b64data` (any bytes, in base64)."""
 
     data: Raw | UnsetType = UNSET
     b64data: bytes = b""
-    skip_history: bool = False
-    """Deliver the publication without adding it to the history, so that it cannot be recovered."""
-    tags: dict[str, str] = {}
-    delta: bool = False
-    """Send the publication as a delta to the subscribers that have negotiated delta compression."""
-    idempotency_key: str = ""
-    """Further publications to the channel with the same key within five minutes are dropped as duplicates."""
-    version: Offset = 0
-    """If set, the publication is dropped unless this exceeds the channel's last version in the same `version_epoch`."""
-    version_epoch: str = ""
 
 
 class Publish(_Publication, frozen=True, kw_only=True):

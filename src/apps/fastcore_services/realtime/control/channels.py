@@ -10,8 +10,8 @@ from fastcore_services.common.config import masking
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.realtime.control.queries import PAGING, Workers, check_query_params, link_next, page_limit
+from fastcore_services.realtime.core.claims import validate_json
 from fastcore_services.realtime.core.codes import CommandError
-from fastcore_services.realtime.core.messages import one_line
 from fastcore_services.realtime.core.publications import Entry
 from fastcore_services.realtime.data.request_handlers import publish_one
 from fastcore_services.realtime.engine.base import Publication
@@ -127,10 +127,8 @@ class ChannelViews:
         options = self._options(channel)
         data = req.bounded_stream.read()
         try:
-            data.decode()
-            msgspec.json.decode(data, type=msgspec.Raw)
-            position = publish_one(self._workers.node, Publication([channel], Entry(one_line(data)), options))
-        except (ValueError, RecursionError) as error:
+            position = publish_one(self._workers.node, Publication([channel], Entry(validate_json(data)), options))
+        except ValueError as error:
             raise falcon.HTTPBadRequest(description=f"the request body must be valid JSON: {error}") from None
         except CommandError as rejection:
             raise falcon.HTTPBadRequest(description=rejection.error.message) from None

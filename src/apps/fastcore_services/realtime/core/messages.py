@@ -81,6 +81,21 @@ class PublishRequest(PayloadRequest, frozen=True):
     type: int = 0
 
 
+class PublishOptions(Struct, frozen=True):
+    """The options of a publication, from the server API or the publish webhook."""
+
+    skip_history: bool = False
+    """Deliver the publication without adding it to the history, so that it cannot be recovered."""
+    tags: dict[str, str] = {}
+    delta: bool = False
+    """Send the publication as a delta to the subscribers that have negotiated delta compression."""
+    idempotency_key: str = ""
+    """Further publications to the channel with the same key within five minutes are dropped as duplicates."""
+    version: Offset = 0
+    """If set, the publication is dropped unless this exceeds the channel's last version in the same `version_epoch`."""
+    version_epoch: str = ""
+
+
 class Since(Struct, frozen=True):
     """The position in a channel's history from which to read or recover."""
 

@@ -8,17 +8,8 @@ import msgspec
 from fastcore_services.realtime.core import claims, payloads
 from fastcore_services.realtime.core.claims import Fields, json_field
 from fastcore_services.realtime.core.codes import EXPIRED, CommandError
-from fastcore_services.realtime.core.messages import Offset, encode
+from fastcore_services.realtime.core.messages import PublishOptions, encode
 from fastcore_services.realtime.core.publications import USE_DELTA, Entry, stored_payload
-
-
-class PublishOptions(msgspec.Struct, frozen=True):
-    skip_history: bool = False
-    tags: dict[str, str] = {}
-    idempotency_key: str = ""
-    delta: bool = False
-    version: Offset = 0
-    version_epoch: str = ""
 
 
 def publication(entry: Entry, result: Fields) -> tuple[Entry, PublishOptions]:

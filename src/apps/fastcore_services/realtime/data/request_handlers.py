@@ -8,6 +8,7 @@ from fastcore_services.realtime.core.codes import CommandError
 from fastcore_services.realtime.core.messages import (
     ChannelRequest,
     HistoryRequest,
+    PublishOptions,
     PublishRequest,
     RpcRequest,
     Since,
@@ -65,9 +66,13 @@ def _publish_through_webhook(
     )
     if not session.is_closed:
         _options(session, channel, "publish")  # The subscription to a private channel may have been revoked.
-    settings = result.idempotency_key, result.version, result.version_epoch, result.skip_history
-    publish_one(node, Publication([channel], entry, options, *settings))
+    publish_one(node, publication_of(result, [channel], entry, options))
     return b"{}"
+
+
+def publication_of(wanted: PublishOptions, channels: list[str], entry: Entry, options: "ChannelOptions") -> Publication:
+    key, version = wanted.idempotency_key, wanted.version
+    return Publication(channels, entry, options, key, version, wanted.version_epoch, wanted.skip_history)
 
 
 def publish_one(node: "Node", publication: Publication) -> Position:
