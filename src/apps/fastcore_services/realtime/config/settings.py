@@ -62,7 +62,7 @@ class ChannelOptions(Section):
     """How long a publication stays in the history."""
     history_meta_ttl: Duration = 30 * 24 * 3_600_000
     """How long Redis keeps a channel's offset, epoch and version after its last publication; at least `history_ttl`,
-    and a minute. Lower it if channels are short-lived. A client that returns later cannot recover."""
+    a minute, and 21 minutes while it has subscribers. Lower it if channels are short-lived. A client that returns later cannot recover."""
     force_positioning: bool = False
     """Track every subscriber's offset. A subscriber that misses a publication is made to resubscribe."""
     allow_positioning: bool = False

@@ -514,7 +514,8 @@ class Topics:
                     self._drop(topic)
                 else:
                     topic.is_idle = True
-                    self._renew_epoch(topic)
+                    if not topic.offset:  # Otherwise its last publication has set the TTL.
+                        self._renew_epoch(topic)
             self._topics_max = len(self._topics) + max(OPENED_MAX, used)
             self._is_sweep_due.clear()
 
