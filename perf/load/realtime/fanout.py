@@ -146,7 +146,7 @@ def protobuf(bench: Bench) -> None:
             bench.compare(label, "deliveries per CPU-second", *rates, kind="baseline")
 
 
-def on_both_cores(service: Service) -> Service:
+def _on_both_cores(service: Service) -> Service:
     service.core = f"{loadlib.SERVER_CORE},{loadlib.LOAD_CORE}"  # type: ignore[assignment]
     return service
 
@@ -167,7 +167,7 @@ def idle(bench: Bench) -> None:
     for workers in (1, 2):
         clients = workers * CLIENTS_PER_PROCESS
         server = ours(bench.directory, workers)
-        our_bytes, runs = _measure_idle(bench, server if workers == 1 else on_both_cores(server), workers, seconds=30)
+        our_bytes, runs = _measure_idle(bench, server if workers == 1 else _on_both_cores(server), workers, seconds=30)
         if workers == 1:
             label = f"{clients} idle clients (peer: socketify)"
             bench.compare(label, "bytes per client", [our_bytes], [peer_bytes], less_is_better=True)
@@ -183,7 +183,7 @@ def capacity(bench: Bench) -> None:
     channels = bench.connections // processes // CHANNEL_SIZE
     clients = processes * channels * CHANNEL_SIZE
     options = {"c": channels * CHANNEL_SIZE, "k": channels, "r": channels, "s": 10 * bench.seconds}
-    with running(bench, on_both_cores(ours(bench.directory, processes))) as [service]:
+    with running(bench, _on_both_cores(ours(bench.directory, processes))) as [service]:
         first = bench.load(service, "idle", c=BASELINE_CLIENTS, s=1)  # Baseline that excludes fixed costs.
         runs = bench.load.together(service, "paced", [options | {"f": n * channels} for n in range(processes)])
     label = f"{clients} clients on {processes} workers"
@@ -204,7 +204,7 @@ def capacity(bench: Bench) -> None:
 
 def latency(bench: Bench) -> None:
     for rate in (20_000, 60_000):
-        with running(bench, on_both_cores(ours(bench.directory, workers=2))) as [service]:
+        with running(bench, _on_both_cores(ours(bench.directory, workers=2))) as [service]:
             run = bench.load(service, "paced", c=10_000, k=100, r=rate / 100, s=bench.seconds)
         label = f"10000 clients, {rate} deliveries/s"
         bench.raw[label] = run
@@ -213,7 +213,7 @@ def latency(bench: Bench) -> None:
 
 
 def storm(bench: Bench) -> None:
-    with running(bench, on_both_cores(ours(bench.directory, workers=2))) as [service]:
+    with running(bench, _on_both_cores(ours(bench.directory, workers=2))) as [service]:
         run = bench.load(service, "storm", c=10_000, m=50)
     bench.raw["storm"] = run
     bench.report("10000 clients reconnect and recover 50 messages each", "s", run.seconds)

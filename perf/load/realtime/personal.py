@@ -8,8 +8,8 @@ usage: python -m perf.load.realtime.personal [--seconds S] [--pairs N] [--client
   room       Twice --clients clients on two workers, and one broadcast a second to a fifth of --clients. The run lasts
              30 times --seconds. The latency starts when the request is sent.
 
-The first three report the server's CPU time in units of one request that the gateway proxies in the same run. One
-worker runs on one core; the generators, the gateway's upstream and the store share another, and their time is not
+The first three report the server's CPU time in units of one request that the gateway proxies in the same run. The
+server runs on one core; the generators, the gateway's upstream and the store share another, and their time is not
 counted. The engine `kv` is a replicated fastcore KV cluster of three nodes. Not covered: TLS and real networks.
 """
 
@@ -19,6 +19,7 @@ import json
 import secrets
 import urllib.request
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -66,7 +67,7 @@ class Rig:
     def server(self, workers: int = 1) -> Service:
         service = fanout.ours(self.directory, workers, SETTINGS + self._start_store())
         service.environ = {**service.environ, "TOKEN_SECRET": SECRET}
-        return self.start(service if workers == 1 else fanout.on_both_cores(service))
+        return self.start(service)
 
     def _start_store(self) -> str:
         if self.engine == "embedded":
@@ -140,12 +141,17 @@ def broadcast(rig: Rig) -> list[Row]:
 def room(rig: Rig) -> list[Row]:
     server, count, seconds = rig.server(workers=2), rig.options.clients, 30 * rig.options.seconds
     rig.stack.enter_context(rig.load.listening(server, rig.clients(count, count)))
-    run = rig.load(server, "room", **rig.clients(count), b=count // 5, r=1, s=seconds + 0.5)
+    memory = []
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(rig.load, server, "room", **rig.clients(count), b=count // 5, r=1, s=seconds + 0.5)
+        while wait([running], seconds / 10).not_done:
+            memory.append(loadlib.memory_bytes(server.pid) / 2**20)
+    run = running.result()
     results = {
         "p50 in ms": run.p50_ms,
         "p99 in ms": run.p99_ms,
-        "MB in all processes": run.memory / 2**20,
-        "MB of growth": run.memory_growth / 2**20,
+        "MB in all processes after two thirds": memory[len(memory) * 2 // 3],
+        "MB at the end": memory[-1],
         "lost or duplicated messages and disconnects": run.errors,
     }
     label = f"{2 * count} clients, broadcasts to {count // 5}, {rig.engine}"

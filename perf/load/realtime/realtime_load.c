@@ -369,8 +369,8 @@ static size_t on_frames(client *c, const char *p, size_t n, uint64_t now)
 static void on_readable(client *c, uint64_t now)
 {
     if (c == &l.publisher && c->state == LIVE) { /* Discard API responses. */
-        while (recv(c->fd, l.in, IN_BYTES, 0) > 0)
-            ;
+        if (recv(c->fd, l.in, IN_BYTES, 0) == 0) /* The server closes a connection that has sent no request. */
+            epoll_ctl(l.epoll, EPOLL_CTL_DEL, c->fd, NULL);
         return;
     }
     memcpy(l.in, c->partial, c->partial_len);

@@ -1,5 +1,6 @@
 """Starts and stops the real-time server in a worker process: its pub/sub engine, client endpoints and admin API."""
 
+import gc
 import logging
 import socket
 import sqlite3
@@ -46,6 +47,9 @@ log = logging.getLogger("fastcore.realtime")
 
 SKIPLIST_BYTES_MAX = 32 << 30
 CLOSING_SECONDS = 2  # The end of `timeouts.drain` is left for the last clients to close, and to store their edits.
+# With the default of 700, the objects of waiting commands reach the oldest generation, whose collections then take a
+# tenth of the time during a reconnect storm.
+GC_THRESHOLD = 10_000
 BUFFER_BYTES = 128 << 20  # A worker's budget for the input and output of its clients.
 
 
@@ -79,6 +83,7 @@ class RealtimeService:
         them, so the worker must not.
         """
         settings, memory = self.settings, self.settings.memory
+        gc.set_threshold(GC_THRESHOLD)
         self.metrics = worker.metrics
         failed_logins.export_to(worker.metrics)
         history = open_history(worker.region, memory.history)

@@ -61,8 +61,9 @@ class ChannelOptions(Section):
     history_ttl: Duration = 0
     """How long a publication stays in the history."""
     history_meta_ttl: Duration = 30 * 24 * 3_600_000
-    """How long Redis keeps a channel's offset, epoch and version after its last publication; at least `history_ttl`,
-    a minute, and 21 minutes while it has subscribers. Lower it if channels are short-lived. A client that returns later cannot recover."""
+    """How long Redis keeps a channel's offset, epoch and version after its last publication. Lower it if channels are
+    short-lived; a client that returns later cannot recover. The minimum is `history_ttl` or a minute, and subscribers
+    extend it by up to 21 minutes."""
     force_positioning: bool = False
     """Track every subscriber's offset. A subscriber that misses a publication is made to resubscribe."""
     allow_positioning: bool = False

@@ -116,6 +116,9 @@ PUBLISH = _script(
 local command, before, after, size, ttl, meta_ttl, delay, new_epoch, version, version_epoch, key_ttl,
   detects_rollbacks = unpack(ARGV, 1, 12)
 local id = size ~= '0' and detects_rollbacks == '1' and replication_id() or ''
+local id_suffix, meta_ms = string.format('-%d', now), math.max(ttl, meta_ttl, UNUSED_MS)
+-- A short TTL must not replace the longer one that workers set for their subscribers.
+local keep = meta_ms < ttl + 3600000 and keep_for or function(key) redis.call('PEXPIRE', key, meta_ttl) end
 local function publish(meta, history, head)
   local epoch, offset = '0', '0'
   if size ~= '0' then epoch, offset = current_epoch(meta, history, new_epoch, id) end
@@ -123,14 +126,15 @@ local function publish(meta, history, head)
   local is_old = last and last[1] and last[2] == version_epoch and last[1] >= version
   local body = before
   if size ~= '0' and not is_old then
-    offset = string.format('%.0f', redis.call('HINCRBY', meta, 'offset', 1))
+    local number = redis.call('HINCRBY', meta, 'offset', 1)
+    offset = string.format('%d', number)
     body = before .. offset .. after
-    redis.call('XADD', history, 'MAXLEN', size, offset .. '-' .. now, 'p', string.sub(body, 1, -{PUSH_TAIL + 1}))
-    trim_expired(history, ttl)
+    redis.call('XADD', history, 'MAXLEN', size, offset .. id_suffix, 'p', string.sub(body, 1, -{PUSH_TAIL + 1}))
+    if number % 16 == 0 then trim_expired(history, ttl) end -- This only frees memory, because readers trim too.
     redis.call('PEXPIRE', history, ttl)
   end
   if version ~= '' and not is_old then redis.call('HSET', meta, 'version', version, 'version_epoch', version_epoch) end
-  if size ~= '0' or version ~= '' then keep_for(meta, math.max(ttl, meta_ttl, UNUSED_MS)) end
+  if size ~= '0' or version ~= '' then keep(meta, meta_ms) end
   local position = offset .. ' ' .. epoch
   if not is_old then redis.call(command, string.sub(meta, 1, -6), position .. ' ' .. delay .. '\\n' .. head .. body) end
   return position

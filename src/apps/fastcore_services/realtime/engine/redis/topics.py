@@ -504,8 +504,8 @@ class Topics:
             self._is_sweep_due.wait(SWEEP_SECONDS)
             used = 0
             for number, topic in enumerate(list(self._topics.values())):
-                if number % 1000 == 999:
-                    gevent.sleep(0.01)  # Let the worker serve its clients.
+                if number % 100 == 99:
+                    gevent.sleep(0.005)  # Keep the renewals from delaying publications.
                 if topic.is_pinned or topic.waiters or self._has_clients(topic):
                     topic.is_idle = False
                     used += 1
