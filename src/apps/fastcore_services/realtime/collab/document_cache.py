@@ -138,7 +138,7 @@ class DocumentCache:
 
     def export(self, room: str) -> list[bytes]:
         """Return Yjs updates that reproduce the document, including its pending structs."""
-        with self._using(room) as entry, entry.lock, self._caught_up(entry, 0):
+        with self._using(room) as entry, entry.lock, self._caught_up(entry, 0, is_download=True):
             return [entry.document.diff(), *entry.document.pending]
 
     def changes_since(self, room: str, known: Position) -> Changes | None:

@@ -4,6 +4,7 @@ import contextlib
 import fcntl
 import hashlib
 import os
+import struct
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,8 +19,8 @@ TIMEOUT_SECONDS = 60.0
 class RoomLocks:
     """Per-room locks between worker processes, implemented as fcntl byte-range locks on one empty file.
 
-    The kernel releases them if a worker dies. They belong to the whole process, so the caller must serialize the
-    greenlets that use one room.
+    The kernel releases them if a worker dies. They belong to this object, so the caller must serialize the greenlets
+    that use one room.
     """
 
     def __init__(self, directory: str):
@@ -47,14 +48,17 @@ class RoomLocks:
                             f"timed out after {TIMEOUT_SECONDS:g} s, because another worker has locked room {room!r}"
                         )
                     gevent.sleep(POLL_SECONDS)
-            fcntl.lockf(self._file, fcntl.LOCK_UN, 1, turnstile)
+            self._set(fcntl.F_UNLCK, turnstile, 1)
             yield
         finally:
-            fcntl.lockf(self._file, fcntl.LOCK_UN, 2, turnstile)
+            self._set(fcntl.F_UNLCK, turnstile, 2)
+
+    def _set(self, kind: int, offset: int, length: int) -> None:
+        fcntl.fcntl(self._file, fcntl.F_OFD_SETLK, struct.pack("hhqqq", kind, os.SEEK_SET, offset, length, 0))
 
     def _try_lock(self, offset: int) -> bool:
         try:
-            fcntl.lockf(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, offset)
+            self._set(fcntl.F_WRLCK, offset, 1)
         except (BlockingIOError, PermissionError):
             return False
         return True
