@@ -68,7 +68,7 @@ class Member:
 def run_under_load(server: RealtimeProcess, action: Callable[[], None]) -> list[Member]:
     """Run `action` while publishing continuously, check that no subscriber missed anything, and return them."""
     members = [Member() for _ in range(CLIENTS)]
-    finished = threading.Event()
+    finished, is_counted = threading.Event(), threading.Event()
     sent = 0
 
     def publish() -> None:
@@ -76,9 +76,10 @@ def run_under_load(server: RealtimeProcess, action: Callable[[], None]) -> list[
         while not finished.wait(0.01):
             server.api("publish", channel="news", data=sent)
             sent += 1
+        is_counted.set()
 
     def have_all() -> bool:
-        return finished.is_set() and all(member.received[-1:] == [sent - 1] for member in members)
+        return is_counted.is_set() and all(member.received[-1:] == [sent - 1] for member in members)
 
     async def run() -> None:
         tasks = [asyncio.create_task(member.run(server.url, have_all)) for member in members]

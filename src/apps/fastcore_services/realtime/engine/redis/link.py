@@ -53,12 +53,6 @@ CONNECTION_ERRORS = (redis.ConnectionError, redis.TimeoutError, redis.exceptions
 CONFIRMATIONS = (b"subscribe", b"ssubscribe", b"unsubscribe", b"sunsubscribe")
 
 
-class _Parser(Parser):
-    def handle_push_response(self, response: Any, **_: Any) -> Any:
-        """Return a RESP3 push message unchanged. redis-py's default handler would log users' messages."""
-        return response
-
-
 class LinkListener(Protocol):
     """Receives the events of Redis connections, in order. Its methods must not block."""
 
@@ -228,7 +222,7 @@ class Link:
         options: Options = self._locate() | {
             "protocol": 3,
             "decode_responses": False,
-            "parser_class": _Parser,
+            "parser_class": Parser,
             "command_packer": Packer(),
             "socket_timeout": SILENCE_SECONDS,
             "socket_connect_timeout": self._timeout,
