@@ -35,8 +35,8 @@
 #include "fc/base/hist.h"
 
 #define CHANNELS_MAX 10000
-#define CONNECTING_MAX 512        /* Concurrent handshakes, except in a storm. */
-#define CLIENTS_PER_ADDRESS 20000 /* Each source address has about 28,000 ephemeral ports. */
+#define CONNECTING_MAX 512       /* Concurrent handshakes, except in a storm. */
+#define CLIENTS_PER_ADDRESS 5000 /* One address may use only a share of the connections of a worker. */
 #define IN_BYTES (1 << 20)
 #define MESSAGE_BYTES 128
 #define API_KEY "bench"

@@ -2,13 +2,14 @@
 
 import itertools
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import TypeVar
 
 import gevent
 
 SLICE_SECONDS = 0.002
 STEPS_PER_CLOCK_READ = 64
+PACED_ITEMS = 16
 
 Item = TypeVar("Item")
 
@@ -71,3 +72,8 @@ def in_chunks(items: list[Item], size: int) -> Iterator[list[Item]]:
         began = time.monotonic()
         yield items[begin : begin + size]
         time_slice.charge(began)
+
+
+def paced(items: list[Item]) -> Iterable[Item]:
+    """Iterate over `items`, and let the event loop run after every few of them if a time slice is used up."""
+    return items if len(items) <= PACED_ITEMS else itertools.chain.from_iterable(in_chunks(items, PACED_ITEMS))

@@ -3,16 +3,16 @@
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextvars import ContextVar
 from functools import partial
-from itertools import groupby
-from typing import Any, NamedTuple, cast
+from itertools import chain, groupby
+from typing import Any, NamedTuple
 
 import gevent.pool
 import msgspec
 
-from fastcore_services.common.runtime.time_slice import in_chunks
+from fastcore_services.common.runtime.time_slice import in_chunks, paced
 from fastcore_services.realtime.api import requests
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core import claims, codes, lenient_json, payloads
@@ -27,6 +27,7 @@ from fastcore_services.realtime.engine.base import EngineError, Outcome, Publica
 CHUNK = 512  # Channels that are validated or reported between two checks of the time slice.
 CONCURRENT_MAX = 256  # Commands of a batch that wait for Redis at the same time.
 POSITION = b'{"offset":%d,"epoch":"%08x"}'
+RESPONSE = b'{"result":%s}' % POSITION
 PUBLISHING = ("publish", "broadcast")
 NUMBERED = (  # The methods of `/api`, in the order of their numbers.
     "publish broadcast unsubscribe disconnect presence presence_stats history history_remove channels info rpc "
@@ -36,6 +37,8 @@ FAILURES = (CommandError, EngineError, ValueError, RecursionError)
 
 Command = tuple[str, bytes | msgspec.Raw]
 """The name of a method, and the body of its request."""
+Report = Callable[[list[list[Outcome]]], bytes]
+"""Returns the result of a broadcast, given the outcomes of the list of publications to which it was added."""
 
 # The WSGI environ of the request that this greenlet executes. The caller's address is looked up only for a refusal.
 _environ: ContextVar[Mapping[str, Any]] = ContextVar("environ")
@@ -47,15 +50,6 @@ class Method(NamedTuple):
     summary: str
     request: type[Any]
     handler: Callable[[Any], bytes]
-
-
-class _Plan(NamedTuple):
-    """A validated `publish` or `broadcast` request."""
-
-    name: str
-    publications: list[Publication]
-    parts: list[int | ErrorCode]
-    """For each channel of the request, the `id` of its publication's options, or else why it has none."""
 
 
 class Methods:
@@ -138,8 +132,9 @@ class Methods:
     def _execute_all(self, commands: list[Command]) -> list[bytes | ErrorCode]:
         """Execute the commands in order. Consecutive ones of the same method do not wait for each other's replies."""
         results: list[bytes | ErrorCode] = []
-        by_turns = (command for (command,) in in_chunks(commands, 1))
-        for name, run in groupby(by_turns, lambda command: "publish" if command[0] in PUBLISHING else command[0]):
+        for name, run in groupby(
+            paced(commands), lambda command: "publish" if command[0] in PUBLISHING else command[0]
+        ):
             if name == "publish":
                 results += self._publish_all(run)
             elif self._node.engine.may_block and name not in self._sequential:
@@ -167,71 +162,85 @@ class Methods:
     # --- publishing ---
 
     def publish(self, request: requests.Publish) -> bytes:
-        options = self._node.rules.options(request.channel)
-        publication = publication_of(request, [request.channel], _entry(request), options)
+        publication = self._single(request)
         [[outcome]] = self._node.engine.broker.publish([publication])
+        return self._position(publication, outcome)
+
+    def _single(self, request: requests.Publish) -> Publication:
+        return publication_of(request, [request.channel], _entry(request), self._node.rules.options(request.channel))
+
+    def _position(self, publication: Publication, outcome: Outcome) -> bytes:
         if isinstance(outcome, Exception):
             raise outcome
         self._node.metrics.published(publication.channels)
         return POSITION % outcome if outcome[1] else b"{}"
 
     def broadcast(self, request: requests.Broadcast) -> bytes:
-        plan = self._plan(request)
-        return cast("bytes", self._report(plan, iter(self._node.engine.broker.publish(plan.publications))))
+        publications: list[Publication] = []
+        return self._plan(request, publications)(self._node.engine.broker.publish(publications))
 
     def _publish_all(self, commands: Iterable[Command]) -> list[bytes | ErrorCode]:
         """Execute `publish` and `broadcast` commands with one call of the broker."""
-        plans: list[_Plan | ErrorCode] = []
+        publications: list[Publication] = []
+        plans: list[int | Report | ErrorCode] = []  # For `publish`, the index of its publication.
         for name, body in commands:
             try:
-                plans.append(self._plan(self._decode(name, body)))
+                if name == "broadcast":
+                    plans.append(self._plan(self._decode(name, body), publications))
+                else:
+                    publications.append(self._single(self._decode(name, body)))
+                    plans.append(len(publications) - 1)
             except FAILURES as error:
                 plans.append(self._refuse(name, error))
-        publications = [each for plan in plans if isinstance(plan, _Plan) for each in plan.publications]
-        outcomes = iter(self._node.engine.broker.publish(publications))
-        return [self._report(plan, outcomes) if isinstance(plan, _Plan) else plan for (plan,) in in_chunks(plans, 1)]
+        outcomes = self._node.engine.broker.publish(publications)
+        results: list[bytes | ErrorCode] = []
+        for plan in paced(plans):
+            if not isinstance(plan, int):
+                results.append(plan if isinstance(plan, ErrorCode) else plan(outcomes))
+            elif isinstance(outcome := outcomes[plan][0], Exception):
+                results.append(self._refuse("publish", outcome, publications[plan].channels[0]))
+            else:
+                results.append(self._position(publications[plan], outcome))
+        return results
 
-    def _plan(self, request: requests.Publish | requests.Broadcast) -> _Plan:
-        """Validate a request, and divide it into one publication per namespace."""
-        channels = [request.channel] if isinstance(request, requests.Publish) else request.channels
-        if not channels:
+    def _plan(self, request: requests.Broadcast, publications: list[Publication]) -> Report:
+        """Validate a broadcast, and append one publication per namespace to `publications`."""
+        if not request.channels:
             raise ValueError("channels must not be empty in a broadcast request")
         entry, options_of = _entry(request), self._node.rules.options
-        publications: dict[int, Publication] = {}
-        plan = _Plan("publish" if isinstance(request, requests.Publish) else "broadcast", [], [])
-        for chunk in in_chunks(channels, CHUNK):
-            for channel in chunk:
-                try:
-                    options = options_of(channel)
-                except CommandError as error:
-                    plan.parts.append(self._refuse(plan.name, error, channel))
-                    continue
-                if (publication := publications.get(id(options))) is None:
-                    publication = publications[id(options)] = publication_of(request, [], entry, options)
-                publication.channels.append(channel)
-                plan.parts.append(id(options))
-        plan.publications.extend(publications.values())
-        return plan
+        indexes: dict[int, int] = {}  # By the `id` of a namespace's options.
+        parts: list[int | ErrorCode] = []  # For each channel, the index of its publication, or why it has none.
+        for channel in chain.from_iterable(in_chunks(request.channels, CHUNK)):
+            try:
+                options = options_of(channel)
+            except CommandError as error:
+                parts.append(self._refuse("broadcast", error, channel))
+                continue
+            if (index := indexes.get(id(options))) is None:
+                index = indexes[id(options)] = len(publications)
+                publications.append(publication_of(request, [], entry, options))
+            publications[index].channels.append(channel)
+            parts.append(index)
 
-    def _report(self, plan: _Plan, outcomes: Iterator[list[Outcome]]) -> bytes | ErrorCode:
-        """Take the outcomes of the plan's publications, and return the request's result, or its ErrorCode."""
-        results = {id(each.options): iter(self._results(plan.name, each, next(outcomes))) for each in plan.publications}
-        ordered = [next(results[part]) if isinstance(part, int) else part for part in plan.parts]
-        if plan.name == "publish":
-            return ordered[0]
-        responses = [b'{"result":%s}' % each if isinstance(each, bytes) else _error(each) for each in ordered]
-        return b'{"responses":[%s]}' % b",".join(responses)
+        def report(outcomes: list[list[Outcome]]) -> bytes:
+            responses = {
+                index: iter(self._responses(publications[index], outcomes[index])) for index in indexes.values()
+            }
+            ordered = [next(responses[part]) if isinstance(part, int) else _error(part) for part in parts]
+            return b'{"responses":[%s]}' % b",".join(ordered)
 
-    def _results(self, name: str, publication: Publication, outcomes: list[Outcome]) -> list[bytes | ErrorCode]:
-        results: list[bytes | ErrorCode] = []
+        return report
+
+    def _responses(self, publication: Publication, outcomes: list[Outcome]) -> list[bytes]:
+        results: list[bytes] = []
         for chunk in in_chunks(publication.channels, CHUNK):
             published = []
             for channel, outcome in zip(chunk, outcomes[len(results) : len(results) + CHUNK], strict=True):
                 if isinstance(outcome, tuple):
-                    results.append(POSITION % outcome if outcome[1] else b"{}")
+                    results.append(RESPONSE % outcome if outcome[1] else b'{"result":{}}')
                     published.append(channel)
                 else:
-                    results.append(self._refuse(name, outcome, channel))
+                    results.append(_error(self._refuse("broadcast", outcome, channel)))
             if published:
                 self._node.metrics.published(published)
         return results

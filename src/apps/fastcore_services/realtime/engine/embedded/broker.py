@@ -8,7 +8,7 @@ from fastcore._internal.channels import Channels, ChannelsError
 from fastcore._internal.fanout import Client, Fanout
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
-from fastcore_services.common.runtime.time_slice import in_chunks
+from fastcore_services.common.runtime.time_slice import in_chunks, paced
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.publications import PUSH_TAIL, Position, epoch_text, push_body, push_head
 from fastcore_services.realtime.engine.base import Cursor, EngineError, Outcome, Publication
@@ -43,9 +43,7 @@ class EmbeddedBroker:
     # --- publishing ---
 
     def publish(self, publications: list[Publication]) -> list[list[Outcome]]:
-        if len(publications) == 1:
-            return [self._publish(publications[0])]
-        return [self._publish(each) for (each,) in in_chunks(publications, 1)]
+        return [*map(self._publish, paced(publications))]
 
     def _publish(self, publication: Publication) -> list[Outcome]:
         channels, entry, history_size = publication.channels, publication.entry, publication.history_size
@@ -79,7 +77,10 @@ class EmbeddedBroker:
                 anonymous=entry.is_anonymous,
                 shared=shared,
             )
-            return [EngineError(str(each)) if isinstance(each, TABLE_ERRORS) else each for each in outcomes]
+            for index, outcome in enumerate(outcomes):
+                if isinstance(outcome, TABLE_ERRORS):
+                    outcomes[index] = EngineError(str(outcome))
+            return outcomes
 
         if len(channels) == 1 and not publication.key:
             return append(channels)

@@ -10,7 +10,7 @@ from msgspec import msgpack
 
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
-from fastcore_services.common.runtime.time_slice import in_chunks
+from fastcore_services.common.runtime.time_slice import paced
 from fastcore_services.realtime.engine.base import IDEMPOTENCY_SECONDS, EngineError, Outcome
 
 # How long a key stays reserved while a chunk is published. It expires so that a retry works if the worker dies.
@@ -84,7 +84,7 @@ class IdempotencyKeys:
         """Return the outcomes of the key's broadcasts by channel, and the digests of their unexpired chunks."""
         known: dict[str, Outcome] = {}
         records = []
-        for ((members_name, offsets_name),) in in_chunks(self._get(name) or [], 1):
+        for members_name, offsets_name in paced(self._get(name) or []):
             if (members := self._get(members_name)) and (offsets := self._get(offsets_name)):
                 channels, epochs = members
                 known.update(zip(channels, zip(offsets, epochs, strict=True), strict=True))
