@@ -28,6 +28,7 @@ static void poll_ring(fc_fanout *f)
     do
         has_more = !fanout_deliver_batch(f, until) || fanout_read_batch(f);
     while (has_more && fc_monotonic_ns() < until);
+    fc_channels_advance(f->channels, f->cursor);
     if (has_more || !list_empty(&f->lagging))
         fanout_schedule(f);
 }

@@ -14,7 +14,8 @@
 typedef struct channels_reader {
     uint32_t pid;
     uint32_t max_delay_ms; /* Shortest delay of any pending notification, or CHANNELS_NOT_NOTIFIED. */
-    char pad[56];
+    uint64_t cursor;       /* The ring position up to which it has read. */
+    char pad[48];
 } channels_reader;
 
 typedef struct fc_channels_slot {

@@ -136,3 +136,20 @@ void channels_wake(const fc_channels *c, uint64_t readers, uint32_t max_delay_ms
             }
     }
 }
+
+void fc_channels_advance(const fc_channels *c, uint64_t position)
+{
+    __atomic_store_n(&c->head->readers[c->reader].cursor, position, __ATOMIC_RELAXED);
+}
+
+bool fc_channels_congested(const fc_channels *c)
+{
+    uint64_t written = fc_channels_written(c), lagging = 0;
+    for (uint32_t i = 0; i < FC_CHANNELS_READERS; i++) {
+        uint64_t lag = written - __atomic_load_n(&c->head->readers[i].cursor, __ATOMIC_RELAXED);
+        if (__atomic_load_n(&c->head->readers[i].pid, __ATOMIC_RELAXED) && lag > c->mask / 4 && lag <= c->mask)
+            lagging |= 1ull << i;
+    }
+    channels_wake(c, lagging, 0); /* A reader without subscribers for these records has not been notified. */
+    return lagging != 0;
+}

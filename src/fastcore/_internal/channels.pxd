@@ -54,6 +54,7 @@ cdef extern from "fc/shm/channels.h" nogil:
     uint64_t fc_channels_frame_max(const fc_channels *c)
     int fc_channels_join(fc_channels *c)
     uint64_t fc_channels_written(const fc_channels *c)
+    bint fc_channels_congested(const fc_channels *c)
     void fc_channels_leave(fc_channels *c)
     uint32_t fc_channels_readers(const fc_channels *c)
     int fc_channels_lookup(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels_position *position)

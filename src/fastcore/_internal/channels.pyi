@@ -87,6 +87,8 @@ class Channels:
     @property
     def ring(self) -> tuple[int, int]:
         """A tuple (capacity in bytes, total bytes ever written) for the ring buffer that carries published messages."""
+    def is_congested(self) -> bool:
+        """Return whether a reader is a quarter of the ring buffer behind, so that a large publisher should wait."""
     def publish(
         self,
         channel: str | Buffer,

@@ -162,6 +162,10 @@ cdef class Channels:
         """A tuple (capacity in bytes, total bytes ever written) for the ring buffer that carries published messages."""
         return self.c.mask + 1, fc_channels_written(&self.c)
 
+    def is_congested(self):
+        """Return whether a reader is a quarter of the ring buffer behind, so that a large publisher should wait."""
+        return fc_channels_congested(&self.c)
+
     def publish(self, channel, bytes message not None, *, bint binary=False, uint32_t delay=0, uint64_t offset=0,
                 uint32_t epoch=0):
         """Send a message to all subscribers of a channel, without adding it to the history.

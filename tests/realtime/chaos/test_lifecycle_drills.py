@@ -4,12 +4,14 @@ import contextlib
 import os
 import re
 import signal
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from fastcore_services.realtime.data import lifecycle
 from tests.kv.support.process import KvProcess
 from tests.realtime.support import backbones
 from tests.realtime.support.process import ALLOWED, Client, RealtimeProcess
@@ -31,7 +33,7 @@ class Deployment:
     def __init__(self, stack: contextlib.ExitStack, directory: Path, engine: str):
         self._stack, self._directory, self._settings = stack, directory, SETTINGS
         self.events: list[dict[str, Any]] = []
-        self.status = 200
+        self.status, self.rejections = 200, 0
         """The application handles the events whatever it responds, as after a timeout."""
         backend = stack.enter_context(contextlib.closing(WebhookBackend()))
         backend.responses["/events"] = self._receive
@@ -47,7 +49,10 @@ class Deployment:
             self._settings += stack.enter_context(backbones.start(engine, directory)).yaml
 
     def _receive(self, request: dict[str, Any]) -> int:
-        status = self.status
+        status = 500 if any(event.get("user") == "deleted" for event in request["events"]) else self.status
+        if status == 500:
+            self.rejections += 1
+            return status
         self.events += request["events"]
         return status
 
@@ -163,6 +168,17 @@ def test_last_event_is_true_after_an_outage_of_the_application(
 
 
 @pytest.mark.parametrize("engine", ENGINES)
+def test_events_that_the_application_rejects_do_not_hold_up_others(deployment: Deployment) -> None:
+    server = deployment.start(workers=1)
+    for _ in range(20):
+        deployment.join(server, "deleted").close()
+    eventually(lambda: deployment.rejections, "a rejection")
+    deployment.join(server, "ann", "room")
+    deployment.await_last("room", "occupied")
+    assert deployment.rejections < 4
+
+
+@pytest.mark.parametrize("engine", ENGINES)
 def test_vacated_follows_the_crash_of_a_worker(deployment: Deployment) -> None:
     server = deployment.start(workers=1)
     deployment.join(server, "ann", "kept", "left")
@@ -177,10 +193,15 @@ def test_vacated_follows_the_crash_of_a_worker(deployment: Deployment) -> None:
 @pytest.mark.parametrize("engine", ["redis"])
 def test_vacated_is_still_sent_after_redis_has_lost_its_data(deployment: Deployment) -> None:
     server = deployment.start(workers=1)
-    client = deployment.join(server, "ann", "room")
+    client, earlier = deployment.join(server, "ann", "room"), deployment.join(server, "bob", "left")
     deployment.await_last("room", "occupied")
+    deployment.await_last("left", "occupied")
+    earlier.close()
+    eventually(lambda: not server.api("presence", channel="left")["presence"], "bob has left")
+    threading.Event().wait(2 * lifecycle.POLL_SECONDS)  # The worker hands the change to Redis, with no visible effect.
     deployment.redis.stop()
     deployment.redis.start()
+    deployment.await_last("left", "vacated")
     eventually(lambda: deployment.of("room") == ["occupied"] * 2, "the channel is on the schedule again")
     client.close()
     deployment.await_last("room", "vacated")

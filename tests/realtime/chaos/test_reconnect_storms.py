@@ -151,6 +151,7 @@ def webhook_deployment(directory: Path, setup: Setup) -> Iterator[tuple[list[Rea
     with contextlib.closing(host), contextlib.closing(Application(setup.app_workers)) as application:
         settings = f"""{TOKENS}\
 channels: {{subscribe_webhook: true}}
+timeouts: {{drain: 30s}}
 webhooks:
   connect: {{url: '{application.url}/connect', timeout: {setup.timeout}}}
   subscribe: {{url: '{application.url}/subscribe', timeout: {setup.timeout}}}

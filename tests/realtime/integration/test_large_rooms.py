@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import secrets
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.realtime.support.process import ALLOWED, KEY, RealtimeProcess
+from tests.realtime.support.process import ALLOWED, KEY, Client, RealtimeProcess
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import eventually
 
@@ -130,3 +131,18 @@ def test_errors_have_http_statuses_if_the_caller_asks_for_them(tmp_path: Path, r
         redis.client().config_set("maxmemory", 1)
         assert post("publish", channel="other", data=1) == {(500, 100)}
         assert post("broadcast", channels=["a", "b"], data=1) == {(500, None)}
+
+
+def test_broadcast_that_is_larger_than_the_ring_reaches_every_subscriber(tmp_path: Path) -> None:
+    server = RealtimeProcess(tmp_path, SETTINGS + "memory: {ring: 4MB}\ncompress: 512")
+    channels, data = room(1280), secrets.token_hex(15_000)  # Compression makes delivering slower than publishing.
+    with contextlib.ExitStack() as stack:
+        stack.callback(server.stop)
+        clients = [
+            stack.enter_context(Client(server.url, {}, compression="deflate", max_queue=None)) for _ in range(10)
+        ]
+        for number, channel in enumerate(channels):
+            clients[number % 10].subscribe(channel)
+        server.api("broadcast", channels=channels, data=data)
+        for number, client in enumerate(clients):
+            assert [client.push()["channel"] for _ in range(128)] == channels[number::10]

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import re
 import signal
 import threading
 import time
@@ -174,3 +175,16 @@ def test_binary_upgrade_loses_no_messages(tmp_path: Path) -> None:
         assert len(server.api("info")["nodes"]) == 2
     finally:
         server.kill()
+
+
+@pytest.mark.parametrize("settings", ["", "timeouts: {drain: 4s}"])
+def test_lone_server_stops_at_once_unless_a_drain_is_configured(tmp_path: Path, settings: str) -> None:
+    server = RealtimeProcess(tmp_path, OPEN + settings)
+    with contextlib.ExitStack() as stack:
+        stack.callback(server.kill)
+        for _ in range(10):
+            stack.enter_context(server.connect())
+        server.process.send_signal(signal.SIGTERM)
+        assert server.process.wait(SECONDS) == 0
+    durations = re.findall(r"disconnecting \d+ clients over ([\d.]+) s", server.log_text())
+    assert durations and (set(durations) == {"0.0"}) == (not settings)

@@ -123,7 +123,7 @@ class Client:
 
     def __init__(self, url: str, request: dict[str, Any], **options: Any):
         self._stack = contextlib.ExitStack()
-        self.socket = self._stack.enter_context(connect(url, open_timeout=SECONDS, compression=None, **options))
+        self.socket = self._stack.enter_context(connect(url, open_timeout=SECONDS, **{"compression": None, **options}))
         self._lines: list[dict[str, Any]] = []
         self.pushes: list[dict[str, Any]] = []
         self._last_id = 0

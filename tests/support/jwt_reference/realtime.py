@@ -20,7 +20,8 @@ def verify(settings: Tokens, keys: KeySet, text: bytes, now: float) -> dict[str,
         raise CredentialError("unknown_key") from None
     if not any(key.verify(token.signed, token.signature) for key in candidates):
         raise CredentialError("signature")
-    claims = token.claims()
+    exact = token.claims()
+    claims = {name.lower(): exact.get(name.lower(), value) for name, value in exact.items()}
     if settings.issuer and claims.get("iss") not in settings.issuer:
         raise CredentialError("issuer")
     audience = claims.get("aud")
@@ -32,11 +33,10 @@ def verify(settings: Tokens, keys: KeySet, text: bytes, now: float) -> dict[str,
     leeway, expires = settings.leeway / 1000, numeric_date(claims, "exp")
     if expires is not None and now >= expires + leeway:
         raise CredentialError("expired")
-    for name in ("nbf", "iat"):
-        early = (numeric_date(claims, name) or 0.0) - now
-        if early > CLOCK_SKEW_SECONDS_MAX:
-            raise CredentialError("early")
-        if early > leeway:
-            raise CommandError(INTERNAL, "the clocks differ")
+    early = (numeric_date(claims, "nbf") or 0.0) - now
+    if early > CLOCK_SKEW_SECONDS_MAX:
+        raise CredentialError("early")
+    if early > leeway:
+        raise CommandError(INTERNAL, "the clocks differ")
     check_not_expired(claims, now)
     return claims

@@ -165,6 +165,10 @@ void fc_channels_rearm(const fc_channels *c);
 /* Return how many milliseconds this process may wait before it delivers newly published messages, in order to batch
  * them. */
 uint32_t fc_channels_allowed_delay(const fc_channels *c);
+/* Record that this reader has read the ring up to `position`. */
+void fc_channels_advance(const fc_channels *c, uint64_t position);
+/* Return whether a reader lags by more than a quarter of the ring but has not been overrun, and notify such readers. */
+bool fc_channels_congested(const fc_channels *c);
 /* Return the ring position after the last published record. */
 uint64_t fc_channels_written(const fc_channels *c);
 /* Return the lowest ring position that has not been overwritten. */

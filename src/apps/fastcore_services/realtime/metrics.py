@@ -125,6 +125,7 @@ class RealtimeMetrics:
             f"{PREFIX}_document_store_errors",
             "Operations on documents that failed because PostgreSQL could not be used",
         )
+        self.serving_workers = metrics.gauge(f"{PREFIX}_serving_workers", "Workers that accept clients")
         self.editors = metrics.gauge(f"{PREFIX}_editors", "Open connections to documents")
         self.rooms = metrics.gauge(f"{PREFIX}_rooms", "Documents with connected editors, counted once per worker")
         self.redis_lost_subscriptions = metrics.gauge(

@@ -31,7 +31,7 @@ from fastcore_services.realtime.config.settings import WORKERS_MAX, Flags, Realt
 from fastcore_services.realtime.control import create_app
 from fastcore_services.realtime.control.query_handlers import QueryHandlers
 from fastcore_services.realtime.data.http_streams import STREAM_PATHS
-from fastcore_services.realtime.data.node import Node
+from fastcore_services.realtime.data.node import DRAIN_DELAY_SECONDS, Node
 from fastcore_services.realtime.data.upgrade import UpgradeHandler
 from fastcore_services.realtime.data_plane import DataPlaneApp
 from fastcore_services.realtime.engine.base import Engine, EngineError
@@ -139,6 +139,7 @@ class RealtimeService:
         for listener in taken:
             self._server.listen(listener, None if listener.family == socket.AF_UNIX else tls)
         self._statsd = StatsdExporter("realtime", settings.statsd, worker, lambda: metrics.flush(self.fanout))
+        metrics.serving_workers.set(1)
         return taken
 
     def _create_engine(self, worker: FastcoreWorker, metrics: RealtimeMetrics) -> Engine:
@@ -159,10 +160,18 @@ class RealtimeService:
         self.draining = True
         self._requests_finished = gevent.event.Event()
         self._server.drain(self._requests_finished.set)
+        gevent.spawn(self._disconnect_clients)
+
+    def _disconnect_clients(self) -> None:
         assert self.node is not None
-        editors = self.rooms.editors if self.rooms is not None else tuple
-        seconds = self.settings.timeouts.drain / 1000
-        gevent.spawn(self.node.drain, seconds - min(seconds / 3, CLOSING_SECONDS), editors)
+        serving, timeouts = self.node.metrics.serving_workers, self.settings.timeouts
+        serving.set(0)
+        # Let the master signal all exiting workers, so that clients do not reconnect to one of them.
+        gevent.sleep(DRAIN_DELAY_SECONDS)
+        seconds = timeouts.drain / 1000
+        if not (serving.value or self.settings.redis or "drain" in timeouts.model_fields_set):
+            seconds = 0  # Nothing can take over the clients, so a slow drain would only prolong the outage.
+        self.node.drain(seconds - min(seconds / 3, CLOSING_SECONDS), self.rooms.editors if self.rooms else tuple)
 
     def drained(self) -> bool:
         """Return whether all requests and connections have finished after `drain`."""

@@ -5,6 +5,7 @@ at a time claims the entries that are due, compares them with presence, and post
 channel stays on the schedule, so it is found empty even if all its workers have died.
 """
 
+import logging
 import time
 from functools import cache
 from itertools import islice
@@ -24,9 +25,12 @@ if TYPE_CHECKING:
     from fastcore_services.realtime.data.node import Node
     from fastcore_services.realtime.data.session import Session
 
+log = logging.getLogger("fastcore.realtime")
+
 GRACE_MS = 5_000  # A client that returns within this time causes no event.
 POLL_SECONDS = 0.5
-BACKOFF_MAX_SECONDS = 15.0
+# A `disconnect` event that has failed waits for as long again as it is old, so that it cannot hold up the others.
+RETRY_MAX_MS, AGE_MAX_MS = 300_000, 86_400_000
 LEASE_MARGIN_MS = 5_000  # Time beyond the webhook's timeout in which a worker must record the result.
 EVENTS_MAX = 100  # Per call.
 PENDING_MAX = 100_000  # Entries that a worker keeps while the schedule is full or unreachable.
@@ -65,7 +69,7 @@ class Lifecycle:
         self._schedule = self._presence.open_schedule(timeout_ms + LEASE_MARGIN_MS)
         self._pending: dict[bytes, int] = {}
         """The entries that are not on the schedule yet, with their delays in milliseconds."""
-        self._batch_size, self._backoff = EVENTS_MAX, 0.0
+        self._batch_size = EVENTS_MAX
         self._failures, self._is_stopping = FailureLog(), gevent.event.Event()
         self._greenlets = [background.spawn(self._run_flushes), background.spawn(self._run_sweeps)]
 
@@ -78,8 +82,10 @@ class Lifecycle:
         self._flush()
         if self._pending:
             self._drop(len(self._pending), "the worker is stopping")
-        while self._schedule.is_ending and self._sweep():
-            pass
+        if self._schedule.is_ending and self._sweep():
+            log.info("sending the last lifecycle events; a failed call or the end of timeouts.drain loses the rest")
+            while self._sweep():
+                pass
 
     def disconnected(self, session: "Session", close_reason: CloseReason) -> None:
         event = {"type": "disconnect", "time_ms": time.time_ns() // 10**6, "client": session.id, "user": session.user}
@@ -122,7 +128,7 @@ class Lifecycle:
             gevent.sleep(0.001)
 
     def _run_sweeps(self) -> None:
-        while not self._is_stopping.wait(0.001 if self._sweep() else self._backoff or POLL_SECONDS):
+        while not self._is_stopping.wait(0.001 if self._sweep() else POLL_SECONDS):
             pass
 
     def _sweep(self) -> bool:
@@ -136,14 +142,24 @@ class Lifecycle:
             if not events:
                 return True
             is_sent = self._node.webhooks.notify("lifecycle", {"events": events})
-            self._schedule.update(after if is_sent else [], release=True)
+            self._schedule.update(
+                after if is_sent else [self._postpone(now, *each) for each in before if each[2] == 0], release=True
+            )
         except EngineError as failure:
             self._log(failure)
             return False
         # The batch shrinks after a failure, which may be due to its size or to one of its events.
         self._batch_size = min(self._batch_size + 1, EVENTS_MAX) if is_sent else max(self._batch_size // 2, 1)
-        self._backoff = 0.0 if is_sent else min(2 * self._backoff or POLL_SECONDS, BACKOFF_MAX_SECONDS)
         return is_sent
+
+    def _postpone(self, now: int, name: bytes, state: int, _: int | None) -> ScheduleChange:
+        """Return the change that schedules the retry of an event."""
+        if not name.startswith(DISCONNECT):
+            return name, state, GRACE_MS
+        if (age := now - msgspec.json.decode(name[1:], type=_Closed).time_ms) < AGE_MAX_MS:
+            return name, state, min(max(age, GRACE_MS), RETRY_MAX_MS)
+        self._drop(1, "the webhook has rejected them for a day")
+        return name, state, None
 
     def _evaluate(
         self, now: int, entries: list[tuple[bytes, int, bool]]

@@ -47,8 +47,6 @@ log = logging.getLogger("fastcore.realtime")
 QUERY_TIMEOUT_SECONDS = 2.0  # Maximum time to wait for other workers to reply to a query.
 SUBSCRIBING_MAX = 256
 DRAIN_CLIENTS_MIN = 100  # A worker with fewer clients disconnects them at the same pace as this many, and exits early.
-# Delay before the first disconnect at shutdown. It lets the gunicorn master signal all exiting workers, so that clients
-# do not reconnect to one of them.
 DRAIN_DELAY_SECONDS = 0.2
 DEADLINE_GROUP_SECONDS = 0.05  # Sessions that start within this time share a connect deadline, which saves memory.
 # Only the most recently active clients have a time slice. A client that loses its slice starts a new one, which is
@@ -186,8 +184,7 @@ class Node:
     def drain(self, seconds: float, others: "Callable[[], Iterable[Connection]]" = tuple) -> None:
         """Disconnect all clients gradually, so that other workers are not flooded with reconnects.
 
-        The first disconnect is delayed, or a client could reconnect to a worker that has not received its own shutdown
-        signal yet. This method never returns: it also disconnects late arrivals until the worker exits.
+        This method never returns: it also disconnects late arrivals until the worker exits.
 
         Args:
             seconds: Maximum time over which the disconnects are spread.
@@ -196,7 +193,6 @@ class Node:
         disconnected: set[Connection] = set()
         end = time.monotonic() + seconds
         while True:
-            gevent.sleep(DRAIN_DELAY_SECONDS)
             remaining = {*self.sessions.values(), *self._not_connected(), *others()} - disconnected
             begin = time.monotonic()
             pause = max(0, end - begin) / max(DRAIN_CLIENTS_MIN, len(remaining))
@@ -207,6 +203,7 @@ class Node:
                     gevent.sleep(delay)
                 connection.disconnect(SHUTDOWN)
             disconnected |= remaining
+            gevent.sleep(DRAIN_DELAY_SECONDS)
 
     def _not_connected(self) -> "Iterable[Session]":
         """Return the sessions that have not sent `connect` yet, or whose `connect` was rejected."""

@@ -1,8 +1,11 @@
 """Publications and history in shared memory."""
 
+import time
 from collections.abc import Callable
 from functools import partial
 from itertools import chain
+
+import gevent
 
 from fastcore._internal.channels import Channels, ChannelsError
 from fastcore._internal.fanout import Client, Fanout
@@ -16,7 +19,8 @@ from fastcore_services.realtime.engine.embedded.idempotency import IdempotencyKe
 
 TABLE_ERRORS = (ChannelsError, TimeoutError)
 # Other clients are served between the chunks of a broadcast, which also empties the ring buffer.
-CHUNK_CHANNELS, CHUNK_BYTES = 512, 1 << 20
+CHUNK_CHANNELS = 512
+CONGESTION_SECONDS = 0.1
 HISTORY_SHARDS = 8
 # Bytes that a history entry needs in addition to the message, for its cache key and its sequence number (offset).
 ENTRY_OVERHEAD = 64
@@ -38,6 +42,7 @@ class EmbeddedBroker:
         self._fanout, self._keys = fanout, keys
         self._channels: Channels = fanout.channels
         assert self._channels.history is not None
+        self._chunk_bytes = self._channels.ring[0] // 64
         self._entry_max = self._channels.history.item_max - ENTRY_OVERHEAD
 
     # --- publishing ---
@@ -62,6 +67,8 @@ class EmbeddedBroker:
             shared = self._channels.share(before, after, tail, ttl, publisher)
 
         def append(chunk: list[str]) -> list[Outcome]:
+            if len(channels) > 1:
+                self._await_readers()
             outcomes = self._channels.append(
                 chunk,
                 before,
@@ -84,10 +91,16 @@ class EmbeddedBroker:
 
         if len(channels) == 1 and not publication.key:
             return append(channels)
-        chunks = in_chunks(channels, min(CHUNK_CHANNELS, CHUNK_BYTES // len(before) + 1))
+        chunks = in_chunks(channels, min(CHUNK_CHANNELS, self._chunk_bytes // len(before) + 1))
         if publication.key:
             return self._keys.publish_once(publication.key, chunks, append)
         return [*chain.from_iterable(map(append, chunks))]
+
+    def _await_readers(self) -> None:
+        """Wait for the workers that would otherwise be overrun, but not for long, because one may have stopped."""
+        deadline = time.monotonic() + CONGESTION_SECONDS
+        while self._channels.is_congested() and time.monotonic() < deadline:
+            gevent.sleep(0.001)
 
     def listen(self, channel: str, on_message: Callable[[bytes], None]) -> Callable[[], None]:
         try:

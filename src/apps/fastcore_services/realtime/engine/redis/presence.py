@@ -175,8 +175,8 @@ class RedisPresence:
             failures = failures + 1 if any(reply is None for _, reply in removed + renewed) else 0
             for channel, expired in renewed:
                 self._report_orphans(channel, expired)
-            if needs_repair:  # Other workers may have seen these channels in the wrong state.
-                for channel, _ in chain(filter(itemgetter(1), removed), renewed):
+            if needs_repair:  # Redis may have lost these channels' events, or shown others a wrong state.
+                for channel, _ in removed + renewed:
                     self.on_change(channel)
             gevent.sleep(RETRY_SECONDS if self._is_repair_due.is_set() else 0)
 
