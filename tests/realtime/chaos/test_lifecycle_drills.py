@@ -137,9 +137,14 @@ def test_deploy_reports_only_the_clients_that_do_not_return(deployment: Deployme
 def test_server_without_redis_sends_its_pending_events_before_it_stops(deployment: Deployment) -> None:
     server = deployment.start()
     clients = [deployment.join(server, f"user-{number}", f"room-{number}") for number in range(4)]
+    for number in range(4):
+        deployment.await_last(f"room-{number}", "occupied")
+    deployment.status = 500
     server.process.send_signal(signal.SIGTERM)
     for client in clients:
         client.close()
+    eventually(lambda: deployment.rejections, "a failed call")
+    deployment.status = 200
     assert server.process.wait(SECONDS) == 0
     for number in range(4):
         assert (deployment.of(f"room-{number}"), deployment.of(f"user-{number}")) == (VISIT, ["disconnect"])

@@ -19,6 +19,7 @@ from fastcore.worker import FastcoreWorker, wsgi_server
 from fastcore_services.common.control.history import History
 from fastcore_services.common.process.listeners import assign_addresses
 from fastcore_services.common.process.service_app import ServiceApp
+from fastcore_services.common.process.stock_gunicorn.worker import StockWorker
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.disk_space import log_disk_space
 from fastcore_services.common.runtime.failed_logins import failed_logins
@@ -85,6 +86,8 @@ class RealtimeService:
         settings, memory = self.settings, self.settings.memory
         gc.set_threshold(GC_THRESHOLD)
         self.metrics = worker.metrics
+        # During a reload, stock gunicorn stops the old workers before the new ones have started.
+        self._may_have_successor = settings.redis is not None or isinstance(worker, StockWorker)
         failed_logins.export_to(worker.metrics)
         history = open_history(worker.region, memory.history)
         channels = Channels(worker.region, ring=memory.ring, channels=memory.channels, history=history)
@@ -166,10 +169,11 @@ class RealtimeService:
         assert self.node is not None
         serving, timeouts = self.node.metrics.serving_workers, self.settings.timeouts
         serving.set(0)
+        self.node.stop_deadline = time.monotonic() + timeouts.drain / 1000 - CLOSING_SECONDS / 2
         # Let the master signal all exiting workers, so that clients do not reconnect to one of them.
         gevent.sleep(DRAIN_DELAY_SECONDS)
         seconds = timeouts.drain / 1000
-        if not (serving.value or self.settings.redis or "drain" in timeouts.model_fields_set):
+        if not (serving.value or self._may_have_successor or "drain" in timeouts.model_fields_set):
             seconds = 0  # Nothing can take over the clients, so a slow drain would only prolong the outage.
         self.node.drain(seconds - min(seconds / 3, CLOSING_SECONDS), self.rooms.editors if self.rooms else tuple)
 

@@ -150,8 +150,8 @@ class Timeouts(Section):
     """A client that reads none of its pending output for this long is disconnected with code 3008."""
     drain: Timeout = 30_000
     """Graceful shutdown timeout. Disconnects are spread over it, to avoid a reconnect storm. A worker with fewer
-    than 100 clients needs proportionally less. If this is not set and `redis` is not either, a server that stops without
-    a successor disconnects its clients at once."""
+    than 100 clients needs proportionally less. Without this setting and `redis`, `fastcore realtime` disconnects its
+    clients at once when it stops without a successor."""
 
 
 class Limits(Section):

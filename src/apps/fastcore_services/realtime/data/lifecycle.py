@@ -32,6 +32,7 @@ POLL_SECONDS = 0.5
 # A `disconnect` event that has failed waits for as long again as it is old, so that it cannot hold up the others.
 RETRY_MAX_MS, AGE_MAX_MS = 300_000, 86_400_000
 LEASE_MARGIN_MS = 5_000  # Time beyond the webhook's timeout in which a worker must record the result.
+LAST_ATTEMPTS = 10  # Consecutive failures after which a server without Redis stops anyway.
 EVENTS_MAX = 100  # Per call.
 PENDING_MAX = 100_000  # Entries that a worker keeps while the schedule is full or unreachable.
 ENTRIES_PER_TOUCH = 500
@@ -82,10 +83,18 @@ class Lifecycle:
         self._flush()
         if self._pending:
             self._drop(len(self._pending), "the worker is stopping")
-        if self._schedule.is_ending and self._sweep():
-            log.info("sending the last lifecycle events; a failed call or the end of timeouts.drain loses the rest")
-            while self._sweep():
-                pass
+        if self._schedule.is_ending:
+            self._send_last_events()
+
+    def _send_last_events(self) -> None:
+        failures = 0
+        while (is_sent := self._sweep()) is not None:
+            failures = 0 if is_sent else failures + 1
+            if failures == LAST_ATTEMPTS or time.monotonic() > self._node.stop_deadline:
+                cause = "the webhook keeps failing" if failures else "timeouts.drain has passed"
+                log.error("the last lifecycle events are lost, because %s", cause)
+                return
+            gevent.sleep(POLL_SECONDS if failures else 0)
 
     def disconnected(self, session: "Session", close_reason: CloseReason) -> None:
         event = {"type": "disconnect", "time_ms": time.time_ns() // 10**6, "client": session.id, "user": session.user}
@@ -131,12 +140,12 @@ class Lifecycle:
         while not self._is_stopping.wait(0.001 if self._sweep() else POLL_SECONDS):
             pass
 
-    def _sweep(self) -> bool:
-        """Process one batch of due entries. Return whether there was one, and it has succeeded."""
+    def _sweep(self) -> bool | None:
+        """Process one batch of due entries. Return whether it has succeeded, or None if there is none."""
         try:
             now, entries = self._schedule.claim(self._batch_size)
             if not entries:
-                return False
+                return None
             events, before, after = self._evaluate(now, entries)
             self._schedule.update(before, release=not events)
             if not events:

@@ -98,6 +98,8 @@ class Node:
             or any(verifier.may_block for verifier in self.verifiers)
         )
         """Whether a command can block on I/O. If so, sessions run their work in greenlets."""
+        self.stop_deadline = math.inf
+        """The monotonic time by which a draining worker must have finished its work."""
         self.sessions: dict[str, Session] = {}
         self.users = UserIndex()
         self.time_slice_of: Callable[[str], TimeSlice] = lru_cache(TIME_SLICES_MAX)(lambda client_id: TimeSlice())
