@@ -102,6 +102,8 @@ class ClientHost:
         assert self._process.stdout is not None
         with self._process.stdout as lines:
             for line in lines:
+                if not line.endswith("\n"):  # The process has exited while writing.
+                    return
                 message = json.loads(line)
                 if "callback" in message:
                     callback = self._callbacks[message["client"], message.get("channel", ""), message["for"]]
