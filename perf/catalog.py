@@ -82,7 +82,7 @@ BENCHMARKS = {
     ),
     "realtime-personal": Benchmark(
         "perf.load.realtime.personal", "Real-time server, personal channels", "--seconds 0.1 --pairs 1 --clients 200",
-        "The baseline is one request that the gateway proxies, so a lower ratio is better.",
+        "The baseline is one request that the gateway proxies, which is much less work than a connect.",
     ),
     "kv": Benchmark(
         "perf.load.kv.standalone", "Key-value server", "--requests 4000 --pairs 1",

@@ -17,6 +17,7 @@ import argparse
 import itertools
 import json
 import secrets
+import statistics
 import urllib.request
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -101,7 +102,9 @@ class Rig:
         pairs = [(1 / loadlib.cost(gateway, proxy).per_cpu_second, cpu_seconds()) for _ in range(self.options.pairs)]
         unit, ours = ([1e6 * seconds for seconds in side] for side in zip(*pairs, strict=True))
         title = f"{label}, {self.engine} (baseline: a proxied request)"
-        return [loadlib.row(title, "CPU microseconds", ours, unit, kind="baseline")]
+        compared = loadlib.row(title, "CPU microseconds", ours, unit, less_is_better=True, kind="baseline")
+        costs = [spent / proxied for spent, proxied in zip(ours, unit, strict=True)]
+        return [compared, Row(f"{label}, {self.engine}", "proxied requests", statistics.median(costs))]
 
 
 def connect(rig: Rig) -> list[Row]:
