@@ -90,7 +90,8 @@ def test_sighup_under_load_loses_no_requests(keep_alive: bool) -> None:
             for iteration in range(1, 4):
                 old = set(server.pids())
                 server.signal(signal.SIGHUP)
-                server.wait_for("Worker exiting", 2 * iteration)
+                # A worker that has not installed its signal handlers yet is killed by the master's SIGTERM.
+                server.wait_for("Worker exiting|was sent SIGTERM", 2 * iteration)
                 load.wait(lambda old=old: bool(load.pids - old))  # type: ignore[misc]
                 load.wait_for_responses()
         assert load.failures == []

@@ -239,8 +239,10 @@ def test_revocations_survive_restart(
         send_tagged(restarted, "/token", bearer(make_token(sub="gone", iat=time.time()))).status == 200
     )  # Issued after the revocation.
     assert (state / ".gitignore").exists() == is_default
-    file.unlink()
-    file.mkdir()
+    while not file.is_dir():
+        file.unlink()
+        with contextlib.suppress(FileExistsError):  # A worker may create the file again in between.
+            file.mkdir()
     status, result = revoke(restarted, jti="7")
     assert (status, "not saved" in result["detail"]) == (202, True)
     assert send_tagged(restarted, "/token", bearer(kept)).status == 401
