@@ -117,10 +117,12 @@ def test_queued_password_is_not_hashed_after_client_has_left(gateway: Gateway) -
     pid, before = hasher_pid(gateway), gateway.metrics()
     os.kill(pid, signal.SIGSTOP)
     try:
-        for parked, user in enumerate(["blocker", "w"], 1):
-            client = gateway.connect()
+        # The first client leaves last. Otherwise its own password could be skipped, and the second would not be queued.
+        clients = [gateway.connect(), gateway.connect()]
+        for parked, (client, user) in enumerate(zip(clients, ["blocker", "w"], strict=True), 1):
             client.send(get("/", basic(user)))
             eventually(lambda n=parked: gateway.metrics()["auth_parked_total"] == before["auth_parked_total"] + n)
+        for client in reversed(clients):
             client.reset()
         gateway.wait_idle()
     finally:
