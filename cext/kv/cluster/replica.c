@@ -18,7 +18,6 @@
 
 /* Number of election timeouts for which requests wait for a leader before they fail with CLUSTERDOWN. */
 #define ELECTIONS_TO_WAIT 2u
-#define ENTRY_EXTRA (4u << 20)
 #define RAFT_NUMBER(sh) ((sh)->number + 1ull) /* The Raft host numbers groups from 1. */
 #define UNBLOCKED "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 
@@ -223,6 +222,7 @@ static const fc_raft_group_ops group_ops = {.apply = on_committed,
 int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic)
 {
     fc_kv_settings *o = &s->settings;
+    fc_wal_report recovery = {0};
     fc_raft_host_options options = {.id = o->id,
                                     .heartbeat_ms = o->election_ms < 800 ? o->election_ms / 8 : 100,
                                     .election_ms = o->election_ms,
@@ -230,27 +230,15 @@ int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic)
                                     /* Enable leader leases. Only FC_KV_LEASE reads rely on them. */
                                     .lease = true,
                                     .peers_max = PEERS_MAX,
-                                    .log = FC_WAL_OPTIONS,
+                                    /* Forwarded entries share the send queue with Raft's messages. */
+                                    .queue_bytes = 64u << 20,
+                                    .log = kvs_wal_options(s, &recovery),
                                     .outgoing = o->outgoing,
                                     .incoming = o->incoming,
                                     .on_message = kvs_peers_receive,
                                     .owner = s};
     memcpy(options.secret, o->secret, sizeof options.secret - 1);
     memcpy(options.alternate_secret, o->alternate_secret, sizeof options.alternate_secret - 1);
-    /* All commands that queue up while the log is busy are proposed as one entry, so a WAL record must be large enough
-     * to hold them. */
-    options.log.record_bytes_max = s->waiting_bytes_max + o->request_bytes + ENTRY_EXTRA;
-    options.log.buffer_bytes_max = 4 * options.log.record_bytes_max;
-    options.log.segment_bytes = 4 * (uint64_t)options.log.record_bytes_max;
-    if (options.log.segment_bytes < o->segment_bytes)
-        options.log.segment_bytes = o->segment_bytes;
-    if (o->replicated) /* A forwarded entry is one message, and shares the send queue with others. */
-        options.queue_bytes = options.log.record_bytes_max + 2 * (uint64_t)s->waiting_bytes_max;
-    options.log.linger_ms = o->linger_ms;
-    options.log.ballast = true;
-    options.log.must_exist = kvs_data_dir_has(s->disk, "node");
-    fc_wal_report recovery = {0};
-    options.log.recovery = &recovery;
     int error = fc_raft_host_open(s->disk, &options, &s->host);
     kvs_data_dir_report_log(error, &recovery, diagnostic);
     return error;

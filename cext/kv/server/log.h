@@ -6,7 +6,7 @@
 #include "fc/raft/raft_host.h"
 #include "fc/storage/wal.h"
 
-#define KV_RECORD 1 /* The record type of log entries in fc/storage/wal.h. */
+#define KV_RECORD 1 /* The WAL record type of a standalone node's log entries, plus their FC_PART_* flags. */
 
 /* Orders and persists writes. Entries are committed in the order in which they were proposed. */
 typedef struct kv_log kv_log;
@@ -21,10 +21,10 @@ static inline uint32_t batch_propose_flags(const batch *b)
 }
 
 typedef struct kv_log_ops {
-    /* Appends an entry with PROPOSE_* flags. On success, returns 0 and sets *position; kvs_shard_commit or
+    /* Appends an entry of any size with PROPOSE_* flags. On success, returns 0 and sets *position; kvs_shard_commit or
      * kvs_shard_fail_proposed is called later, never from within this call.
      *
-     * -ENOSPC and -EMSGSIZE reject only this entry, -EAGAIN means retry later, and -EREMOTE means that this node is not
+     * -ENOSPC rejects only this entry, -EAGAIN means retry later, and -EREMOTE means that this node is not
      * the leader. Any other error is permanent. */
     int (*propose)(kv_log *l, fc_slice entry, uint32_t flags, uint64_t *position);
     /* Starts a ReadIndex round, whose completion is reported to kvs_shard_confirm_reads. Returns 0, -EREMOTE or
@@ -41,6 +41,8 @@ struct kv_log {
     const kv_log_ops *ops;
 };
 
+/* Returns the options of the node's write-ahead log, whether it is standalone or in a cluster. */
+fc_wal_options kvs_wal_options(const server *s, fc_wal_report *recovery);
 /* Creates a log whose entries are committed once `wal` has synced them. Returns NULL on failure. */
 kv_log *kvs_standalone_log_new(shard *sh, fc_wal *wal);
 

@@ -27,9 +27,6 @@
 
 #define ACCEPT_BATCH 16
 #define ACCEPT_BACKOFF_MS 100 /* Pause after running out of descriptors. New clients wait in the listen backlog. */
-/* Bytes by which a log entry may exceed the maximum request size, because the entry may already hold other commands
- * when a request of that size is added. */
-#define ENTRY_EXTRA (2u << 20)
 #define OUT_RETAINED_BYTES (1u << 20)
 #define KEEPALIVE_S 300 /* The same as the Redis default. */
 #define WAITING_BYTES_MAX (16u << 20)
@@ -100,19 +97,23 @@ static int create_node_file(server *s)
 
 static int open_wal(server *s, fc_wal_report *recovery, fc_kv_diagnostic *diagnostic)
 {
-    fc_wal_options options = FC_WAL_OPTIONS;
-    options.record_bytes_max = s->settings.request_bytes + ENTRY_EXTRA;
-    options.buffer_bytes_max = 2 * s->waiting_bytes_max + 2 * options.record_bytes_max;
-    options.segment_bytes = s->settings.segment_bytes;
-    while (options.segment_bytes < 2 * (uint64_t)options.record_bytes_max + 4096)
-        options.segment_bytes *= 2;
-    options.linger_ms = s->settings.linger_ms;
-    options.must_exist = kvs_data_dir_has(s->disk, "node");
-    options.recovery = recovery;
+    fc_wal_options options = kvs_wal_options(s, recovery);
     options.ballast = s->settings.write != FC_KV_MEMORY;
     int error = fc_wal_open(s->disk, &options, &s->wal);
     kvs_data_dir_report_log(error, recovery, diagnostic);
     return error;
+}
+
+static int replay_record(server *s, fc_grow *parts, fc_wal_record record)
+{
+    if (record.type > KV_RECORD + FC_PART_FLAGS)
+        return -EILSEQ;
+    int complete = fc_part_join(parts, record.type - KV_RECORD, &record.payload);
+    if (complete <= 0)
+        return complete ? -ENOMEM : 0;
+    int error = kvs_shard_replay(s->standalone, record.pos, 0, record.payload);
+    fc_grow_reset(parts, 0);
+    return error ? -EILSEQ : 0;
 }
 
 /* Replays the log entries after the snapshot at `position`. */
@@ -127,11 +128,11 @@ static int replay(server *s, uint64_t position, fc_kv_diagnostic *diagnostic)
                  "the write-ahead log does not continue from the last snapshot, so a file is missing; " REPAIR_ADVICE);
         return -EILSEQ;
     }
+    fc_grow parts = {.max = SIZE_MAX};
     int error = fc_wal_reader_open(s->wal, position, &reader);
     while (!error && (error = fc_wal_reader_next(reader, &record)) == 1)
-        error = record.type == KV_RECORD && kvs_shard_replay(s->standalone, record.pos, 0, record.payload) == 0
-                    ? 0
-                    : -EILSEQ;
+        error = replay_record(s, &parts, record);
+    free(parts.p);
     if (error)
         snprintf(diagnostic->text, sizeof diagnostic->text, "cannot apply the log entry at position %llu: %s",
                  (unsigned long long)record.pos,

@@ -5,6 +5,7 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
+#include "data_dir.h"
 #include "fc/base/event.h"
 #include "log.h"
 #include "server.h"
@@ -22,6 +23,20 @@ typedef struct wal_log {
      * write-ahead log will send no notification for it. */
     fc_task later;
 } wal_log;
+
+static uint32_t part_bytes(const server *s) { return (uint32_t)(s->settings.segment_bytes / 32); }
+
+fc_wal_options kvs_wal_options(const server *s, fc_wal_report *recovery)
+{
+    fc_wal_options options = FC_WAL_OPTIONS;
+    options.segment_bytes = s->settings.segment_bytes;
+    options.record_bytes_max = part_bytes(s);
+    options.buffer_bytes_max = (uint32_t)(options.segment_bytes / 4);
+    options.linger_ms = s->settings.linger_ms;
+    options.must_exist = kvs_data_dir_has(s->disk, "node");
+    options.recovery = recovery;
+    return options;
+}
 
 static void fail_log(shard *sh, int error)
 {
@@ -68,9 +83,19 @@ static void request_commit(kv_log *log, uint64_t position)
 static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *position)
 {
     wal_log *l = FC_CONTAINER_OF(log, wal_log, log);
-    int error = fc_wal_append(l->wal, KV_RECORD, &entry, 1, flags, position);
-    if (error < 0)
-        return error;
+    size_t at = 0, max = part_bytes(l->sh->s);
+    if (entry.n > max && !fc_wal_has_space(l->wal, entry.n))
+        return -ENOSPC;
+    do { /* If a later part fails, replay drops the earlier ones. */
+        fc_slice part;
+        uint8_t kind = fc_part_take(entry, &at, max, &part);
+        uint32_t extra = (kind & FC_PART_CONTINUES ? FC_WAL_CONTINUES : 0) | (kind & FC_PART_MORE ? FC_WAL_LAZY : 0);
+        int error = fc_wal_append(l->wal, KV_RECORD + kind, &part, 1, flags | extra, position);
+        if (error == FC_WAL_EFULL) /* The next sync makes room, and kvs_shard_commit then resumes the shard. */
+            request_commit(log, fc_wal_durable(l->wal) + 1);
+        if (error < 0)
+            return error == FC_WAL_EFULL ? -EAGAIN : error;
+    } while (at < entry.n);
     if (!(flags & PROPOSE_UNFLUSHED))
         request_commit(log, *position);
     return 0;

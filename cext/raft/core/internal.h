@@ -23,6 +23,8 @@ static inline uint64_t raft_log_last_index(const raft_log *l) { return l->snapsh
 uint64_t raft_log_term(const raft_log *l, uint64_t index);
 const fc_raft_entry *raft_log_at(const raft_log *l, uint64_t index);
 uint64_t raft_log_bytes(const raft_log *l, uint64_t after, uint64_t upto);
+/* Return the last index of a batch of at most `bytes` that follows `after`. A larger entry is a batch by itself. */
+uint64_t raft_log_batch_end(const raft_log *l, uint64_t after, uint64_t bytes);
 /* Append a copy of `entry`. Returns 0 or FC_RAFT_ENOMEM. */
 int raft_log_append(raft_log *l, const fc_raft_entry *entry);
 void raft_log_truncate(raft_log *l, uint64_t first); /* Delete the entries from `first` onwards. */
@@ -216,9 +218,5 @@ void raft_extend_lease(progress *p, const fc_raft_message *m);
 /* --- leadership_transfer.c ---------------------------------------------------------------------------------------- */
 /* Send TimeoutNow once the transfer target has caught up. Also starts a transfer if the leader has been removed. */
 void raft_advance_transfer(fc_raft *r);
-
-/* --- message.c ---------------------------------------------------------------------------------------------------- */
-/* Decode one entry of an AppendEntries message. Returns a pointer past it, or NULL if it is malformed. */
-const char *raft_decode_entry(const char *p, const char *end, fc_raft_entry *entry);
 
 #endif

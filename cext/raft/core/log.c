@@ -28,6 +28,15 @@ static uint64_t end_of(const raft_log *l, uint64_t index)
 
 uint64_t raft_log_bytes(const raft_log *l, uint64_t after, uint64_t upto) { return end_of(l, upto) - end_of(l, after); }
 
+uint64_t raft_log_batch_end(const raft_log *l, uint64_t after, uint64_t bytes)
+{
+    uint64_t upto = after;
+    while (upto < raft_log_last_index(l) && upto - after < UINT16_MAX &&
+           (upto == after || raft_log_bytes(l, after, upto + 1) <= bytes))
+        upto++;
+    return upto;
+}
+
 static bool reserve_slot(raft_log *l)
 {
     if (l->head + l->len < l->cap)

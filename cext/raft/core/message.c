@@ -6,6 +6,19 @@ enum { KIND_MASK = 31, FLAG_REJECTED = 32, FLAG_TRANSFER = 64, FLAG_UNSYNCED = 1
 
 #define HEAD_MAX (1 + 10 * FC_VARINT64_MAX)
 #define ENTRY_HEAD_MAX (1 + FC_VARINT64_MAX + FC_VARINT32_MAX)
+#define PART_SHIFT 6 /* An entry's first byte has its kind, and above it the FC_PART_* flags. */
+
+bool fc_raft_entry_write(fc_grow *out, const fc_raft_entry *e)
+{
+    if (!fc_grow_reserve(out, ENTRY_HEAD_MAX + (size_t)e->n))
+        return false;
+    char *p = out->p + out->len;
+    *p++ = (char)(e->kind | e->part << PART_SHIFT);
+    p = fc_put_varint(p, e->term);
+    p = fc_put_varint(p, e->n);
+    out->len = (size_t)(p - out->p);
+    return fc_grow_add(out, e->p, e->n);
+}
 
 int fc_raft_message_write(const fc_raft *r, const fc_raft_message *m, fc_grow *out)
 {
@@ -19,25 +32,18 @@ int fc_raft_message_write(const fc_raft *r, const fc_raft_message *m, fc_grow *o
     for (size_t i = 0; i < FC_ARRAY_LEN(fields); i++)
         p = fc_put_varint(p, fields[i]);
     out->len += (size_t)(p - begin);
-    for (uint32_t i = 1; i <= m->count; i++) {
-        const fc_raft_entry *e = raft_log_at(&r->log, m->index + i);
-        if (!fc_grow_reserve(out, ENTRY_HEAD_MAX + e->n))
+    for (uint32_t i = 1; i <= m->count; i++)
+        if (!fc_raft_entry_write(out, raft_log_at(&r->log, m->index + i)))
             return FC_RAFT_ENOMEM;
-        begin = p = out->p + out->len;
-        *p++ = (char)e->kind;
-        p = fc_put_varint(p, e->term);
-        p = fc_put_varint(p, e->n);
-        out->len += (size_t)(p - begin);
-        fc_grow_add(out, e->p, e->n);
-    }
     return 0;
 }
 
-const char *raft_decode_entry(const char *p, const char *end, fc_raft_entry *e)
+const char *fc_raft_entry_read(fc_raft_entry *e, const char *p, const char *end)
 {
     if (p == end)
         return NULL;
-    e->kind = (uint8_t)*p++;
+    e->part = (uint8_t)*p >> PART_SHIFT;
+    e->kind = (uint8_t)*p++ & ((1 << PART_SHIFT) - 1);
     if (e->kind > FC_RAFT_DATA_UNSYNCED || !(p = fc_get_varint(p, end, &e->term)) ||
         !(p = fc_get_varint32(p, end, &e->n)) || e->n > (size_t)(end - p))
         return NULL;
@@ -71,7 +77,7 @@ int fc_raft_message_read(fc_raft_message *m, const char *p, size_t n)
     for (uint32_t i = 0; i < m->count; i++) {
         fc_raft_entry e;
         fc_raft_members members;
-        if (!(p = raft_decode_entry(p, end, &e)) || e.term < term || e.term > m->term ||
+        if (!(p = fc_raft_entry_read(&e, p, end)) || e.term < term || e.term > m->term ||
             (e.kind == FC_RAFT_MEMBERSHIP && fc_raft_members_read(&members, e.p, e.n) < 0))
             return FC_RAFT_EFORMAT;
         term = e.term;

@@ -14,6 +14,7 @@ static void set_defaults(fc_raft_options *o)
     o->heartbeat_ms = o->heartbeat_ms ? o->heartbeat_ms : 100;
     o->election_ms = o->election_ms ? o->election_ms : 1000;
     o->message_bytes = o->message_bytes ? o->message_bytes : 1 << 20;
+    o->part_bytes = o->part_bytes ? o->part_bytes : 2 << 20;
     o->inflight_max = o->inflight_max ? o->inflight_max : 65536;
     o->inflight_bytes = o->inflight_bytes ? o->inflight_bytes : 16 << 20;
     o->uncommitted_max = o->uncommitted_max ? o->uncommitted_max : 64 << 20;
@@ -225,11 +226,14 @@ bool fc_raft_to_save(fc_raft *r, fc_raft_save *save)
 {
     if (r->issued_seq == r->change_seq || r->saves_len == FC_RAFT_SAVES)
         return false;
-    uint64_t last = raft_log_last_index(&r->log);
-    *save = (fc_raft_save){.number = r->change_seq,
+    uint64_t last = raft_log_batch_end(&r->log, r->unsaved_from - 1, r->o.message_bytes);
+    /* A save that leaves entries for the next one stands for a single change. That is safe, because it has at least one
+     * entry, and no change adds more than one. */
+    uint64_t number = last < raft_log_last_index(&r->log) ? r->issued_seq + 1 : r->change_seq;
+    *save = (fc_raft_save){.number = number,
                            .state = {.current_term = r->current_term,
                                      .voted_for = r->voted_for,
-                                     .commit_index = r->commit_index,
+                                     .commit_index = r->commit_index < last ? r->commit_index : last,
                                      .snapshot_index = r->log.snapshot_index,
                                      .snapshot_term = r->log.snapshot_term,
                                      .members = r->configs[0].members,
@@ -240,9 +244,9 @@ bool fc_raft_to_save(fc_raft *r, fc_raft_save *save)
                            .first = r->unsaved_from,
                            .last = last,
                            .must_sync = r->must_sync_seq > r->issued_seq};
-    r->issued_seq = r->change_seq;
+    r->issued_seq = number;
     r->unsaved_from = last + 1;
-    r->saves[r->saves_len++] = (pending_save){.number = r->change_seq, .last = last, .must_sync = save->must_sync};
+    r->saves[r->saves_len++] = (pending_save){.number = number, .last = last, .must_sync = save->must_sync};
     return true;
 }
 

@@ -122,13 +122,27 @@ int64_t fc_raft_propose(fc_raft *r, const char *p, size_t n, bool unsynced)
     if (r->transfer_target)
         return FC_RAFT_EBUSY;
     uint64_t last = raft_log_last_index(&r->log);
-    if (last > r->commit_index && raft_log_bytes(&r->log, r->commit_index, last) + n > r->o.uncommitted_max)
+    uint64_t settled = r->commit_index < r->written_index ? r->commit_index : r->written_index;
+    uint64_t pending = raft_log_bytes(&r->log, settled, last);
+    /* A proposal counts as one part at most, so that a stream of small ones cannot keep a large one out. */
+    if (pending && pending + (n < r->o.part_bytes ? n : r->o.part_bytes) > r->o.uncommitted_max)
         return FC_RAFT_EFULL;
     bool skip_sync = unsynced && r->o.boot_id;
     if (skip_sync)
         raft_mark_unsynced(r);
-    int rc = raft_leader_append(r, skip_sync ? FC_RAFT_DATA_UNSYNCED : FC_RAFT_DATA, p, n);
-    return rc < 0 ? rc : (int64_t)last + 1;
+    fc_raft_entry entry = {.term = r->current_term, .kind = skip_sync ? FC_RAFT_DATA_UNSYNCED : FC_RAFT_DATA};
+    size_t at = 0;
+    do {
+        fc_slice part;
+        entry.part = fc_part_take((fc_slice){p, n}, &at, r->o.part_bytes, &part);
+        entry.p = part.p;
+        entry.n = (uint32_t)part.n;
+        if (raft_append_entry(r, &entry) < 0) {
+            raft_log_truncate(&r->log, last + 1);
+            return FC_RAFT_ENOMEM;
+        }
+    } while (at < n);
+    return (int64_t)raft_log_last_index(&r->log);
 }
 
 /* --- leader: sending ---------------------------------------------------------------------------------------------- */
@@ -162,11 +176,8 @@ void raft_broadcast_heartbeat(fc_raft *r)
 /* Send one AppendEntries from next_index, up to the message size limit. An `empty` one only checks log consistency. */
 static void send_append_entries(fc_raft *r, progress *p, bool empty)
 {
-    uint64_t prev_log_index = p->next_index - 1, last = empty ? prev_log_index : raft_log_last_index(&r->log),
-             upto = prev_log_index;
-    while (upto < last && upto - prev_log_index < UINT16_MAX &&
-           (upto == prev_log_index || raft_log_bytes(&r->log, prev_log_index, upto + 1) <= r->o.message_bytes))
-        upto++;
+    uint64_t prev_log_index = p->next_index - 1;
+    uint64_t upto = empty ? prev_log_index : raft_log_batch_end(&r->log, prev_log_index, r->o.message_bytes);
     raft_send(r,
               (fc_raft_message){.kind = FC_RAFT_APPEND_ENTRIES,
                                 .to = p->id,
@@ -307,7 +318,7 @@ int raft_handle_append_entries(fc_raft *r, const fc_raft_message *m)
     const char *p = m->entries.p, *end = p + m->entries.n;
     for (uint32_t i = 0; i < m->count; i++) {
         fc_raft_entry entry;
-        p = raft_decode_entry(p, end, &entry);
+        p = fc_raft_entry_read(&entry, p, end);
         all_unsynced = all_unsynced && entry.kind == FC_RAFT_DATA_UNSYNCED;
         if (++index <= r->log.snapshot_index)
             continue;

@@ -106,6 +106,20 @@ static bool on_disk_status(peer *p, fc_slice content)
     return true;
 }
 
+static bool on_application(peer *p, fc_slice content)
+{
+    fc_grow *parts = &p->parts;
+    uint64_t flags;
+    if (!raft_frame_read_varints(&content, &flags, 1) || flags > FC_PART_FLAGS)
+        return false;
+    int complete = fc_part_join(parts, (uint8_t)flags, &content);
+    if (complete > 0 && p->h->o.on_message)
+        p->h->o.on_message(p->h->o.owner, p->id, content);
+    if (complete)
+        fc_grow_reset(parts, 0);
+    return complete >= 0;
+}
+
 bool raft_frame_dispatch(peer *p, uint8_t kind, fc_slice content)
 {
     switch (kind) {
@@ -120,9 +134,7 @@ bool raft_frame_dispatch(peer *p, uint8_t kind, fc_slice content)
     case FRAME_SNAPSHOT_CHUNK:
         return raft_handle_snapshot_chunk(p, content);
     case FRAME_APPLICATION:
-        if (p->h->o.on_message)
-            p->h->o.on_message(p->h->o.owner, p->id, content);
-        return true;
+        return on_application(p, content);
     case FRAME_DISK_STATUS:
         return on_disk_status(p, content);
     default:

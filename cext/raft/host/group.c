@@ -14,21 +14,36 @@
 
 /* --- state machine callbacks -------------------------------------------------------------------------------------- */
 
+/* Pass the next entry to the state machine, unless it leaves a proposal incomplete. The no-op of a new leader ends the
+ * parts of a proposal that its predecessor did not finish replicating. */
+static void apply_entry(group *g, const fc_raft_entry *e)
+{
+    fc_raft_committed_entry committed = {
+        .index = ++g->last_applied, .term = e->term, .entry = {e->p, e->n}, .is_local = e->term == g->leader_term};
+    if (!(e->part & FC_PART_CONTINUES))
+        g->parts_after = committed.index - 1;
+    int complete = fc_part_join(&g->parts, e->part, &committed.entry);
+    if (complete < 0)
+        raft_group_fail(g, -ENOMEM);
+    if (complete <= 0)
+        return;
+    g->parts.len = 0;
+    if (e->kind == FC_RAFT_DATA || e->kind == FC_RAFT_DATA_UNSYNCED)
+        g->ops->apply(g->owner, &committed);
+    fc_grow_reset(&g->parts, 0);
+}
+
 static void apply_committed(group *g)
 {
     uint64_t commit = fc_raft_status_of(g->r).commit_index, bytes = 0;
-    for (uint32_t n = 0; g->last_applied < commit && !g->closed && !g->paused; n++) {
+    for (uint32_t n = 0; g->last_applied < commit && !g->closed && !g->failed && !g->paused; n++) {
         if (n == APPLY_MAX || bytes > APPLY_BYTES) {
             raft_group_schedule(g);
             return;
         }
-        fc_raft_entry e = fc_raft_entry_at(g->r, ++g->last_applied);
-        if (e.kind != FC_RAFT_DATA && e.kind != FC_RAFT_DATA_UNSYNCED)
-            continue;
+        fc_raft_entry e = fc_raft_entry_at(g->r, g->last_applied + 1);
         bytes += e.n;
-        fc_raft_committed_entry committed = {
-            .index = g->last_applied, .term = e.term, .entry = {e.p, e.n}, .is_local = e.term == g->leader_term};
-        g->ops->apply(g->owner, &committed);
+        apply_entry(g, &e);
     }
 }
 
@@ -124,8 +139,13 @@ static void compact(group *g)
     fc_wal_report log;
     fc_wal_get_report(g->h->journal.wal, &log);
     uint64_t retained_bytes = log.full ? 0 : g->h->o.retained_bytes;
-    while (upto > s.snapshot_index && (kept += fc_raft_entry_at(g->r, upto).n + ENTRY_EXTRA) <= retained_bytes)
-        upto--;
+    for (uint64_t i = upto; i > s.snapshot_index; i--) {
+        fc_raft_entry e = fc_raft_entry_at(g->r, i);
+        if ((kept += e.n + ENTRY_EXTRA) > retained_bytes)
+            break;
+        if (!(e.part & FC_PART_CONTINUES))
+            upto = i - 1;
+    }
     g->compact_index = 0; /* Compact only once per snapshot. */
     fc_raft_compact(g->r, upto);
     if (upto > s.snapshot_index)
@@ -139,7 +159,7 @@ void raft_group_process(group *g)
         return;
     fc_raft_flush(g->r);
     apply_committed(g);
-    if (!g->closed)
+    if (!g->closed && !g->failed)
         notify_leader_change(g);
     complete_reads(g);
     if (g->closed || g->failed)
@@ -268,6 +288,7 @@ int fc_raft_group_open(host *h, uint64_t number, const fc_raft_group_options *op
     fc_raft_options o = {.id = h->o.id,
                          .heartbeat_ms = h->o.heartbeat_ms,
                          .election_ms = h->o.election_ms,
+                         .part_bytes = h->o.log.record_bytes_max - 2 * SAVE_HEAD,
                          .lease = h->o.lease,
                          .boot_id = h->o.boot_id,
                          .seed = fc_hash_next(&h->rng) ^ number};
@@ -277,6 +298,7 @@ int fc_raft_group_open(host *h, uint64_t number, const fc_raft_group_options *op
     *g = (group){
         .number = number, .h = h, .ops = options->ops, .owner = options->owner, .event_group = options->event_group};
     g->reads_end = &g->reads;
+    fc_grow_init(&g->parts, SIZE_MAX);
     g->r = fc_raft_new(&o, &image->state, now_of(h));
     if (!g->r || !load(g, image) || raft_id_map_add(&h->groups, g) < 0) {
         raft_group_free(g);
@@ -294,6 +316,7 @@ void raft_group_free(group *g)
 {
     fc_raft_free(g->r);
     free(g->marks);
+    free(g->parts.p);
     free(g);
 }
 
@@ -329,11 +352,9 @@ int fc_raft_group_propose(group *g, const char *p, size_t n, uint32_t flags, uin
     host *h = g->h;
     if (g->failed || !g->leader_term || g->leader_term != fc_raft_status_of(g->r).term)
         return FC_RAFT_ENOTLEADER;
-    if (n > h->journal.entry_max)
-        return -EMSGSIZE;
     /* An entry that the WAL cannot take would hold up all later records until disk space is freed. */
     bool fits = fc_wal_has_space(h->journal.wal, n + 2 * SAVE_HEAD);
-    h->full |= !fits;
+    h->full |= !fits && n <= h->o.log.record_bytes_max;
     if (!fits || (!(flags & FC_RAFT_URGENT) && (h->full || raft_health_quorum_lacks_space(g))))
         return -ENOSPC;
     int64_t rc = fc_raft_propose(g->r, p, n, flags & FC_RAFT_UNSYNCED);
@@ -426,7 +447,7 @@ fc_raft_snapshot_meta fc_raft_group_snapshot_meta(const group *g)
 {
     if (has_diverged(g))
         return (fc_raft_snapshot_meta){0};
-    fc_raft_snapshot_meta snapshot = {.index = g->last_applied};
+    fc_raft_snapshot_meta snapshot = {.index = g->parts.len ? g->parts_after : g->last_applied};
     fc_raft_snapshot_meta_at(g->r, snapshot.index, &snapshot.term, &snapshot.members);
     return snapshot;
 }

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "fc/base/hash.h"
+#include "fc/base/varint.h"
 #include "fc/net/accept.h"
 #include "internal.h"
 
@@ -15,7 +16,6 @@
 #define ACCEPT_BACKOFF_MS 100   /* Pause when out of file descriptors; connections wait in the listen backlog. */
 #define UNAUTHENTICATED_MAX 64u /* Maximum number of incoming connections that have not authenticated yet. */
 #define SCRATCH_RETAINED (1u << 20)
-#define ENTRY_OVERHEAD 1024u /* Bytes of a WAL record that are reserved for headers. */
 
 /* --- work per loop iteration -------------------------------------------------------------------------------------- */
 
@@ -197,8 +197,7 @@ int fc_raft_host_open(fc_disk *disk, const fc_raft_host_options *options, host *
     h->o = *options;
     set_defaults(&h->o);
     h->scheduled_end = &h->scheduled;
-    fc_grow_init(&h->scratch, FRAME_MAX - ENTRY_OVERHEAD);
-    h->journal.entry_max = h->o.log.record_bytes_max - ENTRY_OVERHEAD;
+    fc_grow_init(&h->scratch, FRAME_MAX - 2 * FC_VARINT64_MAX);
     int error = fc_wal_open(disk, &h->o.log, &h->journal.wal);
     if (error == 0)
         error = raft_journal_recover(h);

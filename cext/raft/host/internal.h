@@ -78,11 +78,8 @@ typedef struct save_head {
 
 /* Append an encoded record header to `out`. Returns false if out of memory. */
 bool raft_save_head_write(fc_grow *out, const save_head *s);
-bool raft_save_entry_write(fc_grow *out, const fc_raft_entry *e);
 /* Decode a record header. Returns a pointer to the first entry, or NULL if the header is malformed. */
 const char *raft_save_head_read(save_head *s, const char *p, const char *end);
-/* Decode one log entry. Returns a pointer past it, or NULL if it is malformed. */
-const char *raft_save_entry_read(fc_raft_entry *e, const char *p, const char *end);
 
 /* --- journal.c ---------------------------------------------------------------------------------------------------- */
 
@@ -114,7 +111,6 @@ typedef struct journal {
     /* Records before truncate_to may be deleted once the WAL is durable up to truncate_after. */
     fc_wal_pos truncate_to, truncate_after;
     uint64_t truncate_at_ms; /* Time of the next truncation check. */
-    size_t entry_max;
 } journal;
 
 int raft_journal_start(host *h);
@@ -155,6 +151,8 @@ struct fc_raft_group {
     bool scheduled, closed;
     bool failed; /* The group has stopped after a WAL failure. */
     uint64_t last_applied;
+    fc_grow parts;        /* The entries up to last_applied that belong to an incomplete proposal. */
+    uint64_t parts_after; /* The index before the first of those entries. */
     uint64_t leader;      /* Leader last reported through ops->leader_changed. */
     uint64_t leader_term; /* Term in which this node was reported as leader, or 0 if it is not the leader. */
     uint64_t leader_since_ms;
@@ -208,7 +206,7 @@ enum {
     FRAME_SNAPSHOT_ACK,   /* Acknowledges an offer or chunk: group, index, offset. */
     FRAME_SNAPSHOT_DONE,  /* Ends a snapshot transfer: group, index, success flag. */
     FRAME_SNAPSHOT_CHUNK, /* Snapshot data: group, index, offset, last-chunk flag, bytes. */
-    FRAME_APPLICATION,    /* Opaque payload from fc_raft_host_send. */
+    FRAME_APPLICATION,    /* A message from fc_raft_host_send, or a part of one: FC_PART_* flags, bytes. */
     FRAME_DISK_STATUS,    /* One varint: whether the sender's disk is full. */
 };
 #define FRAME_HEAD 9u
@@ -295,9 +293,12 @@ struct peer {
     fc_timer retry;
     const char *last_error;
     const char *logged_error; /* Last connection error that was logged, so that repeats are not logged. */
-    fc_grow out;              /* Frames queued in this loop iteration. */
-    size_t messages_at;       /* Offset in `out` of the open FRAME_MESSAGES frame, if has_messages. */
+    fc_grow out;              /* Queued frames. Those before out_at have been passed to the connection. */
+    size_t out_at;
+    size_t large_bytes; /* The size of the large application messages in `out`, which may exceed queue_bytes. */
+    size_t messages_at; /* Offset in `out` of the open FRAME_MESSAGES frame, if has_messages. */
     bool has_messages;
+    fc_grow parts; /* The received parts of an application message. */
     snapshot_out snapshot_out;
     uint64_t snapshot_retry_ms; /* Earliest time to retry after a failed snapshot transfer. */
 };

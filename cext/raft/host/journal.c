@@ -128,11 +128,11 @@ static void write_save(group *g, const fc_raft_state *state, uint64_t first, uin
                 break;
             bytes += n;
         }
-        fc_grow_reset(&j->record, RECORD_BYTES);
+        j->record.len = 0;
         bool fits = raft_save_head_write(&j->record, &s);
         for (uint32_t i = 0; i < s.count && fits; i++) {
             fc_raft_entry e = fc_raft_entry_at(g->r, s.first + i);
-            fits = raft_save_entry_write(&j->record, &e);
+            fits = fc_raft_entry_write(&j->record, &e);
         }
         if (!fits) {
             raft_health_failed(h, -ENOMEM);
@@ -372,6 +372,7 @@ void raft_journal_tick(host *h)
     if (h->stats.error)
         return;
     poll_wal(h);
+    fc_grow_reset(&h->journal.record, RECORD_BYTES);
     raft_host_schedule(h);
 }
 

@@ -203,8 +203,11 @@ static void on_read(fc_conn *c)
 static void on_writable(fc_conn *c)
 {
     link_t *l = FC_CONTAINER_OF(c, link_t, conn);
-    if (l->stage == LINK_ESTABLISHED)
-        raft_snapshot_send(l->peer);
+    if (l->stage != LINK_ESTABLISHED)
+        return;
+    raft_snapshot_send(l->peer);
+    if (l->peer->out.len)
+        raft_host_schedule(l->h);
 }
 
 static void on_connected(fc_conn *c)

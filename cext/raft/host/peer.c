@@ -15,6 +15,8 @@
 #define KEEPALIVE_MS 200u
 #define SILENT_MS (5 * KEEPALIVE_MS)
 #define OUT_KEPT (64u << 10)
+#define FLUSH_BYTES (2u << 20)     /* Bytes that a connection's output queue takes from the event loop's buffer pool. */
+#define LARGE_BYTES_MAX (1u << 30) /* Once this much is queued in large messages, further ones count as ordinary. */
 
 /* --- connecting --------------------------------------------------------------------------------------------------- */
 
@@ -85,7 +87,8 @@ void raft_peer_disconnected(peer *p)
     p->connected = p->full = p->announced_full = false;
     p->since_ms = now_of(h);
     h->stats.connected--;
-    p->out.len = 0;
+    fc_grow_reset(&p->out, OUT_KEPT);
+    p->out_at = p->large_bytes = p->parts.len = 0;
     p->has_messages = false;
     raft_snapshot_abort_peer(p);
     for (uint32_t i = 0; i < h->groups.len; i++) {
@@ -119,7 +122,15 @@ void raft_peer_link_closed(peer *p)
 
 /* --- send queue --------------------------------------------------------------------------------------------------- */
 
-size_t raft_peer_queued_bytes(const peer *p) { return p->out.len + (p->connected ? p->link->conn.out.bytes : 0); }
+size_t raft_peer_queued_bytes(const peer *p)
+{
+    return p->out.len - p->out_at + (p->connected ? p->link->conn.out.bytes : 0);
+}
+
+static bool has_room(const peer *p, size_t n)
+{
+    return p->connected && raft_peer_queued_bytes(p) + n <= p->h->o.queue_bytes + p->large_bytes;
+}
 
 static void end_messages(peer *p)
 {
@@ -137,7 +148,7 @@ void raft_peer_send(peer *p, group *g, const fc_raft_message *m)
     brief.from = brief.to = 1;
     h->scratch.len = 0;
     bool fits = p->connected && fc_raft_message_write(g->r, &brief, &h->scratch) == 0 &&
-                (!raft_peer_queued_bytes(p) || raft_peer_queued_bytes(p) + h->scratch.len <= h->o.queue_bytes);
+                (!raft_peer_queued_bytes(p) || has_room(p, h->scratch.len));
     if (fits && p->has_messages && p->out.len - p->messages_at + h->scratch.len > FRAME_BYTES)
         end_messages(p);
     if (fits && !p->has_messages)
@@ -158,18 +169,30 @@ bool raft_peer_write(peer *p, uint8_t kind, const uint64_t *fields, uint32_t cou
 {
     end_messages(p);
     raft_host_schedule(p->h);
-    return p->connected && raft_peer_queued_bytes(p) + rest.n <= p->h->o.queue_bytes &&
-           raft_frame_write(&p->out, kind, fields, count, rest);
+    return has_room(p, rest.n) && raft_frame_write(&p->out, kind, fields, count, rest);
+}
+
+/* Queue all parts of an application message, or none. */
+static void send_application(peer *p, fc_slice text)
+{
+    size_t at = 0, bytes = text.n + (text.n / FRAME_BYTES + 1) * (FRAME_HEAD + FC_VARINT64_MAX);
+    bool is_large = text.n > FLUSH_BYTES && p->large_bytes < LARGE_BYTES_MAX;
+    if (!has_room(p, is_large ? 0 : bytes) || !fc_grow_reserve(&p->out, bytes))
+        return;
+    p->large_bytes += is_large ? bytes : 0;
+    do {
+        fc_slice part;
+        uint64_t flags = fc_part_take(text, &at, FRAME_BYTES, &part);
+        raft_peer_write(p, FRAME_APPLICATION, &flags, 1, part);
+    } while (at < text.n);
 }
 
 void fc_raft_host_send(host *h, uint64_t to, fc_slice text)
 {
-    if (text.n > FRAME_MAX)
-        return;
     for (uint32_t i = 0; i < h->peers.len; i++) {
         peer *p = h->peers.all[i];
-        if (p->connected && (!to || p->id == to))
-            raft_peer_write(p, FRAME_APPLICATION, NULL, 0, text);
+        if (!to || p->id == to)
+            send_application(p, text);
     }
 }
 
@@ -186,13 +209,26 @@ void raft_peer_flush(peer *p)
 {
     announce_disk_status(p);
     end_messages(p);
-    if (!p->connected || !p->out.len)
+    if (!p->connected || !p->out.len || p->link->conn.out.bytes >= FLUSH_BYTES)
         return;
     link_t *l = p->link;
+    size_t left = p->out.len - p->out_at, n = left < FLUSH_BYTES ? left : FLUSH_BYTES;
     p->h->stats.frames_out++;
-    p->h->stats.bytes_out += p->out.len;
-    bool fits = fc_conn_write_copy(&l->conn, p->out.p, p->out.len) == 0;
-    fc_grow_reset(&p->out, OUT_KEPT);
+    p->h->stats.bytes_out += n;
+    bool fits = fc_conn_write_copy(&l->conn, p->out.p + p->out_at, n) == 0;
+    p->out_at += n;
+    left -= n;
+    if (!left) {
+        fc_grow_reset(&p->out, OUT_KEPT);
+        p->out_at = p->large_bytes = 0;
+    } else {
+        raft_host_schedule(p->h);
+    }
+    if (p->out_at / 4 > left) {
+        memmove(p->out.p, p->out.p + p->out_at, left);
+        p->out.len = left;
+        p->out_at = 0;
+    }
     if (fits)
         raft_link_flush(l);
     else
@@ -205,6 +241,8 @@ void raft_peer_flush(peer *p)
 void raft_peer_tick(peer *p)
 {
     host *h = p->h;
+    if (!p->parts.len)
+        fc_grow_reset(&p->parts, 0);
     if (!p->connected)
         return;
     if (now_of(h) >= p->link->last_send_ms + KEEPALIVE_MS)
@@ -221,6 +259,7 @@ peer *raft_peer_get_or_create(host *h, uint64_t id)
         return p;
     *p = (peer){.id = id, .h = h, .retry.fn = on_retry, .since_ms = now_of(h)};
     fc_grow_init(&p->out, SIZE_MAX);
+    fc_grow_init(&p->parts, UINT32_MAX);
     if (raft_id_map_add(&h->peers, p) == 0)
         return p;
     free(p);
@@ -230,6 +269,7 @@ peer *raft_peer_get_or_create(host *h, uint64_t id)
 void raft_peer_free(peer *p)
 {
     free(p->out.p);
+    free(p->parts.p);
     free(p);
 }
 

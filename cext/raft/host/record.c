@@ -57,28 +57,3 @@ const char *raft_save_head_read(save_head *s, const char *p, const char *end)
     s->state.promise_ms = promise_recovers >> 1;
     return p + n;
 }
-
-bool raft_save_entry_write(fc_grow *out, const fc_raft_entry *e)
-{
-    if (!fc_grow_reserve(out, 1 + FC_VARINT64_MAX + FC_VARINT32_MAX + e->n))
-        return false;
-    char *p = out->p + out->len;
-    *p++ = (char)e->kind;
-    p = fc_put_varint(p, e->term);
-    p = fc_put_varint(p, e->n);
-    if (e->n)
-        memcpy(p, e->p, e->n);
-    out->len = (size_t)(p - out->p) + e->n;
-    return true;
-}
-
-const char *raft_save_entry_read(fc_raft_entry *e, const char *p, const char *end)
-{
-    if (p == end)
-        return NULL;
-    e->kind = (uint8_t)*p++;
-    if (!(p = fc_get_varint(p, end, &e->term)) || !(p = fc_get_varint32(p, end, &e->n)) || e->n > (size_t)(end - p))
-        return NULL;
-    e->p = p;
-    return p + e->n;
-}

@@ -114,7 +114,7 @@ static int on_save(id_map *images, const fc_wal_record *record, fc_wal_pos begin
     }
     for (uint32_t n = 0; n < s.count; n++) {
         fc_raft_entry e;
-        if (!(p = raft_save_entry_read(&e, p, end)))
+        if (!(p = fc_raft_entry_read(&e, p, end)))
             return FC_WAL_EFORMAT;
         int error = put(i, s.first + n, &e, begin);
         if (error < 0)

@@ -126,6 +126,7 @@ int fc_raft_group_restore(group *g, const fc_raft_snapshot_meta *snapshot)
                      "installed a snapshot from node %" PRIu64 " (index %" PRIu64 ", %" PRIu64 " bytes)", t->from,
                      snapshot->index, t->received);
         g->last_applied = snapshot->index;
+        fc_grow_reset(&g->parts, 0);
         g->compact_index = 0;
     }
     end_transfer(g, true); /* Report success even for an obsolete snapshot: the local state is newer. */

@@ -102,7 +102,7 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
     wal_buffer *b = w->active;
     bool roll = w->next - w->e.base + bytes + WAL_RECORD > w->e.size; /* Always leave space for an end marker. */
     int error = w->error ? w->error : w->closing ? FC_WAL_ECLOSED : w->urgent_only && !urgent ? -ENOSPC : 0;
-    if (error == 0 && b->n > 0 && b->n + bytes > w->options.buffer_bytes_max)
+    if (error == 0 && b->n > 0 && b->n + bytes > w->options.buffer_bytes_max && !(flags & FC_WAL_CONTINUES))
         error = FC_WAL_EFULL;
     if (error == 0)
         /* Reserve two extra record headers: one for an end-of-segment marker, and one for the zero bytes that mark the

@@ -170,11 +170,15 @@ bool fc_wal_has_space(fc_wal *w, uint64_t length)
 {
     uint64_t needed = WAL_HEADER + wal_record_bytes(length) + WAL_RECORD;
     pthread_mutex_lock(&w->lock);
-    bool secured = !wal_is_growing(w) || w->next - w->e.base + needed <= w->e.size ||
-                   (w->spare && w->claims == 0 && w->spare_bytes >= needed) ||
+    uint64_t largest = w->options.segment_bytes;
+    bool is_bulk = length > largest / 2, in_segment = w->next - w->e.base + needed <= w->e.size;
+    bool secured = !wal_is_growing(w) || (w->spare && w->claims == 0 && w->spare_bytes >= needed) ||
                    (w->ballast && w->ballast_bytes >= needed);
-    bool fits = secured || is_free(w, size_for(w, needed));
-    if (!fits)
+    /* Bulk data loses some space at the end of each segment, and must leave room for the next spare segment. Its
+     * refusal does not make the disk count as full, because smaller records may still fit. */
+    bool fits = in_segment || (is_bulk ? is_free(w, needed + needed / 16 + (w->claims + 2) * largest)
+                                       : secured || is_free(w, size_for(w, needed)));
+    if (!fits && !is_bulk)
         w->refused_bytes = size_for(w, needed);
     pthread_mutex_unlock(&w->lock);
     return fits;

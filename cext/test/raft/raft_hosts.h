@@ -59,10 +59,13 @@ static fc_raft_members members_of_all;
 static uint32_t group_count = 1;
 static bool reject_snapshots, defer_restore;
 static uint32_t write_flags;
-static bool acked[VALUES]; /* Values whose write has been acknowledged to the client. */
+static size_t large_every, large_bytes; /* Multiples of large_every are written repeatedly, to fill large_bytes. */
+static bool acked[VALUES];              /* Values whose write has been acknowledged to the client. */
 static fc_raft_host_options host_options = {.secret = "correct secret", .heartbeat_ms = 20, .election_ms = 150};
 
 /* --- state machine ------------------------------------------------------------------------------------------------ */
+
+static size_t size_of(uint64_t value) { return large_every && value % large_every == 0 ? large_bytes : sizeof value; }
 
 static void apply_value(owner *o, uint64_t text)
 {
@@ -89,6 +92,8 @@ static void on_apply(void *self, const fc_raft_committed_entry *e)
     uint64_t text = 0;
     memcpy(&text, e->entry.p, e->entry.n < 8 ? e->entry.n : 8);
     apply_value(o, text);
+    if (e->entry.n > 8 && text) /* See write_one. */
+        CHECK(e->entry.n == size_of(text) && !memcmp(e->entry.p, e->entry.p + 8, e->entry.n - 8));
     if (o->snapshot_due)
         take_snapshot(o);
     o->local_commits += e->is_local;
@@ -312,10 +317,14 @@ static bool write_one(uint64_t number, uint64_t value)
 {
     uint64_t index, id = leader_of(number);
     owner *o = &nodes[id].owners[number];
-    if (!id || fc_raft_group_propose(o->g, (const char *)&value, sizeof value, write_flags, &index) < 0)
-        return false;
-    o->proposed++;
-    return true;
+    size_t n = size_of(value);
+    uint64_t *text = malloc(n);
+    for (size_t i = 0; i < n / 8; i++)
+        text[i] = value;
+    bool accepted = id && fc_raft_group_propose(o->g, (const char *)text, n, write_flags, &index) == 0;
+    free(text);
+    o->proposed += accepted;
+    return accepted;
 }
 
 static bool have_all(uint64_t number, uint64_t count)

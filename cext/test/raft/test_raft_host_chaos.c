@@ -1,5 +1,5 @@
 /* Chaos test of Raft hosts with power losses, disk failures, stalls and broken connections. Every acknowledged synced
- * write must be applied exactly once on all nodes. Some seeds add unsynced writes. Set
+ * write must be applied exactly once on all nodes. Some writes span entries, and some seeds add unsynced ones. Set
  * FASTCORE_SOAK_SECONDS to run longer. */
 #include "raft_hosts.h"
 
@@ -81,6 +81,11 @@ static void run_seed(uint64_t seed)
     memset(acked, 0, sizeof acked);
     host_options.retained_bytes = pick(2) ? 1 : 0;
     some_unflushed = pick(2);
+    large_every = 7;
+    large_bytes = 40000;
+    host_options.log = FC_WAL_OPTIONS;
+    host_options.log.segment_bytes = 1 << 20;
+    host_options.log.record_bytes_max = 8192;
     begin(3, CHAOS_GROUPS);
     for (int i = 0; i < 80; i++) {
         write_random_values();

@@ -152,6 +152,38 @@ static void installing_snapshot_discards_conflicting_entries(void)
     end();
 }
 
+/* The leader loses power after only the first parts of a proposal have reached the other nodes. */
+static void incomplete_proposal_is_dropped_and_a_complete_one_is_applied_once(void)
+{
+    large_every = 2;
+    large_bytes = 40 << 20;
+    begin(3, 1);
+    AWAIT(write_one(1, 1));
+    AWAIT(have_all(1, 1));
+    uint64_t old = leader_of(1);
+    owner *o = &nodes[old % 3 + 1].owners[1];
+    uint64_t before = fc_raft_group_status_of(o->g).last_applied;
+    CHECK(write_one(1, 2));
+    AWAIT(fc_raft_group_status_of(o->g).last_applied > before);
+    take_snapshot(o);
+    CHECK(o->snapshot.index == before);
+    stop(old, true);
+    AWAIT(write_one(1, 3));
+    AWAIT(o->applied_state.count == 2);
+    start(old);
+    large_bytes = 3 << 20;
+    AWAIT(write_one(1, 4));
+    AWAIT(have_all(1, 3));
+    for (uint64_t id = 1; id <= 3; id++) {
+        stop(id, true);
+        start(id);
+    }
+    AWAIT(have_all(1, 3));
+    CHECK(!o->applied_state.has[2] && o->applied_state.has[4] == 1);
+    large_every = 0;
+    end();
+}
+
 int main(void)
 {
     idle_group_does_not_block_wal_truncation();
@@ -159,5 +191,6 @@ int main(void)
     entry_rejected_by_wal_is_not_committed();
     restart_uses_snapshot_that_is_ahead_of_the_log();
     installing_snapshot_discards_conflicting_entries();
+    incomplete_proposal_is_dropped_and_a_complete_one_is_applied_once();
     return check_done("raft_host_log");
 }

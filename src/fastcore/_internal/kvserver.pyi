@@ -100,7 +100,7 @@ class Node:
         eviction: The eviction policy, named as in Redis's `maxmemory-policy`.
         idle: Seconds until an idle client is disconnected. 0: never.
         auth_timeout: Seconds within which a client must authenticate, if there is a password. 0: no deadline.
-        segment_bytes: Size to which log segments grow. It is increased if `request_bytes` requires it.
+        segment_bytes: Size to which log segments grow. Log entries are split into parts of 1/32 of this size.
         snapshot_log_bytes: Log growth that triggers a snapshot.
         snapshot_interval: Seconds between snapshots with write="memory".
         slowlog_threshold: Commands that take this many seconds are recorded in SLOWLOG.
@@ -358,13 +358,13 @@ class RaftJournal:
         """
     def has_group(self, group: int) -> bool:
         """Return whether the records added so far contain any data for the Raft group `group`."""
-    def entries(self, group: int, index: int, term: int) -> tuple[bool, list[tuple[int, int, bytes]]]:
+    def entries(self, group: int, index: int, term: int) -> tuple[bool, list[tuple[int, int, bytes, int]]]:
         """Return a Raft group's log entries after the snapshot at `index` and `term`, including possibly uncommitted
         ones.
 
         Returns:
             A tuple (has_gap, entries). `has_gap` is true if entries are missing after the snapshot. `entries` lists
-            (index, term, payload) for each entry that contains commands.
+            (index, term, payload, part) for each entry that contains commands; `part` has the flags of fc/base/parts.h.
         """
 
 @final

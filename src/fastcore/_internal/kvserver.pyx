@@ -180,7 +180,7 @@ cdef class Node:
         eviction: The eviction policy, named as in Redis's `maxmemory-policy`.
         idle: Seconds until an idle client is disconnected. 0: never.
         auth_timeout: Seconds within which a client must authenticate, if there is a password. 0: no deadline.
-        segment_bytes: Size to which log segments grow. It is increased if `request_bytes` requires it.
+        segment_bytes: Size to which log segments grow. Log entries are split into parts of 1/32 of this size.
         snapshot_log_bytes: Log growth that triggers a snapshot.
         snapshot_interval: Seconds between snapshots with write="memory".
         slowlog_threshold: Commands that take this many seconds are recorded in SLOWLOG.

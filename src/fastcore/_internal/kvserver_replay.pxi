@@ -34,7 +34,7 @@ cdef extern from "fc/raft/raft_host.h" nogil:
         uint64_t term
         const char *p
         uint32_t n
-        uint8_t kind
+        uint8_t kind, part
     ctypedef struct fc_raft_journal:
         pass
     ctypedef struct fc_raft_span:
@@ -218,7 +218,7 @@ cdef class RaftJournal:
 
         Returns:
             A tuple (has_gap, entries). `has_gap` is true if entries are missing after the snapshot. `entries` lists
-            (index, term, payload) for each entry that contains commands.
+            (index, term, payload, part) for each entry that contains commands; `part` has the flags of fc/base/parts.h.
         """
         cdef uint64_t i, number = group + 1
         cdef fc_raft_entry e
@@ -227,7 +227,7 @@ cdef class RaftJournal:
         for i in range(span.first, span.first + span.count):
             e = fc_raft_journal_entry(self.journal, number, i)
             if i > index and e.kind in (FC_RAFT_DATA, FC_RAFT_DATA_UNSYNCED):
-                found.append((i, e.term, e.p[:e.n]))
+                found.append((i, e.term, e.p[:e.n], e.part))
         return span.has_gap, found
 
     def __dealloc__(self):

@@ -37,8 +37,8 @@ JUMPS = [-86_400, -3600, -5, 5, 3600, 86_400]
 """Offsets of clock jumps, in seconds."""
 REPLICATED_WITHIN = 90.0
 LARGE = 300_000
-"""Value size in bytes for runs with full disks. A log fills two preallocated 81 MB segments before it needs more
-space.
+"""Value size in bytes for runs with full disks. Such a value spans three log entries, and the log soon needs
+more than its preallocated segments.
 """
 FULL_WITHIN = 20.0
 HEALED_WITHIN = 15.0

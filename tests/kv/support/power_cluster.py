@@ -27,7 +27,7 @@ rules: [{prefix: 'quorum:', write: quorum}]
 """
 GROUPS = 4
 KEYS_PER_CLIENT = 16
-VALUE_REPEATS = 4000  # 36 KB
+VALUE_REPEATS = 4000  # 36 KB, so that each write spans two log entries.
 
 
 class PowerNode(KvProcess):

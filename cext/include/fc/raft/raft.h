@@ -32,13 +32,13 @@
  *  1. Log indexes start at 1. Entries up to snapshot_index are compacted; the caller's snapshot covers them.
  *  2. A response never reports state that no completed save contains, even if later saves fail.
  *  3. Except in a leadership transfer, a member never votes within promise_ms of its start or of a leader's message.
- *  4. Uncommitted entries are bounded by uncommitted_max, and queued messages by the size of the log.
+ *  4. Uncommitted entries are bounded by uncommitted_max or one proposal, and queued messages by the size of the log.
  *
  * Not thread-safe. All entries after snapshot_index are kept in memory. */
 #ifndef FC_RAFT_RAFT_H
 #define FC_RAFT_RAFT_H
 
-#include "fc/base/grow.h"
+#include "fc/base/parts.h"
 
 #define FC_RAFT_MEMBERS 15u
 #define FC_RAFT_SAVES 16u /* Maximum number of batches of Raft state that may be waiting to become durable. */
@@ -46,7 +46,7 @@
 enum {
     FC_RAFT_ENOMEM = -1,
     FC_RAFT_ENOTLEADER = -2, /* This member is not the leader; see fc_raft_status.leader. */
-    FC_RAFT_EFULL = -3,      /* Uncommitted entries exceed uncommitted_max. */
+    FC_RAFT_EFULL = -3,      /* Uncommitted or unwritten entries exceed uncommitted_max. */
     FC_RAFT_EBUSY = -4,      /* A membership change, leadership transfer or new leader's no-op is pending. */
     FC_RAFT_EMEMBERS = -5,   /* The configuration has no voter, has too many members, or lists a member twice. */
     FC_RAFT_EFORMAT = -6,    /* Malformed message or configuration. */
@@ -65,7 +65,13 @@ typedef struct fc_raft_entry {
     const char *p;
     uint32_t n;
     uint8_t kind;
+    uint8_t part; /* FC_PART_* flags, if the entry is one of several that a large proposal was split into. */
 } fc_raft_entry;
+
+/* Append an entry to `out`, in the encoding of messages. Returns false if out of memory. */
+bool fc_raft_entry_write(fc_grow *out, const fc_raft_entry *e);
+/* Decode one entry; e->p points into `p`. Returns a pointer past it, or NULL if it is malformed. */
+const char *fc_raft_entry_read(fc_raft_entry *e, const char *p, const char *end);
 
 enum {
     FC_RAFT_VOTER = 1,
@@ -105,8 +111,9 @@ typedef struct fc_raft_options {
     uint64_t id;
     uint32_t heartbeat_ms; /* Heartbeat interval. Default: 100. */
     uint32_t election_ms;  /* Election timeout, randomized up to twice this value. Default: 1000. */
-    /* Maximum bytes of log entries per message; a larger entry is sent alone. Default: 1 MB. */
+    /* Maximum bytes of log entries per message and per save; a larger entry goes alone. Default: 1 MB. */
     uint32_t message_bytes;
+    uint32_t part_bytes;      /* Larger proposals are split into entries of this size. Default: 2 MB. */
     uint32_t inflight_max;    /* Maximum unacknowledged entries per follower. Default: 65536. */
     uint64_t inflight_bytes;  /* Maximum unacknowledged bytes per follower. Default: 16 MB. */
     uint64_t uncommitted_max; /* Maximum bytes of uncommitted entries. Default: 64 MB. */
@@ -226,7 +233,8 @@ fc_raft_status fc_raft_status_of(const fc_raft *r);
 
 /* Append a copy of `n` bytes to the leader's log. The entry is committed once commit_index reaches it within the same
  * term; a later leader may overwrite it before then. With `unsynced`, it may commit before fsync.
- * Returns the entry's index, FC_RAFT_ENOTLEADER, FC_RAFT_EBUSY, FC_RAFT_EFULL or FC_RAFT_ENOMEM. */
+ * More than part_bytes become consecutive entries, of which a later leader may keep only the first ones.
+ * Returns the last entry's index, FC_RAFT_ENOTLEADER, FC_RAFT_EBUSY, FC_RAFT_EFULL or FC_RAFT_ENOMEM. */
 int64_t fc_raft_propose(fc_raft *r, const char *p, size_t n, bool unsynced);
 
 typedef struct fc_raft_read_request {

@@ -28,7 +28,8 @@
  *  1. No response to a peer reports state that is not in the WAL.
  *  2. A failed write or fsync is never retried. Leaders transfer leadership, then all groups stop and call ops->failed.
  *  3. Callbacks run from the event loop, not from inside these functions, except for fc_raft_host_stop.
- *  4. Each peer's send queue is bounded by queue_bytes. Excess messages are dropped, and Raft resends them.
+ *  4. Each peer's send queue is bounded by queue_bytes, plus large application messages. Excess messages are dropped,
+ * and Raft resends them.
  *
  * Thread safety: use a started host only on the event loop's thread. */
 #ifndef FC_RAFT_RAFT_HOST_H
@@ -62,7 +63,7 @@ typedef struct fc_raft_host_options {
     uint64_t queue_bytes;          /* Send queue limit per peer. Default: 32 MB. */
     uint64_t retained_bytes;       /* Log bytes per group that compaction keeps for lagging followers. Default: 1 MB. */
     uint64_t snapshot_bytes_per_s; /* Snapshot rate limit per peer. Default: 128 MB/s. */
-    fc_wal_options log;            /* WAL options. record_bytes_max limits the size of a proposal. */
+    fc_wal_options log;            /* WAL options. Proposals are split to fit in record_bytes_max. */
     /* TLS for outgoing and incoming peer connections (fc/net/tls.h), or NULL for plaintext. */
     fc_securer *outgoing, *incoming;
     /* Receive an application message that node `from` sent with fc_raft_host_send. `text` is valid only during the
@@ -143,8 +144,9 @@ void fc_raft_host_set_cluster_id(fc_raft_host *h, const char id[FC_RAFT_CLUSTER_
 int fc_raft_host_peer(fc_raft_host *h, uint64_t id, const fc_addr *addr);
 /* Remove a peer and close its connection. The peer can still reconnect if it knows the secret. */
 void fc_raft_host_drop_peer(fc_raft_host *h, uint64_t id);
-/* Send an application message to node `to`, or to all nodes if `to` is 0. Messages arrive in order at
- * options.on_message. They are dropped if the peer is disconnected or its send queue is full. */
+/* Send an application message to node `to`, or to all nodes if `to` is 0. Messages of up to 4 GB arrive whole at
+ * options.on_message, in order with each other and with Raft's messages. They are dropped if the peer is disconnected
+ * or its send queue is full. */
 void fc_raft_host_send(fc_raft_host *h, uint64_t to, fc_slice text);
 /* Write the queued messages to the network now, instead of at the end of the event loop iteration. */
 void fc_raft_host_flush(fc_raft_host *h);
@@ -204,8 +206,9 @@ enum {
     FC_RAFT_UNSYNCED = 2, /* Commit without waiting for fsync, which follows within log.lazy_ms. */
 };
 
-/* Propose an entry and store its log index in `index`. `flags` may contain FC_RAFT_URGENT and FC_RAFT_UNSYNCED.
- * Returns 0, an fc_raft_propose error, -ENOSPC if the disk is full, or -EMSGSIZE if the entry is too large. */
+/* Propose an entry of any size and store its log index in `index`. A large one occupies several indexes, but is
+ * applied only as a whole, with the last of them. `flags` may contain FC_RAFT_URGENT and FC_RAFT_UNSYNCED.
+ * Returns 0, an fc_raft_propose error, or -ENOSPC if the disk has no space for it. */
 int fc_raft_group_propose(fc_raft_group *g, const char *p, size_t n, uint32_t flags, uint64_t *index);
 
 typedef struct fc_raft_pending_read { /* Allocated by the caller; must stay valid until `done` is called. */
@@ -243,8 +246,8 @@ void fc_raft_group_pause(fc_raft_group *g, bool paused);
  * FC_RAFT_MEMBERS calls. */
 int fc_raft_group_exclude(fc_raft_group *g, uint64_t id);
 
-/* Return the metadata for a snapshot taken now, at last_applied. Its index is 0 if no snapshot may be taken because the
- * state machine has diverged from the log. */
+/* Return the metadata for a snapshot taken now, after the last whole entry. Its index is 0 if no snapshot may be taken
+ * because the state machine has diverged from the log. */
 fc_raft_snapshot_meta fc_raft_group_snapshot_meta(const fc_raft_group *g);
 /* Report that a snapshot is durable, so that the log can be compacted up to its index. */
 void fc_raft_group_snapshot_saved(fc_raft_group *g, const fc_raft_snapshot_meta *snapshot);

@@ -137,6 +137,9 @@ enum {
     /* Allow a record of up to 512 MiB regardless of record_bytes_max, enlarging its segment if needed. The extra disk
      * space is not reserved in advance, so a full disk fails the log permanently. */
     FC_WAL_OVERSIZE = 8,
+    /* Ignore buffer_bytes_max, because the record continues the previous one. Check fc_wal_has_space for all of them
+     * first. */
+    FC_WAL_CONTINUES = 16,
 };
 
 /* Append one record whose payload is the concatenation of `pieces`. `type` must be 1 to 254, and `flags` combines the
@@ -144,8 +147,8 @@ enum {
  * durability. */
 int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uint32_t flags, fc_wal_pos *pos);
 
-/* Return false if a record of `length` bytes exceeds both the reserved and the free disk space of a log that is still
- * growing. A caller that accepts work before it appends uses this to reject the work in time. */
+/* Return false if records of `length` bytes in total exceed both the reserved and the free disk space.
+ * A caller that accepts work before it appends uses this to reject the work in time. */
 bool fc_wal_has_space(fc_wal *w, uint64_t length);
 
 /* Write all records up to `pos` to the operating system, so that they survive a process crash. They are synced later,

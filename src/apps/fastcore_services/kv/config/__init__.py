@@ -25,8 +25,6 @@ CONFIG_VARIABLE = "FASTCORE_KV_CONFIG"
 
 REQUEST_MAX = 512 << 20
 """The maximum size of a value in Redis."""
-CLUSTER_REQUEST_MAX = 32 << 20
-"""The maximum request size in a cluster, where each log entry is replicated as a single message."""
 SEGMENT_MAX = 64 << 20
 PEERS_MAX = 100
 SECRET_MIN = 16
@@ -76,8 +74,7 @@ class Limits(Section):
     clients: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 10_000
     """Maximum number of clients. Further ones receive an error and are closed. The limit on open files can lower it."""
     request: Annotated[Size, AfterValidator(_check_request_size)] = 16 << 20
-    """Maximum size of a request or a transaction. Larger ones are rejected. Up to 512MB is allowed, as in Redis. The
-    three preallocated log segments grow to about four times this size.
+    """Maximum size of a request or a transaction. Larger ones are rejected. Up to 512MB is allowed, as in Redis.
     """
     output: Size = 256 << 20
     """Maximum output buffer per client. A client that exceeds it is disconnected. Also limits the size of one reply.
@@ -90,7 +87,7 @@ class Limits(Section):
 
     @property
     def segment_bytes(self) -> int:
-        """The size to which log segments grow, unless they need more to hold two entries of the largest size."""
+        """The size to which log segments grow. It is smaller than SEGMENT_MAX only if requests are small."""
         return min(max(4 * self.request >> 20, 1) << 20, SEGMENT_MAX)
 
 
@@ -317,8 +314,6 @@ def _check_cluster(settings: Kv) -> Iterator[Finding]:
         yield ("peers" if settings.peers else "join",), "cluster mode requires peer_secret"
     if settings.write == "memory":
         yield ("write",), "cluster mode does not support `memory`: use `flushed` or `quorum`"
-    if settings.limits.request > CLUSTER_REQUEST_MAX:
-        yield ("limits", "request"), "must be at most 32MB in a cluster"
     if settings.peer_listen.path:
         yield ("peer_listen",), "must be a TCP address: other nodes cannot reach a unix socket"
     if any(collide(settings.peer_listen, other) for other in (*settings.listen, settings.control)):

@@ -23,6 +23,8 @@ from fastcore_services.kv.repair.directory import RepairError
 from fastcore_services.kv.repair.replay import Entry, Outcome, Source, describe_commands, replay
 
 ENTRY_RECORD = 1
+PART_MORE, PART_CONTINUES = 1, 2
+"""The flags of a part of a large log entry; see fc/base/parts.h."""
 OTHER_FORMAT = "the directory has the format of another version of fastcore; use that version to repair it"
 
 
@@ -150,13 +152,17 @@ class Diagnosis:
                 self.sources[number] = Source(number, file, position, read)
 
     def _read_standalone_log(self, after: int, term: int) -> tuple[bool, Iterator[Entry]]:
-        def entries() -> Iterator[Entry]:
+        def parts() -> Iterator[tuple[int, int, bytes, int]]:
+            undamaged_range = 0
             for position, kind, payload in self.log.records(after):
-                if kind != ENTRY_RECORD:
+                if kind > ENTRY_RECORD + PART_MORE + PART_CONTINUES:
                     raise OSError(errno.ENOTSUP, OTHER_FORMAT)
-                yield position, 0, payload
+                part, current = kind - ENTRY_RECORD, bisect.bisect_left(self.damaged_positions, position)
+                if current == undamaged_range or not part & PART_CONTINUES:
+                    undamaged_range = current
+                    yield position, 0, payload, part
 
-        return not self.log.first <= after <= self.log.end, entries()
+        return not self.log.first <= after <= self.log.end, _join_parts(parts())
 
     # --- entries ---
 
@@ -198,10 +204,27 @@ def truncated(source: Source, last: int) -> Source:
 
 
 def _read_raft_log(journals: Iterable[RaftJournal], number: int, index: int, term: int) -> tuple[bool, list[Entry]]:
-    any_gap, merged = False, list[Entry]()
+    any_gap, merged = False, list[tuple[int, int, bytes, int]]()
     for journal in journals:
         has_gap, entries = journal.entries(number, index, term)
         any_gap |= has_gap
         if entries:
             merged = [entry for entry in merged if entry[0] < entries[0][0]] + entries
-    return any_gap, merged
+    return any_gap, list(_join_parts(merged))
+
+
+def _join_parts(parts: Iterable[tuple[int, int, bytes, int]]) -> Iterator[Entry]:
+    """Yield the whole entries, each with the position of its last part. One that lacks any part is dropped."""
+    payloads: list[bytes] = []
+    expected = None
+    for position, term, payload, part in parts:
+        if not part & PART_CONTINUES:
+            payloads = []
+        elif not payloads or (term and (position, term) != expected):  # Only Raft indexes are consecutive.
+            payloads = []
+            continue
+        payloads.append(payload)
+        expected = position + 1, term
+        if not part & PART_MORE:
+            yield position, term, b"".join(payloads)
+            payloads = []
