@@ -228,11 +228,10 @@ static int memory(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 
 const fc_command ks_key_commands[] = {
     KS_COMMAND("copy", -3, copy, "6.2.0", "source destination [DB destination-db] [REPLACE]",
-               "Copy a value to another key", GROWS | COSTLY | FC_COMMAND_CROSS_DB, GROUP_GENERIC,
+               "Copy a value to another key", GROWS | FC_COMMAND_CROSS_DB, GROUP_GENERIC,
                .keys = {KEY(1, READS), KEY(2, OVERWRITES)}),
     KS_COMMAND("del", -2, del, "1.0.0", "key...", "Delete keys", WRITE, GROUP_GENERIC,
-               .keys = {KEYS(1, -1, 1, KEY_RM | KEY_DELETE)}, .tips = REQUEST("multi_shard") RESPONSE("agg_sum"),
-               CHEAP),
+               .keys = {KEYS(1, -1, 1, KEY_RM | KEY_DELETE)}, .tips = REQUEST("multi_shard") RESPONSE("agg_sum")),
     KS_COMMAND("exists", -2, exists, "1.0.0", "key...", "Count the given keys that exist", READONLY | FAST,
                GROUP_GENERIC, .keys = {KEYS(1, -1, 1, INSPECTS)}, .tips = REQUEST("multi_shard") RESPONSE("agg_sum")),
     KS_COMMAND("memory", -3, memory, "4.0.0", "USAGE key [SAMPLES count]", "Estimate a key's memory usage in bytes",
@@ -251,6 +250,6 @@ const fc_command ks_key_commands[] = {
                .keys = {KEY(1, INSPECTS)}),
     KS_COMMAND("unlink", -2, del, "4.0.0", "key...", "Delete keys (same as DEL; both free memory lazily)", WRITE | FAST,
                GROUP_GENERIC, .keys = {KEYS(1, -1, 1, KEY_RM | KEY_DELETE)},
-               .tips = REQUEST("multi_shard") RESPONSE("agg_sum"), CHEAP),
+               .tips = REQUEST("multi_shard") RESPONSE("agg_sum")),
     {0},
 };

@@ -77,13 +77,13 @@ static int incrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
 
 const fc_command ks_number_commands[] = {
     KS_COMMAND("decr", 2, decr, "1.0.0", "key", "Decrement an integer value by one", GROWS | FAST, GROUP_STRING,
-               .keys = {KEY(1, UPDATES | KEY_ACCESS)}, CHEAP),
+               .keys = {KEY(1, UPDATES | KEY_ACCESS)}),
     KS_COMMAND("decrby", 3, decrby, "1.0.0", "key decrement", "Decrement an integer value by a given amount",
-               GROWS | FAST, GROUP_STRING, .keys = {KEY(1, UPDATES | KEY_ACCESS)}, CHEAP),
+               GROWS | FAST, GROUP_STRING, .keys = {KEY(1, UPDATES | KEY_ACCESS)}),
     KS_COMMAND("incr", 2, incr, "1.0.0", "key", "Increment an integer value by one", GROWS | FAST, GROUP_STRING,
-               .keys = {KEY(1, UPDATES | KEY_ACCESS)}, CHEAP),
+               .keys = {KEY(1, UPDATES | KEY_ACCESS)}),
     KS_COMMAND("incrby", 3, incrby, "1.0.0", "key increment", "Increment an integer value by a given amount",
-               GROWS | FAST, GROUP_STRING, .keys = {KEY(1, UPDATES | KEY_ACCESS)}, CHEAP),
+               GROWS | FAST, GROUP_STRING, .keys = {KEY(1, UPDATES | KEY_ACCESS)}),
     KS_COMMAND("incrbyfloat", 3, incrbyfloat, "2.6.0", "key increment",
                "Increment a floating-point value by a given amount", GROWS | FAST, GROUP_STRING,
                .keys = {KEY(1, UPDATES | KEY_ACCESS)}),

@@ -16,13 +16,11 @@
 #define WRITE FC_COMMAND_WRITES
 #define GROWS (FC_COMMAND_WRITES | FC_COMMAND_GROWS)
 #define BLOCKING FC_COMMAND_BLOCKS
-#define COSTLY FC_COMMAND_COSTLY
 #define FAST FC_COMMAND_FAST
 #define ADMIN FC_COMMAND_ADMIN
 #define NOSCRIPT FC_COMMAND_NOSCRIPT
 #define STALE FC_COMMAND_STALE
 #define ANY_STATE (FC_COMMAND_LOADING | FC_COMMAND_STALE)
-#define CHEAP .cheap = true
 
 /* The documentation group of a data type, and its ACL category. */
 #define GROUP_STRING .group = "string", .categories = CAT_STRING

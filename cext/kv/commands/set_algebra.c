@@ -97,13 +97,10 @@ static dict *result_of(fc_keyspace *k, set_operation *op, const fc_slice *keys, 
     if (sets == NULL)
         return NULL;
     dict *d = NULL;
-    source_sizes sizes;
-    if (ks_measure_sources(k, keys, n, call, &sizes, out)) {
-        uint64_t bytes = op == unite ? sizes.distinct : op == subtract ? sizes.first : sizes.smallest;
-        if (ks_reserve_memory(k, bytes, call, out)) {
-            d = dict_new(false, ks_hash_key(k));
-            (op == subtract && subtracts_by_removal(&sizes, n) ? subtract_by_removal : op)(d, sets, n);
-        }
+    source_sizes sizes = ks_measure_sources(k, keys, n, call);
+    if (ks_reserve_memory(k, op == unite ? sizes.distinct : op == subtract ? sizes.first : sizes.smallest, call, out)) {
+        d = dict_new(false, ks_hash_key(k));
+        (op == subtract && subtracts_by_removal(&sizes, n) ? subtract_by_removal : op)(d, sets, n);
     }
     free(sets);
     return d;

@@ -42,10 +42,6 @@ static inline fc_resp_out reply_buffer_for(const fc_resp_out *out)
 
 static inline bool is_symbol(fc_slice text, char symbol) { return text.n == 1 && text.p[0] == symbol; }
 
-/* Implements fc_keyspace_cost for XREADGROUP, XCLAIM and XAUTOCLAIM. `keys` holds the indexes of their `n` keys. */
-uint64_t ks_delivery_cost(const fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc,
-                          const uint32_t *keys, int n);
-
 command_run ks_cmd_xread, ks_cmd_xreadgroup;                              /* stream_read.c */
 command_run ks_cmd_xgroup, ks_cmd_xack, ks_cmd_xclaim, ks_cmd_xautoclaim; /* stream_group.c */
 command_run ks_cmd_xinfo, ks_cmd_xpending;                                /* stream_info.c */

@@ -430,37 +430,3 @@ int ks_cmd_xautoclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     ks_reply_buffered(out, &deleted);
     return 0;
 }
-
-/* --- cost --------------------------------------------------------------------------------------------------------- */
-
-#define DELIVERY_COST 256u /* The work of updating one pending entry, in the unit of fc_keyspace_cost. */
-
-/* Returns the most entries that XREADGROUP or XAUTOCLAIM examines in one stream. */
-static uint64_t scan_limit(const fc_command *c, const fc_slice *args, uint32_t argc)
-{
-    fc_stream_read r;
-    int64_t count = AUTOCLAIM_DEFAULT_COUNT;
-    if (c->run == ks_cmd_xreadgroup)
-        return fc_stream_read_parse(args, argc, &r) ? 0 : r.count;
-    for (uint32_t i = 6; i + 1 < argc; i++)
-        if (fc_arg_is(args[i], "count") && !ks_read_integer(args[++i], &count))
-            return 0;
-    return (uint64_t)count * AUTOCLAIM_SCAN_FACTOR;
-}
-
-uint64_t ks_delivery_cost(const fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc,
-                          const uint32_t *keys, int n)
-{
-    uint64_t cost = 0, limit = c->run == ks_cmd_xclaim ? argc : scan_limit(c, args, argc);
-    for (int i = 0; i < n; i++) {
-        const entry *e = ks_peek(k, args[keys[i]], 0);
-        const stream *s = e && entry_type(e) == KV_STREAM ? entry_value(e) : NULL;
-        if (s == NULL)
-            continue;
-        uint64_t items = stream_count(s) + (s->groups ? s->groups->count : 0);
-        if (c->run == ks_cmd_xclaim || limit < items) /* XCLAIM may name an entry many times. */
-            items = limit;
-        cost += items * (DELIVERY_COST + s->entries->bytes / s->entries->count);
-    }
-    return cost;
-}

@@ -140,10 +140,7 @@ static uint64_t count_new(const stream *s, const stream_group *g, uint64_t limit
 static bool check_streams(fc_keyspace *k, const fc_slice *args, const fc_stream_read *r, const fc_call *call,
                           fc_resp_out *out)
 {
-    source_sizes sizes;
     uint64_t growth = 0;
-    if (r->keys > 1 && !ks_measure_sources(k, args + r->first, r->keys, call, &sizes, out))
-        return false;
     for (uint32_t i = r->first; i < r->first + r->keys; i++) {
         stream_id id;
         stream_group g;

@@ -90,11 +90,11 @@ static int getrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 
 const fc_command ks_string_range_commands[] = {
     KS_COMMAND("append", 3, append, "2.0.0", "key value", "Append to a string", GROWS | FAST, GROUP_STRING,
-               .keys = {KEY(1, INSERTS)}, CHEAP),
+               .keys = {KEY(1, INSERTS)}),
     KS_COMMAND("getrange", 4, getrange, "2.4.0", "key start end", "Get a substring", READONLY, GROUP_STRING,
                .keys = {KEY(1, READS)}),
-    KS_COMMAND("setrange", 4, setrange, "2.2.0", "key offset value", "Overwrite part of a string", GROWS | COSTLY,
-               GROUP_STRING, .keys = {KEY(1, UPDATES)}, CHEAP),
+    KS_COMMAND("setrange", 4, setrange, "2.2.0", "key offset value", "Overwrite part of a string", GROWS,
+               GROUP_STRING, .keys = {KEY(1, UPDATES)}),
     KS_COMMAND("strlen", 2, strlen_, "2.2.0", "key", "Get the length of a string in bytes", READONLY | FAST,
                GROUP_STRING, .keys = {KEY(1, INSPECTS)}),
     KS_COMMAND("substr", 4, getrange, "1.0.0", "key start end", "Get a substring (alias of GETRANGE)", READONLY,

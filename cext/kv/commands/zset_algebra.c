@@ -211,9 +211,10 @@ static bool read_request(fc_keyspace *k, const fc_slice *args, uint32_t argc, ui
     r->n = (uint32_t)n;
     r->from = ks_malloc(r->n * sizeof *r->from);
     const fc_slice *keys = args + at + 1;
-    if (find_sources(k, keys, r, call, out) && read_options(keys + n, argc - at - 1 - r->n, r, allowed, out) &&
-        ks_measure_sources(k, keys, r->n, call, &r->sizes, out))
+    if (find_sources(k, keys, r, call, out) && read_options(keys + n, argc - at - 1 - r->n, r, allowed, out)) {
+        r->sizes = ks_measure_sources(k, keys, r->n, call);
         return true;
+    }
     free(r->from);
     return false;
 }

@@ -94,11 +94,8 @@ typedef struct source_sizes {
     uint64_t distinct; /* Total size in bytes, counting a repeated key once. */
     uint64_t first, smallest;
 } source_sizes;
-/* Stores the sizes of a set operation's input collections in `sizes`. A key that is named several times is scanned each
- * time. If those extra scans exceed the inputs' total size by more than REPEATED_BYTES_MAX, replies with an error and
- * returns false. REQUIRES: no key holds a string. */
-bool ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call, source_sizes *sizes,
-                        fc_resp_out *out);
+/* REQUIRES: no key holds a string. */
+source_sizes ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call);
 /* Chooses the algorithm for the difference of `n` sets. Returns true if copying the first set and removing the others'
  * members is cheaper than looking up each member of the first set in all the others. */
 static inline bool subtracts_by_removal(const source_sizes *sizes, uint32_t n)

@@ -33,21 +33,18 @@
 #define BATCH_NS (40 * FC_NS_PER_MS)
 /* Maximum run time of a script on a Raft follower. The follower cannot apply log entries while a script runs. */
 #define FOLLOWER_NS (5 * FC_NS_PER_S)
-/* Time limit for a script's write commands, which block the event loop when they are applied. */
-#define WRITES_NS (5 * FC_NS_PER_S)
 #define DRAIN_NS FC_NS_PER_S /* During shutdown, a script is aborted once it has run this long. */
 /* Maximum total bytes of script replies in one batch, so that offsets into the reply buffer fit in 32 bits. */
 #define REPLIES_MAX (1u << 30)
 #define MISSES_BYTES_MAX (16u << 20) /* A batch drops further `keymiss` events once it holds this many bytes. */
+#define ROOM_MIN (64 << 20) /* Lets scripts delete keys when memory is full. */
+#define ENTRY_COPIES 2      /* In the batch and in the log. */
 #define RETAINED_BYTES 65536u
 
 #define NO_EFFECT " The script had no effect."
 static const char KILLED[] = "ERR Script killed by user with SCRIPT KILL..." NO_EFFECT;
 static const char TOO_MANY_EFFECTS[] = "ERR The script's writes and messages must not exceed limits.request." NO_EFFECT;
-static const char TOO_MUCH_DATA[] = "ERR The script must not add more data than scripting.memory." NO_EFFECT;
-static const char WRITES_TOO_SLOW[] = "ERR The script's write commands must not take more than 5 seconds." NO_EFFECT;
-static const char TRANSACTION_TOO_SLOW[] = "ERR The writes of a transaction must not take more than 5 seconds.";
-static const char TRANSACTION_TOO_LARGE[] = "OOM The transaction's old and new values must fit in memory together.";
+static const char TOO_MUCH_DATA[] = "OOM The script's writes do not fit in the server's memory." NO_EFFECT;
 static const char TOO_SLOW_FOR_FOLLOWER[] =
     "ERR A script on a follower must finish in 5 seconds. Run it on the leader.";
 static const char SHUTTING_DOWN[] = "ERR The server is shutting down." NO_EFFECT;
@@ -98,7 +95,6 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
     fc_trial_stats before = fc_keyspace_trial_stats(k);
     fc_call call = entry_call(entry->p, entry->len, x->applied + 1);
     bool writes = is_logged(command);
-    uint64_t memory_max = x->s->settings.script_memory_bytes;
     call.memory = x->memory;
     call.no_touch = x->client->no_touch;
     call.db = x->db;
@@ -110,25 +106,22 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
         /* The disk is full, so abort this request now. If its write were recorded, the log would reject the whole
          * entry, including the writes of other requests. */
         x->stop = KV_DISK_FULL;
-    else if (memory_max && before.bytes - x->memory_before > (int64_t)memory_max)
+    else if (before.bytes + ENTRY_COPIES * (int64_t)entry->len > x->room)
         x->stop = TOO_MUCH_DATA;
-    else if (x->writes_ns > WRITES_NS)
-        x->stop = WRITES_TOO_SLOW;
     if (writes && !effects_fit(x, total_bytes(args, argc)))
         return;
     if (x->follows_client_command || kvs_tracks_reads(x->client))
         kvs_tracking_each_key(x->client, command, args, argc, record_read);
-    uint64_t started_ns = writes ? kvs_coarse_ns() : 0;
     if (fc_keyspace_run(k, command, args, argc, &call, out) == 1) /* A command never blocks in a script. */
         fc_resp_put_null_array(out);
-    if (writes && fc_keyspace_trial_stats(k).changes != before.changes && !is_oom_error(out)) {
-        /* Once the script has written, raise its soft memory limit, so that it is unlikely to fail with only some of
-         * its writes done. */
-        x->memory = kvs_transaction_memory_limits(x->batch_memory);
+    if (writes && is_oom_error(out)) {
+        if (x->applied != x->applied_before) /* An error would leave only some of the writes done. */
+            x->stop = TOO_MUCH_DATA;
+    } else if (writes && fc_keyspace_trial_stats(k).changes != before.changes) {
+        x->memory = admitted_limits(x->batch_memory);
         require_memory(kvs_args_pack(entry, call.db, args, argc));
         x->output->grows |= (command->flags & FC_COMMAND_GROWS) != 0;
         x->applied++;
-        x->writes_ns += kvs_coarse_ns() - started_ns;
     }
 }
 
@@ -197,11 +190,10 @@ static void run_script_once(scripts *x, const fc_slice *args, uint32_t argc)
     uint8_t db = x->db;
     if (kvs_once_put_stored_reply(x->s->scripting, db, args, batch_time(x->output)))
         return;
-    uint64_t applied_before = x->applied;
     out->protocol = 2;
     if (!kvs_script_run(x, kvs_command_find(args[ONCE_INNER]), args + ONCE_INNER, argc - ONCE_INNER) || x->stop)
         return;
-    if (is_oom_error(out) && x->applied == applied_before)
+    if (is_oom_error(out) && x->applied == x->applied_before)
         return;
     once_record record;
     limit_reply(x);
@@ -210,7 +202,7 @@ static void run_script_once(scripts *x, const fc_slice *args, uint32_t argc)
     x->reply.n = 0;
     kvs_once_record_reply(&record, args, (fc_slice){out->p, out->n});
     kvs_script_execute(x, fc_command_find(record.args[0]), record.args, FC_ARRAY_LEN(record.args), &x->reply);
-    x->memory = kvs_transaction_memory_limits(x->batch_memory);
+    x->memory = admitted_limits(x->batch_memory);
 }
 
 static void run_script(scripts *x, const item *it)
@@ -267,21 +259,13 @@ static void copy_command(scripts *x, const item *it)
     require_memory(kvs_batch_add_copy(x->output, x->input, it, args[argc - 1].p + args[argc - 1].n));
 }
 
-/* Copies and times a write of a transaction, unless the earlier ones have used up the transaction's time or
- * its `room` in memory, where the undo log keeps the values that they replaced. */
-static void copy_timed_write(scripts *x, const item *it, int64_t room)
+/* Copies a write of a transaction, unless the undo log, which keeps the replaced values, has outgrown the memory. */
+static void copy_write(scripts *x, const item *it)
 {
-    if (x->writes_ns > 0)
-        kvs_script_yield_if_due(x);
-    if (!x->stop && x->writes_ns > WRITES_NS)
-        x->stop = TRANSACTION_TOO_SLOW;
-    if (!x->stop && fc_keyspace_trial_stats(x->s->scripting->keyspace).bytes - x->memory_before > room)
-        x->stop = TRANSACTION_TOO_LARGE;
-    if (x->stop)
-        return;
-    uint64_t started_ns = kvs_coarse_ns();
-    copy_command(x, it);
-    x->writes_ns += kvs_coarse_ns() - started_ns;
+    if (fc_keyspace_trial_stats(x->s->scripting->keyspace).bytes > x->room)
+        x->stop = TOO_MUCH_DATA;
+    else
+        copy_command(x, it);
 }
 
 /* Runs a MULTI/EXEC block of a batch with scripts. The keyspace is in exactly the state to which the log entry will be
@@ -300,18 +284,16 @@ static void run_transaction(scripts *x, const item *it)
     size_t entry_before = b->entry.len;
     uint32_t first = b->count;
     bool has_scripts = false;
-    int64_t unused = (int64_t)(x->s->memory_capacity - fc_keyspace_bytes(x->s->scripting->keyspace));
-    int64_t room = (unused > 0 ? unused : 0) + TRANSACTION_SLACK;
     require_memory(kvs_batch_add_copy(b, x->input, it, from->p + it->at));
     for (uint32_t i = 1; i <= it->count && !x->stop; i++) {
         has_scripts |= it[i].script;
         /* Unlike the other commands, a script was not checked against the memory limit when it was queued. */
         bool is_first_write = it[i].script && b->entry.len == entry_before;
-        x->memory = is_first_write ? x->batch_memory : kvs_transaction_memory_limits(x->batch_memory);
+        x->memory = is_first_write ? x->batch_memory : admitted_limits(x->batch_memory);
         if (it[i].script)
             run_script(x, it + i);
         else if (it[i].logged)
-            copy_timed_write(x, it + i, room);
+            copy_write(x, it + i);
         else
             copy_command(x, it + i);
     }
@@ -339,10 +321,9 @@ static void run_request(scripts *x, const item *it)
     size_t entry_before = b->entry.len, unlogged_before = b->unlogged.len;
     uint32_t count_before = b->count;
     x->started_ns = kvs_coarse_ns();
-    x->writes_ns = 0;
     x->replied = 0;
     x->output_before = batch_bytes(b);
-    x->memory_before = fc_keyspace_trial_stats(x->s->scripting->keyspace).bytes;
+    x->applied_before = x->applied;
     x->memory = x->batch_memory;
     x->reported_busy = x->follows_client_command = false;
     out->protocol = it->client->protocol;
@@ -388,6 +369,8 @@ static void run_trial(void *arg)
     int64_t growth_max = evicts ? (int64_t)kvs_eviction_margin(x->s) : INT64_MAX;
     x->applied = sh->applied;
     x->batch_memory = kvs_shard_memory_limits(sh);
+    x->room = (int64_t)(x->s->memory_capacity - kvs_measure_memory(x->s));
+    x->room = x->room > ROOM_MIN ? x->room : ROOM_MIN;
     x->has_plain_reads = false;
     x->next_item = b->first;
     fc_keyspace_trial_begin(sh->keyspace);

@@ -76,6 +76,7 @@ struct scripts {
     uint64_t slices;     /* Number of time slices that scripts have used up. */
     uint64_t last_slice; /* The value of `slices` above which loading a library times out. */
     fc_memory_limits batch_memory;
+    int64_t room; /* Bytes that the trial may add. */
     bool has_plain_reads;
     /* The script fiber's own reply and argument buffers (out, args, args_max). They are swapped with the server's while
      * the fiber runs. */
@@ -85,12 +86,11 @@ struct scripts {
 
     /* The following fields describe the running request, which is a script or a transaction. */
     uint64_t started_ns;
-    uint64_t writes_ns; /* Time spent in the request's write commands. */
+    uint64_t applied_before; /* The value of `applied` when it started. */
     /* Bytes in the output batch that hold replies or belong to earlier requests. Subtracting them from the batch's size
      * gives the bytes that count against the running request's size limit. */
     size_t output_before;
     size_t replied; /* Total size of the replies of the request's scripts so far. */
-    int64_t memory_before;
     fc_memory_limits memory; /* Limits for the request's next write. */
     /* If not NULL, the running request is being aborted: its writes are discarded, and its client receives this
      * error. */

@@ -112,15 +112,13 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     call.db = it->db;
     call.no_touch = c->no_touch;
     if (in_transaction)
-        call.memory = kvs_transaction_memory_limits(call.memory);
+        call.memory = admitted_limits(call.memory);
     track_reads(c, it->command, args, argc);
     bool would_block = kvs_run_command(sh, it->command, args, argc, &call) == 1;
     uint64_t took_us = 0;
     count_if_error(s, it->command, from);
     if (kvs_record_timing(s, it->command, &took_us))
         kvs_slowlog_add(c, it->command, args, argc, took_us);
-    if (FC_UNLIKELY(took_us) && !it->logged && !in_transaction)
-        c->reads.took_us += took_us;
     if (FC_UNLIKELY(it->command == &kvs_change_command))
         kvs_config_on_change(s, args, s->out.n > from && s->out.p[from] != FC_RESP_ERROR);
     else if (it->kind == ITEM_RETRY)
@@ -227,8 +225,7 @@ static void process_items(shard *sh, const batch *b, bool rejected, const char *
             completed++;
             if (FC_UNLIKELY(it->kind == ITEM_PART || it->is_part) && !kvs_cross_shard_part_done(c, from))
                 continue;
-            if (FC_UNLIKELY(!kvs_client_finish_reply(c, from)) && is_plain_read(it))
-                kvs_on_oversized_read(c);
+            kvs_client_finish_reply(c, from);
             kvs_client_order_reply(c, it->reply_seq, from);
         } while (i < b->count && b->items[i].client == c && s->out.n - begin < OUT_FLUSH_BYTES && !s->out.failed);
         kvs_client_deliver(c, begin);
@@ -248,8 +245,6 @@ void kvs_batch_run(shard *sh, batch *b)
         if (FC_UNLIKELY(batch_time(b) < sh->written_ms))
             kvs_clock_report_jump(sh->s, (int64_t)(batch_time(b) - sh->written_ms));
         kvs_shard_set_time(sh, batch_time(b));
-        if (!b->evicted_bytes)
-            sh->admitted_cost = 0;
     }
     if (FC_UNLIKELY(b->evicted_bytes) && replay(sh, b->entry.p, ENTRY_HEADER_BYTES, b->entry.len) < 0)
         fc_out_of_memory(0);
@@ -345,7 +340,7 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
             in_transaction--;
             if (skips)
                 continue;
-            call.memory = kvs_transaction_memory_limits(memory);
+            call.memory = admitted_limits(memory);
         }
         if (replay_command(sh, args, argc, &call) < 0)
             return -1;

@@ -120,9 +120,7 @@ bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kin
         return false;
     if (FC_UNLIKELY(needs_interpreter(command, args)) && kind != ITEM_BARRIER)
         b->scripts = b->items[b->count].script = true;
-    /* Plain GET and SET have no weight, and skip the call. */
-    if (b->items[b->count].logged && (!command->cheap || argc > 3))
-        b->items[b->count].weight = kvs_write_weight(c->s, command, args, argc);
+    b->arguments += argc;
     finish_item(b, command);
     return true;
 }
@@ -176,7 +174,6 @@ bool kvs_batch_add_retry(batch *b, client *c, const fc_command *command, fc_slic
               fc_grow_add(to, args, encoded.n - (size_t)(args - encoded.p));
     if (!ok)
         return false;
-    b->items[b->count].weight = is_logged(command) && !command->cheap;
     finish_item(b, command);
     return true;
 }
@@ -272,7 +269,7 @@ void kvs_batch_clear(batch *b)
 {
     fc_grow_reset(&b->entry, RETAINED_BYTES);
     fc_grow_reset(&b->unlogged, RETAINED_BYTES);
-    b->count = b->first = 0;
+    b->count = b->first = b->arguments = 0;
     b->read_round = 0;
     b->accounted_bytes = b->evicted_bytes = 0;
     b->has_room = false;

@@ -29,7 +29,6 @@ typedef struct item {
     uint32_t reply_seq; /* Position of the reply in the client's reply order. */
     uint8_t kind;
     uint8_t db;
-    uint8_t weight; /* See kvs_write_weight. */
     bool logged;
     bool is_part; /* ITEM_RESULT: the request was an ITEM_PART. */
     bool script;  /* The command runs before it is logged; see needs_interpreter. */
@@ -59,6 +58,7 @@ typedef struct batch {
     uint32_t count, capacity;
     size_t accounted_bytes;  /* Bytes of this batch that have been added to server.waiting_bytes. */
     fc_kv_write write;       /* The strictest durability requested by any write in the batch. */
+    uint32_t arguments; /* Number of arguments of the commands that kvs_batch_add has added. */
     bool grows;              /* Some command may need more memory and disk space. */
     fc_memory_limits memory; /* Memory limits recorded in the log entry; zero if there are none. */
     /* The batch contains scripts, which must be run and replaced by their writes before it is logged. */

@@ -6,8 +6,8 @@
 #include <string.h>
 #include <sys/socket.h>
 
-#include "capacity.h"
 #include "dispatch.h"
+#include "fc/base/event.h"
 #include "kv/server/acl/acl.h"
 #include "kv/server/commands/admin.h"
 #include "kv/server/commands/blocking.h"
@@ -145,9 +145,10 @@ void kvs_client_update_limits(client *c)
 {
     set_awaits_login(c, !c->authenticated && !c->conn.dead);
     uint32_t max = c->s->settings.request_bytes;
+    uint32_t bulk_max = c->authenticated ? FC_STRING_MAX : UNAUTHENTICATED_BULK_MAX;
     c->request.limits = (fc_resp_request_limits){
-        .args_max = c->authenticated ? 1u << 20 : UNAUTHENTICATED_ARGS_MAX,
-        .bulk_max = c->authenticated || max < UNAUTHENTICATED_BULK_MAX ? max : UNAUTHENTICATED_BULK_MAX,
+        .args_max = c->authenticated ? INT32_MAX : UNAUTHENTICATED_ARGS_MAX,
+        .bulk_max = max < bulk_max ? max : bulk_max,
         .bytes_max = c->authenticated || max < INLINE_MAX ? max : INLINE_MAX,
         .inline_max = INLINE_MAX,
     };
@@ -286,8 +287,6 @@ void kvs_client_complete_pending(client *c, uint32_t count)
         free_if_unused(c);
         return;
     }
-    if (c->reads.queued)
-        kvs_end_read_window(&c->reads);
     kvs_client_release(c, HELD_ORDER);
     if (c->closing || c->read_eof)
         fc_loop_later(c->s->loop, &c->resume);
@@ -331,10 +330,16 @@ void kvs_clients_release_all_held(server *s)
 /* Replies with a protocol error for the request at `p`, and closes the connection. */
 static void reply_protocol_error(client *c, const char *p)
 {
-    if (c->request.error == FC_RESP_BAD_ARGUMENT) /* Use the same error message as Redis. */
+    fc_resp_error error = (fc_resp_error)c->request.error;
+    bool is_large = c->authenticated && (error == FC_RESP_REQUEST_TOO_LONG || error == FC_RESP_BAD_ARGUMENT_LENGTH);
+    if (error == FC_RESP_BAD_ARGUMENT) /* Use the same error message as Redis. */
         kvs_reply_error(&c->s->out, "ERR Protocol error: expected '$', got '%c'", p[c->request.error_at]);
     else
-        kvs_reply_error(&c->s->out, "ERR Protocol error: %s", fc_resp_error_text((fc_resp_error)c->request.error));
+        kvs_reply_error(&c->s->out, "ERR Protocol error: %s%s", fc_resp_error_text(error),
+                        is_large ? " (the limits are 512 MB per argument, and limits.request in total)" : "");
+    if (is_large) /* The client may be too busy sending to read the reply. */
+        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
+                     "closed a client whose request was malformed, or exceeded limits.request or 512 MB per argument");
     c->s->stats.errors++;
     kvs_client_close_after_reply(c);
 }

@@ -63,13 +63,6 @@ typedef struct login {
 #define CLIENT_READ_BYTES 65536u /* Size of one read from a socket. */
 #define OUT_FLUSH_BYTES 262144u  /* Accumulated replies are sent when they reach this size. */
 
-/* The reads that a client has put into batches since it last had no pending command. See kvs_admit_read. */
-typedef struct read_window {
-    uint32_t size; /* The number of such reads that are allowed; 0 until the first one. */
-    uint32_t queued, oversized;
-    uint64_t took_us;
-} read_window;
-
 struct client {
     fc_conn conn;
     server *s;
@@ -93,7 +86,6 @@ struct client {
     fc_grow pushes;      /* Out-of-band messages that wait for the end of an unsent reply. */
     uint32_t last_shard; /* Number of the shard that received the client's last batched command. */
     uint32_t parts;      /* Number of shards that have yet to finish the current cross-shard command. */
-    read_window reads;
     uint8_t held;
     uint8_t protocol;
     uint8_t db;        /* The selected database. */
@@ -186,8 +178,8 @@ void kvs_clients_release_held(server *s);
 /* Resumes all clients that are waiting to retry a request (HELD_RETRY), however many writes are pending. */
 void kvs_clients_release_all_held(server *s);
 /* Finalizes the reply at offset `from` of server.out: replaces it with an error if it exceeded the output buffer limit,
- * and drops it if CLIENT REPLY has disabled replies. Returns false if it exceeded the limit. */
-bool kvs_client_finish_reply(client *c, size_t from);
+ * and drops it if CLIENT REPLY has disabled replies. */
+void kvs_client_finish_reply(client *c, size_t from);
 /* Counts one more command of the client as queued in shard `sh` and waiting for its reply. */
 void kvs_client_add_pending(client *c, const shard *sh);
 /* Keeps replies in request order, although shards commit independently. If the reply at offset `from` of server.out is

@@ -119,11 +119,10 @@ void kvs_client_push(client *c, const char *p, size_t n)
     }
 }
 
-bool kvs_client_finish_reply(client *c, size_t from)
+void kvs_client_finish_reply(client *c, size_t from)
 {
     fc_resp_out *out = &c->s->out;
-    bool fits = !out->failed && out->n - from <= c->s->settings.output_bytes;
-    if (FC_UNLIKELY(!fits)) {
+    if (FC_UNLIKELY(out->failed || out->n - from > c->s->settings.output_bytes)) {
         out->failed = false;
         out->n = from;
         /* Redis disconnects the client. Many clients would then send a write such as LPOP again. */
@@ -132,7 +131,6 @@ bool kvs_client_finish_reply(client *c, size_t from)
     }
     if (FC_UNLIKELY(c->reply != REPLY_ON))
         out->n = from;
-    return fits;
 }
 
 /* --- reply ordering ----------------------------------------------------------------------------------------------- */

@@ -184,6 +184,11 @@ check_admission(const client *c, const fc_command *command, uint16_t server_flag
     bool is_script = command->flags & FC_COMMAND_SCRIPT;
     if (is_disk_full(s) && !is_script && fc_command_grows(command, args, argc))
         return KV_DISK_FULL;
+    size_t bytes = argc;
+    for (uint32_t i = 0; i < argc; i++)
+        bytes += args[i].n;
+    if (FC_UNLIKELY(bytes > CLIENT_READ_BYTES) && !kvs_has_memory_for(s, bytes, argc))
+        return KV_NO_MEMORY;
     memory_verdict verdict = kvs_admit_growth(s, command, args, argc);
     return FC_LIKELY(verdict == MEMORY_AVAILABLE) ? NULL : verdict == MEMORY_WAIT ? AWAITS_EVICTION : FC_KEYSPACE_FULL;
 }
@@ -204,19 +209,15 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
                          uint32_t argc, fc_kv_write write)
 {
     server *s = c->s;
-    if (s->waiting_bytes > s->waiting_bytes_max ||
-        (FC_UNLIKELY(may_be_costly(command)) && !kvs_admit_cost(sh, c->db, command, args, argc))) {
+    if (s->waiting_bytes > s->waiting_bytes_max) {
         if (!c->call)
             kvs_client_hold(c, HELD_RETRY);
         return false;
     }
     bool is_read = command->run && !is_logged(command);
-    if (is_read && kind == ITEM_COMMAND && !kvs_admit_read(c))
-        return defer_request(c, HELD_ORDER);
     batch *b = kvs_shard_open_batch(sh);
-    bool needs_limits = is_logged(command) && (command->flags & (FC_COMMAND_GROWS | FC_COMMAND_COSTLY));
     bool logs_time = is_read && kvs_has_overdue_key(sh, c->db, command, args, argc);
-    if (!b || (needs_limits && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
+    if (!b || (is_logged(command) && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
         !kvs_batch_add(b, c, command, kind, args, argc)) {
         PUT_ERROR(&s->out, "OOM not enough memory to queue the command");
         return true;

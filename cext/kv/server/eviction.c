@@ -15,6 +15,7 @@
 #include "server.h"
 
 #define MARGIN_MIN (32u << 10)
+#define ONCE_SLACK (64u << 20)
 #define CREDIT_MAX (8u << 10)
 #define COMMAND_OVERHEAD 56u /* Typical bytes by which a new key is larger than its command. */
 /* A round evicts up to this much more than it must, so that most writes need no round. */
@@ -84,12 +85,11 @@ static uint64_t pending_growth(const server *s)
 {
     uint64_t total = 0;
     FOR_SHARDS (s, sh) {
-        uint64_t bytes = growth_of(sh->open_batch);
+        total += growth_of(sh->open_batch);
         for (const batch *b = sh->queued; b; b = b->next)
-            bytes += growth_of(b);
+            total += growth_of(b);
         for (const batch *b = sh->proposed; b; b = b->next)
-            bytes += growth_of(b);
-        total += bytes ? bytes + sh->admitted_cost : 0;
+            total += growth_of(b);
     }
     return total;
 }
@@ -129,7 +129,7 @@ static memory_verdict admit_with_eviction(server *s)
     return evictable ? MEMORY_AVAILABLE : MEMORY_FULL;
 }
 
-static memory_verdict find_room(server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
+static memory_verdict find_room(server *s, const fc_slice *args, uint32_t argc)
 {
     uint64_t limit = s->settings.memory_bytes, bytes = COMMAND_OVERHEAD;
     if (FC_LIKELY(s->settings.eviction.policy == FC_NOEVICTION)) {
@@ -141,18 +141,18 @@ static memory_verdict find_room(server *s, const fc_command *command, const fc_s
     for (uint32_t i = 0; i < argc; i++)
         bytes += args[i].n;
     memory_verdict verdict = s->eviction.credit > 0 ? MEMORY_AVAILABLE : admit_with_eviction(s);
-    s->eviction.credit -= may_be_costly(command) ? s->eviction.credit : smaller(bytes, s->eviction.credit);
+    s->eviction.credit -= smaller(bytes, s->eviction.credit);
     return verdict;
 }
 
 memory_verdict kvs_admit_growth(server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    memory_verdict verdict = find_room(s, command, args, argc);
+    memory_verdict verdict = find_room(s, args, argc);
     if (FC_LIKELY(verdict != MEMORY_FULL))
         return verdict;
     if (command == &kvs_once_command) {
-        /* ONCE stores a reply whatever it wraps, so it may exceed the limit only as far as a transaction. */
-        if (s->eviction.used > limit_of(s) + TRANSACTION_SLACK)
+        /* ONCE stores a reply whatever it wraps, so it cannot be allowed without bound. */
+        if (s->eviction.used > limit_of(s) + ONCE_SLACK)
             return MEMORY_FULL;
         args += ONCE_INNER;
         argc -= ONCE_INNER;

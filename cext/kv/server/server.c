@@ -205,12 +205,15 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     if (s->waiting_bytes_max > settings->segment_bytes / 4)
         s->waiting_bytes_max = (uint32_t)(settings->segment_bytes / 4);
     s->memory_capacity = kvs_memory_capacity();
+    if (s->settings.output_bytes > s->memory_capacity / 2) /* A reply is held twice while it is queued. */
+        s->settings.output_bytes = s->memory_capacity / 2;
+    s->output_limits[CLASS_PUBSUB] = (output_limit){32 << 20, 8 << 20, 60}; /* The defaults of Redis. */
     s->announce.fn = kvs_peers_on_announce;
     fc_grow_init(&s->peer_message, UINT32_MAX);
     s->housekeeping.fn = on_housekeeping;
     /* The limit applies to each reply. The extra space holds the unsent replies that precede it: those of the pipeline
      * that is being read, and those of a batch that is applied meanwhile. */
-    s->out = fc_resp_out_growing(settings->output_bytes + 2 * OUT_FLUSH_BYTES, 2);
+    s->out = fc_resp_out_growing(s->settings.output_bytes + 2 * OUT_FLUSH_BYTES, 2);
     kvs_notifications_set(s, s->settings.notify_events);
     s->get = fc_command_find((fc_slice){"get", 3});
     s->keepalive_s = KEEPALIVE_S;

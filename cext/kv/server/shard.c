@@ -6,7 +6,6 @@
 #include <string.h>
 #include <sys/random.h>
 
-#include "capacity.h"
 #include "fc/base/thread.h"
 #include "kv/cluster/replica.h"
 #include "kv/scripting/scripting.h"
@@ -366,8 +365,6 @@ static bool propose_waiting(shard *sh)
                 b->scripts = kvs_acl_is_outdated(s, b, &b->items[i]);
             b->settings_version = s->settings_version;
         }
-        if (!b->scripts && !b->effects)
-            b->scripts = kvs_must_time_batch(sh, b);
         if (FC_UNLIKELY(evicts) && must_evict_before(sh, b)) {
             queue_evictions(sh, NULL, true);
             if (first_waiting(sh) != b)

@@ -46,9 +46,6 @@ struct shard {
     fc_kv_entry_id *skipped; /* Log entries that are not applied on any replica (see fc_kvserver_skip_entry). */
     uint32_t skipped_count;
     uint64_t watch_failures; /* Replayed transactions that were aborted by WATCH. */
-    /* Estimated work, in bytes, of the expensive commands (FC_COMMAND_COSTLY) accepted since a log entry was last
-     * applied. */
-    uint64_t admitted_cost;
     shard_eviction eviction;
 
     bool snapshot_requested;

@@ -98,9 +98,6 @@ enum {
     /* The command reveals keys that it does not name, so it requires read access to all keys. */
     FC_COMMAND_READS_ANY_KEY = 1 << 19,
     FC_COMMAND_ALL = 1 << 20, /* Operates on the whole keyspace (DBSIZE, SCAN, FLUSHALL). */
-    /* A write whose work can be far out of proportion to its arguments and to the data that it deletes, such as COPY or
-     * SUNIONSTORE. fc_keyspace_cost estimates that work. */
-    FC_COMMAND_COSTLY = 1 << 21,
     FC_COMMAND_CROSS_DB = 1 << 22, /* May use a database other than fc_call.db (MOVE, COPY, SWAPDB). */
     /* The command runs Lua code. Only commands that the server layer defines have this flag. */
     FC_COMMAND_SCRIPT = 1 << 23,
@@ -133,9 +130,6 @@ typedef struct fc_key_visitor {
 typedef struct fc_command {
     const char *name; /* In lower case. A subcommand is named like "config|get". */
     int16_t arity;    /* Argument count including the name; -N means at least N. */
-    /* The write's work depends only on its arguments and on the data that it deletes, however large its keys are. If
-     * in doubt, leave this unset: long batches of the command are then merely timed before they are logged. */
-    bool cheap;
     uint32_t flags;
     int (*run)(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out);
     fc_key_spec keys[FC_KEY_SPECS_MAX];
@@ -191,8 +185,6 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
  * FC_KEYSPACE_FULL before logging them. */
 bool fc_keyspace_full(const fc_keyspace *k);
 #define FC_KEYSPACE_FULL "OOM command not allowed when used memory > 'maxmemory'."
-/* Estimates the bytes that a command flagged FC_COMMAND_COSTLY would scan or allocate if it ran now. */
-uint64_t fc_keyspace_cost(fc_keyspace *k, uint8_t db, const fc_command *c, const fc_slice *args, uint32_t argc);
 /* Prefetches the entries of `keys` into the CPU cache. Pass about 16 keys of a pipeline so that their cache misses
  * overlap. */
 void fc_keyspace_prefetch(const fc_keyspace *k, uint8_t db, const fc_slice *keys, uint32_t count);

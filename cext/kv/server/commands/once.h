@@ -5,10 +5,6 @@
 #include "kv/server/dispatch.h"
 
 extern const fc_command kvs_once_command;
-static inline bool may_be_costly(const fc_command *c)
-{
-    return (c->flags & FC_COMMAND_COSTLY) || c == &kvs_once_command;
-}
 /* Finds a command's keys as fc_command_keys does, and also looks inside ONCE, the wrapper that makes a command
  * idempotent. */
 int kvs_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity);

@@ -253,6 +253,20 @@ static void feed_monitors(client *c, shard *sh, const batch *commands)
     }
 }
 
+/* Checks limits.memory again, because other clients may have reached it since the commands were queued. */
+static bool is_over_memory_limit(server *s, const batch *commands)
+{
+    for (uint32_t i = 0, argc; s->settings.memory_bytes && commands->grows && i < commands->count; i++) {
+        const item *it = &commands->items[i];
+        if (!it->logged || !(it->command->flags & FC_COMMAND_GROWS))
+            continue;
+        const fc_slice *args = kvs_batch_args(s, commands, it, &argc);
+        if (args && kvs_admit_growth(s, it->command, args, argc) == MEMORY_FULL)
+            return true;
+    }
+    return false;
+}
+
 static void exec(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
@@ -276,8 +290,10 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
         kvs_reply_redirect(s, c->slot);
     } else if (commands->entry.len && s->stats.error && !s->host) {
         PUT_ERROR(&s->out, KV_READ_ONLY);
-    } else if (kvs_is_transaction_too_costly(sh, commands)) {
-        PUT_ERROR(&s->out, "EXECABORT Transaction discarded because its writes would scan or copy more than 32 GB.");
+    } else if (commands->grows && !kvs_has_memory_for(s, commands->entry.len, commands->arguments)) {
+        PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of: " KV_NO_MEMORY);
+    } else if (is_over_memory_limit(s, commands)) {
+        PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of: " FC_KEYSPACE_FULL);
     } else {
         if (has_monitors(s))
             feed_monitors(c, sh, commands);

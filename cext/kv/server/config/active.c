@@ -156,9 +156,6 @@ static const char *check_output_limits(const server *s, fc_slice text, char valu
     memcpy(limits, s->output_limits, sizeof limits);
     const char *reason = parse_output_limits(text, limits);
     format_output_limits(limits, value);
-    if (!reason &&
-        (limits[CLASS_NORMAL].hard > s->settings.output_bytes || limits[CLASS_PUBSUB].hard > s->settings.output_bytes))
-        return "the hard limit must not exceed `limits.output` of the configuration file, which always applies";
     return reason;
 }
 

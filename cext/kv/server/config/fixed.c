@@ -23,6 +23,10 @@ static const char REQUEST[] = "the request size is limited by `limits.request` i
 
 static int64_t get_port(const server *s) { return s->settings.port; }
 static int64_t get_request_bytes(const server *s) { return s->settings.request_bytes; }
+static int64_t get_bulk_bytes(const server *s)
+{
+    return s->settings.request_bytes < FC_STRING_MAX ? s->settings.request_bytes : FC_STRING_MAX;
+}
 static int64_t get_election_ms(const server *s) { return s->settings.election_ms; }
 static int64_t has_log(const server *s) { return s->settings.write != FC_KV_MEMORY; }
 static int64_t get_cluster_enabled(const server *s) { return is_sharded(s); }
@@ -52,7 +56,7 @@ const parameter kvs_fixed_parameters[] = {
     {"maxmemory-clients", NULL, .initial = "0",
      .fixed = "there is no limit for all clients together. Use maxclients and client-output-buffer-limit"},
     {"port", NULL, INTEGER(0, 65535), .get = get_port, .fixed = LISTEN},
-    {"proto-max-bulk-len", NULL, MEMORY(0, INT64_MAX), .get = get_request_bytes, .fixed = REQUEST},
+    {"proto-max-bulk-len", NULL, MEMORY(0, INT64_MAX), .get = get_bulk_bytes, .fixed = REQUEST},
     {"always-show-logo", NULL, .initial = "no", .fixed = IMMUTABLE},
     {"aof_rewrite_cpulist", NULL, .initial = "", .fixed = IMMUTABLE},
     {"appenddirname", NULL, .initial = "", .fixed = IMMUTABLE},
