@@ -1,5 +1,6 @@
 /* Replicated mode (forward.h): a follower's session with the leader, and the fate of requests during a failover. */
 #include <errno.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "fc/base/event.h"
@@ -18,7 +19,7 @@
 #define IN_FLIGHT_MAX 64u /* Batches that may await the leader. Further commands accumulate in the open batch. */
 #define REFUSAL_MS 5000u  /* After the disk was last assumed to be full, another refusal is likely for this long. */
 #define FIELDS(m) \
-    {&(m).type, &(m).term, &(m).session, &(m).sequence, &(m).lock, &(m).round, &(m).index, &(m).time_ms, &(m).flags}
+    {&(m).type, &(m).term, &(m).session, &(m).sequence, &(m).round, &(m).index, &(m).seed, &(m).flags}
 
 static uint64_t applied_index(const shard *sh) { return fc_raft_group_status_of(sh->replica.group).last_applied; }
 static bool has_remote_leader(const shard *sh)
@@ -62,23 +63,27 @@ static void send_to_leader(shard *sh, forward_message m)
 static void poll_leader(shard *sh, bool read)
 {
     forwarder *f = &sh->replica.forwarder;
-    bool overdue = f->sequence && sh->proposed && fc_loop_now_ms(sh->s->loop) > f->progress_ms + 2 * HOUSEKEEPING_MS;
+    bool overdue = f->sequence && (sh->proposed || forwarded_scripts(sh)) && fc_loop_now_ms(sh->s->loop) > f->progress_ms + 2 * HOUSEKEEPING_MS;
     f->round += read;
     send_to_leader(sh, (forward_message){.type = FORWARD_POLL,
                                          .sequence = f->sequence,
-                                         .lock = f->lock,
                                          .round = read ? f->round : 0,
                                          .flags = overdue});
 }
 
 static void send_entry(shard *sh, const batch *b)
 {
-    send_to_leader(sh, (forward_message){.type = FORWARD_ENTRY,
+    fc_grow scripts = {.max = SIZE_MAX / 2};
+    if (b->scripts)
+        kvs_encode_scripts(&scripts, b);
+    const fc_grow *payload = b->scripts ? &scripts : &b->entry;
+    send_to_leader(sh, (forward_message){.type = b->scripts ? FORWARD_SCRIPTS : FORWARD_ENTRY,
                                          .sequence = b->sequence,
-                                         .lock = b->lock,
                                          .index = b->settings_version,
-                                         .flags = batch_propose_flags(b),
-                                         .payload = {b->entry.p, b->entry.len}});
+                                         .seed = b->script_seed,
+                                         .flags = batch_propose_flags(b) | (b->disk_full ? FORWARD_DISK_FULL : 0),
+                                         .payload = {payload->p, payload->len}});
+    free(scripts.p);
 }
 
 int kvs_forward_submit(shard *sh, batch *b)
@@ -92,8 +97,6 @@ int kvs_forward_submit(shard *sh, batch *b)
     if (!is_available(sh) || in_flight >= (expects_refusal ? 1 : IN_FLIGHT_MAX))
         return -EAGAIN;
     b->position = POSITION_UNKNOWN;
-    b->lock = b->effects ? f->lock : 0;
-    f->lock = 0;
     if (b->entry.len) {
         b->sequence = ++f->sequence;
         send_entry(sh, b);
@@ -104,17 +107,14 @@ int kvs_forward_submit(shard *sh, batch *b)
     return 0;
 }
 
-bool kvs_forward_acquire_lock(shard *sh)
+void kvs_forward_scripts(shard *sh, batch *b)
 {
-    forwarder *f = &sh->replica.forwarder;
     if (!is_available(sh))
-        return false;
-    if (!f->lock) {
-        f->lock = ++f->locks;
-        f->lock_index = POSITION_UNKNOWN;
-        poll_leader(sh, false);
-    }
-    return applied_index(sh) >= f->lock_index;
+        return;
+    b->state = BATCH_FORWARDED;
+    b->sequence = ++sh->replica.forwarder.sequence;
+    b->script_seed = fc_hash_next(&sh->s->rng);
+    send_entry(sh, b);
 }
 
 void kvs_forward_refresh_matches(shard *sh)
@@ -131,7 +131,7 @@ static void start_session(shard *sh)
     kvs_scripts_cancel(sh);
     f->term = fc_raft_group_status_of(sh->replica.group).raft.term;
     f->session = fc_hash_next(&sh->s->rng) | 1;
-    f->sequence = f->round = f->locks = f->lock = f->match_count = 0;
+    f->sequence = f->round = f->match_count = 0;
     f->synced = false;
     f->sync_index = POSITION_UNKNOWN;
     for (batch *b = sh->proposed; b; b = b->next)
@@ -139,6 +139,8 @@ static void start_session(shard *sh)
             b->refused = 0;
             b->position = POSITION_UNKNOWN;
         }
+    if (forwarded_scripts(sh))
+        sh->queued->refused = 0;
     poll_leader(sh, true);
 }
 
@@ -151,11 +153,9 @@ static void follow_term(shard *sh)
 
 void kvs_forward_on_leader_changed(shard *sh, bool was_leader)
 {
-    const forwarder *f = &sh->replica.forwarder;
     if (!was_leader) {
-        /* Even if the same leader returns, clients may have left meanwhile, and a new session discards their requests.
-         * A script that made this node miss the heartbeats must not be restarted, or it would never finish. */
-        if (sh->replica.leader && !(f->lock && f->lock_index != POSITION_UNKNOWN))
+        /* Even if the same leader returns, clients may have left meanwhile. A new session discards their requests. */
+        if (sh->replica.leader)
             start_session(sh);
         else
             follow_term(sh);
@@ -167,8 +167,7 @@ void kvs_forward_on_leader_changed(shard *sh, bool was_leader)
         b->read_round = 0;
     }
     start_session(sh);
-    kvs_shard_drop_forwarded(sh, 0, false);
-    sh->replica.forwarder.lock_expires_ms = 0;
+    kvs_shard_drop_forwarded(sh, 0);
 }
 
 void kvs_forward_resume(shard *sh)
@@ -188,8 +187,26 @@ void kvs_forward_resume(shard *sh)
 
 /* --- completion --------------------------------------------------------------------------------------------------- */
 
+/* Completes the forwarded scripts at log index `index`. */
+static void accept_results(shard *sh, uint64_t index, fc_slice entry, fc_slice results)
+{
+    uint32_t next_item;
+    batch *output = kvs_decode_results(sh->s, sh->queued, entry, results, &next_item);
+    if (!output) /* Sending the scripts again could repeat their writes. */
+        fc_out_of_memory(0);
+    output->position = index;
+    sh->queued->refused = 0;
+    kvs_shard_add_results(sh, output, next_item);
+}
+
 bool kvs_forward_claim(shard *sh, const fc_raft_committed_entry *e)
 {
+    if (forwarded_scripts(sh) && e->entry.n > ENTRY_HEADER_BYTES &&
+        fc_get64(e->entry.p + 8) == sh->queued->script_seed) {
+        uint32_t n = fc_get32(e->entry.p + e->entry.n - 4);
+        accept_results(sh, e->index, (fc_slice){e->entry.p, n}, (fc_slice){e->entry.p + n, e->entry.n - n});
+        return true;
+    }
     batch *own = e->entry.n >= ENTRY_HEADER_BYTES ? sh->proposed : NULL;
     while (own && (own->entry.len != e->entry.n || batch_seed(own) != fc_get64(e->entry.p + 8)))
         own = own->next;
@@ -221,6 +238,14 @@ void kvs_forward_advance(shard *sh)
     if (sh->replica.is_leader || sh->error || (f->synced && !shard_is_busy(sh)))
         return;
     uint64_t applied = applied_index(sh);
+    batch *scripts = forwarded_scripts(sh);
+    if (scripts && scripts->refused && applied >= scripts->position) {
+        int error = scripts->refused;
+        scripts->state = BATCH_NEW;
+        scripts->refused = 0;
+        if (error != -EAGAIN) /* Otherwise the leader's response was lost, and the scripts wrote nothing. */
+            kvs_shard_on_refused(sh, error);
+    }
     kvs_shard_commit(sh, applied);
     if (!f->synced && applied >= f->sync_index && matches_leader(sh))
         kvs_forward_resume(sh);
@@ -235,15 +260,24 @@ static void on_read_index(shard *sh, const forward_message *m)
     if (!f->synced && m->index < f->sync_index)
         f->sync_index = m->index;
     for (batch *b = f->synced ? sh->proposed : NULL; b; b = b->next)
-        if (!b->entry.len && b->sequence <= m->round && m->index < b->position)
+        if (!b->entry.len && b->state != BATCH_EFFECTS && b->sequence <= m->round && m->index < b->position)
             b->position = m->index;
+}
+
+/* An entry that appears in the log by m->index was accepted after all; see kvs_forward_claim. */
+static void mark_refused(batch *b, const forward_message *m)
+{
+    if (b->sequence > m->sequence || b->refused)
+        return;
+    b->refused = m->flags == EAGAIN && b->scripts ? -EAGAIN : m->flags == EAGAIN || m->flags == ENOSPC ? -ENOSPC : -ENOMEM;
+    b->position = m->index;
 }
 
 static void on_response(shard *sh, const forward_message *m)
 {
     forwarder *f = &sh->replica.forwarder;
     /* Until the session is synced, the proposed batches have the numbers of an earlier session. */
-    batch *first = f->synced ? sh->proposed : NULL;
+    batch *first = f->synced ? sh->proposed : NULL, *scripts = f->synced ? forwarded_scripts(sh) : NULL;
     switch (m->type) {
     case FORWARD_READ_INDEX:
         on_read_index(sh, m);
@@ -252,25 +286,19 @@ static void on_response(shard *sh, const forward_message *m)
         for (const batch *b = first; b; b = b->next)
             if (b->entry.len && b->sequence > m->sequence)
                 send_entry(sh, b);
+        if (scripts && scripts->sequence > m->sequence)
+            send_entry(sh, scripts);
         break;
     case FORWARD_REFUSED:
-        /* An entry that appears in the log by that index was accepted after all; see kvs_forward_claim. */
         for (batch *b = first; b; b = b->next)
-            if (b->entry.len && b->sequence <= m->sequence && !b->refused) {
-                b->refused = m->flags == ENOSPC ? -ENOSPC : -EMSGSIZE;
-                b->position = m->index;
-            }
+            if (b->entry.len)
+                mark_refused(b, m);
+        if (scripts)
+            mark_refused(scripts, m);
         break;
-    case FORWARD_LOCKED:
-        if (m->lock == f->lock) {
-            f->lock_index = m->index;
-            f->lock_time_ms = m->time_ms;
-        }
-        break;
-    case FORWARD_EXPIRED:
-        /* Scripts that only read did not need the lock to last, because they arrived before it was requested. */
-        if (m->lock == f->lock || (first && first->entry.len && first->lock == m->lock))
-            start_session(sh);
+    case FORWARD_RESULTS:
+        if (scripts && scripts->sequence == m->sequence)
+            accept_results(sh, m->index, (fc_slice){"", 0}, m->payload);
         break;
     case FORWARD_OUTDATED:
         start_session(sh); /* The new session catches up before it submits the batches again. */
@@ -281,7 +309,7 @@ static void on_response(shard *sh, const forward_message *m)
     kvs_forward_advance(sh);
 }
 
-/* --- scripts on other nodes --------------------------------------------------------------------------------------- */
+/* --- the leader's scripts ----------------------------------------------------------------------------------------- */
 
 void kvs_forward_announce_script(shard *sh)
 {
@@ -289,26 +317,20 @@ void kvs_forward_announce_script(shard *sh)
     forwarder *f = &sh->replica.forwarder;
     script_state state = !s->scripting ? SCRIPT_IDLE : kvs_script_busy_error(s) ? SCRIPT_BUSY : SCRIPT_RUNNING;
     if (state != SCRIPT_IDLE || f->announced_script)
-        kvs_forward_send(s, 0, &(forward_message){.type = FORWARD_SCRIPT, .flags = state});
+        kvs_forward_send(s, 0, &(forward_message){.type = FORWARD_SCRIPT_STATE, .flags = state});
     f->announced_script = state != SCRIPT_IDLE;
 }
 
-static void set_remote_script(shard *sh, uint64_t node, script_state state)
+static void set_remote_script(shard *sh, script_state state)
 {
-    server *s = sh->s;
-    forwarder *f = &sh->replica.forwarder;
-    if (state == SCRIPT_IDLE && node != f->script_node)
-        return;
-    f->script_node = node;
-    f->script_seen_ms = fc_loop_now_ms(s->loop);
-    s->remote_script = state;
-    kvs_clients_release_all_held(s);
+    sh->replica.forwarder.script_seen_ms = fc_loop_now_ms(sh->s->loop);
+    sh->s->remote_script = state;
+    kvs_clients_release_all_held(sh->s);
 }
 
 void kvs_forward_kill_script(server *s)
 {
-    uint64_t node = s->shards[FC_KV_REPLICATED_GROUP]->replica.forwarder.script_node;
-    kvs_forward_send(s, node, &(forward_message){.type = FORWARD_KILL});
+    send_to_leader(s->shards[FC_KV_REPLICATED_GROUP], (forward_message){.type = FORWARD_KILL});
 }
 
 void kvs_forward_receive(server *s, uint64_t from, fc_slice text)
@@ -323,11 +345,11 @@ void kvs_forward_receive(server *s, uint64_t from, fc_slice text)
         return;
     m.payload = (fc_slice){p, (size_t)(end - p)};
     follow_term(sh);
-    if (m.type == FORWARD_ENTRY || m.type == FORWARD_POLL) {
+    if (m.type <= FORWARD_POLL) {
         kvs_forward_serve(sh, from, &m);
-    } else if (m.type == FORWARD_SCRIPT && m.flags <= SCRIPT_BUSY) {
-        kvs_forward_renew_lock(sh, from);
-        set_remote_script(sh, from, (script_state)m.flags);
+    } else if (m.type == FORWARD_SCRIPT_STATE) {
+        if (from == sh->replica.leader && m.flags <= SCRIPT_BUSY)
+            set_remote_script(sh, (script_state)m.flags);
     } else if (m.type == FORWARD_KILL) {
         kvs_script_stop(s);
     } else if (m.session == sh->replica.forwarder.session) {
@@ -369,7 +391,7 @@ void kvs_forward_on_snapshot(shard *sh)
     const batch *write = sh->proposed;
     while (write && !write->entry.len)
         write = write->next;
-    if (write) { /* The snapshot does not tell whether it includes the write. */
+    if (write || forwarded_scripts(sh)) { /* The snapshot does not tell whether it includes the write. */
         kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
         start_session(sh);
     }
@@ -400,8 +422,8 @@ void kvs_forward_tick(server *s)
     follow_term(sh);
     kvs_forward_announce_script(sh);
     if (s->remote_script &&
-        (now_ms > f->script_seen_ms + election_ms + HOUSEKEEPING_MS || !fc_kvserver_is_connected(s, f->script_node)))
-        set_remote_script(sh, f->script_node, SCRIPT_IDLE);
+        (now_ms > f->script_seen_ms + election_ms + HOUSEKEEPING_MS || !has_remote_leader(sh)))
+        set_remote_script(sh, SCRIPT_IDLE);
     kvs_forward_advance(sh);
     if (!shard_is_busy(sh) || s->scripting || s->remote_script || sh->replica.is_leader || !is_available(sh))
         f->progress_ms = now_ms;
@@ -409,14 +431,10 @@ void kvs_forward_tick(server *s)
         f->available_ms = now_ms;
     if (!f->cut_off && (now_ms > f->available_ms + hold_ms || now_ms > f->progress_ms + STALL_ELECTIONS * election_ms))
         give_up(sh);
-    if (f->cut_off) { /* Weak read levels still let clients block, or queue scripts, which need the log lock. */
+    if (f->cut_off) { /* Weak read levels still let clients block, or queue scripts, which need the leader. */
         kvs_forward_close_listeners(s, true);
         kvs_shard_reject_waiting(sh, NULL);
     }
-    if (!sh->queued && !batch_has_work(sh->open_batch))
-        f->lock = 0; /* The scripts that needed it were rejected. */
-    if (sh->replica.is_leader)
-        kvs_forward_expire_lock(sh);
-    else if (!f->synced || shard_is_busy(sh) || s->held_first)
+    if (!sh->replica.is_leader && (!f->synced || shard_is_busy(sh) || s->held_first))
         poll_leader(sh, true);
 }

@@ -6,8 +6,8 @@
  *     writes    It forwards each batch's log entry, recognises the entry by its random seed when it is committed, and
  *               then executes the batch and replies.
  *     reads     It obtains the leader's commit index (ReadIndex), and executes the batch once it has applied it.
- *     scripts   It obtains the log lock: the leader commits all earlier entries, and appends no others until the
- *               follower has run its scripts and forwarded their writes (scripting/effects.c).
+ *     scripts   It forwards the whole batch. The leader runs it (scripting/effects.c) and returns the results, from
+ *               which the follower builds the batch that it would have produced itself (forward_scripts.c).
  *
  * A follower's messages belong to a session, which ends with the term at the latest. The leader accepts a session's
  * entries only in sequence, so retransmission can neither duplicate nor reorder them. A new session starts with a
@@ -24,55 +24,50 @@
 
 typedef enum forward_type {
     /* Requests to the leader. */
-    FORWARD_ENTRY, /* sequence, lock, flags, and the batch's settings_version as index; the payload is a log entry. */
-    FORWARD_POLL,  /* The last sequence sent, the lock wanted, a ReadIndex round, and whether an entry is overdue. */
+    FORWARD_ENTRY,   /* sequence, flags, and the batch's settings_version as index; the payload is a log entry. */
+    FORWARD_SCRIPTS, /* The same and a seed; the payload is a batch with scripts. */
+    FORWARD_POLL,    /* The last sequence sent, a ReadIndex round, and whether an entry is overdue. */
+    FORWARD_KILL,    /* SCRIPT KILL. */
     /* Responses. */
     FORWARD_READ_INDEX, /* round, index; the payload has the match index (8 bytes) of each of the leader's followers. */
     FORWARD_RESEND,     /* The entries after `sequence` were lost. */
-    FORWARD_REFUSED,    /* The log refused entry `sequence`; `flags` is the error number. */
-    FORWARD_LOCKED,     /* `lock` is granted, at log index `index` and time `time_ms`. */
-    FORWARD_EXPIRED,    /* `lock` has expired, so its entry and all later ones of the session are ignored. */
+    FORWARD_REFUSED,    /* The log refused entry `sequence`; `flags` is the error number, or EAGAIN if unknown. */
+    FORWARD_RESULTS,    /* The scripts of `sequence` ran at log index `index`, and wrote nothing. */
     FORWARD_OUTDATED,   /* The session's further entries are ignored, because a user has changed since. */
-    /* Messages between any nodes. */
-    FORWARD_SCRIPT, /* `flags` is the sender's script_state. */
-    FORWARD_KILL,   /* SCRIPT KILL. */
+    FORWARD_SCRIPT_STATE, /* To all followers. `flags` is the leader's script_state. */
 } forward_type;
 
 /* A PEER_FORWARD message: these fields as varints, then the payload. Fields that a type does not use are 0. */
 typedef struct forward_message {
-    uint64_t type, term, session, sequence, lock, round, index, time_ms, flags;
+    uint64_t type, term, session, sequence, round, index, seed, flags;
     fc_slice payload;
 } forward_message;
+
+#define FORWARD_DISK_FULL (1u << 8) /* In addition to the PROPOSE_* flags: batch.disk_full. */
 
 typedef enum script_state { SCRIPT_IDLE, SCRIPT_RUNNING, SCRIPT_BUSY } script_state;
 
 /* This node's session with the leader. */
 typedef struct forwarder {
     uint64_t term, session;
-    uint64_t sequence, round, locks; /* The numbers of entries, ReadIndex rounds and locks requested in the session. */
+    uint64_t sequence, round; /* The numbers of entries and ReadIndex rounds requested in the session. */
     bool synced;                     /* The outcome of all entries of earlier sessions is known. */
     uint64_t sync_index;             /* The index at which `synced` becomes true, or POSITION_UNKNOWN. */
-    uint64_t lock;                   /* The number of the log lock that is requested or held, or 0. */
-    uint64_t lock_index;             /* The lock is held once this index is applied; POSITION_UNKNOWN until granted. */
-    uint64_t lock_time_ms;           /* The leader's clock when it granted the lock. */
     uint64_t progress_ms;            /* Loop time at which no request was waiting, or one completed. */
     uint64_t available_ms;           /* Loop time at which the node was last able to serve requests. */
     bool cut_off;                    /* Requests are no longer held, because no leader was found in time. */
     bool has_served;                 /* Some session has been synced. */
     bool announced_script;           /* Other nodes believe that this node is running a script. */
-    uint64_t script_seen_ms;         /* Loop time at which `script_node` last reported its script. */
-    uint64_t script_node;
+    uint64_t script_seen_ms;         /* Loop time at which the leader last reported its script. */
     uint64_t match_indexes[FC_RAFT_MEMBERS]; /* Of the leader's followers, for WAIT. */
     uint32_t match_count;
-    uint64_t lock_expires_ms; /* On the leader: when the lock that a follower holds expires; 0 if none is held. */
 } forwarder;
 
 /* The leader's record of a follower's session. */
 typedef struct follower_session {
     uint64_t id;
     uint64_t start_index;    /* No entry of an earlier session has a higher log index. */
-    uint64_t sequence, lock; /* The last entry and the last lock request that were accepted. */
-    uint32_t late_entries;   /* Consecutive entries that arrived after their lock had expired. */
+    uint64_t sequence; /* The last entry that was accepted. */
 } follower_session;
 
 /* --- forward.c ---------------------------------------------------------------------------------------------------- */
@@ -83,8 +78,8 @@ void kvs_forward_receive(server *s, uint64_t from, fc_slice text);
 bool kvs_forward_is_ready(const shard *sh);
 /* Forwards a batch's entry, or starts a ReadIndex round if it has none. Returns 0, or -EAGAIN if it must wait. */
 int kvs_forward_submit(shard *sh, batch *b);
-/* Requests the log lock, and returns whether this node holds it. */
-bool kvs_forward_acquire_lock(shard *sh);
+/* Asks the leader to run the scripts of `b`, the oldest queued batch. Does nothing if there is no leader. */
+void kvs_forward_scripts(shard *sh, batch *b);
 /* Requests the followers' match indexes, unless this node is the leader. */
 void kvs_forward_refresh_matches(shard *sh);
 /* If a committed entry belongs to one of this node's batches, sets that batch's position and returns true. */
@@ -98,7 +93,7 @@ void kvs_forward_resume(shard *sh);
 void kvs_forward_on_snapshot(shard *sh);
 /* Tells the other nodes whether this node is running a script. */
 void kvs_forward_announce_script(shard *sh);
-/* Asks the node that is running a script to kill it. REQUIRES: server.remote_script is not SCRIPT_IDLE. */
+/* Asks the leader to kill its script. REQUIRES: server.remote_script is not SCRIPT_IDLE. */
 void kvs_forward_kill_script(server *s);
 /* Retransmits, and enforces the time limits. Called periodically. */
 void kvs_forward_tick(server *s);
@@ -115,13 +110,20 @@ const char *kvs_forward_refuse_client(server *s);
 /* --- forward_leader.c --------------------------------------------------------------------------------------------- */
 
 void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m);
-/* Grants the lock request at the head of the queue. REQUIRES: all earlier entries are applied. */
-void kvs_forward_grant_lock(shard *sh);
-/* Extends the lock if node `from` holds it. */
-void kvs_forward_renew_lock(shard *sh, uint64_t from);
-/* Revokes the lock if its holder has disconnected or has not used it in time. */
-void kvs_forward_expire_lock(shard *sh);
+/* Passes the results of a follower's scripts to it. If `output` has a log entry, they are added to that, so that they
+ * survive this leader, and the result is true. */
+bool kvs_forward_return_results(shard *sh, batch *output);
 /* Tells a follower that the log refused its entry `b` with the negative error code `error`. */
 void kvs_forward_refuse(shard *sh, const batch *b, int error);
+
+/* --- forward_scripts.c. Encoders abort if memory is exhausted, and decoders return false or NULL. ------------------- */
+
+void kvs_encode_scripts(fc_grow *to, const batch *b);
+/* Fills the empty batch `b` from the output of kvs_encode_scripts. */
+bool kvs_decode_scripts(server *s, batch *b, fc_slice text);
+void kvs_encode_results(fc_grow *to, const batch *output);
+/* Returns the batch that the leader has made of `source`, and sets *next_item to the first item that has not run.
+ * `entry` is that batch's log entry without the results, and may be empty. */
+batch *kvs_decode_results(server *s, const batch *source, fc_slice entry, fc_slice results, uint32_t *next_item);
 
 #endif

@@ -1,15 +1,11 @@
-/* Replicated mode (forward.h): the leader's handling of its followers' entries, reads and lock requests.
- *
- * An entry or a lock request becomes a batch without items in the shard's queue, in order with the leader's own
- * batches. A lock request counts as a batch with scripts, so it waits for all earlier entries and blocks later ones. */
+/* Replicated mode (forward.h): the leader's handling of its followers' entries, scripts and reads. Entries and scripts
+ * become batches in the shard's queue, in order with the leader's own. */
 #include <errno.h>
 #include <stdlib.h>
 
+#include "fc/base/event.h"
 #include "forward.h"
 #include "kv/server/server.h"
-
-#define LOCK_MIN_MS (3 * HOUSEKEEPING_MS) /* The holder renews its lock once per housekeeping interval. */
-#define LOCK_DOUBLINGS_MAX 3u
 
 /* --- reads -------------------------------------------------------------------------------------------------------- */
 
@@ -67,15 +63,14 @@ static bool is_quorum_with(const shard *sh, uint64_t id)
         voters += votes;
         present += votes && (members->all[i].id == id || members->all[i].id == sh->s->settings.id);
     }
-    return 2 * present > voters;
+    return sh->replica.is_leader && !fc_raft_group_status_of(sh->replica.group).changing && 2 * present > voters;
 }
 
 static void start_read(shard *sh, follower_read read)
 {
     read.reading.done = on_confirmed;
     read.sh = sh;
-    if (sh->replica.is_leader && !fc_raft_group_status_of(sh->replica.group).changing &&
-        is_quorum_with(sh, read.from)) {
+    if (is_quorum_with(sh, read.from)) {
         send_read_index(&read);
         return;
     }
@@ -87,134 +82,66 @@ static void start_read(shard *sh, follower_read read)
         free(pending);
 }
 
-/* --- the log lock ------------------------------------------------------------------------------------------------- */
-
-/* Returns the request of the follower that holds the lock, or NULL. */
-static batch *lock_holder(const shard *sh) { return sh->replica.forwarder.lock_expires_ms ? sh->queued : NULL; }
-
-static void send_lock(shard *sh, const batch *request)
-{
-    /* Scripts can read the replication ID, and a follower that has just started does not have it yet. */
-    kvs_peers_send_replication_id(sh->s, request->origin);
-    kvs_forward_send(sh->s, request->origin,
-                     &(forward_message){.type = FORWARD_LOCKED,
-                                        .session = request->session,
-                                        .lock = request->lock,
-                                        .index = sh->committed,
-                                        .time_ms = kvs_clock_ms(sh->s)});
-}
-
-/* A script that cannot yield in time would be repeated for ever, so each late entry doubles the follower's time. */
-static void extend_lock(shard *sh)
-{
-    server *s = sh->s;
-    const peer_info *peer = kvs_peers_get(s, sh->queued->origin);
-    uint64_t ms = s->settings.election_ms > LOCK_MIN_MS ? s->settings.election_ms : LOCK_MIN_MS;
-    sh->replica.forwarder.lock_expires_ms = fc_loop_now_ms(s->loop) + (ms << (peer ? peer->session.late_entries : 0));
-}
-
-void kvs_forward_grant_lock(shard *sh)
-{
-    if (lock_holder(sh))
-        return;
-    extend_lock(sh);
-    send_lock(sh, sh->queued);
-}
-
-void kvs_forward_renew_lock(shard *sh, uint64_t from)
-{
-    if (lock_holder(sh) && lock_holder(sh)->origin == from)
-        extend_lock(sh);
-}
-
-void kvs_forward_expire_lock(shard *sh)
-{
-    const batch *holder = lock_holder(sh);
-    if (holder && (fc_loop_now_ms(sh->s->loop) >= sh->replica.forwarder.lock_expires_ms ||
-                   !fc_kvserver_is_connected(sh->s, holder->origin)))
-        kvs_shard_drop_forwarded(sh, holder->origin, true);
-}
-
-static const batch *find_lock_request(const shard *sh, uint64_t from)
-{
-    const batch *b = sh->queued;
-    while (b && !(b->origin == from && b->scripts))
-        b = b->next;
-    return b;
-}
-
-static void send_expired(shard *sh, uint64_t to, const forward_message *m)
-{
-    kvs_forward_send(sh->s, to, &(forward_message){.type = FORWARD_EXPIRED, .session = m->session, .lock = m->lock});
-}
-
-static batch *enqueue(shard *sh, uint64_t from, const forward_message *m)
-{
-    batch *b = kvs_shard_add_forwarded(sh, from, m->type == FORWARD_ENTRY ? m->payload : (fc_slice){"", 0});
-    if (b) {
-        b->session = m->session;
-        b->lock = m->lock;
-    }
-    return b;
-}
-
-/* Makes the queue agree with the lock that the follower wants, if any. */
-static void update_lock(shard *sh, uint64_t from, follower_session *session, const forward_message *m)
-{
-    const batch *request = find_lock_request(sh, from);
-    if (request && request->lock == m->lock) {
-        if (request == lock_holder(sh))
-            send_lock(sh, request);
-        return;
-    }
-    if (request)
-        kvs_shard_drop_forwarded(sh, from, true);
-    if (m->lock > session->lock) {
-        batch *b = enqueue(sh, from, m);
-        if (b) {
-            b->scripts = true;
-            session->lock = m->lock;
-        }
-    } else if (m->lock) {
-        send_expired(sh, from, m);
-    }
-}
-
 /* --- entries ------------------------------------------------------------------------------------------------------ */
 
-/* Turns the request of the lock's holder into the batch of its scripts' writes. Returns NULL if that fails. */
-static batch *use_lock(shard *sh, uint64_t from, follower_session *session, const forward_message *m)
+/* Scripts that only read have no entry whose commit would confirm the leadership, so it is confirmed before they run.
+ */
+static bool decode_scripts(shard *sh, batch *b, const forward_message *m)
 {
-    batch *b = lock_holder(sh);
-    if (!b || b->origin != from || b->lock != m->lock) {
-        session->late_entries += session->late_entries < LOCK_DOUBLINGS_MAX;
-        send_expired(sh, from, m);
-        return NULL;
-    }
-    if (!fc_grow_add(&b->entry, m->payload.p, m->payload.n))
-        return NULL;
-    b->scripts = false;
-    b->effects = true;
-    session->late_entries = 0;
-    sh->replica.forwarder.lock_expires_ms = 0;
-    fc_loop_later(sh->s->loop, &sh->propose);
-    return b;
+    b->scripts = true;
+    b->script_seed = m->seed;
+    b->disk_full = m->flags & FORWARD_DISK_FULL;
+    return kvs_decode_scripts(sh->s, b, m->payload) &&
+           (is_quorum_with(sh, b->origin) || sh->log->ops->read_index(sh->log, &b->read_round) == 0);
 }
 
 static void accept_entry(shard *sh, uint64_t from, follower_session *session, const forward_message *m)
 {
-    if (m->sequence != session->sequence + 1 || m->payload.n < ENTRY_HEADER_BYTES)
+    if (m->sequence != session->sequence + 1 || (m->type == FORWARD_ENTRY && m->payload.n < ENTRY_HEADER_BYTES))
         return;
-    if (!m->lock && m->index < sh->s->users_version) { /* The follower checked permissions that are out of date. */
+    if (m->index < sh->s->users_version) { /* The follower checked permissions that are out of date. */
         kvs_forward_send(sh->s, from, &(forward_message){.type = FORWARD_OUTDATED, .session = m->session});
         return;
     }
-    batch *b = m->lock ? use_lock(sh, from, session, m) : enqueue(sh, from, m);
+    batch *b = kvs_batch_take(sh->s);
     if (!b)
         return;
+    b->origin = from;
+    if (m->type == FORWARD_ENTRY ? !fc_grow_add(&b->entry, m->payload.p, m->payload.n) : !decode_scripts(sh, b, m)) {
+        kvs_batch_recycle(sh->s, b);
+        return;
+    }
+    b->session = m->session;
     b->sequence = ++session->sequence;
     b->grows = !(m->flags & PROPOSE_URGENT);
     b->write = m->flags & PROPOSE_UNFLUSHED ? FC_KV_QUORUM : FC_KV_FLUSHED;
+    kvs_shard_add_forwarded(sh, b);
+}
+
+bool kvs_forward_return_results(shard *sh, batch *output)
+{
+    const batch *source = output->source;
+    output->origin = source->origin;
+    output->session = source->session;
+    output->sequence = source->sequence;
+    if (output->entry.len) {
+        char start[4];
+        fc_put32(start, (uint32_t)output->entry.len);
+        kvs_encode_results(&output->entry, output);
+        if (!fc_grow_add(&output->entry, start, sizeof start))
+            fc_out_of_memory(0);
+        return true;
+    }
+    fc_grow results = {.max = SIZE_MAX / 2};
+    kvs_encode_results(&results, output);
+    kvs_forward_send(sh->s, source->origin,
+                     &(forward_message){.type = FORWARD_RESULTS,
+                                        .session = source->session,
+                                        .sequence = source->sequence,
+                                        .index = sh->committed,
+                                        .payload = {results.p, results.len}});
+    free(results.p);
+    return false;
 }
 
 /* A refusal is also a ReadIndex response, because the follower still executes the reads of the refused batch. */
@@ -236,9 +163,9 @@ void kvs_forward_refuse(shard *sh, const batch *b, int error)
 static void repeat_refusals(shard *sh, uint64_t from, const follower_session *session)
 {
     const batch *b = sh->queued;
-    while (b && !(b->origin == from && b->entry.len))
+    while (b && b->origin != from)
         b = b->next;
-    send_refusal(sh, from, session->id, b ? b->sequence - 1 : session->sequence, -ENOSPC);
+    send_refusal(sh, from, session->id, b ? b->sequence - 1 : session->sequence, -EAGAIN);
 }
 
 void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m)
@@ -250,23 +177,21 @@ void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m)
     follower_session *session = &peer->session;
     if (session->id != m->session) {
         /* A session that has already sent entries cannot be adopted, because any of them may be in the log. */
-        if (m->type != FORWARD_POLL || m->sequence || m->lock)
+        if (m->type != FORWARD_POLL || m->sequence)
             return;
-        kvs_shard_drop_forwarded(sh, from, false);
+        kvs_shard_drop_forwarded(sh, from);
         *session = (follower_session){.id = m->session,
-                                      .start_index = sh->replica.is_leader ? sh->last_proposed : 0,
-                                      .late_entries = session->late_entries};
+                                      .start_index = sh->replica.is_leader ? sh->last_proposed : 0};
     }
     if (m->type == FORWARD_POLL && m->round)
         start_read(sh, (follower_read){
                            .from = from, .session = m->session, .round = m->round, .min_index = session->start_index});
     if (!sh->replica.is_leader)
         return;
-    if (m->type == FORWARD_ENTRY) {
+    if (m->type != FORWARD_POLL) {
         accept_entry(sh, from, session, m);
         return;
     }
-    update_lock(sh, from, session, m);
     if (m->flags) /* The follower's requests are overdue. */
         repeat_refusals(sh, from, session);
     if (m->sequence > session->sequence)

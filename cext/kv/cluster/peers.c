@@ -144,11 +144,6 @@ static void send_clock(server *s)
     fc_raft_host_send(s->host, 0, (fc_slice){text, sizeof text});
 }
 
-void kvs_peers_send_replication_id(server *s, uint64_t to)
-{
-    kvs_peers_send(s, PEER_REPLICATION_ID, to, (fc_slice){s->replication_id, sizeof s->replication_id - 1});
-}
-
 const char *kvs_group_replication_id(const server *s, uint32_t number)
 {
     return s->groups[number].replication_id[0] ? s->groups[number].replication_id : s->replication_id;
@@ -186,7 +181,7 @@ static void send_leadership(server *s)
     if (!s->settings.replicated)
         send_group_ids(s);
     else if (kvs_leader_of(s, FC_KV_REPLICATED_GROUP) == s->settings.id)
-        kvs_peers_send_replication_id(s, 0);
+        kvs_peers_send(s, PEER_REPLICATION_ID, 0, (fc_slice){s->replication_id, sizeof s->replication_id - 1});
 }
 
 void kvs_peers_schedule_announce(server *s) { fc_loop_later(s->loop, &s->announce); }

@@ -62,8 +62,6 @@ typedef enum peer_message_type {
 void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice text);
 /* Like kvs_peers_send, for a message in two parts. */
 void kvs_peers_send_parts(server *s, peer_message_type type, uint64_t to, fc_slice head, fc_slice rest);
-/* Sends the leader's Redis replication ID to node `to`, or to all connected nodes if `to` is 0. */
-void kvs_peers_send_replication_id(server *s, uint64_t to);
 /* Returns the replication ID (GROUP_ID_DIGITS hex digits, not terminated) of a group in a sharded cluster. Each leader
  * passes it on to the other nodes. It is never stored, so it survives failovers and rolling restarts, but not a restore
  * of the data directories. */

@@ -125,7 +125,7 @@ static void fail_replica(shard *sh, int error)
 static bool is_next(const shard *sh, uint64_t index)
 {
     const batch *b = sh->proposed;
-    while (b && (!b->entry.len || b->refused))
+    while (b && !b->entry.len)
         b = b->next;
     return b && b->position == index;
 }

@@ -86,7 +86,7 @@ static void record_read(client *c, fc_slice key)
 }
 
 /* Returns whether writes that add data must fail, because the log has refused this batch or a recent one. */
-static bool lacks_disk_space(const scripts *x) { return x->input->refused || is_disk_full(x->s); }
+static bool lacks_disk_space(const scripts *x) { return x->input->disk_full || is_disk_full(x->s); }
 
 void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc, fc_resp_out *out)
 {
@@ -256,7 +256,7 @@ static void copy_command(scripts *x, const item *it)
     }
     x->follows_client_command |= !it->command->run && !strcmp(it->command->name, "client");
     x->has_plain_reads |= !it->logged && it->command->run;
-    require_memory(kvs_batch_add_copy(x->output, x->input, it, args[argc - 1].p + args[argc - 1].n));
+    require_memory(kvs_batch_add_copy(s, x->output, x->input, it));
 }
 
 /* Copies a write of a transaction, unless the undo log, which keeps the replaced values, has outgrown the memory. */
@@ -284,7 +284,7 @@ static void run_transaction(scripts *x, const item *it)
     size_t entry_before = b->entry.len;
     uint32_t first = b->count;
     bool has_scripts = false;
-    require_memory(kvs_batch_add_copy(b, x->input, it, from->p + it->at));
+    require_memory(kvs_batch_add_copy(x->s, b, x->input, it));
     for (uint32_t i = 1; i <= it->count && !x->stop; i++) {
         has_scripts |= it[i].script;
         /* Unlike the other commands, a script was not checked against the memory limit when it was queued. */
@@ -298,18 +298,16 @@ static void run_transaction(scripts *x, const item *it)
             copy_command(x, it + i);
     }
     b->items[first].logged = b->entry.len > entry_before;
-    b->items[first].watches_checked = true;
     if (has_scripts)
         effects_fit(x, 0);
 }
 
-/* Returns whether a request has a write that adds data. The commands of scripts are checked when they run. */
-static bool adds_data(const item *request)
+static void copy_refusal(scripts *x, const item *it)
 {
-    for (const item *it = request; it <= request + request->count; it++)
-        if (it->logged && it->command && !it->script && (!it->command->run || (it->command->flags & FC_COMMAND_GROWS)))
-            return true;
-    return false;
+    script_result result = begin_result(x, it);
+    uint32_t reply = kvs_batch_result(x->input, it).reply;
+    fc_resp_put_raw(&x->s->out, x->input->unlogged.p + reply, it->at - reply);
+    end_result(x, it, &result);
 }
 
 /* Runs one request of the batch. If it is aborted, its recorded writes and replies are replaced with an error; a
@@ -327,17 +325,10 @@ static void run_request(scripts *x, const item *it)
     x->memory = x->batch_memory;
     x->reported_busy = x->follows_client_command = false;
     out->protocol = it->client->protocol;
-    if (FC_UNLIKELY(x->input->refused) && adds_data(it)) {
-        script_result result = begin_result(x, it);
-        PUT_ERROR(out, KV_DISK_FULL);
-        end_result(x, it, &result);
-        return;
-    }
-    bool revoked = false;
-    for (uint32_t i = 0; i <= it->count && !revoked; i++)
-        revoked = kvs_acl_is_outdated(x->s, x->input, it + i);
-    if (revoked)
+    if (FC_UNLIKELY(it->client->login.at_ms == LOGIN_REVOKED))
         x->stop = PERMISSION_REVOKED;
+    else if (FC_UNLIKELY(it->kind == ITEM_RESULT))
+        copy_refusal(x, it);
     else if (it->kind == ITEM_TRANSACTION)
         run_transaction(x, it);
     else if (it->script)
@@ -385,11 +376,8 @@ static void run_trial(void *arg)
     bool may_report_expiry = x->has_plain_reads || fc_keyspace_trial_stats(sh->keyspace).changes > 0;
     fc_keyspace_trial_rollback(sh->keyspace);
     /* A batch without writes needs no log entry, unless a reply may have shown a key as expired. The entry's timestamp
-     * then makes that expiry permanent (expiry.c). In replicated mode, that timestamp may be ahead of this node's
-     * clock. */
-    bool overdue = is_replicated(sh) ? fc_keyspace_next_expiry(sh->keyspace) <= batch_time(x->output)
-                                     : kvs_shard_may_have_overdue_keys(sh);
-    if (x->output->entry.len == ENTRY_HEADER_BYTES && !(may_report_expiry && overdue))
+     * then makes that expiry permanent (expiry.c). */
+    if (x->output->entry.len == ENTRY_HEADER_BYTES && !(may_report_expiry && kvs_shard_may_have_overdue_keys(sh)))
         x->output->entry.len = 0;
 }
 

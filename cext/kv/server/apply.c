@@ -168,29 +168,12 @@ static void put_rejection(server *s, const batch *b, const item *it, const char 
     fc_resp_put_error(&s->out, reason, strlen(reason));
 }
 
-static bool needs_log(const item *it) { return it->logged || it->script || it->kind == ITEM_RESULT; }
-
-/* Returns whether a request does not depend on its batch's entry, which the leader's log has refused. */
-static bool can_still_read(shard *sh, const batch *b, const item *request)
-{
-    if (!b->refused || b->entry.len)
-        return false;
-    for (const item *it = request; it <= request + request->count; it++) {
-        if (needs_log(it) || it->watches_checked)
-            return false;
-        uint32_t argc;
-        const fc_slice *args = it->command && it->command->run ? kvs_batch_args(sh->s, b, it, &argc) : NULL;
-        if (args && kvs_has_overdue_key(sh, it->db, it->command, args, argc))
-            return false;
-    }
-    return true;
-}
-
 static void reject_item(shard *sh, const batch *b, const item *it, const char *reason)
 {
     if (it->kind == ITEM_BARRIER) /* The request starts another one, unless this node has given up on the leader. */
         return;
-    if (as_server_command(it->command) && !(needs_log(it) && sh->s->settings.replicated))
+    if (as_server_command(it->command) && it->kind != ITEM_RESULT &&
+        !((it->logged || it->script) && sh->s->settings.replicated))
         run_item(sh, b, it, false);
     else
         put_rejection(sh->s, b, it, reason);
@@ -215,7 +198,7 @@ static void process_items(shard *sh, const batch *b, bool rejected, const char *
         do {
             size_t from = s->out.n;
             const item *it = &b->items[i];
-            if (FC_UNLIKELY(rejected) && !can_still_read(sh, b, it))
+            if (FC_UNLIKELY(rejected))
                 reject_item(sh, b, it, reason);
             else if (it->kind == ITEM_TRANSACTION)
                 run_transaction(sh, b, it);
@@ -313,6 +296,8 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
         p = entry_get_count(p, end, &argc, &db);
         if (!p)
             return -1;
+        if (argc == ENTRY_RESULTS)
+            break;
         if (argc == ENTRY_LIMITS) {
             if (end - p < (ptrdiff_t)ENTRY_LIMITS_BYTES)
                 return -1;

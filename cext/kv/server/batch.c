@@ -15,6 +15,7 @@
  * pipelined after a write or PUBLISH in a transaction, keep their order in the batch but are not logged. Scripts are
  * not logged either: scripting/effects.c replaces them with the commands that they execute. In replicated mode, the
  * commands that every node must execute (CMD_BROADCAST) are logged too. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -26,6 +27,8 @@
 #include "kv/server/commands/once.h"
 
 #define RETAINED_BYTES 65536u /* Buffer capacity that a cleared batch keeps for reuse. */
+#define RETAINED_ITEMS 8192u
+#define SPARES_MAX 64u
 
 bool kvs_args_pack(fc_grow *to, uint8_t db, const fc_slice *args, uint32_t argc)
 {
@@ -125,34 +128,60 @@ bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kin
     return true;
 }
 
-bool kvs_batch_add_copy(batch *b, const batch *from, const item *it, const char *end)
+bool kvs_batch_add_item(batch *b, item it)
 {
-    const char *p = (it->logged ? from->entry.p : from->unlogged.p) + it->at;
-    fc_grow *to = it->logged ? &b->entry : &b->unlogged;
-    item *copy = add_item(b);
-    if (!copy)
+    if (!add_item(b))
         return false;
-    *copy = *it;
-    copy->at = (uint32_t)to->len;
-    b->grows |= it->command && is_logged(it->command) && (it->command->flags & FC_COMMAND_GROWS);
-    b->count++;
-    return fc_grow_add(to, p, (size_t)(end - p));
+    b->items[b->count++] = it;
+    return true;
+}
+
+/* Returns the offset at which the arguments of a command end. */
+static uint32_t end_of(server *s, const batch *b, const item *it)
+{
+    uint32_t argc;
+    const fc_slice *args = kvs_batch_args(s, b, it, &argc);
+    if (!args)
+        fc_out_of_memory(0);
+    return (uint32_t)(args[argc - 1].p + args[argc - 1].n - (it->logged ? b->entry.p : b->unlogged.p));
+}
+
+bool kvs_batch_add_copy(server *s, batch *b, const batch *from, const item *it)
+{
+    fc_grow *to = it->logged ? &b->entry : &b->unlogged;
+    item copy = *it;
+    copy.at = (uint32_t)to->len;
+    copy.watches_checked = it->kind == ITEM_TRANSACTION;
+    if (copy.watches_checked)
+        return kvs_batch_add_item(b, copy);
+    b->grows |= it->logged && (it->command->flags & FC_COMMAND_GROWS);
+    return kvs_batch_add_item(b, copy) &&
+           fc_grow_add(to, (it->logged ? from->entry.p : from->unlogged.p) + it->at, end_of(s, from, it) - it->at);
+}
+
+static item result_of(const item *it, size_t at)
+{
+    return (item){.client = it->client,
+                  .command = it->command,
+                  .at = (uint32_t)at,
+                  .reply_seq = it->reply_seq,
+                  .kind = ITEM_RESULT,
+                  .is_part = it->kind == ITEM_PART || it->is_part};
+}
+
+static bool add_reply(batch *b, script_result *result, fc_slice reply)
+{
+    result->reply = (uint32_t)b->unlogged.len;
+    return fc_grow_add(&b->unlogged, reply.p, reply.n) &&
+           fc_grow_add(&b->unlogged, (const char *)result, sizeof *result);
 }
 
 bool kvs_batch_add_result(batch *b, const item *it, script_result *result, fc_slice reply)
 {
+    item done = result_of(it, b->unlogged.len + reply.n);
     result->effects_end = (uint32_t)b->entry.len;
-    result->reply = (uint32_t)b->unlogged.len;
-    if (!add_item(b) || !fc_grow_add(&b->unlogged, reply.p, reply.n))
-        return false;
-    b->items[b->count++] = (item){.client = it->client,
-                                  .command = it->command,
-                                  .at = (uint32_t)b->unlogged.len,
-                                  .reply_seq = it->reply_seq,
-                                  .kind = ITEM_RESULT,
-                                  .is_part = it->kind == ITEM_PART,
-                                  .logged = result->effects_end > result->effects};
-    return fc_grow_add(&b->unlogged, (const char *)result, sizeof *result);
+    done.logged = result->effects_end > result->effects;
+    return add_reply(b, result, reply) && kvs_batch_add_item(b, done);
 }
 
 script_result kvs_batch_result(const batch *b, const item *it)
@@ -222,27 +251,15 @@ bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_sl
     return true;
 }
 
-/* Returns the offset in the entry at which a logged command or transaction ends. */
-static uint32_t logged_end(server *s, const batch *b, const item *it)
-{
-    uint32_t argc;
-    const item *last = it + it->count;
-    while (!last->logged)
-        last--;
-    const fc_slice *args = kvs_batch_args(s, b, last, &argc);
-    if (!args)
-        fc_out_of_memory(0);
-    return (uint32_t)(args[argc - 1].p + args[argc - 1].n - b->entry.p);
-}
-
-void kvs_batch_drop_abandoned(server *s, batch *b)
+/* Removes the requests that `removes` selects, and their bytes of the entry. Unless `error_at` is 0, each is replaced
+ * with the result at that offset. */
+static void remove_requests(shard *sh, batch *b, request_filter *removes, size_t error_at)
 {
     uint32_t kept = b->first, copied = 0, removed = 0; /* The entry is in its final place up to offset `copied`. */
     for (uint32_t i = b->first, next; i < b->count; i = next) {
-        const item *it = &b->items[i];
-        client *c = it->client;
+        const item *it = &b->items[i], *last = it + it->count;
         next = i + 1 + it->count;
-        if (c->call || !(c->conn.dead || c->conn.peer_closed)) {
+        if (!removes(sh, b, it)) {
             for (; i < next; i++) {
                 b->items[kept] = b->items[i];
                 b->items[kept].at -= b->items[kept].logged ? removed : 0;
@@ -251,13 +268,19 @@ void kvs_batch_drop_abandoned(server *s, batch *b)
             continue;
         }
         if (it->logged) {
-            uint32_t end = logged_end(s, b, it);
+            while (!last->logged)
+                last--;
+            uint32_t end = end_of(sh->s, b, last);
             memmove(b->entry.p + copied - removed, b->entry.p + copied, it->at - copied);
             removed += end - it->at;
             copied = end;
         }
-        kvs_client_close_after_reply(c); /* Closing it now could queue other clients' retries. */
-        kvs_client_complete_pending(c, 1);
+        if (error_at) {
+            b->items[kept++] = result_of(it, error_at);
+        } else {
+            kvs_client_close_after_reply(it->client); /* Closing it now could queue other clients' retries. */
+            kvs_client_complete_pending(it->client, 1);
+        }
     }
     if (removed)
         memmove(b->entry.p + copied - removed, b->entry.p + copied, b->entry.len - copied);
@@ -265,21 +288,40 @@ void kvs_batch_drop_abandoned(server *s, batch *b)
     b->count = kept;
 }
 
-void kvs_batch_clear(batch *b)
+static bool is_abandoned(shard *sh, const batch *b, const item *request)
 {
+    (void)sh, (void)b;
+    const client *c = request->client;
+    return !c->call && (c->conn.dead || c->conn.peer_closed);
+}
+
+void kvs_batch_drop_abandoned(shard *sh, batch *b) { remove_requests(sh, b, is_abandoned, 0); }
+
+void kvs_batch_fail_requests(shard *sh, batch *b, request_filter *fails, const char *reason)
+{
+    char reply[256];
+    int n = snprintf(reply, sizeof reply, "-%s\r\n", reason);
+    script_result result = {.slot = NO_SLOT, .messages = (uint32_t)b->unlogged.len};
+    if (!add_reply(b, &result, (fc_slice){reply, (size_t)n}))
+        fc_out_of_memory(0);
+    remove_requests(sh, b, fails, b->unlogged.len - sizeof result);
+}
+
+static void clear(batch *b)
+{
+    for (client *c; (c = b->stand_ins);) {
+        b->stand_ins = c->next;
+        kvs_client_complete_pending(c, 0);
+    }
     fc_grow_reset(&b->entry, RETAINED_BYTES);
     fc_grow_reset(&b->unlogged, RETAINED_BYTES);
-    b->count = b->first = b->arguments = 0;
-    b->read_round = 0;
-    b->accounted_bytes = b->evicted_bytes = 0;
-    b->has_room = false;
-    b->write = FC_KV_QUORUM;
-    b->grows = b->scripts = b->effects = b->on_follower = false;
-    b->memory = (fc_memory_limits){0, 0};
-    b->next = NULL;
-    b->owns_source = false;
-    b->refused = 0;
-    b->origin = b->lock = 0;
+    if (b->capacity > RETAINED_ITEMS) {
+        free(b->items);
+        b->items = NULL;
+        b->capacity = 0;
+    }
+    *b = (batch){
+        .entry = b->entry, .unlogged = b->unlogged, .items = b->items, .capacity = b->capacity, .write = FC_KV_QUORUM};
 }
 
 batch *kvs_batch_new(void)
@@ -301,6 +343,32 @@ void kvs_batch_free(batch *b)
     free(b->unlogged.p);
     free(b->items);
     free(b);
+}
+
+batch *kvs_batch_take(server *s)
+{
+    batch *b = s->spares;
+    if (!b)
+        return kvs_batch_new();
+    s->spares = b->next;
+    s->spares_count--;
+    b->next = NULL;
+    return b;
+}
+
+void kvs_batch_recycle(server *s, batch *b)
+{
+    if (FC_UNLIKELY(b->owns_source))
+        kvs_batch_recycle(s, b->source);
+    s->waiting_bytes -= b->accounted_bytes;
+    clear(b);
+    if (s->spares_count >= SPARES_MAX) {
+        kvs_batch_free(b);
+        return;
+    }
+    b->next = s->spares;
+    s->spares = b;
+    s->spares_count++;
 }
 
 fc_slice *kvs_batch_args(server *s, const batch *b, const item *it, uint32_t *argc)

@@ -18,7 +18,7 @@ typedef enum item_kind {
     ITEM_TRANSACTION,
     ITEM_PART,
     ITEM_BARRIER, /* Has no reply. Delays a server command until this replica has caught up (CMD_READS_STATE). */
-    ITEM_RESULT,  /* A script that has already run. `at` is the offset of its script_result in batch.unlogged. */
+    ITEM_RESULT,  /* A script that has already run, or a refused request. `at` is the offset of its script_result in batch.unlogged. */
 } item_kind;
 
 typedef struct item {
@@ -46,7 +46,24 @@ typedef struct script_result {
     uint32_t messages, reply;
 } script_result;
 
+/* A batch waits in the shard's queue in one of these states, until it is proposed to the log (shard.c).
+ *
+ *     NEW --> HAS_ROOM --> proposed                       without scripts
+ *     NEW --> its scripts run --> EFFECTS --> proposed    with scripts
+ *     NEW --> FORWARDED --> EFFECTS, already proposed     with scripts, on a follower in replicated mode
+ *
+ * After a failover, or a refusal by the log, the requests that have not completed are NEW again. */
+typedef enum batch_state {
+    BATCH_NEW,       /* Holds requests as the clients sent them. */
+    BATCH_HAS_ROOM,  /* Keys have been evicted for it, if it needed that. */
+    BATCH_FORWARDED, /* The leader is running its scripts. Later batches wait for the results. */
+    /* Holds the writes and replies of the requests of `source`. They are valid only for the keyspace state and the
+     * timestamp that the scripts saw. */
+    BATCH_EFFECTS,
+} batch_state;
+
 typedef struct batch {
+    batch_state state;
     struct batch *next;
     uint64_t position;   /* Log position. A read-only batch has the position of the preceding entry. */
     uint64_t read_round; /* The ReadIndex round that a read-only batch waits for, or 0. */
@@ -63,9 +80,6 @@ typedef struct batch {
     fc_memory_limits memory; /* Memory limits recorded in the log entry; zero if there are none. */
     /* The batch contains scripts, which must be run and replaced by their writes before it is logged. */
     bool scripts;
-    /* The batch holds the writes that scripts produced. They are valid only for the keyspace state and timestamp that
-     * the scripts saw. */
-    bool effects;
     /* Whether this node was a Raft follower when the batch was created. If so, its reads may return stale data. */
     bool on_follower;
     /* Index of the first item that is still to be processed. Earlier items were moved to another batch when their
@@ -73,19 +87,20 @@ typedef struct batch {
     uint32_t first;
     /* If not 0, the batch has no items, and its entry evicts keys of this total size (eviction.c). */
     uint64_t evicted_bytes;
-    bool has_room; /* Keys have been evicted for this batch, if it needed that. */
+    bool disk_full; /* The log has refused it once, so its requests that add data fail. */
 
-    /* With `effects`: the batch whose scripts ran, and its first item that ran. The scripts run again if their writes
+    /* BATCH_EFFECTS: the batch whose scripts ran, and its first item that ran. The scripts run again if their writes
      * are not committed. */
     struct batch *source;
     uint32_t source_first;
     bool owns_source; /* All of the source's items have run, so it has left the queue. */
-    int refused;      /* The error with which the log refused the entry, or 0. */
+    int refused;      /* On a follower: the error with which the leader's log refused it, or 0. */
 
     /* The following fields are used only in replicated mode (kv/cluster/forward.h). */
     uint64_t sequence;        /* The number of the forwarded entry or, if there is none, of the ReadIndex round. */
-    uint64_t lock;            /* The number of the log lock that the batch requests or was produced under, or 0. */
-    uint64_t origin, session; /* On the leader: the follower that sent the batch, which has no items; otherwise 0. */
+    uint64_t script_seed;     /* With forwarded scripts: the random seed by which the follower recognises their entry. */
+    uint64_t origin, session; /* On the leader: the follower that sent the batch; otherwise 0. */
+    client *stand_ins;        /* On the leader: a list of clients that represent those of the follower's scripts. */
 } batch;
 
 /* Once a log entry reaches this size, further commands go into the next entry. */
@@ -96,6 +111,8 @@ typedef struct batch {
 /* Marker in a log entry: in place of an argument count, it means that an fc_memory_limits record follows. */
 #define ENTRY_LIMITS ENTRY_WAITED
 #define ENTRY_LIMITS_BYTES 16u
+/* Likewise: the rest of the entry has the results of scripts for a follower (kv/cluster/forward_scripts.c). */
+#define ENTRY_RESULTS (ENTRY_WAITED - 1)
 
 /* Encodes a command's argument count or a watched key's length together with its database, in at most FC_VARINT64_MAX
  * bytes. Returns the end. */
@@ -130,9 +147,11 @@ static inline fc_call entry_call(const char *entry, size_t at, uint64_t index)
     return (fc_call){.now_ms = fc_get64(entry), .seed = fc_hash_mix(fc_get64(entry + 8) + at), .index = index};
 }
 
-/* Appends a copy of item `it` of batch `from`, whose encoded arguments end at `end`. Returns false if memory is
- * exhausted. */
-bool kvs_batch_add_copy(batch *b, const batch *from, const item *it, const char *end);
+/* Appends an item whose arguments are already in the batch's buffers. Returns false if memory is exhausted. */
+bool kvs_batch_add_item(batch *b, item it);
+/* Appends a copy of item `it` of batch `from`. Of a transaction, it copies neither the commands nor the watched keys,
+ * which must have been checked. Returns false if memory is exhausted. */
+bool kvs_batch_add_copy(server *s, batch *b, const batch *from, const item *it);
 /* Appends a finished script to the batch: `it` is the original request, and `result` locates the script's writes and
  * Pub/Sub messages, which must have been appended just before. Returns false if memory is exhausted. */
 bool kvs_batch_add_result(batch *b, const item *it, script_result *result, fc_slice reply);
@@ -151,8 +170,13 @@ fc_slice *kvs_args_unpack(server *s, const char **p, const char *end, uint32_t a
 bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_slice watched, uint32_t watched_count);
 /* Removes the requests of disconnected clients from a batch that is not in the log. After a long delay, a pop would
  * lose its element, and a write could overwrite what the client has written since on a new connection. */
-void kvs_batch_drop_abandoned(server *s, batch *b);
-void kvs_batch_clear(batch *b);
+void kvs_batch_drop_abandoned(shard *sh, batch *b);
+typedef bool request_filter(shard *sh, const batch *b, const item *request);
+/* Replaces the requests that `fails` selects, in a batch that is not in the log, with the error reply `reason`. */
+void kvs_batch_fail_requests(shard *sh, batch *b, request_filter *fails, const char *reason);
+/* Returns an empty batch from the server's pool, or NULL if memory is exhausted. */
+batch *kvs_batch_take(server *s);
+void kvs_batch_recycle(server *s, batch *b);
 batch *kvs_batch_new(void);
 void kvs_batch_free(batch *b);
 static inline uint64_t batch_time(const batch *b) { return fc_get64(b->entry.p); }
@@ -176,7 +200,7 @@ void kvs_batch_reject(shard *sh, batch *b, const char *reason);
 #define KV_DISK_FULL "MISCONF The disk is full: only reads and commands that free space are accepted"
 #define KV_READ_ONLY \
     "MISCONF Writes are disabled because the write-ahead log cannot be written. See the server log for the cause"
-#define KV_TOO_LONG "ERR The pending writes are too large for one log entry. Retry the command"
+#define KV_NOT_LOGGED "ERR The leader could not log the write, so it was not executed. Retry the command"
 #define KV_UNKNOWN \
     "UNKNOWN The write-ahead log failed before the write was synced. The write may or may not have been applied"
 #define KV_UNKNOWN_LEADER \

@@ -17,7 +17,6 @@
 #include "notifications.h"
 #include "server.h"
 
-#define SPARES_MAX 64u
 #define FULL_MS 1000u /* How long writes that add data are rejected after ENOSPC. */
 
 /* --- lifecycle ---------------------------------------------------------------------------------------------------- */
@@ -141,20 +140,9 @@ void kvs_shard_free(shard *sh)
 
 /* --- proposing ---------------------------------------------------------------------------------------------------- */
 
-static batch *take_spare(server *s)
-{
-    batch *b = s->spares;
-    if (!b)
-        return kvs_batch_new();
-    s->spares = b->next;
-    s->spares_count--;
-    b->next = NULL;
-    return b;
-}
-
 batch *kvs_shard_open_batch(shard *sh)
 {
-    if (FC_UNLIKELY(!sh->open_batch) && (sh->open_batch = take_spare(sh->s))) {
+    if (FC_UNLIKELY(!sh->open_batch) && (sh->open_batch = kvs_batch_take(sh->s))) {
         sh->open_batch->on_follower = is_sharded(sh->s) && !sh->replica.is_leader;
         sh->open_batch->settings_version = sh->s->settings_version;
     }
@@ -184,48 +172,38 @@ static void queue_open_batch(shard *sh)
     sh->open_batch = NULL;
 }
 
-static void recycle_batch(server *s, batch *b)
-{
-    if (FC_UNLIKELY(b->owns_source))
-        recycle_batch(s, b->source);
-    s->waiting_bytes -= b->accounted_bytes;
-    kvs_batch_clear(b);
-    if (s->spares_count >= SPARES_MAX) {
-        kvs_batch_free(b);
-        return;
-    }
-    b->next = s->spares;
-    s->spares = b;
-    s->spares_count++;
-}
-
 void kvs_shard_propose_soon(shard *sh)
 {
     batch *b = sh->open_batch;
     sh->s->waiting_bytes += batch_bytes(b) - b->accounted_bytes;
     b->accounted_bytes = batch_bytes(b);
-    if (b->accounted_bytes >= ENTRY_TARGET_BYTES)
-        kvs_shard_propose(sh);
-    else
-        fc_loop_later(sh->s->loop, &sh->propose);
+    if (FC_UNLIKELY(b->accounted_bytes >= ENTRY_TARGET_BYTES))
+        queue_open_batch(sh);
+    fc_loop_later(sh->s->loop, &sh->propose);
 }
 
 static void run_now(shard *sh, batch *b)
 {
     kvs_batch_run(sh, b);
-    recycle_batch(sh->s, b);
+    kvs_batch_recycle(sh->s, b);
 }
 
 static void reject(shard *sh, batch *b, const char *reason)
 {
     kvs_batch_reject(sh, b, reason);
-    recycle_batch(sh->s, b);
+    kvs_batch_recycle(sh->s, b);
 }
 
-/* Returns whether a batch that a full disk has refused may include requests that need no space, such as deletions. */
-static bool can_retry_without_growth(const batch *b)
+static void add_proposed(shard *sh, batch *b)
 {
-    return b->grows && b->count - b->first > 1 && !(b->effects && b->source->refused);
+    *sh->proposed_end = b;
+    sh->proposed_end = &b->next;
+}
+
+static void push_front(shard *sh, batch *b)
+{
+    b->next = sh->queued;
+    sh->queued = b;
 }
 
 /* Appends a batch's writes to the log. For a read-only batch, starts a Raft ReadIndex round instead, if the log needs
@@ -235,12 +213,8 @@ static int submit_to_log(shard *sh, batch *b)
     kv_log *log = sh->log;
     if (is_replicated(sh) && !sh->replica.is_leader)
         return kvs_forward_submit(sh, b);
-    if (b->entry.len) {
-        int error = log->ops->propose(log, (fc_slice){b->entry.p, b->entry.len}, batch_propose_flags(b), &b->position);
-        if (FC_LIKELY(error != -ENOSPC) || is_sharded(sh->s) || b->first == b->count || can_retry_without_growth(b))
-            return error;
-        b->refused = error; /* The batch continues for the sake of its reads. */
-    }
+    if (b->entry.len)
+        return log->ops->propose(log, (fc_slice){b->entry.p, b->entry.len}, batch_propose_flags(b), &b->position);
     b->position = sh->last_proposed;
     return log->ops->read_index ? log->ops->read_index(log, &b->read_round) : 0;
 }
@@ -256,7 +230,7 @@ static bool can_run_now(const shard *sh, const batch *b)
  * level `quorum`. It is not allowed while a snapshot is requested, because that must cover only committed data. */
 static bool can_run_speculatively(const shard *sh, const batch *b)
 {
-    return sh->s->standalone && b->write >= FC_KV_QUORUM && b->entry.len && !b->refused && !sh->proposed &&
+    return sh->s->standalone && b->write >= FC_KV_QUORUM && b->entry.len && !sh->proposed &&
            !sh->snapshot_requested;
 }
 
@@ -267,17 +241,12 @@ static void run_speculatively(shard *sh, batch *b)
     run_now(sh, b);
 }
 
-/* Returns the error reply for a batch that the log rejected, or NULL if its clients should be redirected. */
-static const char *handle_propose_error(shard *sh, int error)
+/* Records an error of the log, and returns the reply for the requests that it fails. */
+static const char *note_log_error(server *s, int error)
 {
-    server *s = sh->s;
     switch (error) {
-    case -EREMOTE:
-        return NULL;
-    case -EMSGSIZE:
-    case FC_WAL_ELARGE:
-    case FC_WAL_EFULL:
-        return KV_TOO_LONG; /* One loop iteration produced more writes than the log accepts. */
+    case -ENOMEM:
+        return KV_NOT_LOGGED;
     case -ENOSPC:
         s->full_until_ms = fc_loop_now_ms(s->loop) + FULL_MS;
         s->stats.full = !s->host || fc_raft_host_stats_of(s->host).full; /* Other nodes' disks may be the cause. */
@@ -298,209 +267,292 @@ static batch *restore_scripts(server *s, batch *effects)
         next = effects->source;
     }
     effects->owns_source = false;
-    recycle_batch(s, effects);
+    kvs_batch_recycle(s, effects);
     return next;
 }
 
-/* Returns a refused batch to the head of the queue. It then runs tentatively, which replaces the requests that add data
- * with errors, because `refused` is set (effects.c). */
-static void retry_without_growth(shard *sh, batch *b)
+/* The commands of scripts are checked when they run. */
+static bool adds_data(shard *sh, const batch *b, const item *request)
 {
-    handle_propose_error(sh, -ENOSPC);
-    batch *requests = b->effects ? b->source : b;
-    requests->scripts = true;
-    requests->refused = -ENOSPC;
-    b->next = sh->queued;
-    sh->queued = b->effects ? restore_scripts(sh->s, b) : b;
+    (void)sh, (void)b;
+    for (const item *it = request; it <= request + request->count; it++)
+        if (it->logged && it->command && !it->script && (!it->command->run || (it->command->flags & FC_COMMAND_GROWS)))
+            return true;
+    return false;
+}
+
+static bool needs_log(shard *sh, const batch *b, const item *request)
+{
+    for (const item *it = request; it <= request + request->count; it++) {
+        uint32_t argc;
+        bool is_read = it->kind != ITEM_RESULT && it->command && it->command->run;
+        const fc_slice *args = is_read ? kvs_batch_args(sh->s, b, it, &argc) : NULL;
+        if (it->logged || it->script || (args && kvs_has_overdue_key(sh, it->db, it->command, args, argc)))
+            return true;
+    }
+    return false;
+}
+
+/* Fails the requests of a batch that the log has refused. Its reads remain. With `may_retry`, so do the writes that a
+ * full disk still accepts, such as deletions. */
+static void fail_refused(shard *sh, batch *b, int error, bool may_retry)
+{
+    const char *reason = note_log_error(sh->s, error);
+    b->refused = 0;
+    if (error == -ENOSPC && may_retry && !b->disk_full) {
+        kvs_batch_fail_requests(sh, b, adds_data, reason);
+        b->disk_full = true;
+        b->grows = false;
+        for (uint32_t i = b->first; i < b->count; i += 1 + b->items[i].count)
+            if (needs_log(sh, b, &b->items[i]))
+                return;
+    }
+    kvs_batch_fail_requests(sh, b, needs_log, reason);
+    b->entry.len = 0;
+    b->scripts = false;
+}
+
+void kvs_shard_on_refused(shard *sh, int error)
+{
+    batch *b = take_waiting(sh);
+    if (b->origin) /* The follower decides what to send again. */
+        kvs_forward_refuse(sh, b, error);
+    if (b->origin || b->first == b->count) {
+        note_log_error(sh->s, error);
+        kvs_batch_recycle(sh->s, b);
+        return;
+    }
+    push_front(sh, b);
+    if (b->state == BATCH_EFFECTS)
+        sh->queued = restore_scripts(sh->s, b);
+    sh->queued->state = BATCH_NEW;
+    fail_refused(sh, sh->queued, error, true);
 }
 
 /* Puts evictions at the head of the queue, if any are needed. `next` is the batch that needs the room, or NULL. */
 static void queue_evictions(shard *sh, const batch *next, bool background)
 {
-    batch *b = take_spare(sh->s);
-    if (b && kvs_eviction_fill(sh, b, next, background)) {
-        b->next = sh->queued;
-        sh->queued = b;
-    } else if (b) {
-        recycle_batch(sh->s, b);
-    }
+    batch *b = kvs_batch_take(sh->s);
+    if (b && kvs_eviction_fill(sh, b, next, background))
+        push_front(sh, b);
+    else if (b)
+        kvs_batch_recycle(sh->s, b);
 }
 
 /* Nothing may come between scripts and their writes, and scripts that wait for an idle log must not be overtaken.
- * propose_waiting evicts after them instead. */
+ * propose_batch evicts after them instead. */
 void kvs_shard_evict(shard *sh, bool background)
 {
     const batch *next = first_waiting(sh);
-    if (next && (next->scripts || next->effects))
+    if (next && (next->scripts || next->state == BATCH_EFFECTS))
         return;
     queue_evictions(sh, NULL, background);
     if (first_waiting(sh) != next)
         kvs_shard_propose(sh);
 }
 
-static bool must_evict_before(shard *sh, const batch *b)
+static bool is_no_longer_permitted(shard *sh, const batch *b, const item *request)
 {
-    bool has_started = b->effects || sh->s->scripting == sh || sh->replica.forwarder.lock_expires_ms;
-    return (b->grows || b->scripts) && !has_started && kvs_eviction_is_behind(sh);
-}
-
-/* Proposes waiting batches in order. Returns true if it stopped at one whose scripts must run first. */
-static bool propose_waiting(shard *sh)
-{
-    server *s = sh->s;
-    bool evicts = s->settings.eviction.policy != FC_NOEVICTION, follows_scripts = false;
-    for (;;) {
-        if (FC_UNLIKELY(evicts) && follows_scripts)
-            queue_evictions(sh, NULL, true);
-        batch *b = first_waiting(sh);
-        if (!b)
-            break;
-        follows_scripts = b->effects;
-        if (FC_UNLIKELY(b->scripts || sh->queued) && sh->open_batch &&
-            batch_bytes(sh->open_batch) >= ENTRY_TARGET_BYTES)
-            queue_open_batch(sh);
-        /* The tentative execution of scripts also replaces the requests that are no longer permitted with errors. */
-        if (FC_UNLIKELY(b->settings_version != s->settings_version) && is_replicated(sh) && !b->effects) {
-            for (uint32_t i = b->first; i < b->count && !b->scripts; i++)
-                b->scripts = kvs_acl_is_outdated(s, b, &b->items[i]);
-            b->settings_version = s->settings_version;
-        }
-        if (FC_UNLIKELY(evicts) && must_evict_before(sh, b)) {
-            queue_evictions(sh, NULL, true);
-            if (first_waiting(sh) != b)
-                continue;
-            if (sh->proposed) /* Wait for the evictions that are already in the log. */
-                break;
-        }
-        if (b->scripts)
+    for (const item *it = request; it <= request + request->count; it++)
+        if (kvs_acl_is_outdated(sh->s, b, it))
             return true;
-        if (FC_UNLIKELY(evicts) && b->grows && !b->effects && !b->has_room) {
-            b->has_room = true;
-            queue_evictions(sh, b, false);
-            continue;
-        }
-        /* Refresh the entry's timestamp, because scripts that ran while this batch waited have logged later ones. */
-        if (b->entry.len && !b->effects)
-            fc_put64(b->entry.p, kvs_clock_ms(s));
-        if (can_run_now(sh, b)) {
-            run_now(sh, take_waiting(sh)); /* This may queue retries for blocked clients. */
-            continue;
-        }
-        int error = submit_to_log(sh, b);
-        /* If the log is busy or the batch can go to the next leader, keep the batch and propose it again later. */
-        if (error == -EAGAIN || (error == -EREMOTE && is_replicated(sh)))
-            break;
-        take_waiting(sh);
-        if (FC_UNLIKELY(error == -ENOSPC) && can_retry_without_growth(b)) {
-            retry_without_growth(sh, b);
-            continue;
-        }
-        if (FC_UNLIKELY(b->origin) && error < 0)
-            kvs_forward_refuse(sh, b, error);
-        if (error < 0) {
-            evicts &= !b->evicted_bytes; /* The log would reject the next attempt too. */
-            reject(sh, b, handle_propose_error(sh, error));
-            continue;
-        }
-        s->stats.entries += b->entry.len && !b->refused;
-        sh->last_proposed = b->position;
-        if (FC_UNLIKELY(evicts) && !b->refused)
-            kvs_eviction_on_proposed(sh, b);
-        if (FC_UNLIKELY(b->origin)) { /* The follower replies to its clients. This node only replays the entry. */
-            recycle_batch(s, b);
-            continue;
-        }
-        if (can_run_speculatively(sh, b)) {
-            run_speculatively(sh, b);
-            continue;
-        }
-        /* This entry does not trigger an fsync by itself, but its clients are waiting for the commit, so ask the log to
-         * commit it soon. A refused batch has no entry whose commit would resume it. */
-        if (b->entry.len && (b->write != FC_KV_FLUSHED || (b->refused && s->standalone)) && !sh->proposed)
-            sh->log->ops->request_commit(sh->log, b->position);
-        *sh->proposed_end = b;
-        sh->proposed_end = &b->next;
-    }
     return false;
 }
 
-/* Returns whether the waiting scripts may start. All earlier entries must be applied so that the scripts see their
- * writes, no other script may be running, and the group commit delay must be over. */
-static bool can_run_scripts(const shard *sh)
+/* Checks the requests again if the users have changed since they were admitted. */
+static void check_permissions(shard *sh, batch *b)
 {
-    bool awaits_forwarded = is_replicated(sh) && sh->replica.is_leader && sh->committed < sh->last_proposed;
-    return !sh->proposed && !awaits_forwarded && !sh->s->scripting &&
-           (!fc_timer_armed(&sh->linger) || first_waiting(sh)->count >= sh->awaited);
+    if (FC_LIKELY(b->settings_version == sh->s->settings_version) || b->origin)
+        return;
+    b->settings_version = sh->s->settings_version;
+    kvs_batch_fail_requests(sh, b, is_no_longer_permitted, PERMISSION_REVOKED);
 }
 
-/* Proposes the waiting batches to the log. Scripts are deferred to an event loop task, so that they never start in the
- * middle of another command or log entry. */
+/* What to do after a step. */
+typedef enum next_step {
+    PROCEED,     /* Take the next step with the same batch. */
+    START_OVER,  /* Another batch may be the first one now. */
+    WAIT,        /* The log is busy, or has no leader. */
+    RUN_SCRIPTS, /* The batch's scripts must run first. */
+} next_step;
+
+static next_step make_room(shard *sh, batch *b)
+{
+    if ((b->grows || b->scripts) && kvs_eviction_is_behind(sh)) {
+        queue_evictions(sh, NULL, true);
+        if (first_waiting(sh) != b)
+            return START_OVER;
+        if (sh->proposed) /* Wait for the evictions that are already in the log. */
+            return WAIT;
+    }
+    if (!b->grows || b->scripts || b->state == BATCH_HAS_ROOM)
+        return PROCEED;
+    b->state = BATCH_HAS_ROOM;
+    queue_evictions(sh, b, false);
+    return START_OVER;
+}
+
+/* Takes a batch that the log has accepted from the queue. */
+static void on_submitted(shard *sh, batch *b)
+{
+    server *s = sh->s;
+    s->stats.entries += b->entry.len > 0;
+    sh->last_proposed = b->position;
+    if (FC_UNLIKELY(s->settings.eviction.policy != FC_NOEVICTION))
+        kvs_eviction_on_proposed(sh, b);
+    take_waiting(sh);
+    if (FC_UNLIKELY(b->origin)) { /* The follower replies to its clients. This node only replays the entry. */
+        kvs_batch_recycle(s, b);
+    } else if (can_run_speculatively(sh, b)) {
+        run_speculatively(sh, b);
+    } else {
+        /* An entry that does not trigger an fsync by itself still has clients that wait for its commit. */
+        if (b->entry.len && b->write != FC_KV_FLUSHED && !sh->proposed)
+            sh->log->ops->request_commit(sh->log, b->position);
+        add_proposed(sh, b);
+    }
+}
+
+/* Clears *evicts if the log refuses evictions, because it would refuse the next ones too. */
+static next_step submit(shard *sh, batch *b, bool *evicts)
+{
+    if (can_run_now(sh, b)) {
+        run_now(sh, take_waiting(sh)); /* This may queue retries for blocked clients. */
+        return START_OVER;
+    }
+    int error = submit_to_log(sh, b);
+    if (error == -EAGAIN || (error == -EREMOTE && is_replicated(sh))) /* In that mode, it goes to the next leader. */
+        return WAIT;
+    *evicts &= !error || !b->evicted_bytes;
+    if (FC_LIKELY(!error))
+        on_submitted(sh, b);
+    else if (error == -EREMOTE || !b->entry.len)
+        reject(sh, take_waiting(sh), error == -EREMOTE ? NULL : note_log_error(sh->s, error));
+    else
+        kvs_shard_on_refused(sh, error);
+    return START_OVER;
+}
+
+/* Takes the first waiting batch as far as it can go. */
+static next_step propose_batch(shard *sh, batch *b, bool *evicts)
+{
+    next_step next;
+    switch (b->state) {
+    case BATCH_FORWARDED:
+        return WAIT;
+    case BATCH_EFFECTS:
+        if ((next = submit(sh, b, evicts)) == START_OVER && *evicts)
+            queue_evictions(sh, NULL, true);
+        return next;
+    default:
+        check_permissions(sh, b);
+        if (FC_UNLIKELY(*evicts) && (next = make_room(sh, b)) != PROCEED)
+            return next;
+        if (b->scripts)
+            return RUN_SCRIPTS;
+        if (b->entry.len) /* Scripts that ran while this batch waited have logged later timestamps. */
+            fc_put64(b->entry.p, kvs_clock_ms(sh->s));
+        return submit(sh, b, evicts);
+    }
+}
+
+/* Returns whether the scripts of `b` may start. All earlier entries must be applied so that the scripts see their
+ * writes, no other script may be running, and the group commit delay must be over. */
+static bool can_run_scripts(const shard *sh, const batch *b)
+{
+    bool awaits_forwarded = is_replicated(sh) && sh->replica.is_leader && sh->committed < sh->last_proposed;
+    return !sh->proposed && !awaits_forwarded && !sh->s->scripting && b->read_round <= sh->confirmed_round &&
+           (!fc_timer_armed(&sh->linger) || b->origin || b->count >= sh->awaited);
+}
+
+/* Proposes waiting batches in order. Returns true if it stopped at one whose scripts can run now. */
+static bool propose_waiting(shard *sh)
+{
+    bool evicts = sh->s->settings.eviction.policy != FC_NOEVICTION;
+    next_step next = sh->s->scripting == sh ? WAIT : START_OVER;
+    while (next == START_OVER && first_waiting(sh))
+        next = propose_batch(sh, first_waiting(sh), &evicts);
+    return next == RUN_SCRIPTS && can_run_scripts(sh, first_waiting(sh));
+}
+
+/* Scripts are deferred to an event loop task, so that they never start in the middle of another command or log entry.
+ */
 void kvs_shard_propose(shard *sh)
 {
-    if (propose_waiting(sh) && can_run_scripts(sh))
+    if (propose_waiting(sh))
         fc_loop_later(sh->s->loop, &sh->propose);
 }
 
-static void on_propose(fc_loop *loop, fc_task *task)
+static void start_scripts(shard *sh, const batch *b)
 {
-    shard *sh = FC_CONTAINER_OF(task, shard, propose);
-    if (!propose_waiting(sh) || !can_run_scripts(sh))
-        return;
-    fc_loop_timer_cancel(loop, &sh->linger);
-    if (first_waiting(sh)->origin) {
-        kvs_forward_grant_lock(sh);
-        return;
-    }
-    /* Close the batch before requesting the lock. A script that arrived later could find that the lock has expired
-     * unnoticed, and miss a write that had already been acknowledged. */
-    if (!sh->queued)
-        queue_open_batch(sh);
-    bool forwards = is_replicated(sh) && !sh->replica.is_leader;
-    if (forwards && !kvs_forward_acquire_lock(sh))
-        return;
-    batch *output = take_spare(sh->s);
+    batch *output = kvs_batch_take(sh->s);
     if (output && kvs_batch_begin_entry(sh->s, output)) {
-        if (forwards) /* Only the leader's clock may expire keys. */
-            fc_put64(output->entry.p, sh->replica.forwarder.lock_time_ms);
-        if (kvs_scripts_start(sh, sh->queued, output))
+        if (b->origin)
+            fc_put64(output->entry.p + 8, b->script_seed);
+        if (kvs_scripts_start(sh, b, output))
             return;
     }
     kvs_batch_free(output);
     kvs_shard_reject_waiting(sh, "OOM No memory to run scripts");
 }
 
-void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item)
+static void on_propose(fc_loop *loop, fc_task *task)
+{
+    shard *sh = FC_CONTAINER_OF(task, shard, propose);
+    if (!propose_waiting(sh))
+        return;
+    fc_loop_timer_cancel(loop, &sh->linger);
+    if (!sh->queued)
+        queue_open_batch(sh);
+    sh->effects_proposed_ns = fc_monotonic_ns();
+    if (is_replicated(sh) && !sh->replica.is_leader)
+        kvs_forward_scripts(sh, sh->queued);
+    else
+        start_scripts(sh, sh->queued);
+}
+
+/* Makes `output` the result of the first queued batch's items before `next_item`. */
+static void link_effects(shard *sh, batch *output, uint32_t next_item)
 {
     batch *input = sh->queued;
-    output->effects = true;
+    output->state = BATCH_EFFECTS;
     output->write = input->write;
     output->on_follower = input->on_follower;
+    output->settings_version = input->settings_version;
     output->accounted_bytes = batch_bytes(output);
     sh->s->waiting_bytes += output->accounted_bytes;
+    output->source = input;
     output->source_first = input->first;
     input->first = next_item;
-    output->source = input;
-    output->owns_source = next_item == input->count;
+    input->state = BATCH_NEW;
+    output->owns_source = next_item == input->count || input->origin; /* A follower sends the rest again. */
     if (output->owns_source)
         take_waiting(sh);
+}
+
+void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item)
+{
+    link_effects(sh, output, next_item);
     if (is_replicated(sh))
         kvs_forward_announce_script(sh);
-    output->next = sh->queued;
-    sh->queued = output;
+    if (output->source->origin && !kvs_forward_return_results(sh, output))
+        kvs_batch_recycle(sh->s, output);
+    else
+        push_front(sh, output);
     sh->effects_proposed_ns = fc_monotonic_ns();
     kvs_shard_propose(sh);
 }
 
 /* --- forwarding --------------------------------------------------------------------------------------------------- */
 
-batch *kvs_shard_add_forwarded(shard *sh, uint64_t origin, fc_slice entry)
+void kvs_shard_add_results(shard *sh, batch *output, uint32_t next_item)
 {
-    batch *b = take_spare(sh->s);
-    if (!b || (entry.n && !fc_grow_add(&b->entry, entry.p, entry.n))) {
-        kvs_batch_free(b);
-        return NULL;
-    }
-    b->origin = origin;
+    link_effects(sh, output, next_item);
+    add_proposed(sh, output);
+}
+
+void kvs_shard_add_forwarded(shard *sh, batch *b)
+{
     /* Followers may overtake the open batch only while another local batch is queued. This node's clients then neither
      * starve nor end up in many small batches. */
     batch **end = &sh->queued;
@@ -512,20 +564,20 @@ batch *kvs_shard_add_forwarded(shard *sh, uint64_t origin, fc_slice entry)
         end = &(*end)->next;
     }
     fc_loop_later(sh->s->loop, &sh->propose);
-    return *end = b;
+    *end = b;
 }
 
-void kvs_shard_drop_forwarded(shard *sh, uint64_t origin, bool only_locks)
+void kvs_shard_drop_forwarded(shard *sh, uint64_t origin)
 {
     for (batch **at = &sh->queued, *b; (b = *at);) {
-        if (!b->origin || (origin && b->origin != origin) || (only_locks && !b->scripts)) {
+        if (!b->origin || (origin && b->origin != origin)) {
             at = &b->next;
             continue;
         }
         if (at == &sh->queued)
-            sh->replica.forwarder.lock_expires_ms = 0;
+            kvs_scripts_cancel(sh);
         *at = b->next;
-        recycle_batch(sh->s, b);
+        kvs_batch_recycle(sh->s, b);
         fc_loop_later(sh->s->loop, &sh->propose);
     }
 }
@@ -539,14 +591,16 @@ void kvs_shard_requeue(shard *sh)
     sh->proposed = NULL;
     sh->proposed_end = &sh->proposed;
     for (batch **at = &sh->queued; *at;) {
-        batch *b = *at = (*at)->effects ? restore_scripts(s, *at) : *at;
+        batch *b = *at = (*at)->state == BATCH_EFFECTS ? restore_scripts(s, *at) : *at;
+        b->state = BATCH_NEW;
         b->refused = 0;
-        kvs_batch_drop_abandoned(s, b);
+        b->read_round = 0;
+        kvs_batch_drop_abandoned(sh, b);
         if (b->first < b->count) {
             at = &b->next;
         } else {
             *at = b->next;
-            recycle_batch(s, b);
+            kvs_batch_recycle(s, b);
         }
     }
     fc_loop_later(s->loop, &sh->propose);
@@ -593,21 +647,19 @@ void kvs_shard_commit(shard *sh, uint64_t position)
     while (sh->proposed && is_committed(sh, sh->proposed, position)) {
         batch *b = take_proposed(sh);
         sh->replica.forwarder.progress_ms = fc_loop_now_ms(sh->s->loop);
-        /* A follower learns of a refusal late. The retry must not follow its clients' later requests. */
-        if (FC_UNLIKELY(b->refused == -ENOSPC) && !sh->proposed && is_replicated(sh) && can_retry_without_growth(b)) {
-            retry_without_growth(sh, b);
-            break;
-        }
         if (FC_UNLIKELY(b->refused)) {
-            b->entry.len = 0; /* What remains is a read-only batch; see can_still_read. */
-            reject(sh, b, handle_propose_error(sh, b->refused));
-            continue;
+            /* A follower learns of a refusal late. A retry must not follow its clients' later requests. */
+            fail_refused(sh, b, b->refused, !sh->proposed);
+            if (b->entry.len) {
+                push_front(sh, b);
+                break;
+            }
         }
         /* Never move `committed` backwards: a read-only batch may complete after a later log entry was applied. */
         if (b->position > sh->committed)
             sh->committed = b->position;
         sh->applied_bytes += b->entry.len;
-        if (b->effects && b->entry.len)
+        if (b->state == BATCH_EFFECTS && b->entry.len)
             linger_for_clients(sh, b);
         run_now(sh, b);
     }
@@ -646,12 +698,12 @@ void kvs_shard_confirm_reads(shard *sh, uint64_t round)
 static void release_rejected(shard *sh, batch *b)
 {
     for (batch *p = sh->proposed; p; p = p->next)
-        if (p->effects && p->source == b) {
+        if (p->state == BATCH_EFFECTS && p->source == b) {
             b->count = b->first;
             p->owns_source = true;
             return;
         }
-    recycle_batch(sh->s, b);
+    kvs_batch_recycle(sh->s, b);
 }
 
 void kvs_shard_reject_waiting(shard *sh, const char *reason)
@@ -659,13 +711,12 @@ void kvs_shard_reject_waiting(shard *sh, const char *reason)
     kvs_scripts_cancel(sh);
     while (first_waiting(sh)) {
         batch *b = take_waiting(sh);
-        if (b->origin && b->entry.len && reason) /* Otherwise the follower sends it to the next leader. */
+        if (!b->origin)
+            kvs_batch_reject(sh, b, b->state == BATCH_FORWARDED ? KV_UNKNOWN_LEADER : reason);
+        else if (reason) /* Otherwise the follower sends it to the next leader. */
             kvs_forward_refuse(sh, b, -ENOMEM);
-        b->refused = 0; /* Nothing has confirmed its reads; see can_still_read. */
-        kvs_batch_reject(sh, b, reason);
         release_rejected(sh, b);
     }
-    sh->replica.forwarder.lock_expires_ms = 0;
 }
 
 void kvs_shard_fail_proposed(shard *sh, const char *reason)
@@ -674,6 +725,8 @@ void kvs_shard_fail_proposed(shard *sh, const char *reason)
         batch *b = take_proposed(sh);
         reject(sh, b, b->entry.len || !is_replicated(sh) ? reason : NULL);
     }
+    if (forwarded_scripts(sh))
+        reject(sh, take_waiting(sh), reason);
     if (first_waiting(sh))
         fc_loop_later(sh->s->loop, &sh->propose);
     kvs_clients_release_held(sh->s);

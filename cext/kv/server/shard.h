@@ -64,7 +64,7 @@ void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k);
 
 /* Returns the batch that takes this loop iteration's commands, or NULL if memory is exhausted. */
 batch *kvs_shard_open_batch(shard *sh);
-/* Schedules the open batch to be proposed at the end of the loop iteration. A full batch is proposed immediately. */
+/* Schedules the open batch to be proposed at the end of the loop iteration. A full batch is closed. */
 void kvs_shard_propose_soon(shard *sh);
 /* Proposes the waiting batches now. If the shard has no log, executes them. */
 void kvs_shard_propose(shard *sh);
@@ -73,10 +73,14 @@ void kvs_shard_evict(shard *sh, bool background);
 /* Called when the scripts in the oldest queued batch have run. Replaces that batch's items before index `next_item`
  * with `output`, which holds the scripts' writes and replies, and proposes `output` to the log. */
 void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item);
-/* Queues a batch without items for a follower's entry or lock request. Returns NULL if memory is exhausted. */
-batch *kvs_shard_add_forwarded(shard *sh, uint64_t origin, fc_slice entry);
-/* Discards the queued batches of follower `origin`, or of all followers if it is 0; optionally only lock requests. */
-void kvs_shard_drop_forwarded(shard *sh, uint64_t origin, bool only_locks);
+/* Like kvs_shard_scripts_done, for scripts that the leader has run. `output` must have its position. */
+void kvs_shard_add_results(shard *sh, batch *output, uint32_t next_item);
+/* Handles the log's refusal of the oldest waiting batch. Its requests that can still succeed remain queued. */
+void kvs_shard_on_refused(shard *sh, int error);
+/* Queues the batch of a follower. */
+void kvs_shard_add_forwarded(shard *sh, batch *b);
+/* Discards the queued batches of follower `origin`, or of all followers if it is 0. */
+void kvs_shard_drop_forwarded(shard *sh, uint64_t origin);
 /* Makes the proposed batches wait again, in their order. REQUIRES: none of them can commit, and no script is running.
  */
 void kvs_shard_requeue(shard *sh);
@@ -96,6 +100,11 @@ int kvs_shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry
 static inline bool shard_is_busy(const shard *sh)
 {
     return sh->proposed || sh->queued || batch_has_work(sh->open_batch);
+}
+/* Returns the batch whose scripts the leader is running for this follower, or NULL. */
+static inline batch *forwarded_scripts(const shard *sh)
+{
+    return sh->queued && sh->queued->state == BATCH_FORWARDED ? sh->queued : NULL;
 }
 /* Returns whether every applied entry is committed. */
 static inline bool shard_is_committed(const shard *sh) { return sh->speculative <= sh->committed; }

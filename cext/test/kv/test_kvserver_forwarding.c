@@ -244,21 +244,20 @@ static void cut_off(node *n)
 
 /* --- tests -------------------------------------------------------------------------------------------------------- */
 
-static void test_script_does_not_read_under_a_lock_that_expired_before_it_arrived(void)
+static void test_script_runs_once_and_gets_its_reply_although_the_response_of_the_leader_is_lost(void)
 {
-    int first = connect_to(follower), second = connect_to(follower), writer = connect_to(leader);
-    CHECK(starts_with(call(writer, "SET k old"), "+OK") && starts_with(call(first, READ_SCRIPT), "$3\r\nold"));
-    send_command(first, READ_SCRIPT);
-    run_node(follower);
-    follower->paused = true;
-    RUN_UNTIL(shard_of(leader)->replica.forwarder.lock_expires_ms);
-    fc_raft_host_drop_peer(leader->s->host, id_of(follower));
-    CHECK(starts_with(call(writer, "SET k new"), "+OK"));
-    send_command(second, READ_SCRIPT);
-    follower->paused = false;
-    heal();
-    CHECK(starts_with(receive(first), "$3"));
-    CHECK(starts_with(receive(second), "$3\r\nnew"));
+    static const char *const scripts[] = {"EVAL \"return redis.call('incr', 'k')\" 0", READ_SCRIPT};
+    int fd = connect_to(follower);
+    CHECK(starts_with(call(fd, READ_SCRIPT), "$-1"));
+    for (size_t i = 0; i < 2; i++) {
+        send_command(fd, scripts[i]);
+        run_node(follower);
+        CHECK(forwarded_scripts(shard_of(follower)));
+        fc_raft_host_drop_peer(follower->s->host, id_of(leader));
+        run_node(leader);
+        heal();
+        CHECK(starts_with(receive(fd), i ? "$1\r\n1" : ":1"));
+    }
 }
 
 static void test_requests_of_clients_that_left_are_discarded_when_the_same_leader_returns(void)
@@ -586,22 +585,6 @@ static void test_retry_keeps_transactions_atomic_and_clients_blocked(void)
     }
 }
 
-/* A node that stops rejects its waiting requests, and then still applies entries. */
-static void test_retry_survives_the_rejection_of_the_rest_of_its_batch(void)
-{
-    shard *sh = shard_of(follower);
-    int fd = connect_to(follower);
-    CHECK(starts_with(call(fd, "SET deleted 1"), "+OK"));
-    fill_leader_disk();
-    /* The script exceeds limits.request, which splits the batch after it. */
-    send_command(fd, "SET k v\r\nDEL deleted\r\nEVAL \"redis.call('set', 'k', ('x'):rep(70000))\" 0\r\nGET k");
-    RUN_UNTIL(sh->proposed);
-    CHECK(sh->proposed->effects && sh->proposed->source == sh->queued);
-    kvs_shard_reject_waiting(sh, "ERR stopping");
-    CHECK(receives(fd, "-" KV_DISK_FULL "\r\n:1\r\n-" KV_DISK_FULL "\r\n-ERR stopping\r\n"));
-    free_leader_disk();
-}
-
 static void test_held_writes_ignore_client_pause_and_unpause(void)
 {
     int writer = connect_to(leader), admin = connect_to(leader);
@@ -652,7 +635,7 @@ static void test_hash_seed_depends_on_the_peer_secret(void)
 int main(void)
 {
     void (*const tests[])(void) = {
-        test_script_does_not_read_under_a_lock_that_expired_before_it_arrived,
+        test_script_runs_once_and_gets_its_reply_although_the_response_of_the_leader_is_lost,
         test_requests_of_clients_that_left_are_discarded_when_the_same_leader_returns,
         test_new_session_does_not_repeat_an_uncommitted_write_of_the_same_term,
         test_script_at_a_weak_read_level_is_refused_on_a_node_that_is_cut_off,
@@ -672,7 +655,6 @@ int main(void)
         test_deletions_in_the_batch_of_a_refused_write_succeed,
         test_follower_never_retries_a_deletion_after_a_later_request,
         test_retry_keeps_transactions_atomic_and_clients_blocked,
-        test_retry_survives_the_rejection_of_the_rest_of_its_batch,
         test_held_writes_ignore_client_pause_and_unpause,
         test_follower_learns_of_a_refusal_that_was_lost,
         test_hash_seed_depends_on_the_peer_secret,

@@ -70,6 +70,8 @@ acl_user *kvs_acl_find_user(const server *s, fc_slice name);
 void kvs_acl_reset_client(client *c);
 /* Gives the client all permissions, regardless of the users. */
 void kvs_acl_trust_client(client *c);
+/* Gives the client a user that another node has authenticated. Its login is revoked if this node lacks that user. */
+void kvs_acl_assume_user(client *c, fc_slice name);
 void kvs_acl_release_client(client *c);
 /* Returns the ONCE token under which the client's reply is stored, so that users cannot obtain each other's replies.
  * The result is valid until the next call. */

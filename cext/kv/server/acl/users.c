@@ -136,6 +136,16 @@ void kvs_acl_reset_client(client *c)
 }
 
 void kvs_acl_trust_client(client *c) { set_user(c, c->s->acl->internal_user, true); }
+
+void kvs_acl_assume_user(client *c, fc_slice name)
+{
+    acl_user *u = kvs_acl_find_user(c->s, name);
+    if (u)
+        set_user(c, u, true);
+    else
+        c->login.at_ms = LOGIN_REVOKED;
+}
+
 void kvs_acl_release_client(client *c) { release(c->user); }
 
 fc_slice kvs_acl_scope_token(const client *c, fc_slice token)

@@ -130,13 +130,6 @@ def test_script_cache_is_shared_by_all_nodes(nodes: Nodes) -> None:
         assert [other.script_exists(loaded, evaluated) for other in nodes] == [[False, False]] * 3
 
 
-def test_script_is_not_compiled_while_its_log_entry_is_applied(nodes: Nodes) -> None:
-    """The compiled form of the large script exceeds the cache, so a node that compiled it would have neither script."""
-    small, large = nodes[0].script_load("return 1"), nodes[0].script_load("f=function()end " * 260_000)
-    assert [node.script_exists(small, large) for node in nodes[1:]] == [[True, True]] * 2
-    assert nodes[1].script_flush()
-
-
 def test_once_does_not_store_the_oom_error_of_a_new_script(nodes: Nodes) -> None:
     command = "ONCE", "token", 60_000, "EVAL", "return redis.call('incr', 'once')", 0
     nodes[1].config_set("maxmemory", 1)
@@ -157,7 +150,7 @@ def test_library_loaded_on_any_node_replaces_its_functions_on_all_nodes(nodes: N
     assert [node.function_list() for node in nodes] == [[]] * 3
 
 
-def test_endless_script_on_a_follower_makes_all_nodes_busy_until_any_kills_it(nodes: Nodes, connect: Connect) -> None:
+def test_endless_script_through_a_follower_makes_all_nodes_busy_until_any_kills_it(nodes: Nodes, connect: Connect) -> None:
     def is_busy(node: "redis.Redis") -> bool:
         try:
             node.exists("k")
