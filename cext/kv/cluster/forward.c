@@ -10,6 +10,7 @@
 #include "kv/server/commands/pubsub.h"
 #include "kv/server/config/effective.h"
 #include "kv/server/server.h"
+#include "relay.h"
 
 #define HOLD_ELECTIONS 6u   /* The default of settings.failover_ms, in election timeouts. */
 #define STALL_ELECTIONS 40u /* Election timeouts after which a leader that completes no request is given up. */
@@ -18,14 +19,15 @@
 #define READY_ELECTIONS 3u
 #define IN_FLIGHT_MAX 64u /* Batches that may await the leader. Further commands accumulate in the open batch. */
 #define REFUSAL_MS 5000u  /* After the disk was last assumed to be full, another refusal is likely for this long. */
-#define FIELDS(m) \
-    {&(m).type, &(m).term, &(m).session, &(m).sequence, &(m).round, &(m).index, &(m).seed, &(m).flags}
+#define FIELDS(m) {&(m).type, &(m).term, &(m).session, &(m).sequence, &(m).round, &(m).index, &(m).seed, &(m).flags}
 
 static uint64_t applied_index(const shard *sh) { return fc_raft_group_status_of(sh->replica.group).last_applied; }
 static bool has_remote_leader(const shard *sh)
 {
     return sh->replica.leader && sh->replica.leader != sh->s->settings.id;
 }
+
+static bool has_requests(const shard *sh) { return shard_is_busy(sh) || sh->reads.first; }
 
 static bool is_available(const shard *sh)
 {
@@ -63,12 +65,12 @@ static void send_to_leader(shard *sh, forward_message m)
 static void poll_leader(shard *sh, bool read)
 {
     forwarder *f = &sh->replica.forwarder;
-    bool overdue = f->sequence && (sh->proposed || forwarded_scripts(sh)) && fc_loop_now_ms(sh->s->loop) > f->progress_ms + 2 * HOUSEKEEPING_MS;
+    bool overdue = f->sequence && (sh->proposed || forwarded_scripts(sh)) &&
+                   fc_loop_now_ms(sh->s->loop) > f->progress_ms + 2 * HOUSEKEEPING_MS;
     f->round += read;
-    send_to_leader(sh, (forward_message){.type = FORWARD_POLL,
-                                         .sequence = f->sequence,
-                                         .round = read ? f->round : 0,
-                                         .flags = overdue});
+    send_to_leader(sh,
+                   (forward_message){
+                       .type = FORWARD_POLL, .sequence = f->sequence, .round = read ? f->round : 0, .flags = overdue});
 }
 
 static void send_entry(shard *sh, const batch *b)
@@ -86,6 +88,16 @@ static void send_entry(shard *sh, const batch *b)
     free(scripts.p);
 }
 
+int kvs_forward_read(shard *sh, batch *b)
+{
+    if (!is_available(sh))
+        return -EAGAIN;
+    poll_leader(sh, true);
+    b->position = POSITION_UNKNOWN;
+    b->sequence = sh->replica.forwarder.round;
+    return 0;
+}
+
 int kvs_forward_submit(shard *sh, batch *b)
 {
     forwarder *f = &sh->replica.forwarder;
@@ -96,14 +108,11 @@ int kvs_forward_submit(shard *sh, batch *b)
     bool expects_refusal = sh->s->full_until_ms && fc_loop_now_ms(sh->s->loop) < sh->s->full_until_ms + REFUSAL_MS;
     if (!is_available(sh) || in_flight >= (expects_refusal ? 1 : IN_FLIGHT_MAX))
         return -EAGAIN;
+    if (!b->entry.len)
+        return kvs_forward_read(sh, b);
     b->position = POSITION_UNKNOWN;
-    if (b->entry.len) {
-        b->sequence = ++f->sequence;
-        send_entry(sh, b);
-    } else {
-        poll_leader(sh, true);
-        b->sequence = f->round;
-    }
+    b->sequence = ++f->sequence;
+    send_entry(sh, b);
     return 0;
 }
 
@@ -141,6 +150,7 @@ static void start_session(shard *sh)
         }
     if (forwarded_scripts(sh))
         sh->queued->refused = 0;
+    kvs_reads_restart(sh);
     poll_leader(sh, true);
 }
 
@@ -179,6 +189,7 @@ void kvs_forward_resume(shard *sh)
     f->cut_off = false;
     f->available_ms = f->progress_ms = fc_loop_now_ms(sh->s->loop);
     kvs_config_refresh(sh->s);
+    kvs_relay_resend(sh);
     kvs_shard_requeue(sh);
     if (sh->s->users_unconfirmed)
         kvs_clients_release_held(sh->s);
@@ -235,7 +246,7 @@ static bool matches_leader(const shard *sh)
 void kvs_forward_advance(shard *sh)
 {
     forwarder *f = &sh->replica.forwarder;
-    if (sh->replica.is_leader || sh->error || (f->synced && !shard_is_busy(sh)))
+    if (sh->replica.is_leader || sh->error || (f->synced && !has_requests(sh)))
         return;
     uint64_t applied = applied_index(sh);
     batch *scripts = forwarded_scripts(sh);
@@ -251,6 +262,13 @@ void kvs_forward_advance(shard *sh)
         kvs_forward_resume(sh);
 }
 
+static void set_read_index(batch *first, const forward_message *m)
+{
+    for (batch *b = first; b; b = b->next)
+        if (!b->entry.len && b->state != BATCH_EFFECTS && b->sequence <= m->round && m->index < b->position)
+            b->position = m->index;
+}
+
 static void on_read_index(shard *sh, const forward_message *m)
 {
     forwarder *f = &sh->replica.forwarder;
@@ -259,9 +277,10 @@ static void on_read_index(shard *sh, const forward_message *m)
         f->match_indexes[f->match_count++] = fc_get64(m->payload.p + at);
     if (!f->synced && m->index < f->sync_index)
         f->sync_index = m->index;
-    for (batch *b = f->synced ? sh->proposed : NULL; b; b = b->next)
-        if (!b->entry.len && b->state != BATCH_EFFECTS && b->sequence <= m->round && m->index < b->position)
-            b->position = m->index;
+    if (f->synced) {
+        set_read_index(sh->proposed, m);
+        set_read_index(sh->reads.first, m);
+    }
 }
 
 /* An entry that appears in the log by m->index was accepted after all; see kvs_forward_claim. */
@@ -269,7 +288,9 @@ static void mark_refused(batch *b, const forward_message *m)
 {
     if (b->sequence > m->sequence || b->refused)
         return;
-    b->refused = m->flags == EAGAIN && b->scripts ? -EAGAIN : m->flags == EAGAIN || m->flags == ENOSPC ? -ENOSPC : -ENOMEM;
+    b->refused = m->flags == EAGAIN && b->scripts           ? -EAGAIN
+                 : m->flags == EAGAIN || m->flags == ENOSPC ? -ENOSPC
+                                                            : -ENOMEM;
     b->position = m->index;
 }
 
@@ -378,6 +399,8 @@ const char *kvs_forward_refuse_client(server *s)
 
 void kvs_forward_close_listeners(server *s, bool blocked)
 {
+    for (peer_info *peer = s->peers; peer < s->peers + PEERS_MAX; peer++) /* Later subscribers have missed nothing. */
+        peer->relayed.epoch = 0;
     for (client *c = s->clients, *next; c; c = next) {
         next = c->next;
         if (kvs_subscription_count(c) || c->tracking || (blocked && c->blocked))
@@ -420,12 +443,12 @@ void kvs_forward_tick(server *s)
     uint64_t now_ms = fc_loop_now_ms(s->loop), election_ms = s->settings.election_ms;
     uint64_t hold_ms = s->settings.failover_ms ? s->settings.failover_ms : HOLD_ELECTIONS * election_ms;
     follow_term(sh);
+    kvs_relay_tick(sh);
     kvs_forward_announce_script(sh);
-    if (s->remote_script &&
-        (now_ms > f->script_seen_ms + election_ms + HOUSEKEEPING_MS || !has_remote_leader(sh)))
+    if (s->remote_script && (now_ms > f->script_seen_ms + election_ms + HOUSEKEEPING_MS || !has_remote_leader(sh)))
         set_remote_script(sh, SCRIPT_IDLE);
     kvs_forward_advance(sh);
-    if (!shard_is_busy(sh) || s->scripting || s->remote_script || sh->replica.is_leader || !is_available(sh))
+    if (!has_requests(sh) || s->scripting || s->remote_script || sh->replica.is_leader || !is_available(sh))
         f->progress_ms = now_ms;
     if (is_available(sh))
         f->available_ms = now_ms;
@@ -435,6 +458,6 @@ void kvs_forward_tick(server *s)
         kvs_forward_close_listeners(s, true);
         kvs_shard_reject_waiting(sh, NULL);
     }
-    if (!sh->replica.is_leader && (!f->synced || shard_is_busy(sh) || s->held_first))
+    if (!sh->replica.is_leader && (!f->synced || has_requests(sh) || s->held_first))
         poll_leader(sh, true);
 }

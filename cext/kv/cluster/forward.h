@@ -50,15 +50,15 @@ typedef enum script_state { SCRIPT_IDLE, SCRIPT_RUNNING, SCRIPT_BUSY } script_st
 /* This node's session with the leader. */
 typedef struct forwarder {
     uint64_t term, session;
-    uint64_t sequence, round; /* The numbers of entries and ReadIndex rounds requested in the session. */
-    bool synced;                     /* The outcome of all entries of earlier sessions is known. */
-    uint64_t sync_index;             /* The index at which `synced` becomes true, or POSITION_UNKNOWN. */
-    uint64_t progress_ms;            /* Loop time at which no request was waiting, or one completed. */
-    uint64_t available_ms;           /* Loop time at which the node was last able to serve requests. */
-    bool cut_off;                    /* Requests are no longer held, because no leader was found in time. */
-    bool has_served;                 /* Some session has been synced. */
-    bool announced_script;           /* Other nodes believe that this node is running a script. */
-    uint64_t script_seen_ms;         /* Loop time at which the leader last reported its script. */
+    uint64_t sequence, round;                /* The numbers of entries and ReadIndex rounds requested in the session. */
+    bool synced;                             /* The outcome of all entries of earlier sessions is known. */
+    uint64_t sync_index;                     /* The index at which `synced` becomes true, or POSITION_UNKNOWN. */
+    uint64_t progress_ms;                    /* Loop time at which no request was waiting, or one completed. */
+    uint64_t available_ms;                   /* Loop time at which the node was last able to serve requests. */
+    bool cut_off;                            /* Requests are no longer held, because no leader was found in time. */
+    bool has_served;                         /* Some session has been synced. */
+    bool announced_script;                   /* Other nodes believe that this node is running a script. */
+    uint64_t script_seen_ms;                 /* Loop time at which the leader last reported its script. */
     uint64_t match_indexes[FC_RAFT_MEMBERS]; /* Of the leader's followers, for WAIT. */
     uint32_t match_count;
 } forwarder;
@@ -66,8 +66,8 @@ typedef struct forwarder {
 /* The leader's record of a follower's session. */
 typedef struct follower_session {
     uint64_t id;
-    uint64_t start_index;    /* No entry of an earlier session has a higher log index. */
-    uint64_t sequence; /* The last entry that was accepted. */
+    uint64_t start_index; /* No entry of an earlier session has a higher log index. */
+    uint64_t sequence;    /* The last entry that was accepted. */
 } follower_session;
 
 /* --- forward.c ---------------------------------------------------------------------------------------------------- */
@@ -78,6 +78,8 @@ void kvs_forward_receive(server *s, uint64_t from, fc_slice text);
 bool kvs_forward_is_ready(const shard *sh);
 /* Forwards a batch's entry, or starts a ReadIndex round if it has none. Returns 0, or -EAGAIN if it must wait. */
 int kvs_forward_submit(shard *sh, batch *b);
+/* Starts a ReadIndex round for a batch of reads. Returns 0, or -EAGAIN if it must wait. */
+int kvs_forward_read(shard *sh, batch *b);
 /* Asks the leader to run the scripts of `b`, the oldest queued batch. Does nothing if there is no leader. */
 void kvs_forward_scripts(shard *sh, batch *b);
 /* Requests the followers' match indexes, unless this node is the leader. */
@@ -116,7 +118,8 @@ bool kvs_forward_return_results(shard *sh, batch *output);
 /* Tells a follower that the log refused its entry `b` with the negative error code `error`. */
 void kvs_forward_refuse(shard *sh, const batch *b, int error);
 
-/* --- forward_scripts.c. Encoders abort if memory is exhausted, and decoders return false or NULL. ------------------- */
+/* --- forward_scripts.c. Encoders abort if memory is exhausted, and decoders return false or NULL. -------------------
+ */
 
 void kvs_encode_scripts(fc_grow *to, const batch *b);
 /* Fills the empty batch `b` from the output of kvs_encode_scripts. */

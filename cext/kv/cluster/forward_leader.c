@@ -180,8 +180,7 @@ void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m)
         if (m->type != FORWARD_POLL || m->sequence)
             return;
         kvs_shard_drop_forwarded(sh, from);
-        *session = (follower_session){.id = m->session,
-                                      .start_index = sh->replica.is_leader ? sh->last_proposed : 0};
+        *session = (follower_session){.id = m->session, .start_index = sh->replica.is_leader ? sh->last_proposed : 0};
     }
     if (m->type == FORWARD_POLL && m->round)
         start_read(sh, (follower_read){

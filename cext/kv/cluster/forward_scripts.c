@@ -102,8 +102,8 @@ static const fc_command *command_of(server *s, const batch *b, const item *it)
 bool kvs_decode_scripts(server *s, batch *b, fc_slice text)
 {
     fc_slice entry, unlogged, user;
-    if (!get_record(&text, NULL, 0, &entry) || !get_record(&text, NULL, 0, &unlogged) ||
-        !add_bytes(&b->entry, entry) || !add_bytes(&b->unlogged, unlogged))
+    if (!get_record(&text, NULL, 0, &entry) || !get_record(&text, NULL, 0, &unlogged) || !add_bytes(&b->entry, entry) ||
+        !add_bytes(&b->unlogged, unlogged))
         return false;
     for (uint32_t n[5]; text.n;) {
         if (!get_record(&text, n, FC_ARRAY_LEN(n), &user))

@@ -5,6 +5,7 @@
  *     PEER_PUBLISH, PEER_SPUBLISH   the channel's length (varint), the channel and the message
  *     PEER_CLOCK                    the sender's system clock in milliseconds (8 bytes)
  *     PEER_FORWARD, PEER_REGISTRY   see forward.h and shared_registry.c
+ *     PEER_RELAY                    see relay.c
  *     PEER_REPLICATION_ID           in replicated mode, the leader's Redis replication ID (40 hex digits)
  *     PEER_GROUP_IDS                the number (varint) and replication ID of each group that the sender leads
  *     PEER_MONITOR                  a line for the clients that have sent MONITOR
@@ -211,6 +212,8 @@ void kvs_peers_publish(server *s, bool shard, fc_slice channel, fc_slice text)
 {
     if (is_sharded(s))
         kvs_peers_send_publish(s, shard, channel, text);
+    else if (s->settings.replicated)
+        kvs_relay_publish(s->shards[FC_KV_REPLICATED_GROUP], shard, channel, text);
 }
 
 void kvs_peers_send_publish(server *s, bool shard, fc_slice channel, fc_slice text)
@@ -342,6 +345,9 @@ void kvs_peers_receive(void *owner, uint64_t from, fc_slice text)
         break;
     case PEER_FORWARD:
         kvs_forward_receive(s, from, rest);
+        break;
+    case PEER_RELAY:
+        kvs_relay_receive(s, rest);
         break;
     case PEER_REGISTRY:
         kvs_shared_registry_receive(s, from, rest);

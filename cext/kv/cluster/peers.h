@@ -3,6 +3,7 @@
 #define FC_KV_CLUSTER_PEERS_H
 
 #include "kv/server/clock.h"
+#include "relay.h"
 
 /* A node as it is reported to clients. */
 typedef struct node_view {
@@ -22,6 +23,7 @@ typedef struct peer_info {
     peer_clock clock;
     /* The following fields are used only in replicated mode. */
     follower_session session;
+    relay_position relayed;                           /* The last of its Pub/Sub messages that has arrived. */
     uint64_t registry_version, registry_requested_ms; /* See shared_registry.c. */
     bool has_clients;                                 /* The registries may have entries for the peer's clients. */
 } peer_info;
@@ -57,6 +59,7 @@ typedef enum peer_message_type {
     PEER_MONITOR,
     PEER_READS,
     PEER_GROUP_IDS,
+    PEER_RELAY,
 } peer_message_type;
 /* Sends a message to node `to`, or to all connected nodes if `to` is 0. */
 void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice text);
@@ -66,9 +69,9 @@ void kvs_peers_send_parts(server *s, peer_message_type type, uint64_t to, fc_sli
  * passes it on to the other nodes. It is never stored, so it survives failovers and rolling restarts, but not a restore
  * of the data directories. */
 const char *kvs_group_replication_id(const server *s, uint32_t number);
-/* Forwards a Pub/Sub message to all connected nodes of a sharded cluster. */
+/* Forwards a Pub/Sub message that is not in the log to the other nodes, if there are any. */
 void kvs_peers_publish(server *s, bool shard, fc_slice channel, fc_slice text);
-/* The same in any mode, for a message that is not in the log. */
+/* Sends a message directly to the connected nodes, in no particular order with the log. */
 void kvs_peers_send_publish(server *s, bool shard, fc_slice channel, fc_slice text);
 
 #endif

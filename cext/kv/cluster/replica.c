@@ -161,8 +161,10 @@ static void on_committed(void *owner, const fc_raft_committed_entry *e)
     /* If this leader proposed the entry for a checksum or for a follower, run the reads that were waiting for it. */
     if (e->is_local && (e->index == sh->checksum.proposed_index || is_replicated(sh)) && !sh->error)
         kvs_shard_commit(sh, e->index);
-    if (is_replicated(sh))
+    if (is_replicated(sh)) {
+        kvs_relay_deliver(sh);
         kvs_forward_advance(sh);
+    }
     if (sh->s->held_first)
         kvs_clients_release_held(sh->s);
 }
@@ -263,8 +265,8 @@ int kvs_replica_open(shard *sh, const fc_raft_members *initial_members)
 
 void kvs_replica_tick(shard *sh)
 {
-    if (sh->replica.group && (sh->open_batch || sh->queued))
-        kvs_shard_propose(sh);
+    if (sh->replica.group && (sh->open_batch || sh->queued || sh->reads.first))
+        fc_loop_later(sh->s->loop, &sh->propose);
 }
 
 void kvs_replica_stop(shard *sh)

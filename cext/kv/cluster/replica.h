@@ -4,6 +4,7 @@
 
 #include "forward.h"
 #include "kv/server/log.h"
+#include "relay.h"
 
 /* This node's replica of a Raft group. */
 typedef struct replica {
@@ -16,6 +17,7 @@ typedef struct replica {
     /* The ReadIndex round that a new leader must complete before it serves clients. */
     uint64_t first_round;
     struct snapshot_receiver *receiver; /* The snapshot being received from the leader, or NULL. */
+    relay relay;                        /* Used only in replicated mode. */
     forwarder forwarder;                /* Used only in replicated mode. */
 } replica;
 

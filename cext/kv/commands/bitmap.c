@@ -239,7 +239,7 @@ const fc_command ks_bitmap_commands[] = {
                "Find the first set or clear bit of a string", READONLY, GROUP_BITMAP, .keys = {KEY(1, READS)}),
     KS_COMMAND("getbit", 3, getbit, "2.2.0", "key offset", "Get one bit of a string", READONLY | FAST, GROUP_BITMAP,
                .keys = {KEY(1, READS)}),
-    KS_COMMAND("setbit", 4, setbit, "2.2.0", "key offset bit", "Set or clear one bit of a string", GROWS,
-               GROUP_BITMAP, .keys = {KEY(1, UPDATES | KEY_ACCESS)}),
+    KS_COMMAND("setbit", 4, setbit, "2.2.0", "key offset bit", "Set or clear one bit of a string", GROWS, GROUP_BITMAP,
+               .keys = {KEY(1, UPDATES | KEY_ACCESS)}),
     {0},
 };

@@ -175,7 +175,6 @@ const fc_command ks_geo_commands[] = {
     KS_COMMAND("geosearch", -7, ks_cmd_geosearch, "6.2.0", "key " SEARCH " " DETAILS,
                "Find the members in a circle or a box", READONLY, GROUP_GEO, .keys = {KEY(1, READS)}),
     KS_COMMAND("geosearchstore", -8, ks_cmd_geosearchstore, "6.2.0", "destination source " SEARCH " [STOREDIST]",
-               "Store the members in a circle or a box", GROWS, GROUP_GEO,
-               .keys = {KEY(1, OVERWRITES), KEY(2, READS)}),
+               "Store the members in a circle or a box", GROWS, GROUP_GEO, .keys = {KEY(1, OVERWRITES), KEY(2, READS)}),
     {0},
 };

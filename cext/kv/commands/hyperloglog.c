@@ -299,7 +299,6 @@ const fc_command ks_hyperloglog_commands[] = {
     KS_COMMAND("pfcount", -2, pfcount, "2.8.9", "key...", "Estimate the number of distinct elements in HyperLogLogs",
                READONLY, GROUP_HYPERLOGLOG, .keys = {KEYS(1, -1, 1, KEY_RW | KEY_ACCESS)}),
     KS_COMMAND("pfmerge", -2, pfmerge, "2.8.9", "destination [source...]", "Merge HyperLogLogs into the first one",
-               GROWS, GROUP_HYPERLOGLOG,
-               .keys = {KEY(1, KEY_RW | KEY_ACCESS | KEY_INSERT), KEYS(2, -1, 1, READS)}),
+               GROWS, GROUP_HYPERLOGLOG, .keys = {KEY(1, KEY_RW | KEY_ACCESS | KEY_INSERT), KEYS(2, -1, 1, READS)}),
     {0},
 };

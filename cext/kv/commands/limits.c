@@ -76,4 +76,3 @@ source_sizes ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n
     free(sources);
     return sizes;
 }
-

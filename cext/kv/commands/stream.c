@@ -344,8 +344,8 @@ const fc_command ks_stream_commands[] = {
                "Append an entry to a stream", GROWS | FAST, GROUP_STREAM, .keys = {KEY(1, UPDATES)}, .tips = VARIES),
     KS_COMMAND("xautoclaim", -6, ks_cmd_xautoclaim, "6.2.0",
                "key group consumer min-idle-time start [COUNT count] [JUSTID]",
-               "Scan a group's pending list and transfer idle entries to a consumer", WRITE | FAST,
-               GROUP_STREAM, .keys = {KEY(1, DELETES)}, .tips = VARIES),
+               "Scan a group's pending list and transfer idle entries to a consumer", WRITE | FAST, GROUP_STREAM,
+               .keys = {KEY(1, DELETES)}, .tips = VARIES),
     KS_COMMAND("xclaim", -6, ks_cmd_xclaim, "5.0.0",
                "key group consumer min-idle-time id... [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] "
                "[FORCE] [JUSTID] [LASTID id]",

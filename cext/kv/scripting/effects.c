@@ -37,8 +37,8 @@
 /* Maximum total bytes of script replies in one batch, so that offsets into the reply buffer fit in 32 bits. */
 #define REPLIES_MAX (1u << 30)
 #define MISSES_BYTES_MAX (16u << 20) /* A batch drops further `keymiss` events once it holds this many bytes. */
-#define ROOM_MIN (64 << 20) /* Lets scripts delete keys when memory is full. */
-#define ENTRY_COPIES 2      /* In the batch and in the log. */
+#define ROOM_MIN (64 << 20)          /* Lets scripts delete keys when memory is full. */
+#define ENTRY_COPIES 2               /* In the batch and in the log. */
 #define RETAINED_BYTES 65536u
 
 #define NO_EFFECT " The script had no effect."

@@ -132,6 +132,8 @@ static void script_debug(fc_resp_out *out, fc_slice mode)
         PUT_ERROR(out, "ERR Use SCRIPT DEBUG YES/SYNC/NO");
 }
 
+static bool is_not_kill(const fc_slice *args) { return !arg_is(args[1], "kill"); }
+
 static void script_command(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
@@ -284,7 +286,7 @@ static const fc_command module_subcommands[] = {
 
 const server_command kvs_script_commands[] = {
     {COMMAND("script", -2, "scripting", "2.6.0", "Manages Lua scripts.", FC_COMMAND_SCRIPT, 0), .run = script_command,
-     .flags = CMD_BROADCAST, .c.subcommands = script_subcommands},
+     .flags = CMD_BROADCAST | CMD_BATCHABLE, .is_batchable = is_not_kill, .c.subcommands = script_subcommands},
     {COMMAND("function", -2, "scripting", "7.0.0", "Manages libraries of Lua functions.", 0, 0),
      .run = function_command, .delegate = delegate_function, .c.subcommands = function_subcommands},
     {COMMAND("module", -2, "server", "4.0.0", "Returns an empty list, because modules are not supported.", 0, 0),

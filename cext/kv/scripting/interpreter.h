@@ -90,7 +90,7 @@ struct scripts {
     /* Bytes in the output batch that hold replies or belong to earlier requests. Subtracting them from the batch's size
      * gives the bytes that count against the running request's size limit. */
     size_t output_before;
-    size_t replied; /* Total size of the replies of the request's scripts so far. */
+    size_t replied;          /* Total size of the replies of the request's scripts so far. */
     fc_memory_limits memory; /* Limits for the request's next write. */
     /* If not NULL, the running request is being aborted: its writes are discarded, and its client receives this
      * error. */

@@ -102,8 +102,10 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     if (!args) /* Out of memory. Abort, because skipping a logged command would make this replica diverge. */
         fc_out_of_memory(0);
     if (!it->command->run) {
-        if (!c->conn.dead || it->logged)
-            as_server_command(it->command)->run(c, args, argc);
+        c->is_broadcasting = it->logged;
+        if (!c->conn.dead || (as_server_command(it->command)->flags & CMD_BROADCAST))
+            kvs_run_handler(c, as_server_command(it->command), args, argc);
+        c->is_broadcasting = false;
         count_if_error(s, it->command, from);
         return;
     }
@@ -172,8 +174,8 @@ static void reject_item(shard *sh, const batch *b, const item *it, const char *r
 {
     if (it->kind == ITEM_BARRIER) /* The request starts another one, unless this node has given up on the leader. */
         return;
-    if (as_server_command(it->command) && it->kind != ITEM_RESULT &&
-        !((it->logged || it->script) && sh->s->settings.replicated))
+    const server_command *handler = it->kind == ITEM_RESULT ? NULL : as_server_command(it->command);
+    if (handler && !((handler->flags & CMD_BROADCAST) && sh->s->settings.replicated))
         run_item(sh, b, it, false);
     else
         put_rejection(sh->s, b, it, reason);
@@ -243,7 +245,7 @@ static void replay_broadcast(server *s, const server_command *handler, const fc_
 {
     if (!s->loop)
         return;
-    client nobody = {.s = s, .conn.dead = true, .protocol = 2};
+    client nobody = {.s = s, .conn.dead = true, .protocol = 2, .is_broadcasting = true};
     size_t replies = s->out.n;
     bool failed = s->out.failed;
     handler->run(&nobody, args, argc);

@@ -14,7 +14,7 @@
  * Execution (apply.c) depends only on these bytes, so a replay gives the same result. Other commands, such as reads
  * pipelined after a write or PUBLISH in a transaction, keep their order in the batch but are not logged. Scripts are
  * not logged either: scripting/effects.c replaces them with the commands that they execute. In replicated mode, the
- * commands that every node must execute (CMD_BROADCAST) are logged too. */
+ * messages of scripts and transactions, and changes of the script cache, are logged too (CMD_BROADCAST). */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -96,7 +96,7 @@ static item *add_item(batch *b)
 static bool add_command(batch *b, client *c, const fc_command *command, item_kind kind, fc_grow **to)
 {
     item *it = add_item(b);
-    bool logged = is_logged(command) || is_broadcast(c->s, command);
+    bool logged = is_logged_for(c, command);
     if (!it || (logged && !kvs_batch_begin_entry(c->s, b)))
         return false;
     *to = logged ? &b->entry : &b->unlogged;

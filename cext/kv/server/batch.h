@@ -18,7 +18,8 @@ typedef enum item_kind {
     ITEM_TRANSACTION,
     ITEM_PART,
     ITEM_BARRIER, /* Has no reply. Delays a server command until this replica has caught up (CMD_READS_STATE). */
-    ITEM_RESULT,  /* A script that has already run, or a refused request. `at` is the offset of its script_result in batch.unlogged. */
+    ITEM_RESULT,  /* A script that has already run, or a refused request. `at` is the offset of its script_result in
+                     batch.unlogged. */
 } item_kind;
 
 typedef struct item {
@@ -60,6 +61,8 @@ typedef enum batch_state {
     /* Holds the writes and replies of the requests of `source`. They are valid only for the keyspace state and the
      * timestamp that the scripts saw. */
     BATCH_EFFECTS,
+    BATCH_READS,      /* In the read queue instead (read_queue.h). */
+    BATCH_CONFIRMING, /* In the read queue, and its ReadIndex round has begun. */
 } batch_state;
 
 typedef struct batch {
@@ -75,7 +78,7 @@ typedef struct batch {
     uint32_t count, capacity;
     size_t accounted_bytes;  /* Bytes of this batch that have been added to server.waiting_bytes. */
     fc_kv_write write;       /* The strictest durability requested by any write in the batch. */
-    uint32_t arguments; /* Number of arguments of the commands that kvs_batch_add has added. */
+    uint32_t arguments;      /* Number of arguments of the commands that kvs_batch_add has added. */
     bool grows;              /* Some command may need more memory and disk space. */
     fc_memory_limits memory; /* Memory limits recorded in the log entry; zero if there are none. */
     /* The batch contains scripts, which must be run and replaced by their writes before it is logged. */
@@ -97,8 +100,8 @@ typedef struct batch {
     int refused;      /* On a follower: the error with which the leader's log refused it, or 0. */
 
     /* The following fields are used only in replicated mode (kv/cluster/forward.h). */
-    uint64_t sequence;        /* The number of the forwarded entry or, if there is none, of the ReadIndex round. */
-    uint64_t script_seed;     /* With forwarded scripts: the random seed by which the follower recognises their entry. */
+    uint64_t sequence;    /* The number of the forwarded entry or, if there is none, of the ReadIndex round. */
+    uint64_t script_seed; /* With forwarded scripts: the random seed by which the follower recognises their entry. */
     uint64_t origin, session; /* On the leader: the follower that sent the batch; otherwise 0. */
     client *stand_ins;        /* On the leader: a list of clients that represent those of the follower's scripts. */
 } batch;

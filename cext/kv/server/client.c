@@ -283,6 +283,7 @@ void kvs_client_complete_pending(client *c, uint32_t count)
     c->pending -= count;
     if (c->pending)
         return;
+    c->only_reads = c->logs_messages = c->relays_messages = false;
     if (c->conn.dead) {
         free_if_unused(c);
         return;
@@ -331,7 +332,10 @@ void kvs_clients_release_all_held(server *s)
 static void reply_protocol_error(client *c, const char *p)
 {
     fc_resp_error error = (fc_resp_error)c->request.error;
-    bool is_large = c->authenticated && (error == FC_RESP_REQUEST_TOO_LONG || error == FC_RESP_BAD_ARGUMENT_LENGTH);
+    /* The error's position is the start of a length that is too large, but the first wrong byte of a malformed one. */
+    const char *at = p + c->request.error_at;
+    bool is_long = error == FC_RESP_BAD_ARGUMENT_LENGTH && at[-1] == '$' && *at > '0' && *at <= '9';
+    bool is_large = c->authenticated && (is_long || error == FC_RESP_REQUEST_TOO_LONG);
     if (error == FC_RESP_BAD_ARGUMENT) /* Use the same error message as Redis. */
         kvs_reply_error(&c->s->out, "ERR Protocol error: expected '$', got '%c'", p[c->request.error_at]);
     else
@@ -339,7 +343,7 @@ static void reply_protocol_error(client *c, const char *p)
                         is_large ? " (the limits are 512 MB per argument, and limits.request in total)" : "");
     if (is_large) /* The client may be too busy sending to read the reply. */
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
-                     "closed a client whose request was malformed, or exceeded limits.request or 512 MB per argument");
+                     "closed a client whose request exceeded limits.request, or 512 MB per argument");
     c->s->stats.errors++;
     kvs_client_close_after_reply(c);
 }

@@ -46,6 +46,7 @@ typedef struct blocked_state { /* The command on which a client is blocked. */
 /* A reply that is held back until the client's earlier requests have been replied to. */
 typedef struct buffered_reply {
     uint32_t seq;
+    bool has_data; /* It comes from a batch, so a later invalidation message must not overtake it. */
     size_t n;
     char p[];
 } buffered_reply;
@@ -81,11 +82,16 @@ struct client {
     uint32_t last_seq, next_seq;
     /* Out-of-order replies, indexed by seq modulo reorder_capacity (a power of two). NULL if there are none. */
     buffered_reply **reorder;
-    uint32_t reorder_capacity, reorder_count;
+    uint32_t reorder_capacity, reorder_count, reorder_data_count;
     size_t reorder_bytes;
     fc_grow pushes;      /* Out-of-band messages that wait for the end of an unsent reply. */
     uint32_t last_shard; /* Number of the shard that received the client's last batched command. */
     uint32_t parts;      /* Number of shards that have yet to finish the current cross-shard command. */
+    /* These describe the pending commands, if there are any. */
+    bool only_reads;      /* They are in read queues (read_queue.h), which later writes could overtake. */
+    bool logs_messages;   /* They may put Pub/Sub messages in the log, so a later PUBLISH must follow through it. */
+    bool relays_messages; /* They include a PUBLISH that bypasses the log, which a logged one could overtake. */
+    bool is_broadcasting; /* The running command is executed by every node, because it is in the log. */
     uint8_t held;
     uint8_t protocol;
     uint8_t db;        /* The selected database. */
@@ -160,7 +166,7 @@ void kvs_client_push(client *c, const char *p, size_t n);
 /* Appends the waiting pushes to `out`, unless earlier replies are still held back. */
 static inline void client_release_pushes(client *c, fc_resp_out *out)
 {
-    if (FC_LIKELY(!c->pushes.len) || c->reorder_count)
+    if (FC_LIKELY(!c->pushes.len) || c->reorder_data_count)
         return;
     fc_resp_put_raw(out, c->pushes.p, c->pushes.len);
     fc_grow_reset(&c->pushes, 0);
@@ -180,11 +186,11 @@ void kvs_clients_release_all_held(server *s);
 /* Finalizes the reply at offset `from` of server.out: replaces it with an error if it exceeded the output buffer limit,
  * and drops it if CLIENT REPLY has disabled replies. */
 void kvs_client_finish_reply(client *c, size_t from);
-/* Counts one more command of the client as queued in shard `sh` and waiting for its reply. */
-void kvs_client_add_pending(client *c, const shard *sh);
 /* Keeps replies in request order, although shards commit independently. If the reply at offset `from` of server.out is
  * not the next one, it is buffered until its predecessors are complete. */
 void kvs_client_order_reply(client *c, uint32_t seq, size_t from);
+/* Holds back the reply at offset `from` of server.out until the pending commands have been replied to. */
+void kvs_client_delay_reply(client *c, size_t from);
 /* Records that `count` pending commands have been replied to. May free the client if it has disconnected and has no
  * pending commands left. */
 void kvs_client_complete_pending(client *c, uint32_t count);

@@ -109,7 +109,7 @@ void kvs_client_push(client *c, const char *p, size_t n)
 {
     if (c->conn.dead || c->closing)
         return;
-    bool waits = c == c->s->current || c->processing || c->reorder_count;
+    bool waits = c == c->s->current || c->processing || c->reorder_data_count;
     if (waits ? !fc_grow_add(&c->pushes, p, n) : queue_output(c, p, n) < 0) {
         c->s->stats.too_slow++;
         kvs_client_close_after_reply(c);
@@ -135,13 +135,6 @@ void kvs_client_finish_reply(client *c, size_t from)
 
 /* --- reply ordering ----------------------------------------------------------------------------------------------- */
 
-void kvs_client_add_pending(client *c, const shard *sh)
-{
-    c->last_seq++;
-    c->last_shard = sh->number;
-    c->pending++;
-}
-
 /* Appends the buffered replies that are now next in sequence. */
 static void flush_reordered(client *c)
 {
@@ -152,6 +145,7 @@ static void flush_reordered(client *c)
         fc_resp_put_raw(&c->s->out, e->p, e->n);
         c->reorder_bytes -= e->n;
         c->reorder_count--;
+        c->reorder_data_count -= e->has_data;
         c->next_seq++;
         *at = NULL;
         free(e);
@@ -182,7 +176,7 @@ static bool reserve_reorder(client *c, uint32_t outstanding)
 }
 
 /* Not inlined, so that the usual case in kvs_client_order_reply needs no stack frame. */
-__attribute__((noinline)) static void reorder_reply(client *c, uint32_t seq, size_t from)
+__attribute__((noinline)) static void reorder_reply(client *c, uint32_t seq, size_t from, bool has_data)
 {
     fc_resp_out *out = &c->s->out;
     if (seq == c->next_seq) {
@@ -202,11 +196,12 @@ __attribute__((noinline)) static void reorder_reply(client *c, uint32_t seq, siz
         kvs_client_close(c); /* Dropping one reply would pair later replies with the wrong requests. */
         return;
     }
-    *e = (buffered_reply){.seq = seq, .n = n};
+    *e = (buffered_reply){.seq = seq, .has_data = has_data, .n = n};
     memcpy(e->p, out->p + from, n);
     c->reorder[seq & (c->reorder_capacity - 1)] = e;
     c->reorder_bytes += n;
     c->reorder_count++;
+    c->reorder_data_count += has_data;
 }
 
 void kvs_client_order_reply(client *c, uint32_t seq, size_t from)
@@ -214,5 +209,7 @@ void kvs_client_order_reply(client *c, uint32_t seq, size_t from)
     if (FC_LIKELY(seq == c->next_seq && !c->reorder && !c->pushes.len))
         c->next_seq++;
     else
-        reorder_reply(c, seq, from);
+        reorder_reply(c, seq, from, true);
 }
+
+void kvs_client_delay_reply(client *c, size_t from) { reorder_reply(c, ++c->last_seq, from, false); }

@@ -8,6 +8,7 @@
 #include "dispatch.h"
 #include "fc/base/slice.h"
 #include "kv/cluster/leaderless.h"
+#include "kv/cluster/relay.h"
 #include "kv/cluster/routing.h"
 #include "kv/scripting/scripting.h"
 #include "kv/server/acl/acl.h"
@@ -205,33 +206,44 @@ fc_slice *kvs_reserve_args(server *s, uint32_t argc)
     return s->args;
 }
 
+/* Returns whether a command could overtake one of the client's pending commands. */
+static bool would_overtake(const client *c, bool is_read, bool may_publish)
+{
+    return FC_UNLIKELY(c->only_reads | c->relays_messages) &&
+           ((c->only_reads && !is_read) || (c->relays_messages && may_publish));
+}
+
 bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_kind kind, const fc_slice *args,
                          uint32_t argc, fc_kv_write write)
 {
     server *s = c->s;
-    if (s->waiting_bytes > s->waiting_bytes_max) {
-        if (!c->call)
-            kvs_client_hold(c, HELD_RETRY);
-        return false;
-    }
-    bool is_read = command->run && !is_logged(command);
-    batch *b = kvs_shard_open_batch(sh);
-    bool logs_time = is_read && kvs_has_overdue_key(sh, c->db, command, args, argc);
-    if (!b || (is_logged(command) && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
-        !kvs_batch_add(b, c, command, kind, args, argc)) {
+    if (s->waiting_bytes > s->waiting_bytes_max)
+        return !c->call && defer_request(c, HELD_RETRY);
+    bool logged = is_logged_for(c, command), is_script = kind != ITEM_BARRIER && needs_interpreter(command, args);
+    bool has_keys = command->run || fc_command_first_key(command);
+    bool logs_time = !logged && has_keys && kvs_has_overdue_key(sh, c->db, command, args, argc);
+    bool is_read = !logged && !logs_time && !is_script;
+    bool may_publish = is_script || (logged && s->notifications);
+    if (would_overtake(c, is_read, may_publish))
+        return defer_request(c, HELD_ORDER);
+    batch *b = kvs_shard_batch_for(sh, c, is_read);
+    /* A barrier keeps only the command's name, because the arguments may include a password. */
+    if (!b || (logged && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
+        !kvs_batch_add(b, c, command, kind, args, kind == ITEM_BARRIER ? 1 : argc)) {
         PUT_ERROR(&s->out, "OOM not enough memory to queue the command");
         return true;
     }
-    kvs_client_add_pending(c, sh);
     /* The batch gets the strictest durability level that any of its commands requests. Read-only scripts count too,
      * because they may need a log entry that records the expiry of keys. */
-    if (is_logged(command) || logs_time || b->scripts)
-        b->write = b->write < write ? b->write : write;
+    if (!is_read && write < b->write)
+        b->write = write;
+    c->logs_messages |= may_publish;
+    c->relays_messages |= !logged && is_replicated_publish(s, command);
+    kvs_shard_on_enqueued(sh, b, c);
     if (is_logged(command)) {
         c->written_groups |= group_bit(sh);
         kvs_retry_blocked(s, c->db, command, args, argc);
     }
-    kvs_shard_propose_soon(sh);
     return true;
 }
 
@@ -260,16 +272,16 @@ static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *a
 
 static bool reject(client *c, const fc_command *command, const char *reason, const fc_slice *args, uint32_t argc);
 
-/* Queues a CMD_BROADCAST command in the log of replicated mode. Returns false if it must wait. */
+/* Queues a CMD_BROADCAST command of replicated mode. Returns false if it must wait. */
 static bool broadcast(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
     shard *sh = kvs_shard_any(s);
     exec_mode mode = exec_mode_of(c, sh, true, FC_KV_LINEARIZABLE);
-    if (mode == EXEC_WAIT)
+    if (mode == EXEC_REDIRECT)
+        return reject(c, command, kvs_redirect_error(s, NO_SLOT), args, argc);
+    if (mode == EXEC_WAIT || (is_replicated_publish(s, command) && kvs_relay_is_congested(sh)))
         return defer_request(c, HELD_RETRY);
-    if (mode == EXEC_REDIRECT || (is_disk_full(s) && is_broadcast(s, command)))
-        return reject(c, command, mode == EXEC_REDIRECT ? kvs_redirect_error(s, NO_SLOT) : KV_DISK_FULL, args, argc);
     return kvs_enqueue_command(c, sh, command, ITEM_COMMAND, args, argc, FC_KV_QUORUM);
 }
 
@@ -283,14 +295,10 @@ static bool must_catch_up(client *c, const fc_command *command, const fc_slice *
         return false;
     if (c->caught_up || exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) != EXEC_VIA_LOG || sh->replica.is_leader)
         return false;
-    const fc_slice name = {command->name, strlen(command->name)};
-    batch *b = kvs_shard_open_batch(sh);
-    bool logs_time = fc_command_first_key(command) && kvs_has_overdue_key(sh, c->db, command, args, argc);
-    if (!b || (logs_time && !kvs_batch_begin_entry(c->s, b)) || !kvs_batch_add(b, c, command, ITEM_BARRIER, &name, 1))
-        return false;
-    kvs_client_add_pending(c, sh);
-    kvs_client_hold(c, HELD_ORDER);
-    kvs_shard_propose_soon(sh);
+    size_t from = c->s->out.n;
+    if (kvs_enqueue_command(c, sh, command, ITEM_BARRIER, args, argc, FC_KV_QUORUM))
+        kvs_client_hold(c, c->pending ? HELD_ORDER : HELD_RETRY);
+    c->s->out.n = from; /* Without memory for the barrier, the request is tried again. */
     return true;
 }
 
@@ -314,13 +322,11 @@ static bool run_server_command(client *c, const server_command *handler, const f
     if (replicated && (handler->flags & CMD_BROADCAST) && !is_help(handler, args, argc) &&
         kvs_script_blocks(&handler->c, args, argc))
         return broadcast(c, &handler->c, args, argc);
-    shard *last = c->pending && (handler->flags & CMD_BATCHABLE) ? c->s->shards[c->last_shard] : NULL;
+    shard *last = c->pending && is_batchable(handler, args) ? c->s->shards[c->last_shard] : NULL;
     if (last)
         return kvs_enqueue_command(c, last, &handler->c, ITEM_COMMAND, args, argc, FC_KV_QUORUM);
-    if (c->pending)
-        return defer_request(c, HELD_ORDER);
-    if (handler->must_wait && handler->must_wait(c, args))
-        return defer_request(c, HELD_RETRY);
+    if ((c->pending && !(handler->flags & CMD_OVERTAKES)) || (handler->must_wait && handler->must_wait(c, args)))
+        return defer_request(c, c->pending ? HELD_ORDER : HELD_RETRY);
     if (replicated && (handler->flags & CMD_READS_STATE) && must_catch_up(c, &handler->c, args, argc))
         return false;
     size_t from = c->s->out.n;
@@ -392,14 +398,16 @@ static bool is_http(const fc_slice *args, uint32_t argc)
     return is_http_word(args[0]) || (argc == 3 && fc_slice_starts_with_nocase(args[2], "http/"));
 }
 
-/* Replies with an error. Returns false if the error must wait for the replies to earlier commands. */
+/* Replies with an error. Returns false if the client's pending commands must run first, because they may remove its
+ * cause. */
 static bool reject(client *c, const fc_command *command, const char *reason, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
     size_t from = out->n;
-    if (c->pending)
+    bool closes = (!command || !has_arity(command, argc)) && is_http(args, argc);
+    if (c->pending && (reason || closes))
         return defer_request(c, HELD_ORDER);
-    if ((!command || !has_arity(command, argc)) && is_http(args, argc)) {
+    if (closes) {
         c->s->stats.http_requests++;
         kvs_client_close_after_reply(c);
         return true;
@@ -501,6 +509,8 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
             return true;
         }
     }
+    if (FC_UNLIKELY(c->only_reads) && mode == EXEC_LOCAL) /* This node may be unable to confirm the read. */
+        return defer_request(c, HELD_ORDER);
     if (!c->pending && is_blocking_write(command) && kvs_finds_nothing(c, sh, command, args, argc)) {
         run_now(c, sh, command, args, argc);
         return true;
@@ -550,7 +560,7 @@ static bool submit_change(client *c, const fc_command *command, const fc_slice *
 __attribute__((noinline)) static bool dispatch_server_command(client *c, const server_command *handler,
                                                               const fc_slice *args, uint32_t argc)
 {
-    if (FC_UNLIKELY(handler->prepare != NULL)) {
+    if (FC_UNLIKELY(handler->prepare != NULL) && !is_batchable(handler, args)) {
         if (c->pending)
             return defer_request(c, HELD_ORDER);
         change ch = {.steps.max = SIZE_MAX / 2};
@@ -658,8 +668,11 @@ bool kvs_handle_request(client *c)
     s->stats.commands++;
     c->last = command;
     c->caught_up = false;
-    if (s->out.n != from || s->out.failed)
+    if (s->out.n != from || s->out.failed) {
         kvs_client_finish_reply(c, from);
+        if (FC_UNLIKELY(c->pending) && s->out.n != from)
+            kvs_client_delay_reply(c, from);
+    }
     uint64_t took_us;
     if (FC_LIKELY(command != NULL))
         count_of(&s->counts, command)->received++;

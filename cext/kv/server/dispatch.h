@@ -16,6 +16,8 @@ typedef struct server_command {
     bool (*prepare)(client *c, const fc_slice *args, uint32_t argc, change *ch);
     /* Optional. Returns the command that is routed and queued in place of this one for these arguments, or NULL. */
     const fc_command *(*delegate)(const fc_slice *args, uint32_t argc);
+    /* Optional. Limits CMD_BATCHABLE to the requests for which it returns true. */
+    bool (*is_batchable)(const fc_slice *args);
     uint16_t flags;
 } server_command;
 
@@ -28,10 +30,14 @@ typedef struct server_command {
 enum {
     CMD_NOT_QUEUED = 2, /* Runs immediately inside MULTI. */
     CMD_PUBSUB_OK = 4,  /* Allowed for RESP2 subscribers. */
+    /* Runs at once while earlier requests are pending, because it affects only later ones. Its reply keeps its place.
+     */
+    CMD_OVERTAKES = 8,
     /* The command may be queued behind the client's uncommitted writes, in the same batch, instead of pausing the
      * client's pipeline until they commit. */
     CMD_BATCHABLE = 16,
-    /* In replicated mode, the command is logged, and every node executes it. It must not change the keyspace. */
+    /* In replicated mode, the command affects every node, and they can replay it from the log. It must not change the
+     * keyspace. */
     CMD_BROADCAST = 64,
     /* In replicated mode, a follower first applies all committed entries, because they affect the command's result. */
     CMD_READS_STATE = 128,
@@ -64,11 +70,21 @@ static inline const server_command *as_server_command(const fc_command *c)
 {
     return !c || c->run ? NULL : FC_CONTAINER_OF(c, server_command, c);
 }
-/* Returns whether a server command is logged as it is. SCRIPT is not: it runs like a script, and logs its effect. */
-static inline bool is_broadcast(const server *s, const fc_command *c)
+/* Returns whether the command is PUBLISH or SPUBLISH in replicated mode. SCRIPT runs like a script instead. */
+static inline bool is_replicated_publish(const server *s, const fc_command *c)
 {
     return !c->run && s->settings.replicated && (as_server_command(c)->flags & CMD_BROADCAST) &&
            !(c->flags & FC_COMMAND_SCRIPT);
+}
+/* Returns whether a command goes into the log. A message does only as part of a transaction, or to keep its order. */
+static inline bool is_logged_for(const client *c, const fc_command *command)
+{
+    return is_logged(command) || (is_replicated_publish(c->s, command) && (c->transaction || c->logs_messages));
+}
+/* Returns whether later requests may be admitted before this server command has run. */
+static inline bool is_batchable(const server_command *handler, const fc_slice *args)
+{
+    return (handler->flags & CMD_BATCHABLE) && (!handler->is_batchable || handler->is_batchable(args));
 }
 /* Runs a server command now, or replies to its HELP subcommand. */
 void kvs_run_handler(client *c, const server_command *handler, const fc_slice *args, uint32_t argc);

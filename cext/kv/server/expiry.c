@@ -85,6 +85,6 @@ void kvs_shard_log_time(shard *sh)
     batch *b = (rewinds || expires) && !shard_is_busy(sh) ? kvs_shard_open_batch(sh) : NULL;
     if (b && kvs_batch_begin_entry(sh->s, b)) {
         b->write = FC_KV_FLUSHED;
-        kvs_shard_propose_soon(sh);
+        fc_loop_later(sh->s->loop, &sh->propose);
     }
 }

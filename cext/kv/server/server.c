@@ -369,7 +369,7 @@ static bool is_snapshot_due(const shard *sh, bool disk_full)
 {
     const server *s = sh->s;
     uint64_t since = sh->applied_bytes - sh->applied_bytes_at_snapshot;
-    if (sh->applied == sh->snapshot.applied && !is_replicated(sh)) /* There, Pub/Sub messages also fill the log. */
+    if (sh->applied == sh->snapshot.applied && !is_replicated(sh)) /* There, scripts' messages also fill the log. */
         return false;
     if (!sh->log)
         return fc_loop_now_ms(s->loop) >= s->last_snapshot_ms + s->settings.snapshot_interval_ms;

@@ -131,6 +131,8 @@ void kvs_shard_free(shard *sh)
     kvs_tracking_invalidate_all(s); /* This node will not see later changes to the shard's keys. */
     release_keyspace(sh->keyspace);
     free(sh->skipped);
+    free(sh->replica.relay.outbox.p);
+    free(sh->replica.relay.inbox.p);
     sh->propose.fn = on_free;
     if (!s->loop || s->stopped)
         free(sh);
@@ -172,12 +174,21 @@ static void queue_open_batch(shard *sh)
     sh->open_batch = NULL;
 }
 
-void kvs_shard_propose_soon(shard *sh)
+batch *kvs_shard_batch_for(shard *sh, const client *c, bool is_read)
 {
-    batch *b = sh->open_batch;
+    bool needs_confirmation = is_read && sh->log && sh->log->ops->read_index;
+    return needs_confirmation && (!c->pending || c->only_reads) ? kvs_reads_open_batch(sh) : kvs_shard_open_batch(sh);
+}
+
+void kvs_shard_on_enqueued(shard *sh, batch *b, client *c)
+{
+    c->last_seq++;
+    c->last_shard = sh->number;
+    c->pending++;
+    c->only_reads = b->state == BATCH_READS;
     sh->s->waiting_bytes += batch_bytes(b) - b->accounted_bytes;
     b->accounted_bytes = batch_bytes(b);
-    if (FC_UNLIKELY(b->accounted_bytes >= ENTRY_TARGET_BYTES))
+    if (FC_UNLIKELY(b->accounted_bytes >= ENTRY_TARGET_BYTES) && b == sh->open_batch)
         queue_open_batch(sh);
     fc_loop_later(sh->s->loop, &sh->propose);
 }
@@ -230,8 +241,7 @@ static bool can_run_now(const shard *sh, const batch *b)
  * level `quorum`. It is not allowed while a snapshot is requested, because that must cover only committed data. */
 static bool can_run_speculatively(const shard *sh, const batch *b)
 {
-    return sh->s->standalone && b->write >= FC_KV_QUORUM && b->entry.len && !sh->proposed &&
-           !sh->snapshot_requested;
+    return sh->s->standalone && b->write >= FC_KV_QUORUM && b->entry.len && !sh->proposed && !sh->snapshot_requested;
 }
 
 static void run_speculatively(shard *sh, batch *b)
@@ -246,6 +256,9 @@ static const char *note_log_error(server *s, int error)
 {
     switch (error) {
     case -ENOMEM:
+    case -EMSGSIZE:
+    case FC_WAL_ELARGE:
+    case FC_WAL_EFULL:
         return KV_NOT_LOGGED;
     case -ENOSPC:
         s->full_until_ms = fc_loop_now_ms(s->loop) + FULL_MS;
@@ -499,6 +512,8 @@ static void start_scripts(shard *sh, const batch *b)
 static void on_propose(fc_loop *loop, fc_task *task)
 {
     shard *sh = FC_CONTAINER_OF(task, shard, propose);
+    kvs_reads_submit(sh);
+    kvs_reads_run(sh, 0); /* A script may have delayed them. */
     if (!propose_waiting(sh))
         return;
     fc_loop_timer_cancel(loop, &sh->linger);
@@ -663,6 +678,7 @@ void kvs_shard_commit(shard *sh, uint64_t position)
             linger_for_clients(sh, b);
         run_now(sh, b);
     }
+    kvs_reads_run(sh, position);
     if (!sh->proposed && first_waiting(sh))
         fc_loop_later(sh->s->loop, &sh->propose);
     kvs_clients_release_held(sh->s);
@@ -709,6 +725,7 @@ static void release_rejected(shard *sh, batch *b)
 void kvs_shard_reject_waiting(shard *sh, const char *reason)
 {
     kvs_scripts_cancel(sh);
+    kvs_reads_reject(sh, reason);
     while (first_waiting(sh)) {
         batch *b = take_waiting(sh);
         if (!b->origin)

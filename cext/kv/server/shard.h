@@ -13,6 +13,7 @@
 #include "kv/cluster/replica.h"
 #include "kv/snapshot/format.h"
 #include "log.h"
+#include "read_queue.h"
 
 struct shard {
     server *s;
@@ -28,6 +29,7 @@ struct shard {
     batch *queued;
     batch *proposed, **proposed_end; /* Batches that are in the log but not committed yet. */
     uint64_t last_proposed;
+    read_queue reads;
     uint64_t confirmed_round; /* The last completed ReadIndex round. */
     fc_task propose;
     uint64_t effects_proposed_ns; /* Monotonic time at which script writes were last proposed to the log. */
@@ -64,8 +66,11 @@ void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k);
 
 /* Returns the batch that takes this loop iteration's commands, or NULL if memory is exhausted. */
 batch *kvs_shard_open_batch(shard *sh);
-/* Schedules the open batch to be proposed at the end of the loop iteration. A full batch is closed. */
-void kvs_shard_propose_soon(shard *sh);
+/* Returns the batch for a request of the client: the open batch, or that of the read queue. Returns NULL if memory is
+ * exhausted. REQUIRES: `is_read`, if client.only_reads is set. */
+batch *kvs_shard_batch_for(shard *sh, const client *c, bool is_read);
+/* Counts the request that was just added to `b` as pending, and has `b` submitted at the end of the loop iteration. */
+void kvs_shard_on_enqueued(shard *sh, batch *b, client *c);
 /* Proposes the waiting batches now. If the shard has no log, executes them. */
 void kvs_shard_propose(shard *sh);
 /* Proposes the eviction of keys if memory use exceeds the limit. See kvs_eviction_fill for `background`. */

@@ -107,7 +107,7 @@ class Node:
         slowlog_max_len: Maximum number of SLOWLOG entries.
         scripting: False makes EVAL and SCRIPT return an error.
         script_busy: Seconds that a script may run before other clients receive BUSY. 0: they keep waiting.
-        script_memory_bytes: Limits a script's Lua heap and, separately, the data that it adds. 0: no limit.
+        script_memory_bytes: Limits a script's Lua heap. 0: no limit.
         host: The host announced to clients.
         master_name: The name under which SENTINEL reports the leader.
         port: The port announced to clients.

@@ -1,5 +1,5 @@
 /* An LD_PRELOAD library that injects disk faults. While the file named by FASTCORE_FAILING_DISK exists, writes and
- * syncs block if it contains "stalls", and fail with EIO if it contains "fails". */
+ * syncs block if it contains "stalls", and fail with EIO if it contains "fails". With "lags", only syncs block. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -7,7 +7,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-static int fails(void)
+static int fails(int is_sync)
 {
     const char *name = getenv("FASTCORE_FAILING_DISK");
     for (;;) {
@@ -17,7 +17,9 @@ static int fails(void)
         char first = 0;
         ssize_t got = read(fd, &first, 1);
         close(fd);
-        if (got == 1 && first != 's') {
+        if (got == 1 && first == 'l' && !is_sync)
+            return 0;
+        if (got == 1 && first == 'f') {
             errno = EIO;
             return 1;
         }
@@ -27,9 +29,9 @@ static int fails(void)
 
 ssize_t pwrite(int fd, const void *p, size_t n, off_t offset)
 {
-    return fails() ? -1 : syscall(SYS_pwrite64, fd, p, n, offset);
+    return fails(0) ? -1 : syscall(SYS_pwrite64, fd, p, n, offset);
 }
 
-int fsync(int fd) { return fails() ? -1 : (int)syscall(SYS_fsync, fd); }
+int fsync(int fd) { return fails(1) ? -1 : (int)syscall(SYS_fsync, fd); }
 
-int fdatasync(int fd) { return fails() ? -1 : (int)syscall(SYS_fdatasync, fd); }
+int fdatasync(int fd) { return fails(1) ? -1 : (int)syscall(SYS_fdatasync, fd); }

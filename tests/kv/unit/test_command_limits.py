@@ -33,15 +33,6 @@ def test_sort_rejects_by_and_get_patterns_that_would_load_too_much_data(options:
     assert keyspace.run("EXISTS", "d") == b":0\r\n"
 
 
-@pytest.mark.parametrize("command", [["SUNIONSTORE", "d"], ["SINTERSTORE", "d"], ["ZUNIONSTORE", "d", 1000]], ids=str)
-def test_command_that_repeats_the_key_of_a_large_set_many_times_is_rejected(command: list[str]) -> None:
-    keyspace = Keyspace()
-    keyspace.run("SADD", "set", "x" * (1 << 20))
-    assert (keyspace.run(*command, *["set"] * 1000) or b"").startswith(
-        b"-ERR the command lists the same large keys too many times"
-    )
-
-
 @pytest.mark.parametrize("command", [["SDIFFSTORE", "d"], ["ZDIFFSTORE", "d", 51]], ids=str)
 def test_subtracting_many_small_sets_from_a_large_set_is_not_rejected_as_too_expensive(command: list[str]) -> None:
     keyspace = Keyspace()

@@ -37,15 +37,14 @@ void kvs_acl_confirm_logins(server *s)
     client *c = kvs_client_for_call(s, &a->confirmation);
     if (!c)
         return;
-    batch *b = exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG ? kvs_shard_open_batch(sh) : NULL;
+    batch *b = exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG ? kvs_shard_batch_for(sh, c, true) : NULL;
     if (!b || !kvs_batch_add(b, c, &catch_up, ITEM_COMMAND, &(fc_slice){"auth", 4}, 1)) {
         kvs_client_complete_pending(c, 0);
         return;
     }
     a->confirmation.on_reply = on_caught_up;
     a->confirming_ms = a->login_ms + 1;
-    kvs_client_add_pending(c, sh);
-    fc_loop_later(s->loop, &sh->propose);
+    kvs_shard_on_enqueued(sh, b, c);
 }
 
 void kvs_acl_doubt_login(client *c)

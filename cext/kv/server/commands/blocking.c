@@ -150,8 +150,7 @@ static void queue_retry_as(client *c, const fc_command *command)
     w->retry_pending = true;
     w->confirming = command != w->command;
     c->written_groups |= group_bit(w->shard);
-    kvs_client_add_pending(c, w->shard);
-    kvs_shard_propose_soon(w->shard);
+    kvs_shard_on_enqueued(w->shard, b, c);
 }
 
 /* Returns whether another node has a client that has waited longer for the key, and should therefore be served first.

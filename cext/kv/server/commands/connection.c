@@ -374,6 +374,15 @@ static bool client_must_wait(client *c, const fc_slice *args)
     return other && other->blocked && other->blocked->retry_pending;
 }
 
+static bool only_describes_client(const fc_slice *args)
+{
+    static const char *const SUBCOMMANDS[] = {"id", "getname", "setname", "setinfo", "info", "list"};
+    for (size_t i = 0; i < FC_ARRAY_LEN(SUBCOMMANDS); i++)
+        if (arg_is(args[1], SUBCOMMANDS[i]))
+            return true;
+    return false;
+}
+
 static void client_reply(client *c, fc_slice mode)
 {
     if (c->in_exec) { /* The reply to EXEC would lack an element. */
@@ -493,7 +502,8 @@ const server_command kvs_connection_commands[] = {
              NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_NO_AUTH | FC_COMMAND_ALLOW_BUSY, CAT_CONNECTION),
      .flags = CMD_READS_STATE, .c.syntax = "[username] password", .run = auth},
     {COMMAND("client", -2, "connection", "2.4.0", "Inspects and manages client connections.", 0, 0),
-     .run = client_command, .must_wait = client_must_wait, .c.subcommands = client_subcommands},
+     .run = client_command, .flags = CMD_BATCHABLE, .is_batchable = only_describes_client,
+     .must_wait = client_must_wait, .c.subcommands = client_subcommands},
     {COMMAND("echo", 2, "connection", "1.0.0", "Returns the given string.", ANY_STATE | FAST, CAT_CONNECTION),
      .flags = CMD_BATCHABLE, .c.syntax = "message", .run = echo},
     {COMMAND("quit", -1, "connection", "1.0.0", "Closes the connection.",

@@ -58,6 +58,6 @@ const char *kvs_find_database_error(const server *s, const fc_command *command, 
 const server_command kvs_database_commands[] = {
     {COMMAND("select", 2, "connection", "1.0.0", "Selects the connection's database.", ANY_STATE | FAST,
              CAT_CONNECTION),
-     .c.syntax = "index", .run = select_database},
+     .c.syntax = "index", .flags = CMD_OVERTAKES, .run = select_database},
     {.c = {0}},
 };

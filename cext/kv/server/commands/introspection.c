@@ -305,6 +305,6 @@ static const fc_command command_subcommands[] = {
 
 const server_command kvs_introspection_commands[] = {
     {COMMAND("command", -1, "server", "2.8.13", "Returns information about commands.", ANY_STATE, CAT_CONNECTION),
-     .c.tips = UNORDERED, .run = command, .c.subcommands = command_subcommands},
+     .c.tips = UNORDERED, .flags = CMD_BATCHABLE, .run = command, .c.subcommands = command_subcommands},
     {.c = {0}},
 };

@@ -264,6 +264,6 @@ static const fc_command latency_subcommands[] = {
 
 const server_command kvs_latency_commands[] = {
     {COMMAND("latency", -2, "server", "2.8.13", "Reports latency spikes and the durations of commands.", 0, 0),
-     .run = latency, .c.subcommands = latency_subcommands},
+     .flags = CMD_BATCHABLE, .run = latency, .c.subcommands = latency_subcommands},
     {.c = {0}},
 };

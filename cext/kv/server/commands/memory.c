@@ -141,7 +141,7 @@ static const fc_command xinfo_subcommands[] = {
 };
 
 const server_command kvs_keyless_commands[] = {
-    {COMMAND("memory", -2, "server", "4.0.0", "Reports memory usage.", 0, 0), .run = memory,
+    {COMMAND("memory", -2, "server", "4.0.0", "Reports memory usage.", 0, 0), .flags = CMD_BATCHABLE, .run = memory,
      .c.subcommands = memory_subcommands},
     {COMMAND("object", -2, "generic", "2.2.3", "Returns internal details of a key's value.", 0, 0),
      .run = reject_subcommand, .c.subcommands = object_subcommands},

@@ -191,7 +191,8 @@ static void publish(client *c, const fc_slice *args, uint32_t argc)
     if (!c->in_exec && c->reply == REPLY_ON)
         client_release_pushes(c, &c->s->out);
     fc_resp_put_integer(&c->s->out, receivers);
-    kvs_peers_publish(c->s, sharded, args[1], args[2]);
+    if (!c->is_broadcasting)
+        kvs_peers_publish(c->s, sharded, args[1], args[2]);
 }
 
 /* --- PUBSUB ------------------------------------------------------------------------------------------------------- */
@@ -281,6 +282,6 @@ const server_command kvs_pubsub_commands[] = {
      .c.keys = {KEYS(1, -1, 1, KEY_NOT_KEY)}, .flags = CMD_PUBSUB_OK, .c.syntax = "[shardchannel...]",
      .run = sunsubscribe},
     {COMMAND("pubsub", -2, "pubsub", "2.8.0", "Returns information about channels and their subscribers.", 0, 0),
-     .run = pubsub, .flags = CMD_READS_STATE, .c.subcommands = pubsub_subcommands},
+     .run = pubsub, .flags = CMD_READS_STATE | CMD_BATCHABLE, .c.subcommands = pubsub_subcommands},
     {.c = {0}},
 };

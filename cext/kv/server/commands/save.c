@@ -129,7 +129,7 @@ static void shut_down(client *c, const fc_slice *args, uint32_t argc)
 const server_command kvs_save_commands[] = {
     {COMMAND("lastsave", 1, "server", "1.0.0", "Returns the Unix time of the last snapshot.", ANY_STATE | FAST,
              CAT_ADMIN | CAT_DANGEROUS),
-     .c.tips = VARIES, .run = last_save},
+     .c.tips = VARIES, .flags = CMD_BATCHABLE, .run = last_save},
     {COMMAND("bgsave", -1, "server", "1.0.0", "Starts a snapshot in the background.",
              ADMIN | NOSCRIPT | FC_COMMAND_NO_ASYNC_LOADING, 0),
      .c.syntax = "[SCHEDULE]", .run = background_save},

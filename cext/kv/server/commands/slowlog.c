@@ -135,7 +135,7 @@ static const fc_command slowlog_subcommands[] = {
 };
 
 const server_command kvs_slowlog_commands[] = {
-    {COMMAND("slowlog", -2, "server", "2.2.12", "Reads or resets the log of slow commands.", 0, 0), .run = slowlog,
-     .c.subcommands = slowlog_subcommands},
+    {COMMAND("slowlog", -2, "server", "2.2.12", "Reads or resets the log of slow commands.", 0, 0),
+     .flags = CMD_BATCHABLE, .run = slowlog, .c.subcommands = slowlog_subcommands},
     {.c = {0}},
 };

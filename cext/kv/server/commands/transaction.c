@@ -56,7 +56,8 @@ static void unwatch_all(client *c)
 
 void kvs_transaction_end(client *c)
 {
-    kvs_batch_free(c->transaction);
+    if (c->transaction)
+        kvs_batch_recycle(c->s, c->transaction);
     c->transaction = NULL;
     c->transaction_failed = false;
     unwatch_all(c);
@@ -70,7 +71,7 @@ static void multi(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(out, "ERR MULTI calls can not be nested");
         return;
     }
-    c->transaction = kvs_batch_new();
+    c->transaction = kvs_batch_take(c->s);
     c->queued_db = c->db;
     c->transaction_failed = c->queued_login = false;
     if (c->transaction)
@@ -150,23 +151,33 @@ static bool reads_overdue_key(client *c, shard *sh, const batch *b)
     return c->watched_count > 0;
 }
 
-static bool may_change_permissions(const batch *commands)
+/* Returns whether the transaction may change the database, the permissions or other state of later requests. */
+static bool affects_later_requests(server *s, const batch *commands)
 {
-    for (uint32_t i = 0; i < commands->count; i++) {
-        const item *it = &commands->items[i];
-        if (it->command == &kvs_change_command ||
-            (it->command && (it->command->flags & FC_COMMAND_NO_AUTH))) /* AUTH or HELLO. */
+    for (const item *it = commands->items; it < commands->items + commands->count; it++) {
+        const server_command *handler = as_server_command(it->command);
+        const fc_slice *args = handler ? kvs_batch_args(s, commands, it, &(uint32_t){0}) : NULL;
+        if (it->command == &kvs_change_command || (handler && !(args && is_batchable(handler, args))))
             return true;
     }
+    return false;
+}
+
+static bool logs_messages(const server *s, const batch *commands)
+{
+    for (const item *it = commands->items; it < commands->items + commands->count; it++)
+        if (it->script || (it->logged && (!it->command->run || s->notifications)))
+            return true;
     return false;
 }
 
 static void submit_transaction(client *c, shard *sh, const batch *commands, bool immediate, fc_kv_write write)
 {
     server *s = c->s;
-    bool logs_time = reads_overdue_key(c, sh, commands);
-    immediate = immediate && !logs_time;
-    batch *b = immediate ? kvs_batch_new() : kvs_shard_open_batch(sh);
+    bool logs_time = !c->only_reads && reads_overdue_key(c, sh, commands); /* See exec_must_wait. */
+    bool is_read = !commands->entry.len && !commands->scripts && !logs_time;
+    immediate = immediate && !logs_time && !c->pending;
+    batch *b = immediate ? kvs_batch_take(s) : kvs_shard_batch_for(sh, c, is_read);
     if (!b || (commands->entry.len && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
         !kvs_batch_add_transaction(b, c, commands, (fc_slice){c->watched.p, c->watched.len}, c->watched_count)) {
         PUT_ERROR(&s->out, "OOM not enough memory to execute the transaction");
@@ -175,15 +186,14 @@ static void submit_transaction(client *c, shard *sh, const batch *commands, bool
     } else {
         b->write = b->write < write ? b->write : write;
         c->written_groups |= group_bit(sh);
-        kvs_client_add_pending(c, sh);
-        /* The database and the permissions of later requests may depend on whether the transaction runs. */
-        if (c->queued_db != c->db || may_change_permissions(commands))
+        c->logs_messages |= logs_messages(s, commands);
+        kvs_shard_on_enqueued(sh, b, c);
+        if (affects_later_requests(s, commands))
             kvs_client_hold(c, HELD_ORDER);
         retry_blocked_clients(s, commands);
-        kvs_shard_propose_soon(sh);
     }
-    if (immediate)
-        kvs_batch_free(b);
+    if (immediate && b)
+        kvs_batch_recycle(s, b);
 }
 
 static levels transaction_levels(client *c, const batch *commands)
@@ -198,11 +208,28 @@ static levels transaction_levels(client *c, const batch *commands)
     return l;
 }
 
-/* Returns whether CLIENT PAUSE delays any command that the client has queued since MULTI. */
+static shard *shard_of(const client *c)
+{
+    return c->slot == NO_SLOT ? kvs_shard_any(c->s) : kvs_shard_of_slot(c->s, c->slot);
+}
+
+/* Returns whether the transaction could overtake one of the client's pending commands. */
+static bool would_overtake(client *c, const batch *b)
+{
+    /* A pending write may yet create a watched key, which only this node would notice. */
+    if ((c->pending && c->memberships[WATCHED_MISSING_KEYS].count) || (c->relays_messages && logs_messages(c->s, b)))
+        return true;
+    shard *sh = c->only_reads ? shard_of(c) : NULL;
+    return sh && (b->entry.len || b->scripts || is_sharded(c->s) || reads_overdue_key(c, sh, b));
+}
+
+/* EXEC also waits if too many writes are pending, or if CLIENT PAUSE delays any of its commands. */
 static bool exec_must_wait(client *c, const fc_slice *args)
 {
     (void)args;
     const batch *b = c->transaction;
+    if (b && (would_overtake(c, b) || (b->entry.len && c->s->waiting_bytes > c->s->waiting_bytes_max)))
+        return true;
     for (uint32_t i = 0; may_be_paused(c->s) && b && i < b->count; i++)
         if (b->items[i].command->run && kvs_is_paused(c->s, b->items[i].logged))
             return true;
@@ -279,7 +306,7 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
         check_permissions(c);
     batch *commands = c->transaction;
     levels wanted = transaction_levels(c, commands);
-    shard *sh = c->slot == NO_SLOT ? kvs_shard_any(s) : kvs_shard_of_slot(s, c->slot);
+    shard *sh = shard_of(c);
     exec_mode mode = exec_mode_of(c, sh, commands->entry.len > 0, wanted.read);
     bool immediate = (mode == EXEC_LOCAL && !commands->scripts) || (!commands->count && !s->settings.replicated);
     if (c->transaction_failed) {
@@ -379,19 +406,19 @@ bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t 
 const server_command kvs_transaction_commands[] = {
     {COMMAND("multi", 1, "transactions", "1.2.0", "Starts a transaction.",
              NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
-     .flags = CMD_NOT_QUEUED, .run = multi},
+     .flags = CMD_NOT_QUEUED | CMD_OVERTAKES, .run = multi},
     {COMMAND("exec", 1, "transactions", "1.2.0", "Executes all commands of a transaction.",
              NOSCRIPT | ANY_STATE | FC_COMMAND_SKIP_SLOWLOG, CAT_TRANSACTION),
-     .flags = CMD_NOT_QUEUED, .run = exec, .must_wait = exec_must_wait},
+     .flags = CMD_NOT_QUEUED | CMD_OVERTAKES, .run = exec, .must_wait = exec_must_wait},
     {COMMAND("discard", 1, "transactions", "1.2.0", "Discards a transaction.",
              NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
-     .flags = CMD_NOT_QUEUED, .run = discard},
+     .flags = CMD_NOT_QUEUED | CMD_OVERTAKES, .run = discard},
     {COMMAND("watch", -2, "transactions", "1.2.0", "Makes the next transaction fail if any of the keys changes.",
              NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
      .c.keys = {KEYS(1, -1, 1, INSPECTS)}, .flags = CMD_NOT_QUEUED | CMD_READS_STATE, .c.syntax = "key...",
      .run = watch},
     {COMMAND("unwatch", 1, "transactions", "1.2.0", "Forgets about watched keys.",
              NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
-     .run = unwatch},
+     .flags = CMD_OVERTAKES, .run = unwatch},
     {.c = {0}},
 };

@@ -94,6 +94,8 @@ static void add_steps(server *s, const fc_slice *args, uint32_t argc, change *ch
     }
 }
 
+static bool is_get(const fc_slice *args) { return arg_is(args[1], "get"); }
+
 static bool prepare(client *c, const fc_slice *args, uint32_t argc, change *ch)
 {
     if (!arg_is(args[1], "set") || argc < 4)
@@ -146,6 +148,7 @@ static const fc_command config_subcommands[] = {
 
 const server_command kvs_config_commands[] = {
     {COMMAND("config", -2, "server", "2.0.0", "Gets or sets configuration parameters.", 0, 0), .run = config,
-     .prepare = prepare, .flags = CMD_READS_STATE, .c.subcommands = config_subcommands},
+     .prepare = prepare, .flags = CMD_READS_STATE | CMD_BATCHABLE, .is_batchable = is_get,
+     .c.subcommands = config_subcommands},
     {.c = {0}},
 };

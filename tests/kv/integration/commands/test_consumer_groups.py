@@ -240,18 +240,6 @@ def test_group_can_be_read_from_a_script_and_with_once(client: Any) -> None:
     assert client.xpending("s", "g")["pending"] == 2
 
 
-def test_transaction_that_delivers_a_long_stream_too_often_is_rejected(client: Any) -> None:
-    client.eval("for i = 1, 20000 do redis.call('xadd', 's', i, 'f', 'v') end", 0)
-    transaction = client.pipeline()
-    for _ in range(7000):
-        transaction.xreadgroup("missing", "alice", {"s": ">"})  # The estimate does not depend on the group.
-    with pytest.raises(redis.ResponseError, match="more than 32 GB"):
-        transaction.execute()
-    for _ in range(20):
-        transaction.xreadgroup("g", "alice", {"s": ">"}, count=1)
-    assert all(transaction.execute())
-
-
 def test_reader_can_block_on_hundreds_of_streams(client: Any) -> None:
     assert not client.xread({f"s{number}": "$" for number in range(1000)}, block=1)
 

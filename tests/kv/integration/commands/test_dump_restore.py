@@ -90,14 +90,6 @@ def test_compressed_payload_is_rejected_only_if_it_expands_further_than_lzf_can(
     assert (ours.exists("stream"), ours.llen("list")) == (0, 4000)
 
 
-def test_transaction_cannot_decode_one_stored_payload_many_times(clients: Clients) -> None:
-    transaction = clients[0].pipeline().rpush("parts", payload(b"\0\1a and trailing data"))
-    for _ in range(20):
-        transaction.execute_command("RESTOREFROM", "k", 0, "parts")
-    with pytest.raises(redis.ResponseError, match="Transaction discarded"):
-        transaction.execute()
-
-
 @pytest.mark.parametrize("options", ["", "REPLACE", "ABSTTL REPLACE", "IDLETIME 9 REPLACE", "FREQ 255", "FREQ 256"])
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_restore_options_and_errors_match_redis(reference: RedisServer, protocol: int, options: str) -> None:

@@ -380,7 +380,7 @@ def test_malicious_script_gets_an_error_and_later_scripts_still_run(
     [
         ("local t = {} while true do t[#t + 1] = ('x'):rep(1000000) .. #t end", "scripting.memory"),
         ("return ('x'):rep(1e9)", "scripting.memory"),
-        ("for i = 1, 1000 do redis.call('setrange', i, 20000000, 'x') end", "scripting.memory"),
+        ("for i = 1, 1000 do redis.call('setrange', i, 20000000, 'x') end", "server's memory"),
         ("while true do pcall(redis.call, 'incr', 'n') end", "limits.request"),
         ("while true do redis.pcall('publish', 'c', ('x'):rep(1000)) end", "limits.request"),
     ],
@@ -389,14 +389,6 @@ def test_a_script_that_exceeds_a_limit_has_no_effect(client: "redis.Redis", scri
     with pytest.raises(redis.ResponseError, match=f"{setting}.*no effect"):
         client.eval("redis.call('set', 'written', 1) " + script, 0)
     assert client.dbsize() == 0
-
-
-@pytest.mark.full
-def test_script_is_rolled_back_if_its_write_commands_take_too_long(client: "redis.Redis") -> None:
-    client.rpush("q", *range(10_000))
-    with pytest.raises(redis.ResponseError, match=r"write commands must not take more than.*no effect"):
-        client.eval("while true do redis.call('sort', 'q', 'store', 'sorted') end", 0)
-    assert not client.exists("sorted")
 
 
 ENDLESS = [

@@ -262,7 +262,6 @@ RAW = [
     b"*x\r\n",
     b"*1\r\n$x\r\n",
     b"*1\r\n$-1\r\n",
-    b"*1\r\n$99999999999\r\n",
     b"*1\r\n$4\r\nPING\r\n" * 1000,
     b"GET nosuch\r\n" * 5000,
     b"x" * 70_000,

@@ -150,7 +150,9 @@ def test_library_loaded_on_any_node_replaces_its_functions_on_all_nodes(nodes: N
     assert [node.function_list() for node in nodes] == [[]] * 3
 
 
-def test_endless_script_through_a_follower_makes_all_nodes_busy_until_any_kills_it(nodes: Nodes, connect: Connect) -> None:
+def test_endless_script_through_a_follower_makes_all_nodes_busy_until_any_kills_it(
+    nodes: Nodes, connect: Connect
+) -> None:
     def is_busy(node: "redis.Redis") -> bool:
         try:
             node.exists("k")

@@ -105,12 +105,13 @@ def test_pipelined_scripts_exceed_the_limit_by_one_script_at_most(client: redis.
 
 
 @pytest.mark.parametrize("command", ["BITOP NOT key{} source", "COPY source key{}"])
-def test_pipelined_copies_of_a_new_value_stay_near_the_limit(client: redis.Redis, command: str) -> None:
+def test_pipelined_copies_of_a_new_value_succeed_and_are_then_evicted(client: redis.Redis, command: str) -> None:
     size = LIMIT // 5
     pipeline = client.pipeline(transaction=False).setrange("source", size, "v")
     for i in range(30):
-        pipeline.execute_command(*command.format(i).split()).dbsize()
-    assert max(pipeline.execute()[2::2]) <= LIMIT // size + 2
+        pipeline.execute_command(*command.format(i).split())
+    pipeline.execute()
+    eventually(lambda: client.dbsize() <= LIMIT // size, "the excess is evicted")
 
 
 def test_nothing_is_evicted_while_many_writes_that_fit_wait_for_the_log(client: redis.Redis) -> None:

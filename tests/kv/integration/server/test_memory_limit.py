@@ -1,5 +1,6 @@
 """No pipeline or transaction can exhaust the server's memory, and replaying the log does not depend on the limits."""
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -9,6 +10,7 @@ import redis
 
 from tests.kv.support.cluster import KvCluster
 from tests.kv.support.process import KvProcess
+from tests.kv.support.scripts import Pending
 from tests.support.sanitizers.environment import ASAN
 from tests.support.waiting import eventually
 
@@ -55,17 +57,19 @@ def test_writes_rejected_at_the_memory_limit_stay_rejected_when_the_log_is_repla
         client.delete(KEYS[0])
         assert client.execute_command("ONCE", KEYS[1], 600_000, "SETRANGE", KEYS[1], 0, "x") == 1
         client.flushall()
-        succeeded = grow(client, 10 * MB, transaction=True)
-    assert succeeded == [True] * 8 + [False] * 12  # A transaction may exceed the limit by 64 MB.
+        succeeded = grow(client, 10 * MB)
     restart_with(node, "memory: 5MB", "memory: 0")
     assert existing(node) == succeeded
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("node", ["write: memory\n"], ids=["memory"], indirect=True)
-def test_transaction_writes_are_rejected_at_the_memory_limit_on_a_node_without_a_log(node: KvProcess) -> None:
-    with node.client() as client:
-        assert grow(client, 10 * MB, transaction=True) == [True] * 8 + [False] * 12
+@pytest.mark.parametrize("node", ["", pytest.param("write: memory\n", marks=pytest.mark.full)], indirect=True)
+def test_transaction_may_exceed_the_memory_limit_but_is_refused_as_a_whole_above_it(node: KvProcess) -> None:
+    with node.client() as client, Pending(node, ("MULTI",), ("DEL", KEYS[0]), ("SET", "late", 1)) as late:
+        assert [late.reply()[1] for _ in range(3)] == [b"OK", b"QUEUED", b"QUEUED"]
+        assert grow(client, MB, transaction=True) == [True] * 20
+        late.send(("EXEC",))
+        assert re.match("EXECABORT.*maxmemory", late.error())
+        assert client.dbsize() == 20
 
 
 @pytest.mark.full
@@ -167,24 +171,16 @@ def test_replicas_reject_the_same_commands_as_their_leader(tmp_path: Path) -> No
 
 
 @pytest.mark.full
-def test_pipeline_that_scans_too_much_data_is_split_across_log_entries_but_such_a_transaction_is_rejected(
-    tmp_path: Path,
-) -> None:
-    node = KvProcess(tmp_path)
+@pytest.mark.parametrize("commands", [1, 100], ids=["command", "transaction"])
+def test_unit_that_would_not_fit_in_the_process_memory_is_refused_without_effect(tmp_path: Path, commands: int) -> None:
+    node = SmallProcess(tmp_path)
     try:
         with node.client() as client:
-            client.rpush("list", *["x" * MB] * 10)
-            entries = node.count_entries()
-            pipeline = client.pipeline(transaction=False)
-            for _ in range(300):
-                pipeline.lrem("list", 0, "missing")
-            assert pipeline.execute() == [0] * 300
-            assert node.count_entries() - entries >= 20
-            transaction = client.pipeline().set("first", 1)
-            for _ in range(5000):
-                transaction.lrem("list", 0, "missing")
-            with pytest.raises(redis.ResponseError, match="would scan or copy more than 32 GB"):
-                transaction.execute()
-            assert client.get("first") is None
+            pipeline = client.pipeline(transaction=commands > 1)
+            for number in range(commands):
+                pipeline.set(str(number), b"x" * (280 * MB // commands))
+            with pytest.raises(redis.ResponseError, match="would not fit in the server's memory"):
+                pipeline.execute()
+            assert client.dbsize() == 0
     finally:
         node.kill()
