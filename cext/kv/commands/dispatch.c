@@ -20,10 +20,11 @@ typedef struct slot {
 } slot;
 
 static const fc_command *const TABLES[] = {
-    ks_string_commands,      ks_string_range_commands, ks_number_commands,   ks_lcs_commands,    ks_key_commands,
-    ks_expire_commands,      ks_scan_commands,         ks_sort_commands,     ks_dump_commands,   ks_hash_commands,
-    ks_list_commands,        ks_set_commands,          ks_zset_commands,     ks_stream_commands, ks_bitmap_commands,
-    ks_hyperloglog_commands, ks_geo_commands,          ks_database_commands,
+    ks_string_commands, ks_string_range_commands, ks_number_commands,      ks_lcs_commands,
+    ks_key_commands,    ks_expire_commands,       ks_scan_commands,        ks_sort_commands,
+    ks_dump_commands,   ks_hash_commands,         ks_list_commands,        ks_set_commands,
+    ks_zset_commands,   ks_stream_commands,       ks_bitmap_commands,      ks_hyperloglog_commands,
+    ks_geo_commands,    ks_database_commands,     ks_hash_expire_commands,
 };
 static slot by_name[SLOTS];
 static const fc_command *sorted_commands[SLOTS];

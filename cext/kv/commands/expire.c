@@ -26,8 +26,6 @@ bool ks_reply_bad_expiry(fc_resp_out *out, const char *command)
 
 /* --- EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT ------------------------------------------------------------------------- */
 
-enum { NX = 1, XX = 2, GT = 4, LT = 8 };
-
 static bool read_conditions(const fc_slice *args, uint32_t argc, unsigned *conditions, fc_resp_out *out)
 {
     static const char *const WORDS[] = {"nx", "xx", "gt", "lt"};
@@ -62,10 +60,7 @@ static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
         !ks_read_expiry(args[2], unit, from_now, name, call, &at, out))
         return 0;
     entry *e = ks_find(k, args[1], call);
-    int64_t current = e != NULL ? (int64_t)entry_expires(e) : 0; /* 0 means no TTL, which compares as infinite. */
-    bool refused = e == NULL || (conditions & NX && current != 0) || (conditions & XX && current == 0) ||
-                   (conditions & GT && (current == 0 || at <= current)) ||
-                   (conditions & LT && current != 0 && at >= current);
+    bool refused = e == NULL || !ks_meets_conditions(conditions, (int64_t)entry_expires(e), at);
     if (!refused && at <= (int64_t)call->now_ms) {
         ks_delete_key(k, e);
     } else if (!refused) {

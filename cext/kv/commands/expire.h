@@ -14,4 +14,14 @@ bool ks_read_expiry(fc_slice text, time_unit unit, bool from_now, const char *co
                     int64_t *at_ms, fc_resp_out *out);
 bool ks_reply_bad_expiry(fc_resp_out *out, const char *command);
 
+enum { NX = 1, XX = 2, GT = 4, LT = 8 };
+
+/* Returns whether the expiry time `at` may replace `current`. 0 means no TTL, which compares as infinite. */
+static inline bool ks_meets_conditions(unsigned conditions, int64_t current, int64_t at)
+{
+    return current == 0
+               ? !(conditions & (XX | GT))
+               : !(conditions & NX) && !(conditions & GT && at <= current) && !(conditions & LT && at >= current);
+}
+
 #endif

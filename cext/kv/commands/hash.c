@@ -15,8 +15,10 @@ static int put_all(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     if (x.value == NULL)
         return 0;
     int64_t added = 0;
-    for (uint32_t i = 2; i < argc; i += 2)
+    for (uint32_t i = 2; i < argc; i += 2) {
         added += dict_put(x.value, args[i], args[i + 1]);
+        dict_set_deadline(x.value, args[i], 0);
+    }
     edit_end_with_event(&x, true, "hset");
     if (return_count)
         fc_resp_put_integer(out, added);

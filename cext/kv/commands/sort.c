@@ -10,10 +10,7 @@
 #include "kv/keyspace/zset.h"
 #include "rows.h"
 
-/* Maximum bytes that SORT may look up, compare and return for BY and GET patterns, which can refer to far more data
- * than the input holds. */
-#define PATTERN_BYTES_MAX (1ull << 30)
-#define LOOKUP_BYTES 16u /* Overhead that each BY or GET lookup counts towards PATTERN_BYTES_MAX. */
+#define ITEM_BYTES 16u /* Assumed overhead of an item in the stored list. */
 
 typedef struct item {
     fc_slice text;
@@ -87,7 +84,7 @@ static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const f
     memcpy(name + before, text.p, text.n);
     memcpy(name + before + text.n, star + 1, after);
     fc_slice key = {name, before + text.n + after};
-    entry *e = counts ? ks_find_source(k, key, call) : ks_peek(k, key, call->now_ms);
+    entry *e = counts ? ks_find_source(k, key, call) : ks_find_at(k, key, call->now_ms);
     free(name);
     if (e != NULL && field.p == NULL && e->type == KV_STRING)
         return string_of(e);
@@ -149,15 +146,20 @@ static item *items_of(const entry *e, size_t *count)
 {
     size_t n = 0;
     *count = ks_collection_count(e->type, e->value);
-    item *items = ks_malloc((*count + 1) * sizeof *items);
+    /* A set of integers does not store its members as text, so copies follow the items. */
+    bool copies = e->type == KV_SET && ((const dict *)e->value)->width;
+    item *items = ks_malloc((*count + 1) * (sizeof *items + (copies ? FC_RESP_INTEGER_MAX : 0)));
+    char *texts = (char *)(items + *count);
     dict_item member;
     zset_item scored;
     if (e->type == KV_LIST)
         for (list_pos at = list_seek(e->value, 0); n < *count; at = list_after(e->value, at))
             items[n++].text = list_get(e->value, at);
     else if (e->type == KV_SET)
-        for (dict_iter w = {0}; dict_next(e->value, &w, &member);)
-            items[n++].text = member.name;
+        for (dict_iter w = {0}; dict_next(e->value, &w, &member); n++)
+            items[n].text = copies ? (fc_slice){memcpy(texts + n * FC_RESP_INTEGER_MAX, member.name.p, member.name.n),
+                                                member.name.n}
+                                   : member.name;
     else
         for (zset_iter w = zset_from(e->value, 0, false); zset_next(&w, &scored);)
             items[n++].text = scored.name;
@@ -166,7 +168,7 @@ static item *items_of(const entry *e, size_t *count)
     return items;
 }
 
-static void add_size(void *bytes, fc_slice text) { *(uint64_t *)bytes += LOOKUP_BYTES + text.n; }
+static void add_size(void *bytes, fc_slice text) { *(uint64_t *)bytes += ITEM_BYTES + text.n; }
 
 /* Emits the item itself, or the result of each GET pattern. A missing value is emitted as a NULL slice. */
 static void emit_item(fc_keyspace *k, const request *r, const item *i, const fc_call *call,
@@ -188,39 +190,18 @@ static void emit_to_client(void *out, fc_slice text)
 
 static void emit_to_list(void *l, fc_slice text) { list_push(l, true, text.p != NULL ? text : (fc_slice){"", 0}); }
 
-/* Returns the cost in bytes of resolving a BY or GET pattern for all `items`: the key names, the values found and a
- * fixed overhead per lookup. Stops counting once the cost exceeds PATTERN_BYTES_MAX. */
-static uint64_t pattern_cost(fc_keyspace *k, fc_slice pattern, const item *items, size_t n, const fc_call *call)
+static void store_items(fc_keyspace *k, const request *r, const item *items, size_t count, const fc_call *call,
+                        fc_resp_out *out)
 {
-    uint64_t cost = 0;
-    for (size_t i = 0; i < n && cost <= PATTERN_BYTES_MAX; i++)
-        cost += LOOKUP_BYTES + pattern.n + items[i].text.n + look_up(k, pattern, items[i].text, call, false).n;
-    return cost;
-}
-
-static bool check_cost(uint64_t cost, fc_resp_out *out)
-{
-    if (cost > PATTERN_BYTES_MAX)
-        ks_reply_error(out, "ERR the BY and GET patterns of SORT must not refer to more than 1 GB of data");
-    return cost <= PATTERN_BYTES_MAX;
-}
-
-/* Checks that the result for `count` items stays within PATTERN_BYTES_MAX and, with STORE, the memory limit, before it
- * is built. Returns false after an error reply. */
-static bool check_result(fc_keyspace *k, const request *r, const item *items, size_t count, const fc_call *call,
-                         fc_resp_out *out)
-{
-    uint64_t cost = (uint64_t)count * r->gets * LOOKUP_BYTES, bytes = 0;
-    if (!check_cost(cost, out))
-        return false;
-    cost = 0;
-    for (uint32_t i = 0; i < r->gets && cost <= PATTERN_BYTES_MAX; i++)
-        cost += pattern_cost(k, r->patterns[i], items, count, call);
-    if (!check_cost(cost, out))
-        return false;
-    for (size_t i = 0; r->store.p != NULL && i < count; i++)
+    uint64_t bytes = 0;
+    for (size_t i = 0; i < count && !ks_exceeds_limit(k, bytes, call->memory.hard); i++)
         emit_item(k, r, &items[i], call, add_size, &bytes);
-    return ks_reserve_memory(k, bytes, call, out);
+    if (count > 0 && !ks_reserve_memory(k, bytes ? bytes : 1, call, out))
+        return;
+    list *l = list_new();
+    for (size_t i = 0; i < count; i++)
+        emit_item(k, r, &items[i], call, emit_to_list, l);
+    fc_resp_put_integer(out, (int64_t)ks_store_collection(k, r->store, KV_LIST, l, "sortstore", call));
 }
 
 static int sort_key(fc_keyspace *k, fc_slice key, request r, const fc_call *call, fc_resp_out *out)
@@ -239,10 +220,6 @@ static int sort_key(fc_keyspace *k, fc_slice key, request r, const fc_call *call
     item *items = e != NULL ? items_of(e, &n) : NULL;
     if (r.no_sort && r.descending)
         reverse_items(items, n);
-    if (!r.no_sort && r.by.p != NULL && !check_cost(pattern_cost(k, r.by, items, n, call), out)) {
-        free(items);
-        return 0;
-    }
     if (!r.no_sort && !sort_by_weights(k, &r, items, n, call)) {
         ks_reply_error(out, "ERR One or more scores can't be converted into double");
         free(items);
@@ -250,20 +227,11 @@ static int sort_key(fc_keyspace *k, fc_slice key, request r, const fc_call *call
     }
     size_t from = r.offset < 0 ? 0 : (uint64_t)r.offset < n ? (size_t)r.offset : n;
     size_t count = r.count < 0 || (uint64_t)r.count > n - from ? n - from : (size_t)r.count;
-    uint64_t result_count = count * (r.gets > 0 ? r.gets : 1);
-    if (count > 0 && !check_result(k, &r, items + from, count, call, out)) {
-        free(items);
-        return 0;
-    }
     if (r.store.p != NULL) {
-        list *l = list_new();
-        for (size_t i = 0; i < count; i++)
-            emit_item(k, &r, &items[from + i], call, emit_to_list, l);
-        ks_store_collection(k, r.store, KV_LIST, l, "sortstore", call);
-        fc_resp_put_integer(out, (int64_t)result_count);
+        store_items(k, &r, items + from, count, call, out);
     } else {
-        fc_resp_put_aggregate(out, FC_RESP_ARRAY, result_count);
-        for (size_t i = 0; i < count; i++)
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, count * (r.gets > 0 ? r.gets : 1));
+        for (size_t i = 0; i < count && !out->failed; i++)
             emit_item(k, &r, &items[from + i], call, emit_to_client, out);
     }
     free(items);

@@ -15,7 +15,7 @@ static int get(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
 
 /* --- options of SET and GETEX ------------------------------------------------------------------------------------- */
 
-enum { NX = 1, XX = 2, IFEQ = 4, GET = 8, KEEPTTL = 16, PERSIST = 32, TIMES = 64 };
+enum { IFEQ = 4, GET = 8, KEEPTTL = 16, PERSIST = 32, TIMES = 64 }; /* With NX and XX. */
 
 typedef struct options {
     unsigned given;

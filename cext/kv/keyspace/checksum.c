@@ -78,6 +78,7 @@ static void add_serialized(value_checksum *v, kv_type type, const fc_grow *bytes
     bool packed = type == KV_LIST || type == KV_STREAM;
     if (!packed && !v->started) {
         uint32_t members = 0;
+        p += type != KV_ZSET && dict_has_mark(p, bytes->len) ? DICT_MARK_BYTES : 0;
         p = fc_get_varint32(p, end, &members);
         packed = members == 0;
     }
@@ -176,8 +177,14 @@ uint64_t ks_checksum_value(kv_type type, fc_slice string, const void *collection
 
 int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms)
 {
-    if (fc_keyspace_snapshot_begin(k) < 0)
+    if (k->snapshot.on || k->trial.on)
         return -1;
+    /* Expired fields would count, and replicas remove them at different times. */
+    FOR_DATABASES (k, db) {
+        use_database(k, db);
+        ks_remove_expired_fields(k, UINT64_MAX);
+    }
+    fc_keyspace_snapshot_begin(k);
     k->snapshot.checksum = (keyspace_checksum){.counted = dict_new(false, &k->key), .now_ms = time_of(k, now_ms)};
     fc_grow_init(&k->snapshot.checksum.scratch, SIZE_MAX);
     return 0;

@@ -6,8 +6,8 @@
  * conversion only now and then. The form is not visible to commands, logs or snapshots, so replicas need not agree on
  * it.
  *
- * It consists of varints: the length of the rest, the logical size (collection_ops.bytes) times two plus one if the
- * collection is a large dict, and then the items. The low bits of an item's varint give its kind:
+ * It consists of varints: the length of the rest, the logical size (collection_ops.bytes) times four plus LARGE_DICT or
+ * INTSET, and then the items. The low bits of an item's varint give its kind:
  *
  *     text    0: a non-negative integer    01: a length, followed by the bytes    11: a negative integer
  *     score   0: an integer                01: a number of hundredths             11: followed by a double
@@ -25,11 +25,14 @@
 #include "list.h"
 #include "zset.h"
 
+enum { LARGE_DICT = 1, INTSET = 2 };
+
 #define QUEUE_LENGTH 128u
 /* These limits keep a conversion within a few microseconds. Hash tables are slower to rebuild than packs. With 1,000
  * items, HSET on a random key took ten times as long as in Redis. */
 #define ITEMS_MAX 256u
 #define TABLE_MEMBERS_MAX 16u
+#define INTSET_MEMBERS_MAX 32u
 #define TEXT_BYTES_MAX 4096u
 #define BYTES_MAX 12288u /* For collections with numbers, which save more than text does. */
 /* An item is at most one byte longer than in a pack, and the start of its node takes at most three. */
@@ -65,7 +68,8 @@ static char *put_score(char *p, double score)
     return fc_slice_write(p, (fc_slice){(const char *)&score, sizeof score});
 }
 
-/* The packs that hold the items of a collection. There are none if it is a hash table, or in use by a snapshot. */
+/* The packs that hold the items of a collection. There are none for a hash table or a set of integers, or during a
+ * snapshot. */
 typedef struct packs {
     pack *const *at;
     uint32_t n;
@@ -77,6 +81,8 @@ static packs packs_of(kv_type type, const void *value)
     const list *l = value;
     if (type == KV_LIST)
         return l->view == NULL ? (packs){l->packs + l->first, l->used, l->count, l->bytes} : (packs){0};
+    if (type == KV_SET && ((const dict *)value)->width)
+        return (packs){0};
     pack *const *p = type == KV_ZSET ? &((const zset *)value)->pack : &((const dict *)value)->pack;
     return *p != NULL ? (packs){p, 1, (*p)->count, pack_used(*p)} : (packs){0};
 }
@@ -96,6 +102,10 @@ static bool is_small(kv_type type, const void *value)
         return false;
     packs all = packs_of(type, value);
     const dict *d = value;
+    if (type == KV_HASH && dict_deadline_count(d) > 0)
+        return false;
+    if (type == KV_SET && d->width)
+        return dict_count(d) <= INTSET_MEMBERS_MAX;
     if (all.n == 0)
         return (type == KV_HASH || type == KV_SET) && d->table->count <= TABLE_MEMBERS_MAX && d->table->view == NULL &&
                dict_bytes(d) <= TEXT_BYTES_MAX;
@@ -122,8 +132,9 @@ static char *put_pack(char *p, kv_type type, const pack *items)
 static char *encode(char *p, kv_type type, const void *value)
 {
     packs all = packs_of(type, value);
-    bool large = (type == KV_HASH || type == KV_SET) && ((const dict *)value)->large;
-    p = fc_put_varint(p, ks_ops_of(type)->bytes(value) << 1 | large);
+    const dict *d = value;
+    unsigned form = type != KV_HASH && type != KV_SET ? 0 : d->large ? LARGE_DICT : d->width ? INTSET : 0;
+    p = fc_put_varint(p, ks_ops_of(type)->bytes(value) << 2 | form);
     for (uint32_t i = 0; i < all.n; i++) {
         if (all.n > 1)
             p = fc_put_varint(fc_put_varint(p, NODE_START), pack_used(all.at[i]));
@@ -189,7 +200,7 @@ size_t ks_compact_size(const entry *e) { return (size_t)(read_form(e).end - (e->
 uint64_t ks_compact_logical_bytes(const entry *e)
 {
     reader r = read_form(e);
-    return get_varint(&r) >> 1;
+    return get_varint(&r) >> 2;
 }
 
 /* Decodes the items up to the end of the form or of a list node. They must fit in `capacity` bytes. */
@@ -227,10 +238,16 @@ static void *decode(const entry *e, const fc_hash_key *key)
     reader r = read_form(e);
     uint64_t head = get_varint(&r);
     if (e->type == KV_LIST)
-        return get_list(&r, head >> 1);
-    pack *items = get_pack(&r, e->type, head >> 1);
+        return get_list(&r, head >> 2);
+    if (head & INTSET) {
+        dict *d = dict_new(false, key);
+        for (char digits[INTEGER_DIGITS_MAX + 1]; r.p < r.end;)
+            dict_put(d, get_text(&r, digits + sizeof digits), (fc_slice){0});
+        return d;
+    }
+    pack *items = get_pack(&r, e->type, head >> 2);
     return e->type == KV_ZSET ? (void *)zset_from_pack(items, key)
-                              : dict_from_pack(items, e->type == KV_HASH, head & 1, key);
+                              : dict_from_pack(items, e->type == KV_HASH, head & LARGE_DICT, key);
 }
 
 static void free_copy(kv_type type, void *value) { ks_ops_of(type)->free(value, UINT32_MAX); }

@@ -1,6 +1,7 @@
 #include "dict.h"
 
 #include "internal.h"
+#include "intset.h"
 #include "undo.h"
 
 /* A name and its value in a large dict's hash table. `bytes` holds the name, followed by the value. */
@@ -11,6 +12,10 @@ typedef struct pair {
 } pair;
 
 #define PAIR_COST (offsetof(pair, bytes) + sizeof(member_slot))
+/* The logical sizes of a dict without its items, of an expiry time, and of a member of a set of integers. */
+#define DICT_COST 24u
+#define DEADLINE_COST 64u
+#define INTEGER_COST 8u
 
 static fc_slice value_of(const pair *p) { return (fc_slice){p->bytes + p->member.n, p->value_n}; }
 
@@ -28,11 +33,20 @@ static dict *new_table(bool has_values, const fc_hash_key *key)
     return d;
 }
 
-dict *dict_new(bool has_values, const fc_hash_key *key) { return new_pack(pack_new(), has_values, key); }
+dict *dict_new(bool has_values, const fc_hash_key *key)
+{
+    dict *d = new_pack(pack_new(), has_values, key);
+    d->width = has_values ? 0 : intset_width(0);
+    return d;
+}
 
 bool dict_free(void *value, uint32_t items)
 {
     dict *d = value;
+    /* A snapshot that still reads the table also reads the deadlines. */
+    if (d->deadlines && ((!d->pack && d->table->view) || !zset_free(d->deadlines, items)))
+        return false;
+    d->deadlines = NULL;
     if (d->pack)
         free(d->pack);
     else if (!members_free(d->table, items))
@@ -41,24 +55,23 @@ bool dict_free(void *value, uint32_t items)
     return true;
 }
 
-static uint64_t packed_bytes(const dict *d) { return sizeof *d + sizeof *d->pack + pack_used(d->pack); }
-
 uint64_t dict_bytes(const void *value)
 {
     const dict *d = value;
+    uint64_t n = DICT_COST + (uint64_t)dict_deadline_count(d) * DEADLINE_COST;
     if (d->pack == NULL)
-        return sizeof *d + members_bytes(d->table);
+        return n + members_bytes(d->table);
     if (!d->large)
-        return packed_bytes(d);
+        return n + sizeof *d->pack + (d->width ? d->pack->count * INTEGER_COST : pack_used(d->pack));
     /* The size that the same fields have in a hash table. */
-    return sizeof *d + MEMBERS_LOGICAL_OVERHEAD + pack_used(d->pack) +
-           dict_count(d) * (PAIR_COST - 2 * PACK_SHORT_COST);
+    return n + MEMBERS_LOGICAL_OVERHEAD + pack_used(d->pack) + dict_count(d) * (PAIR_COST - 2 * PACK_SHORT_COST);
 }
 
 static uint64_t dict_footprint(const void *value)
 {
     const dict *d = value;
-    return ks_chunk_size(sizeof *d) + (d->pack ? pack_footprint(d->pack) : members_footprint(d->table));
+    return ks_chunk_size(sizeof *d) + (d->pack ? pack_footprint(d->pack) : members_footprint(d->table)) +
+           (d->deadlines ? ks_zset_ops.footprint(d->deadlines) + DEADLINE_COST : 0); /* With table.expiring. */
 }
 
 static pair *pair_new(fc_slice name, fc_slice value)
@@ -123,10 +136,11 @@ static void convert_to_table(dict *d)
     free(p);
 }
 
-/* Converts a large dict that has too many fields for a pack, or too many bytes for a snapshot to write at once. */
+/* Converts a large dict that has too many fields for a pack, or may have too many bytes for a snapshot to write at
+ * once. */
 static void limit_pack(dict *d)
 {
-    if (d->large && (!d->has_values || dict_count(d) > DICT_PACK_FIELDS || dict_bytes(d) > VIEW_MIN))
+    if (d->large && (!d->has_values || d->deadlines || dict_count(d) > DICT_PACK_FIELDS || dict_bytes(d) > VIEW_MIN))
         convert_to_table(d);
 }
 
@@ -170,8 +184,11 @@ static uint32_t find_packed(const dict *d, fc_slice name, uint32_t *value)
 
 bool dict_find(const dict *d, fc_slice name, fc_slice *value)
 {
+    int64_t v;
+    uint32_t at;
+    if (d->width)
+        return ks_read_integer(name, &v) && intset_find(d->pack, d->width, v, &at);
     if (d->pack) {
-        uint32_t at;
         if (find_packed(d, name, &at) == d->pack->end)
             return false;
         if (value)
@@ -223,13 +240,43 @@ static void append(dict *d, fc_slice name, fc_slice value)
         make_large(d);
 }
 
+/* Encodes a set of integers again, with `width` bytes per member, or as text if `width` is 0. */
+static void convert_integers(dict *d, uint8_t width)
+{
+    dict old = *d;
+    dict_item item;
+    d->width = width;
+    if (old.pack->count == 0)
+        return;
+    d->pack = pack_new();
+    for (dict_iter w = {0}; dict_next(&old, &w, &item);)
+        if (width)
+            intset_insert(&d->pack, width, w.index - 1, intset_at(old.pack, old.width, w.index - 1));
+        else
+            append(d, item.name, item.value);
+    free(old.pack);
+}
+
 bool dict_put(dict *d, fc_slice name, fc_slice value)
 {
+    int64_t v;
+    uint32_t at;
+    if (d->width && ks_read_integer(name, &v)) {
+        if (intset_find(d->pack, d->width, v, &at))
+            return false;
+        if (d->pack->count < DICT_INTSET_COUNT) {
+            if (intset_width(v) > d->width)
+                convert_integers(d, intset_width(v));
+            intset_insert(&d->pack, d->width, at, v);
+            return true;
+        }
+    }
+    if (d->width)
+        convert_integers(d, 0);
     if (d->pack && (name.n > DICT_PACK_TEXT || value.n > DICT_PACK_TEXT))
         convert_to_table(d);
     if (!d->pack)
         return put_in_table(d, name, value);
-    uint32_t at;
     if (find_packed(d, name, &at) < d->pack->end) {
         if (d->has_values)
             pack_replace(&d->pack, at, value);
@@ -251,7 +298,18 @@ static uint32_t move_last_field(pack *p, uint32_t at)
     return at + n;
 }
 
-bool dict_remove(dict *d, fc_slice name)
+static bool remove_integer(dict *d, fc_slice name)
+{
+    int64_t v;
+    uint32_t index;
+    if (!ks_read_integer(name, &v) || !intset_find(d->pack, d->width, v, &index))
+        return false;
+    uint32_t at = d->pack->begin + index * d->width;
+    pack_remove(&d->pack, at, at + d->width, 1);
+    return true;
+}
+
+static bool remove_text(dict *d, fc_slice name)
 {
     if (d->pack) {
         uint32_t next, at = find_packed(d, name, &next);
@@ -274,11 +332,54 @@ bool dict_remove(dict *d, fc_slice name)
     return true;
 }
 
+bool dict_remove(dict *d, fc_slice name)
+{
+    bool removed = d->width ? remove_integer(d, name) : remove_text(d, name);
+    if (FC_UNLIKELY(d->deadlines != NULL) && removed)
+        zset_remove(d->deadlines, name);
+    return removed;
+}
+
+uint64_t dict_deadline(const dict *d, fc_slice name)
+{
+    double at_ms;
+    return d->deadlines && zset_find(d->deadlines, name, &at_ms) ? (uint64_t)at_ms : 0;
+}
+
+static void undo_add_deadlines(const undo_record *r)
+{
+    dict *d = r->target;
+    zset_free(d->deadlines, UINT32_MAX);
+    d->deadlines = NULL;
+}
+
+void dict_set_deadline(dict *d, fc_slice name, uint64_t at_ms)
+{
+    if (FC_LIKELY(d->deadlines == NULL)) {
+        if (at_ms == 0)
+            return;
+        d->deadlines = zset_new(d->pack ? d->key : d->table->key);
+        if (d->pack)
+            limit_pack(d);
+        else if (d->table->tracked)
+            undo_add((undo_record){undo_add_deadlines, d, NULL, 0}, 0);
+    }
+    if (!d->pack && d->table->view)
+        members_save_for_view(d->table, members_find(d->table, name)->at);
+    if (at_ms != 0)
+        zset_put(d->deadlines, name, (double)at_ms);
+    else
+        zset_remove(d->deadlines, name);
+}
+
 bool dict_next(const dict *d, dict_iter *w, dict_item *item)
 {
     if (w->index >= dict_count(d))
         return false;
-    if (d->pack) {
+    if (d->width) {
+        size_t n = fc_resp_format_integer(w->digits, intset_at(d->pack, d->width, w->index));
+        *item = (dict_item){.name = {w->digits, n}};
+    } else if (d->pack) {
         uint32_t at = w->index ? w->offset : d->pack->begin;
         item->name = pack_get(d->pack, at, &at);
         item->value = d->has_values ? pack_get(d->pack, at, &at) : (fc_slice){0};
@@ -293,25 +394,28 @@ bool dict_next(const dict *d, dict_iter *w, dict_item *item)
 
 dict_iter dict_from(const dict *d, uint32_t index)
 {
-    return (dict_iter){.index = index, .offset = d->pack ? pack_offset(d->pack, index << d->has_values) : 0};
+    return (dict_iter){.index = index,
+                       .offset = d->pack && !d->width ? pack_offset(d->pack, index << d->has_values) : 0};
 }
 
-dict_item dict_at(const dict *d, uint32_t index)
+dict_item dict_item_at(const dict *d, uint32_t index, dict_iter *w)
 {
     dict_item item;
-    dict_iter w = dict_from(d, index);
-    dict_next(d, &w, &item);
+    *w = dict_from(d, index);
+    dict_next(d, w, &item);
     return item;
 }
 
 dict *dict_clone(const dict *d)
 {
-    if (d->pack)
-        return dict_from_pack(pack_clone(d->pack), d->has_values, d->large, d->key);
-    dict *copy = new_table(d->has_values, d->table->key);
+    dict *copy =
+        d->pack ? new_pack(pack_clone(d->pack), d->has_values, d->key) : new_table(d->has_values, d->table->key);
     dict_item item;
-    for (dict_iter w = {0}; dict_next(d, &w, &item);)
+    for (dict_iter w = {0}; !d->pack && dict_next(d, &w, &item);)
         add_pair(copy, item.name, item.value);
+    copy->large = d->large;
+    copy->width = d->width;
+    copy->deadlines = d->deadlines ? ks_zset_ops.clone(d->deadlines) : NULL;
     return copy;
 }
 
@@ -329,62 +433,95 @@ static void dict_track(void *value)
 {
     dict *d = value;
     if (d->pack)
-        undo_add((undo_record){undo_from_clone, d, dict_clone(d), 0}, packed_bytes(d));
+        undo_add((undo_record){undo_from_clone, d, dict_clone(d), 0}, dict_bytes(d));
     else
         members_track(d->table);
+    if (!d->pack && d->deadlines)
+        ks_zset_ops.track(d->deadlines);
 }
 
 /* In a snapshot, a small dict is a 0 byte followed by its compact encoding (pack.h). A large one is the member count
  * followed by the length-prefixed names and values. A loaded dict is large if it was when it was saved,
- * because HSCAN and SSCAN cursors work differently for the two. */
+ * because HSCAN and SSCAN cursors work differently for the two.
+ *
+ * After DICT_MARK, the items have the format of a large dict, and each value of a hash ends with an 8-byte expiry time.
+ */
 
-static bool write_name(const member *m, fc_grow *out) { return write_text(out, member_name(m)); }
-static bool write_pair(const member *m, fc_grow *out)
+static bool write_item(const dict *d, dict_item item, bool timed, fc_grow *out)
 {
-    return write_text(out, member_name(m)) && write_text(out, value_of((const pair *)m));
+    char length[FC_VARINT64_MAX], at_ms[8];
+    if (!timed)
+        return write_text(out, item.name) && (!d->has_values || write_text(out, item.value));
+    fc_put64(at_ms, dict_deadline(d, item.name));
+    return write_text(out, item.name) &&
+           fc_grow_add(out, length, (size_t)(fc_put_varint(length, item.value.n + sizeof at_ms) - length)) &&
+           fc_grow_add(out, item.value.p, item.value.n) && fc_grow_add(out, at_ms, sizeof at_ms);
 }
 
-static bool write_large_pack(const dict *d, fc_grow *out)
+static bool write_plain(const void *d, const member *m, fc_grow *out)
 {
-    char count[FC_VARINT32_MAX];
-    bool written = fc_grow_add(out, count, (size_t)(fc_put_varint(count, dict_count(d)) - count));
-    for (uint32_t at = d->pack->begin; at < d->pack->end && written;)
-        written = write_text(out, pack_get(d->pack, at, &at));
-    return written;
+    return write_item(d, (dict_item){member_name(m), value_of((const pair *)m)}, false, out);
+}
+
+static bool write_timed(const void *d, const member *m, fc_grow *out)
+{
+    return write_item(d, (dict_item){member_name(m), value_of((const pair *)m)}, true, out);
+}
+
+static bool write_mark(bool large, fc_grow *out)
+{
+    return fc_grow_add(out, large ? DICT_MARK "\1" : DICT_MARK, DICT_MARK_BYTES);
 }
 
 int dict_write(const void *value, fc_grow *out)
 {
     const dict *d = value;
-    bool written = !d->large ? fc_grow_add(out, "\0", 1) && pack_write(d->pack, out)
-                   : d->pack ? write_large_pack(d, out)
-                             : members_write(d->table, d->has_values ? write_pair : write_name, out);
+    bool timed = dict_deadline_count(d) > 0, marked = timed || d->width;
+    char count[FC_VARINT32_MAX];
+    dict_item item;
+    if (!d->large && !marked)
+        return fc_grow_add(out, "\0", 1) && pack_write(d->pack, out) ? 0 : -1;
+    bool written = (!marked || write_mark(d->large, out)) &&
+                   fc_grow_add(out, count, (size_t)(fc_put_varint(count, dict_count(d)) - count));
+    for (dict_iter w = {0}; written && dict_next(d, &w, &item);)
+        written = write_item(d, item, timed, out);
     return written ? 0 : -1;
 }
 
 static void dict_view_begin(void *value)
 {
     dict *d = value;
-    members_view_begin(d->table, d->has_values ? write_pair : write_name);
+    d->view_needs_mark = dict_deadline_count(d) > 0;
+    members_view_begin(d->table, d->view_needs_mark ? write_timed : write_plain, d);
 }
 
 static int dict_view_write(void *value, size_t bytes, fc_grow *out)
 {
-    return members_view_write(((dict *)value)->table, bytes, out);
+    dict *d = value;
+    if (d->view_needs_mark && !write_mark(true, out))
+        return -1;
+    d->view_needs_mark = false;
+    return members_view_write(d->table, bytes, out);
 }
 
 static void dict_view_end(void *value) { members_view_end(((dict *)value)->table); }
 
-static bool read_large(dict *d, const char *p, const char *end, uint32_t count)
+static bool read_items(dict *d, const char *p, const char *end, uint32_t count, bool marked)
 {
+    bool timed = marked && d->has_values;
     for (; count > 0; count--) {
         fc_slice name, value = {0};
         p = fc_get_slice(p, end, &name);
         if (p && d->has_values)
             p = fc_get_slice(p, end, &value);
-        if (p == NULL)
+        if (p == NULL || (timed && (value.n < 8 || fc_get64(p - 8) > DICT_DEADLINE_MAX)))
             return false;
-        append(d, name, value);
+        if (!marked)
+            append(d, name, value);
+        else if (!dict_put(d, name, (fc_slice){value.p, value.n - 8 * timed}))
+            return false;
+        if (timed)
+            dict_set_deadline(d, name, fc_get64(p - 8));
     }
     return p == end;
 }
@@ -392,15 +529,18 @@ static bool read_large(dict *d, const char *p, const char *end, uint32_t count)
 dict *dict_read(const char *p, size_t n, bool has_values, const fc_hash_key *key)
 {
     const char *end = p + n;
+    bool marked = dict_has_mark(p, n), small = marked && !p[DICT_MARK_BYTES - 1];
     uint32_t count;
-    p = fc_get_varint32(p, end, &count);
+    p = fc_get_varint32(p + (marked ? DICT_MARK_BYTES : 0), end, &count);
     if (p == NULL)
         return NULL;
     pack *items = count == 0 ? pack_read(&p, end) : NULL;
     if (count == 0 && items == NULL)
         return NULL;
-    dict *d = dict_from_pack(items ? items : pack_new(), has_values, items == NULL, key);
-    if (items ? p == end && items->count > 0 && (!has_values || items->count % 2 == 0) : read_large(d, p, end, count))
+    dict *d = small && !items ? dict_new(has_values, key)
+                              : dict_from_pack(items ? items : pack_new(), has_values, !items, key);
+    if (items ? p == end && items->count > 0 && (!has_values || items->count % 2 == 0)
+              : read_items(d, p, end, count, marked))
         return d;
     dict_free(d, UINT32_MAX);
     return NULL;
@@ -409,26 +549,16 @@ dict *dict_read(const char *p, size_t n, bool has_values, const fc_hash_key *key
 static void *read_hash(const char *p, size_t n, const fc_hash_key *key) { return dict_read(p, n, true, key); }
 static void *read_set(const char *p, size_t n, const fc_hash_key *key) { return dict_read(p, n, false, key); }
 static void *clone_dict(const void *d) { return dict_clone(d); }
-static const char *encoding_of_hash(const void *d) { return ((const dict *)d)->large ? "hashtable" : "listpack"; }
 
-/* Returns a set's OBJECT ENCODING, using the names of Redis 7.2. A small set of integers is reported as "intset",
- * because client test suites expect that. */
-static const char *encoding_of_set(const void *value)
+static const char *encoding_of(const void *value)
 {
     const dict *d = value;
-    if (d->pack == NULL)
-        return "hashtable";
-    dict_item item;
-    int64_t number;
-    for (dict_iter w = {0}; dict_next(d, &w, &item);)
-        if (!ks_read_integer(item.name, &number))
-            return "listpack";
-    return "intset";
+    return d->large ? "hashtable" : d->width ? "intset" : dict_deadline_count(d) ? "listpackex" : "listpack";
 }
 
 #define DICT_OPS                                                                                                   \
     .free = dict_free, .bytes = dict_bytes, .footprint = dict_footprint, .clone = clone_dict, .track = dict_track, \
     .write = dict_write, .view_begin = dict_view_begin, .view_write = dict_view_write, .view_end = dict_view_end
 
-const collection_ops ks_hash_ops = {DICT_OPS, .read = read_hash, .encoding = encoding_of_hash};
-const collection_ops ks_set_ops = {DICT_OPS, .read = read_set, .encoding = encoding_of_set};
+const collection_ops ks_hash_ops = {DICT_OPS, .read = read_hash, .encoding = encoding_of};
+const collection_ops ks_set_ops = {DICT_OPS, .read = read_set, .encoding = encoding_of};

@@ -95,6 +95,8 @@ static void finish_change(const edit *x, bool has_new_version)
 {
     x->k->t->bytes += ks_ops_of(x->type)->bytes(x->value) - x->bytes;
     x->k->t->footprint += ks_ops_of(x->type)->footprint(x->value) - x->footprint;
+    if (FC_UNLIKELY(deadlines_of(x->e) != NULL))
+        ks_index_deadlines(x->k, x->e, first_deadline(deadlines_of(x->e)));
     if (has_new_version)
         ks_after_change(x->e, x->call);
     ks_compact_later(x->k, x->e);

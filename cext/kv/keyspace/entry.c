@@ -56,12 +56,16 @@ void ks_count_entry(fc_keyspace *k, const entry *e)
 {
     k->t->bytes += entry_bytes(e);
     k->t->footprint += entry_footprint(e);
+    if (FC_UNLIKELY(deadlines_of(e) != NULL))
+        ks_index_deadlines(k, e, first_deadline(deadlines_of(e)));
 }
 
 void ks_uncount_entry(fc_keyspace *k, const entry *e)
 {
     k->t->bytes -= entry_bytes(e);
     k->t->footprint -= entry_footprint(e);
+    if (FC_UNLIKELY(deadlines_of(e) != NULL))
+        ks_index_deadlines(k, e, UINT64_MAX);
 }
 
 /* Returns the capacity to allocate for an inline string of n bytes. It includes the spare bytes that malloc's size
@@ -196,6 +200,8 @@ entry *ks_find_at(fc_keyspace *k, fc_slice key, uint64_t now_ms)
             ks_expire_entry(k, e);
         e = NULL;
     }
+    if (e != NULL && has_expired_fields(e, k->now_ms) && !ks_expire_fields(k, e, &(uint64_t){UINT64_MAX}))
+        e = NULL;
     if (k->count_lookups)
         count_lookup(k, key, e);
     return e;

@@ -2,6 +2,7 @@
 #ifndef FC_KV_KEYSPACE_ENTRY_H
 #define FC_KV_KEYSPACE_ENTRY_H
 
+#include "dict.h"
 #include "table.h"
 
 #define TABLES (FC_SYSTEM_DB + 1) /* Number of databases, including the system database. */
@@ -161,6 +162,16 @@ static inline bool is_expired(const entry *e, uint64_t now_ms)
     return FC_UNLIKELY(e->flags & EXPIRES) && entry_timer(e)->at <= now_ms;
 }
 
+/* Returns the expiry times of a hash's fields, or NULL. A hash in compact form has none. */
+static inline const zset *deadlines_of(const entry *e)
+{
+    return e->type == KV_HASH && e->value != NULL ? ((const dict *)e->value)->deadlines : NULL;
+}
+static inline bool has_expired_fields(const entry *e, uint64_t now_ms)
+{
+    return FC_UNLIKELY(deadlines_of(e) != NULL) && first_deadline(deadlines_of(e)) <= now_ms;
+}
+
 /* --- entry.c ------------------------------------------------------------------------------------------------------ */
 
 /* Looks up an unexpired key without removing expired entries, updating statistics or expanding its value. */
@@ -229,6 +240,18 @@ void ks_signal_database_ready(fc_keyspace *k, uint8_t db);
 /* Passes the keys that were recorded as ready to fc_keyspace_ops.ready. */
 void ks_report_ready(fc_keyspace *k);
 
+/* --- field_expiry.c ----------------------------------------------------------------------------------------------- */
+
+/* Records the earliest expiry time of a hash's fields in table.expiring. UINT64_MAX means none. */
+void ks_index_deadlines(fc_keyspace *k, const entry *e, uint64_t first_ms);
+/* Returns the earliest time in table.expiring of any database, or UINT64_MAX. */
+uint64_t ks_next_field_expiry(const fc_keyspace *k);
+/* Removes up to *limit fields that had expired by the time of the last write, and subtracts their number from *limit.
+ * Returns false if that has deleted the key. */
+bool ks_expire_fields(fc_keyspace *k, entry *e, uint64_t *limit);
+/* Removes up to `limit` such fields from the selected database, and returns their number. */
+uint64_t ks_remove_expired_fields(fc_keyspace *k, uint64_t limit);
+
 /* --- compact.c ---------------------------------------------------------------------------------------------------- */
 
 void ks_expand_compact(fc_keyspace *k, entry *e);
@@ -270,8 +293,8 @@ void ks_trial_tables_exchanged(fc_keyspace *k, uint8_t a, uint8_t b);
 
 /* Removes an entry that had expired by the time of the last write. */
 void ks_expire_entry(fc_keyspace *k, entry *e);
-/* Removes up to `limit` keys, of any database, that had expired by the time of the last write (k->now_ms), and returns
- * their number. */
+/* Removes up to `limit` keys and fields, of any database, that had expired by the time of the last write (k->now_ms),
+ * and returns their number. */
 uint64_t ks_remove_expired(fc_keyspace *k, uint64_t limit);
 /* Frees about `items` items of deleted data: first from large deleted collections, then from hash tables that FLUSHALL
  * discarded. Returns false if there was nothing to free. */

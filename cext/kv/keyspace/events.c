@@ -15,7 +15,8 @@ void ks_notify(fc_keyspace *k, uint32_t class, const char *event, fc_slice key)
     if (FC_LIKELY(k->observed == 0) || k->trial.on || k->db == FC_SYSTEM_DB)
         return;
     if ((k->observed & FC_NOTIFY_CHANGES) && !(class & (FC_NOTIFY_MISS | FC_NOTIFY_NEW)))
-        k->ops->changed(k->owner, key, !(class & (FC_NOTIFY_EXPIRED | FC_NOTIFY_EVICTED)));
+        k->ops->changed(k->owner, key,
+                        !(class & (FC_NOTIFY_EXPIRED | FC_NOTIFY_EVICTED)) && strcmp(event, "hexpired") != 0);
     if (k->observed & class)
         k->ops->event(k->owner, k->db, event, key);
 }
@@ -30,7 +31,7 @@ void ks_notify_miss(fc_keyspace *k, fc_slice key)
 
 void ks_notify_expired(fc_keyspace *k)
 {
-    if ((k->observed & FC_NOTIFY_EXPIRED) && !k->trial.on)
+    if ((k->observed & (FC_NOTIFY_EXPIRED | FC_NOTIFY_HASH)) && !k->trial.on)
         ks_remove_expired(k, UINT64_MAX);
 }
 

@@ -110,6 +110,16 @@ static void export_dict(writer *w, const dict *d)
             add(w, item.value);
     }
     end(w);
+    zset_item field;
+    for (zset_iter walk = d->deadlines ? zset_from(d->deadlines, 0, false) : (zset_iter){0};
+         zset_next(&walk, &field);) {
+        begin(w, "HPEXPIREAT");
+        add_number(w, (uint64_t)field.score);
+        add_word(w, "FIELDS");
+        add_word(w, "1");
+        add(w, field.name);
+        end(w);
+    }
 }
 
 static void export_zset(writer *w, const zset *z)

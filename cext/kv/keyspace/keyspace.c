@@ -72,6 +72,21 @@ fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k)
 
 /* --- command execution -------------------------------------------------------------------------------------------- */
 
+/* Runs a read that is ahead of the keyspace's time. It must not see the fields that expire in between, but a write with
+ * an earlier timestamp may still need them, so they are removed in a trial. */
+__attribute__((noinline)) static int read_ahead(fc_keyspace *k, const fc_command *c, const fc_slice *args,
+                                                uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    bool in_trial = k->trial.on;
+    if (!in_trial)
+        fc_keyspace_trial_begin(k);
+    k->now_ms = call->now_ms;
+    int waits = fc_keyspace_run(k, c, args, argc, call, out);
+    if (!in_trial)
+        fc_keyspace_trial_rollback(k);
+    return waits;
+}
+
 int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc, const fc_call *call,
                     fc_resp_out *out)
 {
@@ -85,6 +100,9 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
         if (FC_UNLIKELY(total_bytes(k) > call->memory.soft) && call->memory.soft && !call->waited &&
             fc_command_grows(c, args, argc) && ks_exceeds_limit(k, 0, call->memory.soft))
             return ks_reply_error(out, FC_KEYSPACE_FULL);
+    } else if (FC_UNLIKELY(k->t->expiring != NULL) && call->now_ms > k->now_ms &&
+               first_deadline(k->t->expiring) <= call->now_ms) {
+        return read_ahead(k, c, args, argc, call, out);
     }
     k->count_lookups = (c->flags & FC_COMMAND_READS) && !call->waited;
     int waits = c->run(k, args, argc, call, out);
@@ -134,7 +152,9 @@ uint64_t fc_keyspace_version(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t 
 {
     use_database(k, db);
     entry *e = ks_find_at(k, key, now_ms);
-    return e != NULL ? e->version : 0;
+    if (e == NULL || deadlines_of(e) == NULL)
+        return e != NULL ? e->version : 0;
+    return e->version + ((uint64_t)dict_deadline_count(e->value) << 40); /* A field that expires is a change. */
 }
 
 /* Returns whether `key` exists and holds the data type that command `c` operates on (c->group, such as "list"). */

@@ -180,11 +180,11 @@ static bool write_count(uint32_t count, fc_grow *out)
     return fc_grow_add(out, number, (size_t)(fc_put_varint(number, count) - number));
 }
 
-bool members_write(const members *t, member_writer *write, fc_grow *out)
+bool members_write(const members *t, member_writer *write, const void *owner, fc_grow *out)
 {
     bool written = write_count(t->count, out);
     for (uint32_t i = 0; i < t->count && written; i++)
-        written = write(members_at(t, i), out);
+        written = write(owner, members_at(t, i), out);
     return written;
 }
 
@@ -198,17 +198,19 @@ struct members_view {
     uint32_t count; /* Member count when this snapshot of the table was started. */
     uint32_t at;    /* Index of the next member to write. */
     member_writer *write;
+    const void *owner;
     /* Copies of the members that changed during the snapshot, taken before the change. The copy of the member that had
      * index i is segments[i / MEMBER_SLOTS][i % MEMBER_SLOTS]; NULL means that there is none. */
     saved_member **segments[];
 };
 
-void members_view_begin(members *t, member_writer *write)
+void members_view_begin(members *t, member_writer *write, const void *owner)
 {
     size_t n = sizeof *t->view + (t->count / MEMBER_SLOTS + 1) * sizeof *t->view->segments;
     t->view = memset(ks_malloc(n), 0, n);
     t->view->count = t->count;
     t->view->write = write;
+    t->view->owner = owner;
 }
 
 void members_save_for_view(members *t, uint32_t at)
@@ -226,7 +228,7 @@ void members_save_for_view(members *t, uint32_t at)
         return;
     fc_grow text;
     fc_grow_init(&text, SIZE_MAX);
-    if (!p->write(members_at(t, at), &text))
+    if (!p->write(p->owner, members_at(t, at), &text))
         fc_out_of_memory(0);
     *k = ks_malloc(sizeof **k + text.len);
     (*k)->n = text.len;
@@ -242,7 +244,7 @@ int members_view_write(members *t, size_t bytes, fc_grow *out)
         return -1;
     do {
         saved_member **segment = p->segments[p->at / MEMBER_SLOTS], *k = segment ? segment[p->at % MEMBER_SLOTS] : NULL;
-        if (!(k ? fc_grow_add(out, k->p, k->n) : p->write(members_at(t, p->at), out)))
+        if (!(k ? fc_grow_add(out, k->p, k->n) : p->write(p->owner, members_at(t, p->at), out)))
             return -1;
         if (k) {
             free(k);

@@ -74,12 +74,13 @@ void members_replace(members *t, const member *old, member *m);
 
 /* --- snapshots: the member count, then each member in index order ------------------------------------------------- */
 
-typedef bool member_writer(const member *m, fc_grow *out);
-bool members_write(const members *t, member_writer *write, fc_grow *out);
+/* `owner` is the dict or sorted set that the table belongs to. */
+typedef bool member_writer(const void *owner, const member *m, fc_grow *out);
+bool members_write(const members *t, member_writer *write, const void *owner, fc_grow *out);
 
 /* Starts serializing the table, as it is now, in steps. If a member changes before it has been serialized, a copy of
  * its old state is kept for the output. */
-void members_view_begin(members *t, member_writer *write);
+void members_view_begin(members *t, member_writer *write, const void *owner);
 /* Serializes about `bytes` more bytes of the table's point-in-time snapshot to `out`. Returns 1 if more remains, 0 when
  * done, or -1 if `out` cannot grow. */
 int members_view_write(members *t, size_t bytes, fc_grow *out);

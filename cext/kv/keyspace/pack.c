@@ -77,9 +77,9 @@ uint32_t pack_offset(const pack *p, uint32_t index)
     return at;
 }
 
-/* Makes space for n bytes at offset `at`, and returns the offset of that space, which may have moved. If the front or
- * back of the pack runs out of space, all free space goes to that end, because more pushes there are likely. */
-static uint32_t open_gap(pack **where, uint32_t at, uint32_t n)
+/* If the front or back of the pack runs out of space, all free space goes to that end, because more pushes there are
+ * likely. */
+uint32_t pack_open_gap(pack **where, uint32_t at, uint32_t n)
 {
     pack *p = *where;
     uint32_t used = pack_used(p), offset = at - p->begin;
@@ -114,7 +114,7 @@ static void put_tail(char *to, uint32_t size)
 void pack_insert(pack **where, uint32_t at, fc_slice text)
 {
     uint32_t size = pack_varint_size((uint32_t)text.n) + (uint32_t)text.n;
-    at = open_gap(where, at, size + pack_varint_size(size));
+    at = pack_open_gap(where, at, size + pack_varint_size(size));
     pack *p = *where;
     char *to = fc_put_varint(p->bytes + at, text.n);
     if (text.n)

@@ -60,6 +60,8 @@ uint32_t pack_before(const pack *p, uint32_t at);
 /* Returns the offset of entry `index`, or p->end if index == p->count. */
 uint32_t pack_offset(const pack *p, uint32_t index);
 
+/* Makes space for n bytes at offset `at`, and returns the offset of that space, which may have moved. */
+uint32_t pack_open_gap(pack **p, uint32_t at, uint32_t n);
 /* Inserts an entry at offset `at`. `text` must not point into the pack. */
 void pack_insert(pack **p, uint32_t at, fc_slice text);
 /* Appends an entry to a pack that has the capacity for it. */

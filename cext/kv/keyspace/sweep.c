@@ -32,6 +32,8 @@ bool ks_lazy_free_step(fc_keyspace *k, uint32_t items)
         free_last(k, t);
     if (t->buckets == 0) {
         *at = t->next;
+        if (t->expiring != NULL)
+            ks_free_collection(k, KV_ZSET, t->expiring);
         free(t);
     }
     return true;
@@ -59,6 +61,11 @@ uint64_t ks_remove_expired(fc_keyspace *k, uint64_t limit)
             use_database(k, db);
             ks_expire_entry(k, entry_of_timer(t));
         }
+    FOR_DATABASES (k, db)
+        if (k->tables[db]->expiring != NULL) {
+            use_database(k, db);
+            n += ks_remove_expired_fields(k, limit - n);
+        }
     use_database(k, selected);
     return n;
 }
@@ -83,14 +90,15 @@ uint64_t fc_keyspace_next_expiry(const fc_keyspace *k)
         uint64_t next = wheel->count ? fc_wheel_next(wheel) : UINT64_MAX;
         first = next < first ? next : first;
     }
-    return first;
+    uint64_t field = ks_next_field_expiry(k);
+    return field < first ? field : first;
 }
 
 bool fc_keyspace_is_overdue(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t clock_ms)
 {
     use_database(k, db);
-    const entry *e = ks_peek(k, key, k->now_ms);
-    return e != NULL && is_expired(e, clock_ms);
+    const entry *e = ks_find_at(k, key, k->now_ms);
+    return e != NULL && (is_expired(e, clock_ms) || has_expired_fields(e, clock_ms));
 }
 
 bool fc_keyspace_needs_sweep(const fc_keyspace *k)

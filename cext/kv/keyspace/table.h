@@ -71,8 +71,9 @@ struct table {
     uint64_t bytes, footprint; /* The sums of entry_bytes and entry_footprint. */
     /* The table's database when the running snapshot began. SWAPDB may have moved it since. */
     uint8_t snapshot_db;
-    fc_wheel wheel; /* Expiry timers, in milliseconds. */
-    table *next;    /* Next flushed table that is waiting to be freed. */
+    struct zset *expiring; /* The hashes that have fields with an expiry time, by the earliest one; or NULL. */
+    fc_wheel wheel;        /* Expiry timers, in milliseconds. */
+    table *next;           /* Next flushed table that is waiting to be freed. */
 };
 
 /* The table grows above this average number of keys per bucket. At this load, one bucket in ten overflows. */

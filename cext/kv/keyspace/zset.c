@@ -307,8 +307,9 @@ static void zset_track(void *value)
 }
 
 /* Writes one member of a large sorted set to a snapshot: its 8-byte score and its length-prefixed name. */
-static bool write_ranked(const member *m, fc_grow *out)
+static bool write_ranked(const void *z, const member *m, fc_grow *out)
 {
+    (void)z;
     double score = ((const rank_node *)m)->score;
     return fc_grow_add(out, (char *)&score, sizeof score) && write_text(out, member_name(m));
 }
@@ -317,11 +318,11 @@ static int zset_write(const void *value, fc_grow *out)
 {
     const zset *z = value;
     bool written =
-        z->pack ? fc_grow_add(out, "\0", 1) && pack_write(z->pack, out) : members_write(z->table, write_ranked, out);
+        z->pack ? fc_grow_add(out, "\0", 1) && pack_write(z->pack, out) : members_write(z->table, write_ranked, z, out);
     return written ? 0 : -1;
 }
 
-static void begin_view(void *value) { members_view_begin(((zset *)value)->table, write_ranked); }
+static void begin_view(void *value) { members_view_begin(((zset *)value)->table, write_ranked, value); }
 static int write_view(void *value, size_t bytes, fc_grow *out)
 {
     return members_view_write(((zset *)value)->table, bytes, out);

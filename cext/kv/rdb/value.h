@@ -51,7 +51,8 @@ rdb_value rdb_read_value(rdb_reader *r, const char *type_at, const fc_hash_key *
 bool rdb_value_is_empty(const rdb_value *v);
 void rdb_value_free(rdb_value *v);
 
-/* Writes a complete DUMP payload, in encodings that Redis 7.0 and later can read. */
+/* Writes a complete DUMP payload, in encodings that Redis 7.0 and later can read. Fields with a TTL need
+ * Redis 7.4. */
 void rdb_write_payload(rdb_writer *w, const rdb_value *v);
 
 /* stream_read.c and stream_write.c */

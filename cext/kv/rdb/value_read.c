@@ -11,8 +11,6 @@
 
 enum { QUICKLIST_PLAIN = 1, QUICKLIST_PACKED = 2 };
 
-static const char FIELD_TTL[] = "hash fields with a TTL are not supported; remove the TTLs with HPERSIST";
-
 /* --- lists -------------------------------------------------------------------------------------------------------- */
 
 static void read_list_items(rdb_reader *r, rdb_container container, list *l)
@@ -44,34 +42,43 @@ static void read_quicklist(rdb_reader *r, uint8_t type, list *l, fc_grow *buffer
 
 /* --- sets and hashes ---------------------------------------------------------------------------------------------- */
 
-/* Reads the TTL that precedes each field of an RDB_TYPE_HASH_TTL or follows each value of its listpack form. */
-static void reject_field_ttl(rdb_items *it, uint8_t type)
+/* Reads the expiry time that follows a field's value in some types. 0 means none. */
+static uint64_t read_trailing_deadline(rdb_items *it, uint8_t type)
 {
-    const char *at = it->r->p;
-    if (type == RDB_TYPE_HASH_TTL && it->count < it->declared && rdb_read_length(it->r) != 0)
-        rdb_fail_unsupported(it->r, at, FIELD_TTL);
-    if (type == RDB_TYPE_HASH_LISTPACK_TTL && it->count > 0) {
-        rdb_item ttl = rdb_items_require(it);
-        if (ttl.text.p != NULL || ttl.integer != 0)
-            it->r->unsupported = !rdb_items_fail(it, FIELD_TTL);
+    if (type == RDB_TYPE_VALKEY_HASH_TTL) {
+        int64_t at_ms = rdb_read_signed(it->r, 8);
+        return at_ms == -1 ? 0 : at_ms > 0 ? (uint64_t)at_ms : 1;
     }
+    rdb_item at = type == RDB_TYPE_HASH_LISTPACK_TTL ? rdb_items_require(it) : (rdb_item){0};
+    if (at.text.p != NULL || at.integer < 0)
+        rdb_items_fail(it, "the expiry time of a hash field is invalid");
+    return (uint64_t)at.integer;
 }
 
-static rdb_value read_dict(rdb_reader *r, uint8_t type, kv_type kind, rdb_container container, const fc_hash_key *key)
+static dict *read_dict(rdb_reader *r, uint8_t type, kv_type kind, rdb_container container, const fc_hash_key *key)
 {
     dict *d = dict_new(kind == KV_HASH, key);
     rdb_items it;
-    rdb_item name;
+    rdb_item item;
     char digits[2][RDB_DIGITS_MAX];
+    uint64_t first_ms = type == RDB_TYPE_HASH_TTL || type == RDB_TYPE_HASH_LISTPACK_TTL ? rdb_read_le(r, 8) : 0;
     rdb_items_open(&it, r, container);
-    while (reject_field_ttl(&it, type), rdb_items_next(&it, &name)) {
+    for (;;) {
+        /* In this type, each field follows its expiry time, which is relative to the earliest one. */
+        uint64_t offset = type == RDB_TYPE_HASH_TTL && it.count < it.declared ? rdb_read_length(r) : 0;
+        if (!rdb_items_next(&it, &item))
+            break;
+        fc_slice name = rdb_item_text(item, digits[0]);
         fc_slice value = kind == KV_HASH ? rdb_item_text(rdb_items_require(&it), digits[1]) : (fc_slice){"", 0};
-        if (rdb_check_size(r, dict_bytes(d) + name.text.n + value.n) &&
-            !dict_put(d, rdb_item_text(name, digits[0]), value))
+        uint64_t at_ms = offset ? first_ms + offset - 1 : read_trailing_deadline(&it, type);
+        if (!rdb_check_size(r, dict_bytes(d) + name.n + value.n))
+            break;
+        if (!dict_put(d, name, value))
             rdb_items_fail(&it, kind == KV_HASH ? "a hash has a duplicate field" : "a set has a duplicate member");
+        dict_set_deadline(d, name, at_ms < DICT_DEADLINE_MAX ? at_ms : DICT_DEADLINE_MAX);
     }
     rdb_items_close(&it);
-    return (rdb_value){.type = kind, .collection = d};
+    return d;
 }
 
 /* --- sorted sets. An invalid score is returned as NaN. ------------------------------------------------------------ */
@@ -98,7 +105,7 @@ static double read_score(rdb_items *it, uint8_t type)
     return item.text.p != NULL ? parse_score(item.text) : (double)item.integer;
 }
 
-static rdb_value read_zset(rdb_reader *r, uint8_t type, rdb_container container, const fc_hash_key *key)
+static zset *read_zset(rdb_reader *r, uint8_t type, rdb_container container, const fc_hash_key *key)
 {
     zset *z = zset_new(key);
     rdb_items it;
@@ -119,75 +126,66 @@ static rdb_value read_zset(rdb_reader *r, uint8_t type, rdb_container container,
         previous = score;
     }
     rdb_items_close(&it);
-    return (rdb_value){.type = KV_ZSET, .collection = z};
+    return z;
 }
 
 /* --- the interface ------------------------------------------------------------------------------------------------ */
 
+/* The collection that each RDB type holds. The kind of all other types is KV_STRING. */
+static const struct {
+    kv_type kind;
+    rdb_container container;
+} LAYOUTS[UINT8_MAX + 1] = {
+    [RDB_TYPE_LIST] = {KV_LIST, RDB_STRINGS},
+    [RDB_TYPE_LIST_ZIPLIST] = {KV_LIST, RDB_ZIPLIST},
+    [RDB_TYPE_QUICKLIST_1] = {KV_LIST, RDB_ZIPLIST},
+    [RDB_TYPE_QUICKLIST_2] = {KV_LIST, RDB_LISTPACK},
+    [RDB_TYPE_SET] = {KV_SET, RDB_STRINGS},
+    [RDB_TYPE_SET_INTSET] = {KV_SET, RDB_INTSET},
+    [RDB_TYPE_SET_LISTPACK] = {KV_SET, RDB_LISTPACK},
+    [RDB_TYPE_HASH] = {KV_HASH, RDB_PAIRS},
+    [RDB_TYPE_HASH_ZIPMAP] = {KV_HASH, RDB_ZIPMAP},
+    [RDB_TYPE_HASH_ZIPLIST] = {KV_HASH, RDB_ZIPLIST},
+    [RDB_TYPE_HASH_LISTPACK] = {KV_HASH, RDB_LISTPACK},
+    [RDB_TYPE_HASH_TTL] = {KV_HASH, RDB_PAIRS},
+    [RDB_TYPE_HASH_LISTPACK_TTL] = {KV_HASH, RDB_LISTPACK},
+    [RDB_TYPE_VALKEY_HASH_TTL] = {KV_HASH, RDB_PAIRS},
+    [RDB_TYPE_ZSET] = {KV_ZSET, RDB_STRINGS},
+    [RDB_TYPE_ZSET_TEXT_SCORES] = {KV_ZSET, RDB_STRINGS},
+    [RDB_TYPE_ZSET_ZIPLIST] = {KV_ZSET, RDB_ZIPLIST},
+    [RDB_TYPE_ZSET_LISTPACK] = {KV_ZSET, RDB_LISTPACK},
+    [RDB_TYPE_STREAM_1] = {KV_STREAM, RDB_LISTPACK},
+    [RDB_TYPE_STREAM_2] = {KV_STREAM, RDB_LISTPACK},
+    [RDB_TYPE_STREAM_3] = {KV_STREAM, RDB_LISTPACK},
+    [RDB_TYPE_STREAM_4] = {KV_STREAM, RDB_LISTPACK},
+    [RDB_TYPE_STREAM_5] = {KV_STREAM, RDB_LISTPACK},
+};
+
 rdb_value rdb_read_value(rdb_reader *r, const char *type_at, const fc_hash_key *key)
 {
-    rdb_value v = {.type = KV_STRING, .buffer = {.max = SIZE_MAX}};
     uint8_t type = r->error == NULL ? (uint8_t)*type_at : RDB_TYPE_STRING;
-    switch (type) {
-    case RDB_TYPE_STRING:
+    rdb_value v = {.type = LAYOUTS[type].kind, .buffer = {.max = SIZE_MAX}};
+    if (type == RDB_TYPE_STRING) {
         v.string = rdb_read_string(r, &v.buffer);
         rdb_check_size(r, v.string.n + v.buffer.len);
-        return v;
-    case RDB_TYPE_LIST:
-    case RDB_TYPE_LIST_ZIPLIST:
-        v.type = KV_LIST;
-        read_list_items(r, type == RDB_TYPE_LIST ? RDB_STRINGS : RDB_ZIPLIST, v.collection = list_new());
-        return v;
-    case RDB_TYPE_QUICKLIST_1:
-    case RDB_TYPE_QUICKLIST_2:
-        v.type = KV_LIST;
+    } else if (type == RDB_TYPE_QUICKLIST_1 || type == RDB_TYPE_QUICKLIST_2) {
         read_quicklist(r, type, v.collection = list_new(), &v.buffer);
-        return v;
-    case RDB_TYPE_SET:
-        return read_dict(r, type, KV_SET, RDB_STRINGS, key);
-    case RDB_TYPE_SET_INTSET:
-        return read_dict(r, type, KV_SET, RDB_INTSET, key);
-    case RDB_TYPE_SET_LISTPACK:
-        return read_dict(r, type, KV_SET, RDB_LISTPACK, key);
-    case RDB_TYPE_HASH:
-        return read_dict(r, type, KV_HASH, RDB_PAIRS, key);
-    case RDB_TYPE_HASH_ZIPMAP:
-        return read_dict(r, type, KV_HASH, RDB_ZIPMAP, key);
-    case RDB_TYPE_HASH_ZIPLIST:
-        return read_dict(r, type, KV_HASH, RDB_ZIPLIST, key);
-    case RDB_TYPE_HASH_LISTPACK:
-        return read_dict(r, type, KV_HASH, RDB_LISTPACK, key);
-    case RDB_TYPE_HASH_TTL:
-    case RDB_TYPE_HASH_LISTPACK_TTL:
-        rdb_read_bytes(r, 8); /* The earliest expiry time that a field has had. */
-        return read_dict(r, type, KV_HASH, type == RDB_TYPE_HASH_TTL ? RDB_PAIRS : RDB_LISTPACK, key);
-    case RDB_TYPE_ZSET:
-    case RDB_TYPE_ZSET_TEXT_SCORES:
-        return read_zset(r, type, RDB_STRINGS, key);
-    case RDB_TYPE_ZSET_ZIPLIST:
-        return read_zset(r, type, RDB_ZIPLIST, key);
-    case RDB_TYPE_ZSET_LISTPACK:
-        return read_zset(r, type, RDB_LISTPACK, key);
-    case RDB_TYPE_STREAM_1:
-    case RDB_TYPE_STREAM_2:
-    case RDB_TYPE_STREAM_3:
-    case RDB_TYPE_STREAM_4:
-    case RDB_TYPE_STREAM_5:
-        return (rdb_value){.type = KV_STREAM, .collection = rdb_read_stream(r, type)};
-    case RDB_TYPE_MODULE_1:
-    case RDB_TYPE_MODULE_2:
+    } else if (v.type == KV_LIST) {
+        read_list_items(r, LAYOUTS[type].container, v.collection = list_new());
+    } else if (v.type == KV_SET || v.type == KV_HASH) {
+        v.collection = read_dict(r, type, v.type, LAYOUTS[type].container, key);
+    } else if (v.type == KV_ZSET) {
+        v.collection = read_zset(r, type, LAYOUTS[type].container, key);
+    } else if (v.type == KV_STREAM) {
+        v.collection = rdb_read_stream(r, type);
+    } else if (type == RDB_TYPE_MODULE_1 || type == RDB_TYPE_MODULE_2) {
         rdb_fail_unsupported(r, type_at, "the data types of modules are not supported");
-        return v;
-    case RDB_TYPE_VALKEY_HASH_TTL:
-        rdb_fail_unsupported(r, type_at, FIELD_TTL);
-        return v;
-    case RDB_TYPE_ARRAY:
+    } else if (type == RDB_TYPE_ARRAY) {
         rdb_fail_unsupported(r, type_at, "the array type of Redis 8.8 is not supported");
-        return v;
-    default:
+    } else {
         rdb_fail(r, type_at, "the type of the value is unknown");
-        return v;
     }
+    return v;
 }
 
 bool rdb_value_is_empty(const rdb_value *v)

@@ -16,8 +16,14 @@ static void write_list(rdb_writer *w, const list *l)
 static void write_dict(rdb_writer *w, const dict *d, bool has_values)
 {
     dict_item item;
+    uint64_t first_ms = first_deadline(d->deadlines);
+    if (first_ms != UINT64_MAX)
+        rdb_write_le(w, first_ms, 8);
     rdb_write_length(w, dict_count(d));
     for (dict_iter walk = {0}; !w->failed && dict_next(d, &walk, &item);) {
+        uint64_t at_ms = dict_deadline(d, item.name);
+        if (first_ms != UINT64_MAX)
+            rdb_write_length(w, at_ms ? at_ms - first_ms + 1 : 0);
         rdb_write_string(w, item.name);
         if (has_values)
             rdb_write_string(w, item.value);
@@ -41,7 +47,7 @@ void rdb_write_payload(rdb_writer *w, const rdb_value *v)
     static const uint8_t TYPES[KV_TYPES] = {[KV_STRING] = RDB_TYPE_STRING, [KV_LIST] = RDB_TYPE_LIST,
                                             [KV_SET] = RDB_TYPE_SET,       [KV_ZSET] = RDB_TYPE_ZSET,
                                             [KV_HASH] = RDB_TYPE_HASH,     [KV_STREAM] = RDB_TYPE_STREAM_2};
-    rdb_write_byte(w, TYPES[v->type]);
+    rdb_write_byte(w, v->type == KV_HASH && dict_deadline_count(v->collection) ? RDB_TYPE_HASH_TTL : TYPES[v->type]);
     if (v->type == KV_STRING)
         rdb_write_string(w, v->string);
     else if (v->type == KV_LIST)

@@ -80,7 +80,7 @@ void kvs_shard_log_time(shard *sh)
         return;
     }
     bool rewinds = now_ms + LOG_TIME_MS < sh->written_ms;
-    bool notifies = kvs_notification_classes(sh->s) & FC_NOTIFY_EXPIRED;
+    bool notifies = kvs_notification_classes(sh->s) & (FC_NOTIFY_EXPIRED | FC_NOTIFY_HASH);
     bool expires = (notifies || now_ms >= sh->written_ms + LOG_TIME_MS) && kvs_shard_may_have_overdue_keys(sh);
     batch *b = (rewinds || expires) && !shard_is_busy(sh) ? kvs_shard_open_batch(sh) : NULL;
     if (b && kvs_batch_begin_entry(sh->s, b)) {

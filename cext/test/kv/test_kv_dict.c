@@ -83,6 +83,10 @@ static void test_random_dict_operations_match_model(bool has_values, uint32_t na
                 CHECK(dict_put(d[i], name, has_values ? text_of(value, tail, value_space) : (fc_slice){0}) == !exists);
             if (!exists)
                 model.order[model.count++] = number;
+            for (uint32_t i = model.count - 1; !exists && d[0]->width && i > 0 && model.order[i - 1] > number; i--) {
+                model.order[i] = model.order[i - 1]; /* A set of integers is sorted. */
+                model.order[i - 1] = number;
+            }
             model.value[number] = value;
         }
         fc_slice found;

@@ -300,6 +300,9 @@ def replies_match(command: Command, actual: Reply, expected: Reply) -> bool:
             and {actual[0], expected[0]} != {"-"}
             and "converted into" in repr((actual, expected))
         )
+    if name[0] == "h" and name[1:] in TIME_TOLERANCE:
+        pairs = zip(actual[1], expected[1], strict=True)
+        return all(a == b or (min(a, b) >= 0 and abs(a - b) < TIME_TOLERANCE[name[1:]]) for (_, a), (_, b) in pairs)
     if name in TIME_TOLERANCE:
         return min(actual[1], expected[1]) >= 0 and abs(actual[1] - expected[1]) < TIME_TOLERANCE[name]
     if command.has_token(b"ALPHA") and command.has_token(b"GET", b"LIMIT"):  # These expose ties; see normalize.

@@ -197,6 +197,8 @@ class CommandGenerator:
             return choice(BOUNDARIES if is_boundary else DATABASES) if self._databases else choice([0, 0, "x"])
         if name == "numkeys":  # A slightly larger number would turn an option into a key of another slot.
             return choice([0, -1, 1, "x", 2**31, 2**32 + 1, 2**63 - 1, 2**63]) if is_boundary else self._repeats
+        if name == "numfields":
+            return choice(BOUNDARIES) if is_boundary else self._repeats
         if name == "min-idle-time":
             return choice(IDLE_TIMES)
         if spec.group == "stream" and name in STREAM_ID_NAMES:

@@ -20,17 +20,11 @@ def test_sorted_set_range_commands_with_extreme_ranks_select_no_members(
     assert keyspace.run("ZREMRANGEBYRANK", "z", *ranks) == b":0\r\n"
 
 
-@pytest.mark.parametrize(
-    "options",
-    [["GET", "big*", "STORE", "d"], ["GET", "big*"], ["BY", "big*", "ALPHA"], ["GET", "#"] * 100_000],
-    ids=["store", "get", "by", "many-gets"],
-)
-def test_sort_rejects_by_and_get_patterns_that_would_load_too_much_data(options: list[str]) -> None:
+def test_sort_may_refer_to_any_amount_of_data() -> None:
     keyspace = Keyspace()
     keyspace.run("RPUSH", "list", *[1] * 1100)
     keyspace.run("SETRANGE", "big1", 1 << 20, "x")
-    assert (keyspace.run("SORT", "list", *options) or b"")[:40].startswith(b"-ERR the BY and GET patterns")
-    assert keyspace.run("EXISTS", "d") == b":0\r\n"
+    assert keyspace.run("SORT", "list", "BY", "big*", "ALPHA", "STORE", "d") == b":1100\r\n"
 
 
 @pytest.mark.parametrize("command", [["SDIFFSTORE", "d"], ["ZDIFFSTORE", "d", 51]], ids=str)

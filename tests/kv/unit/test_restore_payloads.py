@@ -107,8 +107,7 @@ INVALID = {
     "has another owner": (stream(groups=b"\1" + group([5], [(b"c", [5]), (b"d", [5])])), 139),
     "pending entries of a group are not in ascending": (stream(groups=b"\1" + group([5, 5], [])), 100),
     "modules are not supported": (b"\7\1\0", 0),
-    "TTL are not supported": (b"\x19" + bytes(8) + listpack(b"a", 1, 9), 21),
-    "HPERSIST": (b"\x18" + bytes(8) + b"\1\5\1a\1b", 10),
+    "expiry time of a hash field": (b"\x19" + bytes(8) + listpack(b"a", 1, b"x"), 21),
     "XNACK": (stream(27, groups=b"\1" + group([5], []) + b"\1" + raw_id(5) + NO_PRODUCERS), 101),
     "IDMP": (stream(26, groups=b"\0\1\1\1\1p\0\0\0"), 71),
 }

@@ -10,9 +10,10 @@
  *
  * Invariants:
  *  1. Each command produces one reply, which may be an error. A failed command changes nothing.
- *  2. An expired key is invisible to reads and writes, whether or not its memory has been freed.
+ *  2. An expired key or field is invisible to reads and writes, whether or not its memory has been freed.
  *  3. A key's version is the call->index of the last command that changed it, or 0 if the key is missing. An unchanged
- *  version implies an unchanged value, so transactions can validate their reads by version.
+ *  version implies an unchanged value, so transactions can validate their reads by version. The high bits count the
+ *  fields of a hash that have an expiry time.
  *  4. Tables resize incrementally, so no command pays for a full rehash.
  *  5. The effect of a command depends only on earlier commands and on fc_call. Hash table order is visible only to
  *  read-only commands (the SCAN family, KEYS, RANDOMKEY). SPOP picks an index in an order that all replicas share.

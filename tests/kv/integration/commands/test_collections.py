@@ -178,3 +178,17 @@ def test_snapshot_of_large_collections_ignores_concurrent_writes() -> None:
         if number == 10:
             keyspace.run("DEL", "z")
     assert [restored.run(*command) for command in read] == before
+
+
+@pytest.mark.parametrize(("largest", "redis_bytes"), [(2**15, 1100), (10**7, 2100), (2**63, 4100)])
+def test_set_of_integers_is_sorted_and_about_as_small_as_in_redis(largest: int, redis_bytes: int) -> None:
+    draw = random.Random(SEED)
+    keyspace, members = Keyspace(), list({draw.randrange(-largest, largest) for _ in range(499)} | {0})
+    for member in sorted(members, key=abs):
+        keyspace.run("SADD", "k", member)
+    assert reply_of(keyspace, "MEMORY", "USAGE", "k")[1] < 1.2 * redis_bytes
+    assert reply_of(keyspace, "OBJECT", "ENCODING", "k")[1] == b"intset"
+    assert [int(name) for _, name in reply_of(keyspace, "SMEMBERS", "k")[1]] == sorted(members)
+    assert reply_of(keyspace, "SMISMEMBER", "k", 0, "00", "-0")[1] == [(":", 1), (":", 0), (":", 0)]
+    keyspace.run("SADD", "k", "text")
+    assert reply_of(keyspace, "SMISMEMBER", "k", *members)[1] == [(":", 1)] * len(members)

@@ -1,0 +1,246 @@
+/* The commands that take a FIELDS list: hash field expiry (Redis 7.4), and HGETDEL, HGETEX and HSETEX (Redis 8.0). */
+#include "commands.h"
+#include "expire.h"
+#include "kv/keyspace/edit.h"
+#include "rows.h"
+
+/* The bits of these options follow those of the conditions in expire.h. */
+enum { FNX = 16, FXX = 32, EX = 64, PX = 128, EXAT = 256, PXAT = 512, PERSIST = 1024, KEEPTTL = 2048 };
+enum { CONDITIONS = NX | XX | GT | LT, TIMES = EX | PX | EXAT | PXAT };
+static const char *const OPTIONS[] = {"nx", "xx", "gt",   "lt",   "fnx",     "fxx",
+                                      "ex", "px", "exat", "pxat", "persist", "keepttl"};
+
+/* The replies for one field. */
+enum { NO_FIELD = -2, NO_TTL = -1, REFUSED = 0, CHANGED = 1, DELETED = 2 };
+
+typedef struct request {
+    const char *command;
+    unsigned allowed, options;
+    const fc_slice *fields; /* For HSETEX, fields and values alternate. */
+    uint32_t count;
+    int64_t at_ms;
+} request;
+
+/* --- arguments. These functions return false after an error reply. ------------------------------------------------ */
+
+static bool read_time(request *r, fc_slice text, unsigned option, const fc_call *call, fc_resp_out *out)
+{
+    if (ks_read_integer(text, &r->at_ms) && r->at_ms < 0)
+        return ks_reply_error(out, "ERR invalid expire time, must be >= 0");
+    return ks_read_expiry(text, option & (EX | EXAT) ? SECONDS : MILLISECONDS, option & (EX | PX), r->command, call,
+                          &r->at_ms, out) &&
+           (r->at_ms <= DICT_DEADLINE_MAX || ks_reply_bad_expiry(out, r->command));
+}
+
+static bool add_option(request *r, fc_slice word, unsigned *option, fc_resp_out *out)
+{
+    char text[160];
+    *option = 0;
+    for (unsigned i = 0; i < FC_ARRAY_LEN(OPTIONS); i++)
+        *option |= fc_arg_is(word, OPTIONS[i]) ? r->allowed & 1u << i : 0;
+    if (*option == 0)
+        snprintf(text, sizeof text, "ERR unknown argument: %.*s", (int)(word.n < 128 ? word.n : 128), word.p);
+    else if (*option & CONDITIONS && r->options & ~*option)
+        strcpy(text, "ERR Multiple condition flags specified");
+    else if (*option & (FNX | FXX) && r->options & (FNX | FXX))
+        strcpy(text, "ERR Only one of FXX or FNX arguments can be specified");
+    else if (*option >= EX && r->options >= EX)
+        snprintf(text, sizeof text, "ERR Only one of EX, PX, EXAT, PXAT or %s arguments can be specified",
+                 r->allowed & PERSIST ? "PERSIST" : "KEEPTTL");
+    else
+        return r->options |= *option;
+    return ks_reply_error(out, text);
+}
+
+/* Parses options and the FIELDS list, in any order. Each field takes `step` arguments. */
+static bool read_request(request *r, const fc_slice *args, uint32_t argc, uint32_t step, const fc_call *call,
+                         fc_resp_out *out)
+{
+    const char *bad_count =
+        r->allowed & NX ? "ERR Parameter `numFields` should be greater than 0" : "ERR invalid number of fields";
+    for (uint32_t i = 0; i < argc; i++) {
+        unsigned option;
+        int64_t count;
+        if (!fc_arg_is(args[i], "fields")) {
+            if (!add_option(r, args[i], &option, out))
+                return false;
+            if (option & TIMES && ++i == argc)
+                return ks_reply_error(out, "ERR missing expire time");
+            if (option & TIMES && !read_time(r, args[i], option, call, out))
+                return false;
+            continue;
+        }
+        if (r->fields != NULL)
+            return ks_reply_error(out, "ERR FIELDS keyword specified multiple times");
+        if (++i < argc && !ks_read_at_least(args[i], 1, bad_count, &count, out))
+            return false;
+        if (i == argc || count > (argc - i - 1) / step)
+            return ks_reply_error(out, "ERR wrong number of arguments");
+        r->fields = args + i + 1;
+        r->count = (uint32_t)count;
+        i += r->count * step;
+    }
+    return r->fields != NULL || ks_reply_error(out, "ERR missing FIELDS argument");
+}
+
+/* Parses the arguments of a command that has no options. */
+static bool read_fields(request *r, const fc_slice *args, uint32_t argc, fc_resp_out *out)
+{
+    int64_t count;
+    r->fields = args + 4;
+    r->count = argc - 4;
+    if (!fc_arg_is(args[2], "fields"))
+        return ks_reply_error(out, "ERR Mandatory argument FIELDS is missing or not at the right position");
+    return ks_read_at_least(args[3], 1, "ERR Number of fields must be a positive integer", &count, out) &&
+           (count == r->count ||
+            ks_reply_error(out, "ERR The `numfields` parameter must match the number of arguments"));
+}
+
+/* --- commands ----------------------------------------------------------------------------------------------------- */
+
+/* Removes a field's TTL if the request has PERSIST, and otherwise sets it. A time in the past deletes the field. */
+static int change_field(dict *d, fc_slice field, const request *r, const fc_call *call)
+{
+    int64_t current = (int64_t)dict_deadline(d, field);
+    if (r->options & PERSIST && current == 0)
+        return NO_TTL;
+    if (!ks_meets_conditions(r->options, current, r->at_ms))
+        return REFUSED;
+    if (!(r->options & PERSIST) && r->at_ms <= (int64_t)call->now_ms)
+        return dict_remove(d, field), DELETED;
+    dict_set_deadline(d, field, (uint64_t)r->at_ms);
+    return CHANGED;
+}
+
+/* Changes the fields of the hash `e`, which may be NULL. Replies with their old values, or with what has happened. */
+static int change_fields(fc_keyspace *k, entry *e, const request *r, bool values, const fc_call *call, fc_resp_out *out)
+{
+    edit x = e != NULL ? edit_entry(k, e, KV_HASH, call, out) : (edit){0};
+    const char *event = NULL;
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, r->count);
+    for (uint32_t i = 0; i < r->count; i++) {
+        fc_slice value;
+        bool exists = e != NULL && dict_find(x.value, r->fields[i], &value);
+        if (values && exists)
+            ks_reply_text(out, value);
+        else if (values)
+            fc_resp_put_null(out);
+        int result = !exists ? NO_FIELD : r->options ? change_field(x.value, r->fields[i], r, call) : REFUSED;
+        if (!values)
+            fc_resp_put_integer(out, result);
+        if (result > REFUSED)
+            event = result == DELETED ? "hdel" : r->options & PERSIST ? "hpersist" : "hexpire";
+    }
+    if (e != NULL)
+        edit_end_with_event(&x, event != NULL, event);
+    return 0;
+}
+
+static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                     const char *name, unsigned time)
+{
+    request r = {.command = name, .allowed = CONDITIONS};
+    entry *e = ks_find(k, args[1], call);
+    if (!ks_check_type(e, KV_HASH, out) || !read_time(&r, args[2], time, call, out) ||
+        !read_request(&r, args + 3, argc - 3, 1, call, out))
+        return 0;
+    r.options |= time;
+    return change_fields(k, e, &r, false, call, out);
+}
+
+static KS_VARIANT(hexpire, expire_by, "hexpire", EX);
+static KS_VARIANT(hpexpire, expire_by, "hpexpire", PX);
+static KS_VARIANT(hexpireat, expire_by, "hexpireat", EXAT);
+static KS_VARIANT(hpexpireat, expire_by, "hpexpireat", PXAT);
+
+static int change_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                     unsigned option, bool values)
+{
+    request r = {.command = "hgetex", .allowed = TIMES | PERSIST, .options = option};
+    entry *e = ks_find(k, args[1], call);
+    if (ks_check_type(e, KV_HASH, out) &&
+        (option ? read_fields(&r, args, argc, out) : read_request(&r, args + 2, argc - 2, 1, call, out)))
+        change_fields(k, e, &r, values, call, out);
+    return 0;
+}
+
+static KS_VARIANT(hpersist, change_by, PERSIST, false);
+static KS_VARIANT(hgetdel, change_by, PXAT, true); /* The time 0 is in the past. */
+static KS_VARIANT(hgetex, change_by, 0, true);
+
+static int hsetex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    request r = {.command = "hsetex", .allowed = FNX | FXX | TIMES | KEEPTTL};
+    edit x =
+        read_request(&r, args + 2, argc - 2, 2, call, out) ? edit_begin(k, args[1], KV_HASH, call, out) : (edit){0};
+    if (x.value == NULL)
+        return 0;
+    bool sets = true;
+    for (uint32_t i = 0; r.options & (FNX | FXX) && i < r.count; i++)
+        sets &= dict_find(x.value, r.fields[2 * i], NULL) == !(r.options & FNX);
+    for (uint32_t i = 0; sets && i < r.count; i++) {
+        dict_put(x.value, r.fields[2 * i], r.fields[2 * i + 1]);
+        if (!(r.options & (TIMES | KEEPTTL)))
+            dict_set_deadline(x.value, r.fields[2 * i], 0);
+    }
+    edit_end_with_event(&x, sets, "hset");
+    if (sets && r.options & TIMES) {
+        x = edit_begin(k, args[1], KV_HASH, call, out);
+        for (uint32_t i = 0; i < r.count; i++)
+            change_field(x.value, r.fields[2 * i], &r, call);
+        edit_end_with_event(&x, true, r.at_ms <= (int64_t)call->now_ms ? "hdel" : "hexpire");
+    }
+    fc_resp_put_integer(out, sets);
+    return 0;
+}
+
+static int reply_times(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                       time_unit unit, bool from_now)
+{
+    request r;
+    const entry *e = ks_find(k, args[1], call);
+    if (!ks_check_type(e, KV_HASH, out) || !read_fields(&r, args, argc, out))
+        return 0;
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, r.count);
+    for (uint32_t i = 0; i < r.count; i++) {
+        bool exists = e != NULL && dict_find(e->value, r.fields[i], NULL);
+        uint64_t at = exists ? dict_deadline(e->value, r.fields[i]) : 0, since = from_now ? clock_of(k, call) : 0;
+        uint64_t left = at > since ? (at - since + unit - 1) / unit : 0;
+        fc_resp_put_integer(out, !exists ? NO_FIELD : at == 0 ? NO_TTL : (int64_t)left);
+    }
+    return 0;
+}
+
+static KS_VARIANT(httl, reply_times, SECONDS, true);
+static KS_VARIANT(hpttl, reply_times, MILLISECONDS, true);
+static KS_VARIANT(hexpiretime, reply_times, SECONDS, false);
+static KS_VARIANT(hpexpiretime, reply_times, MILLISECONDS, false);
+
+#define FIELDS " FIELDS numfields field..."
+#define EXPIRY "EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds"
+#define SETTER(name, time, summary)                                                                              \
+    KS_COMMAND(#name, -6, name, "7.4.0", "key " time " [NX|XX|GT|LT]" FIELDS, summary, WRITE | FAST, GROUP_HASH, \
+               .keys = {KEY(1, UPDATES)})
+#define GETTER(name, summary, tips_)                                                                                  \
+    KS_COMMAND(#name, -5, name, "7.4.0", "key" FIELDS, summary, READONLY | FAST, GROUP_HASH, .keys = {KEY(1, READS)}, \
+               .tips = tips_)
+
+const fc_command ks_hash_expire_commands[] = {
+    SETTER(hexpire, "seconds", "Set the time to live of hash fields in seconds"),
+    SETTER(hpexpire, "milliseconds", "Set the time to live of hash fields in milliseconds"),
+    SETTER(hexpireat, "unix-time-seconds", "Set the expiry of hash fields as a Unix time in seconds"),
+    SETTER(hpexpireat, "unix-time-milliseconds", "Set the expiry of hash fields as a Unix time in milliseconds"),
+    GETTER(httl, "Get the time to live of hash fields in seconds", VARIES),
+    GETTER(hpttl, "Get the time to live of hash fields in milliseconds", VARIES),
+    GETTER(hexpiretime, "Get the expiry of hash fields as a Unix time in seconds", NULL),
+    GETTER(hpexpiretime, "Get the expiry of hash fields as a Unix time in milliseconds", NULL),
+    KS_COMMAND("hpersist", -5, hpersist, "7.4.0", "key" FIELDS, "Remove the expiry of hash fields", WRITE | FAST,
+               GROUP_HASH, .keys = {KEY(1, UPDATES)}),
+    KS_COMMAND("hgetdel", -5, hgetdel, "8.0.0", "key" FIELDS, "Get hash fields and remove them", WRITE | FAST,
+               GROUP_HASH, .keys = {KEY(1, POPS)}),
+    KS_COMMAND("hgetex", -5, hgetex, "8.0.0", "key [" EXPIRY "|PERSIST]" FIELDS, "Get hash fields and set their expiry",
+               WRITE | FAST, GROUP_HASH, .keys = {KEY(1, UPDATES | KEY_ACCESS)}),
+    KS_COMMAND("hsetex", -6, hsetex, "8.0.0", "key [FNX|FXX] [" EXPIRY "|KEEPTTL] FIELDS numfields (field value)...",
+               "Set hash fields and their expiry", GROWS | FAST, GROUP_HASH, .keys = {KEY(1, UPDATES)}),
+    {0},
+};

@@ -1,0 +1,74 @@
+/* Expiry of hash fields.
+ *
+ * A hash keeps the deadlines of its fields in a sorted set (dict.deadlines), and each database keeps the earliest
+ * deadline of each hash in another (table.expiring). Fields are removed in the order of that first set, and every
+ * lookup of the key first removes all that are due. Replicas thus perform the same operations on a hash in the same
+ * order, whenever they sweep. A trial leaves table.expiring alone, because it is rolled back. */
+#include "edit.h"
+#include "entry.h"
+
+void ks_index_deadlines(fc_keyspace *k, const entry *e, uint64_t first_ms)
+{
+    table *t = k->t;
+    if (k->trial.on)
+        return;
+    if (t->expiring == NULL)
+        t->expiring = zset_new(&k->key);
+    if (first_ms != UINT64_MAX)
+        zset_put(t->expiring, entry_key(e), (double)first_ms);
+    else
+        zset_remove(t->expiring, entry_key(e));
+    if (zset_count(t->expiring) == 0) {
+        zset_free(t->expiring, UINT32_MAX);
+        t->expiring = NULL;
+    }
+}
+
+uint64_t ks_next_field_expiry(const fc_keyspace *k)
+{
+    uint64_t first = UINT64_MAX;
+    FOR_DATABASES (k, db) {
+        uint64_t next = first_deadline(k->tables[db]->expiring);
+        first = next < first ? next : first;
+    }
+    return first;
+}
+
+bool ks_expire_fields(fc_keyspace *k, entry *e, uint64_t *limit)
+{
+    edit x = edit_entry(k, e, KV_HASH, NULL, NULL);
+    dict *d = x.value;
+    uint64_t last_ms = 0;
+    uint32_t observed = k->observed;
+    for (zset_item item; *limit > 0; --*limit) {
+        zset_iter w = zset_from(d->deadlines, 0, false);
+        if (!zset_next(&w, &item) || (uint64_t)item.score > k->now_ms)
+            break;
+        last_ms = (uint64_t)item.score;
+        dict_remove(d, item.name);
+    }
+    bool remains = dict_count(d) > 0;
+    if (last_ms <= k->skipped_ms)
+        k->observed &= ~(uint32_t)(FC_NOTIFY_HASH | FC_NOTIFY_GENERIC);
+    ks_notify(k, FC_NOTIFY_HASH, "hexpired", entry_key(e));
+    edit_end(&x, false); /* The version stays, because replicas get here at different log indexes. */
+    k->observed = observed;
+    return remains;
+}
+
+uint64_t ks_remove_expired_fields(fc_keyspace *k, uint64_t limit)
+{
+    uint64_t left = limit;
+    zset_item item;
+    for (uint32_t rank = 0; left > 0 && k->t->expiring != NULL; rank += k->trial.on) {
+        zset_iter w = zset_from(k->t->expiring, rank, false);
+        if (!zset_next(&w, &item) || (uint64_t)item.score > k->now_ms)
+            break;
+        entry *e = table_find(k->t, fc_hash(&k->key, item.name.p, item.name.n), item.name);
+        if (e != NULL && is_expired(e, k->now_ms))
+            ks_expire_entry(k, e);
+        else if (e != NULL && has_expired_fields(e, k->now_ms))
+            ks_expire_fields(k, e, &left);
+    }
+    return limit - left;
+}
