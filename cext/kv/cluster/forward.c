@@ -88,7 +88,7 @@ static void send_entry(shard *sh, const batch *b)
     free(scripts.p);
 }
 
-int kvs_forward_read(shard *sh, batch *b)
+static int start_read(shard *sh, batch *b)
 {
     if (!is_available(sh))
         return -EAGAIN;
@@ -102,6 +102,8 @@ int kvs_forward_submit(shard *sh, batch *b)
 {
     forwarder *f = &sh->replica.forwarder;
     uint32_t in_flight = 0;
+    if (b->state == BATCH_READS)
+        return start_read(sh, b);
     for (const batch *other = sh->proposed; other; other = other->next)
         in_flight++;
     /* The deletions of a refused batch are retried only if no later batch has been sent; see kvs_shard_commit. */
@@ -109,17 +111,18 @@ int kvs_forward_submit(shard *sh, batch *b)
     if (!is_available(sh) || in_flight >= (expects_refusal ? 1 : IN_FLIGHT_MAX))
         return -EAGAIN;
     if (!b->entry.len)
-        return kvs_forward_read(sh, b);
+        return start_read(sh, b);
     b->position = POSITION_UNKNOWN;
     b->sequence = ++f->sequence;
     send_entry(sh, b);
     return 0;
 }
 
-void kvs_forward_scripts(shard *sh, batch *b)
+void kvs_forward_scripts(shard *sh)
 {
     if (!is_available(sh))
         return;
+    batch *b = kvs_shard_close_scripts(sh);
     b->state = BATCH_FORWARDED;
     b->sequence = ++sh->replica.forwarder.sequence;
     b->script_seed = fc_hash_next(&sh->s->rng);
@@ -379,23 +382,6 @@ void kvs_forward_receive(server *s, uint64_t from, fc_slice text)
 }
 
 /* --- time limits -------------------------------------------------------------------------------------------------- */
-
-bool kvs_forward_may_reject(const server *s, const item *it, const char *reason)
-{
-    const shard *sh = s->shards[FC_KV_REPLICATED_GROUP];
-    if (it->client->call)
-        return true;
-    return reason ? strcmp(reason, KV_UNKNOWN_LEADER) != 0 : sh && sh->replica.forwarder.cut_off;
-}
-
-const char *kvs_forward_refuse_client(server *s)
-{
-    if (s->current)
-        kvs_client_close_after_reply(s->current);
-    /* Clients that are unaware of clusters reconnect after LOADING, whereas CLUSTERDOWN stops a Celery worker. */
-    return "LOADING This node cannot reach a majority of the nodes, so the command was not executed. Connect to "
-           "another node or try again later";
-}
 
 void kvs_forward_close_listeners(server *s, bool blocked)
 {

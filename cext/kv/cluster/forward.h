@@ -78,10 +78,8 @@ void kvs_forward_receive(server *s, uint64_t from, fc_slice text);
 bool kvs_forward_is_ready(const shard *sh);
 /* Forwards a batch's entry, or starts a ReadIndex round if it has none. Returns 0, or -EAGAIN if it must wait. */
 int kvs_forward_submit(shard *sh, batch *b);
-/* Starts a ReadIndex round for a batch of reads. Returns 0, or -EAGAIN if it must wait. */
-int kvs_forward_read(shard *sh, batch *b);
-/* Asks the leader to run the scripts of `b`, the oldest queued batch. Does nothing if there is no leader. */
-void kvs_forward_scripts(shard *sh, batch *b);
+/* Asks the leader to run the scripts of the oldest waiting batch. Does nothing if there is no leader. */
+void kvs_forward_scripts(shard *sh);
 /* Requests the followers' match indexes, unless this node is the leader. */
 void kvs_forward_refresh_matches(shard *sh);
 /* If a committed entry belongs to one of this node's batches, sets that batch's position and returns true. */
@@ -102,12 +100,6 @@ void kvs_forward_tick(server *s);
 /* Closes the connections that wait for messages or, if `blocked`, for keys. They would not notice that they miss any.
  */
 void kvs_forward_close_listeners(server *s, bool blocked);
-/* Returns whether a request that failed may get an error reply; `reason` is that of kvs_batch_reject. If not, its
- * connection must be closed, from which clients recover by reconnecting. */
-bool kvs_forward_may_reject(const server *s, const item *it, const char *reason);
-/* Returns the error for a request that this node cannot serve. The current client is closed after it, so that it
- * reconnects to another node. */
-const char *kvs_forward_refuse_client(server *s);
 
 /* --- forward_leader.c --------------------------------------------------------------------------------------------- */
 

@@ -208,14 +208,6 @@ void kvs_peers_on_announce(fc_loop *loop, fc_task *task)
         send_leadership(s);
 }
 
-void kvs_peers_publish(server *s, bool shard, fc_slice channel, fc_slice text)
-{
-    if (is_sharded(s))
-        kvs_peers_send_publish(s, shard, channel, text);
-    else if (s->settings.replicated)
-        kvs_relay_publish(s->shards[FC_KV_REPLICATED_GROUP], shard, channel, text);
-}
-
 void kvs_peers_send_publish(server *s, bool shard, fc_slice channel, fc_slice text)
 {
     fc_grow *out = &s->peer_message;

@@ -69,8 +69,6 @@ void kvs_peers_send_parts(server *s, peer_message_type type, uint64_t to, fc_sli
  * passes it on to the other nodes. It is never stored, so it survives failovers and rolling restarts, but not a restore
  * of the data directories. */
 const char *kvs_group_replication_id(const server *s, uint32_t number);
-/* Forwards a Pub/Sub message that is not in the log to the other nodes, if there are any. */
-void kvs_peers_publish(server *s, bool shard, fc_slice channel, fc_slice text);
 /* Sends a message directly to the connected nodes, in no particular order with the log. */
 void kvs_peers_send_publish(server *s, bool shard, fc_slice channel, fc_slice text);
 

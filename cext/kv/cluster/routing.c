@@ -1,16 +1,14 @@
-/* Routes requests to shards and nodes. A key belongs to the Raft group that owns its hash slot. That group's leader
- * serves it, and other nodes redirect clients with MOVED, as in Redis Cluster. */
-#include <stdio.h>
+/* What both modes of a cluster need to route a request: its hash slot, its shard and that shard's leader. */
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/server/commands/consistency.h"
+#include "kv/server/commands/database.h"
 #include "kv/server/commands/once.h"
 #include "kv/server/server.h"
 #include "peers.h"
 #include "replica.h"
 #include "routing.h"
-
-#define CROSS_SLOT "CROSSSLOT Keys in request don't hash to the same slot"
 
 /* --- slots -------------------------------------------------------------------------------------------------------- */
 
@@ -57,19 +55,6 @@ bool kvs_slot_of_keys(const fc_command *command, const fc_slice *args, uint32_t 
     return same;
 }
 
-route kvs_route_command(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
-{
-    server *s = c->s;
-    route r = {0};
-    if (s->settings.replicated)
-        return (route){.slot = NO_SLOT, .shard = s->shards[FC_KV_REPLICATED_GROUP]};
-    if (!kvs_slot_of_keys(command, args, argc, &r.slot) ||
-        (c->transaction && c->slot != NO_SLOT && r.slot != NO_SLOT && r.slot != c->slot))
-        return (route){.slot = r.slot, .error = CROSS_SLOT};
-    r.shard = r.slot == NO_SLOT ? kvs_shard_any(s) : kvs_shard_of_slot(s, r.slot);
-    return r;
-}
-
 uint32_t kvs_slot_of_batch(server *s, const batch *b, const item *it)
 {
     uint32_t slot = NO_SLOT, count = it->kind == ITEM_TRANSACTION ? it->count : 1;
@@ -94,81 +79,40 @@ uint64_t kvs_leader_of(const server *s, uint32_t number)
     return sh && sh->replica.group ? sh->replica.leader : s->groups[number].leader;
 }
 
-static bool has_replica(const slot_group *g, uint64_t id)
-{
-    for (uint32_t i = 0; i < g->replica_count; i++)
-        if (g->replicas[i] == id)
-            return true;
-    return false;
-}
-
-/* Returns whether the node started so recently that it may not know yet which nodes serve which slots. */
-static bool is_starting(const server *s)
+bool kvs_is_starting(const server *s)
 {
     return fc_loop_now_ms(s->loop) < s->started_ms + 2 * (uint64_t)s->settings.election_ms;
 }
 
-/* In replicated mode, a follower queues requests even during an election, after which it submits them. */
-static exec_mode follower_exec_mode(const shard *sh, bool writes, fc_kv_read read)
+exec_mode kvs_leader_exec_mode(const shard *sh, bool writes, fc_kv_read read)
 {
-    if (!sh->replica.group)
-        return is_starting(sh->s) ? EXEC_WAIT : EXEC_REDIRECT;
-    if (sh->error)
-        return EXEC_REDIRECT;
-    if (!writes && read == FC_KV_ANY)
-        return EXEC_LOCAL;
-    return sh->replica.forwarder.cut_off ? EXEC_REDIRECT : EXEC_VIA_LOG;
+    bool is_local = !writes && (read == FC_KV_ANY || (read == FC_KV_LEASE && fc_raft_group_lease(sh->replica.group)));
+    return is_local ? EXEC_LOCAL : EXEC_VIA_LOG;
 }
 
-exec_mode kvs_cluster_exec_mode(client *c, const shard *sh, bool writes, fc_kv_read read)
+const char *kvs_find_cluster_error(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    const server *s = c->s;
-    if (!sh)
-        return is_starting(s) ? EXEC_WAIT : EXEC_REDIRECT;
-    const replica *r = &sh->replica;
-    if (is_replicated(sh) && !r->is_leader)
-        return follower_exec_mode(sh, writes, read);
-    if (r->is_leader)
-        return !writes && (read == FC_KV_ANY || (read == FC_KV_LEASE && fc_raft_group_lease(r->group))) ? EXEC_LOCAL
-                                                                                                        : EXEC_VIA_LOG;
-    if (!writes && read == FC_KV_ANY && r->group && !sh->error)
-        return EXEC_LOCAL;
-    if (r->leader)
-        return r->leader == s->settings.id ? EXEC_WAIT : EXEC_REDIRECT;
-    return kvs_replica_is_electing(sh) ? EXEC_WAIT : EXEC_REDIRECT;
+    return FC_UNLIKELY(s->wrong_cluster) ? WRONG_CLUSTER : kvs_find_database_error(s, command, args, argc);
 }
 
-/* Returns the node to which clients of Raft group `number` are redirected, or NULL. This is the leader or, if the
- * leader is unknown and this node does not host the group, any node that hosts it. */
-static const peer_info *redirect_target(server *s, uint32_t number)
+bool kvs_run_in_slot(client *c, shard *sh, uint32_t slot, const fc_command *command, fc_slice *args, uint32_t argc)
 {
-    const slot_group *g = &s->groups[number];
-    uint64_t leader = kvs_leader_of(s, number);
-    const peer_info *n = leader && leader != s->settings.id ? kvs_peers_find(s, leader) : NULL;
-    if (n || s->shards[number])
-        return n;
-    for (uint32_t i = 0; i < g->replica_count && !n; i++)
-        n = kvs_peers_find(s, g->replicas[i]);
-    return n;
+    levels wanted = levels_of_command(c, command, args, argc);
+    exec_mode mode = exec_mode_of(c, sh, command->flags & FC_COMMAND_WRITES, wanted.read);
+    if (mode == EXEC_WAIT)
+        return defer_request(c, HELD_RETRY);
+    if (mode == EXEC_REDIRECT)
+        return kvs_reject(c, command, kvs_redirect_error(c->s, slot), args, argc);
+    if (c->transaction && slot != NO_SLOT)
+        c->slot = slot;
+    return kvs_run_in_shard(c, sh, mode, wanted.write, command, args, argc);
 }
 
-const char *kvs_redirect_error(server *s, uint32_t slot)
+void kvs_cluster_tick(server *s)
 {
-    if (s->settings.replicated)
-        return kvs_forward_refuse_client(s);
-    uint32_t number = s->group_of[slot == NO_SLOT ? 0 : slot];
-    const shard *sh = s->shards[number];
-    if (!number)
-        return "CLUSTERDOWN Hash slot not served";
-    const peer_info *n = redirect_target(s, number);
-    if (n) {
-        snprintf(s->redirect, sizeof s->redirect, "MOVED %u %s:%u", slot == NO_SLOT ? 0 : slot, n->host, n->port);
-        return s->redirect;
-    }
-    bool expects_leader = sh ? kvs_replica_is_electing(sh) : !has_replica(&s->groups[number], s->settings.id);
-    if (expects_leader || kvs_leader_of(s, number))
-        return "TRYAGAIN A leader election is in progress";
-    return "CLUSTERDOWN The slot has no leader because a majority of its replicas is unreachable";
+    kvs_peers_tick(s);
+    kvs_sentinel_tick(s);
+    kvs_eviction_send_reads(s);
 }
 
 void kvs_reply_redirect(server *s, uint32_t slot)

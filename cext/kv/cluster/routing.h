@@ -5,6 +5,7 @@
 #include "kv/server/server.h"
 
 #define GROUP_ID_DIGITS 24
+#define WRONG_CLUSTER "CLUSTERDOWN This node's data directory belongs to a different cluster than its peers"
 
 /* Routing information for one Raft group: the nodes that host it, and its leader. */
 typedef struct slot_group {
@@ -16,16 +17,9 @@ typedef struct slot_group {
     char replication_id[GROUP_ID_DIGITS];
 } slot_group;
 
-typedef struct route {
-    uint32_t slot;     /* NO_SLOT if the command has no keys. */
-    shard *shard;      /* NULL if this node has no replica of the slot. */
-    const char *error; /* The error reply if the command cannot be routed, or NULL. */
-} route;
-
 /* Sets *slot to the hash slot of a command's keys, or to NO_SLOT if it has no keys or invalid arguments. Returns false
  * if the keys are in different slots. */
 bool kvs_slot_of_keys(const fc_command *command, const fc_slice *args, uint32_t argc, uint32_t *slot);
-route kvs_route_command(client *c, const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Returns the local shard of a slot, or NULL if this node has no replica of it. */
 shard *kvs_shard_of_slot(const server *s, uint32_t slot);
 /* Returns any shard that this node leads, or NULL. Used for commands without keys. */
@@ -33,27 +27,24 @@ shard *kvs_shard_any(const server *s);
 /* Returns the hash slot of the queued command or transaction `it` in batch `b`, or NO_SLOT if it has no keys. */
 uint32_t kvs_slot_of_batch(server *s, const batch *b, const item *it);
 
-typedef enum exec_mode {
-    EXEC_LOCAL,    /* Execute immediately on local state. */
-    EXEC_VIA_LOG,  /* Execute once Raft has committed the write, or confirmed leadership for the read. */
-    EXEC_WAIT,     /* Pause the client's requests and decide again later. */
-    EXEC_REDIRECT, /* Redirect the client to another node. */
-} exec_mode;
-
-/* Decides whether a cluster node runs, delays or redirects a command. `sh` is the command's shard, or NULL if this node
- * has no replica of it. */
-exec_mode kvs_cluster_exec_mode(client *c, const shard *sh, bool writes, fc_kv_read read);
-/* Returns the MOVED, TRYAGAIN or CLUSTERDOWN error for a slot. The string is valid until the next call. */
-const char *kvs_redirect_error(server *s, uint32_t slot);
+/* Returns whether the node started so recently that it may not know yet which nodes serve which slots. */
+bool kvs_is_starting(const server *s);
+/* Implements topology.exec_mode for a shard that this node leads. */
+exec_mode kvs_leader_exec_mode(const shard *sh, bool writes, fc_kv_read read);
+/* Runs a command in the shard of `slot`, or redirects its client. Returns false if it must wait. */
+bool kvs_run_in_slot(client *c, shard *sh, uint32_t slot, const fc_command *command, fc_slice *args, uint32_t argc);
+/* Returns the error with which a cluster node rejects a command on keys, wherever they are, or NULL. */
+const char *kvs_find_cluster_error(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
+/* The periodic work of any cluster node. */
+void kvs_cluster_tick(server *s);
+static inline const char *kvs_redirect_error(server *s, uint32_t slot) { return s->topology->redirect_error(s, slot); }
 void kvs_reply_redirect(server *s, uint32_t slot);
 /* Returns the last known leader of a group, or 0. */
 uint64_t kvs_leader_of(const server *s, uint32_t number);
 
 static inline exec_mode exec_mode_of(client *c, const shard *sh, bool writes, fc_kv_read read)
 {
-    if (FC_UNLIKELY(c->s->host != NULL))
-        return kvs_cluster_exec_mode(c, sh, writes, read);
-    return writes && sh->log ? EXEC_VIA_LOG : EXEC_LOCAL;
+    return c->s->topology->exec_mode(c->s, sh, writes, read);
 }
 
 /* Runs a whole-keyspace command, such as DBSIZE, on all shards that this node serves. Returns false if the command must

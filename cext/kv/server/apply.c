@@ -4,7 +4,6 @@
 #include "capacity.h"
 #include "dispatch.h"
 #include "fc/base/event.h"
-#include "kv/cluster/peers.h"
 #include "kv/cluster/routing.h"
 #include "kv/server/acl/acl.h"
 #include "kv/server/commands/admin.h"
@@ -53,7 +52,8 @@ static void run_records(shard *sh, client *c, const char *p, const char *end, bo
         } else {
             bool sharded = arg_is(args[0], "spublish");
             kvs_pubsub_publish(sh->s, sharded, args[1], args[2]);
-            kvs_peers_publish(sh->s, sharded, args[1], args[2]);
+            if (sh->s->topology->publish)
+                sh->s->topology->publish(sh->s, sharded, args[1], args[2]);
         }
     }
 }
@@ -75,6 +75,36 @@ static void run_result(shard *sh, const batch *b, const item *it)
 }
 
 static bool is_plain_read(const item *it) { return it->kind == ITEM_COMMAND && !it->logged && it->command->run; }
+
+static void run_keyed(shard *sh, const batch *b, const item *it, fc_slice *args, uint32_t argc, bool in_transaction)
+{
+    server *s = sh->s;
+    client *c = it->client;
+    size_t from = s->out.n;
+    fc_call call = call_at(sh, b, it);
+    call.waited = it->kind == ITEM_RETRY;
+    call.db = it->db;
+    call.no_touch = c->no_touch;
+    if (in_transaction)
+        call.memory = admitted_limits(call.memory);
+    track_reads(c, it->command, args, argc);
+    bool would_block = kvs_run_command(sh, it->command, args, argc, &call) == 1;
+    uint64_t took_us = 0;
+    count_if_error(s, it->command, from);
+    if (kvs_record_timing(s, it->command, &took_us))
+        kvs_slowlog_add(c, it->command, args, argc, took_us);
+    if (FC_UNLIKELY(it->command == &kvs_change_command))
+        kvs_config_on_change(s, args, s->out.n > from && s->out.p[from] != FC_RESP_ERROR);
+    else if (it->kind == ITEM_RETRY)
+        kvs_blocked_retry_done(c, !would_block);
+    else if (would_block && in_transaction && it->command->keys[1].flags)
+        /* In a transaction, BLMOVE replies null like LMOVE instead of blocking. */
+        fc_resp_put_null(&s->out);
+    else if (would_block && in_transaction)
+        fc_resp_put_null_array(&s->out);
+    else if (would_block && !c->conn.dead)
+        kvs_block_client(c, sh, it->command, args, argc);
+}
 
 static void run_item(shard *sh, const batch *b, const item *it, bool in_transaction)
 {
@@ -101,37 +131,16 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     size_t from = s->out.n;
     if (!args) /* Out of memory. Abort, because skipping a logged command would make this replica diverge. */
         fc_out_of_memory(0);
-    if (!it->command->run) {
-        c->is_broadcasting = it->logged;
-        if (!c->conn.dead || (as_server_command(it->command)->flags & CMD_BROADCAST))
-            kvs_run_handler(c, as_server_command(it->command), args, argc);
-        c->is_broadcasting = false;
-        count_if_error(s, it->command, from);
+    if (it->command->run) {
+        run_keyed(sh, b, it, args, argc, in_transaction);
         return;
     }
-    fc_call call = call_at(sh, b, it);
-    call.waited = it->kind == ITEM_RETRY;
-    call.db = it->db;
-    call.no_touch = c->no_touch;
-    if (in_transaction)
-        call.memory = admitted_limits(call.memory);
-    track_reads(c, it->command, args, argc);
-    bool would_block = kvs_run_command(sh, it->command, args, argc, &call) == 1;
-    uint64_t took_us = 0;
+    const server_command *handler = as_server_command(it->command);
+    c->is_broadcasting = it->logged;
+    if (!c->conn.dead || (handler->flags & CMD_BROADCAST))
+        kvs_run_handler(c, handler, args, argc);
+    c->is_broadcasting = false;
     count_if_error(s, it->command, from);
-    if (kvs_record_timing(s, it->command, &took_us))
-        kvs_slowlog_add(c, it->command, args, argc, took_us);
-    if (FC_UNLIKELY(it->command == &kvs_change_command))
-        kvs_config_on_change(s, args, s->out.n > from && s->out.p[from] != FC_RESP_ERROR);
-    else if (it->kind == ITEM_RETRY)
-        kvs_blocked_retry_done(c, !would_block);
-    else if (would_block && in_transaction && it->command->keys[1].flags)
-        /* In a transaction, BLMOVE replies null like LMOVE instead of blocking. */
-        fc_resp_put_null(&s->out);
-    else if (would_block && in_transaction)
-        fc_resp_put_null_array(&s->out);
-    else if (would_block && !c->conn.dead)
-        kvs_block_client(c, sh, it->command, args, argc);
 }
 
 static bool check_watches(shard *sh, const batch *b, const item *it)
@@ -157,17 +166,13 @@ static void run_transaction(shard *sh, const batch *b, const item *it)
 
 void kvs_batch_run_transaction(shard *sh, const batch *b) { run_transaction(sh, b, b->items); }
 
-/* Writes the error reply for a rejected command. In a cluster, a command that never reached the log is safe to retry,
- * so its client gets a redirect instead of `reason`. */
 static void put_rejection(server *s, const batch *b, const item *it, const char *reason)
 {
-    if (s->settings.replicated && !kvs_forward_may_reject(s, it, reason)) {
+    reason = s->topology->rejection(s, b, it, reason);
+    if (reason)
+        fc_resp_put_error(&s->out, reason, strlen(reason));
+    else
         kvs_client_close(it->client);
-        return;
-    }
-    if (s->host && (!reason || (!it->logged && is_sharded(s))))
-        reason = kvs_redirect_error(s, kvs_slot_of_batch(s, b, it));
-    fc_resp_put_error(&s->out, reason, strlen(reason));
 }
 
 static void reject_item(shard *sh, const batch *b, const item *it, const char *reason)

@@ -47,7 +47,7 @@ typedef struct script_result {
     uint32_t messages, reply;
 } script_result;
 
-/* A batch waits in the shard's queue in one of these states, until it is proposed to the log (shard.c).
+/* A batch waits in the shard's queue in one of these states, until it is proposed to the log (propose.c).
  *
  *     NEW --> HAS_ROOM --> proposed                       without scripts
  *     NEW --> its scripts run --> EFFECTS --> proposed    with scripts

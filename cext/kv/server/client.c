@@ -444,23 +444,10 @@ static char *reserve_input(client *c, size_t *capacity)
     return c->in.p + c->in.len;
 }
 
-static void on_read(fc_conn *conn)
+static void receive(client *c)
 {
-    client *c = FC_CONTAINER_OF(conn, client, conn);
     server *s = c->s;
-    /* A blocked client must not be paused: its disconnect arrives after all its input, and until then it could take an
-     * element. If its input buffer overflows, the blocking command fails instead. */
-    if (c->blocked && c->in.len - c->in_at >= (size_t)s->settings.request_bytes + HELD_IN_BYTES)
-        kvs_unblock_client(c, "UNBLOCKED the requests sent after a blocking command must not exceed limits.request");
-    if (conn->dead)
-        return;
-    /* Stop reading if the input buffer is full and the client's requests are paused or about to resume. on_resume
-     * executes the buffered requests and restarts reading. */
-    if (c->in.len - c->in_at >= HELD_IN_BYTES && (!c->blocked || c->blocked->last_retry) &&
-        (c->held || (c->resume.queued && !c->closing))) {
-        fc_conn_pause(conn);
-        return;
-    }
+    fc_conn *conn = &c->conn;
     bool buffered = c->in.len > 0;
     size_t capacity = CLIENT_READ_BYTES;
     char *p = buffered ? reserve_input(c, &capacity) : s->in;
@@ -495,6 +482,26 @@ static void on_read(fc_conn *conn)
     }
     if (conn->readable)
         fc_conn_schedule_read(conn);
+}
+
+static void on_read(fc_conn *conn)
+{
+    client *c = FC_CONTAINER_OF(conn, client, conn);
+    server *s = c->s;
+    /* A blocked client must not be paused: its disconnect arrives after all its input, and until then it could take an
+     * element. If its input buffer overflows, the blocking command fails instead. */
+    if (c->blocked && c->in.len - c->in_at >= (size_t)s->settings.request_bytes + HELD_IN_BYTES)
+        kvs_unblock_client(c, "UNBLOCKED the requests sent after a blocking command must not exceed limits.request");
+    if (conn->dead)
+        return;
+    /* Stop reading if the input buffer is full and the client's requests are paused or about to resume. on_resume
+     * executes the buffered requests and restarts reading. */
+    if (c->in.len - c->in_at >= HELD_IN_BYTES && (!c->blocked || c->blocked->last_retry) &&
+        (c->held || (c->resume.queued && !c->closing))) {
+        fc_conn_pause(conn);
+        return;
+    }
+    receive(c);
 }
 
 /* Closing a socket with unread input resets the connection, and the client could lose its final error reply. So shut

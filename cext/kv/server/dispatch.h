@@ -86,6 +86,16 @@ static inline bool is_batchable(const server_command *handler, const fc_slice *a
 {
     return (handler->flags & CMD_BATCHABLE) && (!handler->is_batchable || handler->is_batchable(args));
 }
+void kvs_reply_unknown(fc_resp_out *out, const fc_slice *args, uint32_t argc);
+bool kvs_is_help(const server_command *handler, const fc_slice *args, uint32_t argc);
+/* Replies with the error `reason` or, if it is NULL, with that for an unknown command or a wrong number of arguments.
+ * Returns false if the client's pending commands must run first, because they may remove the cause. */
+bool kvs_reject(client *c, const fc_command *command, const char *reason, const fc_slice *args, uint32_t argc);
+/* Runs or queues a keyspace command. `mode` is EXEC_LOCAL or EXEC_VIA_LOG. Returns false if it must wait. */
+bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, const fc_command *command,
+                      fc_slice *args, uint32_t argc);
+/* Runs a server command in order with the client's pending commands. Returns false if it must wait. */
+bool kvs_run_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc);
 /* Runs a server command now, or replies to its HELP subcommand. */
 void kvs_run_handler(client *c, const server_command *handler, const fc_slice *args, uint32_t argc);
 /* Handles the request that was parsed last. Returns false if it must wait, in which case it is not consumed. */

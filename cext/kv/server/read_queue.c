@@ -23,13 +23,12 @@ void kvs_reads_submit(shard *sh)
 {
     if (!sh->reads.first || sh->reads.last->state != BATCH_READS)
         return;
-    bool forwards = is_replicated(sh) && !sh->replica.is_leader;
     for (batch *b = sh->reads.first; b; b = b->next) {
         if (b->state != BATCH_READS)
             continue;
-        b->position = b->read_round = 0;
-        int error = forwards ? kvs_forward_read(sh, b) : sh->log->ops->read_index(sh->log, &b->read_round);
-        if (error == -EREMOTE && !is_replicated(sh))
+        b->read_round = 0;
+        int error = sh->s->topology->submit(sh, b);
+        if (error == -EREMOTE)
             kvs_reads_reject(sh, NULL);
         if (error)
             return;

@@ -15,7 +15,6 @@
 #include "kv/cluster/peers.h"
 #include "kv/cluster/replica.h"
 #include "kv/cluster/routing.h"
-#include "kv/cluster/shared_registry.h"
 #include "kv/scripting/scripting.h"
 #include "kv/server/acl/acl.h"
 #include "kv/server/commands/admin.h"
@@ -200,6 +199,7 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
         return NULL;
     s->disk = disk;
     s->settings = *settings;
+    s->topology = !settings->id ? &kvs_standalone : settings->replicated ? &kvs_replicated : &kvs_sharded;
     s->waiting_bytes_max = WAITING_BYTES_MAX;
     /* Limit pending writes to a quarter of a log segment, so that they fit in the disk space that the log reserves. */
     if (s->waiting_bytes_max > settings->segment_bytes / 4)
@@ -453,14 +453,9 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
     }
     kvs_eviction_configure(s);
     kvs_reclaim_step(s);
-    if (s->settings.replicated) {
-        kvs_forward_tick(s);
-        kvs_shared_registry_tick(s);
-    }
+    if (s->topology->tick)
+        s->topology->tick(s);
     if (s->host) {
-        kvs_peers_tick(s);
-        kvs_sentinel_tick(s);
-        kvs_eviction_send_reads(s);
         if (s->draining_ms && fc_loop_now_ms(loop) >= s->draining_ms + s->settings.election_ms) {
             stop_accepting(s);
             if (s->settings.replicated)

@@ -3,10 +3,9 @@
  * A request passes through these files:
  *
  *     client.c     reads and parses it
- *     dispatch.c   checks it, finds its shard, and either executes it or adds it to a batch
- *     batch.c      encodes the batch as a log entry
- *     shard.c      proposes the entry to the log (standalone_log.c or kv/cluster/replica.c)
- *     apply.c      executes the committed entry and replies
+ *     dispatch.c   checks it, has the topology (topology.h) find its shard, and either executes it or adds it to a
+ * batch batch.c      encodes the batch as a log entry propose.c    proposes the entry to the log (standalone_log.c or
+ * kv/cluster/replica.c) commit.c     learns that it is committed apply.c      executes the committed entry and replies
  *
  * commands/ has the commands that need more than a keyspace. kv/cluster, kv/snapshot and kv/scripting have replication
  * and routing, snapshots, and Lua scripting. */
@@ -27,6 +26,7 @@
 #include "reclaim.h"
 #include "registry.h"
 #include "shard.h"
+#include "topology.h"
 
 #define HOUSEKEEPING_MS 100u   /* Interval of periodic maintenance. */
 #define REDIS_VERSION "7.0.15" /* The emulated Redis version. Clients use it to detect features. */
@@ -52,6 +52,7 @@ struct fc_kvserver {
     fc_loop *loop;
     fc_disk *disk;
     fc_kv_settings settings;
+    const topology *topology;
     fc_kv_stats stats;
     uint64_t started_ms; /* Event loop time at which the server started. */
     char node[41];

@@ -73,6 +73,14 @@ batch *kvs_shard_batch_for(shard *sh, const client *c, bool is_read);
 void kvs_shard_on_enqueued(shard *sh, batch *b, client *c);
 /* Proposes the waiting batches now. If the shard has no log, executes them. */
 void kvs_shard_propose(shard *sh);
+void kvs_shard_on_propose(fc_loop *loop, fc_task *task); /* The function of shard.propose. */
+/* Appends a batch's writes to the log. For a read-only batch, starts a Raft ReadIndex round instead, if the log needs
+ * one. Returns 0 or the log's error code (see log.h). */
+int kvs_shard_submit(shard *sh, batch *b);
+/* Closes the oldest waiting batch, whose scripts are about to run, and returns it. */
+batch *kvs_shard_close_scripts(shard *sh);
+/* Runs the scripts of the oldest waiting batch on this node. */
+void kvs_shard_start_scripts(shard *sh);
 /* Proposes the eviction of keys if memory use exceeds the limit. See kvs_eviction_fill for `background`. */
 void kvs_shard_evict(shard *sh, bool background);
 /* Called when the scripts in the oldest queued batch have run. Replaces that batch's items before index `next_item`

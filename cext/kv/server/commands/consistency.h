@@ -3,6 +3,7 @@
 #define FC_KV_SERVER_COMMANDS_CONSISTENCY_H
 
 #include "kv/cluster/routing.h"
+#include "once.h"
 
 typedef struct levels {
     fc_kv_read read;
@@ -22,5 +23,14 @@ static inline levels kvs_levels_of(const client *c, fc_slice key)
 /* Returns the strictest read and write consistency levels among `l` and those that apply to each of the command's
  * keys. */
 levels kvs_strictest_levels(const client *c, levels l, const fc_command *command, const fc_slice *args, uint32_t argc);
+
+/* Returns the levels of a keyspace command. */
+static inline levels levels_of_command(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    uint32_t first_key = fc_command_first_key(command);
+    levels l = kvs_levels_of(c, first_key ? args[first_key] : (fc_slice){NULL, 0});
+    bool has_other_keys = FC_UNLIKELY(c->s->settings.rules_count) && !has_fixed_key(command);
+    return has_other_keys ? kvs_strictest_levels(c, l, command, args, argc) : l;
+}
 
 #endif

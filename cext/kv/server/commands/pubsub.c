@@ -3,7 +3,6 @@
 #include <string.h>
 
 #include "fc/base/glob.h"
-#include "kv/cluster/peers.h"
 #include "kv/commands/rows.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
@@ -191,8 +190,8 @@ static void publish(client *c, const fc_slice *args, uint32_t argc)
     if (!c->in_exec && c->reply == REPLY_ON)
         client_release_pushes(c, &c->s->out);
     fc_resp_put_integer(&c->s->out, receivers);
-    if (!c->is_broadcasting)
-        kvs_peers_publish(c->s, sharded, args[1], args[2]);
+    if (!c->is_broadcasting && c->s->topology->publish)
+        c->s->topology->publish(c->s, sharded, args[1], args[2]);
 }
 
 /* --- PUBSUB ------------------------------------------------------------------------------------------------------- */

@@ -16,16 +16,16 @@
 /* Election timeouts for which SENTINEL waits for a new leader: two to notice the failure, and two for the election. */
 #define ELECTIONS_TO_WAIT 4u
 
-typedef struct topology {
+typedef struct replica_set {
     const node_view *nodes; /* This node is the first. */
     uint32_t count;
     const node_view *leader; /* NULL unless a leader is known and reachable. */
     uint32_t voters;
-} topology;
+} replica_set;
 
-static topology topology_of(server *s)
+static replica_set replica_set_of(server *s)
 {
-    topology t = {.voters = s->host ? s->groups[FC_KV_REPLICATED_GROUP].replica_count : 1};
+    replica_set t = {.voters = s->host ? s->groups[FC_KV_REPLICATED_GROUP].replica_count : 1};
     t.count = kvs_list_nodes(s, &t.nodes);
     for (uint32_t i = 0; i < t.count; i++)
         if (t.nodes[i].leader_count && t.nodes[i].up && (t.nodes[i].port || !s->host))
@@ -54,7 +54,7 @@ static void track_leader(server *s, const node_view *leader)
 void kvs_sentinel_tick(server *s)
 {
     if (s->settings.replicated)
-        track_leader(s, topology_of(s).leader);
+        track_leader(s, replica_set_of(s).leader);
 }
 
 /* Holds the request during an election, because most clients fail at once if no Sentinel names a working master. */
@@ -63,7 +63,7 @@ static bool is_electing(client *c, const fc_slice *args)
     (void)args;
     server *s = c->s;
     uint64_t since_ms = s->master.port ? s->master.seen_ms : s->started_ms;
-    return s->settings.replicated && !topology_of(s).leader &&
+    return s->settings.replicated && !replica_set_of(s).leader &&
            fc_loop_now_ms(s->loop) < since_ms + ELECTIONS_TO_WAIT * (uint64_t)s->settings.election_ms;
 }
 
@@ -71,7 +71,7 @@ static bool is_electing(client *c, const fc_slice *args)
 
 typedef struct request {
     server *s;
-    topology t;
+    replica_set t;
     node_view master; /* The leader or, with `up` unset, the last one. Its port is 0 if there has been none. */
     char local_host[FC_ADDR_TEXT_MAX];
 } request;
@@ -240,7 +240,7 @@ static void sentinel(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(&s->out, "ERR SENTINEL is not available in sharded mode; use a Redis Cluster client");
         return;
     }
-    request r = {.s = s, .t = topology_of(s)};
+    request r = {.s = s, .t = replica_set_of(s)};
     find_master(&r, c);
     if (arg_is(args[1], "myid") && argc == 2) {
         kvs_reply_text(&s->out, s->node);

@@ -380,7 +380,6 @@ def test_malicious_script_gets_an_error_and_later_scripts_still_run(
     [
         ("local t = {} while true do t[#t + 1] = ('x'):rep(1000000) .. #t end", "scripting.memory"),
         ("return ('x'):rep(1e9)", "scripting.memory"),
-        ("for i = 1, 1000 do redis.call('setrange', i, 20000000, 'x') end", "server's memory"),
         ("while true do pcall(redis.call, 'incr', 'n') end", "limits.request"),
         ("while true do redis.pcall('publish', 'c', ('x'):rep(1000)) end", "limits.request"),
     ],

@@ -181,6 +181,8 @@ def test_unit_that_would_not_fit_in_the_process_memory_is_refused_without_effect
                 pipeline.set(str(number), b"x" * (280 * MB // commands))
             with pytest.raises(redis.ResponseError, match="would not fit in the server's memory"):
                 pipeline.execute()
+            with pytest.raises(redis.ResponseError, match=r"server's memory.*no effect"):
+                client.eval("for i = 1, 1000 do redis.pcall('setrange', i, 20000000, 'x') end", 0)
             assert client.dbsize() == 0
     finally:
         node.kill()

@@ -1,0 +1,26 @@
+/* The timing of commands, for their statistics, SLOWLOG and the time slices of clients. */
+#include "dispatch.h"
+
+static uint64_t read_clock(clockid_t clock)
+{
+    struct timespec t;
+    clock_gettime(clock, &t);
+    return (uint64_t)t.tv_sec * FC_NS_PER_S + (uint64_t)t.tv_nsec;
+}
+
+uint64_t kvs_coarse_ns(void) { return read_clock(CLOCK_MONOTONIC_COARSE); }
+uint64_t kvs_timing_ns(const server *s) { return read_clock(s->timing_clock); }
+void kvs_start_timing(server *s) { s->coarse_ns = kvs_timing_ns(s); }
+
+/* By default, commands are timed with the low-resolution monotonic clock, which is very cheap to read. Its steps of a
+ * few milliseconds are precise enough for SLOWLOG. */
+bool kvs_record_timing(server *s, const fc_command *command, uint64_t *took_us)
+{
+    uint64_t now = kvs_timing_ns(s);
+    if (FC_LIKELY(now <= s->coarse_ns) || !command)
+        return false;
+    *took_us = (now - s->coarse_ns) / FC_NS_PER_US;
+    s->coarse_ns = now;
+    count_of(&s->counts, command)->took_us += *took_us;
+    return *took_us >= s->reported_us;
+}

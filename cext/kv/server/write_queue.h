@@ -1,0 +1,88 @@
+/* The lists through which a shard's batches pass (shard.h), for propose.c, refusal.c and commit.c. */
+#ifndef FC_KV_SERVER_WRITE_QUEUE_H
+#define FC_KV_SERVER_WRITE_QUEUE_H
+
+#include "server.h"
+
+/* Returns the oldest batch of commands that has not been proposed to the log yet, or NULL. */
+static inline batch *first_waiting(const shard *sh)
+{
+    return sh->queued ? sh->queued : batch_has_work(sh->open_batch) ? sh->open_batch : NULL;
+}
+
+static inline batch *take_waiting(shard *sh)
+{
+    batch **from = sh->queued ? &sh->queued : &sh->open_batch, *b = *from;
+    *from = b->next;
+    b->next = NULL;
+    return b;
+}
+
+static inline void push_front(shard *sh, batch *b)
+{
+    b->next = sh->queued;
+    sh->queued = b;
+}
+
+static inline void queue_open_batch(shard *sh)
+{
+    batch **end = &sh->queued;
+    while (*end)
+        end = &(*end)->next;
+    *end = sh->open_batch;
+    sh->open_batch = NULL;
+}
+
+static inline void add_proposed(shard *sh, batch *b)
+{
+    *sh->proposed_end = b;
+    sh->proposed_end = &b->next;
+}
+
+static inline batch *take_proposed(shard *sh)
+{
+    batch *b = sh->proposed;
+    sh->proposed = b->next;
+    if (!sh->proposed)
+        sh->proposed_end = &sh->proposed;
+    b->next = NULL;
+    return b;
+}
+
+static inline void run_now(shard *sh, batch *b)
+{
+    kvs_batch_run(sh, b);
+    kvs_batch_recycle(sh->s, b);
+}
+
+static inline void reject(shard *sh, batch *b, const char *reason)
+{
+    kvs_batch_reject(sh, b, reason);
+    kvs_batch_recycle(sh->s, b);
+}
+
+/* Replaces a batch of script writes with the scripts themselves. Returns the batch that takes its place. */
+static inline batch *restore_scripts(server *s, batch *effects)
+{
+    batch *next = effects->next;
+    effects->source->first = effects->source_first;
+    if (effects->owns_source) {
+        effects->source->next = next;
+        next = effects->source;
+    }
+    effects->owns_source = false;
+    kvs_batch_recycle(s, effects);
+    return next;
+}
+
+/* --- refusal.c ---------------------------------------------------------------------------------------------------- */
+
+/* Records an error of the log, and returns the reply for the requests that it fails. */
+const char *kvs_note_log_error(server *s, int error);
+/* Fails the requests of a batch that the log has refused. Its reads remain. With `may_retry`, so do the writes that a
+ * full disk still accepts, such as deletions. */
+void kvs_fail_refused(shard *sh, batch *b, int error, bool may_retry);
+/* Checks the requests again if the users have changed since they were admitted. */
+void kvs_check_permissions(shard *sh, batch *b);
+
+#endif
