@@ -74,7 +74,7 @@ CYTHON_CFLAGS += ['-DCYTHON_SMALL_CODE=__attribute__((cold, optimize("O0")))', "
 # configure the C library, and compile 30% faster at -O1. No request runs in the others, and -Og halves their time.
 OPTIMIZATION = {
     "-O1": "limits proxy",
-    "-Og": "cpus disk filewatch integrity keyspace kvrdb kvserver kvsnapshot resilience router tls",
+    "-Og": "cpus disk filewatch integrity keyspace kvserver resilience router tls",
 }
 
 
@@ -91,7 +91,7 @@ class SystemLibrary(NamedTuple):
 
 SYSTEM_LIBRARIES = [
     SystemLibrary("zlib1g-dev", "zlib.h", ("z",), {"fanout", "proxy", "websocket"}),
-    SystemLibrary("libssl-dev", "openssl/ssl.h", ("ssl", "crypto"), {"jwt", "kvserver", "kvsnapshot", "tls"}),
+    SystemLibrary("libssl-dev", "openssl/ssl.h", ("ssl", "crypto"), {"jwt", "kvserver", "kvtransfer", "tls"}),
     SystemLibrary("libnghttp2-dev", "nghttp2/nghttp2.h", ("nghttp2",), {"proxy", "wsgi"}),
     SystemLibrary("libbrotli-dev", "brotli/encode.h", ("brotlienc", "brotlidec"), {"proxy"}),
     SystemLibrary("libre2-dev g++", "re2/re2.h", ("re2", "stdc++"), {"proxy", "regex", "router"}, "c++"),

@@ -91,7 +91,7 @@ static void parse_file(fc_slice file)
         at += record.used;
         require(at <= end && record.offset <= end);
         if (status == FC_RDB_KEY)
-            require(restore(record.data) == record.checksum || record.expires_ms != 0);
+            require(restore(record.data) != 0);
         else if (status == FC_RDB_MORE && end < file.n)
             end += (file.n - end + 1) / 2;
         else if (status >= FC_RDB_END)

@@ -22,10 +22,13 @@ class RedisServer:
     Args:
         settings: Additional redis.conf settings. With a certificate, `public_port` is an additional TLS port.
         sentinel: Run as a Sentinel with this configuration.
+        command: The program, if not the system's redis-server.
     """
 
-    def __init__(self, directory: Path, settings: Mapping[str, str] = MappingProxyType({}), sentinel: str = "") -> None:
-        command = shutil.which("redis-server")
+    def __init__(
+        self, directory: Path, settings: Mapping[str, str] = MappingProxyType({}), sentinel: str = "", command: str = ""
+    ) -> None:
+        command = command or shutil.which("redis-server") or ""
         assert command, "redis-server is not installed; run tools/system-packages test"
         self.command = [command]
         if sentinel:

@@ -10,14 +10,6 @@
 #include "kv/rdb/value.h"
 #include "rows.h"
 
-/* Returns a view of the entry's value, which must not be freed. */
-static rdb_value value_of(const entry *e)
-{
-    if (entry_type(e) == KV_STRING)
-        return (rdb_value){.type = KV_STRING, .string = string_of(e)};
-    return (rdb_value){.type = entry_type(e), .collection = entry_value(e)};
-}
-
 static int dump(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
@@ -26,7 +18,7 @@ static int dump(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         fc_resp_put_null(out);
         return 0;
     }
-    rdb_value v = value_of(e);
+    rdb_value v = rdb_value_of(e);
     rdb_writer w = rdb_writer_of(out->max > 0 ? out->max : out->capacity);
     rdb_write_payload(&w, &v);
     if (w.failed)
@@ -45,7 +37,7 @@ static int checksum(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
         fc_resp_put_null(out);
         return 0;
     }
-    rdb_value v = value_of(e);
+    rdb_value v = rdb_value_of(e);
     fc_resp_put_integer(out, (int64_t)ks_checksum_value(v.type, v.string, v.collection, entry_expires(e)));
     return 0;
 }
@@ -146,7 +138,7 @@ static void store(const restore_request *q, rdb_value *v)
     if (e != NULL)
         ks_remove_entry(k, e);
     ks_reply_ok(q->out);
-    if (q->expires && q->expires_ms <= (int64_t)q->call->now_ms) {
+    if (q->expires && q->expires_ms <= (int64_t)time_of(k, q->call->now_ms)) {
         if (e != NULL)
             ks_notify(k, FC_NOTIFY_GENERIC, "del", q->key);
         return;

@@ -61,7 +61,7 @@ static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
         return 0;
     entry *e = ks_find(k, args[1], call);
     bool refused = e == NULL || !ks_meets_conditions(conditions, (int64_t)entry_expires(e), at);
-    if (!refused && at <= (int64_t)call->now_ms) {
+    if (!refused && at <= (int64_t)time_of(k, call->now_ms)) {
         ks_delete_key(k, e);
     } else if (!refused) {
         ks_before_change(k, e);
@@ -91,6 +91,19 @@ static int persist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     return 0;
 }
 
+/* `fastcore kv import --follow` applies writes later than their source did, so only the source may expire keys. */
+static int pauseexpiry(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)argc;
+    int64_t until;
+    if (ks_read_expiry(args[1], MILLISECONDS, true, "pauseexpiry", call, &until, out)) {
+        k->paused_until_ms = until > (int64_t)call->now_ms ? (uint64_t)until : 0;
+        fc_keyspace_set_time(k, call->now_ms);
+        ks_reply_ok(out);
+    }
+    return 0;
+}
+
 /* --- TTL, PTTL, EXPIRETIME, PEXPIRETIME --------------------------------------------------------------------------- */
 
 static int reply_time(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
@@ -102,7 +115,9 @@ static int reply_time(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
         fc_resp_put_integer(out, e == NULL ? -2 : -1);
         return 0;
     }
-    uint64_t since = from_now ? clock_of(k, call) : 0, ms = entry_expires(e) > since ? entry_expires(e) - since : 0;
+    uint64_t now_ms = clock_of(k, call); /* While expiry is paused, this is behind the wall clock. */
+    uint64_t since = !from_now ? 0 : call->clock_ms > now_ms ? call->clock_ms : now_ms;
+    uint64_t ms = entry_expires(e) > since ? entry_expires(e) - since : 0;
     fc_resp_put_integer(out, (int64_t)(unit == SECONDS ? (ms + 500) / 1000 : ms));
     return 0;
 }
@@ -119,6 +134,8 @@ const fc_command ks_expire_commands[] = {
                "Set a key's expiry as a Unix time in seconds", WRITE | FAST, GROUP_GENERIC, .keys = {KEY(1, UPDATES)}),
     KS_COMMAND("expiretime", 2, expiretime, "7.0.0", "key", "Get a key's expiry as a Unix time in seconds",
                READONLY | FAST, GROUP_GENERIC, .keys = {KEY(1, READS)}),
+    KS_COMMAND("pauseexpiry", 2, pauseexpiry, "fastcore", "milliseconds", "Keep all keys from expiring for some time",
+               WRITE | FAST | FC_COMMAND_ALL, .group = "server", .categories = CAT_KEYSPACE | CAT_DANGEROUS),
     KS_COMMAND("persist", 2, persist, "2.2.0", "key", "Remove a key's expiry", WRITE | FAST, GROUP_GENERIC,
                .keys = {KEY(1, UPDATES)}),
     KS_COMMAND("pexpire", -3, pexpire, "2.6.0", "key milliseconds [NX|XX|GT|LT]",

@@ -99,14 +99,14 @@ static bool read_fields(request *r, const fc_slice *args, uint32_t argc, fc_resp
 /* --- commands ----------------------------------------------------------------------------------------------------- */
 
 /* Removes a field's TTL if the request has PERSIST, and otherwise sets it. A time in the past deletes the field. */
-static int change_field(dict *d, fc_slice field, const request *r, const fc_call *call)
+static int change_field(dict *d, fc_slice field, const request *r, uint64_t now_ms)
 {
     int64_t current = (int64_t)dict_deadline(d, field);
     if (r->options & PERSIST && current == 0)
         return NO_TTL;
     if (!ks_meets_conditions(r->options, current, r->at_ms))
         return REFUSED;
-    if (!(r->options & PERSIST) && r->at_ms <= (int64_t)call->now_ms)
+    if (!(r->options & PERSIST) && r->at_ms <= (int64_t)now_ms)
         return dict_remove(d, field), DELETED;
     dict_set_deadline(d, field, (uint64_t)r->at_ms);
     return CHANGED;
@@ -125,7 +125,9 @@ static int change_fields(fc_keyspace *k, entry *e, const request *r, bool values
             ks_reply_text(out, value);
         else if (values)
             fc_resp_put_null(out);
-        int result = !exists ? NO_FIELD : r->options ? change_field(x.value, r->fields[i], r, call) : REFUSED;
+        int result = !exists      ? NO_FIELD
+                     : r->options ? change_field(x.value, r->fields[i], r, time_of(k, call->now_ms))
+                                  : REFUSED;
         if (!values)
             fc_resp_put_integer(out, result);
         if (result > REFUSED)
@@ -187,8 +189,8 @@ static int hsetex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     if (sets && r.options & TIMES) {
         x = edit_begin(k, args[1], KV_HASH, call, out);
         for (uint32_t i = 0; i < r.count; i++)
-            change_field(x.value, r.fields[2 * i], &r, call);
-        edit_end_with_event(&x, true, r.at_ms <= (int64_t)call->now_ms ? "hdel" : "hexpire");
+            change_field(x.value, r.fields[2 * i], &r, time_of(k, call->now_ms));
+        edit_end_with_event(&x, true, r.at_ms <= (int64_t)time_of(k, call->now_ms) ? "hdel" : "hexpire");
     }
     fc_resp_put_integer(out, sets);
     return 0;

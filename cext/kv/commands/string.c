@@ -97,7 +97,7 @@ static entry *put(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, bool k
 static void expire_at(fc_keyspace *k, entry *e, int64_t at_ms, const fc_call *call)
 {
     ks_notify(k, FC_NOTIFY_GENERIC, "expire", entry_key(e));
-    if (at_ms <= (int64_t)call->now_ms)
+    if (at_ms <= (int64_t)time_of(k, call->now_ms))
         ks_expire_entry(k, e);
     else
         ks_set_expiry(k, e, (uint64_t)at_ms);
@@ -202,7 +202,7 @@ static int getex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     if (e == NULL || !read_time(&o, "getex", call, &at_ms, out))
         return 0;
     ks_reply_text(out, string_of(e));
-    if (at_ms != 0 && at_ms <= (int64_t)call->now_ms) {
+    if (at_ms != 0 && at_ms <= (int64_t)time_of(k, call->now_ms)) {
         ks_delete_key(k, e);
     } else if (at_ms != 0 || (o.given & PERSIST && entry_expires(e) != 0)) {
         ks_before_change(k, e);

@@ -44,7 +44,7 @@ typedef struct trial {
     fc_grow log; /* Array of undo_record. */
     uint64_t changes, retained;
     /* Saved keyspace fields, which fc_keyspace_trial_rollback restores. */
-    uint64_t now_ms, index, total_bytes;
+    uint64_t now_ms, paused_until_ms, index, total_bytes;
     fc_keyspace_stats stats;
     struct {
         uint64_t keys, expires, bytes, footprint;
@@ -85,9 +85,10 @@ struct fc_keyspace {
     uint64_t other_bytes; /* Logical size of the databases that are not selected. */
     fc_hash_key key;
     fc_keyspace_options options;
-    uint64_t now_ms;    /* Time of the last write. Keys that have expired by then may be freed. */
-    uint64_t index;     /* Log index of the last write. */
-    bool count_lookups; /* A read command is running, so lookups count as hits or misses. */
+    uint64_t now_ms;          /* Time of the last write. Keys that have expired by then may be freed. */
+    uint64_t paused_until_ms; /* `now_ms` does not advance before this time (PAUSEEXPIRY). */
+    uint64_t index;           /* Log index of the last write. */
+    bool count_lookups;       /* A read command is running, so lookups count as hits or misses. */
     fc_keyspace_stats stats;
     const fc_keyspace_ops *ops;
     void *owner;
@@ -146,10 +147,10 @@ static inline entry *entry_of_timer(fc_timer *t) { return (entry *)(void *)((cha
 static inline uint64_t entry_expires(const entry *e) { return e->flags & EXPIRES ? entry_timer(e)->at : 0; }
 
 /* Returns `now_ms`, or the time of the last write if that is later, so that no command runs at a time before the last
- * write. */
+ * write. While expiry is paused, the time stands still. */
 static inline uint64_t time_of(const fc_keyspace *k, uint64_t now_ms)
 {
-    return now_ms > k->now_ms ? now_ms : k->now_ms;
+    return now_ms > k->now_ms && now_ms >= k->paused_until_ms ? now_ms : k->now_ms;
 }
 /* Returns the current Unix time in milliseconds, for computing remaining TTLs and omitting expired keys from listings.
  * It is the maximum of the wall clock, the command's timestamp and the last write's timestamp. */

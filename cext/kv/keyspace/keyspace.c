@@ -100,7 +100,7 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
         if (FC_UNLIKELY(total_bytes(k) > call->memory.soft) && call->memory.soft && !call->waited &&
             fc_command_grows(c, args, argc) && ks_exceeds_limit(k, 0, call->memory.soft))
             return ks_reply_error(out, FC_KEYSPACE_FULL);
-    } else if (FC_UNLIKELY(k->t->expiring != NULL) && call->now_ms > k->now_ms &&
+    } else if (FC_UNLIKELY(k->t->expiring != NULL) && time_of(k, call->now_ms) > k->now_ms &&
                first_deadline(k->t->expiring) <= call->now_ms) {
         return read_ahead(k, c, args, argc, call, out);
     }

@@ -16,7 +16,7 @@
 #include "fc/base/varint.h"
 
 #define SNAPSHOT_HEADER 'K'
-#define SNAPSHOT_FORMAT 3
+#define SNAPSHOT_FORMAT 4
 #define SNAPSHOT_DATABASE 'D'
 #define SNAPSHOT_PART 'P'
 /* Flag of a key record whose value is stored in the preceding SNAPSHOT_PART records. It shares a byte with entry.flags,

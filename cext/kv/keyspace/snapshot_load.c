@@ -39,6 +39,7 @@ static const char *load_header(fc_keyspace *k, const char *p, const char *end)
         return NULL;
     p = fc_get_varint(p + 2, end, &k->now_ms);
     fc_keyspace_set_access_time(k, k->now_ms);
+    p = p != NULL ? fc_get_varint(p, end, &k->paused_until_ms) : NULL;
     p = p != NULL ? fc_get_varint(p, end, &k->index) : NULL;
     for (uint8_t db = 0; p != NULL && db < TABLES; db++) {
         uint64_t keys;

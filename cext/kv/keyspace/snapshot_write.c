@@ -212,6 +212,7 @@ int fc_keyspace_snapshot_begin(fc_keyspace *k)
     *p++ = SNAPSHOT_HEADER;
     *p++ = SNAPSHOT_FORMAT;
     p = fc_put_varint(p, k->now_ms);
+    p = fc_put_varint(p, k->paused_until_ms);
     p = fc_put_varint(p, k->index);
     for (uint8_t db = 0; db < TABLES; db++)
         p = fc_put_varint(p, fc_keyspace_database_stats(k, db).keys);

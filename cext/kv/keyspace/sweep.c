@@ -77,8 +77,9 @@ void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms)
         FOR_DATABASES (k, db)
             fc_wheel_rewind(&k->tables[db]->wheel, now_ms);
         k->skipped_ms = 0;
+        k->now_ms = now_ms;
     }
-    k->now_ms = now_ms;
+    k->now_ms = time_of(k, now_ms);
     fc_keyspace_set_access_time(k, now_ms);
 }
 
@@ -91,13 +92,15 @@ uint64_t fc_keyspace_next_expiry(const fc_keyspace *k)
         first = next < first ? next : first;
     }
     uint64_t field = ks_next_field_expiry(k);
-    return field < first ? field : first;
+    first = field < first ? field : first;
+    return first > k->paused_until_ms ? first : k->paused_until_ms;
 }
 
 bool fc_keyspace_is_overdue(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t clock_ms)
 {
     use_database(k, db);
     const entry *e = ks_find_at(k, key, k->now_ms);
+    clock_ms = time_of(k, clock_ms);
     return e != NULL && (is_expired(e, clock_ms) || has_expired_fields(e, clock_ms));
 }
 

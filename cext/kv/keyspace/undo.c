@@ -149,6 +149,7 @@ void fc_keyspace_trial_begin(fc_keyspace *k)
     k->trial = (trial){.on = true,
                        .log = k->trial.log,
                        .now_ms = k->now_ms,
+                       .paused_until_ms = k->paused_until_ms,
                        .index = k->index,
                        .total_bytes = total_bytes(k),
                        .stats = fc_keyspace_stats_of(k),
@@ -182,6 +183,7 @@ void fc_keyspace_trial_rollback(fc_keyspace *k)
     fc_grow_reset(&t->log, KEPT_BYTES);
     t->on = false;
     k->now_ms = t->now_ms;
+    k->paused_until_ms = t->paused_until_ms;
     k->index = t->index;
     FOR_DATABASES (k, db) {
         k->tables[db]->bytes = t->tables[db].bytes;

@@ -125,7 +125,6 @@ static bool read_key(fc_rdb_parser *p, rdb_reader *r, const char *type_at, fc_rd
         record->key = key;
     if (found) {
         record->expires_ms = p->expires_ms;
-        record->checksum = ks_checksum_value(v.type, v.string, v.collection, p->expires_ms);
         record->data = make_payload(p, (uint8_t)*type_at, (fc_slice){value_at, (size_t)(r->p - value_at)}, r->work, &v);
     }
     if (r->error == NULL)

@@ -51,6 +51,8 @@ rdb_value rdb_read_value(rdb_reader *r, const char *type_at, const fc_hash_key *
 bool rdb_value_is_empty(const rdb_value *v);
 void rdb_value_free(rdb_value *v);
 
+/* Returns a view of the entry's value, which must not be freed. */
+rdb_value rdb_value_of(const entry *e);
 /* Writes a complete DUMP payload, in encodings that Redis 7.0 and later can read. Fields with a TTL need
  * Redis 7.4. */
 void rdb_write_payload(rdb_writer *w, const rdb_value *v);

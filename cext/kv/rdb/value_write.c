@@ -1,6 +1,7 @@
 /* Encodes values in the plain RDB encodings. Redis converts small collections to its compact forms as it loads them. */
 #include "kv/keyspace/dict.h"
 #include "kv/keyspace/edit.h"
+#include "kv/keyspace/entry.h"
 #include "kv/keyspace/list.h"
 #include "kv/keyspace/zset.h"
 #include "value.h"
@@ -40,6 +41,13 @@ static void write_zset(rdb_writer *w, const zset *z)
         rdb_write_string(w, item.name);
         rdb_write_le(w, bits, 8);
     }
+}
+
+rdb_value rdb_value_of(const entry *e)
+{
+    if (entry_type(e) == KV_STRING)
+        return (rdb_value){.type = KV_STRING, .string = string_of(e)};
+    return (rdb_value){.type = entry_type(e), .collection = entry_value(e)};
 }
 
 void rdb_write_payload(rdb_writer *w, const rdb_value *v)

@@ -1,10 +1,13 @@
-/* Verifies a backup's snapshot file, or converts it to commands for a restore. Only one block is held in memory at a
- * time, except for values that span several blocks. */
+/* Verifies a backup's snapshot file, or converts it to DUMP payloads for a restore. Only one block is held in memory at
+ * a time, except for values that span several blocks. */
 #include <errno.h>
 #include <stdlib.h>
 
+#include "fc/base/event.h"
 #include "fc/kv/kvserver.h"
 #include "format.h"
+#include "kv/keyspace/entry.h"
+#include "kv/rdb/value.h"
 
 struct fc_kv_snapshot {
     snapshot_reader reader;
@@ -28,15 +31,44 @@ int fc_kv_snapshot_open(fc_disk *disk, const char *name, fc_kv_snapshot **out)
     return 0;
 }
 
-int fc_kv_snapshot_next(fc_kv_snapshot *c, fc_keyspace_command_fn command, void *owner)
+static void export_key(fc_keyspace *k, uint8_t db, entry *e, fc_kv_key_fn each, void *owner)
+{
+    rdb_writer w = rdb_writer_of(SIZE_MAX);
+    ks_expand(k, e);
+    rdb_value v = rdb_value_of(e);
+    if (db != FC_SYSTEM_DB)
+        rdb_write_payload(&w, &v);
+    if (w.failed)
+        fc_out_of_memory(w.out.len);
+    each(owner, db, entry_key(e), entry_expires(e), db == FC_SYSTEM_DB ? v.string : (fc_slice){w.out.p, w.out.len});
+    fc_grow_reset(&w.out, 0);
+}
+
+/* Passes on all keys, and empties the keyspace. */
+static void export_keys(fc_keyspace *k, fc_kv_key_fn each, void *owner)
+{
+    FOR_DATABASES (k, db) {
+        uint64_t at = 0;
+        do {
+            for (const bucket *b = table_bucket_at(k->tables[db], at, &at); b != NULL; b = b->next)
+                for (uint32_t i = 0; i < b->used; i++)
+                    export_key(k, db, b->slot[i], each, owner);
+        } while (at);
+        ks_flush_database(k, db);
+    }
+    while (ks_lazy_free_step(k, UINT32_MAX / 2))
+        ;
+}
+
+int fc_kv_snapshot_next(fc_kv_snapshot *c, fc_kv_key_fn each, void *owner)
 {
     int more = kvs_snapshot_reader_next(&c->reader);
     size_t used;
-    if (more != 1 || !command)
+    if (more != 1 || !each)
         return more;
     if (fc_keyspace_load(c->keyspace, c->reader.block.p, c->reader.block.len, &used) < 0)
         return -EILSEQ;
-    fc_keyspace_export(c->keyspace, command, owner);
+    export_keys(c->keyspace, each, owner);
     return 1;
 }
 

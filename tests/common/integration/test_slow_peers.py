@@ -15,7 +15,7 @@ from websockets.frames import Frame, Opcode
 from websockets.uri import parse_uri
 
 from fastcore_client.client import Client
-from fastcore_services.kv.backup.client import Connection
+from fastcore_services.kv.transfer.client import Connection
 from tests.gateway.support import http2_frames
 from tests.gateway.support.process import Gateway
 from tests.kv.support.process import KvProcess

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from fastcore._internal.keyspace import Keyspace
-from fastcore._internal.kvrdb import Key, Library, ModuleData, RdbError, RdbReader
-from fastcore.resp import Reader, ReplyError
+from fastcore._internal.kvtransfer import Batch, Batcher, RdbError, RdbReader
+from fastcore.resp import Reader, ReplyError, pack
 from tests.kv.support.rdb import length, listpack, payload, rdb_file, repeated, string, strings, ziplist
 
 
@@ -164,7 +164,7 @@ def test_file_with_a_stream_that_expands_beyond_the_memory_limit_is_rejected() -
     node = struct.pack("<IH", len(head + entries) + 7, 65535) + head + entries + b"\xff"
     body = b"\x13\1" + string(raw_id(5)) + string(node)
     with pytest.raises(RdbError, match="does not fit in memory"):
-        list(RdbReader(io.BytesIO(b"REDIS0010" + body[:1] + string(b"k") + body[1:]), 4 << 20))
+        read_file(b"REDIS0010" + body[:1] + string(b"k") + body[1:], 4 << 20)
 
 
 def test_checksum_covers_type_value_and_expiry_but_not_insertion_order() -> None:
@@ -195,6 +195,13 @@ def test_restorefrom_consumes_its_list_only_on_success() -> None:
     assert run(keyspace, "EXISTS", "parts") == 0
 
 
+def read_file(data: bytes, memory_max: int = 1 << 20) -> Batcher:
+    reader, batcher = RdbReader(io.BytesIO(data), memory_max), Batcher(1 << 20, 1 << 20)
+    while reader.read(batcher):
+        pass
+    return batcher
+
+
 RECORDS = (
     b"\xfa" + strings(b"redis-ver", b"8.0.0") + b"\xf5" + string(b"#!lua name=a")
     + b"\xf7" + length(0x85E965A2DCA97800) + b"\2\2\5\1x\4" + bytes(8) + b"\0"
@@ -206,11 +213,11 @@ RECORDS = (
 
 @pytest.mark.parametrize("header", [b"REDIS0006", b"REDIS0014", b"VALKEY080"])
 def test_file_yields_libraries_module_data_and_keys(header: bytes) -> None:
-    library, module, old, compressed = RdbReader(io.BytesIO(rdb_file(RECORDS, header)), 1 << 20)
-    assert (library, module) == (Library(26, b"#!lua name=a"), ModuleData(40, "hellotype"))
-    assert isinstance(old, Key) and isinstance(compressed, Key)
-    assert (old.db, old.name, old.expires_ms, old.payload) == (3, b"old", 0x70000001 * 1000, payload(b"\0\1v"))
-    assert (compressed.name, compressed.expires_ms) == (b"7", 0)
+    found = read_file(rdb_file(RECORDS, header))
+    assert (found.libraries, found.modules) == ([b"#!lua name=a"], {"hellotype"})
+    old = pack("RESTORE", "old", 0x70000001 * 1000, payload(b"\0\1v"), "ABSTTL", "REPLACE")
+    compressed = pack("RESTORE", 7, 0, payload(b"\0" + repeated(b"a", 1, 1)), "REPLACE")
+    assert found.take(is_last=True) == [Batch(3, 2, old + compressed)]
 
 
 def test_every_truncation_and_changed_byte_of_a_file_is_detected() -> None:
@@ -218,5 +225,5 @@ def test_every_truncation_and_changed_byte_of_a_file_is_detected() -> None:
     flipped = [data[:i] + bytes([data[i] ^ bit]) + data[i + 1 :] for i in range(len(data)) for bit in (1, 0x80)]
     for damaged in [*(data[:n] for n in range(len(data))), *flipped, data + b"*1\r\n"]:
         with pytest.raises(RdbError) as raised:
-            list(RdbReader(io.BytesIO(damaged), 1 << 20))
+            read_file(damaged)
         assert raised.value.offset <= len(damaged)

@@ -378,11 +378,4 @@ int fc_keyspace_load(fc_keyspace *k, const char *p, size_t n, size_t *used);
  * several chunks is then left out if the gap may have removed part of it. */
 void fc_keyspace_load_gap(fc_keyspace *k);
 
-/* Receives one command that recreates `key` in database `db`. `args` holds `argc` RESP bulk strings, without the array
- * header. */
-typedef void (*fc_keyspace_command_fn)(void *owner, uint8_t db, fc_slice key, uint32_t argc, fc_slice args);
-/* Calls `command` with the Redis commands that recreate each key, then empties the keyspace. To convert a snapshot to
- * commands with little memory, call this after loading each chunk with fc_keyspace_load. */
-void fc_keyspace_export(fc_keyspace *k, fc_keyspace_command_fn command, void *owner);
-
 #endif

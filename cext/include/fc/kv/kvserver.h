@@ -326,9 +326,11 @@ typedef struct fc_kv_snapshot fc_kv_snapshot;
 
 /* Opens the snapshot file `name`. Returns 0 and sets *out, or returns -errno (-EILSEQ if the file is corrupt). */
 int fc_kv_snapshot_open(fc_disk *disk, const char *name, fc_kv_snapshot **out);
-/* Reads and verifies the next block. Unless `command` is NULL, calls it with the commands that recreate the block's
- * keys. Returns 1 after a block, 0 at the end of the file, or -errno (-EILSEQ if the file is corrupt). */
-int fc_kv_snapshot_next(fc_kv_snapshot *c, fc_keyspace_command_fn command, void *owner);
+/* Receives a key and its DUMP payload or, in the system database, its string. `expires_ms` is 0 without a TTL. */
+typedef void (*fc_kv_key_fn)(void *owner, uint64_t db, fc_slice key, uint64_t expires_ms, fc_slice payload);
+/* Reads and verifies the next block. Unless `each` is NULL, calls it for the block's keys. Returns 1 after a block, 0
+ * at the end of the file, or -errno (-EILSEQ if the file is corrupt). */
+int fc_kv_snapshot_next(fc_kv_snapshot *c, fc_kv_key_fn each, void *owner);
 /* Returns the number of bytes that have been read and verified. */
 uint64_t fc_kv_snapshot_offset(const fc_kv_snapshot *c);
 /* Closes the file and frees the reader. */

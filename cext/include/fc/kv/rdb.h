@@ -28,7 +28,6 @@ typedef struct fc_rdb_record {
     uint64_t db;
     fc_slice key;        /* key.p is NULL if an error did not occur in the value of a key. */
     uint64_t expires_ms; /* Unix time, or 0 if the key has no TTL. */
-    uint64_t checksum;   /* What the CHECKSUM command returns once the key has been restored. */
     fc_slice data;       /* For a key, its RESTORE payload. */
 } fc_rdb_record;
 

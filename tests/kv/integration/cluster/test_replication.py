@@ -14,8 +14,8 @@ import redis
 from redis.cluster import RedisCluster
 
 from fastcore_services.cli.main import main
-from fastcore_services.kv.backup.client import StoreClient
 from fastcore_services.kv.cluster import node_record
+from fastcore_services.kv.transfer.client import StoreClient
 from tests.kv.support.cluster import KvCluster, RedirectingClient
 from tests.kv.support.process import KvProcess
 from tests.support.models.linearizable import Operation, non_linearizable_keys

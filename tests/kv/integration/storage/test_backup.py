@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import redis
 
-from fastcore_services.kv.backup.client import StoreClient
-from fastcore_services.kv.backup.restore import restore
+from fastcore_services.kv.transfer.client import StoreClient
+from fastcore_services.kv.transfer.restore import restore
 from tests.kv.support.cluster import KvCluster
 from tests.kv.support.process import KvProcess
 

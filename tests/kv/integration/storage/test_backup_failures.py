@@ -10,12 +10,11 @@ import pytest
 from fastcore.hashing import crc16_slot
 from fastcore.resp import pack
 from fastcore_services.cli.main import main
-from fastcore_services.kv.backup.client import Connection, StoreClient
-from fastcore_services.kv.backup.create import create_backup
-from fastcore_services.kv.backup.large_values import name_parts
-from fastcore_services.kv.backup.manifest import Progress
-from fastcore_services.kv.backup.restore import restore
-from fastcore_services.kv.backup.writer import MARKER
+from fastcore_services.kv.transfer.backup import create_backup
+from fastcore_services.kv.transfer.client import Connection, StoreClient
+from fastcore_services.kv.transfer.manifest import Progress
+from fastcore_services.kv.transfer.restore import restore
+from fastcore_services.kv.transfer.writer import MARKER
 from tests.kv.support.cluster import KvCluster
 from tests.kv.support.process import KvProcess
 from tests.kv.support.rdb import read_all
@@ -116,6 +115,7 @@ def test_restore_that_is_cut_off_at_any_write_can_be_run_again(
     node: KvProcess, backup: Path, client: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     send, writes = Connection.send, 0
+    monkeypatch.setattr("fastcore_services.kv.transfer.writer.VALUE_BYTES_MAX", 1 << 20)
 
     def send_and_fail(connection: Connection, requests: bytes) -> None:
         nonlocal writes
@@ -140,22 +140,24 @@ def test_delayed_write_of_an_interrupted_restore_has_no_effect(
 ) -> None:
     send, delayed = Connection.send, list[tuple[Connection, bytes]]()
 
-    def delay_appending(connection: Connection, requests: bytes) -> None:
-        if b"RPUSH" in requests and b"DEL" not in requests:
+    def delay_keys(connection: Connection, requests: bytes) -> None:
+        if b"RESTORE" in requests:
             delayed.append((connection, requests))
             interrupt()
         send(connection, requests)
 
     with connect(node) as stalled:
         with monkeypatch.context() as patch, pytest.raises(InterruptionError):
-            patch.setattr(Connection, "send", delay_appending)
+            patch.setattr(Connection, "send", delay_keys)
             restore(backup, stalled)
         restore_into(node, backup)
         [(connection, requests)] = delayed
+        check(client)
+        client.delete(*client.keys())
         connection.send(requests + pack("PING"))
         while connection.read_reply() != b"PONG":
             pass
-    check(client)
+    assert client.dbsize() == 0
 
 
 def test_interrupted_restore_does_not_allow_overwriting_other_data(
@@ -168,7 +170,7 @@ def test_interrupted_restore_does_not_allow_overwriting_other_data(
         restore_into(node, other)
     with node.client(db=3) as application:
         application.set("list", "precious")
-    with pytest.raises(FileExistsError, match="such as 'list' in database 3"):
+    with pytest.raises(FileExistsError, match=r"such as 'list' \(database 3"):
         restore_into(node, backup)
     client.flushdb()
     with pytest.raises(FileExistsError, match="must be empty"):
@@ -218,7 +220,9 @@ def test_restore_fails_if_its_last_write_exceeds_the_limit(
         client.config_set("maxmemory", 0, "maxmemory-policy", "noeviction")
 
 
-def test_items_larger_than_the_request_limit_are_restored(node: KvProcess, client: Any, tmp_path: Path) -> None:
+def test_items_larger_than_the_request_limit_are_restored(
+    node: KvProcess, client: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with node.client(2, db=2, decode_responses=False) as source:
         source.rpush("list", *ITEMS[:200])
         source.hset("{}hash", mapping={"large": "x" * 100_000, "small": 1})
@@ -230,9 +234,12 @@ def test_items_larger_than_the_request_limit_are_restored(node: KvProcess, clien
     target = KvProcess(tmp_path, "limits: {request: 64KB}")
     try:
         with target.client(2, db=2, decode_responses=False) as restored:
-            with pytest.raises(InterruptionError):
-                restore_into(target, directory, once(interrupt))
-            restored.rpush(name_parts(b"list"), "part of the interrupted run")
+            with pytest.raises(InterruptionError), monkeypatch.context() as patch:
+                send = Connection.send
+                patch.setattr(
+                    Connection, "send", lambda c, data: interrupt() if b"RESTOREFROM" in data else send(c, data)
+                )
+                restore_into(target, directory)
             restore_into(target, directory)
             assert read_all(restored) == expected
     finally:
@@ -297,7 +304,9 @@ def test_databases_are_restored_unless_the_cluster_is_sharded(
             assert not any(store.connection(address).execute("DBSIZE") for _, _, address in store.leaders)
         else:
             restore(directory, store)
-            assert [store.pipeline(db, [(0, pack("LRANGE", "list", 0, -1))]) for db in (0, 7)] == [[[b"0"]], [[b"7"]]]
+            for db in (0, 7):
+                with target.client(db=db) as restored:
+                    assert restored.lrange("list", 0, -1) == [str(db)]
 
 
 LIBRARY = "#!lua name=library\nredis.register_function('first', function(keys) return keys[1] end)"

@@ -11,9 +11,8 @@ import pytest
 import redis
 
 from fastcore_services.cli.main import main
-from fastcore_services.kv.backup.client import Connection
-from fastcore_services.kv.importer import transfer
-from fastcore_services.kv.importer.target import Target
+from fastcore_services.kv.transfer.client import Connection
+from fastcore_services.kv.transfer.writer import MARKER, Writer
 from tests.kv.support.cluster import KvCluster
 from tests.kv.support.process import KvProcess
 from tests.kv.support.rdb import add_expanding_stream, fill, length, rdb_file, read_all, string, strings
@@ -84,15 +83,15 @@ def read_databases(port: int, *numbers: int) -> list[dict[bytes, Any]]:
 
 
 def interrupt_after(monkeypatch: pytest.MonkeyPatch, name: str, calls: int) -> None:
-    """Make one call of a method of Target fail, after it has succeeded `calls` times."""
-    method, remaining = getattr(Target, name), iter(range(calls, -(10**6), -1))
+    """Make one call of a method of Writer fail, after it has succeeded `calls` times."""
+    method, remaining = getattr(Writer, name), iter(range(calls, -(10**6), -1))
 
     def failing(*arguments: Any) -> Any:
         if next(remaining) == 0:
             raise ConnectionResetError("interrupted by the test")
         return method(*arguments)
 
-    monkeypatch.setattr(Target, name, failing)
+    monkeypatch.setattr(Writer, name, failing)
 
 
 @pytest.mark.parametrize("method", ["file", "diskless", "disk", "scan"])
@@ -110,7 +109,7 @@ def test_import_copies_types_ttls_databases_groups_and_libraries(
     url = f"redis://reader:p%40ss@127.0.0.1:{source.port}"
     status, output = fastcore("import", source.directory / "dump.rdb" if method == "file" else url)
     assert status == 0, output
-    assert f"imported and verified {theirs.dbsize() + 1} keys and 1 function library\n" in output
+    assert f"imported {theirs.dbsize() + 1} keys and 1 function library\n" in output
     assert ("refused SYNC" in output) == (method == "scan")
     assert read_databases(node.port, 0, 15) == read_databases(source.port, 0, 15)
     assert ours.fcall("answer", 0) == 42
@@ -122,7 +121,7 @@ def test_import_reports_the_progress_of_each_phase(
     monkeypatch.setattr("fastcore_services.common.runtime.progress.LINE_DELAY_SECONDS", 0)
     fill_with_large_values(source.client())
     output = fastcore("import", source.url)[1]
-    assert set(re.findall(r"(\w+): \d+ % of", output)) == {"download", "validate", "compare", "import", "verify"}
+    assert set(re.findall(r"(\w+): \d+ % of", output)) == {"download", "validate", "import"}
 
 
 def test_tls_source_is_imported_with_a_value_that_restore_would_reject(
@@ -146,11 +145,13 @@ def test_existing_keys_are_overwritten_only_on_request(ours: redis.Redis, fastco
     ours.set("c", "new", ex=1000)
     status, output = fastcore("import", file)
     assert (status, ours.exists("a")) == (1, 0)
-    assert "'b' (database 0)\n  'c' (database 0)\nuse --replace" in output
-    assert fastcore("import", file, "--skip-existing")[0] == 0
+    assert re.search(r"such as '[bc]' \(database 0\); use --replace", output)
+    assert "1 key and 0 function libraries, but not 2 that" in fastcore("import", file, "--skip-existing")[1]
     assert ours.mget("a", "b") == [b"new", b"old"]
     assert fastcore("import", file, "--replace")[0] == 0
     assert (ours.mget("b", "unrelated"), ours.ttl("c")) == ([b"new", b"old"], -1)
+    ours.delete("a", "b", "c")
+    assert (fastcore("import", file)[0], ours.dbsize()) == (0, 4)
 
 
 FIRST = b"\0" + strings(b"first", b"value")
@@ -162,7 +163,6 @@ FIRST = b"\0" + strings(b"first", b"value")
         (rdb_file(FIRST + b"\0" + strings(b"k", b"value"))[:-11], "corrupt at offset 26, in the key 'k' (database 0)"),
         (rdb_file(FIRST).replace(b"value", b"VALUE"), "corrupt at offset 23: the checksum"),
         (rdb_file(b"\xfe\0" + FIRST).replace(b"\xfe\0", b"\xfe\x20", 1), "corrupt at offset 25: the checksum"),
-        (rdb_file(FIRST * 2), "'first' (database 0) occurs a second time, at offset 22"),
         (
             rdb_file(FIRST + b"\7" + string(b"doc")),
             "at offset 22, in the key 'doc' (database 0): the data types of mod",
@@ -170,7 +170,7 @@ FIRST = b"\0" + strings(b"first", b"value")
         (rdb_file(FIRST + b"\xfe\x10" + FIRST), "no database 16"),
         (b"*2\r\n$6\r\nSELECT\r\n", "corrupt at offset 0: the file does not start with an RDB header"),
     ],
-    ids=["truncated", "checksum", "damaged database number", "duplicate", "module", "database", "aof"],
+    ids=["truncated", "checksum", "damaged database number", "module", "database", "aof"],
 )
 def test_invalid_file_is_reported_before_anything_is_written(
     data: bytes, message: str, ours: redis.Redis, fastcore: Fastcore, tmp_path: Path
@@ -185,19 +185,14 @@ def test_databases_are_selected_and_expired_keys_left_out(node: KvProcess, fastc
     expired = b"\xfc" + (1000).to_bytes(8, "little") + b"\0" + strings(b"expired", b"")
     (tmp_path / "dump.rdb").write_bytes(rdb_file(FIRST + b"\xfe" + length(200) + expired + FIRST))
     status, output = fastcore("import", tmp_path / "dump.rdb", "--db", "200:1")
-    assert (status, output.splitlines()[1]) == (0, "  keys left out because they have expired: 1")
+    assert status == 0, output
     assert read_databases(node.port, 0, 1) == [{}, {b"first": (b"string", -1, b"value")}]
 
 
-@pytest.mark.parametrize("flags", [[], ["--scan"]])
-def test_merging_databases_that_share_a_key_is_rejected(
-    flags: list[str], source: RedisServer, ours: redis.Redis, fastcore: Fastcore
-) -> None:
-    for db in (0, 1):
-        source.client(db=db).set("key", db)
-    status, output = fastcore("import", source.url, "--db", 0, "--db", "1:0", *flags)
-    assert (status, ours.dbsize()) == (1, 0)
-    assert "'key' (database 0) occurs a second time" in output
+@pytest.mark.parametrize("flags", [["--db", 0, "--db", "1:0"], ["--follow", "--db", 0], ["--follow", "--replace"]])
+def test_conflicting_flags_are_rejected(flags: list[object], fastcore: Fastcore) -> None:
+    status, output = fastcore("import", "redis://127.0.0.1:1", *flags)
+    assert status != 0 and "--db" in output
 
 
 def test_key_that_scan_returns_twice_is_imported_once(
@@ -223,7 +218,7 @@ def test_url_with_a_database_is_rejected_if_others_have_keys(
     source.client(db=5).set("foreign", 1)
     status, output = fastcore("import", url)
     assert status != 0 and "also has keys in database 5" in output
-    assert fastcore("import", url, "--db", 2)[0] == 0
+    assert fastcore("import", url, "--db", 2, "--replace")[0] == 0
     assert [list(keys) for keys in read_databases(node.port, 2, 5)] == [[b"mine"], []]
 
 
@@ -232,30 +227,28 @@ def test_import_interrupted_inside_a_large_value_resumes_without_leftovers(
 ) -> None:
     source.client().rpush("large", *(random.Random(i).randbytes(1000) for i in range(300)))
     source.client().save()
-    interrupt_after(monkeypatch, "_run", 4)
+    interrupt_after(monkeypatch, "commit", 4)
     status, output = fastcore("import", source.directory / "dump.rdb")
     assert status == 1 and "run the same command again" in output
-    assert [key.startswith(b"fastcore:parts:") for key in read_databases(node.port, 0)[0]] == [True]
+    assert sorted(key[:15] for key in read_databases(node.port, 0)[0]) == [b"fastcore:parts:", MARKER[:15]]
     assert fastcore("import", source.directory / "dump.rdb")[0] == 0
     assert read_databases(node.port, 0) == read_databases(source.port, 0)
 
 
-def test_resumed_import_follows_a_changed_source_but_protects_keys_of_clients(
+def test_resumed_import_follows_a_changed_source_but_reports_keys_that_it_lacks(
     source: RedisServer, ours: redis.Redis, fastcore: Fastcore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     theirs = source.client(protocol=2)
     for name in "abcdefgh":
-        theirs.rpush(name, 1, 2)
-    monkeypatch.setattr(transfer, "BATCH_ROWS", 4)
-    interrupt_after(monkeypatch, "restore", 1)
+        theirs.rpush(name, random.Random(1).randbytes(5000))
+    interrupt_after(monkeypatch, "write", 1)
     assert fastcore("import", source.url)[0] == 1
-    changed, deleted, modified, _ = ours.keys()
-    theirs.rpush(changed, 3), theirs.delete(deleted), ours.rpush(modified, "by a client")
+    changed, deleted, *_ = set(ours.keys()) - {MARKER}
+    theirs.rpush(changed, 3), theirs.delete(deleted)
     status, output = fastcore("import", source.url)
-    assert status == 1 and f"for:\n  '{modified.decode()}' (database 0)\nuse --replace" in output
-    ours.rpop(modified)
-    status, output = fastcore("import", source.url)
-    assert status == 0 and "already had: 2\n" in output
+    assert status == 1 and f"the source lacks, such as '{deleted.decode()}' (database 0)" in output
+    ours.delete(deleted)
+    assert fastcore("import", source.url)[0] == 0
     assert read_all(ours) == read_all(theirs)
     assert not list((source.directory / "fastcore").iterdir())
 
@@ -268,33 +261,23 @@ def test_repeated_requests_after_lost_replies_create_no_duplicates(
 
     def lose_first_reply(connection: Connection, requests: bytes) -> None:
         send(connection, requests)
-        if (b"RESTORE" in requests or b"RPUSH" in requests) and requests not in seen:
-            seen.add(requests)
+        if (b"RESTORE" in requests or b"RPUSH" in requests) and (body := requests.split(MARKER)[0]) not in seen:
+            seen.add(body)
             connection.read_reply()
             raise ConnectionResetError
 
     monkeypatch.setattr(Connection, "send", lose_first_reply)
-    assert (fastcore("import", source.url, "--db", 2)[0], len(seen)) == (0, 4)
+    assert (fastcore("import", source.url, "--db", 2)[0], len(seen)) == (0, 9)
     assert read_databases(node.port, 2) == read_databases(source.port, 2)
 
 
-@pytest.mark.parametrize("side", ["source", "target"])
 def test_write_during_the_import_is_reported(
-    side: str, source: RedisServer, ours: redis.Redis, fastcore: Fastcore, monkeypatch: pytest.MonkeyPatch
+    source: RedisServer, fastcore: Fastcore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    theirs, restore = source.client(), Target.restore
-    theirs.hset("h", "field", "a")
-
-    def restore_and_write(*arguments: Any) -> None:
-        restore(*arguments)
-        (theirs if side == "source" else ours).hset("h", "field", "b")
-
-    monkeypatch.setattr(Target, "restore", restore_and_write)
+    theirs, finish = source.client(), Writer.finish
+    monkeypatch.setattr(Writer, "finish", lambda writer: (theirs.incr("a"), theirs.incr("a"), finish(writer)))
     status, output = fastcore("import", source.url)
-    if side == "source":
-        assert status == 0 and "the source executed 1 write command during the import" in output
-    else:
-        assert status == 1 and "verification failed:\n  'h' (database 0) differs" in output
+    assert status == 0 and "the source executed 2 write commands during the import" in output
 
 
 def test_wrong_command_or_server_is_explained(source: RedisServer, fastcore: Fastcore, tmp_path: Path) -> None:
@@ -312,15 +295,14 @@ def test_wrong_command_or_server_is_explained(source: RedisServer, fastcore: Fas
 def test_examples_of_the_migration_guide_produce_documented_output(source: RedisServer, node: KvProcess) -> None:
     ports = {" 6379": f" {source.port}", ":6379": f":{source.port}", " 6380": f" {node.port}"}
 
-    class MigrationGuide(Tutorial):
-        def check(self, command: str, expected: str = "") -> None:
-            # Redis rejects SAVE until it has reaped the process that sent the previous import's snapshot.
-            eventually(lambda: not source.client().info("persistence")["rdb_bgsave_in_progress"], "an idle Redis")
-            super().check(command, expected)
+    def is_idle() -> bool:  # Redis rejects SAVE until it has reaped the process that sent the snapshot.
+        return not source.client().info("persistence")["rdb_bgsave_in_progress"]
 
-    tutorial = MigrationGuide("docs/kv/migrate.md", source.directory, ports, {"XDG_CACHE_HOME": str(source.directory)})
-    assert len(tutorial.commands()) == 12
-    tutorial.run({})
+    tutorial = Tutorial("docs/kv/migrate.md", source.directory, ports, {"XDG_CACHE_HOME": str(source.directory)})
+    assert len(tutorial.commands()) == 8
+    with node.client() as client:
+        tutorial.run({"fastcore kv import redis": lambda: client.exists("visits") and is_idle()})
+        assert client.keys() == ["visits"]
 
 
 @pytest.mark.full

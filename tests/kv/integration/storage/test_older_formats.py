@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from fastcore.hashing import crc32c, crc32c_mask
-from fastcore_services.kv.backup import manifest
 from fastcore_services.kv.repair.directory import RepairError
 from fastcore_services.kv.repair.procedures import Options, repair
+from fastcore_services.kv.transfer import manifest
 from tests.kv.support.damage import contents, failed_start
 from tests.kv.support.process import KvProcess
 

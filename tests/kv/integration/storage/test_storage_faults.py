@@ -10,7 +10,7 @@ import pytest
 import redis
 
 from fastcore._internal.kvserver import Node
-from fastcore._internal.kvsnapshot import SnapshotReader
+from fastcore._internal.kvtransfer import SnapshotReader
 from fastcore_client._shared.exits import UNAVAILABLE
 from fastcore_services.cli.main import main
 from tests.kv.support.cluster import single_node_cluster

@@ -16,7 +16,7 @@ from fastcore_services.cli.kv.node_directory import PASSWORD_VARIABLE, read_pass
 from fastcore_services.common.runtime.progress import Progress, readable_bytes
 
 if TYPE_CHECKING:
-    from fastcore_services.kv.backup.client import StoreClient
+    from fastcore_services.kv.transfer.client import StoreClient
 
 BACKUP = """\
   fastcore kv backup /mnt/backups/monday                       back up the local node, or its whole cluster
@@ -65,8 +65,8 @@ def add_connection_flags(parser: argparse.ArgumentParser) -> None:
 
 def backup(arguments: argparse.Namespace) -> int:
     """Run `fastcore kv backup` and return its exit status."""
-    from fastcore_services.kv.backup.create import create_backup
-    from fastcore_services.kv.backup.manifest import verify
+    from fastcore_services.kv.transfer.backup import create_backup
+    from fastcore_services.kv.transfer.manifest import verify
 
     with _translate_errors(), Progress("verify" if arguments.verify else "backup") as progress:
         if arguments.verify:
@@ -89,7 +89,7 @@ def backup(arguments: argparse.Namespace) -> int:
 
 def restore(arguments: argparse.Namespace) -> int:
     """Run `fastcore kv restore` and return its exit status."""
-    from fastcore_services.kv.backup.restore import restore as restore_backup
+    from fastcore_services.kv.transfer.restore import restore as restore_backup
 
     path = Path(arguments.dir)
     if rdb := next((file for file in (path, path / "dump.rdb") if _is_rdb_file(file)), None):
@@ -116,7 +116,7 @@ def _parse_address(text: str, default_port: int) -> tuple[str, int]:
 
 def connect(arguments: argparse.Namespace) -> "closing[StoreClient]":
     """Connect to the store that the flags of `add_connection_flags` describe. Raises CommandError or ReplyError."""
-    from fastcore_services.kv.backup.client import StoreClient
+    from fastcore_services.kv.transfer.client import StoreClient
 
     address, *alternatives = (_parse_address(host, arguments.port) for host in arguments.host.split(","))
     secret = read_password(arguments.password_file)

@@ -4,13 +4,13 @@ import argparse
 import hashlib
 import os
 import re
-import sqlite3
+import signal
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 from urllib.parse import unquote, urlsplit
 
 from fastcore_client._shared.exits import NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
@@ -21,21 +21,21 @@ from fastcore_services.cli.kv.node_directory import read_password
 from fastcore_services.common.runtime.progress import Progress
 
 if TYPE_CHECKING:
-    from fastcore_services.kv.backup.client import Address
-    from fastcore_services.kv.importer.source import RedisSource
-    from fastcore_services.kv.importer.transfer import RdbFile, Report
+    from fastcore_services.kv.transfer.client import Address, StoreClient
+    from fastcore_services.kv.transfer.source import RedisSource
 
 EXAMPLES = """\
+  fastcore kv import redis://10.0.0.9:6379 --follow            copy a running Redis, and its writes until the switch
+  fastcore kv import redis://10.0.0.9:6379                     copy a snapshot of a Redis, or of a whole Redis Cluster
   fastcore kv import dump.rdb                                  import a file into the local node, or its whole cluster
-  fastcore kv import redis://10.0.0.9:6379                     import a running Redis, or a whole Redis Cluster
   fastcore kv import rediss://admin@redis.example.com --source-password-file redis.secret
   fastcore kv import dump.rdb --db 0 --db 20:1                 only database 0, and database 20 as database 1
 
-Types, TTLs, databases, consumer groups and function libraries are imported, and then verified. The source is validated
-first, and nothing is written if it is corrupt or if the store has different values under the same names. If an import
-is interrupted, run it again to resume.
+Types, TTLs, databases, consumer groups and function libraries are imported. Nothing is written if the source is corrupt
+or if the store has keys with the same names. If an import is interrupted, run it again.
 
-A running Redis is imported from a snapshot. Later writes to it are NOT imported, so stop its writers first."""
+With --follow, wait for "caught up", stop the writers, wait for "safe to switch", and press Ctrl-C. Without it, writes
+after the snapshot are NOT imported, so stop the writers first."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
@@ -45,7 +45,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     existing = parser.add_mutually_exclusive_group()
     for flag, policy, verb in (("--replace", "replace", "overwrite"), ("--skip-existing", "skip", "keep")):
         existing.add_argument(
-            flag, dest="existing", action="store_const", const=policy, help=f"{verb} the store's keys that differ"
+            flag, dest="existing", action="store_const", const=policy, help=f"{verb} the store's keys of the same names"
         )
     parser.add_argument(
         "--db",
@@ -57,13 +57,12 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     )
     add_connection_flags(parser)
     live = parser.add_argument_group("options for a running Redis")
+    live.add_argument("--follow", action="store_true", help="keep applying the source's writes, as its replica")
     live.add_argument("--source-password-file", metavar="FILE", help="file with the password of the source")
     live.add_argument("--source-ca", metavar="FILE", help="PEM file of trusted CAs for rediss:// (the system's CAs)")
     live.add_argument("--source-cert", metavar="FILE", help="PEM file with a client certificate and its key")
     live.add_argument("--scan", action="store_true", help="read key by key; Redis then need not fork for a snapshot")
-    live.add_argument(
-        "--work-dir", metavar="DIR", help="directory for the snapshot and the journal (~/.cache/fastcore)"
-    )
+    live.add_argument("--work-dir", metavar="DIR", help="directory for temporary files (~/.cache/fastcore)")
     parser.set_defaults(run=run, existing="fail")
 
 
@@ -75,53 +74,81 @@ def _parse_database(text: str) -> tuple[int, int]:
 
 def run(arguments: argparse.Namespace) -> int:
     """Run `fastcore kv import` and return its exit status."""
-    from fastcore_services.kv.importer.index import KeyIndex
-    from fastcore_services.kv.importer.target import Target
-    from fastcore_services.kv.importer.transfer import Transfer
+    from fastcore_services.kv.transfer.rdb import RdbImport
+    from fastcore_services.kv.transfer.writer import Writer
 
     databases = dict(arguments.db)
     if len(databases) < len(arguments.db):
         raise CommandError("--db must not name a source database twice", USAGE)
+    if len(set(databases.values())) < len(databases):
+        raise CommandError("--db must not name a target database twice; import one after the other", USAGE)
+    if arguments.follow and (databases or arguments.scan or arguments.existing != "fail"):
+        raise CommandError("--follow cannot be combined with --db, --scan, --replace or --skip-existing", USAGE)
     source = _parse_url(arguments) if "://" in arguments.source else None
+    identity = repr((source.address if source else Path(arguments.source).resolve(), databases, arguments.follow))
+    source_id = hashlib.sha256(identity.encode()).hexdigest()[:32]
     with ExitStack() as stack:
         with _translate_errors("nothing was imported"):
-            files = [] if source else [_open_file(arguments, stack)]
-            target = Target(stack.enter_context(connect(arguments)))
-            journal = None
+            files = {} if source else {arguments.source: _open_file(arguments, stack)}
+            store = stack.enter_context(connect(arguments))
+            if not store.is_fastcore():
+                raise CommandError("the target is not a fastcore node; --host and --port must name the new store")
             if source:
-                journal = _locate_journal(arguments, source)
+                directory = _make_work_directory(arguments)
                 with _translate_source_errors(source):
                     servers = source.find_servers()
                     _check_url_database(arguments, source)
-                    writes = source.count_writes(servers)
-                    files = [_download(source, server, arguments.scan, journal.parent, stack) for server in servers]
-            transfer = Transfer(files, target, stack.enter_context(closing(KeyIndex(journal))), Progress, databases)
-            transfer.prepare(arguments.existing)
+                if arguments.follow:
+                    if len(servers) > 1 or store.is_sharded:
+                        raise CommandError("--follow supports neither a Redis Cluster nor a sharded store", USAGE)
+                    return _follow(source, store, source_id, directory)
+                writes = source.count_writes(servers)
+                with _translate_source_errors(source):
+                    for host, port in servers:
+                        file = stack.enter_context(tempfile.TemporaryFile(dir=directory))
+                        files[f"the snapshot of {host}:{port}"] = _download(source, (host, port), arguments.scan, file)
+            writer = Writer(store, source_id)
+            transfer = RdbImport(files, writer, Progress, databases, arguments.existing)
         with _translate_errors("the import is incomplete; run the same command again to resume it"):
-            report = transfer.write()
-    _print_report(report)
+            transfer.write()
+            writer.finish()
+    print(f"imported {transfer.summarize()}")
     if source:
         _print_later_writes(writes, source.count_writes(servers))
     return OK
 
 
-def _open_file(arguments: argparse.Namespace, stack: ExitStack) -> "RdbFile":
-    from fastcore_services.kv.importer.transfer import RdbFile
+def _follow(source: "RedisSource", store: "StoreClient", source_id: str, directory: Path) -> int:
+    from fastcore_services.kv.transfer.follow import PAUSE_MS, Follower
+    from fastcore_services.kv.transfer.writer import Writer
 
-    for name in ("source_password_file", "source_ca", "source_cert", "scan", "work_dir"):
+    writer = Writer(store, source_id, PAUSE_MS)
+    follower = Follower(source, writer, directory, Progress, lambda line: print(line, flush=True))
+    consequence = f"the import is incomplete; run the same command within {PAUSE_MS // 60_000} minutes to resume it"
+    with ExitStack() as stack:
+        for number in (signal.SIGINT, signal.SIGTERM):
+            stack.callback(signal.signal, number, signal.signal(number, lambda *_: follower.stop()))
+        with _translate_errors(consequence):
+            follower.run()
+    print("the import is complete; start the application with the store's address")
+    return OK
+
+
+def _open_file(arguments: argparse.Namespace, stack: ExitStack) -> IO[bytes]:
+    for name in ("source_password_file", "source_ca", "source_cert", "scan", "follow", "work_dir"):
         if getattr(arguments, name):
             raise CommandError(f"--{name.replace('_', '-')} requires a redis:// or rediss:// source", USAGE)
     path = Path(arguments.source)
     if path.exists() and not path.is_file():
         raise CommandError(f"{path} must be an RDB file; for a backup directory, use `fastcore kv restore`", NO_INPUT)
     try:
-        return RdbFile(str(path), stack.enter_context(path.open("rb")))
+        return stack.enter_context(path.open("rb"))
     except OSError as error:
         raise CommandError(f"cannot open {path}: {error.strerror}", NO_INPUT) from None
 
 
 def _parse_url(arguments: argparse.Namespace) -> "RedisSource":
-    from fastcore_services.kv.importer.source import RedisSource
+    from fastcore_services.kv.transfer.source import RedisSource
 
     # The message omits the URL, because it may contain a password.
     invalid = CommandError("the URL must have the form redis[s]://[[USER][:PASSWORD]@]HOST[:PORT]", USAGE)
@@ -148,65 +175,35 @@ def _check_url_database(arguments: argparse.Namespace, source: "RedisSource") ->
         )
 
 
-def _locate_journal(arguments: argparse.Namespace, source: "RedisSource") -> Path:
-    """Create the work directory, and return the path in it that belongs to this source and target."""
+def _make_work_directory(arguments: argparse.Namespace) -> Path:
     cache = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"))  # noqa: PTH111
     directory = Path(arguments.work_dir or cache / "fastcore")
-    identity = repr((source.address, arguments.host, arguments.port, sorted(arguments.db)))
-    journal = directory / f"import-{hashlib.sha256(identity.encode()).hexdigest()[:16]}.sqlite"
     try:
-        # Not durable: without its journal, a rerun reports the keys that differ instead of overwriting them.
+        # Not durable: it holds only temporary files.
         directory.mkdir(0o700, parents=True, exist_ok=True)
         tempfile.TemporaryFile(dir=directory).close()
     except OSError as error:
         raise CommandError(f"cannot write to {directory}: {error.strerror}; choose another with --work-dir") from None
-    return journal
+    return directory
 
 
-def _download(source: "RedisSource", server: "Address", scan: bool, directory: Path, stack: ExitStack) -> "RdbFile":
+def _download(source: "RedisSource", server: "Address", scan: bool, file: IO[bytes]) -> IO[bytes]:
     from fastcore.resp import ReplyError
-    from fastcore_services.kv.importer.transfer import RdbFile
 
-    name = f"the snapshot of {server[0]}:{server[1]}"
-    file = stack.enter_context(tempfile.TemporaryFile(dir=directory))  # noqa: SIM115
     if not scan:
         try:
             with Progress("download") as progress:
                 source.download_snapshot(server, file, progress)
-            return RdbFile(name, file)
+            return file
         except ReplyError as error:
             _warn(f"{server[0]}:{server[1]} refused SYNC ({error}), so it is read key by key, not at one point in time")
     with Progress("download") as progress:
         source.download_keys(server, file, progress)
-    return RdbFile(name, file, may_repeat=True)
+    return file
 
 
 def _warn(message: str) -> None:
     print(f"warning: {message}", file=sys.stderr)
-
-
-def _count(n: int, singular: str, plural: str = "") -> str:
-    return f"{n:,} {singular if n == 1 else plural or singular + 's'}"
-
-
-def _print_report(report: "Report") -> None:
-    from fastcore_services.kv.importer.index import Action
-
-    keys, skipped = report.keys, report.keys[Action.SKIP]
-    libraries = _count(report.libraries, "function library", "function libraries")
-    print(f"imported and verified {_count(keys.total() - skipped, 'key')} and {libraries}")
-    for count, outcome in (
-        (keys[Action.NONE], "keys that the store already had"),
-        (keys[Action.REPLACE], "keys that replaced a different value"),
-        (skipped, "keys left out because the store has a different value"),
-        (report.skipped_libraries, "libraries left out because the store has different code"),
-        (report.expired, "keys left out because they have expired"),
-        (report.removed, "keys of an interrupted import removed because the source no longer has them"),
-    ):
-        if count:
-            print(f"  {outcome}: {count:,}")
-    if report.modules:
-        _warn(f"the data of modules, such as search indexes, was left out: {', '.join(sorted(report.modules))}")
 
 
 def _print_later_writes(before: int | None, after: int | None) -> None:
@@ -214,8 +211,8 @@ def _print_later_writes(before: int | None, after: int | None) -> None:
         _warn("any writes that reached the source during the import may be missing from the store")
     elif after > before:
         _warn(
-            f"the source executed {_count(after - before, 'write command')} during the import, which may be missing "
-            "from the store. For an exact copy, stop the writers, empty the store and import again"
+            f"the source executed {after - before:,} write commands during the import, which may be missing "
+            "from the store. For an exact copy, empty the store and import again with --follow"
         )
     else:
         print("the source executed no write commands during the import; later ones will not be imported")
@@ -238,18 +235,16 @@ def _translate_source_errors(source: "RedisSource") -> Iterator[None]:
 def _translate_errors(consequence: str) -> Iterator[None]:
     """Convert errors to a CommandError whose last line is `consequence`."""
     from fastcore.resp import RespError
-    from fastcore_services.kv.importer.errors import ImportFailedError
+    from fastcore_services.kv.transfer.writer import TransferError
 
     try:
         yield
-    except ImportFailedError as error:
+    except TransferError as error:
         raise CommandError(f"{error}\n{consequence}") from None
     except RespError as error:
         raise CommandError(f"the store rejected a command: {error}\n{consequence}") from None
-    except sqlite3.Error as error:
-        raise CommandError(f"cannot store the list of keys in $TMPDIR or --work-dir: {error}\n{consequence}") from None
     except OSError as error:
         raise CommandError(f"I/O error: {error.strerror or error}\n{consequence}") from None
     except KeyboardInterrupt:
         print(consequence, file=sys.stderr)
-        raise
+        raise SystemExit(130) from None

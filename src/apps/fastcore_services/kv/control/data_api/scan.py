@@ -14,12 +14,12 @@ from msgspec import Struct
 
 from fastcore._internal import redis_glob
 from fastcore.resp import ReplyError
-from fastcore_services.kv.backup.leaderless import PARTITIONS
 from fastcore_services.kv.cluster.metadata.state import GROUPS_MAX
 from fastcore_services.kv.cluster.view import GroupView
 from fastcore_services.kv.config.leaderless import Leaderless
 from fastcore_services.kv.control.data_api.session import LOCAL, Command, Session, UnreachableError, checked
 from fastcore_services.kv.control.data_api.values import KeyInfo, describe_keys
+from fastcore_services.kv.transfer.leaderless import PARTITIONS
 
 PAGE_KEYS = 100
 """A page ends with the step that reaches this many keys."""

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from typing import IO
 
 from fastcore.resp import ReplyError, pack
-from fastcore_services.kv.backup.client import SLOTS, Address, Connection
-from fastcore_services.kv.backup.manifest import Progress
-from fastcore_services.kv.importer.errors import ImportFailedError
+from fastcore_services.kv.transfer.client import SLOTS, Address, Connection
+from fastcore_services.kv.transfer.manifest import Progress
+from fastcore_services.kv.transfer.writer import TransferError
 
 CHUNK_BYTES = 1 << 20
 SCAN_COUNT = 200
@@ -25,7 +25,7 @@ RDB_END = b"\xff" + bytes(8)  # A checksum of 0 is not verified.
 
 @dataclass(frozen=True)
 class RedisSource:
-    """A Redis server, or any node of a Redis Cluster. The methods raise OSError, RespError and ImportFailedError."""
+    """A Redis server, or any node of a Redis Cluster. The methods raise OSError and RespError."""
 
     address: Address
     username: str = ""
@@ -34,40 +34,39 @@ class RedisSource:
 
     def find_servers(self) -> list[Address]:
         """Return the servers that together hold all keys."""
-        with self._connect(self.address) as server:
+        with self.connect(self.address) as server:
             info = server.read_info()
             if info.get("redis_mode", info.get("server_mode")) == "sentinel":
-                raise ImportFailedError("the source is a Sentinel; give the address of the primary that it monitors")
+                raise TransferError("the source is a Sentinel; give the address of the primary that it monitors")
             if info.get("cluster_enabled") != "1":
                 if info.get("master_link_status", "up") != "up":
-                    raise ImportFailedError("the source is a replica that has lost its primary; import the primary")
+                    raise TransferError("the source is a replica that has lost its primary; import the primary")
                 return [self.address]
             ranges = server.execute("CLUSTER", "SLOTS")
         if missing := SLOTS - sum(last - first + 1 for first, last, *_ in ranges):
-            raise ImportFailedError(f"{missing} hash slots of the source cluster have no primary; repair it first")
+            raise TransferError(f"{missing} hash slots of the source cluster have no primary; repair it first")
         return sorted({((host or b"").decode() or self.address[0], port) for _, _, (host, port, *_), *_ in ranges})
 
     def list_databases(self) -> list[int]:
         """Return the numbers of the databases that have keys."""
-        with self._connect(self.address) as server:
+        with self.connect(self.address) as server:
             return _list_databases(server)
 
     def download_snapshot(self, address: Address, file: IO[bytes], progress: Progress) -> None:
         """Write a point-in-time snapshot to `file`. Raises ReplyError, before writing, if the server refuses."""
-        with self._connect(address) as server:
-            estimate = _estimate_size(server)
+        with self.connect(address) as server:
+            estimate = estimate_size(server)
             # These spare the server a file on its disk and a buffer of later writes. Old versions lack them.
             for option in (("capa", "eof"), ("rdb-only", "1")):
                 with suppress(ReplyError):
                     server.execute("REPLCONF", *option)
             server.send(pack("SYNC"))
-            with server.open_stream() as stream:
-                _receive_snapshot(stream, file, estimate, progress)
+            receive_snapshot(server, file, estimate, progress)
 
     def download_keys(self, address: Address, file: IO[bytes], progress: Progress) -> None:
         """Write the keys to `file` one by one. It may then contain a key more than once."""
-        with self._connect(address) as server:
-            estimate, info = _estimate_size(server), server.read_info()
+        with self.connect(address) as server:
+            estimate, info = estimate_size(server), server.read_info()
             is_recent = int(info["redis_version"].partition(".")[0]) >= 7
             file.write(RDB_HEADER)
             if is_recent:
@@ -87,7 +86,7 @@ class RedisSource:
         total = 0
         try:
             for address in servers:
-                with self._connect(address) as server:
+                with self.connect(address) as server:
                     stats = server.read_info("commandstats")
                     for name, _, flags, *_ in server.execute("COMMAND"):
                         if b"write" in flags and (calls := stats.get(f"cmdstat_{name.decode()}")):
@@ -96,7 +95,15 @@ class RedisSource:
             return None
         return total
 
-    def _connect(self, address: Address) -> "closing[Connection]":
+    def read_offset(self, replication_id: str) -> int | None:
+        """Return the length of a replication stream so far, or None unless the server is up to date with that one."""
+        with suppress(OSError, ReplyError), self.connect(self.address) as server:
+            info = server.read_info("replication")
+            if info["master_replid"] == replication_id and info.get("master_link_status", "up") == "up":
+                return int(info["master_repl_offset"])
+        return None
+
+    def connect(self, address: Address) -> "closing[Connection]":
         return closing(Connection(address, self.password, self.tls, username=self.username))
 
 
@@ -104,23 +111,30 @@ def _list_databases(server: Connection) -> list[int]:
     return [int(name[2:]) for name in server.read_info("keyspace") if re.fullmatch(r"db\d+", name)]
 
 
-def _estimate_size(server: Connection) -> int:
+def estimate_size(server: Connection) -> int:
     return int(server.read_info("memory").get("used_memory", 0))
 
 
-def _receive_snapshot(stream: IO[bytes], file: IO[bytes], estimate: int, progress: Progress) -> None:
-    """Copy the reply to SYNC, which starts either with its length or with a random mark that also ends it."""
-    while (header := stream.readline(1024)) == b"\n":  # The server sends these until the snapshot is ready.
-        pass
-    if header.startswith(b"-"):
-        raise ReplyError(header[1:].strip().decode(errors="replace"))
+def read_line(server: Connection) -> bytes:
+    """Return the next line without reading beyond it. Raises ReplyError for an error reply."""
+    line = b""
+    while not line.endswith(b"\n") and len(line) < 1024:
+        line = (line + server.receive(1)).lstrip(b"\n")  # The server sends newlines until the snapshot is ready.
+    if line.startswith(b"-LOADING"):
+        raise ConnectionRefusedError("the node is still loading its data")
+    if line.startswith(b"-"):
+        raise ReplyError(line[1:].strip().decode(errors="replace"))
+    return line
+
+
+def receive_snapshot(server: Connection, file: IO[bytes], estimate: int, progress: Progress) -> None:
+    """Copy a snapshot, which starts either with its length or with a random mark that also ends it."""
+    header = read_line(server)
     if not (match := re.fullmatch(rb"\$(?:(\d+)|EOF:(.{40}))\r\n", header)):
-        raise ReplyError(f"the reply starts with {header[:40]!r}" if header else "the connection was closed")
+        raise ReplyError(f"the reply starts with {header[:40]!r}")
     size, mark, tail = int(match[1] or 0), match[2], b""
     while tail != mark if mark else file.tell() < size:
-        if not (data := stream.read(CHUNK_BYTES if mark else min(CHUNK_BYTES, size - file.tell()))):
-            raise ConnectionResetError("the connection was closed before the end of the snapshot")
-        file.write(data)
+        file.write(data := server.receive(CHUNK_BYTES if mark else min(CHUNK_BYTES, size - file.tell())))
         tail = (tail + data[-40:])[-40:]
         progress(file.tell(), size or max(estimate, file.tell()))
     file.truncate(file.tell() - len(mark or b""))

@@ -16,7 +16,7 @@ import msgspec
 from msgspec import Struct
 
 from fastcore._internal import durable
-from fastcore._internal.kvsnapshot import SnapshotReader
+from fastcore._internal.kvtransfer import Batcher, SnapshotReader
 
 FORMAT = 2
 MANIFEST = "backup.json"
@@ -110,13 +110,13 @@ def read_manifest(directory: Path) -> Backup:
     return backup
 
 
-def verify(directory: Path, progress: Progress = lambda done, total: None) -> Backup:
+def verify(directory: Path, progress: Progress = lambda done, total: None, batcher: Batcher | None = None) -> Backup:
     """Verify the checksums of all files and return the manifest. Raises OSError, which names the damaged file."""
     backup, done = read_manifest(directory), 0
     for group in backup.groups:
         file = directory / group.file
         with SnapshotReader(file) as snapshot:
-            while snapshot.verify():
+            while snapshot.read(batcher):
                 progress(done + snapshot.position, backup.bytes)
             if snapshot.position != group.bytes:
                 raise _damaged(file, "the backup file is damaged: the file size does not match the manifest")

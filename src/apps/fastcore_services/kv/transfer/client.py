@@ -1,12 +1,14 @@
 """A blocking RESP client for backups and imports. In a cluster, it routes each command to its slot's leader."""
 
 import contextlib
+import itertools
+import select
 import socket
 import ssl
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from typing import IO, Any, TypeVar, cast
+from typing import Any, TypeVar
 
 from fastcore.resp import Reader, ReplyError, pack
 
@@ -84,11 +86,7 @@ class Connection:
     def read_reply(self) -> Any:
         """Return the next reply. An error reply is returned as a ReplyError, not raised."""
         while (reply := self._reader.gets()) is self:
-            with _as_connection_error():
-                data = self._socket.recv(1 << 18)
-            if not data:
-                raise ConnectionResetError("the node has closed the connection")
-            self._reader.feed(data)
+            self._reader.feed(self.receive(1 << 18))
         # A node that replies LOADING closes the connection right afterwards, so treat that node as unreachable.
         if isinstance(reply, ReplyError) and str(reply).startswith("LOADING"):
             raise ConnectionRefusedError("the node is still loading its data")
@@ -97,18 +95,29 @@ class Connection:
     def set_timeout(self, seconds: float) -> None:
         self._socket.settimeout(seconds)
 
-    def open_stream(self) -> IO[bytes]:
-        """Return an unbuffered file, which the caller must close, for reading a reply that is not in RESP."""
-        return cast("IO[bytes]", self._socket.makefile("rb", buffering=0))
+    def read_replies(self, count: int) -> list[Any]:
+        """Return the next `count` replies, as `read_reply` would, but without running Python code for each."""
+        replies: list[Any] = []
+        while len(replies) < count:
+            replies.append(self.read_reply())
+            replies += itertools.islice(iter(self._reader.gets, self), count - len(replies))
+        return replies
+
+    def receive(self, size: int) -> bytes:
+        """Return between 1 and `size` bytes, without parsing them."""
+        with _as_connection_error():
+            data = self._socket.recv(size)
+        if not data:
+            raise ConnectionResetError("the node has closed the connection")
+        return data
+
+    def has_input(self, seconds: float) -> bool:
+        """Wait until `receive` has something to return, and return False if that takes more than `seconds`."""
+        is_decrypted = isinstance(self._socket, ssl.SSLSocket) and self._socket.pending()
+        return bool(is_decrypted or select.select([self._socket], [], [], seconds)[0])
 
     def close(self) -> None:
         self._socket.close()
-
-
-def is_about_to_evict(info: dict[str, str]) -> bool:
-    """Return whether the fields of INFO show a node above its memory limit, whose excess is evicted moments later."""
-    evicts = info.get("maxmemory_policy", "noeviction") != "noeviction"
-    return evicts and 0 < int(info.get("maxmemory", 0)) < int(info.get("used_memory", 0))
 
 
 class StoreClient:
@@ -249,8 +258,8 @@ class StoreClient:
             if isinstance(error, ReplyError) and not str(error).startswith(RETRYABLE_ERRORS):
                 raise
 
-    def pipeline(self, db: int, requests: Sequence[tuple[int, bytes]]) -> list[Any]:
-        """Run encoded requests, each given with its hash slot, in database `db`. Return the replies, including errors.
+    def pipeline(self, requests: Sequence[tuple[int, bytes]]) -> list[Any]:
+        """Run encoded requests, each given with its hash slot. Return the replies, including errors.
 
         If a node fails or stops leading, all requests that were sent to it are sent again, so they must be idempotent.
         Raises TimeoutError if that continues for TIMEOUT.
@@ -265,37 +274,25 @@ class StoreClient:
             for i in pending:
                 batches.setdefault(leader_of_slot[requests[i][0]], []).append(i)
             # Send before reading any reply, so that the nodes work in parallel.
-            sent = [node for node, batch in batches.items() if self._send(node, db, [requests[i][1] for i in batch])]
-            for node in sent:
-                if (received := self._receive(node, db, len(batches[node]))) is not None:
-                    for i, reply in zip(batches.pop(node), received, strict=True):
+            for node, batch in batches.items():
+                with self.attempt(node):
+                    self.connection(node).send(b"".join(requests[i][1] for i in batch))
+            for node in batches.keys() & self._connections.keys():
+                with self.attempt(node):
+                    for i, reply in zip(
+                        batches[node], self.connection(node).read_replies(len(batches[node])), strict=True
+                    ):
+                        if isinstance(reply, ReplyError) and str(reply).startswith(RETRYABLE_ERRORS):
+                            raise reply
                         replies[i] = reply
+                    del batches[node]
             if not (pending := sorted(i for batch in batches.values() for i in batch)):
                 return replies
         raise AssertionError
 
-    def _send(self, address: Address, db: int, requests: list[bytes]) -> bool:
-        try:
-            connection = self.connection(address)
-            if db:
-                connection.execute("SELECT", db)
-                requests.append(pack("SELECT", 0))
-            connection.send(b"".join(requests))
-        except OSError:
-            self.disconnect(address)
-            return False
-        return True
-
-    def _receive(self, address: Address, db: int, count: int) -> list[Any] | None:
-        """Return the replies to the requests of `_send`, or None if any must be repeated or has an unknown outcome."""
-        try:
-            connection = self.connection(address)
-            replies = [connection.read_reply() for _ in range(count + bool(db))]
-        except OSError:
-            self.disconnect(address)
-            return None
-        errors = (str(reply) for reply in replies if isinstance(reply, ReplyError))
-        return None if any(error.startswith(RETRYABLE_ERRORS) for error in errors) else replies[:count]
+    def check_database(self, db: int) -> None:
+        """Raise ReplyError unless the store has the database `db`."""
+        self.run(0, lambda connection: (connection.execute("SELECT", db), connection.execute("SELECT", 0)))
 
     def is_fastcore(self) -> bool:
         """Return whether the server is a fastcore node, and not a Redis."""

@@ -6,9 +6,8 @@ They are restored with ordinary commands, so that the target validates them, che
 import errno
 
 from fastcore.resp import pack
-from fastcore_services.kv.backup.client import StoreClient
+from fastcore_services.kv.transfer.client import StoreClient
 
-SYSTEM_DB = 16
 OVERRIDES_KEY = b"overrides"
 """The key and its encoding are defined in cext/kv/server/config/overrides.h."""
 LIBRARY_PREFIX = b"library:"

@@ -15,8 +15,8 @@ from typing import Any
 
 from fastcore._internal import durable
 from fastcore.resp import ReplyError, RequestReader, pack
-from fastcore_services.kv.backup.client import PROBE_SECONDS, Address, Connection, StoreClient
-from fastcore_services.kv.backup.manifest import LeaderlessFile, digest
+from fastcore_services.kv.transfer.client import PROBE_SECONDS, Address, Connection, StoreClient
+from fastcore_services.kv.transfer.manifest import LeaderlessFile, digest
 
 PARTITIONS = 64
 """The number of hash partitions into which the server divides the keys of each leaderless prefix. A backup lists one

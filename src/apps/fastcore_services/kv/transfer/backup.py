@@ -5,9 +5,9 @@ import time
 from pathlib import Path
 
 from fastcore._internal import directories, durable
-from fastcore_services.kv.backup import leaderless
-from fastcore_services.kv.backup.client import SLOTS, Connection, StoreClient
-from fastcore_services.kv.backup.manifest import Backup, Progress, SnapshotFile, verify, write_manifest
+from fastcore_services.kv.transfer import leaderless
+from fastcore_services.kv.transfer.client import SLOTS, Connection, StoreClient
+from fastcore_services.kv.transfer.manifest import Backup, Progress, SnapshotFile, verify, write_manifest
 
 CHUNK_BYTES = 256 << 10
 POLL_SECONDS = 0.05

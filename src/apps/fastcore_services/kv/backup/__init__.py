@@ -1,1 +1,0 @@
-"""Online backup and restore of the key-value store through its RESP port."""

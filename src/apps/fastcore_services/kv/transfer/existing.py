@@ -1,0 +1,55 @@
+"""Checks what a store already holds, before a restore or an import writes to it."""
+
+import hashlib
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+
+from fastcore._internal.kvtransfer import MARKER, Batch, LargeValue
+from fastcore.resp import pack
+from fastcore_services.kv.transfer import leaderless
+from fastcore_services.kv.transfer.client import Connection, StoreClient
+from fastcore_services.kv.transfer.writer import PARTS_PREFIX, create_request_reader
+
+SCAN_COUNT = 1000
+
+Key = tuple[int, bytes]
+"""A database and a name."""
+
+
+def list_keys(batches: Iterable[Batch | LargeValue]) -> Iterator[Key]:
+    for batch in batches:
+        if isinstance(batch, LargeValue):
+            yield batch.db, batch.key
+        else:
+            yield from ((batch.db, words[1]) for words in create_request_reader().feed(batch.requests))
+
+
+def find_key(store: StoreClient, keys: Iterable[Key] = (), *, is_among: bool = False) -> Key | None:
+    """Return a key of the store that is, or is not, among `keys`. These are read only if the store has any key."""
+    buckets = defaultdict[bytes, bytearray](bytearray)  # Unlike a set, this needs only eight bytes per key.
+    unread, found = iter(keys), list[Key]()
+
+    def locate(key: Key) -> tuple[bytearray, bytes]:
+        digest = hashlib.blake2b(b"%d %b" % key, digest_size=10).digest()
+        return buckets[digest[:2]], digest[2:]
+
+    def matches(key: Key) -> bool:
+        if key == (0, MARKER) or key[1].startswith(PARTS_PREFIX):
+            return False
+        for bucket, digest in map(locate, unread):
+            bucket += digest
+        bucket, digest = locate(key)
+        return (digest in bucket) == is_among
+
+    store.run_on_leaders(lambda node: found.extend(filter(None, [next(filter(matches, _scan(node)), None)])))
+    return found[0] if found else next(filter(matches, ((0, key) for key in leaderless.list_all_keys(store))), None)
+
+
+def _scan(node: Connection) -> Iterator[Key]:
+    node.execute("DBSIZE")  # Unlike INFO, this makes a follower catch up.
+    for db in (int(name.removeprefix("db")) for name in node.read_info("keyspace")):
+        cursor = None
+        while cursor != b"0":
+            node.send(pack("SELECT", db) + pack("SCAN", cursor or 0, "COUNT", SCAN_COUNT) + pack("SELECT", 0))
+            _, (cursor, keys), _ = (node.read_result() for _ in range(3))
+            yield from ((db, key) for key in keys)

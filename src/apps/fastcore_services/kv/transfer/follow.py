@@ -1,0 +1,203 @@
+"""Keeps a store equal to a running Redis until the switch: loads its snapshot, and then applies its writes in order.
+
+Each batch of writes commits together with its end in the replication stream, so a later run continues exactly there.
+The store's own expiry is paused meanwhile. The source sends a DEL for each key that expires, and it may have extended a
+TTL that would end here before that write arrives.
+"""
+
+import contextlib
+import re
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from fastcore._internal.kvtransfer import MARKER
+from fastcore.resp import ReplyError, pack
+from fastcore_services.common.runtime.progress import readable_bytes
+from fastcore_services.kv.transfer.existing import find_key
+from fastcore_services.kv.transfer.manifest import Progress
+from fastcore_services.kv.transfer.rdb import Phases, RdbImport
+from fastcore_services.kv.transfer.replica import Feed, Replica
+from fastcore_services.kv.transfer.source import RedisSource
+from fastcore_services.kv.transfer.writer import TransferError, Writer, create_request_reader, join_requests
+
+PAUSE_MS = 600_000
+"""How long the store keeps expiry paused without hearing from the importer, and so how long a run can be resumed."""
+RENEW_SECONDS = 10.0
+POLL_SECONDS = 0.2
+QUIET_SECONDS = 1.0
+REPORT_SECONDS = 5.0
+BACKGROUND_COMMANDS = frozenset((b"DEL", b"UNLINK", b"HDEL", b"PUBLISH", b"SELECT"))
+"""Expiry and Sentinel cause these without any writer."""
+CAUGHT_UP = "caught up; to switch, stop everything that writes to the source"
+SAFE = "safe to switch if the writers are stopped: the store has all writes; press Ctrl-C or send SIGTERM to finish"
+
+
+class Stream:
+    """Turns a replication stream into requests for the store. `offset` and `db` describe the end of those returned."""
+
+    def __init__(self, offset: int, db: int) -> None:
+        self.offset, self.db = self._offset, self._db = offset, db
+        self.written_at = time.monotonic()
+        """When the last write of a client was parsed."""
+        self._reader = create_request_reader()
+        self._pending: list[bytes] = []
+        self._is_in_transaction = False
+
+    def parse(self, data: bytes) -> list[bytes]:
+        """Return the requests that `data` completes, without MULTI and EXEC. A transaction is returned whole."""
+        requests, now = list[bytes](), time.monotonic()
+        for words in self._reader.feed(data):
+            request, name = pack(*words), words[0].upper()
+            self._offset += len(request)
+            if name in (b"MULTI", b"EXEC"):
+                self._is_in_transaction = name == b"MULTI"
+            elif name not in (b"PING", b"REPLCONF"):
+                self._pending += _translate(name, words) or [request]
+                self._db = int(words[1]) if name == b"SELECT" else self._db
+                self.written_at = self.written_at if name in BACKGROUND_COMMANDS else now
+            if not self._is_in_transaction:
+                requests += self._pending
+                self._pending.clear()
+                self.offset, self.db = self._offset, self._db
+        return requests
+
+
+def _translate(name: bytes, words: list[bytes]) -> list[bytes] | None:
+    """Return the equivalent of a newer command, or None. The source sends a conditional write only if it succeeded."""
+    if name == b"SET" and len(words) > 4:
+        for at in range(3, len(words) - 1):
+            if words[at].upper() in (b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"):
+                return [pack(*words[:at], *words[at + 2 :])]
+    elif name == b"DELEX":
+        return [pack("DEL", words[1])]
+    elif name == b"MSETEX":
+        end = 2 + 2 * int(words[1])
+        options = [word for word in words[end:] if word.upper() not in (b"NX", b"XX")]
+        return [pack("SET", *words[at : at + 2], *options) for at in range(2, end, 2)]
+    return None
+
+
+class Follower:
+    """One run of `fastcore kv import --follow`. `report` receives lines for the user."""
+
+    def __init__(
+        self, source: RedisSource, writer: Writer, directory: Path, phases: Phases, report: Callable[[str], None]
+    ) -> None:
+        self._source, self._writer, self._phases, self._report = source, writer, phases, report
+        if writer.is_taken or (not writer.is_resumed and find_key(writer.store)):
+            raise TransferError("--follow requires an empty store; empty it with FLUSHALL")
+        replication_id, offset, db = (writer.position or "? -2 0").split()
+        self._feed, self._stream = Feed(directory, replication_id, int(offset)), Stream(int(offset), int(db))
+        self._replica = Replica(source, directory, self._feed, phases)
+        self._has_written = writer.is_resumed
+        self._is_loading = False
+        self._state, self._reported_at = "", 0.0
+        self._stopped_at = self._drained_at = float("inf")
+
+    def stop(self) -> None:
+        """Make `run` finish once the store has all writes. This is for a signal handler, and may raise."""
+        if self._is_loading or self._replica.problem or self._stopped_at < time.monotonic():
+            raise KeyboardInterrupt
+        self._stopped_at = time.monotonic()
+
+    def run(self) -> None:
+        """Follow the source until `stop`. Raises OSError and RespError."""
+        self._writer.commit()  # Expiry must pause before the source takes its snapshot.
+        self._replica.start()
+        try:
+            while not self._catch_up():
+                pass
+        except BaseException:
+            if not self._has_written:
+                with contextlib.suppress(OSError, ReplyError):
+                    self._writer.finish()
+            raise
+        finally:
+            self._replica.closed.set()
+            self._replica.join(1)
+            self._feed.close()
+            self._replica.feed.close()
+        self._writer.finish()
+
+    def _catch_up(self) -> bool:
+        """Apply the writes that the source has made until now, and return whether to finish."""
+        began, feed = time.monotonic(), self._feed
+        goal = self._source.read_offset(feed.replication_id)
+        while (problem := self._apply()) or self._stream.offset < (goal or 0):
+            lag = readable_bytes(max(feed.end, goal or 0) - self._stream.offset)
+            if problem or feed is not self._feed:  # The offsets may now belong to another stream.
+                return self._show(problem)
+            if time.monotonic() > began + QUIET_SECONDS:
+                self._show("behind", f": {time.monotonic() - began:.0f} s, {lag} of writes to apply")
+        if goal is None or feed is not self._feed:
+            return self._show("waiting for the source to report its position" if feed is self._feed else "")
+        is_quiet = began >= self._stream.written_at + QUIET_SECONDS
+        if self._stream.written_at > self._drained_at:
+            raise TransferError("it is not safe to switch, because clients still write to the source")
+        if began > self._stopped_at:
+            self._drained_at = min(self._drained_at, time.monotonic())
+            if is_quiet:
+                return True
+        self._show(SAFE if is_quiet else CAUGHT_UP)
+        while time.monotonic() < began + POLL_SECONDS:
+            self._apply()
+        return False
+
+    def _show(self, state: str, details: str = "") -> bool:
+        if state and (state != self._state or (details and time.monotonic() > self._reported_at + REPORT_SECONDS)):
+            self._report(state + details)
+            self._state, self._reported_at = state, time.monotonic()
+        return False
+
+    def _apply(self) -> str:
+        """Apply what has arrived, or wait briefly for that. Return why nothing can arrive, if there is a reason."""
+        if self._replica.error:
+            raise TransferError(f"cannot replicate the source: {self._replica.error}")
+        problem = self._replica.problem  # A new feed is in place before the problem ends.
+        if self._replica.feed is not self._feed:
+            self._feed.close()
+            self._feed = self._replica.feed
+            self._load_snapshot()
+        select = pack("SELECT", self._stream.db)
+        if requests := self._stream.parse(self._feed.read(self._writer.batch_bytes, POLL_SECONDS / 2)):
+            # SWAPDB would move the marker to another database.
+            self._writer.commit(join_requests([pack("DEL", MARKER), select, *requests]), self._get_position())
+        self._renew_pause()
+        return problem
+
+    def _get_position(self) -> str:
+        return f"{self._feed.replication_id} {self._stream.offset} {self._stream.db}"
+
+    def _renew_pause(self) -> None:
+        if time.monotonic() > self._writer.committed_at + RENEW_SECONDS:
+            self._writer.commit(position=self._writer.position and self._get_position())
+
+    @contextlib.contextmanager
+    def _show_phase(self, name: str) -> Iterator[Progress]:
+        def advance(done: int, total: int) -> None:
+            progress(done, total)
+            self._renew_pause()
+
+        with self._phases(name) as progress:
+            yield advance
+
+    def _load_snapshot(self) -> None:
+        snapshot, self._is_loading = self._feed.snapshot, True
+        assert snapshot
+        self._writer.commit(position="")
+        transfer = RdbImport({"the source's snapshot": snapshot}, self._writer, self._show_phase, {}, "replace")
+        if self._has_written:
+            if not transfer.contents.keys and find_key(self._writer.store):
+                raise TransferError("the source has lost all its keys, so the store may have the only copy")
+            self._report("the source cannot continue where it left off; replacing the store's keys")
+            self._writer.commit(join_requests([pack("FLUSHALL"), pack("FUNCTION", "FLUSH")]))
+        self._has_written = True
+        transfer.write()
+        snapshot.seek(0)  # If the source is itself a replica, its stream does not start with SELECT.
+        db = re.search(rb"\xfa\x0erepl-stream-db\xc0(.)", snapshot.read(512), re.DOTALL)
+        snapshot.close()
+        self._stream = Stream(self._feed.start, db[1][0] if db else 0)
+        self._writer.commit(position=self._get_position())
+        self._is_loading = False
+        self._show(f"loaded {transfer.summarize()}; applying the source's writes")

@@ -1,0 +1,131 @@
+"""Imports RDB files. They are validated first, so that nothing is written if one is corrupt or cannot be imported."""
+
+import os
+import re
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager
+from typing import IO, Literal
+
+from fastcore._internal.kvtransfer import Batch, Batcher, LargeValue, RdbError, RdbReader
+from fastcore.resp import ReplyError
+from fastcore_services.kv.transfer import leaderless
+from fastcore_services.kv.transfer.existing import find_key, list_keys
+from fastcore_services.kv.transfer.manifest import Progress
+from fastcore_services.kv.transfer.writer import TransferError, Writer, describe_key
+
+VALUE_BYTES_MAX = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2
+ADVICE = "use --replace to overwrite what the store has, or --skip-existing to keep it"
+
+Phases = Callable[[str], AbstractContextManager[Progress]]
+"""Returns a progress display for the phase with the given name."""
+Existing = Literal["fail", "replace", "skip"]
+"""What to do with a key or function library that the store already has."""
+
+
+class RdbImport:
+    """Validates `files` on construction; `write` then imports them. Both raise OSError and ReplyError.
+
+    Args:
+        files: Seekable files, by a name for messages.
+        databases: The store's database for each source database to import. If empty, all keep their numbers.
+    """
+
+    def __init__(
+        self,
+        files: Mapping[str, IO[bytes]],
+        writer: Writer,
+        phases: Phases,
+        databases: dict[int, int],
+        existing: Existing,
+    ) -> None:
+        self._files, self._writer, self._phases, self._databases = files, writer, phases, databases
+        self._existing = existing
+        self.contents = Batcher(databases=databases)
+        list(self._read("validate", self.contents))
+        try:
+            writer.store.check_database(db := max(self.contents.databases, default=0))
+        except ReplyError as error:
+            raise TransferError(
+                f"the store has no database {db} ({error}); choose databases with --db, or renumber them, as in "
+                f"--db {db}:0"
+            ) from None
+        if prefixes := tuple(prefix.encode() for prefix in leaderless.fetch_kinds(writer.store)):
+            for db, key in self._list_keys():
+                if db == 0 and key.startswith(prefixes):
+                    raise TransferError(f"the key {describe_key(db, key)} has a leaderless prefix; rename it")
+        self.libraries = self._choose_libraries()
+        if existing == "fail":
+            self._check_keys()
+
+    def write(self) -> None:
+        """Write the function libraries and the keys."""
+        self._writer.commit()
+        for code in self.libraries:
+            self._writer.store.execute_on_leaders("FUNCTION", "LOAD", "REPLACE", code)
+        for batch in self._read("import", self._writer.create_batcher(self._databases, self._existing != "skip")):
+            self._writer.write(batch)
+
+    def summarize(self) -> str:
+        """Describe what was imported, and what was not."""
+        keys, libraries = self.contents.keys - self._writer.skipped, len(self.libraries)
+        text = f"{keys:,} key{'s' * (keys != 1)} and {libraries} function librar{'y' if libraries == 1 else 'ies'}"
+        if self._writer.skipped:
+            text += f", but not {self._writer.skipped:,} that the store already had"
+        if self.contents.modules:
+            text += f", but not the data of modules, such as search indexes: {', '.join(sorted(self.contents.modules))}"
+        return text
+
+    def _read(self, phase: str, batcher: Batcher) -> Iterator[Batch | LargeValue]:
+        done, total = 0, sum(file.seek(0, os.SEEK_END) for file in self._files.values())
+        with self._phases(phase) as progress:
+            for name, file in self._files.items():
+                file.seek(0)
+                reader = RdbReader(file, VALUE_BYTES_MAX)
+                try:
+                    while reader.read(batcher):
+                        yield from batcher.take()
+                        progress(done + reader.position, total)
+                except RdbError as error:
+                    raise TransferError(_explain(name, error)) from None
+                done += reader.position
+            yield from batcher.take(is_last=True)
+            progress(done, total)
+
+    def _list_keys(self) -> Iterator[tuple[int, bytes]]:
+        return list_keys(self._read("compare", self._writer.create_batcher(self._databases)))
+
+    def _check_keys(self) -> None:
+        """Raise TransferError if the import would overwrite a key, or leave one of its own earlier run outdated."""
+        is_resumed = self._writer.is_resumed
+        if self._writer.is_taken:
+            raise TransferError(f"the store has an interrupted restore, or import of another source; {ADVICE}")
+        if key := find_key(self._writer.store, self._list_keys(), is_among=not is_resumed):
+            raise TransferError(
+                f"cannot resume: the store has keys that the source lacks, such as {describe_key(*key)}; empty the "
+                "store, or use --replace to keep those keys"
+                if is_resumed
+                else f"the store already has keys of the source, such as {describe_key(*key)}; {ADVICE}"
+            )
+
+    def _choose_libraries(self) -> list[bytes]:
+        libraries = {}
+        for code in self.contents.libraries:
+            match = re.match(rb"""#![^\n]*\s["']?(?i:name)=["']?(\w+)""", code)
+            libraries[match[1] if match else code] = code
+        for fields in self._writer.store.execute(0, "FUNCTION", "LIST", "WITHCODE") if libraries else ():
+            name, code = fields[1], fields[-1]
+            if libraries.get(name, code) != code and self._existing == "fail":
+                raise TransferError(f"the store has another function library called '{name.decode()}'; {ADVICE}")
+            if self._existing == "skip":
+                libraries.pop(name, None)
+        return list(libraries.values())
+
+
+def _explain(name: str, error: RdbError) -> str:
+    where = f"at offset {error.offset}"
+    if error.key is not None:
+        where += f", in the key {describe_key(error.db, error.key)}"
+    if not error.unsupported:
+        return f"{name} is corrupt {where}: {error}"
+    advice = "" if error.key is None else "\nconvert or delete this key in Redis"
+    return f"{name} cannot be imported {where}: {error}{advice}"

@@ -1,0 +1,213 @@
+"""Writes the keys of a restore or an import, so that neither a retry nor a second run applies a request twice.
+
+The key MARKER exists while a transfer is incomplete. Its value names the source, the last write, and the position in
+the source's replication stream, if any.
+
+A stalled node could run the requests of an abandoned connection much later. Such connections are fenced off:
+
+* Without shards, they may be on any node behind a load balancer. Each write is a transaction that watches and rewrites
+  the marker, so it fails if another has committed since it began.
+* With shards, a transaction cannot span slots, but only a slot's leader accepts writes, and all requests are
+  idempotent. Each new connection to a node closes the earlier ones.
+"""
+
+import contextlib
+import itertools
+import re
+import secrets
+import sys
+import time
+from collections.abc import Sequence
+from typing import Any
+
+from fastcore._internal.kvtransfer import MARKER, Batch, Batcher, LargeValue
+from fastcore.hashing import crc16_slot
+from fastcore.resp import ReplyError, RequestReader, pack
+from fastcore_services.kv.transfer.client import RETRYABLE_ERRORS, Connection, StoreClient
+
+MARKER_SLOT = crc16_slot(MARKER)
+PARTS_PREFIX = b"fastcore:parts:"
+PARTS_TTL_MS = 3_600_000
+CLIENT_NAME = b"fastcore-restore"
+BATCH_BYTES = 512 << 10
+VALUE_BYTES_MAX = 64 << 20
+"""A larger value is uploaded in parts."""
+EVICTION_CHECK_SECONDS = 1.0
+
+
+class TransferError(OSError):
+    """The transfer cannot continue. The message says why, and what to do."""
+
+
+def describe_key(db: int, name: bytes) -> str:
+    """Return a printable, possibly shortened name of a key, with its database."""
+    return f"{repr(name[:100])[1:]}{'...' * (len(name) > 100)} (database {db})"
+
+
+def create_request_reader() -> RequestReader:
+    return RequestReader(max_arguments=1 << 30, max_request_bytes=(1 << 31) - 1)
+
+
+def join_requests(requests: Sequence[bytes], db: int = 0) -> Batch:
+    return Batch(db, len(requests), b"".join(requests))
+
+
+class Writer:
+    """One run of a transfer, which owns the store from its first `commit`. The methods raise OSError or ReplyError.
+
+    Args:
+        source_id: Identifies the backup or the Redis. It has no spaces.
+        pause_ms: If not 0, each write keeps keys from expiring for so long. The marker expires when that pause ends.
+    """
+
+    def __init__(self, store: StoreClient, source_id: str, pause_ms: int = 0):
+        self.store, self._source_id, self._pause_ms = store, source_id, pause_ms
+        store.prepare_connections(self._prepare)
+        limit = 16 << 20
+        with contextlib.suppress(ReplyError):  # The user may not be allowed to run CONFIG.
+            limit = int(store.execute(0, "CONFIG", "GET", "proto-max-bulk-len")[1])
+        self.batch_bytes = min(BATCH_BYTES, limit // 4)
+        self._value_bytes = min(VALUE_BYTES_MAX, limit // 2) if store.is_fastcore() else sys.maxsize
+        self._evicted_before: dict[str, int] = {}
+        self._checked_at = self.committed_at = -float("inf")
+        self._replace = True
+        self.skipped = 0
+        """The number of keys that were left out because they exist."""
+        for _ in range(2):  # The last transaction of an interrupted run may still commit, until this one has.
+            self._marker: bytes | None = store.execute(MARKER_SLOT, "GET", MARKER)
+            found_id, *rest = (self._marker or b"").decode(errors="replace").split(" ", 2)
+            self.is_resumed = found_id == source_id
+            self.position = "".join(rest[1:]) if self.is_resumed else ""
+            with contextlib.suppress(TransferError):
+                if self.is_resumed:
+                    self.commit()
+                break
+        self.is_taken = self._marker is not None and not self.is_resumed
+
+    def _prepare(self, connection: Connection) -> None:
+        # A weaker level could lose writes that are not repeated. Redis and nodes without a log have no such levels.
+        with contextlib.suppress(ReplyError):
+            connection.execute("CONSISTENCY", "READ", "linearizable", "WRITE", "flushed")
+        if self.store.is_sharded:
+            for number in re.findall(rb"(?m)^id=(\d+) .* name=%b " % CLIENT_NAME, connection.execute("CLIENT", "LIST")):
+                connection.execute("CLIENT", "KILL", "ID", number)
+            connection.execute("CLIENT", "SETNAME", CLIENT_NAME)
+
+    def create_batcher(self, databases: dict[int, int] | None = None, replace: bool = True) -> Batcher:
+        """Return a Batcher whose batches fit the store's limits."""
+        self._replace = replace
+        return Batcher(self.batch_bytes, self._value_bytes, databases, replace)
+
+    def write(self, batch: Batch | LargeValue) -> None:
+        """Write keys. Each appears completely or not at all."""
+        if isinstance(batch, LargeValue):
+            self._write_in_parts(*batch)
+        elif self.store.is_sharded:
+            self.commit()
+            commands = create_request_reader().feed(batch.requests)
+            self._check_replies(batch, self.store.pipeline([(crc16_slot(c[1]), pack(*c)) for c in commands]))
+        else:
+            self.commit(batch)
+
+    def _write_in_parts(self, db: int, key: bytes, expires_ms: int, payload: bytes) -> None:
+        slot, size = crc16_slot(key), self._value_bytes // 2
+        parts = next(name for n in itertools.count() if crc16_slot(name := PARTS_PREFIX + b"%d" % n) == slot)
+        self.write(join_requests([pack("DEL", parts)], db))
+        for number, start in enumerate(range(0, len(payload), size)):
+            # LTRIM removes the second copy of a part that was sent to a shard again.
+            push, trim = pack("RPUSH", parts, payload[start : start + size]), pack("LTRIM", parts, 0, number)
+            self.write(join_requests([push, trim, pack("PEXPIRE", parts, PARTS_TTL_MS)], db))
+        restore = pack("RESTOREFROM", key, expires_ms, parts, "ABSTTL", *["REPLACE"] * self._replace)
+        self.write(join_requests([restore, pack("DEL", parts)], db))
+
+    def commit(self, batch: Batch | None = None, position: str | None = None) -> None:
+        """Run `batch` exactly once, in a transaction that also stores `position` unless that is None."""
+        if time.monotonic() > self._checked_at + EVICTION_CHECK_SECONDS:
+            self.store.run_on_leaders(self._check_evictions)
+        self.position = self.position if position is None else position
+        marker = f"{self._source_id} {secrets.token_hex(8)} {self.position}".encode()
+        tail = [pack("SET", MARKER, marker)]
+        if self._pause_ms:
+            tail = [pack("SET", MARKER, marker, "PX", self._pause_ms), pack("PAUSEEXPIRY", self._pause_ms)]
+        try:
+            self._transact(batch or join_requests([]), tail, marker)
+        except TransferError:
+            if batch and self.position:  # The stream cannot continue without the rejected write.
+                self.commit(position="")
+            raise
+
+    def finish(self, requests: Sequence[bytes] = ()) -> None:
+        """Run `requests`, which have no keys, and mark the transfer as complete.
+
+        Both happen atomically, because the requests may change the credentials that a second run needs.
+        """
+        self.store.run_on_leaders(self._check_evictions)
+        tail = [pack("DEL", MARKER), *[pack("PAUSEEXPIRY", 0)] * bool(self._pause_ms)]
+        self._transact(join_requests(requests), tail, None)
+
+    def _transact(self, batch: Batch, tail: list[bytes], marker: bytes | None) -> None:
+        """Run `batch`, and then `tail`, which must give the marker the value `marker`."""
+        is_sent = False
+
+        def attempt(connection: Connection) -> list[Any]:
+            nonlocal is_sent
+            connection.send(pack("WATCH", MARKER) + pack("GET", MARKER))
+            connection.read_result()
+            found = connection.read_result()
+            if is_sent and found == marker:  # Only the reply to the previous attempt was lost.
+                return []
+            self._check_owner(found)
+            is_sent = True
+            head = pack("MULTI") + pack("SELECT", batch.db)
+            connection.send(b"".join([head, batch.requests, pack("SELECT", 0), *tail, pack("EXEC")]))
+            *queued, replies = connection.read_replies(batch.size + len(tail) + 4)
+            if replies is None:
+                raise ConnectionAbortedError("a transaction of another connection has committed first")
+            if isinstance(replies, ReplyError):
+                self._check_replies(batch, queued[2:])
+                raise replies
+            return list(replies[1:])
+
+        replies = self.store.run(MARKER_SLOT, attempt)
+        self._marker, self.committed_at = marker, time.monotonic()
+        self._check_replies(batch, replies)
+
+    def _check_replies(self, batch: Batch, replies: list[Any]) -> None:
+        """Raise the first error. If it belongs to a request of `batch`, name that request's key."""
+        if ReplyError not in map(type, replies):
+            return
+        db = batch.db
+        for words, reply in itertools.zip_longest(create_request_reader().feed(batch.requests), replies):
+            if not isinstance(reply, ReplyError):
+                db = int(words[1]) if words and words[0] == b"SELECT" else db
+            elif not words or str(reply).startswith(RETRYABLE_ERRORS):
+                raise reply
+            elif not self._replace and str(reply).startswith("BUSYKEY"):
+                self.skipped += 1
+            elif not (self.store.is_sharded and str(reply) == "ERR no such key"):  # A repeated RESTOREFROM.
+                name = words[0].decode(errors="replace").upper()
+                key = words[2:3] if name in ("BITOP", "XGROUP") else words[1:2]
+                subject = f"{name} of the key {describe_key(db, key[0])}" if key else name
+                raise TransferError(f"the store rejected {subject}: {reply}")
+
+    def _check_evictions(self, node: Connection) -> None:
+        """Raise TransferError if the node has evicted keys since the first call for it, or is about to."""
+        node.execute("DBSIZE")  # Unlike INFO, this makes a follower catch up.
+        info, self._checked_at = node.read_info(), time.monotonic()
+        evicted = int(info.get("evicted_keys", 0))
+        is_full = 0 < int(info.get("maxmemory", 0)) < int(info.get("used_memory", 0))
+        will_evict = is_full and info.get("maxmemory_policy") != "noeviction"
+        if evicted > self._evicted_before.setdefault(info.get("run_id", ""), evicted) or will_evict:
+            raise TransferError(
+                "the data does not fit in the store's memory limit, so keys are evicted; raise `maxmemory`, empty the "
+                "store and start again"
+            )
+
+    def _check_owner(self, found: bytes | None) -> None:
+        if found is None and self._marker:
+            raise TransferError(
+                f"the key {MARKER.decode()} was deleted, evicted or has expired, so the store may have lost restored "
+                "keys; check that the data fits in `maxmemory`, empty the store and start again"
+            )
+        if found != self._marker:
+            raise TransferError("another restore or import into this store has started; wait until it has finished")

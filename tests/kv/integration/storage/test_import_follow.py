@@ -1,0 +1,235 @@
+"""`fastcore kv import --follow`, and the pause of expiry that it relies on."""
+
+import signal
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+
+from fastcore.resp import pack
+from fastcore_services.kv.transfer.client import Connection, StoreClient
+from fastcore_services.kv.transfer.follow import Stream
+from fastcore_services.kv.transfer.writer import MARKER, Writer, join_requests
+from perf.support import programs
+from tests.kv.support.follow import NO_DELAY, Importer, migrate
+from tests.kv.support.process import KvProcess
+from tests.kv.support.rdb import read_all
+from tests.support.fragmenting import Pki
+from tests.support.redis_server import RedisServer
+from tests.support.waiting import eventually
+
+SERVERS = sorted(
+    {*filter(None, [programs.find_system("redis-server"), *map(programs.find, ["redis-server", "valkey-server"])])}
+)
+"""The system's Redis, and the current Redis and Valkey if tools/benchmark-peers has installed them."""
+LIBRARY = "#!lua name=%s\nredis.register_function('%s', function() return 42 end)"
+WRITES = """\
+flushall|set a 1 ex 900|set a 2 ifeq 1|set a 3 ifne 1 keepttl|incrbyfloat a 1.5|set gone 1|delex gone|increx n ex 900
+msetex 2 b 1 c 2 nx ex 900|getex b persist|expire c 1000 gt|rpush l 1 2 3 4|blpop l 1|lmpop 1 l left|sadd s 1 2 3|spop s 2
+hset h f 1 g 2 i 3 j 4|hexpire h 900 fields 2 f j|hincrbyfloat h f 1.5|hsetex h ex 900 fields 1 k 1|hgetdel h fields 1 i
+hgetex h persist fields 1 j|xadd x maxlen ~ 10 * f v|xadd x * f v|xgroup create x g 0|xreadgroup group g c streams x >
+zadd z 1 a 2 b|bzpopmin z 1|copy z y db 1|move s 1|swapdb 0 1|publish news hello|set brief 1 px 1|function delete old
+eval redis.call('incr','e')redis.call('select',1)redis.call('incr','e') 0|set last 1"""
+Follow = Callable[..., Importer]
+
+
+@pytest.fixture(scope="module")
+def running_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
+    process = KvProcess(tmp_path_factory.mktemp("follow"))
+    yield process
+    process.kill()
+
+
+@pytest.fixture
+def node(running_node: KvProcess) -> KvProcess:
+    with running_node.client() as client:
+        client.flushall(), client.function_flush(), client.execute_command("PAUSEEXPIRY", 0)
+    return running_node
+
+
+@pytest.fixture
+def ours(node: KvProcess) -> Iterator[redis.Redis]:
+    with node.client(2, decode_responses=False) as client:
+        yield client
+
+
+@pytest.fixture
+def source(tmp_path: Path) -> Iterator[RedisServer]:
+    with closing(RedisServer(tmp_path, NO_DELAY)) as server:
+        yield server
+
+
+@pytest.fixture
+def follow(node: KvProcess, tmp_path: Path) -> Iterator[Follow]:
+    """Return a function that starts an importer."""
+    with ExitStack() as stack:
+        yield lambda url, *flags: stack.enter_context(closing(Importer(tmp_path, url, "--port", node.port, *flags)))
+
+
+def wait_until_passed(client: redis.Redis, at_ms: int) -> None:
+    eventually(lambda: (now := client.time())[0] * 1000 + now[1] // 1000 > at_ms, "the expiry time")
+
+
+def test_keys_move_under_constant_writes_through_a_dropped_link(source: RedisServer, node: KvProcess) -> None:
+    assert migrate(source, [node.port], 2000, lambda: None)[0] > 1000
+
+
+def test_stream_returns_whole_transactions_with_their_offset_and_database() -> None:
+    first, second = pack("INCR", "a"), [pack("SELECT", 2), pack("INCR", "b")]
+    data = b"".join([first, pack("PING"), pack("MULTI"), *second, pack("EXEC")])
+    for cut in range(data.index(b"MULTI"), len(data)):
+        stream = Stream(100, 1)
+        assert (stream.parse(data[:cut]), stream.offset, stream.db) == ([first], 100 + len(first + pack("PING")), 1)
+        assert (stream.parse(data[cut:]), stream.offset, stream.db) == (second, 100 + len(data), 2)
+
+
+@pytest.mark.parametrize("is_delivered", [False, True])
+def test_batch_is_applied_once_if_its_connection_fails(
+    is_delivered: bool, node: KvProcess, ours: redis.Redis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    send = Connection.send
+
+    def fail_once(connection: Connection, requests: bytes) -> None:
+        if b"INCR" not in requests:
+            return send(connection, requests)
+        monkeypatch.undo()
+        send(connection, requests if is_delivered else requests[:-5])
+        eventually(lambda: ours.exists("n") == is_delivered, "the write")
+        raise ConnectionResetError
+
+    with closing(StoreClient(("127.0.0.1", node.port))) as store:
+        monkeypatch.setattr(Connection, "send", fail_once)
+        Writer(store, "source").commit(join_requests([pack("INCR", "n")]), "position")
+        assert (ours.get("n"), Writer(store, "source").position) == (b"1", "position")
+
+
+@pytest.mark.parametrize("restart", [False, pytest.param(True, marks=pytest.mark.full)])
+def test_nothing_expires_until_the_pause_ends(restart: bool, node: KvProcess, ours: redis.Redis) -> None:
+    ours.execute_command("PAUSEEXPIRY", 10**6)
+    ours.set("early", 1, px=20)
+    at_ms = ours.pexpiretime("early")
+    wait_until_passed(ours, at_ms)
+    ours.set("set", 1, pxat=at_ms), ours.set("expire", 1), ours.pexpireat("expire", at_ms)
+    ours.restore("restore", at_ms, ours.dump("set"), absttl=True)
+    ours.hset("hash", "f", 1), ours.hpexpireat("hash", at_ms, "f")
+    ours.execute_command("HSETEX", "hash", "PXAT", at_ms, "FIELDS", 1, "g", 1)
+    ours.restore("fields", 0, ours.dump("hash"))
+    if restart:
+        ours.save(), ours.close(), node.kill(), node.start()
+    assert (len(ours.keys()), ours.hlen("hash"), ours.hlen("fields"), ours.pttl("early")) == (6, 2, 2, 0)
+    ours.execute_command("PAUSEEXPIRY", 20)
+    eventually(lambda: ours.dbsize() == 0, "the end of the pause")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("diskless", ["yes", "no"])
+@pytest.mark.parametrize("command", SERVERS)
+def test_propagated_commands_have_the_same_effect(
+    command: str, diskless: str, node: KvProcess, ours: redis.Redis, follow: Follow, tmp_path: Path
+) -> None:
+    pki = Pki(tmp_path)
+    tls = {"tls-cert-file": str(pki.pem), "tls-key-file": str(pki.pem), "tls-ca-cert-file": str(pki.ca_file)}
+    with closing(RedisServer(tmp_path, tls | NO_DELAY | {"repl-diskless-sync": diskless}, command=command)) as source:
+        theirs = source.client(protocol=2)
+        theirs.execute_command("ACL", "SETUSER", "copier", "on", ">secret", "+psync", "+replconf", "+info")
+        theirs.function_load(LIBRARY % ("old", "old")), theirs.set("flushed", 1)
+        url = f"rediss://copier:secret@127.0.0.1:{source.public_port}"
+        importer = follow(url, "--source-ca", pki.ca_file, "--source-cert", pki.pem)
+        importer.wait_for("safe to switch")
+        theirs.function_load(LIBRARY % ("new", "new"))
+        theirs.response_callbacks.clear()
+        for line in WRITES.replace("\n", "|").split("|"):
+            with suppress(redis.ResponseError):  # Each server lacks some of the commands.
+                theirs.execute_command(*line.split())
+        assert theirs.execute_command("WAIT", 1, 600) == 0
+        importer.finish()
+        for db in (0, 1):
+            with node.client(2, db=db, decode_responses=False) as client:
+                other = source.client(protocol=2, db=db)
+                if client.exists("x"):  # The other fields of XINFO depend on the version.
+                    assert client.xpending("x", "g") == other.xpending("x", "g")
+                    assert client.xrange("x") == other.xrange("x")
+                    client.delete("x"), other.delete("x")
+                assert read_all(client) == read_all(other)
+                with suppress(redis.ResponseError):
+                    assert other.hpexpiretime("h", *"fgjk") == client.hpexpiretime("h", *"fgjk")
+        assert [library[1] for library in ours.function_list()] == [b"new"]
+
+
+@pytest.mark.full
+def test_second_run_resumes_and_keeps_a_key_whose_ttl_was_extended_meanwhile(
+    source: RedisServer, ours: redis.Redis, follow: Follow
+) -> None:
+    theirs, other = source.client(protocol=2), source.client(db=2)
+    importer = follow(source.url)
+    importer.wait_for("caught up")
+    theirs.set("session", 1, px=3000), other.incr("n")
+    eventually(lambda: ours.info("keyspace").get("db2"), "the writes")
+    importer.close()
+    other.incr("n"), theirs.expire("session", 900)
+    wait_until_passed(ours, ours.pexpiretime("session"))
+    importer = follow(source.url.removesuffix("/0"))
+    importer.wait_for("safe to switch")
+    importer.finish()
+    assert (read_all(ours), theirs.info("stats")["sync_full"]) == (read_all(theirs), 1)
+    assert ours.pipeline().select(2).get("n").select(0).execute()[1] == b"2"
+
+
+@pytest.mark.full
+def test_full_resynchronization_removes_deleted_keys_unless_the_source_has_lost_all(
+    source: RedisServer, ours: redis.Redis, follow: Follow
+) -> None:
+    theirs = source.client(protocol=2)
+    theirs.config_set("repl-backlog-size", 16384), theirs.mset({"kept": 1, "deleted": 1})
+    importer = follow(source.url)
+    importer.wait_for("caught up")
+    importer.process.send_signal(signal.SIGSTOP)
+    theirs.client_kill_filter(_type="replica"), theirs.delete("deleted")
+    for _ in range(20):
+        theirs.append("long", "x" * 50_000)
+    importer.process.send_signal(signal.SIGCONT)
+    importer.wait_for("replacing the store's keys"), importer.wait_for("safe to switch")
+    assert set(ours.keys()) == {b"kept", b"long", MARKER}
+    source.stop(), source.start()
+    importer.wait_for("the store may have the only copy")
+    assert ours.exists("kept", "long") == 2
+
+
+@pytest.mark.full
+def test_replica_is_followed_in_the_database_that_its_stream_had_selected(
+    source: RedisServer, node: KvProcess, follow: Follow, tmp_path: Path
+) -> None:
+    (tmp_path / "replica").mkdir()
+    with closing(RedisServer(tmp_path / "replica", NO_DELAY)) as replica, node.client(db=5) as client:
+        theirs = source.client(db=5)
+        replica.client().replicaof("127.0.0.1", source.port)
+        eventually(lambda: theirs.set("first", 1) and theirs.wait(1, 100), "the replica")
+        importer = follow(replica.url.removesuffix("/0"))
+        importer.wait_for("caught up")
+        theirs.set("second", 1), theirs.wait(1, 0)
+        importer.finish()
+        assert client.exists("first", "second") == 2
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("fault", ["rejected write", "active writer", "other keys"])
+def test_switch_is_refused(fault: str, source: RedisServer, ours: redis.Redis, follow: Follow) -> None:
+    theirs: Any = source.client()
+    if fault == "other keys":
+        ours.set("precious", 1)
+        follow(source.url).wait_for("requires an empty store")
+        return
+    importer = follow(source.url)
+    importer.wait_for("caught up")
+    if fault == "rejected write":
+        ours.set("visits", "text"), theirs.incr("visits")
+        importer.wait_for("rejected INCRBY of the key 'visits' (database 0)")
+        assert importer.process.wait(60) == 1
+        follow(source.url).wait_for("replacing the store's keys")
+    else:
+        theirs.incr("visits"), importer.process.send_signal(signal.SIGTERM)
+        eventually(lambda: theirs.incr("visits") and importer.process.poll() == 1, "the refusal")
+        assert "not safe to switch" in importer.output
