@@ -11,22 +11,36 @@ typedef struct slot {
     uint64_t end;        /* Cumulative size in bytes of all entries up to and including this one. */
 } slot;
 
+/* Consecutive evicted entries of one term, which are sent in one message. */
+typedef struct entry_run {
+    uint64_t last, term;
+    uint64_t end; /* Like slot.end, for the last entry. */
+} entry_run;
+
 typedef struct raft_log {
-    slot *slots;
+    slot *slots; /* The entries after evicted_index. */
     uint32_t head, len, cap;
+    entry_run *runs; /* The entries after snapshot_index, up to evicted_index. */
+    uint32_t runs_len, runs_cap;
+    uint64_t evicted_index;
     uint64_t snapshot_index, snapshot_term;
     uint64_t compacted_bytes;
 } raft_log;
 
-static inline uint64_t raft_log_last_index(const raft_log *l) { return l->snapshot_index + l->len; }
+static inline uint64_t raft_log_last_index(const raft_log *l) { return l->evicted_index + l->len; }
 /* Return the term of the entry at `index`, or 0 if the index is out of range. */
 uint64_t raft_log_term(const raft_log *l, uint64_t index);
 const fc_raft_entry *raft_log_at(const raft_log *l, uint64_t index);
+/* Return the size of the entries after `after`. Evicted entries count only as whole runs. */
 uint64_t raft_log_bytes(const raft_log *l, uint64_t after, uint64_t upto);
 /* Return the last index of a batch of at most `bytes` that follows `after`. A larger entry is a batch by itself. */
 uint64_t raft_log_batch_end(const raft_log *l, uint64_t after, uint64_t bytes);
 /* Append a copy of `entry`. Returns 0 or FC_RAFT_ENOMEM. */
 int raft_log_append(raft_log *l, const fc_raft_entry *entry);
+/* Append `count` evicted entries of `bytes` in total. Returns false if out of memory. REQUIRES: none is in memory. */
+bool raft_log_append_evicted(raft_log *l, uint64_t count, uint64_t term, uint64_t bytes);
+/* Evict the oldest entry in memory. Returns false if out of memory. */
+bool raft_log_evict(raft_log *l, bool starts_run);
 void raft_log_truncate(raft_log *l, uint64_t first); /* Delete the entries from `first` onwards. */
 void raft_log_compact(raft_log *l, uint64_t index);
 /* Delete all entries, and continue after `snapshot_index`. */

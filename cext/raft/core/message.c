@@ -32,6 +32,8 @@ int fc_raft_message_write(const fc_raft *r, const fc_raft_message *m, fc_grow *o
     for (size_t i = 0; i < FC_ARRAY_LEN(fields); i++)
         p = fc_put_varint(p, fields[i]);
     out->len += (size_t)(p - begin);
+    if (m->entries.n)
+        return fc_grow_add(out, m->entries.p, m->entries.n) ? 0 : FC_RAFT_ENOMEM;
     for (uint32_t i = 1; i <= m->count; i++)
         if (!fc_raft_entry_write(out, raft_log_at(&r->log, m->index + i)))
             return FC_RAFT_ENOMEM;

@@ -16,7 +16,7 @@ static void set_defaults(fc_raft_options *o)
     o->message_bytes = o->message_bytes ? o->message_bytes : 1 << 20;
     o->part_bytes = o->part_bytes ? o->part_bytes : 2 << 20;
     o->inflight_max = o->inflight_max ? o->inflight_max : 65536;
-    o->inflight_bytes = o->inflight_bytes ? o->inflight_bytes : 16 << 20;
+    o->inflight_bytes = o->inflight_bytes ? o->inflight_bytes : 8 << 20;
     o->uncommitted_max = o->uncommitted_max ? o->uncommitted_max : 64 << 20;
 }
 
@@ -74,6 +74,15 @@ int fc_raft_load(fc_raft *r, const fc_raft_entry *entry)
     return rc;
 }
 
+int fc_raft_load_evicted(fc_raft *r, const fc_raft_entry *first, uint64_t count)
+{
+    bool loaded = first->kind == FC_RAFT_MEMBERSHIP ? fc_raft_load(r, first) == 0 && raft_log_evict(&r->log, true)
+                                                    : raft_log_append_evicted(&r->log, count, first->term, first->n);
+    r->durable_index = r->written_index = raft_log_last_index(&r->log);
+    r->unsaved_from = r->durable_index + 1;
+    return loaded ? 0 : FC_RAFT_ENOMEM;
+}
+
 void fc_raft_free(fc_raft *r)
 {
     if (!r)
@@ -94,6 +103,8 @@ fc_raft_status fc_raft_status_of(const fc_raft *r)
                             .last_log_term = raft_log_term(&r->log, raft_log_last_index(&r->log)),
                             .snapshot_index = r->log.snapshot_index,
                             .durable_index = r->durable_index,
+.written_index = r->written_index,
+.evicted_index = r->log.evicted_index,
                             .role = r->role,
                             .recovering = r->recovering};
 }
@@ -138,6 +149,10 @@ void raft_truncate_from(fc_raft *r, uint64_t first)
 }
 
 fc_raft_entry fc_raft_entry_at(const fc_raft *r, uint64_t index) { return *raft_log_at(&r->log, index); }
+
+uint64_t fc_raft_term_at(const fc_raft *r, uint64_t index) { return raft_log_term(&r->log, index); }
+uint64_t fc_raft_bytes(const fc_raft *r, uint64_t after, uint64_t upto) { return raft_log_bytes(&r->log, after, upto); }
+bool fc_raft_evict(fc_raft *r, bool starts_run) { return raft_log_evict(&r->log, starts_run); }
 
 static void compact_configs(fc_raft *r)
 {

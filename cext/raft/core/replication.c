@@ -96,7 +96,7 @@ static uint64_t quorum_index(const fc_raft *r)
         return index;
     uint64_t written = raft_quorum_progress(r, match_index_of, raft_can_ack_unsynced(r) ? r->written_index : own);
     index = index > r->commit_index ? index : r->commit_index;
-    while (index < written && (raft_log_at(&r->log, index + 1)->kind == FC_RAFT_DATA_UNSYNCED ||
+    while (index < written && index >= r->log.evicted_index && (raft_log_at(&r->log, index + 1)->kind == FC_RAFT_DATA_UNSYNCED ||
                                FC_UNSAFE(FC_UNSAFE_RAFT_COMMIT_WITHOUT_SYNC)))
         index++;
     return index;
@@ -219,11 +219,14 @@ static void replicate_to(fc_raft *r, progress *p)
     uint64_t last = raft_log_last_index(&r->log);
     if (p->state == PROGRESS_PROBE) {
         if (!p->paused && (p->match_index < last || p->next_index <= last))
-            send_append_entries(r, p, false);
+            send_append_entries(r, p, p->next_index <= r->log.evicted_index); /* Probes may be repeated often. */
         return;
     }
-    while (p->next_index <= last && has_window(r, p))
+    /* Send one run of evicted entries per call, because the caller blocks while it reads them. */
+    for (bool evicted = false; !evicted && p->next_index <= last && has_window(r, p);) {
+        evicted = p->next_index <= r->log.evicted_index;
         send_append_entries(r, p, false);
+    }
     if (p->needs_probe)
         send_append_entries(r, p, true);
     if (p->sent_commit < r->commit_index && p->sent_commit < p->match_index)

@@ -3,7 +3,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/base/array.h"
 #include "fc/base/clock.h"
 #include "fc/base/hash.h"
 #include "internal.h"
@@ -33,10 +32,32 @@ static void apply_entry(group *g, const fc_raft_entry *e)
     fc_grow_reset(&g->parts, 0);
 }
 
+static bool can_apply(const group *g) { return !g->closed && !g->failed && !g->paused; }
+
+static void apply_evicted(group *g, uint64_t last)
+{
+    fc_grow entries = {.max = SIZE_MAX};
+    uint32_t count = raft_cache_read(g, g->last_applied + 1, last, &entries);
+    const char *p = entries.p;
+    for (uint32_t i = 0; i < count && can_apply(g); i++) {
+        fc_raft_entry e;
+        p = fc_raft_entry_read(&e, p, entries.p + entries.len);
+        apply_entry(g, &e);
+    }
+    free(entries.p);
+    if (count)
+        raft_group_schedule(g);
+}
+
 static void apply_committed(group *g)
 {
-    uint64_t commit = fc_raft_status_of(g->r).commit_index, bytes = 0;
-    for (uint32_t n = 0; g->last_applied < commit && !g->closed && !g->failed && !g->paused; n++) {
+    fc_raft_status s = fc_raft_status_of(g->r);
+    uint64_t bytes = 0;
+    for (uint32_t n = 0; g->last_applied < s.commit_index && can_apply(g); n++) {
+        if (g->last_applied < s.evicted_index) {
+            apply_evicted(g, s.commit_index < s.evicted_index ? s.commit_index : s.evicted_index);
+            return;
+        }
         if (n == APPLY_MAX || bytes > APPLY_BYTES) {
             raft_group_schedule(g);
             return;
@@ -114,6 +135,16 @@ static void complete_reads(group *g)
 
 /* --- work per loop iteration -------------------------------------------------------------------------------------- */
 
+static void send_evicted(peer *p, group *g, fc_raft_message m)
+{
+    fc_grow entries = {.max = SIZE_MAX};
+    m.count = p->connected ? raft_cache_read(g, m.prev_log_index + 1, m.prev_log_index + m.count, &entries) : 0;
+    m.entries = (fc_slice){entries.p, entries.len};
+    if (m.count)
+        raft_peer_send(p, g, &m);
+    free(entries.p);
+}
+
 static void send_messages(group *g)
 {
     const fc_raft_message *m;
@@ -123,13 +154,15 @@ static void send_messages(group *g)
             continue;
         }
         peer *p = raft_id_map_find(&g->h->peers, m->to);
-        if (p)
+        if (p && m->count && m->prev_log_index < fc_raft_status_of(g->r).evicted_index)
+            send_evicted(p, g, *m);
+        else if (p)
             raft_peer_send(p, g, m);
     }
 }
 
-/* Compact the log up to the latest snapshot, but keep retained_bytes so that slightly lagging followers can catch
- * up. On a full disk, keep nothing. */
+/* Compact the log up to the latest snapshot, but keep up to retained_bytes of the entries in memory, so that
+ * slightly lagging followers can catch up. On a full disk, keep nothing. */
 static void compact(group *g)
 {
     fc_raft_status s = fc_raft_status_of(g->r);
@@ -139,7 +172,7 @@ static void compact(group *g)
     fc_wal_report log;
     fc_wal_get_report(g->h->journal.wal, &log);
     uint64_t retained_bytes = log.full ? 0 : g->h->o.retained_bytes;
-    for (uint64_t i = upto; i > s.snapshot_index; i--) {
+    for (uint64_t i = upto; i > s.evicted_index; i--) {
         fc_raft_entry e = fc_raft_entry_at(g->r, i);
         if ((kept += e.n + ENTRY_EXTRA) > retained_bytes)
             break;
@@ -168,6 +201,7 @@ void raft_group_process(group *g)
     compact(g);
     raft_journal_save(g);
     send_messages(g);
+    raft_cache_evict(g);
 }
 
 /* Apply the remaining committed entries after the WAL has stopped. In a single-member group, the final fsync has
@@ -175,8 +209,8 @@ void raft_group_process(group *g)
 void raft_group_finish(group *g)
 {
     g->paused = false;
-    while (!g->failed && !g->closed && g->last_applied < fc_raft_status_of(g->r).commit_index)
-        apply_committed(g);
+    for (uint64_t before = UINT64_MAX; g->last_applied != before; apply_committed(g))
+        before = g->last_applied;
     fail_reads(g);
 }
 
@@ -227,45 +261,22 @@ void raft_group_try_transfer(group *g, uint64_t min_match_index)
         raft_group_schedule(g);
 }
 
-/* --- WAL positions ------------------------------------------------------------------------------------------------ */
-
-static void prune_marks(group *g)
-{
-    uint32_t obsolete = 0;
-    while (obsolete + 1 < g->marks_len && g->marks[obsolete + 1].first <= g->saved.snapshot_index + 1)
-        obsolete++;
-    g->marks_len -= obsolete;
-    memmove(g->marks, g->marks + obsolete, g->marks_len * sizeof *g->marks);
-}
-
-/* Record that the group's log entries from index `first` are stored at or after WAL position `begin`. These marks
- * determine how much of the WAL can be deleted. A mark close to the previous one is skipped, because only whole
- * segments are deleted. Returns false if out of memory. */
-bool raft_group_mark(group *g, uint64_t first, fc_wal_pos begin)
-{
-    if (first <= g->saved.snapshot_index + 1)
-        g->marks_len = 0;
-    while (g->marks_len && g->marks[g->marks_len - 1].first >= first)
-        g->marks_len--;
-    if (g->marks_len && begin - g->marks[g->marks_len - 1].begin < g->h->o.log.segment_bytes / 8)
-        return true;
-    if (g->marks_len == g->marks_cap && !FC_ARRAY_GROW(g->marks, g->marks_cap, 4))
-        return false;
-    g->marks[g->marks_len++] = (mark){first, begin};
-    prune_marks(g);
-    return true;
-}
-
 /* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
 static bool load(group *g, const image *i)
 {
-    for (uint32_t n = 0; n < i->len; n++)
-        if (fc_raft_load(g->r, &i->entries[n].entry) < 0)
-            return false;
     g->saved = i->state;
-    g->saved_last = i->state.snapshot_index + i->len;
-    return !i->known || raft_group_mark(g, i->state.snapshot_index + 1, raft_image_begin(i));
+    g->saved_last = i->state.snapshot_index;
+    if (i->known && !raft_group_mark(g, g->saved_last + 1, raft_image_begin(i)))
+        return false;
+    for (uint32_t n = 0; n < i->len; n++) {
+        const recovered_run *run = &i->runs[n];
+        if (fc_raft_load_evicted(g->r, &run->entry, run->last - g->saved_last) < 0 ||
+            !raft_group_mark(g, g->saved_last + 1, run->begin))
+            return false;
+        g->saved_last = run->last;
+    }
+    return true;
 }
 
 int fc_raft_group_exclude(group *g, uint64_t id)

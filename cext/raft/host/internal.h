@@ -36,17 +36,22 @@ typedef struct mark {
     fc_wal_pos begin;
 } mark;
 
-typedef struct recovered_entry {
-    fc_raft_entry entry; /* The log entry. This struct owns the entry's payload. */
-    fc_wal_pos begin;    /* WAL position of the record that contains the entry. */
-} recovered_entry;
+#define MARK_BYTES (1u << 20) /* The distance between marks in the WAL, and so the size of one read from it. */
+
+/* Consecutive log entries of one term that are close together in the WAL. A configuration is a run by itself, and so is
+ * every entry in an offline journal. Only those runs have a payload, which they own. */
+typedef struct recovered_run {
+    fc_raft_entry entry; /* The first entry, but with the size of all. */
+    uint64_t last;
+    fc_wal_pos begin; /* WAL position of the record that contains the first entry. */
+} recovered_run;
 
 /* State and log of a group that was recovered from the WAL but has not been opened yet. */
 typedef struct image {
     uint64_t number;
     fc_raft_state state;
-    uint64_t first; /* Log index of entries[0]. */
-    recovered_entry *entries;
+    uint64_t first, count; /* The range of log indexes. */
+    recovered_run *runs;
     uint32_t len, cap;
     fc_wal_pos latest; /* WAL position of the group's latest record. */
     bool known;        /* The WAL has at least one record for the group. */
@@ -195,7 +200,15 @@ void raft_group_fail(group *g, int error);
 /* Start a leadership transfer to the responsive voter with the most log entries. Does nothing if no voter has reached
  * `min_match_index`. */
 void raft_group_try_transfer(group *g, uint64_t min_match_index);
+
+/* --- entry_cache.c ------------------------------------------------------------------------------------------------ */
+
 bool raft_group_mark(group *g, uint64_t first, fc_wal_pos begin);
+/* Free the oldest applied entries, down to the group's share of the host's cache. */
+void raft_cache_evict(group *g);
+/* Append evicted entries to `out`, encoded: from `first` up to at most `last`, a new term or the next mark. Returns
+ * their number, which is 0 if the caller must try again later. */
+uint32_t raft_cache_read(group *g, uint64_t first, uint64_t last, fc_grow *out);
 
 /* --- frame.c ------------------------------------------------------------------------------------------------------ */
 

@@ -303,18 +303,16 @@ uint64_t raft_journal_sync_wait_ms(const host *h)
 
 static uint64_t entry_bytes(const group *g)
 {
-    uint64_t bytes = SAVE_HEAD;
     fc_raft_status s = fc_raft_status_of(g->r);
-    for (uint64_t i = s.snapshot_index + 1; i <= s.last_log_index; i++)
-        bytes += fc_raft_entry_at(g->r, i).n;
-    return bytes;
+    return SAVE_HEAD + fc_raft_bytes(g->r, s.snapshot_index, s.last_log_index);
 }
 
-/* Release the old records of a group that blocks WAL truncation. A short log is rewritten at the end of the WAL; for a
- * long one, a snapshot is requested. */
+/* Release the old records of a group that blocks WAL truncation. A short log in memory is rewritten at the end of the
+ * WAL; otherwise a snapshot is requested. */
 static void release_old_records(group *g)
 {
-    if (entry_bytes(g) > g->h->o.log.segment_bytes / 8)
+    fc_raft_status s = fc_raft_status_of(g->r);
+    if (s.evicted_index > s.snapshot_index || entry_bytes(g) > g->h->o.log.segment_bytes / 8)
         raft_snapshot_request(g);
     else if (!g->scheduled && !g->saves && !g->h->journal.backlog.len) /* The group has no unsaved changes. */
         write_save(g, &g->saved, g->saved.snapshot_index + 1, g->saved_last, false);

@@ -11,28 +11,48 @@
 #include "fc/base/varint.h"
 #include "internal.h"
 
+#define OFFLINE FC_WAL_NOTHING /* The position of the records of an offline journal, which cannot read them again. */
+
+static uint64_t first_of(const image *i, uint32_t run) { return run ? i->runs[run - 1].last + 1 : i->first; }
+
+/* Return the term of the entry at `index`, or 0 if there is none. */
+static uint64_t term_at(const image *i, uint64_t index)
+{
+    if (index < i->first || index >= i->first + i->count)
+        return 0;
+    uint32_t run = i->len - 1;
+    while (first_of(i, run) > index)
+        run--;
+    return i->runs[run].entry.term;
+}
+
 static void truncate_from(image *i, uint64_t first)
 {
-    while (i->len && i->first + i->len > first)
-        free((char *)i->entries[--i->len].entry.p);
+    while (i->len && first_of(i, i->len - 1) >= first)
+        free((char *)i->runs[--i->len].entry.p);
+    if (i->len && i->runs[i->len - 1].last >= first)
+        i->runs[i->len - 1].last = first - 1;
+    i->count = first_of(i, i->len) - i->first;
 }
 
 static void drop_through(image *i, uint64_t upto)
 {
-    uint32_t n = 0;
-    while (n < i->len && i->first + n <= upto)
-        free((char *)i->entries[n++].entry.p);
-    if (!n)
+    if (!i->len || upto < i->first)
         return;
-    memmove(i->entries, i->entries + n, (i->len - n) * sizeof *i->entries);
+    uint64_t end = i->first + i->count;
+    uint32_t n = 0;
+    while (n < i->len && i->runs[n].last <= upto)
+        free((char *)i->runs[n++].entry.p);
     i->len -= n;
-    i->first += n;
+    memmove(i->runs, i->runs + n, i->len * sizeof *i->runs);
+    i->first = upto < end ? upto + 1 : end;
+    i->count = end - i->first;
 }
 
 void raft_image_free(image *i)
 {
     truncate_from(i, 0);
-    free(i->entries);
+    free(i->runs);
     free(i);
 }
 
@@ -46,41 +66,30 @@ bool raft_image_delete(id_map *images, uint64_t number)
     return true;
 }
 
-fc_wal_pos raft_image_begin(const image *i)
-{
-    fc_wal_pos begin = i->latest;
-    for (uint32_t n = 0; n < i->len; n++)
-        begin = i->entries[n].begin < begin ? i->entries[n].begin : begin;
-    return begin;
-}
-
-static int add(image *i, const fc_raft_entry *e, fc_wal_pos begin)
-{
-    if (i->len == i->cap && !FC_ARRAY_GROW(i->entries, i->cap, 16))
-        return -ENOMEM;
-    char *p = malloc(e->n + 1);
-    if (!p)
-        return -ENOMEM;
-    memcpy(p, e->p, e->n);
-    i->entries[i->len] = (recovered_entry){*e, begin};
-    i->entries[i->len++].entry.p = p;
-    return 0;
-}
+fc_wal_pos raft_image_begin(const image *i) { return i->len ? i->runs[0].begin : i->latest; }
 
 /* Add a Raft entry from the WAL to the recovered log. If its index already exists with a different term, the log is
  * truncated there first. If the term is the same, later entries are kept: the entry is a copy that was made to free old
  * WAL segments, and a crash may have prevented the later ones from being copied. */
 static int put(image *i, uint64_t index, const fc_raft_entry *e, fc_wal_pos begin)
 {
-    if (index < i->first + i->len) {
-        recovered_entry *known = &i->entries[index - i->first];
-        if (known->entry.term == e->term) {
-            known->begin = begin;
-            return 0;
-        }
-        truncate_from(i, index);
+    if (index < i->first + i->count && term_at(i, index) == e->term)
+        return 0;
+    truncate_from(i, index);
+    bool needs_payload = begin == OFFLINE || e->kind == FC_RAFT_MEMBERSHIP;
+    recovered_run *run = i->len ? &i->runs[i->len - 1] : NULL;
+    if (run && !needs_payload && !run->entry.p && run->entry.term == e->term && begin - run->begin < MARK_BYTES) {
+        run->entry.n += e->n;
+        run->last = index;
+    } else {
+        char *p = NULL;
+        if ((i->len == i->cap && !FC_ARRAY_GROW(i->runs, i->cap, 16)) || (needs_payload && !(p = malloc(e->n + 1))))
+            return -ENOMEM;
+        i->runs[i->len] = (recovered_run){*e, index, begin};
+        i->runs[i->len++].entry.p = p ? memcpy(p, e->p, e->n) : NULL;
     }
-    return add(i, e, begin);
+    i->count++;
+    return 0;
 }
 
 static image *image_of(id_map *images, uint64_t number)
@@ -108,7 +117,7 @@ static int on_save(id_map *images, const fc_wal_record *record, fc_wal_pos begin
     i->latest = begin;
     i->known = true;
     drop_through(i, s.state.snapshot_index);
-    if (!i->len || s.first > i->first + i->len || s.first < i->first) {
+    if (!i->len || s.first > i->first + i->count || s.first < i->first) {
         truncate_from(i, 0);
         i->first = s.first;
     }
@@ -170,9 +179,7 @@ int raft_image_reconcile(image *i, const fc_raft_snapshot_meta *snapshot)
         return 0;
     if (s->snapshot_index > 1 && snapshot->index < s->snapshot_index)
         return -EINVAL;
-    bool log_matches =
-        snapshot->index == s->snapshot_index || (snapshot->index >= i->first && snapshot->index < i->first + i->len &&
-                                                 i->entries[snapshot->index - i->first].entry.term == snapshot->term);
+    bool log_matches = snapshot->term && term_at(i, snapshot->index) == snapshot->term;
     if (snapshot->index > s->snapshot_index && !log_matches) {
         truncate_from(i, 0);
         s->snapshot_index = snapshot->index;
@@ -186,7 +193,7 @@ int raft_image_reconcile(image *i, const fc_raft_snapshot_meta *snapshot)
     drop_through(i, s->snapshot_index);
     if (i->len && i->first != s->snapshot_index + 1)
         return -EINVAL;
-    uint64_t last = s->snapshot_index + i->len;
+    uint64_t last = s->snapshot_index + i->count;
     if (s->commit_index < snapshot->index)
         s->commit_index = snapshot->index;
     /* If a crash interrupted the last write, the saved commit index may be beyond the recovered entries. */
@@ -211,7 +218,7 @@ void fc_raft_journal_free(fc_raft_journal *j)
     free(j);
 }
 
-int fc_raft_journal_add(fc_raft_journal *j, const fc_wal_record *record) { return on_record(&j->images, record, 0); }
+int fc_raft_journal_add(fc_raft_journal *j, const fc_wal_record *record) { return on_record(&j->images, record, OFFLINE); }
 
 bool fc_raft_journal_has(const fc_raft_journal *j, uint64_t number) { return raft_id_map_find(&j->images, number); }
 
@@ -220,18 +227,18 @@ fc_raft_span fc_raft_journal_reconcile(fc_raft_journal *j, uint64_t number, uint
     image *i = raft_id_map_find(&j->images, number);
     if (!i)
         return (fc_raft_span){0};
-    if (!term && index >= i->first && index < i->first + i->len)
-        term = i->entries[index - i->first].entry.term;
+    if (!term)
+        term = term_at(i, index);
     /* Whether the start of the log is missing: the first recovered entry is after the requested `index`, and there is a
      * gap between the saved snapshot and that entry. */
     bool lacks_start = i->len && i->first > index && i->first > i->state.snapshot_index + 1;
     bool has_gap = lacks_start ? i->first > index + 1
                                : raft_image_reconcile(i, &(fc_raft_snapshot_meta){.index = index, .term = term}) < 0;
-    return (fc_raft_span){.has_gap = has_gap, .first = i->first, .count = i->len};
+    return (fc_raft_span){.has_gap = has_gap, .first = i->first, .count = i->count};
 }
 
 fc_raft_entry fc_raft_journal_entry(const fc_raft_journal *j, uint64_t number, uint64_t index)
 {
     const image *i = raft_id_map_find(&j->images, number);
-    return i->entries[index - i->first].entry;
+    return i->runs[index - i->first].entry;
 }

@@ -11,6 +11,7 @@ struct fc_wal_reader {
     fc_wal_pos after; /* Records that end at or before this position are skipped. */
     wal_extent e;     /* Current segment. */
     uint64_t offset;
+    bool reads_unsynced;
     fc_file *file;
     char *window; /* Read buffer, starting at segment offset window_at. */
     uint64_t window_at, window_len, capacity;
@@ -77,7 +78,19 @@ int fc_wal_reader_open(fc_wal *w, fc_wal_pos pos, fc_wal_reader **out)
     return 0;
 }
 
-/* Ensure that `n` bytes at r->offset are buffered. Only durable bytes are buffered, because later ones may change. */
+int fc_wal_reader_open_at(fc_wal *w, fc_wal_pos pos, fc_wal_reader **out)
+{
+    int error = fc_wal_reader_open(w, pos, out);
+    if (error < 0)
+        return error;
+    fc_wal_reader *r = *out;
+    r->reads_unsynced = true;
+    if (pos > r->e.base + r->offset)
+        r->offset = pos - r->e.base;
+    return 0;
+}
+
+/* Ensure that `n` bytes at r->offset are buffered. Only written bytes are buffered, because later ones may change. */
 static int fill(fc_wal_reader *r, uint64_t n, fc_wal_pos durable)
 {
     if (r->offset >= r->window_at && r->offset + n <= r->window_at + r->window_len)
@@ -148,7 +161,7 @@ static int next_segment(fc_wal_reader *r)
 int fc_wal_reader_next(fc_wal_reader *r, fc_wal_record *out)
 {
     for (;;) {
-        fc_wal_pos durable = fc_wal_durable(r->log);
+        fc_wal_pos durable = r->reads_unsynced ? fc_wal_written(r->log) : fc_wal_durable(r->log);
         int error = r->file == NULL ? open_segment(r, r->after) : 0;
         if (error < 0)
             return error;

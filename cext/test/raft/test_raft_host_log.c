@@ -184,6 +184,30 @@ static void incomplete_proposal_is_dropped_and_a_complete_one_is_applied_once(vo
     end();
 }
 
+static void lagging_follower_and_restart_read_evicted_entries_from_the_wal(void)
+{
+    large_every = 3;
+    large_bytes = 100000;
+    begin(3, 1);
+    AWAIT(leader_of(1));
+    uint64_t leader = leader_of(1), absent = leader == 3 ? 2 : 3;
+    owner *o = &nodes[leader].owners[1];
+    stop(absent, false);
+    for (uint64_t value = 1; value <= 600; value++)
+        AWAIT(write_one(1, value));
+    AWAIT(have_all(1, 600));
+    AWAIT(fc_raft_status_of(o->g->r).evicted_index > 300);
+    start(absent);
+    AWAIT(have_all(1, 600));
+    CHECK(nodes[absent].owners[1].snapshots_begun == 0);
+    stop(leader, false);
+    start(leader);
+    CHECK(fc_raft_status_of(o->g->r).evicted_index == fc_raft_status_of(o->g->r).last_log_index);
+    AWAIT(have_all(1, 600));
+    large_every = 0;
+    end();
+}
+
 int main(void)
 {
     idle_group_does_not_block_wal_truncation();
@@ -192,5 +216,6 @@ int main(void)
     restart_uses_snapshot_that_is_ahead_of_the_log();
     installing_snapshot_discards_conflicting_entries();
     incomplete_proposal_is_dropped_and_a_complete_one_is_applied_once();
+    lagging_follower_and_restart_read_evicted_entries_from_the_wal();
     return check_done("raft_host_log");
 }

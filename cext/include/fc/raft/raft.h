@@ -34,7 +34,7 @@
  *  3. Except in a leadership transfer, a member never votes within promise_ms of its start or of a leader's message.
  *  4. Uncommitted entries are bounded by uncommitted_max or one proposal, and queued messages by the size of the log.
  *
- * Not thread-safe. All entries after snapshot_index are kept in memory. */
+ * Not thread-safe. Entries stay in memory until they are compacted, or until the caller evicts them (fc_raft_evict). */
 #ifndef FC_RAFT_RAFT_H
 #define FC_RAFT_RAFT_H
 
@@ -115,7 +115,7 @@ typedef struct fc_raft_options {
     uint32_t message_bytes;
     uint32_t part_bytes;      /* Larger proposals are split into entries of this size. Default: 2 MB. */
     uint32_t inflight_max;    /* Maximum unacknowledged entries per follower. Default: 65536. */
-    uint64_t inflight_bytes;  /* Maximum unacknowledged bytes per follower. Default: 16 MB. */
+    uint64_t inflight_bytes;  /* Maximum unacknowledged bytes per follower. Default: 8 MB. */
     uint64_t uncommitted_max; /* Maximum bytes of uncommitted entries. Default: 64 MB. */
     bool lease;
     /* ID of the current machine boot, used to detect power loss. Pass a value above 1 that differs after each reboot.
@@ -176,8 +176,8 @@ typedef struct fc_raft_message {
     };
     /* Heartbeat sequence number, echoed in responses; 0 if no response is needed. */
     uint64_t round;
-    /* The encoded log entries of a received message. Unused when sending, because fc_raft_message_write reads the
-     * entries directly from the log. */
+    /* The encoded log entries. In an outgoing message, fc_raft_message_write takes them from the log, unless they are
+     * evicted (prev_log_index < evicted_index): the caller must then read them from its disk and set this field. */
     fc_slice entries;
     uint32_t count;
     uint8_t kind;
@@ -197,6 +197,8 @@ typedef struct fc_raft_status {
     uint64_t commit_index, last_log_index, last_log_term, snapshot_index;
     /* Last log index synced to the local disk. The application must not persist the effects of later entries. */
     uint64_t durable_index;
+    uint64_t written_index; /* Last log index that is known to have reached the page cache. */
+    uint64_t evicted_index; /* Only later entries are in memory. At least snapshot_index. */
     fc_raft_role role;
     bool recovering;
 } fc_raft_status;
@@ -218,6 +220,9 @@ fc_raft *fc_raft_new(const fc_raft_options *options, const fc_raft_state *state,
 /* Load one saved log entry. Call it for each entry after state.snapshot_index, in order, right after fc_raft_new.
  * Returns 0 or FC_RAFT_ENOMEM. */
 int fc_raft_load(fc_raft *r, const fc_raft_entry *entry);
+/* Like fc_raft_load and fc_raft_evict, for a run of `count` entries of one term. first->n is their total size. Only a
+ * configuration needs its payload, and must be a run by itself. REQUIRES: no entry is in memory. */
+int fc_raft_load_evicted(fc_raft *r, const fc_raft_entry *first, uint64_t count);
 void fc_raft_free(fc_raft *r);
 
 /* Advance the election and heartbeat timers to the monotonic time `now_ms`. */
@@ -307,8 +312,14 @@ void fc_raft_saved(fc_raft *r, uint64_t number);
 /* Prepare for a clean shutdown. The next batch from fc_raft_to_save then syncs all entries and records that none is
  * unsynced, so that no power-loss recovery is needed after a reboot. */
 void fc_raft_mark_clean(fc_raft *r);
-/* Return the entry at `index`; the log owns its payload. REQUIRES: snapshot_index < index <= last_log_index. */
+/* Return the entry at `index`; the log owns its payload. REQUIRES: evicted_index < index <= last_log_index. */
 fc_raft_entry fc_raft_entry_at(const fc_raft *r, uint64_t index);
+uint64_t fc_raft_term_at(const fc_raft *r, uint64_t index);
+/* Return the approximate size of the entries after index `after`, up to `upto`. */
+uint64_t fc_raft_bytes(const fc_raft *r, uint64_t after, uint64_t upto);
+/* Free the oldest entry in memory. Evicted entries form runs, each of which is sent as one message; a new term always
+ * starts one. Returns false if out of memory. REQUIRES: evicted_index < written_index. */
+bool fc_raft_evict(fc_raft *r, bool starts_run);
 /* Discard the entries up to `index`, which a durable snapshot must cover. REQUIRES: index <= commit_index. */
 void fc_raft_compact(fc_raft *r, uint64_t index);
 

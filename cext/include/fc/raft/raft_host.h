@@ -61,7 +61,9 @@ typedef struct fc_raft_host_options {
     uint64_t boot_id;
     uint32_t peers_max;            /* Maximum number of peers. Default: 128. */
     uint64_t queue_bytes;          /* Send queue limit per peer. Default: 32 MB. */
-    uint64_t retained_bytes;       /* Log bytes per group that compaction keeps for lagging followers. Default: 1 MB. */
+    /* Log bytes per group that compaction keeps for lagging followers. All groups together keep eight times as many
+     * bytes of applied entries in memory, and read older ones from the WAL. Default: 1 MB. */
+    uint64_t retained_bytes;
     uint64_t snapshot_bytes_per_s; /* Snapshot rate limit per peer. Default: 128 MB/s. */
     fc_wal_options log;            /* WAL options. Proposals are split to fit in record_bytes_max. */
     /* TLS for outgoing and incoming peer connections (fc/net/tls.h), or NULL for plaintext. */

@@ -228,6 +228,9 @@ typedef struct fc_wal_record {
 /* Open a reader of the durable records after `pos` (0 for all). It fails with FC_WAL_ETRUNCATED if its position is
  * truncated. A reader is not thread-safe and must be closed before the log. */
 int fc_wal_reader_open(fc_wal *w, fc_wal_pos pos, fc_wal_reader **out);
+/* Like fc_wal_reader_open, but seek directly to `pos`, which must be a record's position or the log's first, and also
+ * read records that are written but not yet durable. */
+int fc_wal_reader_open_at(fc_wal *w, fc_wal_pos pos, fc_wal_reader **out);
 /* Read the next record. Returns 1, 0 if no more are durable yet, or an error (FC_WAL_ECORRUPT, FC_WAL_ETRUNCATED). */
 int fc_wal_reader_next(fc_wal_reader *r, fc_wal_record *out);
 void fc_wal_reader_close(fc_wal_reader *r);
