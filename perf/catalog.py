@@ -97,6 +97,10 @@ BENCHMARKS = {
         "perf.load.kv.cache", "Key-value server as a cache", "--only hits --requests 20000",
         "Both servers have the same memory limit and eviction policy.",
     ),
+    "kv-replica-memory": Benchmark(
+        "perf.load.kv.replica_memory", "Key-value store, memory of a replicated node", "--scale 0.02",
+        "Both sides sync writes and replicate them. Redis's forked children are not counted.",
+    ),
     "kv-forwarding": Benchmark(
         "perf.load.kv.forwarding", "Key-value store, through a follower", "--requests 20000 --pairs 1", BASELINE
     ),

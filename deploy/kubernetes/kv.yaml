@@ -50,8 +50,8 @@ spec:
           # New connections keep arriving until every Kubernetes node has removed the pod from the Service.
           lifecycle: {preStop: {sleep: {seconds: 10}}}
           resources:
-            requests: {cpu: "1", memory: 3584Mi}
-            limits: {memory: 3584Mi}
+            requests: {cpu: "1", memory: 2560Mi}
+            limits: {memory: 2560Mi}
           volumeMounts:
             - {name: config, mountPath: /etc/fastcore, readOnly: true}
             - {name: data, mountPath: /var/lib/fastcore}

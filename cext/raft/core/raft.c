@@ -103,8 +103,8 @@ fc_raft_status fc_raft_status_of(const fc_raft *r)
                             .last_log_term = raft_log_term(&r->log, raft_log_last_index(&r->log)),
                             .snapshot_index = r->log.snapshot_index,
                             .durable_index = r->durable_index,
-.written_index = r->written_index,
-.evicted_index = r->log.evicted_index,
+                            .written_index = r->written_index,
+                            .evicted_index = r->log.evicted_index,
                             .role = r->role,
                             .recovering = r->recovering};
 }

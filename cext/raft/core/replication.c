@@ -96,8 +96,9 @@ static uint64_t quorum_index(const fc_raft *r)
         return index;
     uint64_t written = raft_quorum_progress(r, match_index_of, raft_can_ack_unsynced(r) ? r->written_index : own);
     index = index > r->commit_index ? index : r->commit_index;
-    while (index < written && index >= r->log.evicted_index && (raft_log_at(&r->log, index + 1)->kind == FC_RAFT_DATA_UNSYNCED ||
-                               FC_UNSAFE(FC_UNSAFE_RAFT_COMMIT_WITHOUT_SYNC)))
+    while (index < written && index >= r->log.evicted_index &&
+           (raft_log_at(&r->log, index + 1)->kind == FC_RAFT_DATA_UNSYNCED ||
+            FC_UNSAFE(FC_UNSAFE_RAFT_COMMIT_WITHOUT_SYNC)))
         index++;
     return index;
 }

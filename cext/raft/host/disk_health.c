@@ -8,8 +8,8 @@ void raft_health_failed(host *h, int error)
 {
     if (h->stats.error)
         return;
-    fc_event_log(FC_EVENT_CRITICAL, FC_EVENT_NO_GROUP, "cannot access the Raft log: %s; this node leaves all its groups",
-                 fc_wal_strerror(error));
+    fc_event_log(FC_EVENT_CRITICAL, FC_EVENT_NO_GROUP,
+                 "cannot access the Raft log: %s; this node leaves all its groups", fc_wal_strerror(error));
     h->stats.error = error;
     h->failed_at_ms = now_of(h);
     for (uint32_t i = 0; i < h->groups.len; i++)

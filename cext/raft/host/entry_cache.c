@@ -1,5 +1,6 @@
-/* Bounds the log in memory. Applied entries are evicted, and read from the WAL if a lagging follower needs them. After a
- * restart, all entries start out evicted. A group's marks locate them, and tell how much of the WAL can be deleted. */
+/* Bounds the log in memory. Applied entries are evicted, and read from the WAL if a lagging follower needs them. After
+ * a restart, all entries start out evicted. A group's marks locate them, and tell how much of the WAL can be deleted.
+ */
 #include <errno.h>
 
 #include "fc/base/array.h"

@@ -218,7 +218,10 @@ void fc_raft_journal_free(fc_raft_journal *j)
     free(j);
 }
 
-int fc_raft_journal_add(fc_raft_journal *j, const fc_wal_record *record) { return on_record(&j->images, record, OFFLINE); }
+int fc_raft_journal_add(fc_raft_journal *j, const fc_wal_record *record)
+{
+    return on_record(&j->images, record, OFFLINE);
+}
 
 bool fc_raft_journal_has(const fc_raft_journal *j, uint64_t number) { return raft_id_map_find(&j->images, number); }
 

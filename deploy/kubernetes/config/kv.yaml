@@ -13,4 +13,4 @@ control: ":6381"
 control_token: ${CONTROL_TOKEN}
 metrics_token: ${METRICS_TOKEN}
 data: /var/lib/fastcore/kv
-limits: {memory: 1GB}  # Keep the container's memory limit above three times this value.
+limits: {memory: 1GB}  # Keep the container's memory limit above twice this value.

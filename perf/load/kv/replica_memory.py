@@ -21,7 +21,8 @@ from fastcore_services.cli.kv.cluster import write_settings
 from fastcore_services.kv.config import checked
 from perf.load.kv.cluster import NODES
 from perf.load.kv.forwarding import find_port
-from perf.support import loadlib, servers
+from perf.load.tasks import servers
+from perf.support import loadlib
 from perf.support.loadlib import ROOT, SOURCES, Service, fastcore_command
 
 MB = 1 << 20
@@ -97,7 +98,7 @@ def main(argv: list[str] | None = None) -> None:
             ours = measure(ports, workload, args.scale)
         with tempfile.TemporaryDirectory(dir=ROOT / "build") as name, start_redis(Path(name), args.redis) as ports:
             peer = measure(ports, workload, args.scale)
-        rows.append(loadlib.row(workload, "MB", [ours], [peer], lower_is_better=True))
+        rows.append(loadlib.row(workload, "MB", [ours], [peer], less_is_better=True))
         print(rows[-1], flush=True)
     loadlib.write_results("kv-replica-memory", rows, {}, {})
 

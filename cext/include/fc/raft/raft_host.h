@@ -59,8 +59,8 @@ typedef struct fc_raft_host_options {
     /* ID of the current machine boot, used to detect power loss. It must be above 1 and differ after each reboot.
      * Default: a hash of the Linux boot ID. */
     uint64_t boot_id;
-    uint32_t peers_max;            /* Maximum number of peers. Default: 128. */
-    uint64_t queue_bytes;          /* Send queue limit per peer. Default: 32 MB. */
+    uint32_t peers_max;   /* Maximum number of peers. Default: 128. */
+    uint64_t queue_bytes; /* Send queue limit per peer. Default: 32 MB. */
     /* Log bytes per group that compaction keeps for lagging followers. All groups together keep eight times as many
      * bytes of applied entries in memory, and read older ones from the WAL. Default: 1 MB. */
     uint64_t retained_bytes;
