@@ -61,7 +61,7 @@ def test_log_segment_size_follows_the_request_limit_and_can_change_at_restart(no
         for _ in range(20):
             client.set("filler", "x" * 1_000_000)
         client.delete("filler")
-    assert max(file.stat().st_size for file in standalone.data.glob("*.wal")) == 8 << 20
+    assert max(file.stat().st_size for file in standalone.data.glob("*.wal")) == 4 << 20
     standalone.stop()
     standalone.file.write_text(standalone.file.read_text().replace("request: 1MB", "request: 4MB"))
     standalone.start()
