@@ -217,8 +217,8 @@ cdef class Node:
         ValueError: An argument is invalid.
     """
 
-    def __init__(self, path, *, str write="flushed", uint32_t clients_max=10_000, uint32_t request_bytes=16 << 20,
-                 uint64_t output_bytes=256 << 20, uint64_t memory_bytes=0, double idle=0, double auth_timeout=10,
+    def __init__(self, path, *, str write="flushed", uint32_t clients_max=10_000, uint32_t request_bytes=1 << 30,
+                 uint64_t output_bytes=2 << 30, uint64_t memory_bytes=0, double idle=0, double auth_timeout=10,
                  uint64_t segment_bytes=64 << 20, uint64_t snapshot_log_bytes=64 << 20, double snapshot_interval=300,
                  double slowlog_threshold=0.01, uint32_t slowlog_max_len=128,
                  str host="", uint16_t port=6380, password=None, str master_name="mymaster", acl_file=None,

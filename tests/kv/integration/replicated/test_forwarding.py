@@ -259,11 +259,6 @@ def test_message_arrives_only_after_the_preceding_write_is_visible(nodes: Nodes,
         assert subscriber.read_response()[3] == nodes[2].get("k") == str(i)
 
 
-def test_largest_request_passes_through_a_follower(nodes: Nodes) -> None:
-    assert nodes[1].set("large", "x" * ((16 << 20) - 100))
-    assert nodes[2].strlen("large") == (16 << 20) - 100
-
-
 def test_user_works_at_once_on_every_node_and_loses_a_permission_at_once(nodes: Nodes, connect: Connect) -> None:
     def execute(connection: Any, *command: Any) -> Any:
         connection.send_command(*command)

@@ -15,7 +15,7 @@ COMMANDS = 500
 
 @pytest.fixture(scope="module")
 def kv(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
-    process = KvProcess(tmp_path_factory.mktemp("kv"), "password: heron\n")
+    process = KvProcess(tmp_path_factory.mktemp("kv"), "password: heron\nlimits: {output: 256MB}\n")
     yield process
     process.stop()
 

@@ -1,5 +1,6 @@
 """No pipeline or transaction can exhaust the server's memory, and replaying the log does not depend on the limits."""
 
+import contextlib
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -147,10 +148,9 @@ def test_consumer_groups_cannot_exhaust_the_process_memory(tmp_path: Path) -> No
         with node.client() as client:
             client.xgroup_create("s", "g", "0", mkstream=True)
             for size in (100 * MB, 10 * MB, MB):
-                pipeline = client.pipeline(transaction=False)
-                for number in range(40):
-                    pipeline.setrange(f"{size}:{number}", size, "x")
-                pipeline.execute(raise_on_error=False)
+                with contextlib.suppress(redis.OutOfMemoryError):
+                    for number in range(40):
+                        client.setrange(f"{size}:{number}", size, "x")
             assert not all(read(client, number) for number in range(10))
             assert client.xreadgroup("g", "alice", {"s": "0"})
     finally:
@@ -176,11 +176,11 @@ def test_unit_that_would_not_fit_in_the_process_memory_is_refused_without_effect
     node = SmallProcess(tmp_path)
     try:
         with node.client() as client:
-            pipeline = client.pipeline(transaction=commands > 1)
-            for number in range(commands):
-                pipeline.set(str(number), b"x" * (280 * MB // commands))
+            target = client.pipeline() if commands > 1 else client
             with pytest.raises(redis.ResponseError, match="would not fit in the server's memory"):
-                pipeline.execute()
+                for number in range(commands):
+                    target.set(str(number), b"x" * (280 * MB // commands))
+                target.execute()  # type: ignore[attr-defined]
             with pytest.raises(redis.ResponseError, match=r"server's memory.*no effect"):
                 client.eval("for i = 1, 1000 do redis.pcall('setrange', i, 20000000, 'x') end", 0)
             assert client.dbsize() == 0

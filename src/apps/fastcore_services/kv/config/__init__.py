@@ -23,8 +23,8 @@ from fastcore_services.kv.config.peers import PeerAddress
 PREFIX = "FASTCORE_KV_"
 CONFIG_VARIABLE = "FASTCORE_KV_CONFIG"
 
-REQUEST_MAX = 512 << 20
-"""The maximum size of a value in Redis."""
+REQUEST_MAX = 1 << 30
+"""The default of `client-query-buffer-limit` in Redis."""
 SEGMENT_MAX = 64 << 20
 PEERS_MAX = 100
 SECRET_MIN = 16
@@ -36,7 +36,7 @@ PEER_SECRETS = ("peer_secret", "peer_secret_alternate")
 
 def _check_request_size(size: int) -> int:
     if not 16 << 10 <= size <= REQUEST_MAX:
-        raise ValueError("the request size limit must be between 16KB and 512MB")
+        raise ValueError("the request size limit must be between 16KB and 1GB")
     return size
 
 
@@ -73,12 +73,12 @@ class Timeouts(Section):
 class Limits(Section):
     clients: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 10_000
     """Maximum number of clients. Further ones receive an error and are closed. The limit on open files can lower it."""
-    request: Annotated[Size, AfterValidator(_check_request_size)] = 16 << 20
-    """Maximum size of a request or a transaction. Larger ones are rejected. Up to 512MB is allowed, as in Redis.
-    """
-    output: Size = 256 << 20
+    request: Annotated[Size, AfterValidator(_check_request_size)] = REQUEST_MAX
+    """Maximum size of a request, a transaction or a script's writes. As in Redis, one argument may have 512MB."""
+    output: Size = 2 << 30
     """Maximum output buffer per client. A client that exceeds it is disconnected. Also limits the size of one reply.
-    Similar to Redis `client-output-buffer-limit`.
+    It is lowered to 3/8 of the machine's memory. Subscribers are disconnected at 32MB, as in Redis (`CONFIG SET
+    client-output-buffer-limit`).
     """
     memory: Size = 0
     """Maximum memory for keys and values. Above it, keys are evicted, or commands that may use more memory are
