@@ -14,6 +14,7 @@
 #define RATIO_PRIOR 65536.0 /* Keeps the ratio of logical size to memory use near 1 while there are few keys. */
 #define SHARE_SHIFT_MAX 7u
 #define UNIT_COPIES 3u        /* A write is held in its batch, in the log and in the keyspace at the same time. */
+#define PEER_COPIES 2u        /* In a cluster, also in send queues. */
 #define ARGUMENT_OVERHEAD 64u /* Bytes that an argument may need beyond its length, as a key or a member. */
 #define SMALL_UNIT_BYTES (4u << 20)
 
@@ -84,6 +85,6 @@ fc_memory_limits kvs_shard_memory_limits(const shard *sh)
 
 bool kvs_has_memory_for(server *s, uint64_t bytes, uint64_t arguments)
 {
-    uint64_t needed = UNIT_COPIES * bytes + ARGUMENT_OVERHEAD * arguments;
+    uint64_t needed = (UNIT_COPIES + (s->host ? PEER_COPIES : 0)) * bytes + ARGUMENT_OVERHEAD * arguments;
     return needed < SMALL_UNIT_BYTES || kvs_measure_memory(s) + s->waiting_bytes + needed <= s->memory_capacity;
 }
