@@ -136,17 +136,17 @@ bool kvs_cross_shard_part_done(client *c, size_t from)
 {
     fc_resp_out *out = &c->s->out;
     fc_slice reply = {out->p + from, out->n - from};
-    c->part_failed |= fc_arg_starts_with(reply, "-");
-    c->part_applied |= !fc_arg_starts_with(reply, "-ERR") && !fc_arg_starts_with(reply, "-OOM");
-    if (--c->parts) {
+    c->parts.failed |= fc_arg_starts_with(reply, "-");
+    c->parts.applied |= !fc_arg_starts_with(reply, "-ERR") && !fc_arg_starts_with(reply, "-OOM");
+    if (--c->parts.left) {
         out->n = from;
         return false;
     }
-    if (c->part_failed && c->part_applied) {
+    if (c->parts.failed && c->parts.applied) {
         out->n = from;
         PUT_ERROR(out, "UNKNOWN A shard returned an error, so the command might be only partly applied. Retry it");
     }
-    c->part_failed = false;
+    c->parts.failed = false;
     return true;
 }
 
@@ -164,29 +164,30 @@ static bool write_to_shards(client *c, const fc_command *command, const fc_slice
         kvs_count_error(c->s, command, from, false);
         return true;
     }
-    if (c->s->waiting_bytes > c->s->waiting_bytes_max)
+    if (c->s->batches.waiting_bytes > c->s->batches.waiting_bytes_max)
         return defer_request(c, HELD_RETRY);
-    uint32_t seq = c->last_seq;
-    /* c->parts counts outstanding shard replies. Start at 1, so that it cannot reach 0 before the loop has visited
+    uint32_t seq = c->replies.last_seq;
+    /* c->parts.left counts outstanding shard replies. Start at 1, so that it cannot reach 0 before the loop has visited
      * every shard. */
-    c->parts = 1;
+    c->parts.left = 1;
     for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
         if (!sh->replica.is_leader)
             continue;
-        c->parts++;
+        c->parts.left++;
         kvs_enqueue_command(c, sh, command, ITEM_PART, args, argc, connection_levels(c).write);
-        if (c->last_seq == seq) { /* The shard did not queue the command, because of backpressure or lack of memory. */
-            c->part_failed = true;
+        if (c->replies.last_seq ==
+            seq) { /* The shard did not queue the command, because of backpressure or lack of memory. */
+            c->parts.failed = true;
             kvs_cross_shard_part_done(c, from);
         }
         /* The per-shard commands share one reply sequence number, because the client gets a single reply. */
-        c->last_seq = seq;
+        c->replies.last_seq = seq;
     }
     PUT_OK(&c->s->out);
     if (kvs_cross_shard_part_done(c, from))
         return true;
-    c->part_applied = c->part_failed || !(command->flags & FC_COMMAND_SCRIPT); /* No script has run yet. */
-    c->last_seq = seq + 1;
+    c->parts.applied = c->parts.failed || !(command->flags & FC_COMMAND_SCRIPT); /* No script has run yet. */
+    c->replies.last_seq = seq + 1;
     kvs_client_hold(c, HELD_ORDER);
     return true;
 }

@@ -348,7 +348,7 @@ void kvs_forward_announce_script(shard *sh)
 static void set_remote_script(shard *sh, script_state state)
 {
     sh->replica.forwarder.script_seen_ms = fc_loop_now_ms(sh->s->loop);
-    sh->s->remote_script = state;
+    sh->s->cluster.remote_script = state;
     kvs_clients_release_all_held(sh->s);
 }
 
@@ -385,9 +385,10 @@ void kvs_forward_receive(server *s, uint64_t from, fc_slice text)
 
 void kvs_forward_close_listeners(server *s, bool blocked)
 {
-    for (peer_info *peer = s->peers; peer < s->peers + PEERS_MAX; peer++) /* Later subscribers have missed nothing. */
+    for (peer_info *peer = s->cluster.peers; peer < s->cluster.peers + PEERS_MAX;
+         peer++) /* Later subscribers have missed nothing. */
         peer->relayed.epoch = 0;
-    for (client *c = s->clients, *next; c; c = next) {
+    for (client *c = s->connections.first, *next; c; c = next) {
         next = c->next;
         if (kvs_subscription_count(c) || c->tracking || (blocked && c->blocked))
             kvs_client_close(c);
@@ -431,10 +432,11 @@ void kvs_forward_tick(server *s)
     follow_term(sh);
     kvs_relay_tick(sh);
     kvs_forward_announce_script(sh);
-    if (s->remote_script && (now_ms > f->script_seen_ms + election_ms + HOUSEKEEPING_MS || !has_remote_leader(sh)))
+    if (s->cluster.remote_script &&
+        (now_ms > f->script_seen_ms + election_ms + HOUSEKEEPING_MS || !has_remote_leader(sh)))
         set_remote_script(sh, SCRIPT_IDLE);
     kvs_forward_advance(sh);
-    if (!has_requests(sh) || s->scripting || s->remote_script || sh->replica.is_leader || !is_available(sh))
+    if (!has_requests(sh) || s->scripting || s->cluster.remote_script || sh->replica.is_leader || !is_available(sh))
         f->progress_ms = now_ms;
     if (is_available(sh))
         f->available_ms = now_ms;
@@ -444,6 +446,6 @@ void kvs_forward_tick(server *s)
         kvs_forward_close_listeners(s, true);
         kvs_shard_reject_waiting(sh, NULL);
     }
-    if (!sh->replica.is_leader && (!f->synced || has_requests(sh) || s->held_first))
+    if (!sh->replica.is_leader && (!f->synced || has_requests(sh) || s->connections.held_first))
         poll_leader(sh, true);
 }

@@ -93,7 +93,7 @@ void kvs_forward_resume(shard *sh);
 void kvs_forward_on_snapshot(shard *sh);
 /* Tells the other nodes whether this node is running a script. */
 void kvs_forward_announce_script(shard *sh);
-/* Asks the leader to kill its script. REQUIRES: server.remote_script is not SCRIPT_IDLE. */
+/* Asks the leader to kill its script. REQUIRES: server.cluster.remote_script is not SCRIPT_IDLE. */
 void kvs_forward_kill_script(server *s);
 /* Retransmits, and enforces the time limits. Called periodically. */
 void kvs_forward_tick(server *s);

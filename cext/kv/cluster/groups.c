@@ -81,17 +81,17 @@ int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements,
             placements[i].replica_count > FC_KV_REPLICAS_MAX)
             return -EINVAL;
     for (uint32_t i = 0; i < FC_KV_GROUPS_MAX; i++)
-        s->groups[i].replica_count = 0;
-    memset(s->group_of, 0, FC_CRC16_SLOTS * sizeof *s->group_of);
+        s->cluster.groups[i].replica_count = 0;
+    memset(s->cluster.group_of, 0, FC_CRC16_SLOTS * sizeof *s->cluster.group_of);
     for (uint32_t i = 0; i < count; i++) {
         const fc_kv_placement *p = &placements[i];
-        slot_group *g = &s->groups[p->number];
+        slot_group *g = &s->cluster.groups[p->number];
         g->first = p->first;
         g->last = p->last;
         g->replica_count = (uint8_t)p->replica_count;
         memcpy(g->replicas, p->replicas, sizeof g->replicas);
         for (uint32_t slot = p->first; slot <= p->last; slot++)
-            s->group_of[slot] = (uint16_t)p->number;
+            s->cluster.group_of[slot] = (uint16_t)p->number;
     }
     kvs_clients_release_held(s);
     return 0;

@@ -270,9 +270,9 @@ bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc)
     leaderless_state *x = c->s->leaderless;
     if (c->pending)
         return defer_request(c, HELD_ORDER);
-    if (c->transaction) {
+    if (c->multi.commands) {
         PUT_ERROR(&c->s->out, "ERR Leaderless keys cannot be used in transactions");
-        c->transaction_failed = true;
+        c->multi.failed = true;
         return true;
     }
     c->pending++;

@@ -32,7 +32,7 @@ void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)
         fc_raft_host_set_cluster_id(s->host, id);
 }
 
-void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bool wrong) { s->wrong_cluster = wrong; }
+void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bool wrong) { s->cluster.wrong_cluster = wrong; }
 
 bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
 {
@@ -45,8 +45,8 @@ bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
 static peer_info *find(server *s, uint64_t id)
 {
     for (uint32_t i = 0; i < PEERS_MAX; i++)
-        if (s->peers[i].id == id)
-            return &s->peers[i];
+        if (s->cluster.peers[i].id == id)
+            return &s->cluster.peers[i];
     return NULL;
 }
 
@@ -77,15 +77,15 @@ static void name_of(uint64_t id, char name[41]) { snprintf(name, 41, "%040llx", 
 node_view *kvs_find_node_view(server *s, uint32_t count, uint64_t id)
 {
     for (uint32_t i = 0; i < count; i++)
-        if (s->node_views[i].id == id)
-            return &s->node_views[i];
+        if (s->cluster.node_views[i].id == id)
+            return &s->cluster.node_views[i];
     return NULL;
 }
 
 static void count_groups(server *s, uint32_t count)
 {
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
-        const slot_group *g = &s->groups[number];
+        const slot_group *g = &s->cluster.groups[number];
         node_view *leader = g->replica_count ? kvs_find_node_view(s, count, kvs_leader_of(s, number)) : NULL;
         if (leader)
             leader->leader_count++;
@@ -99,8 +99,8 @@ static void count_groups(server *s, uint32_t count)
 
 uint32_t kvs_list_nodes(server *s, const node_view **all)
 {
-    node_view *self = &s->node_views[0];
-    *all = s->node_views;
+    node_view *self = &s->cluster.node_views[0];
+    *all = s->cluster.node_views;
     *self = (node_view){.id = s->settings.id,
                         .host = s->settings.host[0] ? s->settings.host : NULL,
                         .port = s->settings.port,
@@ -114,9 +114,9 @@ uint32_t kvs_list_nodes(server *s, const node_view **all)
     uint32_t count = 1;
     for (fc_raft_peer_status p = {0}; count <= PEERS_MAX && fc_raft_host_next_peer(s->host, p.id, &p);) {
         const peer_info *peer = kvs_peers_find(s, p.id);
-        s->node_views[count] =
+        s->cluster.node_views[count] =
             (node_view){.id = p.id, .host = peer ? peer->host : "", .port = peer ? peer->port : 0, .up = p.connected};
-        name_of(p.id, s->node_views[count++].name);
+        name_of(p.id, s->cluster.node_views[count++].name);
     }
     count_groups(s, count);
     return count;
@@ -126,8 +126,8 @@ uint32_t kvs_list_nodes(server *s, const node_view **all)
 
 static void send_buffer(server *s, uint64_t to)
 {
-    fc_raft_host_send(s->host, to, (fc_slice){s->peer_message.p, s->peer_message.len});
-    fc_grow_reset(&s->peer_message, RETAINED_BYTES);
+    fc_raft_host_send(s->host, to, (fc_slice){s->cluster.peer_message.p, s->cluster.peer_message.len});
+    fc_grow_reset(&s->cluster.peer_message, RETAINED_BYTES);
 }
 
 static void send_address(server *s)
@@ -147,14 +147,14 @@ static void send_clock(server *s)
 
 const char *kvs_group_replication_id(const server *s, uint32_t number)
 {
-    return s->groups[number].replication_id[0] ? s->groups[number].replication_id : s->replication_id;
+    return s->cluster.groups[number].replication_id[0] ? s->cluster.groups[number].replication_id : s->replication_id;
 }
 
 static void send_group_ids(server *s)
 {
-    if (!fc_grow_reserve(&s->peer_message, 1 + (FC_VARINT64_MAX + GROUP_ID_DIGITS) * (size_t)s->shards_end))
+    if (!fc_grow_reserve(&s->cluster.peer_message, 1 + (FC_VARINT64_MAX + GROUP_ID_DIGITS) * (size_t)s->shards_end))
         return;
-    char *p = s->peer_message.p;
+    char *p = s->cluster.peer_message.p;
     *p++ = PEER_GROUP_IDS;
     FOR_SHARDS (s, sh)
         if (sh->number && sh->replica.is_leader) {
@@ -162,22 +162,22 @@ static void send_group_ids(server *s)
             memcpy(p, kvs_group_replication_id(s, sh->number), GROUP_ID_DIGITS);
             p += GROUP_ID_DIGITS;
         }
-    s->peer_message.len = (size_t)(p - s->peer_message.p);
+    s->cluster.peer_message.len = (size_t)(p - s->cluster.peer_message.p);
     send_buffer(s, 0);
 }
 
 static void send_leadership(server *s)
 {
-    if (!fc_grow_reserve(&s->peer_message, 1 + 2 * FC_VARINT64_MAX * (size_t)s->shards_end))
+    if (!fc_grow_reserve(&s->cluster.peer_message, 1 + 2 * FC_VARINT64_MAX * (size_t)s->shards_end))
         return;
-    char *p = s->peer_message.p;
+    char *p = s->cluster.peer_message.p;
     *p++ = PEER_LEADERSHIP;
     FOR_SHARDS (s, sh)
         if (sh->number && sh->replica.is_leader) {
             p = fc_put_varint(p, sh->number);
             p = fc_put_varint(p, fc_raft_group_status_of(sh->replica.group).raft.term);
         }
-    s->peer_message.len = (size_t)(p - s->peer_message.p);
+    s->cluster.peer_message.len = (size_t)(p - s->cluster.peer_message.p);
     send_buffer(s, 0);
     if (!s->settings.replicated)
         send_group_ids(s);
@@ -185,16 +185,16 @@ static void send_leadership(server *s)
         kvs_peers_send(s, PEER_REPLICATION_ID, 0, (fc_slice){s->replication_id, sizeof s->replication_id - 1});
 }
 
-void kvs_peers_schedule_announce(server *s) { fc_loop_later(s->loop, &s->announce); }
+void kvs_peers_schedule_announce(server *s) { fc_loop_later(s->loop, &s->cluster.announce); }
 
 void kvs_peers_tick(server *s)
 {
     uint64_t now = fc_loop_now_ms(s->loop);
     uint32_t count = fc_raft_host_stats_of(s->host).connected;
-    if (count == s->announced_peers && now < s->announced_ms + ANNOUNCE_INTERVAL_MS)
+    if (count == s->cluster.announced_peers && now < s->cluster.announced_ms + ANNOUNCE_INTERVAL_MS)
         return;
-    s->announced_peers = count;
-    s->announced_ms = now;
+    s->cluster.announced_peers = count;
+    s->cluster.announced_ms = now;
     send_address(s);
     send_clock(s);
     send_leadership(s);
@@ -203,14 +203,14 @@ void kvs_peers_tick(server *s)
 void kvs_peers_on_announce(fc_loop *loop, fc_task *task)
 {
     (void)loop;
-    server *s = FC_CONTAINER_OF(task, server, announce);
+    server *s = FC_CONTAINER_OF(task, server, cluster.announce);
     if (!s->stopped)
         send_leadership(s);
 }
 
 void kvs_peers_send_publish(server *s, bool shard, fc_slice channel, fc_slice text)
 {
-    fc_grow *out = &s->peer_message;
+    fc_grow *out = &s->cluster.peer_message;
     if (!s->host || !fc_grow_reserve(out, 1 + FC_VARINT32_MAX + channel.n + text.n))
         return;
     out->p[0] = shard ? PEER_SPUBLISH : PEER_PUBLISH;
@@ -222,12 +222,12 @@ void kvs_peers_send_publish(server *s, bool shard, fc_slice channel, fc_slice te
 
 void kvs_peers_send_parts(server *s, peer_message_type type, uint64_t to, fc_slice head, fc_slice rest)
 {
-    if (!s->host || !fc_grow_reserve(&s->peer_message, 1 + head.n + rest.n))
+    if (!s->host || !fc_grow_reserve(&s->cluster.peer_message, 1 + head.n + rest.n))
         return;
-    s->peer_message.p[0] = (char)type;
-    s->peer_message.len = 1;
-    fc_grow_add(&s->peer_message, head.p, head.n);
-    fc_grow_add(&s->peer_message, rest.p, rest.n);
+    s->cluster.peer_message.p[0] = (char)type;
+    s->cluster.peer_message.len = 1;
+    fc_grow_add(&s->cluster.peer_message, head.p, head.n);
+    fc_grow_add(&s->cluster.peer_message, rest.p, rest.n);
     send_buffer(s, to);
 }
 
@@ -267,7 +267,7 @@ static void on_leadership(server *s, uint64_t from, fc_slice text)
         p = p ? fc_get_varint(p, end, &term) : NULL;
         if (!p || number >= FC_KV_GROUPS_MAX)
             return;
-        slot_group *g = &s->groups[number];
+        slot_group *g = &s->cluster.groups[number];
         if (term >= g->term) {
             g->leader = from;
             g->term = term;
@@ -280,7 +280,7 @@ static void on_leadership(server *s, uint64_t from, fc_slice text)
 static bool is_led_by(const server *s, uint32_t number, uint64_t node)
 {
     uint64_t leader = kvs_leader_of(s, number);
-    return node == (leader ? leader : s->groups[number].leader);
+    return node == (leader ? leader : s->cluster.groups[number].leader);
 }
 
 static void on_replication_id(server *s, uint64_t from, fc_slice text)
@@ -297,7 +297,7 @@ static void on_group_ids(server *s, uint64_t from, fc_slice text)
         if (!p || number >= FC_KV_GROUPS_MAX || end - p < GROUP_ID_DIGITS)
             return;
         if (is_led_by(s, number, from))
-            memcpy(s->groups[number].replication_id, p, GROUP_ID_DIGITS);
+            memcpy(s->cluster.groups[number].replication_id, p, GROUP_ID_DIGITS);
     }
 }
 

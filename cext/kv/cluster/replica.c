@@ -165,7 +165,7 @@ static void on_committed(void *owner, const fc_raft_committed_entry *e)
         kvs_relay_deliver(sh);
         kvs_forward_advance(sh);
     }
-    if (sh->s->held_first)
+    if (sh->s->connections.held_first)
         kvs_clients_release_held(sh->s);
 }
 
@@ -290,7 +290,7 @@ void kvs_replica_drop(shard *sh)
     kvs_replica_stop(sh);
     if (is_replicated(sh)) {
         kvs_forward_close_listeners(s, true);
-        s->remote_script = SCRIPT_IDLE;
+        s->cluster.remote_script = SCRIPT_IDLE;
     }
     kvs_unblock_all(sh, UNBLOCKED);
 }

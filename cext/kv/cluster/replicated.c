@@ -56,9 +56,10 @@ static bool must_catch_up(client *c, const fc_command *command, const fc_slice *
 {
     shard *sh = data_shard(c->s);
     /* A client must be able to authenticate in order to kill a script, and HELLO reads no state without AUTH. */
-    if (c->s->scripting || c->s->remote_script || (argc < 5 && !strcmp(command->name, "hello")))
+    if (c->s->scripting || c->s->cluster.remote_script || (argc < 5 && !strcmp(command->name, "hello")))
         return false;
-    if (c->caught_up || exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) != EXEC_VIA_LOG || sh->replica.is_leader)
+    if (c->pipeline.caught_up || exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) != EXEC_VIA_LOG ||
+        sh->replica.is_leader)
         return false;
     size_t from = c->s->out.n;
     if (kvs_enqueue_command(c, sh, command, ITEM_BARRIER, args, argc, FC_KV_QUORUM))

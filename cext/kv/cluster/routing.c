@@ -18,7 +18,7 @@ shard *kvs_shard_of_slot(const server *s, uint32_t slot)
         return s->standalone;
     if (s->settings.replicated)
         return s->shards[FC_KV_REPLICATED_GROUP];
-    uint32_t number = s->group_of[slot];
+    uint32_t number = s->cluster.group_of[slot];
     return number ? s->shards[number] : NULL;
 }
 
@@ -76,7 +76,7 @@ uint32_t kvs_slot_of_batch(server *s, const batch *b, const item *it)
 uint64_t kvs_leader_of(const server *s, uint32_t number)
 {
     const shard *sh = s->shards[number];
-    return sh && sh->replica.group ? sh->replica.leader : s->groups[number].leader;
+    return sh && sh->replica.group ? sh->replica.leader : s->cluster.groups[number].leader;
 }
 
 bool kvs_is_starting(const server *s)
@@ -92,7 +92,7 @@ exec_mode kvs_leader_exec_mode(const shard *sh, bool writes, fc_kv_read read)
 
 const char *kvs_find_cluster_error(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    return FC_UNLIKELY(s->wrong_cluster) ? WRONG_CLUSTER : kvs_find_database_error(s, command, args, argc);
+    return FC_UNLIKELY(s->cluster.wrong_cluster) ? WRONG_CLUSTER : kvs_find_database_error(s, command, args, argc);
 }
 
 bool kvs_run_in_slot(client *c, shard *sh, uint32_t slot, const fc_command *command, fc_slice *args, uint32_t argc)
@@ -103,8 +103,8 @@ bool kvs_run_in_slot(client *c, shard *sh, uint32_t slot, const fc_command *comm
         return defer_request(c, HELD_RETRY);
     if (mode == EXEC_REDIRECT)
         return kvs_reject(c, command, kvs_redirect_error(c->s, slot), args, argc);
-    if (c->transaction && slot != NO_SLOT)
-        c->slot = slot;
+    if (c->multi.commands && slot != NO_SLOT)
+        c->multi.slot = slot;
     return kvs_run_in_shard(c, sh, mode, wanted.write, command, args, argc);
 }
 

@@ -13,7 +13,7 @@
 bool kvs_leaderless_intercept(client *c, const fc_command *command, fc_slice *args, uint32_t argc, bool *done)
 {
     server *s = c->s;
-    const char *reason = s->refused_count ? kvs_find_prefix_error(s, command, args, argc) : NULL;
+    const char *reason = s->cluster.refused_count ? kvs_find_prefix_error(s, command, args, argc) : NULL;
     if (!reason && (!s->leaderless || (c->protocol < 3 && kvs_subscription_count(c)) ||
                     !kvs_has_leaderless_key(s, command, args, argc)))
         return false;
@@ -23,7 +23,7 @@ bool kvs_leaderless_intercept(client *c, const fc_command *command, fc_slice *ar
      * those except SIBLINGS are writes. */
     if (!reason && kvs_is_paused(s, command ? command->flags & FC_COMMAND_WRITES : !arg_is(args[0], "siblings")))
         *done = defer_request(c, HELD_RETRY);
-    else if (reason || s->wrong_cluster)
+    else if (reason || s->cluster.wrong_cluster)
         *done = kvs_reject(c, command, reason ? reason : WRONG_CLUSTER, args, argc);
     else
         *done = kvs_leaderless_run(c, args, argc);
@@ -35,14 +35,14 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
     uint32_t slot;
     const char *reason = kvs_find_cluster_error(c->s, command, args, argc);
     if (!reason && (command->flags & FC_COMMAND_ALL)) {
-        if (!c->transaction)
+        if (!c->multi.commands)
             return kvs_run_cross_shard(c, command, args, argc);
         reason = "ERR Commands on the whole keyspace are not allowed in a cluster transaction, which must use one slot";
     }
     if (reason)
         return kvs_reject(c, command, reason, args, argc);
     if (!kvs_slot_of_keys(command, args, argc, &slot) ||
-        (c->transaction && c->slot != NO_SLOT && slot != NO_SLOT && slot != c->slot))
+        (c->multi.commands && c->multi.slot != NO_SLOT && slot != NO_SLOT && slot != c->multi.slot))
         return kvs_reject(c, command, "CROSSSLOT Keys in request don't hash to the same slot", args, argc);
     shard *sh = slot == NO_SLOT ? kvs_shard_any(c->s) : kvs_shard_of_slot(c->s, slot);
     return kvs_run_in_slot(c, sh, slot, command, args, argc);
@@ -74,7 +74,7 @@ static bool has_replica(const slot_group *g, uint64_t id)
  * leader is unknown and this node does not host the group, any node that hosts it. */
 static const peer_info *redirect_target(server *s, uint32_t number)
 {
-    const slot_group *g = &s->groups[number];
+    const slot_group *g = &s->cluster.groups[number];
     uint64_t leader = kvs_leader_of(s, number);
     const peer_info *n = leader && leader != s->settings.id ? kvs_peers_find(s, leader) : NULL;
     if (n || s->shards[number])
@@ -86,16 +86,17 @@ static const peer_info *redirect_target(server *s, uint32_t number)
 
 static const char *redirect_error(server *s, uint32_t slot)
 {
-    uint32_t number = s->group_of[slot == NO_SLOT ? 0 : slot];
+    uint32_t number = s->cluster.group_of[slot == NO_SLOT ? 0 : slot];
     const shard *sh = s->shards[number];
     if (!number)
         return "CLUSTERDOWN Hash slot not served";
     const peer_info *n = redirect_target(s, number);
     if (n) {
-        snprintf(s->redirect, sizeof s->redirect, "MOVED %u %s:%u", slot == NO_SLOT ? 0 : slot, n->host, n->port);
-        return s->redirect;
+        snprintf(s->cluster.redirect, sizeof s->cluster.redirect, "MOVED %u %s:%u", slot == NO_SLOT ? 0 : slot, n->host,
+                 n->port);
+        return s->cluster.redirect;
     }
-    bool expects_leader = sh ? kvs_replica_is_electing(sh) : !has_replica(&s->groups[number], s->settings.id);
+    bool expects_leader = sh ? kvs_replica_is_electing(sh) : !has_replica(&s->cluster.groups[number], s->settings.id);
     if (expects_leader || kvs_leader_of(s, number))
         return "TRYAGAIN A leader election is in progress";
     return "CLUSTERDOWN The slot has no leader because a majority of its replicas is unreachable";

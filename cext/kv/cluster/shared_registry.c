@@ -30,13 +30,13 @@ static void send_message(server *s, uint64_t to, registry_message type, uint64_t
 void kvs_shared_registry_update(server *s, registry_kind kind, const registry_entry *p)
 {
     if (kind <= BLOCKING_KEYS)
-        send_message(s, 0, REGISTRY_UPDATE, ++s->registry_version, kind, p);
+        send_message(s, 0, REGISTRY_UPDATE, ++s->cluster.registry_version, kind, p);
 }
 
 /* Sends all entries, numbered so that the last one has the current version. */
 static void send_all(server *s, uint64_t to)
 {
-    uint64_t version = s->registry_version;
+    uint64_t version = s->cluster.registry_version;
     for (int sending = 0; sending < 2; sending++) {
         for (registry_kind kind = 0; kind <= BLOCKING_KEYS; kind++)
             for (uint32_t i = 0; i < s->registries[kind].capacity; i++)
@@ -81,14 +81,14 @@ void kvs_shared_registry_receive(server *s, uint64_t from, fc_slice text)
 
 void kvs_shared_registry_tick(server *s)
 {
-    for (peer_info *peer = s->peers; peer < s->peers + PEERS_MAX; peer++)
+    for (peer_info *peer = s->cluster.peers; peer < s->cluster.peers + PEERS_MAX; peer++)
         if (peer->has_clients && !fc_kvserver_is_connected(s, peer->id)) {
             kvs_registry_drop_node(s, peer->id);
             peer->has_clients = false;
             peer->registry_version = 0;
-            if (s->yielding && !s->scripting)
+            if (s->cluster.yielding && !s->scripting)
                 kvs_retry_all_blocked(s);
         }
-    send_message(s, 0, REGISTRY_VERSION, s->registry_version, 0, NULL);
+    send_message(s, 0, REGISTRY_VERSION, s->cluster.registry_version, 0, NULL);
     kvs_blocked_stop_yielding(s);
 }

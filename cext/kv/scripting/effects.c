@@ -224,7 +224,7 @@ static void run_script(scripts *x, const item *it)
         run_script_once(x, args, argc);
     else
         kvs_script_run(x, it->command, args, argc);
-    s->coarse_ns = started_ns;
+    s->timing.last_ns = started_ns;
     if (kvs_record_timing(s, it->command, &took_us))
         kvs_slowlog_add(it->client, it->command, args, argc, took_us);
     end_result(x, it, &result);
@@ -547,7 +547,7 @@ bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t
 const char *kvs_script_busy_error(const server *s)
 {
     if (!s->scripting)
-        return s->remote_script == SCRIPT_BUSY ? BUSY : NULL;
+        return s->cluster.remote_script == SCRIPT_BUSY ? BUSY : NULL;
     return !is_busy(s->scripts) ? NULL : s->scripts->function ? BUSY_FUNCTION : BUSY;
 }
 
@@ -564,7 +564,7 @@ void kvs_script_stop(server *s)
  * back. */
 void kvs_script_kill(server *s, bool function)
 {
-    if (s->scripting ? s->scripts->on_fiber : !s->remote_script) {
+    if (s->scripting ? s->scripts->on_fiber : !s->cluster.remote_script) {
         PUT_ERROR(&s->out, "NOTBUSY No scripts in execution right now.");
         return;
     }

@@ -105,7 +105,7 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
                         args[0].p);
     } else if ((refusal = kvs_find_database_error(x->s, c, args, argc))) {
         fc_resp_put_error(out, refusal, strlen(refusal));
-    } else if (x->s->refused_count && (refusal = kvs_find_prefix_error(x->s, c, args, argc))) {
+    } else if (x->s->cluster.refused_count && (refusal = kvs_find_prefix_error(x->s, c, args, argc))) {
         fc_resp_put_error(out, refusal, strlen(refusal));
     } else if (x->s->leaderless && kvs_has_leaderless_key(x->s, c, args, argc)) {
         PUT_ERROR(out, "ERR Leaderless keys cannot be used in scripts");

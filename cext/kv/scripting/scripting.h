@@ -18,7 +18,7 @@ void kvs_scripts_cancel(shard *sh);
  * not. */
 bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Returns the BUSY error for a command that is waiting for the running script, or NULL if the command should keep
- * waiting. REQUIRES: a script is running (s->scripting or s->remote_script is set). */
+ * waiting. REQUIRES: a script is running (s->scripting or s->cluster.remote_script is set). */
 const char *kvs_script_busy_error(const server *s);
 /* Aborts the script that this node is running, if any, as SCRIPT KILL does. */
 void kvs_script_stop(server *s);

@@ -116,7 +116,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
         return;
     }
     if (FC_UNLIKELY(it->kind == ITEM_BARRIER)) {
-        c->caught_up = true;
+        c->pipeline.caught_up = true;
         return;
     }
     if (FC_UNLIKELY(b->settings_version != s->settings_version) && !it->logged && kvs_acl_is_outdated(s, b, it)) {
@@ -155,10 +155,10 @@ static void run_transaction(shard *sh, const batch *b, const item *it)
     server *s = sh->s;
     if (it->watches_checked || check_watches(sh, b, it)) {
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, it->count);
-        it->client->in_exec = true;
+        it->client->multi.executing = true;
         for (uint32_t i = 1; i <= it->count; i++)
             run_item(sh, b, it + i, true);
-        it->client->in_exec = false;
+        it->client->multi.executing = false;
     } else {
         fc_resp_put_null_array(&s->out);
     }

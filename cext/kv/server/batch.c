@@ -103,7 +103,7 @@ static bool add_command(batch *b, client *c, const fc_command *command, item_kin
     *it = (item){.client = c,
                  .command = command,
                  .at = (uint32_t)(*to)->len,
-                 .reply_seq = c->last_seq + 1,
+                 .reply_seq = c->replies.last_seq + 1,
                  .kind = (uint8_t)kind,
                  .db = client_db(c),
                  .logged = logged};
@@ -221,7 +221,7 @@ bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_sl
     *add_item(b) = (item){.client = c,
                           .at = (uint32_t)to->len,
                           .count = commands->count,
-                          .reply_seq = c->last_seq + 1,
+                          .reply_seq = c->replies.last_seq + 1,
                           .kind = ITEM_TRANSACTION,
                           .logged = logged > 0};
     b->count++;
@@ -347,11 +347,11 @@ void kvs_batch_free(batch *b)
 
 batch *kvs_batch_take(server *s)
 {
-    batch *b = s->spares;
+    batch *b = s->batches.spares;
     if (!b)
         return kvs_batch_new();
-    s->spares = b->next;
-    s->spares_count--;
+    s->batches.spares = b->next;
+    s->batches.spares_count--;
     b->next = NULL;
     return b;
 }
@@ -360,15 +360,15 @@ void kvs_batch_recycle(server *s, batch *b)
 {
     if (FC_UNLIKELY(b->owns_source))
         kvs_batch_recycle(s, b->source);
-    s->waiting_bytes -= b->accounted_bytes;
+    s->batches.waiting_bytes -= b->accounted_bytes;
     clear(b);
-    if (s->spares_count >= SPARES_MAX) {
+    if (s->batches.spares_count >= SPARES_MAX) {
         kvs_batch_free(b);
         return;
     }
-    b->next = s->spares;
-    s->spares = b;
-    s->spares_count++;
+    b->next = s->batches.spares;
+    s->batches.spares = b;
+    s->batches.spares_count++;
 }
 
 fc_slice *kvs_batch_args(server *s, const batch *b, const item *it, uint32_t *argc)

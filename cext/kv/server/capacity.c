@@ -86,5 +86,5 @@ fc_memory_limits kvs_shard_memory_limits(const shard *sh)
 bool kvs_has_memory_for(server *s, uint64_t bytes, uint64_t arguments)
 {
     uint64_t needed = (UNIT_COPIES + (s->host ? PEER_COPIES : 0)) * bytes + ARGUMENT_OVERHEAD * arguments;
-    return needed < SMALL_UNIT_BYTES || kvs_measure_memory(s) + s->waiting_bytes + needed <= s->memory_capacity;
+    return needed < SMALL_UNIT_BYTES || kvs_measure_memory(s) + s->batches.waiting_bytes + needed <= s->memory_capacity;
 }

@@ -52,7 +52,7 @@ static uint64_t active_ms(client *c)
     if (!c->closing && (c->pending || c->blocked || kvs_subscription_count(c) || is_monitor(c)))
         return fc_loop_now_ms(c->s->loop);
     uint64_t read = fc_conn_progress_ms(&c->conn);
-    uint64_t sent = c->conn.received_ms > c->last_input_ms ? c->conn.received_ms : c->last_input_ms;
+    uint64_t sent = c->conn.received_ms > c->info.last_input_ms ? c->conn.received_ms : c->info.last_input_ms;
     /* Input from a closing client is discarded, so it does not count as activity. */
     return c->closing || read > sent ? read : sent;
 }
@@ -62,7 +62,7 @@ static uint64_t login_deadline_ms(const client *c)
 {
     const fc_transport *tls = c->conn.transport;
     uint32_t auth_ms = c->s->settings.auth_ms;
-    return auth_ms && tls && tls->ops->handshaking(&c->conn) ? c->connected_ms + auth_ms : c->auth_deadline_ms;
+    return auth_ms && tls && tls->ops->handshaking(&c->conn) ? c->info.connected_ms + auth_ms : c->auth_deadline_ms;
 }
 
 /* Close a client that is idle or has not authenticated in time. */
@@ -95,17 +95,17 @@ static void on_timeout(fc_conn *conn)
 
 static void free_client(client *c)
 {
-    for (uint32_t i = 0; i < c->reorder_capacity; i++)
-        free(c->reorder[i]);
-    free(c->reorder);
+    for (uint32_t i = 0; i < c->replies.reorder_capacity; i++)
+        free(c->replies.reorder[i]);
+    free(c->replies.reorder);
     kvs_acl_release_client(c);
     fc_resp_request_free(&c->request);
     free(c->in.p);
-    free(c->pushes.p);
-    free(c->watched.p);
-    free(c->name);
-    free(c->lib_name);
-    free(c->lib_version);
+    free(c->replies.pushes.p);
+    free(c->multi.watched.p);
+    free(c->info.name);
+    free(c->info.lib_name);
+    free(c->info.lib_version);
     free(c);
 }
 
@@ -137,7 +137,8 @@ static void on_resume(fc_loop *loop, fc_task *task);
 static void set_awaits_login(client *c, bool awaits)
 {
     if (awaits != c->awaits_login)
-        (awaits ? fc_budget_charge : fc_budget_release)(&c->s->logins, fc_account_of(&c->s->hash_key, c->peer), 1);
+        (awaits ? fc_budget_charge : fc_budget_release)(&c->s->connections.logins,
+                                                        fc_account_of(&c->s->hash_key, c->peer), 1);
     c->awaits_login = awaits;
 }
 
@@ -177,17 +178,17 @@ static client *new_client(server *s)
 {
     client *c = malloc(sizeof *c);
     if (c)
-        *c = (client){.s = s, .protocol = 2, .next_seq = 1, .read = -1, .write = -1};
+        *c = (client){.s = s, .protocol = 2, .replies.next_seq = 1, .read = -1, .write = -1};
     return c;
 }
 
 bool kvs_client_admits(server *s, fc_addr peer, bool tls)
 {
     fc_account account = fc_account_of(&s->hash_key, peer);
-    if (s->stats.clients >= s->settings.clients_max || (tls && s->logins.held[account] >= TLS_LOGINS_MAX))
+    if (s->stats.clients >= s->settings.clients_max || (tls && s->connections.logins.held[account] >= TLS_LOGINS_MAX))
         return false;
-    s->logins.total = s->logins.used + s->settings.clients_max - s->stats.clients;
-    return fc_budget_available(&s->logins, account) > 0;
+    s->connections.logins.total = s->connections.logins.used + s->settings.clients_max - s->stats.clients;
+    return fc_budget_available(&s->connections.logins, account) > 0;
 }
 
 int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
@@ -197,31 +198,31 @@ int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
         return -ENOMEM;
     c->peer = *peer;
     c->resume.fn = on_resume;
-    c->slot = NO_SLOT;
+    c->multi.slot = NO_SLOT;
     fc_resp_request_init(&c->request, &FC_RESP_REQUEST_LIMITS);
     fc_grow_init(&c->in, (size_t)s->settings.request_bytes + HELD_IN_BYTES + CLIENT_READ_BYTES);
-    fc_grow_init(&c->pushes, s->settings.output_bytes);
-    fc_grow_init(&c->watched, s->settings.request_bytes);
+    fc_grow_init(&c->replies.pushes, s->settings.output_bytes);
+    fc_grow_init(&c->multi.watched, s->settings.request_bytes);
     int error = fc_conn_open(&c->conn, s->loop, fd, &conn_ops);
     if (error < 0) {
         free(c);
         return error;
     }
-    enable_keepalive(fd, (int)s->keepalive_s);
+    enable_keepalive(fd, (int)s->connections.keepalive_s);
     kvs_acl_reset_client(c);
     c->conn.out_high = OUT_HIGH;
     c->conn.out_low = OUT_LOW;
-    c->id = ++s->next_id;
-    c->connected_ms = c->last_input_ms = fc_loop_now_ms(s->loop);
+    c->id = ++s->connections.next_id;
+    c->info.connected_ms = c->info.last_input_ms = fc_loop_now_ms(s->loop);
     uint32_t first_ms = s->settings.idle_ms;
     if (securer && s->settings.auth_ms && (!first_ms || s->settings.auth_ms < first_ms))
         first_ms = s->settings.auth_ms;
     if (first_ms)
-        fc_conn_deadline(&c->conn, c->connected_ms + first_ms);
+        fc_conn_deadline(&c->conn, c->info.connected_ms + first_ms);
     kvs_client_update_limits(c);
-    c->prev = s->last_client;
-    *(s->last_client ? &s->last_client->next : &s->clients) = c;
-    s->last_client = c;
+    c->prev = s->connections.last;
+    *(s->connections.last ? &s->connections.last->next : &s->connections.first) = c;
+    s->connections.last = c;
     s->stats.clients++;
     if (securer && securer->secure(securer, &c->conn, NULL, 0) < 0)
         kvs_client_close(c);
@@ -242,7 +243,7 @@ client *kvs_client_for_call(server *s, fc_kv_call *call)
 
 client *kvs_client_find(const server *s, uint64_t id)
 {
-    client *c = s->clients;
+    client *c = s->connections.first;
     while (c && c->id != id)
         c = c->next;
     return c;
@@ -258,13 +259,13 @@ void kvs_client_close(client *c)
     kvs_wait_end(c);
     kvs_client_drop_tail(c);
     if (c->held & HELD_RETRY) {
-        client **at = &s->held_first;
+        client **at = &s->connections.held_first;
         while (*at != c)
             at = &(*at)->next_held;
         *at = c->next_held;
     }
-    *(c->prev ? &c->prev->next : &s->clients) = c->next;
-    *(c->next ? &c->next->prev : &s->last_client) = c->prev;
+    *(c->prev ? &c->prev->next : &s->connections.first) = c->next;
+    *(c->next ? &c->next->prev : &s->connections.last) = c->prev;
     set_awaits_login(c, false);
     s->stats.clients--;
     fc_conn_close(&c->conn);
@@ -283,7 +284,7 @@ void kvs_client_complete_pending(client *c, uint32_t count)
     c->pending -= count;
     if (c->pending)
         return;
-    c->only_reads = c->logs_messages = c->relays_messages = false;
+    c->pipeline.only_reads = c->pipeline.logs_messages = c->pipeline.relays_messages = false;
     if (c->conn.dead) {
         free_if_unused(c);
         return;
@@ -298,8 +299,8 @@ void kvs_client_complete_pending(client *c, uint32_t count)
 void kvs_client_hold(client *c, uint8_t reason)
 {
     if (reason == HELD_RETRY && !(c->held & HELD_RETRY)) {
-        c->next_held = c->s->held_first;
-        c->s->held_first = c;
+        c->next_held = c->s->connections.held_first;
+        c->s->connections.held_first = c;
     }
     c->held |= reason;
 }
@@ -315,15 +316,15 @@ void kvs_client_release(client *c, uint8_t reason)
 
 void kvs_clients_release_held(server *s)
 {
-    if (s->waiting_bytes < s->waiting_bytes_max / 2)
+    if (s->batches.waiting_bytes < s->batches.waiting_bytes_max / 2)
         kvs_clients_release_all_held(s);
 }
 
 void kvs_clients_release_all_held(server *s)
 {
-    while (s->held_first) {
-        client *c = s->held_first;
-        s->held_first = c->next_held;
+    while (s->connections.held_first) {
+        client *c = s->connections.held_first;
+        s->connections.held_first = c->next_held;
         kvs_client_release(c, HELD_RETRY);
     }
 }
@@ -354,7 +355,7 @@ static bool end_skip(client *c)
 {
     if (c->pending)
         return defer_request(c, HELD_ORDER);
-    c->reply = REPLY_ON;
+    c->replies.mode = REPLY_ON;
     return true;
 }
 
@@ -369,15 +370,15 @@ static size_t process_requests(client *c, const char *p, size_t n)
     c->processing = true;
     s->out.protocol = c->protocol;
     kvs_start_timing(s);
-    uint64_t slice_end_ns = s->coarse_ns + SLICE_NS;
+    uint64_t slice_end_ns = s->timing.last_ns + SLICE_NS;
     while (at < n && !c->held && !c->closing) {
         /* Yield to other clients once this client's time slice is used up. */
-        if (FC_UNLIKELY(s->coarse_ns >= slice_end_ns)) {
+        if (FC_UNLIKELY(s->timing.last_ns >= slice_end_ns)) {
             kvs_client_hold(c, HELD_SLICE);
             fc_loop_later(s->loop, &c->resume);
             break;
         }
-        if (FC_UNLIKELY(c->reply == REPLY_SKIPPED) && !end_skip(c))
+        if (FC_UNLIKELY(c->replies.mode == REPLY_SKIPPED) && !end_skip(c))
             break;
         if (FC_UNLIKELY(c->tracking != NULL) && !kvs_tracking_before_request(c))
             break;
@@ -399,8 +400,8 @@ static size_t process_requests(client *c, const char *p, size_t n)
             s->stats.too_slow++;
             kvs_client_close_after_reply(c);
         }
-        if (FC_UNLIKELY(c->reply >= REPLY_SKIP_NEXT))
-            c->reply = c->reply == REPLY_SKIP_NEXT ? REPLY_SKIP : REPLY_SKIPPED;
+        if (FC_UNLIKELY(c->replies.mode >= REPLY_SKIP_NEXT))
+            c->replies.mode = c->replies.mode == REPLY_SKIP_NEXT ? REPLY_SKIP : REPLY_SKIPPED;
         client_release_pushes(c, &c->s->out);
         if (s->out.n - begin >= OUT_FLUSH_BYTES)
             kvs_client_deliver(c, begin);
@@ -450,7 +451,7 @@ static void receive(client *c)
     fc_conn *conn = &c->conn;
     bool buffered = c->in.len > 0;
     size_t capacity = CLIENT_READ_BYTES;
-    char *p = buffered ? reserve_input(c, &capacity) : s->in;
+    char *p = buffered ? reserve_input(c, &capacity) : s->connections.in;
     ssize_t got = p ? fc_conn_recv(conn, p, capacity) : -ENOMEM;
     if (got == -EAGAIN)
         return;
@@ -464,7 +465,7 @@ static void receive(client *c)
         return;
     }
     s->stats.bytes_in += (uint64_t)got;
-    c->last_input_ms = fc_loop_now_ms(s->loop);
+    c->info.last_input_ms = fc_loop_now_ms(s->loop);
     if (c->closing) {
         /* Discard the input, because the connection is being closed. */
     } else if (buffered) {

@@ -64,6 +64,68 @@ typedef struct login {
 #define CLIENT_READ_BYTES 65536u /* Size of one read from a socket. */
 #define OUT_FLUSH_BYTES 262144u  /* Accumulated replies are sent when they reach this size. */
 
+/* A client's output (client_output.c). */
+typedef struct reply_queue {
+    fc_buf *tail; /* Last buffer of the output queue, to which replies are appended. */
+    /* Sequence numbers that keep replies in request order: that of the newest request, and that of the next reply to
+     * send. */
+    uint32_t last_seq, next_seq;
+    /* Out-of-order replies, indexed by seq modulo reorder_capacity (a power of two). NULL if there are none. */
+    buffered_reply **reorder;
+    uint32_t reorder_capacity, reorder_count, reorder_data_count;
+    size_t reorder_bytes;
+    fc_grow pushes; /* Out-of-band messages that wait for the end of an unsent reply. */
+    uint8_t mode;
+    uint64_t over_soft_limit_ms; /* Loop time since which the output has exceeded the soft limit, or 0. */
+} reply_queue;
+
+/* What later requests must know of a client's pending commands. */
+typedef struct pipeline_state {
+    uint32_t last_shard;  /* Number of the shard that received the client's last batched command. */
+    bool only_reads;      /* They are in read queues (read_queue.h), which later writes could overtake. */
+    bool logs_messages;   /* They may put Pub/Sub messages in the log, so a later PUBLISH must follow through it. */
+    bool relays_messages; /* They include a PUBLISH that bypasses the log, which a logged one could overtake. */
+    bool caught_up;       /* The ITEM_BARRIER of the next request has completed. */
+} pipeline_state;
+
+/* See commands/transaction.c. */
+typedef struct multi_state {
+    uint8_t db;      /* After MULTI, the database that the queued SELECT commands will have selected. */
+    bool executing;  /* The commands of the client's transaction are being executed. */
+    bool failed;     /* A command since MULTI was rejected. */
+    bool has_login;  /* The transaction ends with AUTH, or HELLO with that option. */
+    batch *commands; /* Commands queued since MULTI. */
+    uint32_t slot;   /* In a cluster, the hash slot of all watched and queued keys. */
+    fc_grow watched;
+    uint32_t watched_count;
+} multi_state;
+
+/* The progress of a write on several shards (kv/cluster/cross_shard.c). */
+typedef struct cross_shard_state {
+    uint32_t left; /* Number of shards that have yet to finish the current cross-shard command. */
+    bool applied;  /* A part of the current cross-shard command may have taken effect. */
+    bool failed;   /* A part of the current cross-shard command failed. */
+} cross_shard_state;
+
+/* See commands/wait.c. */
+typedef struct wait_state {
+    /* Bitmask, indexed by group number modulo 64, of the Raft groups in which this client may have an uncommitted
+     * write. WAIT uses it. */
+    uint64_t written_groups;
+    /* This node lost leadership of a Raft group that the client wrote to, so WAIT cannot confirm those writes. */
+    bool in_doubt;
+    struct wait_point *points; /* Log indexes that the current WAIT is waiting for, or NULL. */
+    uint32_t count;
+    uint64_t until_ms; /* Deadline of WAIT; 0 if there is none. */
+} wait_state;
+
+/* What CLIENT LIST reports. */
+typedef struct client_info {
+    const fc_command *last_command;
+    uint64_t connected_ms, last_input_ms;
+    char *name, *lib_name, *lib_version;
+} client_info;
+
 struct client {
     fc_conn conn;
     server *s;
@@ -75,75 +137,42 @@ struct client {
     size_t in_at;
     struct acl_user *user; /* Never NULL. The default user until the client authenticates. */
     fc_task resume;        /* Flushes output and continues with buffered requests. */
-    fc_buf *tail;          /* Last buffer of the output queue, to which replies are appended. */
-    uint32_t pending;      /* Commands that are still waiting for their replies. */
-    /* Sequence numbers that keep replies in request order: that of the newest request, and that of the next reply to
-     * send. */
-    uint32_t last_seq, next_seq;
-    /* Out-of-order replies, indexed by seq modulo reorder_capacity (a power of two). NULL if there are none. */
-    buffered_reply **reorder;
-    uint32_t reorder_capacity, reorder_count, reorder_data_count;
-    size_t reorder_bytes;
-    fc_grow pushes;      /* Out-of-band messages that wait for the end of an unsent reply. */
-    uint32_t last_shard; /* Number of the shard that received the client's last batched command. */
-    uint32_t parts;      /* Number of shards that have yet to finish the current cross-shard command. */
-    /* These describe the pending commands, if there are any. */
-    bool only_reads;      /* They are in read queues (read_queue.h), which later writes could overtake. */
-    bool logs_messages;   /* They may put Pub/Sub messages in the log, so a later PUBLISH must follow through it. */
-    bool relays_messages; /* They include a PUBLISH that bypasses the log, which a logged one could overtake. */
+    reply_queue replies;
+    uint32_t pending; /* Commands that are still waiting for their replies. */
+    pipeline_state pipeline;
+    cross_shard_state parts;
     bool is_broadcasting; /* The running command is executed by every node, because it is in the log. */
     uint8_t held;
     uint8_t protocol;
-    uint8_t db;        /* The selected database. */
-    uint8_t queued_db; /* After MULTI, the database that the queued SELECT commands will have selected. */
-    uint8_t reply;
-    bool awaits_login; /* The client is counted in s->logins. */
+    uint8_t db; /* The selected database. */
+    multi_state multi;
+    bool awaits_login; /* The client is counted in s->connections.logins. */
     bool authenticated, no_evict, no_touch;
-    bool readonly;           /* Set by READONLY: the client accepts stale reads. */
-    int8_t read, write;      /* Levels set with CONSISTENCY (fc_kv_read, fc_kv_write); negative if unset. */
-    bool closing;            /* Input is discarded, and the connection closes once its output is sent. */
-    bool read_eof;           /* The client has finished sending. The connection closes after the last reply. */
-    bool closed;             /* The connection is closed, but batches may still refer to this struct. */
-    bool processing;         /* The client's requests are being processed, so server.out may hold replies to it. */
-    bool in_exec;            /* The commands of the client's transaction are being executed. */
-    bool transaction_failed; /* A command since MULTI was rejected. */
-    bool queued_login;       /* The transaction ends with AUTH, or HELLO with that option. */
-    bool part_applied;       /* A part of the current cross-shard command may have taken effect. */
-    bool part_failed;        /* A part of the current cross-shard command failed. */
-    bool caught_up;          /* The ITEM_BARRIER of the next request has completed. */
-    bool saving;             /* SAVE is waiting for snapshots. */
-    /* The value of server.snapshot_failures when this client requested a snapshot, used to detect later failures. */
+    bool readonly;      /* Set by READONLY: the client accepts stale reads. */
+    int8_t read, write; /* Levels set with CONSISTENCY (fc_kv_read, fc_kv_write); negative if unset. */
+    bool closing;       /* Input is discarded, and the connection closes once its output is sent. */
+    bool read_eof;      /* The client has finished sending. The connection closes after the last reply. */
+    bool closed;        /* The connection is closed, but batches may still refer to this struct. */
+    bool processing;    /* The client's requests are being processed, so server.out may hold replies to it. */
+    bool saving;        /* SAVE is waiting for snapshots. */
+    /* The value of server.snapshots.failures when this client requested a snapshot, used to detect later failures. */
     uint32_t snapshot_failures;
-    batch *transaction; /* Commands queued since MULTI. */
-    uint32_t slot;      /* In a cluster, the hash slot of all watched and queued keys. */
-    fc_grow watched;
-    uint32_t watched_count;
     blocked_state *blocked;
     struct tracking_state *tracking; /* NULL unless CLIENT TRACKING is on. */
     bool is_redirect_target;         /* Some client has redirected its invalidation messages to this one. */
     membership_list memberships[REGISTRY_KINDS];
-    const fc_command *last;
-    uint64_t connected_ms, last_input_ms;
+    client_info info;
     /* Time by which the client must authenticate; 0 if it already has, or if there is no limit. */
     uint64_t auth_deadline_ms;
-    /* Bitmask, indexed by group number modulo 64, of the Raft groups in which this client may have an uncommitted
-     * write. WAIT uses it. */
-    uint64_t written_groups;
-    /* This node lost leadership of a Raft group that the client wrote to, so WAIT cannot confirm those writes. */
-    bool writes_in_doubt;
-    struct wait_point *wait_for; /* Log indexes that the current WAIT is waiting for, or NULL. */
-    uint32_t wait_count;
-    uint64_t wait_until_ms; /* Deadline of WAIT; 0 if there is none. */
-    fc_file *backup;        /* The snapshot opened by BACKUP OPEN. */
-    fc_kv_call *call;       /* Receives the reply if this is an internal client without a connection. */
-    char *name, *lib_name, *lib_version;
+    wait_state wait;
+    fc_file *backup;  /* The snapshot opened by BACKUP OPEN. */
+    fc_kv_call *call; /* Receives the reply if this is an internal client without a connection. */
     fc_addr peer;
     login login;
-    uint64_t over_soft_limit_ms; /* Loop time since which the output has exceeded the soft limit, or 0. */
 };
 
 /* Returns the database in which the client's next command will run. */
-static inline uint8_t client_db(const client *c) { return c->transaction ? c->queued_db : c->db; }
+static inline uint8_t client_db(const client *c) { return c->multi.commands ? c->multi.db : c->db; }
 
 /* Returns whether a client may connect. Unauthenticated ones share the connections that the others leave. */
 bool kvs_client_admits(server *s, fc_addr peer, bool tls);
@@ -166,10 +195,10 @@ void kvs_client_push(client *c, const char *p, size_t n);
 /* Appends the waiting pushes to `out`, unless earlier replies are still held back. */
 static inline void client_release_pushes(client *c, fc_resp_out *out)
 {
-    if (FC_LIKELY(!c->pushes.len) || c->reorder_data_count)
+    if (FC_LIKELY(!c->replies.pushes.len) || c->replies.reorder_data_count)
         return;
-    fc_resp_put_raw(out, c->pushes.p, c->pushes.len);
-    fc_grow_reset(&c->pushes, 0);
+    fc_resp_put_raw(out, c->replies.pushes.p, c->replies.pushes.len);
+    fc_grow_reset(&c->replies.pushes, 0);
 }
 void kvs_client_hold(client *c, uint8_t reason);
 /* Pauses the client for a HELD_* reason. Returns false, which tells the dispatcher to run the request again later. */

@@ -9,28 +9,28 @@
 
 void kvs_client_drop_tail(client *c)
 {
-    if (c->tail)
-        fc_buf_unref(c->tail);
-    c->tail = NULL;
+    if (c->replies.tail)
+        fc_buf_unref(c->replies.tail);
+    c->replies.tail = NULL;
 }
 
 /* Appends bytes to the output queue. Consecutive replies share a buffer. */
 static int queue_output(client *c, const char *p, size_t n)
 {
     while (n) {
-        if (!c->tail || !fc_buf_available(c->tail)) {
+        if (!c->replies.tail || !fc_buf_available(c->replies.tail)) {
             kvs_client_drop_tail(c);
-            c->tail = fc_buf_get(c->s->loop->bufs, n < FC_BUF_LARGE ? n : FC_BUF_LARGE);
-            if (!c->tail)
+            c->replies.tail = fc_buf_get(c->s->loop->bufs, n < FC_BUF_LARGE ? n : FC_BUF_LARGE);
+            if (!c->replies.tail)
                 return -ENOMEM;
         }
-        size_t part = n < fc_buf_available(c->tail) ? n : fc_buf_available(c->tail);
-        char *to = c->tail->data + c->tail->used;
+        size_t part = n < fc_buf_available(c->replies.tail) ? n : fc_buf_available(c->replies.tail);
+        char *to = c->replies.tail->data + c->replies.tail->used;
         memcpy(to, p, part);
-        int error = fc_conn_write(&c->conn, c->tail, to, part);
+        int error = fc_conn_write(&c->conn, c->replies.tail, to, part);
         if (error < 0)
             return error;
-        c->tail->used += (uint32_t)part;
+        c->replies.tail->used += (uint32_t)part;
         p += part;
         n -= part;
     }
@@ -40,13 +40,13 @@ static int queue_output(client *c, const char *p, size_t n)
 static bool exceeds_output_limit(client *c)
 {
     const server *s = c->s;
-    const output_limit *limit = &s->output_limits[kvs_subscription_count(c) ? CLASS_PUBSUB : CLASS_NORMAL];
+    const output_limit *limit = &s->connections.output_limits[kvs_subscription_count(c) ? CLASS_PUBSUB : CLASS_NORMAL];
     uint64_t bytes = c->conn.out.bytes, now_ms = fc_loop_now_ms(s->loop);
     if (!limit->soft || bytes < limit->soft)
-        c->over_soft_limit_ms = 0;
-    else if (!c->over_soft_limit_ms)
-        c->over_soft_limit_ms = now_ms;
-    else if ((now_ms - c->over_soft_limit_ms) / 1000 > limit->soft_s)
+        c->replies.over_soft_limit_ms = 0;
+    else if (!c->replies.over_soft_limit_ms)
+        c->replies.over_soft_limit_ms = now_ms;
+    else if ((now_ms - c->replies.over_soft_limit_ms) / 1000 > limit->soft_s)
         return true;
     return bytes > (c->authenticated ? s->settings.output_bytes : UNAUTHENTICATED_OUT_MAX) ||
            (limit->hard && bytes >= limit->hard);
@@ -109,8 +109,8 @@ void kvs_client_push(client *c, const char *p, size_t n)
 {
     if (c->conn.dead || c->closing)
         return;
-    bool waits = c == c->s->current || c->processing || c->reorder_data_count;
-    if (waits ? !fc_grow_add(&c->pushes, p, n) : queue_output(c, p, n) < 0) {
+    bool waits = c == c->s->current || c->processing || c->replies.reorder_data_count;
+    if (waits ? !fc_grow_add(&c->replies.pushes, p, n) : queue_output(c, p, n) < 0) {
         c->s->stats.too_slow++;
         kvs_client_close_after_reply(c);
     } else if (!waits) {
@@ -129,7 +129,7 @@ void kvs_client_finish_reply(client *c, size_t from)
         PUT_ERROR(out, "ERR The command was executed, but its reply was discarded: a reply must not exceed the client "
                        "output buffer limit (limits.output)");
     }
-    if (FC_UNLIKELY(c->reply != REPLY_ON))
+    if (FC_UNLIKELY(c->replies.mode != REPLY_ON))
         out->n = from;
 }
 
@@ -138,40 +138,40 @@ void kvs_client_finish_reply(client *c, size_t from)
 /* Appends the buffered replies that are now next in sequence. */
 static void flush_reordered(client *c)
 {
-    while (c->reorder_count) {
-        buffered_reply **at = &c->reorder[c->next_seq & (c->reorder_capacity - 1)], *e = *at;
+    while (c->replies.reorder_count) {
+        buffered_reply **at = &c->replies.reorder[c->replies.next_seq & (c->replies.reorder_capacity - 1)], *e = *at;
         if (!e)
             return;
         fc_resp_put_raw(&c->s->out, e->p, e->n);
-        c->reorder_bytes -= e->n;
-        c->reorder_count--;
-        c->reorder_data_count -= e->has_data;
-        c->next_seq++;
+        c->replies.reorder_bytes -= e->n;
+        c->replies.reorder_count--;
+        c->replies.reorder_data_count -= e->has_data;
+        c->replies.next_seq++;
         *at = NULL;
         free(e);
     }
-    free(c->reorder);
-    c->reorder = NULL;
-    c->reorder_capacity = 0;
+    free(c->replies.reorder);
+    c->replies.reorder = NULL;
+    c->replies.reorder_capacity = 0;
 }
 
 /* Grows the reorder buffer to one element per outstanding reply. A pipeline may have a million of them. */
 static bool reserve_reorder(client *c, uint32_t outstanding)
 {
-    uint32_t capacity = c->reorder_capacity ? c->reorder_capacity : 16;
+    uint32_t capacity = c->replies.reorder_capacity ? c->replies.reorder_capacity : 16;
     while (capacity <= outstanding)
         capacity *= 2;
-    if (capacity == c->reorder_capacity)
+    if (capacity == c->replies.reorder_capacity)
         return true;
     buffered_reply **grown = calloc(capacity, sizeof *grown);
     if (!grown)
         return false;
-    for (uint32_t i = 0; i < c->reorder_capacity; i++)
-        if (c->reorder[i])
-            grown[c->reorder[i]->seq & (capacity - 1)] = c->reorder[i];
-    free(c->reorder);
-    c->reorder = grown;
-    c->reorder_capacity = capacity;
+    for (uint32_t i = 0; i < c->replies.reorder_capacity; i++)
+        if (c->replies.reorder[i])
+            grown[c->replies.reorder[i]->seq & (capacity - 1)] = c->replies.reorder[i];
+    free(c->replies.reorder);
+    c->replies.reorder = grown;
+    c->replies.reorder_capacity = capacity;
     return true;
 }
 
@@ -179,9 +179,9 @@ static bool reserve_reorder(client *c, uint32_t outstanding)
 __attribute__((noinline)) static void reorder_reply(client *c, uint32_t seq, size_t from, bool has_data)
 {
     fc_resp_out *out = &c->s->out;
-    if (seq == c->next_seq) {
-        c->next_seq++;
-        if (c->reorder)
+    if (seq == c->replies.next_seq) {
+        c->replies.next_seq++;
+        if (c->replies.reorder)
             flush_reordered(c);
         client_release_pushes(c, &c->s->out);
         return;
@@ -190,7 +190,8 @@ __attribute__((noinline)) static void reorder_reply(client *c, uint32_t seq, siz
     out->n = from;
     if (c->conn.dead)
         return;
-    bool fits = c->reorder_bytes + n <= c->s->settings.output_bytes && reserve_reorder(c, c->last_seq - c->next_seq);
+    bool fits = c->replies.reorder_bytes + n <= c->s->settings.output_bytes &&
+                reserve_reorder(c, c->replies.last_seq - c->replies.next_seq);
     buffered_reply *e = fits ? malloc(sizeof *e + n) : NULL;
     if (!e) {
         kvs_client_close(c); /* Dropping one reply would pair later replies with the wrong requests. */
@@ -198,18 +199,18 @@ __attribute__((noinline)) static void reorder_reply(client *c, uint32_t seq, siz
     }
     *e = (buffered_reply){.seq = seq, .has_data = has_data, .n = n};
     memcpy(e->p, out->p + from, n);
-    c->reorder[seq & (c->reorder_capacity - 1)] = e;
-    c->reorder_bytes += n;
-    c->reorder_count++;
-    c->reorder_data_count += has_data;
+    c->replies.reorder[seq & (c->replies.reorder_capacity - 1)] = e;
+    c->replies.reorder_bytes += n;
+    c->replies.reorder_count++;
+    c->replies.reorder_data_count += has_data;
 }
 
 void kvs_client_order_reply(client *c, uint32_t seq, size_t from)
 {
-    if (FC_LIKELY(seq == c->next_seq && !c->reorder && !c->pushes.len))
-        c->next_seq++;
+    if (FC_LIKELY(seq == c->replies.next_seq && !c->replies.reorder && !c->replies.pushes.len))
+        c->replies.next_seq++;
     else
         reorder_reply(c, seq, from, true);
 }
 
-void kvs_client_delay_reply(client *c, size_t from) { reorder_reply(c, ++c->last_seq, from, false); }
+void kvs_client_delay_reply(client *c, size_t from) { reorder_reply(c, ++c->replies.last_seq, from, false); }

@@ -46,8 +46,8 @@ static int64_t median_base(const server *s, int64_t own_base_ms)
     int64_t bases[PEERS_MAX + 1] = {own_base_ms};
     size_t n = 1;
     for (uint32_t i = 0; s->host && i < PEERS_MAX; i++)
-        if (s->peers[i].clock.sampled_ms)
-            bases[n++] = s->peers[i].clock.base_ms;
+        if (s->cluster.peers[i].clock.sampled_ms)
+            bases[n++] = s->cluster.peers[i].clock.base_ms;
     qsort(bases, n, sizeof *bases, ascending);
     return n > 1 ? bases[(n - 1) / 2] : 0;
 }

@@ -79,15 +79,15 @@ fc_slice *kvs_reserve_args(server *s, uint32_t argc)
 /* Returns whether a command could overtake one of the client's pending commands. */
 static bool would_overtake(const client *c, bool is_read, bool may_publish)
 {
-    return FC_UNLIKELY(c->only_reads | c->relays_messages) &&
-           ((c->only_reads && !is_read) || (c->relays_messages && may_publish));
+    return FC_UNLIKELY(c->pipeline.only_reads | c->pipeline.relays_messages) &&
+           ((c->pipeline.only_reads && !is_read) || (c->pipeline.relays_messages && may_publish));
 }
 
 bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_kind kind, const fc_slice *args,
                          uint32_t argc, fc_kv_write write)
 {
     server *s = c->s;
-    if (s->waiting_bytes > s->waiting_bytes_max)
+    if (s->batches.waiting_bytes > s->batches.waiting_bytes_max)
         return !c->call && defer_request(c, HELD_RETRY);
     bool logged = is_logged_for(c, command), is_script = kind != ITEM_BARRIER && needs_interpreter(command, args);
     bool has_keys = command->run || fc_command_first_key(command);
@@ -107,11 +107,11 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
      * because they may need a log entry that records the expiry of keys. */
     if (!is_read && write < b->write)
         b->write = write;
-    c->logs_messages |= may_publish;
-    c->relays_messages |= !logged && is_replicated_publish(s, command);
+    c->pipeline.logs_messages |= may_publish;
+    c->pipeline.relays_messages |= !logged && is_replicated_publish(s, command);
     kvs_shard_on_enqueued(sh, b, c);
     if (is_logged(command)) {
-        c->written_groups |= group_bit(sh);
+        c->wait.written_groups |= group_bit(sh);
         kvs_retry_blocked(s, c->db, command, args, argc);
     }
     return true;
@@ -142,7 +142,7 @@ static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *a
 
 bool kvs_run_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
 {
-    shard *last = c->pending && is_batchable(handler, args) ? c->s->shards[c->last_shard] : NULL;
+    shard *last = c->pending && is_batchable(handler, args) ? c->s->shards[c->pipeline.last_shard] : NULL;
     if (last)
         return kvs_enqueue_command(c, last, &handler->c, ITEM_COMMAND, args, argc, FC_KV_QUORUM);
     if ((c->pending && !(handler->flags & CMD_OVERTAKES)) || (handler->must_wait && handler->must_wait(c, args)))
@@ -226,14 +226,14 @@ bool kvs_reject(client *c, const fc_command *command, const char *reason, const 
         fc_resp_put_error(out, reason, strlen(reason));
     }
     kvs_count_error(c->s, command, from, true);
-    c->transaction_failed = true;
+    c->multi.failed = true;
     return true;
 }
 
 bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, const fc_command *command,
                       fc_slice *args, uint32_t argc)
 {
-    if (c->transaction)
+    if (c->multi.commands)
         return kvs_transaction_queue(c, command, args, argc);
     if (!c->pending && mode == EXEC_LOCAL && !kvs_has_overdue_key(sh, c->db, command, args, argc)) {
         track_reads(c, command, args, argc);
@@ -244,7 +244,7 @@ bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, c
             return true;
         }
     }
-    if (FC_UNLIKELY(c->only_reads) && mode == EXEC_LOCAL) /* This node may be unable to confirm the read. */
+    if (FC_UNLIKELY(c->pipeline.only_reads) && mode == EXEC_LOCAL) /* This node may be unable to confirm the read. */
         return defer_request(c, HELD_ORDER);
     if (!c->pending && is_blocking_write(command) && kvs_finds_nothing(c, sh, command, args, argc)) {
         run_now(c, sh, command, args, argc);
@@ -297,9 +297,9 @@ __attribute__((noinline)) static bool dispatch_server_command(client *c, const s
         if (is_change)
             return done;
     }
-    if (c->transaction && (handler->c.flags & FC_COMMAND_NO_MULTI))
+    if (c->multi.commands && (handler->c.flags & FC_COMMAND_NO_MULTI))
         return kvs_reject(c, &handler->c, "ERR Command not allowed inside a transaction", args, argc);
-    if (c->transaction && !(handler->flags & CMD_NOT_QUEUED))
+    if (c->multi.commands && !(handler->flags & CMD_NOT_QUEUED))
         return kvs_transaction_queue(c, &handler->c, args, argc);
     return c->s->topology->run_server_command(c, handler, args, argc);
 }
@@ -322,7 +322,7 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
     }
     if (FC_UNLIKELY(may_be_paused(s)) && command->run && kvs_is_paused(s, command->flags & FC_COMMAND_WRITES))
         return defer_request(c, HELD_RETRY);
-    if (FC_UNLIKELY(s->scripting || s->remote_script) && kvs_script_blocks(command, args, argc))
+    if (FC_UNLIKELY(s->scripting || s->cluster.remote_script) && kvs_script_blocks(command, args, argc))
         return wait_for_script(c, command, args, argc);
     return handler ? dispatch_server_command(c, handler, args, argc) : s->topology->run_keyed(c, command, args, argc);
 }
@@ -343,7 +343,7 @@ static bool is_permitted(client *c, const fc_command *command, fc_slice *args, u
     bool is_valid = command ? has_arity(command, argc) : kvs_spec_of(args, 1) != NULL;
     if (is_valid && c->pending && kvs_acl_check(c->user, args, argc).reason)
         *done = defer_request(c, HELD_ORDER); /* The denial must be logged only once. */
-    else if (!is_valid || (reason = kvs_acl_error(c, args, argc, c->transaction ? IN_TRANSACTION : IN_TOP_LEVEL)))
+    else if (!is_valid || (reason = kvs_acl_error(c, args, argc, c->multi.commands ? IN_TRANSACTION : IN_TOP_LEVEL)))
         *done = kvs_reject(c, command, reason, args, argc);
     else
         return true;
@@ -372,7 +372,7 @@ __attribute__((noinline)) static bool dispatch_observed(client *c, const fc_comm
     if (is_monitor(c) && command && command->run)
         return kvs_reject(c, command, "ERR Replica can't interact with the keyspace", args, argc);
     const server_command *handler = as_server_command(command);
-    bool is_queued = c->transaction && !(handler && (handler->flags & CMD_NOT_QUEUED));
+    bool is_queued = c->multi.commands && !(handler && (handler->flags & CMD_NOT_QUEUED));
     uint64_t rejected = command ? count_of(&s->counts, command)->rejected : 0;
     if (!dispatch(c, command, args, argc))
         return false;
@@ -399,8 +399,8 @@ bool kvs_handle_request(client *c)
     if (!(FC_UNLIKELY(is_observed) ? dispatch_observed : dispatch)(c, command, args, argc))
         return false;
     s->stats.commands++;
-    c->last = command;
-    c->caught_up = false;
+    c->info.last_command = command;
+    c->pipeline.caught_up = false;
     if (s->out.n != from || s->out.failed) {
         kvs_client_finish_reply(c, from);
         if (FC_UNLIKELY(c->pending) && s->out.n != from)
@@ -411,7 +411,7 @@ bool kvs_handle_request(client *c)
         count_of(&s->counts, command)->received++;
     /* Read the arguments from the request again, because EXEC reuses the server.args array for its queued commands.
      * A command on keys that has only been queued is recorded when it runs. */
-    if (kvs_record_timing(s, command, &took_us) && !(command->run && (c->pending || c->transaction)) &&
+    if (kvs_record_timing(s, command, &took_us) && !(command->run && (c->pending || c->multi.commands)) &&
         (args = args_of(c)))
         kvs_slowlog_add(c, command, args, argc, took_us);
     if (s->topology->after_request)

@@ -79,7 +79,8 @@ static inline bool is_replicated_publish(const server *s, const fc_command *c)
 /* Returns whether a command goes into the log. A message does only as part of a transaction, or to keep its order. */
 static inline bool is_logged_for(const client *c, const fc_command *command)
 {
-    return is_logged(command) || (is_replicated_publish(c->s, command) && (c->transaction || c->logs_messages));
+    return is_logged(command) ||
+           (is_replicated_publish(c->s, command) && (c->multi.commands || c->pipeline.logs_messages));
 }
 /* Returns whether later requests may be admitted before this server command has run. */
 static inline bool is_batchable(const server_command *handler, const fc_slice *args)
@@ -106,7 +107,7 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
                          uint32_t argc, fc_kv_write write);
 /* A monotonic clock that is cheap to read and advances in steps of a few milliseconds. */
 uint64_t kvs_coarse_ns(void);
-/* Returns the time of server.timing_clock. */
+/* Returns the time of server.timing.clock. */
 uint64_t kvs_timing_ns(const server *s);
 /* Starts timing the next command. */
 void kvs_start_timing(server *s);

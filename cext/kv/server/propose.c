@@ -16,16 +16,17 @@ batch *kvs_shard_open_batch(shard *sh)
 batch *kvs_shard_batch_for(shard *sh, const client *c, bool is_read)
 {
     bool needs_confirmation = is_read && sh->log && sh->log->ops->read_index;
-    return needs_confirmation && (!c->pending || c->only_reads) ? kvs_reads_open_batch(sh) : kvs_shard_open_batch(sh);
+    return needs_confirmation && (!c->pending || c->pipeline.only_reads) ? kvs_reads_open_batch(sh)
+                                                                         : kvs_shard_open_batch(sh);
 }
 
 void kvs_shard_on_enqueued(shard *sh, batch *b, client *c)
 {
-    c->last_seq++;
-    c->last_shard = sh->number;
+    c->replies.last_seq++;
+    c->pipeline.last_shard = sh->number;
     c->pending++;
-    c->only_reads = b->state == BATCH_READS;
-    sh->s->waiting_bytes += batch_bytes(b) - b->accounted_bytes;
+    c->pipeline.only_reads = b->state == BATCH_READS;
+    sh->s->batches.waiting_bytes += batch_bytes(b) - b->accounted_bytes;
     b->accounted_bytes = batch_bytes(b);
     if (FC_UNLIKELY(b->accounted_bytes >= ENTRY_TARGET_BYTES) && b == sh->open_batch)
         queue_open_batch(sh);
@@ -240,7 +241,7 @@ static void link_effects(shard *sh, batch *output, uint32_t next_item)
     output->on_follower = input->on_follower;
     output->settings_version = input->settings_version;
     output->accounted_bytes = batch_bytes(output);
-    sh->s->waiting_bytes += output->accounted_bytes;
+    sh->s->batches.waiting_bytes += output->accounted_bytes;
     output->source = input;
     output->source_first = input->first;
     input->first = next_item;

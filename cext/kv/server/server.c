@@ -175,9 +175,9 @@ static int load_cluster_node(server *s, fc_kv_diagnostic *diagnostic)
     int node_error = read_node_file(s, diagnostic);
     if (node_error && node_error != -ENOENT)
         return node_error;
-    s->groups = calloc(FC_KV_GROUPS_MAX, sizeof *s->groups);
-    s->group_of = calloc(FC_CRC16_SLOTS, sizeof *s->group_of);
-    int error = s->groups && s->group_of ? kvs_open_raft_host(s, diagnostic) : -ENOMEM;
+    s->cluster.groups = calloc(FC_KV_GROUPS_MAX, sizeof *s->cluster.groups);
+    s->cluster.group_of = calloc(FC_CRC16_SLOTS, sizeof *s->cluster.group_of);
+    int error = s->cluster.groups && s->cluster.group_of ? kvs_open_raft_host(s, diagnostic) : -ENOMEM;
     if (!error)
         error = kvs_snapshot_load_all(s, diagnostic);
     return error || !node_error ? error : create_node_file(s);
@@ -187,8 +187,8 @@ static void on_housekeeping(fc_timer *timer, void *ctx);
 
 static bool init_buffer_and_seeds(server *s)
 {
-    s->in = malloc(CLIENT_READ_BYTES);
-    return s->in && getrandom(&s->hash_key, sizeof s->hash_key, 0) == sizeof s->hash_key &&
+    s->connections.in = malloc(CLIENT_READ_BYTES);
+    return s->connections.in && getrandom(&s->hash_key, sizeof s->hash_key, 0) == sizeof s->hash_key &&
            getrandom(&s->rng, sizeof s->rng, 0) == sizeof s->rng;
 }
 
@@ -200,23 +200,23 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     s->disk = disk;
     s->settings = *settings;
     s->topology = !settings->id ? &kvs_standalone : settings->replicated ? &kvs_replicated : &kvs_sharded;
-    s->waiting_bytes_max = WAITING_BYTES_MAX;
+    s->batches.waiting_bytes_max = WAITING_BYTES_MAX;
     /* Limit pending writes to a quarter of a log segment, so that they fit in the disk space that the log reserves. */
-    if (s->waiting_bytes_max > settings->segment_bytes / 4)
-        s->waiting_bytes_max = (uint32_t)(settings->segment_bytes / 4);
+    if (s->batches.waiting_bytes_max > settings->segment_bytes / 4)
+        s->batches.waiting_bytes_max = (uint32_t)(settings->segment_bytes / 4);
     s->memory_capacity = kvs_memory_capacity();
     if (s->settings.output_bytes > s->memory_capacity / 2) /* A reply is held twice while it is queued. */
         s->settings.output_bytes = s->memory_capacity / 2;
-    s->output_limits[CLASS_PUBSUB] = (output_limit){32 << 20, 8 << 20, 60}; /* The defaults of Redis. */
-    s->announce.fn = kvs_peers_on_announce;
-    fc_grow_init(&s->peer_message, UINT32_MAX);
+    s->connections.output_limits[CLASS_PUBSUB] = (output_limit){32 << 20, 8 << 20, 60}; /* The defaults of Redis. */
+    s->cluster.announce.fn = kvs_peers_on_announce;
+    fc_grow_init(&s->cluster.peer_message, UINT32_MAX);
     s->housekeeping.fn = on_housekeeping;
     /* The limit applies to each reply. The extra space holds the unsent replies that precede it: those of the pipeline
      * that is being read, and those of a batch that is applied meanwhile. */
     s->out = fc_resp_out_growing(s->settings.output_bytes + 2 * OUT_FLUSH_BYTES, 2);
     kvs_notifications_set(s, s->settings.notify_events);
     s->get = fc_command_find((fc_slice){"get", 3});
-    s->keepalive_s = KEEPALIVE_S;
+    s->connections.keepalive_s = KEEPALIVE_S;
     kvs_update_timing(s);
     if (init_buffer_and_seeds(s) && kvs_acl_init(s))
         return s;
@@ -278,7 +278,7 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
     if (s->standalone && s->settings.write != FC_KV_MEMORY &&
         !(s->standalone->log = kvs_standalone_log_new(s->standalone, s->wal)))
         return -EMFILE;
-    s->started_ms = s->last_snapshot_ms = fc_loop_now_ms(loop);
+    s->started_ms = s->snapshots.last_ms = fc_loop_now_ms(loop);
     s->users_unconfirmed = s->settings.replicated;
     kvs_config_refresh(s);
     kvs_eviction_reset(s);
@@ -326,8 +326,8 @@ int fc_kvserver_add_client(fc_kvserver *s, int fd)
 {
     int error = kvs_client_open(s, fd, &(fc_addr){0}, NULL);
     if (!error) {
-        kvs_acl_trust_client(s->last_client);
-        kvs_client_update_limits(s->last_client);
+        kvs_acl_trust_client(s->connections.last);
+        kvs_client_update_limits(s->connections.last);
     }
     return error;
 }
@@ -337,14 +337,17 @@ int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer)
     listener *l = calloc(1, sizeof *l);
     if (!l)
         return -ENOMEM;
-    *l = (listener){
-        .next = s->listeners, .io = {.fn = on_accept, .fd = fd}, .s = s, .securer = securer, .retry.fn = on_retry};
+    *l = (listener){.next = s->connections.listeners,
+                    .io = {.fn = on_accept, .fd = fd},
+                    .s = s,
+                    .securer = securer,
+                    .retry.fn = on_retry};
     int error = fc_loop_watch(s->loop, &l->io, EPOLLIN);
     if (error < 0) {
         free(l);
         return error;
     }
-    s->listeners = l;
+    s->connections.listeners = l;
     return 0;
 }
 
@@ -372,11 +375,11 @@ static bool is_snapshot_due(const shard *sh, bool disk_full)
     if (sh->applied == sh->snapshot.applied && !is_replicated(sh)) /* There, scripts' messages also fill the log. */
         return false;
     if (!sh->log)
-        return fc_loop_now_ms(s->loop) >= s->last_snapshot_ms + s->settings.snapshot_interval_ms;
+        return fc_loop_now_ms(s->loop) >= s->snapshots.last_ms + s->settings.snapshot_interval_ms;
     /* Only a snapshot lets the log release its space, and a log on a full disk cannot grow to the usual threshold. */
     if (disk_full && since &&
         fc_loop_now_ms(s->loop) >=
-            s->last_snapshot_ms + FULL_DISK_PAUSE_MS + sh->snapshot.bytes / FULL_DISK_BYTES_PER_MS)
+            s->snapshots.last_ms + FULL_DISK_PAUSE_MS + sh->snapshot.bytes / FULL_DISK_BYTES_PER_MS)
         return true;
     return since >= s->settings.snapshot_log_bytes / s->shards_end && since >= sh->snapshot.bytes;
 }
@@ -384,12 +387,12 @@ static bool is_snapshot_due(const shard *sh, bool disk_full)
 /* Starts the next snapshot that is due. Only one runs at a time, because each needs a thread and event loop time. */
 static void start_next_snapshot(server *s)
 {
-    if (fc_monotonic_ns() / FC_NS_PER_MS < s->snapshot_retry_ms)
+    if (fc_monotonic_ns() / FC_NS_PER_MS < s->snapshots.retry_ms)
         return;
     fc_wal_report log;
     fc_kvserver_log_report(s, &log);
-    for (uint32_t i = 0; i < s->shards_end && !s->snapshot_writer; i++) {
-        shard *sh = s->shards[s->next_snapshot_shard++ % s->shards_end];
+    for (uint32_t i = 0; i < s->shards_end && !s->snapshots.writer; i++) {
+        shard *sh = s->shards[s->snapshots.next_shard++ % s->shards_end];
         if (!sh || (s->host && !sh->replica.group) || sh->error == -EILSEQ ||
             !(sh->snapshot_requested || is_snapshot_due(sh, log.full)))
             continue;
@@ -409,9 +412,9 @@ static void free_listener(fc_loop *loop, fc_task *task)
 
 static void stop_accepting(server *s)
 {
-    while (s->listeners) {
-        listener *l = s->listeners;
-        s->listeners = l->next;
+    while (s->connections.listeners) {
+        listener *l = s->connections.listeners;
+        s->connections.listeners = l->next;
         fc_loop_timer_cancel(s->loop, &l->retry);
         fc_loop_unwatch(s->loop, &l->io);
         l->free_task.fn = free_listener;
@@ -431,7 +434,7 @@ static uint64_t sample_rate(uint64_t count, uint64_t *before)
  * no redirect makes clients leave a node that is shutting down, and it cannot complete a forwarded write on its own. */
 static void dismiss_clients(server *s)
 {
-    for (client *c = s->clients, *next; c; c = next) {
+    for (client *c = s->connections.first, *next; c; c = next) {
         next = c->next;
         if (c->blocked && !c->pending && !c->conn.out.len)
             kvs_client_close(c);
@@ -465,9 +468,9 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
             fc_raft_host_transfer_all(s->host);
     }
     kvs_clients_release_held(s);
-    s->commands_per_second = sample_rate(s->stats.commands, &s->commands_before);
-    s->bytes_in_per_second = sample_rate(s->stats.bytes_in, &s->bytes_in_before);
-    s->bytes_out_per_second = sample_rate(s->stats.bytes_out, &s->bytes_out_before);
+    s->rates.commands_per_second = sample_rate(s->stats.commands, &s->rates.commands_before);
+    s->rates.bytes_in_per_second = sample_rate(s->stats.bytes_in, &s->rates.bytes_in_before);
+    s->rates.bytes_out_per_second = sample_rate(s->stats.bytes_out, &s->rates.bytes_out_before);
     if (s->out.capacity > OUT_RETAINED_BYTES)
         fc_resp_out_free(&s->out);
     start_next_snapshot(s);
@@ -506,23 +509,23 @@ static bool have_clients_left(const server *s)
     uint64_t now_ms = s->host ? fc_loop_now_ms(s->loop) : 0;
     if (!s->host || now_ms >= s->draining_ms + 2 * (uint64_t)s->settings.election_ms)
         return true;
-    for (const client *c = s->clients; c; c = c->next)
-        if (s->settings.replicated
-                ? !c->closing || c->blocked || c->pending || c->conn.out.len
-                : now_ms < c->last_input_ms + s->settings.election_ms || (!c->blocked && (c->pending || c->in.len)))
+    for (const client *c = s->connections.first; c; c = c->next)
+        if (s->settings.replicated ? !c->closing || c->blocked || c->pending || c->conn.out.len
+                                   : now_ms < c->info.last_input_ms + s->settings.election_ms ||
+                                         (!c->blocked && (c->pending || c->in.len)))
             return false;
     return true;
 }
 
 bool fc_kvserver_is_drained(const fc_kvserver *s)
 {
-    return !s->waiting_bytes && kvs_leaderless_is_idle(s) && is_transfer_done(s) && have_clients_left(s);
+    return !s->batches.waiting_bytes && kvs_leaderless_is_idle(s) && is_transfer_done(s) && have_clients_left(s);
 }
 
 /* Disconnects idle clients at shutdown, so that they send no requests while the server is blocked closing the log. */
 static void close_idle(server *s)
 {
-    for (client *c = s->clients, *next; c; c = next) {
+    for (client *c = s->connections.first, *next; c; c = next) {
         next = c->next;
         if (!c->pending && !c->in.len)
             kvs_client_close(c);
@@ -534,7 +537,7 @@ static int close_logs(server *s)
 {
     if (s->standalone)
         return s->standalone->log ? s->standalone->log->ops->finish(s->standalone->log)
-               : s->standalone->applied != s->standalone->snapshot.applied && !s->skip_last_snapshot
+               : s->standalone->applied != s->standalone->snapshot.applied && !s->snapshots.skip_last
                    ? kvs_snapshot_save_blocking(s->standalone)
                    : 0;
     int error = fc_raft_host_stop(s->host);
@@ -562,8 +565,8 @@ int fc_kvserver_stop(fc_kvserver *s)
     int error = close_logs(s), leaderless_error = kvs_leaderless_stop(s);
     fc_loop_timer_cancel(s->loop, &s->checksum_timer);
     kvs_reclaim_stop(s);
-    while (s->clients)
-        kvs_client_close(s->clients);
+    while (s->connections.first)
+        kvs_client_close(s->connections.first);
     s->stopped = true;
     return error ? error : leaderless_error;
 }
@@ -582,25 +585,25 @@ void fc_kvserver_free(fc_kvserver *s)
     kvs_registry_drop_node(s, 0);
     kvs_slowlog_clear(s);
     kvs_counts_clear(&s->counts);
-    free(s->latency);
+    free(s->latency.events);
     kvs_config_free(s);
     kvs_acl_free(s);
     for (uint32_t i = 0; i < PARAMETERS_MAX; i++)
         free(s->remembered[i]);
     kvs_scripts_free(s->scripts);
     kvs_leaderless_free(s);
-    free(s->refused);
+    free(s->cluster.refused);
     fc_resp_out_free(&s->out);
-    while (s->spares) {
-        batch *b = s->spares;
-        s->spares = b->next;
+    while (s->batches.spares) {
+        batch *b = s->batches.spares;
+        s->batches.spares = b->next;
         kvs_batch_free(b);
     }
-    free(s->groups);
-    free(s->group_of);
-    free(s->peer_message.p);
+    free(s->cluster.groups);
+    free(s->cluster.group_of);
+    free(s->cluster.peer_message.p);
     free(s->args);
-    free(s->in);
+    free(s->connections.in);
     free(s);
 }
 
@@ -613,7 +616,7 @@ static void count_groups(server *s, fc_kv_stats *stats)
     bool placed = false;
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
         const shard *sh = s->shards[number];
-        if (!s->groups[number].replica_count)
+        if (!s->cluster.groups[number].replica_count)
             continue;
         placed = true;
         stats->groups += sh && sh->replica.group;
@@ -661,8 +664,8 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     stats.memory_max = s->settings.memory_bytes;
     stats.evicts = kvs_can_evict(s);
     stats.leaderless = kvs_leaderless_stats(s);
-    stats.waiting = s->waiting_bytes;
-    stats.slow = s->slowlog_id;
+    stats.waiting = s->batches.waiting_bytes;
+    stats.slow = s->slowlog.id;
     if (s->host) {
         count_groups(s, &stats);
         count_peers(s, &stats);
@@ -690,7 +693,7 @@ void kvs_reset_stats(server *s)
 {
     fc_kv_stats *n = &s->stats;
     n->connections = n->refused = n->too_slow = n->timed_out = n->commands = n->errors = n->bytes_in = n->bytes_out = 0;
-    s->commands_before = s->bytes_in_before = s->bytes_out_before = 0;
+    s->rates.commands_before = s->rates.bytes_in_before = s->rates.bytes_out_before = 0;
     s->keyspace_at_reset = fc_kvserver_stats(s).keyspace;
     kvs_counts_clear(&s->counts);
 }

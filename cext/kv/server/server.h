@@ -48,6 +48,95 @@ typedef struct listener {
     fc_task free_task;
 } listener;
 
+/* The listeners and their clients (client.c). */
+typedef struct connection_list {
+    listener *listeners;
+    client *first, *last;
+    client *held_first;
+    uint64_t next_id;
+    char *in;                /* Read buffer shared by the clients that have no buffered input. */
+    fc_budget logins;        /* The clients that have not authenticated, by address. */
+    uint32_t tracking_count; /* Number of clients that use CLIENT TRACKING. */
+    uint32_t keepalive_s;    /* Idle seconds before TCP keepalive probes start; 0 disables them. */
+    output_limit output_limits[CLIENT_CLASSES];
+} connection_list;
+
+/* See timing.c. */
+typedef struct command_timing {
+    uint64_t last_ns; /* Time of `timing_clock` at the end of the last command. */
+    /* The clock that times commands. It has a low resolution, unless SLOWLOG or LATENCY need short durations. */
+    clockid_t clock;
+    uint64_t reported_us; /* SLOWLOG or LATENCY record commands that take at least this long. */
+} command_timing;
+
+/* The batches of all shards (batch.c). */
+typedef struct batch_pool {
+    batch *spares; /* Free list of empty batches. */
+    uint32_t spares_count;
+    uint64_t waiting_bytes; /* Total size of all pending batches. */
+    /* When waiting_bytes exceeds this limit, new writes are paused until waiting_bytes falls below half of the
+     * limit. */
+    uint32_t waiting_bytes_max;
+} batch_pool;
+
+/* What a node knows of its cluster (kv/cluster). Unused on a standalone node. */
+typedef struct cluster_state {
+    uint64_t registry_version;  /* Number of registry updates that were sent to the other nodes. */
+    bool yielding;              /* A blocked client may be waiting for its turn after a client of another node. */
+    script_state remote_script; /* In replicated mode: whether another node is running a long script. */
+    struct slot_group *groups;  /* Routing table with FC_KV_GROUPS_MAX entries. */
+    uint16_t *group_of;         /* Group number of each slot; 0 if the slot is unassigned. */
+    peer_info peers[PEERS_MAX];
+    node_view node_views[PEERS_MAX + 1];
+    fc_grow peer_message; /* Scratch buffer for outgoing peer messages. */
+    fc_task announce;
+    uint64_t announced_ms;    /* When this node last announced its address. */
+    uint32_t announced_peers; /* Number of peers that were connected when this node last announced its address. */
+    char redirect[FC_KV_HOST_MAX + 64];
+    known_master master;
+    bool wrong_cluster; /* The data directory belongs to another cluster, so commands on keys are rejected. */
+    uint32_t refused_count;
+    fc_kv_prefix *refused; /* Prefixes whose commands are rejected (fc_kvserver_set_prefixes). */
+} cluster_state;
+
+/* See kv/snapshot/save.c. */
+typedef struct snapshot_schedule {
+    uint32_t failures;              /* Number of failed attempts to write a snapshot. */
+    struct snapshot_writer *writer; /* The snapshot being written, or NULL. */
+    uint32_t next_shard;            /* Round-robin cursor over the shards. */
+    /* Event loop time of the last snapshot, or of startup if there was none. */
+    uint64_t last_ms;
+    uint64_t retry_ms; /* Monotonic time before which a failed snapshot is not retried. */
+    bool skip_last;    /* Set by SHUTDOWN NOSAVE. */
+} snapshot_schedule;
+
+/* The rates that INFO reports, and the counters at the previous sample. */
+typedef struct traffic_rates {
+    uint64_t commands_before, commands_per_second;
+    uint64_t bytes_in_before, bytes_in_per_second, bytes_out_before, bytes_out_per_second;
+} traffic_rates;
+
+/* See commands/client_pause.c. */
+typedef struct pause_state {
+    uint64_t until_ms; /* End of CLIENT PAUSE, or 0. */
+    bool all;          /* Reads are paused as well as writes. */
+    bool writes_held;  /* See fc_kvserver_hold_writes. */
+} pause_state;
+
+/* See commands/slowlog.c. */
+typedef struct slowlog_state {
+    struct slowlog_entry *entries; /* Ring buffer of SLOWLOG entries. */
+    uint32_t next, count;
+    uint64_t id;
+} slowlog_state;
+
+/* See commands/latency.c. */
+typedef struct latency_state {
+    struct latency_event *events; /* NULL until the first latency spike. */
+    uint32_t threshold_ms;        /* 0 disables the recording of spikes. */
+    bool tracking;                /* Whether commands have histograms. */
+} latency_state;
+
 struct fc_kvserver {
     fc_loop *loop;
     fc_disk *disk;
@@ -60,94 +149,52 @@ struct fc_kvserver {
      * followers adopt the leader's, so it survives failovers and changes only after all nodes have stopped. */
     char replication_id[41];
 
-    listener *listeners;
-    client *clients, *last_client;
+    connection_list connections;
     client *current; /* The client whose command is running. */
-    client *held_first;
-    uint64_t next_id;
 
-    char *in;        /* Read buffer shared by the clients that have no buffered input. */
     fc_resp_out out; /* Replies to the current client that have not been sent yet. */
     fc_slice *args;
     uint32_t args_max;
 
     registry registries[REGISTRY_KINDS];
-    uint64_t registry_version; /* Number of registry updates that were sent to the other nodes. */
-    bool yielding;             /* A blocked client may be waiting for its turn after a client of another node. */
+    cluster_state cluster;
     fc_hash_key hash_key;
-    fc_budget logins;          /* The clients that have not authenticated, by address. */
-    uint32_t tracking_clients; /* Number of clients that use CLIENT TRACKING. */
-    uint32_t notifications;    /* The flags of notify-keyspace-events (notifications.c). */
+    uint32_t notifications; /* The flags of notify-keyspace-events (notifications.c). */
 
     const fc_command *get;
-    shard *scripting;           /* The shard in which a script is running or suspended, or NULL. */
-    script_state remote_script; /* In replicated mode: whether another node is running a long script. */
-    uint64_t coarse_ns;         /* Time of `timing_clock` at the end of the last command. */
-    /* The clock that times commands. It has a low resolution, unless SLOWLOG or LATENCY need short durations. */
-    clockid_t timing_clock;
-    uint64_t reported_us; /* SLOWLOG or LATENCY record commands that take at least this long. */
+    shard *scripting; /* The shard in which a script is running or suspended, or NULL. */
+    command_timing timing;
 
     shard *standalone;               /* The only shard of a standalone node; NULL in a cluster. */
     shard *shards[FC_KV_GROUPS_MAX]; /* Indexed by group number. */
     uint32_t shards_end;             /* One more than the highest shard number. */
-    batch *spares;                   /* Free list of empty batches. */
-    uint32_t spares_count;
-    uint64_t waiting_bytes; /* Total size of all pending batches. */
-    /* When waiting_bytes exceeds this limit, new writes are paused until waiting_bytes falls below half of the
-     * limit. */
-    uint32_t waiting_bytes_max;
-    fc_wal *wal;               /* Write-ahead log of a standalone node; NULL in a cluster. */
-    fc_raft_host *host;        /* Runs this node's Raft groups; NULL on a standalone node. */
-    struct slot_group *groups; /* Routing table with FC_KV_GROUPS_MAX entries. */
-    uint16_t *group_of;        /* Group number of each slot; 0 if the slot is unassigned. */
-    peer_info peers[PEERS_MAX];
-    node_view node_views[PEERS_MAX + 1];
-    fc_grow peer_message; /* Scratch buffer for outgoing peer messages. */
-    fc_task announce;
-    uint64_t announced_ms;    /* When this node last announced its address. */
-    uint32_t announced_peers; /* Number of peers that were connected when this node last announced its address. */
-    uint64_t draining_ms;     /* Loop time at which draining began, or 0. */
+    batch_pool batches;
+    fc_wal *wal;          /* Write-ahead log of a standalone node; NULL in a cluster. */
+    fc_raft_host *host;   /* Runs this node's Raft groups; NULL on a standalone node. */
+    uint64_t draining_ms; /* Loop time at which draining began, or 0. */
     bool stopped;
-    char redirect[FC_KV_HOST_MAX + 64];
-    known_master master;
 
     node_eviction eviction;
     reclaimer reclaimer;
-    uint32_t snapshot_failures; /* Number of failed attempts to write a snapshot. */
-    bool wrong_cluster;         /* The data directory belongs to another cluster, so commands on keys are rejected. */
-    uint32_t refused_count;
-    fc_kv_prefix *refused;  /* Prefixes whose commands are rejected (fc_kvserver_set_prefixes). */
+    snapshot_schedule snapshots;
     uint64_t full_until_ms; /* Loop time until which the disk is assumed to be full. */
     node_clock clock;
     uint64_t memory_capacity; /* Bytes that keys may use before the process risks running out of memory. */
     uint64_t rng;
 
-    struct snapshot_writer *snapshot_writer; /* The snapshot being written, or NULL. */
-    uint32_t next_snapshot_shard;            /* Round-robin cursor over the shards. */
-    /* Event loop time of the last snapshot, or of startup if there was none. */
-    uint64_t last_snapshot_ms;
-    uint64_t snapshot_retry_ms; /* Monotonic time before which a failed snapshot is not retried. */
     fc_timer housekeeping;
     fc_timer checksum_timer;
-    uint64_t commands_before, commands_per_second;
-    uint64_t bytes_in_before, bytes_in_per_second, bytes_out_before, bytes_out_per_second;
+    traffic_rates rates;
     fc_keyspace_stats keyspace_at_reset; /* The counters at the last CONFIG RESETSTAT. */
     counts counts;
-    uint64_t bytes_peak;      /* Peak memory used by keys and values. */
-    uint64_t paused_until_ms; /* End of CLIENT PAUSE, or 0. */
-    bool paused_all;          /* Reads are paused as well as writes. */
-    bool writes_held;         /* See fc_kvserver_hold_writes. */
+    uint64_t bytes_peak; /* Peak memory used by keys and values. */
+    pause_state pause;
 
     struct scripts *scripts;             /* Lua interpreter and script cache; NULL until the first script is loaded. */
     struct leaderless_state *leaderless; /* NULL if no leaderless prefix is configured. */
 
-    struct slowlog_entry *slowlog; /* Ring buffer of SLOWLOG entries. */
-    uint32_t slowlog_next, slowlog_count;
-    uint64_t slowlog_id;
-
-    struct latency_event *latency; /* NULL until the first latency spike. */
-    uint32_t latency_threshold_ms; /* 0 disables the recording of spikes. */
-    bool latency_tracking;         /* Whether commands have histograms. */
+    slowlog_state slowlog;
+    latency_state latency;
 
     struct acl_state *acl;
     struct config_state *config;
@@ -156,9 +203,6 @@ struct fc_kvserver {
     /* Replicated mode: the node has not caught up with a leader since it started. Its users are those of its last
      * snapshot, which may be much older than those that it had before the restart. */
     bool users_unconfirmed;
-    uint32_t keepalive_s; /* Idle seconds before TCP keepalive probes start; 0 disables them. */
-    output_limit output_limits[CLIENT_CLASSES];
-    bool skip_last_snapshot;          /* Set by SHUTDOWN NOSAVE. */
     char *remembered[PARAMETERS_MAX]; /* Values of the tuning options that CONFIG SET has changed. */
 };
 
@@ -187,7 +231,7 @@ static inline bool is_disk_full(const server *s)
 }
 
 /* Returns whether a pause may be in effect, without reading the clock; see kvs_is_paused. */
-static inline bool may_be_paused(const server *s) { return s->paused_until_ms || s->writes_held; }
+static inline bool may_be_paused(const server *s) { return s->pause.until_ms || s->pause.writes_held; }
 
 void kvs_reset_stats(server *s); /* Resets the counters for CONFIG RESETSTAT. */
 

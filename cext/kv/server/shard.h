@@ -67,7 +67,7 @@ void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k);
 /* Returns the batch that takes this loop iteration's commands, or NULL if memory is exhausted. */
 batch *kvs_shard_open_batch(shard *sh);
 /* Returns the batch for a request of the client: the open batch, or that of the read queue. Returns NULL if memory is
- * exhausted. REQUIRES: `is_read`, if client.only_reads is set. */
+ * exhausted. REQUIRES: `is_read`, if client.pipeline.only_reads is set. */
 batch *kvs_shard_batch_for(shard *sh, const client *c, bool is_read);
 /* Counts the request that was just added to `b` as pending, and has `b` submitted at the end of the loop iteration. */
 void kvs_shard_on_enqueued(shard *sh, batch *b, client *c);

@@ -9,18 +9,18 @@ static uint64_t read_clock(clockid_t clock)
 }
 
 uint64_t kvs_coarse_ns(void) { return read_clock(CLOCK_MONOTONIC_COARSE); }
-uint64_t kvs_timing_ns(const server *s) { return read_clock(s->timing_clock); }
-void kvs_start_timing(server *s) { s->coarse_ns = kvs_timing_ns(s); }
+uint64_t kvs_timing_ns(const server *s) { return read_clock(s->timing.clock); }
+void kvs_start_timing(server *s) { s->timing.last_ns = kvs_timing_ns(s); }
 
 /* By default, commands are timed with the low-resolution monotonic clock, which is very cheap to read. Its steps of a
  * few milliseconds are precise enough for SLOWLOG. */
 bool kvs_record_timing(server *s, const fc_command *command, uint64_t *took_us)
 {
     uint64_t now = kvs_timing_ns(s);
-    if (FC_LIKELY(now <= s->coarse_ns) || !command)
+    if (FC_LIKELY(now <= s->timing.last_ns) || !command)
         return false;
-    *took_us = (now - s->coarse_ns) / FC_NS_PER_US;
-    s->coarse_ns = now;
+    *took_us = (now - s->timing.last_ns) / FC_NS_PER_US;
+    s->timing.last_ns = now;
     count_of(&s->counts, command)->took_us += *took_us;
-    return *took_us >= s->reported_us;
+    return *took_us >= s->timing.reported_us;
 }

@@ -187,7 +187,7 @@ static snapshot_writer *new_writer(shard *sh)
     fc_raft_snapshot_meta raft = s->host ? fc_raft_group_snapshot_meta(sh->replica.group) : sh->snapshot.raft;
     if (s->host && !raft.index) /* The group has applied nothing yet, or its state is being replaced. */
         return NULL;
-    if (s->snapshot_writer || kvs_snapshot_is_installing(sh) || fc_keyspace_snapshot_begin(sh->keyspace) < 0)
+    if (s->snapshots.writer || kvs_snapshot_is_installing(sh) || fc_keyspace_snapshot_begin(sh->keyspace) < 0)
         return NULL;
     snapshot_writer *w = calloc(1, sizeof *w);
     if (!w) {
@@ -219,19 +219,19 @@ static int finish_writer(snapshot_writer *w)
         sh->applied_bytes_at_snapshot = w->applied_bytes;
         s->stats.snapshots_created++;
         s->stats.last_snapshot_ms = fc_wall_ns() / FC_NS_PER_MS;
-        s->last_snapshot_ms = fc_monotonic_ns() / FC_NS_PER_MS;
+        s->snapshots.last_ms = fc_monotonic_ns() / FC_NS_PER_MS;
         if (sh->log)
             sh->log->ops->compact(sh->log, w->header.position);
         else if (s->wal)
             fc_wal_truncate_before(s->wal, w->header.position);
     } else {
         fc_disk_remove(s->disk, TEMP_NAME);
-        s->snapshot_failures++;
+        s->snapshots.failures++;
         /* Retry the failed snapshot later. Raft may be waiting for it, and requests it only once. */
         sh->snapshot_requested = true;
         uint64_t now_ms = fc_monotonic_ns() / FC_NS_PER_MS;
         uint64_t delay_ms = RETRY_MS + RETRY_FACTOR * (now_ms - w->started_ms);
-        s->snapshot_retry_ms = now_ms + (delay_ms < RETRY_MAX_MS ? delay_ms : RETRY_MAX_MS);
+        s->snapshots.retry_ms = now_ms + (delay_ms < RETRY_MAX_MS ? delay_ms : RETRY_MAX_MS);
     }
     free_writer(w);
     return error;
@@ -261,7 +261,7 @@ static void on_written(fc_loop *loop, fc_job *job)
         sem_post(&w->ready);
     }
     pthread_join(w->thread, NULL);
-    w->sh->s->snapshot_writer = NULL;
+    w->sh->s->snapshots.writer = NULL;
     finish_writer(w);
 }
 
@@ -282,16 +282,16 @@ void kvs_snapshot_start(shard *sh)
         finish_writer(w);
         return;
     }
-    sh->s->snapshot_writer = w;
+    sh->s->snapshots.writer = w;
     sem_post(&w->ready);
 }
 
 bool kvs_snapshot_cancel(shard *sh)
 {
-    snapshot_writer *w = sh->s->snapshot_writer;
+    snapshot_writer *w = sh->s->snapshots.writer;
     if (!w || w->sh != sh)
         return false;
-    sh->s->snapshot_writer = NULL;
+    sh->s->snapshots.writer = NULL;
     __atomic_store_n(&w->cancelled, true, __ATOMIC_RELAXED);
     sem_post(&w->ready);
     pthread_join(w->thread, NULL);

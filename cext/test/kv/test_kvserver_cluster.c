@@ -209,7 +209,7 @@ static void test_local_snapshot_does_not_delete_a_received_snapshot(bool local_f
     shard *sh = n->s->shards[1];
     uint64_t received = 0;
     for (uint64_t until = fc_monotonic_ns() + 30 * FC_NS_PER_S; received < GROUPS && fc_monotonic_ns() < until;) {
-        if (!n->s->snapshot_writer && (local_first || sh->replica.receiver))
+        if (!n->s->snapshots.writer && (local_first || sh->replica.receiver))
             kvs_snapshot_start(sh);
         fc_loop_run(loop, 1, FC_NS_PER_MS);
         if (received == fc_kvserver_stats(n->s).snapshots_received)
@@ -218,7 +218,7 @@ static void test_local_snapshot_does_not_delete_a_received_snapshot(bool local_f
         char name[SNAPSHOT_NAME_MAX];
         kvs_snapshot_name(name, (snapshot_id){sh->number, sh->snapshot.position});
         /* A newer local snapshot may be about to replace the file. */
-        CHECK(n->s->snapshot_writer || kvs_data_dir_has(n->disk, name));
+        CHECK(n->s->snapshots.writer || kvs_data_dir_has(n->disk, name));
     }
     CHECK(received > 0);
     fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = 1});
@@ -233,7 +233,7 @@ static void write_snapshot_unnoticed(shard *sh)
     kvs_snapshot_name(name, (snapshot_id){sh->number, fc_raft_group_snapshot_meta(sh->replica.group).index});
     kvs_snapshot_name(previous, (snapshot_id){sh->number, sh->snapshot.position});
     kvs_snapshot_start(sh);
-    CHECK(sh->s->snapshot_writer);
+    CHECK(sh->s->snapshots.writer);
     uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S;
     while ((!kvs_data_dir_has(sh->s->disk, name) || kvs_data_dir_has(sh->s->disk, previous)) &&
            fc_monotonic_ns() < until)
@@ -298,17 +298,17 @@ static void test_flushall_waits_while_the_write_backlog_is_full_and_returns_an_e
     nodes[1].disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     start(1);
     server *s = nodes[1].s;
-    s->waiting_bytes_max = 1 << 20;
+    s->batches.waiting_bytes_max = 1 << 20;
     /* The two keys are in different groups. */
     CHECK(eventually_replies("SET a 1\r\n", "+OK") && eventually_replies("SET b 1\r\n", "+OK"));
 
-    s->waiting_bytes += s->waiting_bytes_max + 1;
+    s->batches.waiting_bytes += s->batches.waiting_bytes_max + 1;
     int fd = socket(AF_INET, SOCK_STREAM, 0);
     CHECK(connect(fd, (struct sockaddr *)&nodes[1].clients.at, sizeof nodes[1].clients.at) == 0);
     CHECK(send(fd, "FLUSHALL\r\n", 10, MSG_NOSIGNAL) == 10);
-    while (!s->held_first)
+    while (!s->connections.held_first)
         fc_loop_run(loop, 1, FC_NS_PER_MS);
-    s->waiting_bytes -= s->waiting_bytes_max + 1;
+    s->batches.waiting_bytes -= s->batches.waiting_bytes_max + 1;
     char reply[64] = "";
     while (recv(fd, reply, sizeof reply - 1, MSG_DONTWAIT) < 0)
         fc_loop_run(loop, 1, FC_NS_PER_MS);
@@ -316,7 +316,7 @@ static void test_flushall_waits_while_the_write_backlog_is_full_and_returns_an_e
     CHECK(eventually_replies("DBSIZE\r\n", ":0"));
     close(fd);
 
-    s->waiting_bytes_max = 2; /* The command for the first shard exceeds this limit. */
+    s->batches.waiting_bytes_max = 2; /* The command for the first shard exceeds this limit. */
     CHECK(eventually_replies("FLUSHALL\r\n", "-UNKNOWN"));
     stop(1, false);
     fc_disk_close(nodes[1].disk);

@@ -108,7 +108,7 @@ static void prepare_load(client *c, change *ch)
     fc_kv_diagnostic error;
     fc_grow text = {.max = SIZE_MAX / 2};
     setting_list users = {0};
-    if (c->transaction)
+    if (c->multi.commands)
         kvs_change_fail(ch, "ERR Command not allowed inside a transaction");
     else if (!kvs_acl_read_users(c->s, &text, &error))
         kvs_change_fail(ch, "ERR %s. The users were not changed", error.text);

@@ -179,7 +179,7 @@ bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
         return false;
     }
     set_user(c, u, true);
-    if (!c->caught_up)
+    if (!c->pipeline.caught_up)
         kvs_acl_doubt_login(c);
     memcpy(c->login.hash, hash, sizeof c->login.hash);
     kvs_client_update_limits(c);
@@ -282,7 +282,7 @@ void kvs_acl_set_users(server *s, const setting *definitions, uint32_t count)
     a->count = kept;
     if (a->generation == generation)
         s->users_version = s->settings_version;
-    for (client *c = s->clients, *next; c; c = next) {
+    for (client *c = s->connections.first, *next; c; c = next) {
         next = c->next;
         if (c->user->generation == generation)
             kvs_acl_enforce(c);

@@ -64,14 +64,15 @@ static void begin(client *c, const fc_slice *args)
     if (!sh)
         return;
     sh->snapshot_requested |= !has_snapshot(sh, sh->applied);
-    c->snapshot_failures = c->s->snapshot_failures;
+    c->snapshot_failures = c->s->snapshots.failures;
     fc_resp_put_integer(&c->s->out, (int64_t)sh->applied);
 }
 
 static void put_snapshot_info(client *c, const shard *sh)
 {
     server *s = c->s;
-    const slot_group *g = s->groups ? &s->groups[sh->number] : &(slot_group){.last = FC_CRC16_SLOTS - 1};
+    const slot_group *g =
+        s->cluster.groups ? &s->cluster.groups[sh->number] : &(slot_group){.last = FC_CRC16_SLOTS - 1};
     const uint64_t fields[] = {sh->number,        g->first,          g->last, sh->snapshot.position,
                                sh->snapshot.keys, sh->snapshot.bytes};
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, FC_ARRAY_LEN(fields));
@@ -81,7 +82,7 @@ static void put_snapshot_info(client *c, const shard *sh)
 
 bool kvs_snapshot_failed_for(const client *c)
 {
-    return c->s->stats.snapshot_error && c->snapshot_failures != c->s->snapshot_failures;
+    return c->s->stats.snapshot_error && c->snapshot_failures != c->s->snapshots.failures;
 }
 
 void kvs_backup_end(client *c)
@@ -106,14 +107,14 @@ static void open_snapshot(client *c, const fc_slice *args)
     } else if (has_snapshot(sh, (uint64_t)writes)) {
         kvs_snapshot_name(name, (snapshot_id){sh->number, sh->snapshot.position});
         int error = fc_disk_file(s->disk, name, FC_FILE_READ, &c->backup);
-        if (error == -ENOENT && s->snapshot_writer) /* The writer thread has just replaced the file. */
+        if (error == -ENOENT && s->snapshots.writer) /* The writer thread has just replaced the file. */
             fc_resp_put_null(&s->out);
         else if (error)
             kvs_reply_error(&s->out, "ERR cannot open the snapshot: %s", strerror(-error));
         else
             put_snapshot_info(c, sh);
     } else if (kvs_snapshot_failed_for(c) ||
-               (s->stats.snapshot_error && !sh->snapshot_requested && !s->snapshot_writer)) {
+               (s->stats.snapshot_error && !sh->snapshot_requested && !s->snapshots.writer)) {
         kvs_reply_error(&s->out, "ERR cannot create a snapshot: %s", strerror(-s->stats.snapshot_error));
     } else {
         fc_resp_put_null(&s->out);

@@ -149,7 +149,7 @@ static void queue_retry_as(client *c, const fc_command *command)
         b->write = write;
     w->retry_pending = true;
     w->confirming = command != w->command;
-    c->written_groups |= group_bit(w->shard);
+    c->wait.written_groups |= group_bit(w->shard);
     kvs_shard_on_enqueued(w->shard, b, c);
 }
 
@@ -163,7 +163,7 @@ static bool must_yield(const membership *m)
             !reads_streams(c->blocked->command)) {
             if (!m->entry->yielded_ms)
                 m->entry->yielded_ms = fc_loop_now_ms(c->s->loop);
-            return c->s->yielding = true;
+            return c->s->cluster.yielding = true;
         }
     return false;
 }
@@ -337,7 +337,7 @@ bool kvs_is_being_served(const client *c)
 
 void kvs_unblock_all(const shard *sh, const char *error)
 {
-    for (client *c = sh->s->clients, *next; c; c = next) {
+    for (client *c = sh->s->connections.first, *next; c; c = next) {
         next = c->next;
         if (c->blocked && c->blocked->shard == sh)
             kvs_unblock_client(c, error);
@@ -404,11 +404,11 @@ void kvs_on_remote_waiter_changed(server *s, fc_slice key)
 
 void kvs_blocked_stop_yielding(server *s)
 {
-    if (!s->yielding || s->scripting)
+    if (!s->cluster.yielding || s->scripting)
         return;
     const registry *r = &s->registries[BLOCKING_KEYS];
     bool overdue = false;
-    s->yielding = false;
+    s->cluster.yielding = false;
     for (uint32_t i = 0; i < r->capacity; i++)
         for (registry_entry *p = r->slots[i], *next; p; p = next) {
             next = p->next;
@@ -417,7 +417,7 @@ void kvs_blocked_stop_yielding(server *s)
                 overdue = true;
                 kvs_registry_drop_remote(s, BLOCKING_KEYS, p, 0);
             } else if (p->yielded_ms) {
-                s->yielding = true;
+                s->cluster.yielding = true;
             }
         }
     if (overdue)

@@ -5,26 +5,26 @@
 
 static void end_timed_pause(server *s)
 {
-    s->paused_until_ms = 0;
-    s->paused_all = false;
+    s->pause.until_ms = 0;
+    s->pause.all = false;
 }
 
 bool kvs_is_paused(server *s, bool writes)
 {
-    if (fc_loop_now_ms(s->loop) >= s->paused_until_ms)
+    if (fc_loop_now_ms(s->loop) >= s->pause.until_ms)
         end_timed_pause(s);
-    return s->paused_all || (writes && may_be_paused(s));
+    return s->pause.all || (writes && may_be_paused(s));
 }
 
 void kvs_pause(server *s, uint64_t ms, bool all)
 {
-    s->paused_all = kvs_is_paused(s, false) || all;
+    s->pause.all = kvs_is_paused(s, false) || all;
     uint64_t until_ms = fc_loop_now_ms(s->loop) + ms;
-    if (s->paused_until_ms < until_ms)
-        s->paused_until_ms = until_ms;
+    if (s->pause.until_ms < until_ms)
+        s->pause.until_ms = until_ms;
 }
 
-void fc_kvserver_hold_writes(fc_kvserver *s, bool hold) { s->writes_held = hold; }
+void fc_kvserver_hold_writes(fc_kvserver *s, bool hold) { s->pause.writes_held = hold; }
 
 void kvs_client_pause(client *c, const fc_slice *args, uint32_t argc)
 {

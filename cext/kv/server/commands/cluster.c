@@ -47,7 +47,7 @@ static bool describe_group(server *s, const node_view *all, uint32_t count, uint
         g->has_leader = true;
         return number == 1;
     }
-    const slot_group *at = &s->groups[number];
+    const slot_group *at = &s->cluster.groups[number];
     if (!at->replica_count)
         return false;
     g->first = at->first;
@@ -64,7 +64,7 @@ static uint64_t epoch_of(const server *s)
 {
     uint64_t epoch = 1;
     for (uint32_t i = 1; s->host && i < FC_KV_GROUPS_MAX; i++)
-        epoch = s->groups[i].term > epoch ? s->groups[i].term : epoch;
+        epoch = s->cluster.groups[i].term > epoch ? s->cluster.groups[i].term : epoch;
     FOR_SHARDS (s, sh) {
         uint64_t term = sh->replica.group ? fc_raft_group_status_of(sh->replica.group).raft.term : 0;
         epoch = term > epoch ? term : epoch;

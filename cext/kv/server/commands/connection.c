@@ -66,7 +66,7 @@ static void hello(client *c, const fc_slice *args, uint32_t argc)
                 return;
             i += 3;
         } else if (arg_is(args[i], "setname") && argc - i > 1) {
-            if (!set_attribute(c, &c->name, args[i + 1], "Client names"))
+            if (!set_attribute(c, &c->info.name, args[i + 1], "Client names"))
                 return;
             i += 2;
         } else {
@@ -129,14 +129,14 @@ static void reset(client *c, const fc_slice *args, uint32_t argc)
     kvs_client_clear_state(c);
     c->protocol = c->s->out.protocol = 2;
     c->db = 0;
-    if (c->reply == REPLY_OFF)
-        c->reply = REPLY_ON;
+    if (c->replies.mode == REPLY_OFF)
+        c->replies.mode = REPLY_ON;
     c->no_evict = c->no_touch = c->readonly = false;
     c->read = c->write = -1;
     kvs_acl_reset_client(c);
     kvs_client_update_limits(c);
-    free(c->name);
-    c->name = NULL;
+    free(c->info.name);
+    c->info.name = NULL;
     PUT_RAW(&c->s->out, "+RESET\r\n");
 }
 
@@ -184,7 +184,7 @@ size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
         flags[n++] = 'O';
     if (kvs_subscription_count(c))
         flags[n++] = 'P';
-    if (c->transaction)
+    if (c->multi.commands)
         flags[n++] = 'x';
     if (c->blocked)
         flags[n++] = 'b';
@@ -206,14 +206,15 @@ size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
         "id=%llu addr=%s laddr=%s fd=%d name=%.512s age=%llu idle=%llu flags=%s db=%u sub=%u psub=%u ssub=%u "
         "multi=%d qbuf=%zu qbuf-free=0 argv-mem=0 multi-mem=%zu rbs=0 rbp=0 obl=0 oll=%u omem=%zu tot-mem=%zu events=r "
         "cmd=%s user=%s redir=%lld resp=%u lib-name=%.512s lib-ver=%.512s\n",
-        (unsigned long long)c->id, address, local, c->conn.io.fd, c->name ? c->name : "",
-        (unsigned long long)(now - c->connected_ms) / 1000, (unsigned long long)(now - c->last_input_ms) / 1000, flags,
-        c->db, c->memberships[CHANNELS].count, c->memberships[PATTERNS].count, c->memberships[SHARD_CHANNELS].count,
-        c->transaction ? (int)c->transaction->count : -1, c->in.len - c->in_at,
-        c->transaction ? batch_bytes(c->transaction) : 0, c->conn.out.len, c->conn.out.bytes,
-        sizeof *c + c->in.cap + c->conn.out.bytes, c->last ? c->last->name : "NULL", c->user->name,
-        (long long)tracking_redirect_id(c), c->protocol, c->lib_name ? c->lib_name : "",
-        c->lib_version ? c->lib_version : "");
+        (unsigned long long)c->id, address, local, c->conn.io.fd, c->info.name ? c->info.name : "",
+        (unsigned long long)(now - c->info.connected_ms) / 1000,
+        (unsigned long long)(now - c->info.last_input_ms) / 1000, flags, c->db, c->memberships[CHANNELS].count,
+        c->memberships[PATTERNS].count, c->memberships[SHARD_CHANNELS].count,
+        c->multi.commands ? (int)c->multi.commands->count : -1, c->in.len - c->in_at,
+        c->multi.commands ? batch_bytes(c->multi.commands) : 0, c->conn.out.len, c->conn.out.bytes,
+        sizeof *c + c->in.cap + c->conn.out.bytes, c->info.last_command ? c->info.last_command->name : "NULL",
+        c->user->name, (long long)tracking_redirect_id(c), c->protocol, c->info.lib_name ? c->info.lib_name : "",
+        c->info.lib_version ? c->info.lib_version : "");
     return (size_t)length < CLIENT_LINE_MAX ? (size_t)length : CLIENT_LINE_MAX - 1;
 }
 
@@ -266,7 +267,7 @@ static void client_list(client *c, const fc_slice *args, uint32_t argc)
         }
     fc_grow text;
     fc_grow_init(&text, SIZE_MAX / 2);
-    for (client *other = c->s->clients; other; other = other->next)
+    for (client *other = c->s->connections.first; other; other = other->next)
         if (is_listed(other, args, argc) && fc_grow_reserve(&text, CLIENT_LINE_MAX))
             text.len += kvs_client_describe(other, text.p + text.len);
     fc_resp_put_verbatim(out, "txt", text.p, text.len);
@@ -322,7 +323,7 @@ static void client_kill(client *c, const fc_slice *args, uint32_t argc)
     int64_t killed = 0;
     bool legacy_form = argc == 3, skip_me = !legacy_form;
     const fc_slice by_address[] = {args[0], args[1], {"addr", 4}, args[argc - 1]};
-    for (client *other = c->s->clients, *next; other; other = next) {
+    for (client *other = c->s->connections.first, *next; other; other = next) {
         next = other->next;
         int chosen = legacy_form ? matches_kill_filters(c, other, by_address, 4, &skip_me)
                                  : matches_kill_filters(c, other, args, argc, &skip_me);
@@ -385,16 +386,16 @@ static bool only_describes_client(const fc_slice *args)
 
 static void client_reply(client *c, fc_slice mode)
 {
-    if (c->in_exec) { /* The reply to EXEC would lack an element. */
+    if (c->multi.executing) { /* The reply to EXEC would lack an element. */
         PUT_ERROR(&c->s->out, "ERR CLIENT REPLY must not be used inside a transaction");
     } else if (arg_is(mode, "on")) {
-        c->reply = REPLY_ON;
+        c->replies.mode = REPLY_ON;
         PUT_OK(&c->s->out);
     } else if (arg_is(mode, "off")) {
-        c->reply = REPLY_OFF;
+        c->replies.mode = REPLY_OFF;
     } else if (arg_is(mode, "skip")) {
-        if (c->reply != REPLY_OFF)
-            c->reply = REPLY_SKIP_NEXT;
+        if (c->replies.mode != REPLY_OFF)
+            c->replies.mode = REPLY_SKIP_NEXT;
     } else {
         PUT_ERROR(&c->s->out, "ERR syntax error");
     }
@@ -406,7 +407,7 @@ static void client_setinfo(client *c, const fc_slice *args)
     if (!name && !arg_is(args[2], "lib-ver"))
         kvs_reply_error(&c->s->out, "ERR Unrecognized option '%.*s'", (int)(args[2].n < 64 ? args[2].n : 64),
                         args[2].p);
-    else if (set_attribute(c, name ? &c->lib_name : &c->lib_version, args[3], name ? "lib-name" : "lib-ver"))
+    else if (set_attribute(c, name ? &c->info.lib_name : &c->info.lib_version, args[3], name ? "lib-name" : "lib-ver"))
         PUT_OK(&c->s->out);
 }
 
@@ -427,12 +428,12 @@ static void client_command(client *c, const fc_slice *args, uint32_t argc)
     if (arg_is(subcommand, "id") && argc == 2) {
         fc_resp_put_integer(out, (int64_t)c->id);
     } else if (arg_is(subcommand, "getname") && argc == 2) {
-        if (c->name)
-            kvs_reply_text(out, c->name);
+        if (c->info.name)
+            kvs_reply_text(out, c->info.name);
         else
             fc_resp_put_null(out);
     } else if (arg_is(subcommand, "setname") && argc == 3) {
-        if (set_attribute(c, &c->name, args[2], "Client names"))
+        if (set_attribute(c, &c->info.name, args[2], "Client names"))
             PUT_OK(out);
     } else if (arg_is(subcommand, "setinfo") && argc == 4) {
         client_setinfo(c, args);

@@ -60,7 +60,7 @@ static void append_clients(server *s, info_buffer *t)
 {
     size_t input_max = 0, output_max = 0;
     uint32_t with_timeout = 0;
-    for (const client *c = s->clients; c; c = c->next) {
+    for (const client *c = s->connections.first; c; c = c->next) {
         input_max = c->in.cap > input_max ? c->in.cap : input_max;
         output_max = c->conn.out.bytes > output_max ? c->conn.out.bytes : output_max;
         with_timeout += c->blocked && fc_timer_armed(&c->blocked->timer);
@@ -70,7 +70,7 @@ static void append_clients(server *s, info_buffer *t)
     kvs_info_append(t,
                     "client_recent_max_input_buffer:%zu\r\nclient_recent_max_output_buffer:%zu\r\n"
                     "clients_in_timeout_table:%u\r\ntracking_clients:%u\r\n",
-                    input_max, output_max, with_timeout, s->tracking_clients);
+                    input_max, output_max, with_timeout, s->connections.tracking_count);
 }
 
 static void append_memory(server *s, info_buffer *t)
@@ -104,7 +104,7 @@ static void append_persistence(server *s, info_buffer *t)
                     "loading:0\r\nasync_loading:0\r\nrdb_changes_since_last_save:%llu\r\nrdb_bgsave_in_progress:%d\r\n"
                     "rdb_last_save_time:%llu\r\n"
                     "rdb_last_bgsave_status:%s\r\naof_enabled:%d\r\naof_last_write_status:%s\r\n",
-                    (unsigned long long)changes, s->snapshot_writer != NULL,
+                    (unsigned long long)changes, s->snapshots.writer != NULL,
                     (unsigned long long)s->stats.last_snapshot_ms / 1000, s->stats.snapshot_error ? "err" : "ok",
                     logged, s->stats.error ? "err" : "ok");
     kvs_info_append(t,
@@ -125,15 +125,16 @@ static void append_stats(server *s, info_buffer *t)
     k.evicted = since_reset(k.evicted, s->keyspace_at_reset.evicted);
     k.expired = since_reset(k.expired, s->keyspace_at_reset.expired);
     kvs_info_append(t, "instantaneous_input_kbps:%.2f\r\ninstantaneous_output_kbps:%.2f\r\n",
-                    (double)s->bytes_in_per_second / 1024, (double)s->bytes_out_per_second / 1024);
+                    (double)s->rates.bytes_in_per_second / 1024, (double)s->rates.bytes_out_per_second / 1024);
     kvs_info_append(
         t,
         "total_connections_received:%llu\r\ntotal_commands_processed:%llu\r\ninstantaneous_ops_per_sec:%llu\r\n"
         "total_net_input_bytes:%llu\r\ntotal_net_output_bytes:%llu\r\nrejected_connections:%llu\r\n"
         "total_error_replies:%llu\r\nclient_output_buffer_limit_disconnections:%llu\r\n",
-        (unsigned long long)n->connections, (unsigned long long)n->commands, (unsigned long long)s->commands_per_second,
-        (unsigned long long)n->bytes_in, (unsigned long long)n->bytes_out, (unsigned long long)n->refused,
-        (unsigned long long)n->errors, (unsigned long long)n->too_slow);
+        (unsigned long long)n->connections, (unsigned long long)n->commands,
+        (unsigned long long)s->rates.commands_per_second, (unsigned long long)n->bytes_in,
+        (unsigned long long)n->bytes_out, (unsigned long long)n->refused, (unsigned long long)n->errors,
+        (unsigned long long)n->too_slow);
     kvs_info_append(
         t,
         "expired_keys:%llu\r\nevicted_keys:%llu\r\nkeyspace_hits:%llu\r\nkeyspace_misses:%llu\r\npubsub_channels:%u\r\n"
@@ -162,7 +163,10 @@ typedef struct roles {
 } roles;
 
 /* ioredis writes to a node of any role, but reconnects for ever if a replica that Sentinel named reports `master`. */
-static bool wants_raft_role(const client *c) { return c && c->lib_name && !strncmp(c->lib_name, "ioredis", 7); }
+static bool wants_raft_role(const client *c)
+{
+    return c && c->info.lib_name && !strncmp(c->info.lib_name, "ioredis", 7);
+}
 
 static roles roles_of(server *s)
 {

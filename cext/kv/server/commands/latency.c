@@ -27,19 +27,19 @@ typedef struct latency_event {
 
 void kvs_update_timing(server *s)
 {
-    uint64_t spike_us = s->latency_threshold_ms ? s->latency_threshold_ms * 1000ull : UINT64_MAX;
+    uint64_t spike_us = s->latency.threshold_ms ? s->latency.threshold_ms * 1000ull : UINT64_MAX;
     uint64_t slow_us = s->settings.slowlog_threshold_us;
-    s->reported_us = s->latency_tracking ? 0 : spike_us < slow_us ? spike_us : slow_us;
-    s->timing_clock = s->reported_us < COARSE_THRESHOLD_US ? CLOCK_MONOTONIC : CLOCK_MONOTONIC_COARSE;
+    s->timing.reported_us = s->latency.tracking ? 0 : spike_us < slow_us ? spike_us : slow_us;
+    s->timing.clock = s->timing.reported_us < COARSE_THRESHOLD_US ? CLOCK_MONOTONIC : CLOCK_MONOTONIC_COARSE;
     kvs_start_timing(s);
 }
 
 static void add_spike(server *s, const fc_command *command, uint64_t ms)
 {
     const fc_command *spec = kvs_spec_find((fc_slice){command->name, strlen(command->name)});
-    if (!s->latency && !(s->latency = calloc(FC_ARRAY_LEN(EVENTS), sizeof *s->latency)))
+    if (!s->latency.events && !(s->latency.events = calloc(FC_ARRAY_LEN(EVENTS), sizeof *s->latency.events)))
         return;
-    latency_event *e = &s->latency[spec && (spec->flags & FC_COMMAND_FAST)];
+    latency_event *e = &s->latency.events[spec && (spec->flags & FC_COMMAND_FAST)];
     uint64_t now_s = kvs_clock_ms(s) / 1000;
     if (!e->count || e->samples[e->count - 1].at_s != now_s) {
         if (e->count == SAMPLES_MAX)
@@ -54,10 +54,10 @@ static void add_spike(server *s, const fc_command *command, uint64_t ms)
 
 void kvs_latency_add(server *s, const fc_command *command, uint64_t took_us)
 {
-    if (s->latency_threshold_ms && took_us / 1000 >= s->latency_threshold_ms)
+    if (s->latency.threshold_ms && took_us / 1000 >= s->latency.threshold_ms)
         add_spike(s, command, took_us / 1000);
     command_count *n = count_of(&s->counts, command);
-    if (!s->latency_tracking || (!n->histogram && !(n->histogram = calloc(HISTOGRAM_BUCKETS, sizeof *n->histogram))))
+    if (!s->latency.tracking || (!n->histogram && !(n->histogram = calloc(HISTOGRAM_BUCKETS, sizeof *n->histogram))))
         return;
     uint32_t bucket = 0;
     while (bucket < HISTOGRAM_BUCKETS - 1 && took_us > 1ull << bucket)
@@ -137,7 +137,7 @@ static void put_histograms(server *s, const fc_slice *names, uint32_t count)
 /* Returns the event with this position in EVENTS, or NULL if it has no samples. */
 static latency_event *event_at(const server *s, size_t i)
 {
-    return s->latency && i < FC_ARRAY_LEN(EVENTS) && s->latency[i].count ? &s->latency[i] : NULL;
+    return s->latency.events && i < FC_ARRAY_LEN(EVENTS) && s->latency.events[i].count ? &s->latency.events[i] : NULL;
 }
 
 static const latency_event *find_event(const server *s, fc_slice name)
@@ -206,10 +206,10 @@ static void put_advice(server *s)
     for (size_t i = 0; i < FC_ARRAY_LEN(EVENTS); i++)
         if (event_at(s, i))
             kvs_info_append(&t, "%s: %u latency spikes, the longest of %" PRIu64 " ms.\n", EVENTS[i],
-                            s->latency[i].count, s->latency[i].max_ms);
+                            s->latency.events[i].count, s->latency.events[i].max_ms);
     kvs_info_append(&t, "%s\n",
                     t.n ? "SLOWLOG GET shows the slow commands. The control plane's /metrics show the disk's latency."
-                    : s->latency_threshold_ms
+                    : s->latency.threshold_ms
                         ? "No latency spike was observed."
                         : "Latency monitoring is disabled. Enable it with CONFIG SET latency-monitor-threshold <ms>.");
     fc_resp_put_verbatim(&s->out, "txt", t.p, t.n);
@@ -220,7 +220,7 @@ static void reset(server *s, const fc_slice *names, uint32_t count)
     int64_t cleared = 0;
     for (size_t i = 0; i < FC_ARRAY_LEN(EVENTS); i++)
         if (event_at(s, i) && is_named(EVENTS[i], names, count)) {
-            s->latency[i].max_ms = s->latency[i].count = 0;
+            s->latency.events[i].max_ms = s->latency.events[i].count = 0;
             cleared++;
         }
     fc_resp_put_integer(&s->out, cleared);

@@ -19,7 +19,7 @@ static void confirm(client *c, const char *event, registry_kind kind, const fc_s
 {
     /* A confirmation is a push, except in a transaction, where it is an element of the reply to EXEC, if any. */
     fc_resp_out push = fc_resp_out_growing(SIZE_MAX / 2, c->protocol);
-    fc_resp_out *out = c->in_exec && c->reply == REPLY_ON ? &c->s->out : &push;
+    fc_resp_out *out = c->multi.executing && c->replies.mode == REPLY_ON ? &c->s->out : &push;
     uint32_t count = kind == SHARD_CHANNELS ? c->memberships[kind].count
                                             : c->memberships[CHANNELS].count + c->memberships[PATTERNS].count;
     fc_resp_put_aggregate(out, FC_RESP_PUSH, 3);
@@ -187,7 +187,7 @@ static void publish(client *c, const fc_slice *args, uint32_t argc)
     bool sharded = arg_is(args[0], "spublish");
     uint32_t receivers = kvs_pubsub_publish(c->s, sharded, args[1], args[2]);
     /* As in Redis 7.0, a publisher receives its own message before the reply. */
-    if (!c->in_exec && c->reply == REPLY_ON)
+    if (!c->multi.executing && c->replies.mode == REPLY_ON)
         client_release_pushes(c, &c->s->out);
     fc_resp_put_integer(&c->s->out, receivers);
     if (!c->is_broadcasting && c->s->topology->publish)

@@ -41,8 +41,8 @@ static bool save_must_wait(client *c, const fc_slice *args)
     FOR_SHARDS (s, sh)
         sh->snapshot_requested |= !c->saving;
     if (!c->saving) {
-        c->snapshot_failures = s->snapshot_failures;
-        s->snapshot_retry_ms = 0; /* Only automatic retries back off. */
+        c->snapshot_failures = s->snapshots.failures;
+        s->snapshots.retry_ms = 0; /* Only automatic retries back off. */
     }
     c->saving = true;
     if (kvs_snapshot_failed_for(c))
@@ -50,7 +50,7 @@ static bool save_must_wait(client *c, const fc_slice *args)
     FOR_SHARDS (s, sh)
         if (sh->snapshot_requested && (!s->host || sh->replica.group))
             return true;
-    return s->snapshot_writer != NULL;
+    return s->snapshots.writer != NULL;
 }
 
 static void save(client *c, const fc_slice *args, uint32_t argc)
@@ -119,7 +119,7 @@ static void shut_down(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(&s->out, "ERR SHUTDOWN cannot stop the program that runs this server. Send it SIGTERM");
     } else {
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "shutting down, because a client sent SHUTDOWN");
-        s->skip_last_snapshot = o.nosave;
+        s->snapshots.skip_last = o.nosave;
         pause_unlogged_writes(s, STOPPING_PAUSE_MS);
         kvs_client_hold(c, HELD_ORDER); /* As in Redis, there is no reply. The connection closes when the node stops. */
     }

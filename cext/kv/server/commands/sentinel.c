@@ -25,7 +25,7 @@ typedef struct replica_set {
 
 static replica_set replica_set_of(server *s)
 {
-    replica_set t = {.voters = s->host ? s->groups[FC_KV_REPLICATED_GROUP].replica_count : 1};
+    replica_set t = {.voters = s->host ? s->cluster.groups[FC_KV_REPLICATED_GROUP].replica_count : 1};
     t.count = kvs_list_nodes(s, &t.nodes);
     for (uint32_t i = 0; i < t.count; i++)
         if (t.nodes[i].leader_count && t.nodes[i].up && (t.nodes[i].port || !s->host))
@@ -37,7 +37,7 @@ static replica_set replica_set_of(server *s)
 
 static void track_leader(server *s, const node_view *leader)
 {
-    known_master *m = &s->master;
+    known_master *m = &s->cluster.master;
     if (!leader || !leader->host)
         return;
     if (m->port && (m->port != leader->port || strcmp(m->host, leader->host))) {
@@ -62,7 +62,7 @@ static bool is_electing(client *c, const fc_slice *args)
 {
     (void)args;
     server *s = c->s;
-    uint64_t since_ms = s->master.port ? s->master.seen_ms : s->started_ms;
+    uint64_t since_ms = s->cluster.master.port ? s->cluster.master.seen_ms : s->started_ms;
     return s->settings.replicated && !replica_set_of(s).leader &&
            fc_loop_now_ms(s->loop) < since_ms + ELECTIONS_TO_WAIT * (uint64_t)s->settings.election_ms;
 }
@@ -78,7 +78,7 @@ typedef struct request {
 
 static void find_master(request *r, const client *c)
 {
-    const known_master *last = &r->s->master;
+    const known_master *last = &r->s->cluster.master;
     if (r->t.leader) {
         r->master = *r->t.leader;
     } else {

@@ -28,7 +28,7 @@ void kvs_slowlog_add(client *c, const fc_command *command, const fc_slice *args,
     kvs_latency_add(s, command, took_us);
     if (!s->settings.slowlog_max_len || took_us < s->settings.slowlog_threshold_us)
         return;
-    if (!s->slowlog && !(s->slowlog = calloc(s->settings.slowlog_max_len, sizeof *s->slowlog)))
+    if (!s->slowlog.entries && !(s->slowlog.entries = calloc(s->settings.slowlog_max_len, sizeof *s->slowlog.entries)))
         return;
     char buffers[ARGS_MAX][ARG_BYTES_MAX + 40];
     fc_slice stored[ARGS_MAX];
@@ -39,46 +39,46 @@ void kvs_slowlog_add(client *c, const fc_command *command, const fc_slice *args,
         int n = snprintf(buffers[count - 1], sizeof buffers[0], "... (%u more arguments)", argc - ARGS_MAX + 1);
         stored[count - 1] = (fc_slice){buffers[count - 1], (size_t)n};
     }
-    slowlog_entry *e = &s->slowlog[s->slowlog_next];
+    slowlog_entry *e = &s->slowlog.entries[s->slowlog.next];
     free(e->args.p);
     *e = (slowlog_entry){
-        .id = s->slowlog_id++, .at_s = kvs_clock_ms(s) / 1000, .took_us = took_us, .peer = c->peer, .count = count};
+        .id = s->slowlog.id++, .at_s = kvs_clock_ms(s) / 1000, .took_us = took_us, .peer = c->peer, .count = count};
     fc_grow_init(&e->args, UINT32_MAX);
     kvs_args_pack(&e->args, 0, stored, count);
-    if (c->name)
-        strncpy(e->name, c->name, sizeof e->name - 1);
-    s->slowlog_next = (s->slowlog_next + 1) % s->settings.slowlog_max_len;
-    s->slowlog_count += s->slowlog_count < s->settings.slowlog_max_len;
+    if (c->info.name)
+        strncpy(e->name, c->info.name, sizeof e->name - 1);
+    s->slowlog.next = (s->slowlog.next + 1) % s->settings.slowlog_max_len;
+    s->slowlog.count += s->slowlog.count < s->settings.slowlog_max_len;
 }
 
 void kvs_slowlog_clear(server *s)
 {
-    for (uint32_t i = 0; s->slowlog && i < s->settings.slowlog_max_len; i++)
-        free(s->slowlog[i].args.p);
-    free(s->slowlog);
-    s->slowlog = NULL;
-    s->slowlog_count = s->slowlog_next = 0;
+    for (uint32_t i = 0; s->slowlog.entries && i < s->settings.slowlog_max_len; i++)
+        free(s->slowlog.entries[i].args.p);
+    free(s->slowlog.entries);
+    s->slowlog.entries = NULL;
+    s->slowlog.count = s->slowlog.next = 0;
 }
 
 /* Returns the entry that has `age` newer ones. */
 static slowlog_entry *entry_at(const server *s, uint32_t age)
 {
-    return &s->slowlog[(s->slowlog_next + s->settings.slowlog_max_len - 1 - age) % s->settings.slowlog_max_len];
+    return &s->slowlog.entries[(s->slowlog.next + s->settings.slowlog_max_len - 1 - age) % s->settings.slowlog_max_len];
 }
 
 void kvs_slowlog_resize(server *s, uint32_t max_len)
 {
     slowlog_entry *resized = max_len ? calloc(max_len, sizeof *resized) : NULL;
-    uint32_t kept = !resized ? 0 : s->slowlog_count < max_len ? s->slowlog_count : max_len;
+    uint32_t kept = !resized ? 0 : s->slowlog.count < max_len ? s->slowlog.count : max_len;
     for (uint32_t age = 0; age < kept; age++) {
         resized[kept - 1 - age] = *entry_at(s, age);
         entry_at(s, age)->args.p = NULL;
     }
     kvs_slowlog_clear(s);
-    s->slowlog = resized;
+    s->slowlog.entries = resized;
     s->settings.slowlog_max_len = max_len;
-    s->slowlog_count = kept;
-    s->slowlog_next = kept < max_len ? kept : 0;
+    s->slowlog.count = kept;
+    s->slowlog.next = kept < max_len ? kept : 0;
 }
 
 static void put_entry(fc_resp_out *out, const slowlog_entry *e)
@@ -108,7 +108,7 @@ static void slowlog(client *c, const fc_slice *args, uint32_t argc)
     server *s = c->s;
     int64_t count = 10;
     if (arg_is(args[1], "len") && argc == 2) {
-        fc_resp_put_integer(&s->out, s->slowlog_count);
+        fc_resp_put_integer(&s->out, s->slowlog.count);
     } else if (arg_is(args[1], "reset") && argc == 2) {
         kvs_slowlog_clear(s);
         PUT_OK(&s->out);
@@ -117,7 +117,7 @@ static void slowlog(client *c, const fc_slice *args, uint32_t argc)
             PUT_ERROR(&s->out, "ERR count should be greater than or equal to -1");
             return;
         }
-        uint32_t wanted = count < 0 || count > s->slowlog_count ? s->slowlog_count : (uint32_t)count;
+        uint32_t wanted = count < 0 || count > s->slowlog.count ? s->slowlog.count : (uint32_t)count;
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, wanted);
         for (uint32_t age = 0; age < wanted; age++)
             put_entry(&s->out, entry_at(s, age));

@@ -79,7 +79,7 @@ static void invalidate_tracked(registry_entry *p, const client *writer)
 
 void kvs_tracking_invalidate_all(server *s)
 {
-    for (client *c = s->tracking_clients ? s->clients : NULL; c; c = c->next)
+    for (client *c = s->connections.tracking_count ? s->connections.first : NULL; c; c = c->next)
         if (c->tracking) {
             send_invalidation(c, (fc_slice){NULL, 0});
             kvs_registry_remove_all(c, TRACKED_KEYS);
@@ -108,7 +108,8 @@ void kvs_on_key_changed(void *owner, fc_slice key, bool by_command)
 
 bool kvs_tracking_before_request(client *c)
 {
-    if (!c->tracking->caching || c->transaction || (c->last && !strcmp(c->last->name, "client")))
+    if (!c->tracking->caching || c->multi.commands ||
+        (c->info.last_command && !strcmp(c->info.last_command->name, "client")))
         return true;
     if (c->pending)
         return defer_request(c, HELD_ORDER);
@@ -158,13 +159,13 @@ void kvs_tracking_stop(client *c)
     kvs_registry_remove_all(c, TRACKED_PREFIXES);
     free(c->tracking);
     c->tracking = NULL;
-    if (--c->s->tracking_clients == 0)
+    if (--c->s->connections.tracking_count == 0)
         kvs_update_observed_events(c->s);
 }
 
 void kvs_tracking_forget_target(client *c)
 {
-    for (client *other = c->is_redirect_target ? c->s->clients : NULL; other; other = other->next)
+    for (client *other = c->is_redirect_target ? c->s->connections.first : NULL; other; other = other->next)
         if (other->tracking && other->tracking->redirect == c)
             other->tracking->redirect = NULL;
 }
@@ -262,7 +263,7 @@ static bool start(client *c, tracking_request *r)
     if (!c->tracking) {
         if (!(c->tracking = malloc(sizeof *c->tracking)))
             return false;
-        if (c->s->tracking_clients++ == 0)
+        if (c->s->connections.tracking_count++ == 0)
             kvs_update_observed_events(c->s);
     }
     *c->tracking = (tracking_state){

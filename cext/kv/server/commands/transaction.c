@@ -25,7 +25,7 @@ static fc_slice registry_name(const server *s, uint8_t db, fc_slice key, char na
 }
 
 /* Makes the client's next EXEC fail, by giving its last watched key a version that no key has. */
-static void invalidate_watches(client *c) { fc_put64(c->watched.p + c->watched.len - 8, UINT64_MAX); }
+static void invalidate_watches(client *c) { fc_put64(c->multi.watched.p + c->multi.watched.len - 8, UINT64_MAX); }
 
 void kvs_watch_on_key_created(server *s, uint8_t db, fc_slice key)
 {
@@ -37,8 +37,8 @@ void kvs_watch_on_key_created(server *s, uint8_t db, fc_slice key)
 
 void kvs_watch_on_snapshot(const shard *sh)
 {
-    for (client *c = sh->s->clients; c; c = c->next)
-        if (c->memberships[WATCHED_MISSING_KEYS].count && kvs_shard_of_slot(sh->s, c->slot) == sh)
+    for (client *c = sh->s->connections.first; c; c = c->next)
+        if (c->memberships[WATCHED_MISSING_KEYS].count && kvs_shard_of_slot(sh->s, c->multi.slot) == sh)
             invalidate_watches(c);
 }
 
@@ -48,18 +48,18 @@ static void unwatch_all(client *c)
         kvs_registry_remove_all(c, WATCHED_MISSING_KEYS);
         kvs_update_observed_events(c->s);
     }
-    fc_grow_reset(&c->watched, 0);
-    c->watched_count = 0;
-    if (!c->transaction)
-        c->slot = NO_SLOT;
+    fc_grow_reset(&c->multi.watched, 0);
+    c->multi.watched_count = 0;
+    if (!c->multi.commands)
+        c->multi.slot = NO_SLOT;
 }
 
 void kvs_transaction_end(client *c)
 {
-    if (c->transaction)
-        kvs_batch_recycle(c->s, c->transaction);
-    c->transaction = NULL;
-    c->transaction_failed = false;
+    if (c->multi.commands)
+        kvs_batch_recycle(c->s, c->multi.commands);
+    c->multi.commands = NULL;
+    c->multi.failed = false;
     unwatch_all(c);
 }
 
@@ -67,14 +67,14 @@ static void multi(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
     fc_resp_out *out = &c->s->out;
-    if (c->transaction) {
+    if (c->multi.commands) {
         PUT_ERROR(out, "ERR MULTI calls can not be nested");
         return;
     }
-    c->transaction = kvs_batch_take(c->s);
-    c->queued_db = c->db;
-    c->transaction_failed = c->queued_login = false;
-    if (c->transaction)
+    c->multi.commands = kvs_batch_take(c->s);
+    c->multi.db = c->db;
+    c->multi.failed = c->multi.has_login = false;
+    if (c->multi.commands)
         PUT_OK(out);
     else
         PUT_ERROR(out, "OOM not enough memory to start a transaction");
@@ -88,25 +88,25 @@ static bool is_login(const fc_slice *args, uint32_t argc)
 bool kvs_transaction_queue(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
-    batch *b = c->transaction;
-    size_t bytes = batch_bytes(b) + c->watched.len;
+    batch *b = c->multi.commands;
+    size_t bytes = batch_bytes(b) + c->multi.watched.len;
     for (uint32_t i = 0; i < argc; i++)
         bytes += args[i].n;
     if (kvs_has_invalid_subcommand(args, argc)) {
         kvs_reply_subcommand_error(c, args);
-        c->transaction_failed = true;
-    } else if (c->queued_login) { /* The permissions of all commands are checked before the login runs. */
+        c->multi.failed = true;
+    } else if (c->multi.has_login) { /* The permissions of all commands are checked before the login runs. */
         PUT_ERROR(out, "ERR AUTH or HELLO AUTH must be the last command of a transaction. Authenticate before MULTI");
-        c->transaction_failed = true;
+        c->multi.failed = true;
     } else if (bytes > c->s->settings.request_bytes) {
         PUT_ERROR(out, "ERR the transaction must not exceed the maximum request size (limits.request)");
-        c->transaction_failed = true;
+        c->multi.failed = true;
     } else if (!kvs_batch_add(b, c, command, ITEM_COMMAND, args, argc)) {
         PUT_ERROR(out, "OOM not enough memory to queue the command");
-        c->transaction_failed = true;
+        c->multi.failed = true;
     } else {
-        c->queued_login = is_login(args, argc);
-        kvs_predict_select(c->s, command, args, &c->queued_db);
+        c->multi.has_login = is_login(args, argc);
+        kvs_predict_select(c->s, command, args, &c->multi.db);
         PUT_RAW(out, "+QUEUED\r\n");
     }
     return true;
@@ -115,7 +115,7 @@ bool kvs_transaction_queue(client *c, const fc_command *command, const fc_slice 
 static void discard(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
-    if (!c->transaction) {
+    if (!c->multi.commands) {
         PUT_ERROR(&c->s->out, "ERR DISCARD without MULTI");
         return;
     }
@@ -148,7 +148,7 @@ static bool reads_overdue_key(client *c, shard *sh, const batch *b)
         if (args && kvs_has_overdue_key(sh, b->items[i].db, b->items[i].command, args, argc))
             return true;
     }
-    return c->watched_count > 0;
+    return c->multi.watched_count > 0;
 }
 
 /* Returns whether the transaction may change the database, the permissions or other state of later requests. */
@@ -174,19 +174,20 @@ static bool logs_messages(const server *s, const batch *commands)
 static void submit_transaction(client *c, shard *sh, const batch *commands, bool immediate, fc_kv_write write)
 {
     server *s = c->s;
-    bool logs_time = !c->only_reads && reads_overdue_key(c, sh, commands); /* See exec_must_wait. */
+    bool logs_time = !c->pipeline.only_reads && reads_overdue_key(c, sh, commands); /* See exec_must_wait. */
     bool is_read = !commands->entry.len && !commands->scripts && !logs_time;
     immediate = immediate && !logs_time && !c->pending;
     batch *b = immediate ? kvs_batch_take(s) : kvs_shard_batch_for(sh, c, is_read);
     if (!b || (commands->entry.len && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
-        !kvs_batch_add_transaction(b, c, commands, (fc_slice){c->watched.p, c->watched.len}, c->watched_count)) {
+        !kvs_batch_add_transaction(b, c, commands, (fc_slice){c->multi.watched.p, c->multi.watched.len},
+                                   c->multi.watched_count)) {
         PUT_ERROR(&s->out, "OOM not enough memory to execute the transaction");
     } else if (immediate) {
         kvs_batch_run_transaction(sh, b);
     } else {
         b->write = b->write < write ? b->write : write;
-        c->written_groups |= group_bit(sh);
-        c->logs_messages |= logs_messages(s, commands);
+        c->wait.written_groups |= group_bit(sh);
+        c->pipeline.logs_messages |= logs_messages(s, commands);
         kvs_shard_on_enqueued(sh, b, c);
         if (affects_later_requests(s, commands))
             kvs_client_hold(c, HELD_ORDER);
@@ -210,16 +211,17 @@ static levels transaction_levels(client *c, const batch *commands)
 
 static shard *shard_of(const client *c)
 {
-    return c->slot == NO_SLOT ? kvs_shard_any(c->s) : kvs_shard_of_slot(c->s, c->slot);
+    return c->multi.slot == NO_SLOT ? kvs_shard_any(c->s) : kvs_shard_of_slot(c->s, c->multi.slot);
 }
 
 /* Returns whether the transaction could overtake one of the client's pending commands. */
 static bool would_overtake(client *c, const batch *b)
 {
     /* A pending write may yet create a watched key, which only this node would notice. */
-    if ((c->pending && c->memberships[WATCHED_MISSING_KEYS].count) || (c->relays_messages && logs_messages(c->s, b)))
+    if ((c->pending && c->memberships[WATCHED_MISSING_KEYS].count) ||
+        (c->pipeline.relays_messages && logs_messages(c->s, b)))
         return true;
-    shard *sh = c->only_reads ? shard_of(c) : NULL;
+    shard *sh = c->pipeline.only_reads ? shard_of(c) : NULL;
     return sh && (b->entry.len || b->scripts || is_sharded(c->s) || reads_overdue_key(c, sh, b));
 }
 
@@ -227,8 +229,8 @@ static bool would_overtake(client *c, const batch *b)
 static bool exec_must_wait(client *c, const fc_slice *args)
 {
     (void)args;
-    const batch *b = c->transaction;
-    if (b && (would_overtake(c, b) || (b->entry.len && c->s->waiting_bytes > c->s->waiting_bytes_max)))
+    const batch *b = c->multi.commands;
+    if (b && (would_overtake(c, b) || (b->entry.len && c->s->batches.waiting_bytes > c->s->batches.waiting_bytes_max)))
         return true;
     for (uint32_t i = 0; may_be_paused(c->s) && b && i < b->count; i++)
         if (b->items[i].command->run && kvs_is_paused(c->s, b->items[i].logged))
@@ -247,21 +249,21 @@ static void put_denial(client *c, const fc_slice *args, uint32_t argc)
 static void check_permissions(client *c)
 {
     static const server_command denied = {.c.name = "denied", .run = put_denial};
-    batch *queued = c->transaction, *checked = kvs_batch_new();
-    c->queued_db = c->db;
-    c->transaction_failed |= !checked;
-    for (uint32_t i = 0, argc; !c->transaction_failed && i < queued->count; i++) {
+    batch *queued = c->multi.commands, *checked = kvs_batch_new();
+    c->multi.db = c->db;
+    c->multi.failed |= !checked;
+    for (uint32_t i = 0, argc; !c->multi.failed && i < queued->count; i++) {
         const fc_command *command = queued->items[i].command;
         const fc_slice *args = kvs_batch_args(c->s, queued, &queued->items[i], &argc);
         const char *error = args ? kvs_acl_error(c, args, argc, IN_EXEC) : NULL;
         if (!args || !(error ? kvs_batch_add(checked, c, &denied.c, ITEM_COMMAND, &(fc_slice){error, strlen(error)}, 1)
                              : kvs_batch_add(checked, c, command, ITEM_COMMAND, args, argc)))
-            c->transaction_failed = true;
+            c->multi.failed = true;
         else if (!error)
-            kvs_predict_select(c->s, command, args, &c->queued_db);
+            kvs_predict_select(c->s, command, args, &c->multi.db);
     }
-    c->transaction = c->transaction_failed ? queued : checked;
-    kvs_batch_free(c->transaction_failed ? checked : queued);
+    c->multi.commands = c->multi.failed ? queued : checked;
+    kvs_batch_free(c->multi.failed ? checked : queued);
 }
 
 /* Shows a transaction's commands to the monitors, unless a watched key has already changed. */
@@ -269,8 +271,8 @@ static void feed_monitors(client *c, shard *sh, const batch *commands)
 {
     fc_grow watched = {.max = SIZE_MAX / 2};
     char count[FC_VARINT32_MAX];
-    bool runs = fc_grow_add(&watched, count, (size_t)(fc_put_varint(count, c->watched_count) - count)) &&
-                fc_grow_add(&watched, c->watched.p, c->watched.len) &&
+    bool runs = fc_grow_add(&watched, count, (size_t)(fc_put_varint(count, c->multi.watched_count) - count)) &&
+                fc_grow_add(&watched, c->multi.watched.p, c->multi.watched.len) &&
                 kvs_watches_unchanged(sh, &(const char *){watched.p}, watched.p + watched.len, kvs_clock_ms(c->s));
     free(watched.p);
     for (uint32_t i = 0, argc; runs && i < commands->count; i++) {
@@ -298,23 +300,23 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
     server *s = c->s;
-    if (!c->transaction) {
+    if (!c->multi.commands) {
         PUT_ERROR(&s->out, "ERR EXEC without MULTI");
         return;
     }
     if (c->user->restricted)
         check_permissions(c);
-    batch *commands = c->transaction;
+    batch *commands = c->multi.commands;
     levels wanted = transaction_levels(c, commands);
     shard *sh = shard_of(c);
     exec_mode mode = exec_mode_of(c, sh, commands->entry.len > 0, wanted.read);
     bool immediate = (mode == EXEC_LOCAL && !commands->scripts) || (!commands->count && !s->settings.replicated);
-    if (c->transaction_failed) {
+    if (c->multi.failed) {
         PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of previous errors.");
-    } else if (!commands->count && !c->watched_count) {
+    } else if (!commands->count && !c->multi.watched_count) {
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, 0);
     } else if (!sh || (!immediate && mode > EXEC_VIA_LOG)) {
-        kvs_reply_redirect(s, c->slot);
+        kvs_reply_redirect(s, c->multi.slot);
     } else if (commands->entry.len && s->stats.error && !s->host) {
         PUT_ERROR(&s->out, KV_READ_ONLY);
     } else if (commands->grows && !kvs_has_memory_for(s, commands->entry.len, commands->arguments)) {
@@ -325,9 +327,9 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
         if (has_monitors(s))
             feed_monitors(c, sh, commands);
         /* Temporarily take the client out of MULTI mode, so that the queued commands run as ordinary commands. */
-        c->transaction = NULL;
+        c->multi.commands = NULL;
         submit_transaction(c, sh, commands, immediate, wanted.write);
-        c->transaction = commands;
+        c->multi.commands = commands;
     }
     kvs_transaction_end(c);
 }
@@ -335,21 +337,21 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
 static void watch(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
-    if (c->transaction) {
+    if (c->multi.commands) {
         PUT_ERROR(&s->out, "ERR WATCH inside MULTI is not allowed");
         return;
     }
     for (uint32_t i = 1; is_sharded(s) && i < argc; i++) {
         uint32_t slot = fc_crc16_slot(args[i].p, args[i].n);
-        if (c->slot != NO_SLOT && c->slot != slot) {
+        if (c->multi.slot != NO_SLOT && c->multi.slot != slot) {
             PUT_ERROR(&s->out, "CROSSSLOT Keys that are watched don't hash to the same slot");
             return;
         }
-        c->slot = slot;
+        c->multi.slot = slot;
     }
-    shard *sh = kvs_shard_of_slot(s, c->slot);
+    shard *sh = kvs_shard_of_slot(s, c->multi.slot);
     if (exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) > EXEC_VIA_LOG) {
-        kvs_reply_redirect(s, c->slot);
+        kvs_reply_redirect(s, c->multi.slot);
         unwatch_all(c);
         return;
     }
@@ -359,14 +361,14 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
         char length[FC_VARINT64_MAX], version[8], name[8];
         size_t n = (size_t)(entry_put_count(length, (uint32_t)args[i].n, c->db) - length);
         fc_put64(version, fc_keyspace_version(sh->keyspace, c->db, args[i], now_ms));
-        if (!fc_grow_reserve(&c->watched, n + args[i].n + sizeof version)) {
+        if (!fc_grow_reserve(&c->multi.watched, n + args[i].n + sizeof version)) {
             PUT_ERROR(&s->out, "ERR too many keys are watched: their total size must not exceed limits.request");
             return;
         }
-        fc_grow_add(&c->watched, length, n);
-        fc_grow_add(&c->watched, args[i].p, args[i].n);
-        fc_grow_add(&c->watched, version, sizeof version);
-        c->watched_count++;
+        fc_grow_add(&c->multi.watched, length, n);
+        fc_grow_add(&c->multi.watched, args[i].p, args[i].n);
+        fc_grow_add(&c->multi.watched, version, sizeof version);
+        c->multi.watched_count++;
         if (fc_get64(version))
             continue;
         if (kvs_registry_add(c, WATCHED_MISSING_KEYS, registry_name(s, c->db, args[i], name)) < 0)

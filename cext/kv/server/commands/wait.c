@@ -15,16 +15,16 @@ typedef struct wait_point { /* The log index that the replicas of a group must r
 static bool begin(client *c, int64_t timeout_ms)
 {
     server *s = c->s;
-    c->wait_for = malloc((s->shards_end + 1) * sizeof *c->wait_for);
-    if (!c->wait_for)
+    c->wait.points = malloc((s->shards_end + 1) * sizeof *c->wait.points);
+    if (!c->wait.points)
         return false;
-    c->wait_count = 0;
+    c->wait.count = 0;
     FOR_SHARDS (s, sh)
         if (is_replicated(sh) ? sh->replica.group != NULL : sh->number && sh->replica.is_leader && sh->committed)
-            c->wait_for[c->wait_count++] = (wait_point){sh->number, sh->committed};
-    if (c->wait_count && s->settings.replicated)
+            c->wait.points[c->wait.count++] = (wait_point){sh->number, sh->committed};
+    if (c->wait.count && s->settings.replicated)
         kvs_forward_refresh_matches(s->shards[FC_KV_REPLICATED_GROUP]);
-    c->wait_until_ms = timeout_ms ? fc_loop_now_ms(s->loop) + (uint64_t)timeout_ms : 0;
+    c->wait.until_ms = timeout_ms ? fc_loop_now_ms(s->loop) + (uint64_t)timeout_ms : 0;
     return true;
 }
 
@@ -57,11 +57,11 @@ static uint32_t count_reported_at(const shard *sh, uint64_t index)
 static uint32_t min_replicas_caught_up(const client *c)
 {
     uint32_t least = UINT32_MAX;
-    for (uint32_t i = 0; i < c->wait_count; i++) {
-        const shard *sh = c->s->shards[c->wait_for[i].number];
+    for (uint32_t i = 0; i < c->wait.count; i++) {
+        const shard *sh = c->s->shards[c->wait.points[i].number];
         uint32_t count = !sh                     ? 0
-                         : sh->replica.is_leader ? count_replicas_at(sh, c->wait_for[i].index)
-                         : is_replicated(sh)     ? count_reported_at(sh, c->wait_for[i].index)
+                         : sh->replica.is_leader ? count_replicas_at(sh, c->wait.points[i].index)
+                         : is_replicated(sh)     ? count_reported_at(sh, c->wait.points[i].index)
                                                  : 0;
         least = count < least ? count : least;
     }
@@ -70,31 +70,31 @@ static uint32_t min_replicas_caught_up(const client *c)
 
 static bool all_committed(const client *c)
 {
-    for (uint32_t i = 0; i < c->wait_count; i++) {
-        const shard *sh = c->s->shards[c->wait_for[i].number];
-        if (!sh || !sh->replica.is_leader || sh->committed < c->wait_for[i].index)
+    for (uint32_t i = 0; i < c->wait.count; i++) {
+        const shard *sh = c->s->shards[c->wait.points[i].number];
+        if (!sh || !sh->replica.is_leader || sh->committed < c->wait.points[i].index)
             return false;
     }
-    return c->wait_count > 0;
+    return c->wait.count > 0;
 }
 
 void kvs_put_wait_reply(client *c)
 {
-    if (c->writes_in_doubt)
+    if (c->wait.in_doubt)
         PUT_ERROR(&c->s->out, "UNKNOWN This node lost leadership and cannot confirm this connection's writes. "
                               "Verify or repeat those writes at the new leader");
     else
         fc_resp_put_integer(&c->s->out, min_replicas_caught_up(c));
     if (all_committed(c))
-        c->written_groups = 0;
-    c->writes_in_doubt = false;
+        c->wait.written_groups = 0;
+    c->wait.in_doubt = false;
 }
 
 void kvs_wait_leadership_lost(const shard *sh)
 {
-    for (client *c = sh->s->clients; c; c = c->next) {
-        if (c->written_groups & group_bit(sh))
-            c->writes_in_doubt = true;
+    for (client *c = sh->s->connections.first; c; c = c->next) {
+        if (c->wait.written_groups & group_bit(sh))
+            c->wait.in_doubt = true;
     }
 }
 
@@ -103,15 +103,15 @@ bool kvs_wait_must_block(client *c, const fc_slice *args)
     int64_t wanted, timeout_ms;
     if (!c->s->host || !arg_number(args[1], &wanted) || !arg_number(args[2], &timeout_ms) || timeout_ms < 0)
         return false;
-    if (c->writes_in_doubt || (!c->wait_for && !begin(c, timeout_ms)))
+    if (c->wait.in_doubt || (!c->wait.points && !begin(c, timeout_ms)))
         return false;
-    return c->wait_count && !c->conn.peer_closed && min_replicas_caught_up(c) < wanted &&
-           (!c->wait_until_ms || fc_loop_now_ms(c->s->loop) < c->wait_until_ms);
+    return c->wait.count && !c->conn.peer_closed && min_replicas_caught_up(c) < wanted &&
+           (!c->wait.until_ms || fc_loop_now_ms(c->s->loop) < c->wait.until_ms);
 }
 
 void kvs_wait_end(client *c)
 {
-    free(c->wait_for);
-    c->wait_for = NULL;
-    c->wait_count = 0;
+    free(c->wait.points);
+    c->wait.points = NULL;
+    c->wait.count = 0;
 }

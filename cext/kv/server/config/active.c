@@ -37,7 +37,7 @@ static int64_t get_timeout(const server *s) { return ((int64_t)s->settings.idle_
 static void set_timeout(server *s, int64_t value)
 {
     s->settings.idle_ms = (uint32_t)value * 1000;
-    for (client *c = s->clients; value && c; c = c->next)
+    for (client *c = s->connections.first; value && c; c = c->next)
         if (!c->auth_deadline_ms)
             fc_conn_deadline(&c->conn, fc_loop_now_ms(s->loop) + s->settings.idle_ms);
 }
@@ -57,24 +57,24 @@ static int64_t get_slowlog_max_len(const server *s) { return s->settings.slowlog
 
 static void set_slowlog_max_len(server *s, int64_t value) { kvs_slowlog_resize(s, (uint32_t)value); }
 
-static int64_t get_latency_threshold(const server *s) { return s->latency_threshold_ms; }
+static int64_t get_latency_threshold(const server *s) { return s->latency.threshold_ms; }
 
 static void set_latency_threshold(server *s, int64_t value)
 {
-    s->latency_threshold_ms = (uint32_t)value;
+    s->latency.threshold_ms = (uint32_t)value;
     kvs_update_timing(s);
 }
 
-static int64_t get_latency_tracking(const server *s) { return s->latency_tracking; }
+static int64_t get_latency_tracking(const server *s) { return s->latency.tracking; }
 
 static void set_latency_tracking(server *s, int64_t value)
 {
-    s->latency_tracking = value;
+    s->latency.tracking = value;
     kvs_update_timing(s);
 }
 
-static int64_t get_keepalive(const server *s) { return s->keepalive_s; }
-static void set_keepalive(server *s, int64_t value) { s->keepalive_s = (uint32_t)value; }
+static int64_t get_keepalive(const server *s) { return s->connections.keepalive_s; }
+static void set_keepalive(server *s, int64_t value) { s->connections.keepalive_s = (uint32_t)value; }
 
 /* --- access control ----------------------------------------------------------------------------------------------- */
 
@@ -142,18 +142,18 @@ static void format_output_limits(const output_limit limits[CLIENT_CLASSES], char
 
 static void get_output_limits(const server *s, char value[PARAMETER_TEXT_MAX])
 {
-    format_output_limits(s->output_limits, value);
+    format_output_limits(s->connections.output_limits, value);
 }
 
 static void set_output_limits(server *s, const char *value)
 {
-    parse_output_limits((fc_slice){value, strlen(value)}, s->output_limits);
+    parse_output_limits((fc_slice){value, strlen(value)}, s->connections.output_limits);
 }
 
 static const char *check_output_limits(const server *s, fc_slice text, char value[PARAMETER_TEXT_MAX])
 {
     output_limit limits[CLIENT_CLASSES];
-    memcpy(limits, s->output_limits, sizeof limits);
+    memcpy(limits, s->connections.output_limits, sizeof limits);
     const char *reason = parse_output_limits(text, limits);
     format_output_limits(limits, value);
     return reason;
