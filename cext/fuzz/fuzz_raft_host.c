@@ -3,7 +3,7 @@
  *
  * The input is a sequence of (header, length, payload). In the header byte, bits 0-2 are the frame kind, bits 3-5
  * trigger a tick if all zero, and bit 7 selects the sender. The event loop runs after each frame of even length. The
- * raw input is also passed to the frame parser. */
+ * raw input is also passed to the frame parser, and handled as a datagram. */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -140,6 +140,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     host *h;
     REQUIRE(fc_raft_host_open(disk, &options, &h) == 0 && fc_raft_host_start(h, loop) == 0);
     int fds[] = {connect_peer(h, 2), connect_peer(h, 3)};
+    fc_raft_host_receive_datagram(h, (fc_slice){(const char *)data, size});
     owner owners[2] = {0};
     for (uint64_t i = 0; i < 2; i++) { /* The first group is bootstrapped; the second starts without a configuration. */
         fc_raft_group_options o = {.ops = &group_ops, .owner = &owners[i]};

@@ -440,6 +440,10 @@ void kvs_forward_tick(server *s)
         f->progress_ms = now_ms;
     if (is_available(sh))
         f->available_ms = now_ms;
+    /* Time that any node spends in a slow command does not count, because clients wait for those as they do on Redis.
+     */
+    if (sh->replica.leader && fc_raft_host_stats_of(s->host).busy_ms + election_ms > now_ms)
+        f->available_ms = f->progress_ms = now_ms;
     if (!f->cut_off && (now_ms > f->available_ms + hold_ms || now_ms > f->progress_ms + STALL_ELECTIONS * election_ms))
         give_up(sh);
     if (f->cut_off) { /* Weak read levels still let clients block, or queue scripts, which need the leader. */

@@ -34,6 +34,11 @@ void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)
 
 void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bool wrong) { s->cluster.wrong_cluster = wrong; }
 
+bool fc_kvserver_receive_datagram(fc_kvserver *s, fc_slice text)
+{
+    return s->host && fc_raft_host_receive_datagram(s->host, text);
+}
+
 bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
 {
     fc_raft_peer_status p;

@@ -99,6 +99,7 @@ static void on_leader_changed(void *owner, uint64_t leader)
     bool was_leader = r->is_leader;
     r->is_leader = false;
     r->leader = leader;
+    s->stats.leader_changes += leader && sh->number;
     r->first_round = r->rounds + 1;
     sh->checksum.proposed_index = 0;
     if (!leader)

@@ -669,6 +669,7 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     if (s->host) {
         count_groups(s, &stats);
         count_peers(s, &stats);
+        stats.bulk = fc_raft_host_stats_of(s->host).bulk;
     }
     fc_wal_report log;
     fc_kvserver_log_report(s, &log);

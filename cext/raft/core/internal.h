@@ -84,6 +84,7 @@ typedef struct progress {
     uint64_t sent_commit;
     uint64_t round;        /* Latest heartbeat round that the follower acknowledged. */
     uint64_t last_contact; /* Time of the follower's last message, on the fc_raft.time clock. */
+    uint64_t last_busy;    /* Time of the last fc_raft_peer_busy for the follower. */
     uint64_t lease_until;  /* The follower grants no votes until this time, on the leader's now_ms clock. */
     uint32_t vote;         /* Vote in the current election: 0 pending, 1 granted, 2 rejected. */
     uint8_t state;
@@ -119,6 +120,7 @@ struct fc_raft {
     uint64_t election_at, heartbeat_at;
     uint64_t last_contact; /* Time of the last message from a leader, or of startup. */
     uint32_t promise_ms;   /* How long votes are withheld after last_contact, to protect the leader's lease. */
+    bool leader_in_doubt;  /* Since last_contact, the leader has disconnected or campaigned, so it may have resigned. */
     uint64_t rng;
 
     /* Persistence. Each change to the persistent state gets a sequence number. */

@@ -382,7 +382,21 @@ static void advance_clock(fc_raft *r, uint64_t now_ms)
     r->time += step < r->o.heartbeat_ms ? step : r->o.heartbeat_ms;
 }
 
-static uint64_t last_contact_of(const progress *p) { return p->last_contact; }
+static uint64_t last_contact_of(const progress *p)
+{
+    return p->last_contact > p->last_busy ? p->last_contact : p->last_busy;
+}
+
+void fc_raft_peer_busy(fc_raft *r, uint64_t id)
+{
+    progress *p = r->role == FC_RAFT_LEADER ? raft_find_progress(r, id) : NULL;
+    if (p) {
+        p->last_busy = r->time;
+    } else if (r->role == FC_RAFT_FOLLOWER && r->leader == id && !r->leader_in_doubt) {
+        r->last_contact = r->time;
+        raft_reset_election_timer(r);
+    }
+}
 
 void fc_raft_tick(fc_raft *r, uint64_t now_ms)
 {
@@ -433,6 +447,7 @@ static bool check_term(fc_raft *r, const fc_raft_message *m)
 int fc_raft_step(fc_raft *r, uint64_t now_ms, const fc_raft_message *m)
 {
     advance_clock(r, now_ms);
+    r->leader_in_doubt |= m->from == r->leader && m->kind == FC_RAFT_PRE_VOTE;
     if (m->to != r->o.id || !check_term(r, m))
         return 0;
     bool from_leader =
@@ -443,6 +458,7 @@ int fc_raft_step(fc_raft *r, uint64_t now_ms, const fc_raft_message *m)
         if (m->kind == FC_RAFT_HEARTBEAT)
             raft_adopt_promise(r, m->promise_ms);
         r->last_contact = r->time;
+        r->leader_in_doubt = false;
         raft_reset_election_timer(r);
     }
     progress *p = r->role == FC_RAFT_LEADER ? raft_find_progress(r, m->from) : NULL;

@@ -429,6 +429,7 @@ void raft_handle_heartbeat_response(fc_raft *r, const fc_raft_message *m)
 
 void fc_raft_unreachable(fc_raft *r, uint64_t id)
 {
+    r->leader_in_doubt |= id == r->leader;
     progress *p = r->role == FC_RAFT_LEADER ? raft_find_progress(r, id) : NULL;
     if (p && p->state == PROGRESS_REPLICATE) {
         p->state = PROGRESS_PROBE;

@@ -3,6 +3,7 @@
 
 /* A leader whose disk stalls transfers leadership only after it has led for at least TENURE * stall_ms milliseconds. */
 #define TENURE 20u
+#define BULK_MS 30000u /* How long slow syncs are expected after a proposal that is larger than the WAL's buffer. */
 
 void raft_health_failed(host *h, int error)
 {
@@ -38,12 +39,19 @@ static void after_failure(host *h)
     }
 }
 
+void raft_health_note_proposal(host *h, size_t bytes)
+{
+    if (bytes > h->o.log.buffer_bytes_max)
+        h->bulk_until_ms = now_of(h) + BULK_MS;
+}
+
 void raft_health_tick(host *h)
 {
+    h->stats.bulk = now_of(h) < h->bulk_until_ms;
     h->stats.sync_wait_ms = h->stats.error ? 0 : raft_journal_sync_wait_ms(h);
     if (h->stats.error)
         after_failure(h);
-    else if (h->stats.sync_wait_ms >= h->o.stall_ms)
+    else if (h->stats.sync_wait_ms >= h->o.stall_ms && !h->stats.bulk)
         for (uint32_t i = 0; i < h->groups.len; i++) {
             group *g = h->groups.all[i];
             /* Transfer leadership only to a voter that has stored more entries than this node. If there is none, the

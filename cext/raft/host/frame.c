@@ -112,6 +112,8 @@ static bool on_application(peer *p, fc_slice content)
     uint64_t flags;
     if (!raft_frame_read_varints(&content, &flags, 1) || flags > FC_PART_FLAGS)
         return false;
+    if (flags) /* The peer's Raft messages are queued behind this large one. */
+        raft_peer_is_busy(p);
     int complete = fc_part_join(parts, (uint8_t)flags, &content);
     if (complete > 0 && p->h->o.on_message)
         p->h->o.on_message(p->h->o.owner, p->id, content);

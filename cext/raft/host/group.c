@@ -22,6 +22,7 @@ static void apply_entry(group *g, const fc_raft_entry *e)
     if (!(e->part & FC_PART_CONTINUES))
         g->parts_after = committed.index - 1;
     int complete = fc_part_join(&g->parts, e->part, &committed.entry);
+    raft_health_note_proposal(g->h, g->parts.len);
     if (complete < 0)
         raft_group_fail(g, -ENOMEM);
     if (complete <= 0)
@@ -372,6 +373,7 @@ int fc_raft_group_propose(group *g, const char *p, size_t n, uint32_t flags, uin
     if (rc < 0)
         return (int)rc;
     *index = (uint64_t)rc;
+    raft_health_note_proposal(h, n);
     raft_group_schedule(g);
     return 0;
 }

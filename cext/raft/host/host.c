@@ -76,6 +76,7 @@ static void on_tick(fc_timer *timer, void *ctx)
     (void)ctx;
     host *h = FC_CONTAINER_OF(timer, host, tick);
     uint64_t now = now_of(h);
+    raft_busy_tick(h);
     for (uint32_t i = 0; i < h->groups.len; i++) {
         group *g = h->groups.all[i];
         if (!g->failed) {
@@ -216,7 +217,9 @@ int fc_raft_host_start(host *h, fc_loop *loop)
     h->loop = loop;
     h->process_task.fn = on_process;
     h->tick.fn = on_tick;
-    int error = raft_journal_start(h);
+    int error = raft_busy_start(h);
+    if (error == 0)
+        error = raft_journal_start(h);
     if (error < 0) {
         h->loop = NULL;
         return error;
@@ -264,6 +267,7 @@ int fc_raft_host_stop(host *h)
     }
     process_scheduled(h);
     h->stopped = true;
+    raft_busy_stop(h);
     close_listeners(h);
     fc_loop_timer_cancel(h->loop, &h->tick);
     while (h->links)
@@ -278,6 +282,8 @@ int fc_raft_host_stop(host *h)
 
 void fc_raft_host_free(host *h)
 {
+    raft_busy_stop(h);
+    free(h->busy.recipients.p);
     while (h->groups.len)
         raft_group_close(h->groups.all[0]);
     while (h->scheduled) {

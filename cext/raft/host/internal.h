@@ -3,6 +3,7 @@
 #define FC_RAFT_HOST_INTERNAL_H
 
 #include <inttypes.h>
+#include <sys/socket.h>
 
 #include "fc/base/event.h"
 #include "fc/net/conn.h"
@@ -116,6 +117,8 @@ typedef struct journal {
     /* Records before truncate_to may be deleted once the WAL is durable up to truncate_after. */
     fc_wal_pos truncate_to, truncate_after;
     uint64_t truncate_at_ms; /* Time of the next truncation check. */
+    uint64_t
+        resumed_ms; /* When the event loop last resumed after a long callback, for which the disk is not to blame. */
 } journal;
 
 int raft_journal_start(host *h);
@@ -269,6 +272,8 @@ struct link {
     link_stage stage;
     bool initiator; /* This node opened the connection. */
     handshake shake;
+    char sent_proof[PROOF], received_proof[PROOF];
+    uint64_t signal_ms; /* The sender's time in the latest busy signal. */
     fc_grow in;
     uint64_t last_send_ms, last_receive_ms;
 };
@@ -279,6 +284,8 @@ int raft_link_accept(host *h, int fd, fc_addr source);
 void raft_link_evict_unauthenticated(host *h, fc_addr source);
 void raft_link_close(link_t *l);
 void raft_link_flush(link_t *l);
+void raft_link_renew(link_t *l); /* Restart the timeout of an established connection. */
+socklen_t raft_socket_address(const fc_addr *addr, struct sockaddr_storage *to);
 
 /* --- peer.c ------------------------------------------------------------------------------------------------------- */
 
@@ -353,11 +360,31 @@ bool raft_handle_snapshot_chunk(peer *p, fc_slice content);
 /* --- disk_health.c ------------------------------------------------------------------------------------------------ */
 
 void raft_health_tick(host *h);
+/* Note that a proposal of at least `bytes` is being stored. A very large one, and its snapshot, slow a healthy disk. */
+void raft_health_note_proposal(host *h, size_t bytes);
 void raft_health_failed(host *h, int error);
 /* Return whether full disks leave the group without a quorum of connected voters that have free space. */
 bool raft_health_quorum_lacks_space(const group *g);
 /* Return whether the group has entries that this node cannot store, because even its reserved space is used up. */
 bool raft_health_is_out_of_space(const group *g);
+
+/* --- busy_signal.c ------------------------------------------------------------------------------------------------ */
+
+typedef struct busy_signal {
+    pthread_t thread;
+    clockid_t loop_clock; /* The CPU time of the event loop's thread. */
+    pthread_cond_t wake;
+    pthread_mutex_t lock; /* Protects the fields below, which only the event loop writes. */
+    bool running;
+    uint64_t ticked_ms;
+    fc_grow recipients;
+} busy_signal;
+
+int raft_busy_start(host *h);
+void raft_busy_stop(host *h);
+void raft_busy_tick(host *h);
+/* Tell all groups that the peer is alive, although its Raft messages are delayed. */
+void raft_peer_is_busy(peer *p);
 
 /* --- host.c ------------------------------------------------------------------------------------------------------- */
 
@@ -374,6 +401,7 @@ struct fc_raft_host {
     char cluster_id[FC_RAFT_CLUSTER_ID];
     fc_loop *loop;
     journal journal;
+    busy_signal busy;
     id_map images, groups, peers;
     group *scheduled, **scheduled_end;
     fc_task process_task;
@@ -384,7 +412,7 @@ struct fc_raft_host {
     fc_grow scratch; /* Buffer for encoding one Raft message. */
     uint64_t rng;
     bool full; /* The disk is full. */
-    uint64_t failed_at_ms;
+    uint64_t failed_at_ms, bulk_until_ms;
     bool stopped;
     fc_raft_host_stats stats;
 };

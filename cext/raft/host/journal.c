@@ -296,7 +296,7 @@ uint64_t raft_journal_sync_wait_ms(const host *h)
 {
     const journal *j = &h->journal;
     const save *s = first_must_sync(j);
-    return s ? now_of(h) - s->since_ms : 0;
+    return s ? now_of(h) - (s->since_ms > j->resumed_ms ? s->since_ms : j->resumed_ms) : 0;
 }
 
 /* --- truncation --------------------------------------------------------------------------------------------------- */

@@ -21,6 +21,8 @@ void raft_link_flush(link_t *l)
         raft_link_close(l);
 }
 
+void raft_link_renew(link_t *l) { fc_conn_deadline(&l->conn, now_of(l->h) + 3 * l->h->o.election_ms); }
+
 static void send_bytes(link_t *l, const char *p, size_t n)
 {
     if (fc_conn_write_copy(&l->conn, p, n) < 0)
@@ -41,11 +43,10 @@ static void refuse(link_t *l, const char *reason)
 
 static void send_proof(link_t *l)
 {
-    char proof[PROOF];
-    if (!raft_proof_write(&l->shake, l->h->o.secret, l->initiator, proof))
+    if (!raft_proof_write(&l->shake, l->h->o.secret, l->initiator, l->sent_proof))
         raft_link_close(l);
     else
-        send_bytes(l, proof, sizeof proof);
+        send_bytes(l, l->sent_proof, PROOF);
 }
 
 static void on_hello(link_t *l, const char *hello)
@@ -118,7 +119,8 @@ static void on_proof(link_t *l, const char *proof)
         h->unauthenticated--;
     }
     l->stage = LINK_ESTABLISHED;
-    fc_conn_deadline(&l->conn, now_of(h) + 3 * h->o.election_ms);
+    memcpy(l->received_proof, proof, PROOF);
+    raft_link_renew(l);
     raft_peer_connected(l->peer, l);
 }
 
@@ -190,7 +192,7 @@ static void on_read(fc_conn *c)
         l->last_receive_ms = now_of(l->h);
         l->h->stats.bytes_in += (uint64_t)n;
         if (l->stage == LINK_ESTABLISHED)
-            fc_conn_deadline(c, now_of(l->h) + 3 * l->h->o.election_ms);
+            raft_link_renew(l);
         process_input(l);
         if (c->dead || !c->readable)
             return;
@@ -290,7 +292,7 @@ static link_t *link_new(host *h)
     return l;
 }
 
-static socklen_t socket_address(const fc_addr *addr, struct sockaddr_storage *to)
+socklen_t raft_socket_address(const fc_addr *addr, struct sockaddr_storage *to)
 {
     memset(to, 0, sizeof *to);
     if (addr->is_v4) {
@@ -313,7 +315,7 @@ int raft_link_connect(peer *p)
     if (!l)
         return -ENOMEM;
     struct sockaddr_storage to;
-    socklen_t n = socket_address(&p->addr, &to);
+    socklen_t n = raft_socket_address(&p->addr, &to);
     int error = fc_conn_connect(&l->conn, p->h->loop, (const struct sockaddr *)&to, n, &ops);
     if (error < 0) {
         free(l);

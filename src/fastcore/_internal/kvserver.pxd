@@ -201,7 +201,8 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         int64_t clock_jump_ms, clock_error_ms
         int error, snapshot_error
         uint32_t groups, led_groups, groups_without_leader, connected
-        uint64_t snapshots_received
+        bint bulk
+        uint64_t leader_changes, snapshots_received
         bint full, ready, requires_login, users_unconfirmed
         fc_leaderless_stats leaderless
 
@@ -217,6 +218,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
     int fc_kvserver_listen_peers(fc_kvserver *s, int fd)
     void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)
     void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bint wrong)
+    bint fc_kvserver_receive_datagram(fc_kvserver *s, fc_slice text)
     bint fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
     int fc_kvserver_set_peer(fc_kvserver *s, uint64_t id, const fc_addr *addr)
     void fc_kvserver_drop_peer(fc_kvserver *s, uint64_t id)

@@ -195,6 +195,8 @@ class Node:
         """
     def set_wrong_cluster(self, wrong: bool) -> None:
         """Set whether this node's cluster ID conflicts with its peers'. If so, key commands fail with CLUSTERDOWN."""
+    def receive_datagram(self, packet: bytes) -> bool:
+        """Handle a UDP datagram from the peer port, and return whether it was another node's signal that it is busy."""
     def is_connected(self, id: int) -> bool:
         """Return whether this node has a connection to the node with ID `id`."""
     def set_peer(self, id: int, address: str, port: int) -> None:

@@ -363,6 +363,10 @@ cdef class Node:
         """Set whether this node's cluster ID conflicts with its peers'. If so, key commands fail with CLUSTERDOWN."""
         fc_kvserver_set_wrong_cluster(self.started(), wrong)
 
+    def receive_datagram(self, bytes packet not None):
+        """Handle a UDP datagram from the peer port, and return whether it was another node's signal that it is busy."""
+        return fc_kvserver_receive_datagram(self.use(), fc_slice(packet, len(packet)))
+
     def is_connected(self, uint64_t id):
         """Return whether this node has a connection to the node with ID `id`."""
         return fc_kvserver_is_connected(self.use(), id)

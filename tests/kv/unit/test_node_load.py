@@ -10,7 +10,7 @@ def test_cpu_load_is_sampled_periodically_and_rounded() -> None:
     assert monitor.load == 40 and not monitor.is_stalled(SAMPLE_INTERVAL)
 
 
-def test_slow_syncs_or_loop_delays_mark_the_node_as_stalled_until_the_cooldown_ends() -> None:
+def test_slow_syncs_mark_the_node_as_stalled_until_the_cooldown_ends() -> None:
     monitor = LoadMonitor(0, ResourceUsage(0, 0, 0), 0.25)
     monitor.sample(5, ResourceUsage(0, 100, 1))
     assert not monitor.is_stalled(5)
@@ -20,8 +20,5 @@ def test_slow_syncs_or_loop_delays_mark_the_node_as_stalled_until_the_cooldown_e
         and monitor.is_stalled(9 + STALL_COOLDOWN)
         and not monitor.is_stalled(10 + STALL_COOLDOWN)
     )
-    monitor.record_delay(0.3)
-    monitor.sample(40, ResourceUsage(0, 102, 2))
-    assert monitor.is_stalled(41)
-    monitor.sample(60, ResourceUsage(0, 102, 2))
+    monitor.sample(60, ResourceUsage(0, 104, 9, bulk=True))
     assert not monitor.is_stalled(60)

@@ -64,6 +64,9 @@ class Host:
     def set_cluster_id(self, cluster_id: str) -> None:
         pass  # World.reaches compares the IDs.
 
+    def receive_datagram(self, packet: bytes) -> bool:
+        return False
+
     def set_wrong_cluster(self, wrong: bool) -> None:
         pass  # Simulated nodes have no clients.
 

@@ -178,6 +178,8 @@ typedef struct fc_kv_stats {
     uint32_t groups, led_groups;    /* Numbers of data groups that this node hosts, and that it leads. */
     uint32_t groups_without_leader; /* Groups in the cluster that have no known leader. */
     uint32_t connected;             /* Connected peers. */
+    bool bulk;                      /* See fc_raft_host_stats. */
+    uint64_t leader_changes;        /* New leaders that this node has seen in its data groups. */
     uint64_t snapshots_received;    /* Snapshots installed from other nodes. */
     bool full;                      /* The disk is full or nearly full, so writes that add data may be rejected. */
     bool ready;                     /* The node can serve or redirect a command on any key. */
@@ -210,6 +212,8 @@ int fc_kvserver_listen_peers(fc_kvserver *s, int fd);
 void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id);
 /* Marks the node as holding another cluster's data. While `wrong` is true, commands on keys are rejected. */
 void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bool wrong);
+/* Handles a UDP datagram from the peer port. Returns false if it is not for fc_raft_host_receive_datagram. */
+bool fc_kvserver_receive_datagram(fc_kvserver *s, fc_slice text);
 /* Returns whether this node has a connection to node `id`. */
 bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id);
 /* Sets or updates the address of another node. Returns 0 or -errno. */

@@ -272,6 +272,10 @@ bool fc_raft_peer_of(const fc_raft *r, uint64_t id, fc_raft_peer *peer);
 /* Report that the connection to member `id` broke, so that unacknowledged entries are resent. */
 void fc_raft_unreachable(fc_raft *r, uint64_t id);
 
+/* Report that member `id` is alive, but too busy to send messages. That postpones elections and CheckQuorum as a
+ * message would, but extends no lease and confirms no read. */
+void fc_raft_peer_busy(fc_raft *r, uint64_t id);
+
 /* Encode a configuration as a log entry payload. Returns its length, or -1 if `capacity` is too small. */
 int fc_raft_members_write(const fc_raft_members *members, char *p, size_t capacity);
 /* Decode a configuration. Returns 0 or FC_RAFT_EFORMAT. */

@@ -150,6 +150,9 @@ void fc_raft_host_drop_peer(fc_raft_host *h, uint64_t id);
  * options.on_message, in order with each other and with Raft's messages. They are dropped if the peer is disconnected
  * or its send queue is full. */
 void fc_raft_host_send(fc_raft_host *h, uint64_t to, fc_slice text);
+/* Handle a UDP datagram that arrived at the port number of the listener, where the caller receives them. Returns false
+ * if it is not a peer's signal that its event loop is busy. Those signals prevent elections for up to 30 seconds. */
+bool fc_raft_host_receive_datagram(fc_raft_host *h, fc_slice text);
 /* Write the queued messages to the network now, instead of at the end of the event loop iteration. */
 void fc_raft_host_flush(fc_raft_host *h);
 /* Start a leadership transfer in every group that this node leads, typically before shutdown. New proposals fail with
@@ -171,7 +174,9 @@ typedef struct fc_raft_host_stats {
     uint64_t refused; /* Connections closed for failed authentication or a protocol error. */
     uint64_t saves, log_bytes, syncs, sync_ns;
     uint64_t sync_wait_ms; /* How long the oldest unsynced write of Raft state has been waiting for fsync. */
+    uint64_t busy_ms;      /* Loop time at which this node or a peer was last known to be in a long callback. */
     int error;             /* Permanent WAL error, or 0. */
+    bool bulk;             /* A very large proposal was stored recently, so slow syncs do not mean a faulty disk. */
     bool full;             /* The disk is full, so only FC_RAFT_URGENT proposals are accepted. */
 } fc_raft_host_stats;
 

@@ -12,6 +12,9 @@ from fastcore_services.common.process.worker_account import load_plan, prepare_d
 from fastcore_services.kv.config import Kv, checked
 from fastcore_services.kv.service import KvApp
 
+WORKER_TIMEOUT = 60
+"""Seconds after which gunicorn kills a silent worker. Its default of 30 leaves no margin for a command that long."""
+
 
 def plan(launch: Launch, settings: Kv) -> Plan:
     """Return the gunicorn options, log settings and application loader. Raises InvalidSettingsError."""
@@ -21,7 +24,7 @@ def plan(launch: Launch, settings: Kv) -> Plan:
     load = functools.partial(KvApp, settings, launch.file, launch.flags)
     resources = ResourceLimits("kv", available_cpus(), 1, "fixed", settings.limits, "clients", connection_limit())
     return Plan(
-        service_options("kv", settings, workers=1, connections=settings.limits.clients),
+        service_options("kv", settings, workers=1, connections=settings.limits.clients) | {"timeout": WORKER_TIMEOUT},
         LogSettings.of(settings),
         load,
         resources.log,

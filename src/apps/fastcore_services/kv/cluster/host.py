@@ -42,6 +42,9 @@ class Host(Protocol):
         This is set when all the peers that this node can reach belong to a different cluster.
         """
 
+    def receive_datagram(self, packet: bytes) -> bool:
+        """Handle a UDP datagram from the peer port, and return whether it was another node's signal that it is busy."""
+
     def is_connected(self, id: int) -> bool:
         """Return whether this node has a connection to node `id`."""
 

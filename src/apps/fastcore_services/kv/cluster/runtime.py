@@ -50,7 +50,7 @@ class ClusterRuntime:
         gossip: A UDP socket from `transport.bind_socket`.
         seeds: Gossip addresses to contact in addition to the known nodes.
         read_usage: Returns the cumulative CPU and fsync usage of this process.
-        stall: The disk or scheduling delay, in seconds, above which the node counts as stalled.
+        stall: The average fsync time, in seconds, above which the node counts as stalled.
         restart: Called when the node has taken a new ID and must be reopened.
     """
 
@@ -69,7 +69,9 @@ class ClusterRuntime:
         self.agent = agent
         self._directory, self._read_usage, self._restart = directory, read_usage, restart
         self._seeds = set(seeds) - {(agent.me.host, agent.me.port)}
-        self._gossip = Gossip(gossip, self._create_member(), secrets, on_outsider=self._on_outsider)
+        self._gossip = Gossip(
+            gossip, self._create_member(), secrets, on_outsider=self._on_outsider, intercept=host.receive_datagram
+        )
         self._resolver = PeerResolver(host)
         self._host = host
         self._leaderless_nodes: set[tuple[int, bool]] = set()
@@ -218,9 +220,7 @@ class ClusterRuntime:
                 log.error("%s: %s", self._directory, error.strerror or error)
             except Exception:  # Keep running after any error, because the other nodes depend on this one.
                 log.exception("unexpected error in the cluster agent")
-            until = time.monotonic() + pause
-            if not self._wake.wait(pause):
-                self._load.record_delay(time.monotonic() - until)
+            self._wake.wait(pause)
             self._wake.clear()
 
     def _tick(self) -> float:

@@ -89,7 +89,7 @@ def create_runtime(settings: Kv, node: Node) -> ClusterRuntime:
 
     def read_usage() -> ResourceUsage:
         stats = node.stats()
-        return ResourceUsage(time.process_time(), stats["syncs"], stats["sync_ns"] / 1e9)
+        return ResourceUsage(time.process_time(), stats["syncs"], stats["sync_ns"] / 1e9, bool(stats["bulk"]))
 
     agent = Agent(node, describe_node(settings), load_identity(settings), plan)
     agent.checksums.interval = settings.checksum_interval / 1000

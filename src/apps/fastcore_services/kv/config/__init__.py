@@ -64,7 +64,7 @@ class Timeouts(Section):
     `election`.
     """
     stall: Annotated[Duration, Field(ge=10, le=60_000)] = 250
-    """In a cluster: a node whose disk or CPU stalls for this long temporarily transfers its leaderships to other nodes.
+    """In a cluster: a node whose disk stalls for this long temporarily transfers its leaderships to other nodes.
     Raise it if all nodes stall occasionally, because each leader change interrupts blocking commands and redirects
     clients.
     """

@@ -112,7 +112,7 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
     if nodes := [node for node in cluster.nodes if node.stalled]:
         yield Diagnostic(
             f"{_names(nodes)} {_conjugate('is', nodes)} overloaded and will lead no groups for a while.",
-            "Its disk or CPU is too slow, or shared with other processes: see log_sync_seconds and the load.",
+            "Its disk is too slow, or shared with other processes: see log_sync_seconds.",
         )
     yield from _check_capacity(cluster)
 

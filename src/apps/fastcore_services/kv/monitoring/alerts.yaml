@@ -21,6 +21,14 @@ groups:
           summary: "{{ $value }} groups have no leader, so their keys are unavailable"
           runbook_url: docs/deployment/runbooks/kv.md#kvgroupswithoutleader
 
+      - alert: KvFrequentLeaderChanges
+        expr: max by (job) (increase(fastcore_kv_leader_changes_total[15m]) / (fastcore_kv_groups > 0)) > 4
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: Leaders have changed more than four times per group in 15 minutes
+          runbook_url: docs/deployment/runbooks/kv.md#kvfrequentleaderchanges
+
       - alert: KvReadOnly
         expr: max by (instance) (fastcore_kv_read_only) > 0
         labels: {severity: page}

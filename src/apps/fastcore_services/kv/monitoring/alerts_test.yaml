@@ -37,6 +37,17 @@ tests:
       - expr: ALERTS{alertname="KvGroupsWithoutLeader",alertstate="firing"}
         eval_time: 15m
         exp_samples: [{labels: 'ALERTS{alertname="KvGroupsWithoutLeader", alertstate="firing", job="b", severity="page"}', value: 1}]
+  - name: KvFrequentLeaderChanges
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_kv_leader_changes_total{job="b",instance="1"}', values: '0+1x30'}
+      - {series: 'fastcore_kv_groups{job="b",instance="1"}', values: '1x30'}
+      - {series: 'fastcore_kv_leader_changes_total{job="c",instance="2"}', values: '0+1x30'}
+      - {series: 'fastcore_kv_groups{job="c",instance="2"}', values: '16x30'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="KvFrequentLeaderChanges",alertstate="firing"}
+        eval_time: 15m
+        exp_samples: [{labels: 'ALERTS{alertname="KvFrequentLeaderChanges", alertstate="firing", job="b", severity="ticket"}', value: 1}]
   - name: KvReadOnly
     interval: 1m
     input_series:

@@ -1,4 +1,4 @@
-"""Measures this node's CPU load and detects disk or scheduling stalls, for reporting to other nodes by gossip."""
+"""Measures this node's CPU load and detects disk stalls, for reporting to other nodes by gossip."""
 
 from typing import NamedTuple
 
@@ -15,12 +15,15 @@ class ResourceUsage(NamedTuple):
     """CPU time in seconds."""
     syncs: int
     sync_seconds: float
+    bulk: bool = False
+    """Whether a very large write was stored recently, which slows even a healthy disk."""
 
 
 class LoadMonitor:
     """Measures this process's CPU usage and detects stalls.
 
-    The node counts as stalled if its average fsync time, or any delay of its event loop, exceeds `stall` seconds.
+    The node counts as stalled if its average fsync time exceeds `stall` seconds. Delays of the event loop do not
+    count, because a slow command must not move the leadership.
     """
 
     def __init__(self, now: float, usage: ResourceUsage, stall: float):
@@ -28,30 +31,23 @@ class LoadMonitor:
         self.load = 0
         """CPU usage as a percentage of one core, rounded to a multiple of ten."""
         self._sampled_at, self._usage = now, usage
-        self._max_delay = 0.0
         self._stalled_until = now
 
     def is_stalled(self, now: float) -> bool:
-        """Return whether the disk or the event loop was found too slow within the last STALL_COOLDOWN seconds."""
+        """Return whether the disk was found too slow within the last STALL_COOLDOWN seconds."""
         return now < self._stalled_until
 
-    def record_delay(self, delay: float) -> None:
-        """Record that a sleeping greenlet woke up `delay` seconds late."""
-        self._max_delay = max(self._max_delay, delay)
-
     def sample(self, now: float, usage: ResourceUsage) -> None:
-        """Compute the CPU usage since the previous sample, and check for slow fsyncs and event loop delays.
+        """Compute the CPU usage since the previous sample, and check for slow fsyncs.
 
         Call this with the process's cumulative `usage` whenever `is_due` returns True.
         """
         before, self._usage = self._usage, usage
         self.load = min(100, 10 * round(10 * (usage.cpu - before.cpu) / max(now - self._sampled_at, SAMPLE_INTERVAL)))
         syncs = usage.syncs - before.syncs
-        if self._max_delay > self._stall or (
-            syncs and (usage.sync_seconds - before.sync_seconds) / syncs > self._stall
-        ):
+        if syncs and not usage.bulk and (usage.sync_seconds - before.sync_seconds) / syncs > self._stall:
             self._stalled_until = now + STALL_COOLDOWN
-        self._sampled_at, self._max_delay = now, 0.0
+        self._sampled_at = now
 
     def is_due(self, now: float) -> bool:
         """Return whether SAMPLE_INTERVAL seconds have passed since the CPU and disk usage were last sampled."""

@@ -50,6 +50,7 @@ class Gossip:
         changed: Called when a member's liveness, address or load changes. It must not block.
         on_outsider: Handles correctly signed datagrams whose cluster ID differs from this node's. They are not passed
             to the state machine.
+        intercept: Sees each packet first, and returns True if it belongs to another protocol on the same port.
 
     Raises:
         ValueError: A secret is shorter than SECRET_MIN bytes.
@@ -62,11 +63,12 @@ class Gossip:
         secrets: Sequence[bytes],
         changed: Callable[[Changed], None] = lambda changed: None,
         on_outsider: Callable[[Datagram, Address], None] = lambda datagram, source: None,
+        intercept: Callable[[bytes], bool] = lambda packet: False,
     ):
         if any(len(secret) < SECRET_MIN for secret in secrets):
             raise ValueError(f"the gossip secret must be at least {SECRET_MIN} bytes long")
         self.member, self.cluster_id = member, ""
-        self._on_outsider = on_outsider
+        self._on_outsider, self._intercept = on_outsider, intercept
         self.refused = 0
         """The number of datagrams that failed authentication or decoding."""
         self.unsent = 0
@@ -104,8 +106,9 @@ class Gossip:
             time_slice.yield_if_used_up()  # Yield explicitly, because recvfrom never blocks during a packet flood.
             began = time.monotonic()
             packet, source = self._socket.recvfrom(65535)
-            datagram = verify_datagram(self._secrets, packet)
-            if datagram is None:
+            if self._intercept(packet):
+                pass
+            elif (datagram := verify_datagram(self._secrets, packet)) is None:
                 self.refused += 1
                 failed_logins.record("peer_secret in gossip", source[0])
             elif datagram.cluster_id != self.cluster_id:

@@ -1,0 +1,80 @@
+"""A slow command makes clients wait, and causes no election."""
+
+import os
+import signal
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+import redis
+
+from tests.kv.support.cluster import KvCluster
+from tests.kv.support.process import KvProcess
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.full
+
+SLOW_SECONDS = 6
+"""Longer than the timeouts for elections, peer connections and failover."""
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[KvCluster]:
+    cluster = KvCluster(tmp_path, replicated=True)
+    cluster.wait_until_balanced()
+    yield cluster
+    cluster.kill()
+
+
+def count_leader_changes(nodes: list[KvProcess]) -> list[int]:
+    return [int(node.get("/metrics").split("\nfastcore_kv_leader_changes_total ")[1].split()[0]) for node in nodes]
+
+
+def make_slow_command(node: KvProcess, name: str) -> list[object]:
+    """Store a sorted set, and return a command that takes about SLOW_SECONDS to combine it with itself."""
+    with node.client() as client:
+        client.zadd("z", {str(number): number for number in range(50_000)})
+        began = time.monotonic()
+        client.zunionstore("out", ["z"] * 100)
+        count = int(100 * SLOW_SECONDS / (time.monotonic() - began))
+    return [name, *["out"] * (name == "ZUNIONSTORE"), count, *["z"] * count]
+
+
+@pytest.mark.parametrize(("role", "name"), [("leader", "ZUNION"), ("follower", "ZUNION"), ("follower", "ZUNIONSTORE")])
+def test_slow_command_causes_no_election_and_no_errors(cluster: KvCluster, role: str, name: str) -> None:
+    """One node is down, so the leader also depends on the other follower for its quorum."""
+    leader, (follower, absent) = cluster.leader(), cluster.followers()
+    absent.kill()
+    busy, other = (leader, follower) if role == "leader" else (follower, leader)
+    command = make_slow_command(busy, name)
+    before, writes = count_leader_changes([leader, follower]), 0
+    with (
+        busy.client(socket_timeout=90) as slow,
+        other.client(socket_timeout=90) as client,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        reply = pool.submit(slow.execute_command, *command)
+        while not reply.done():
+            writes += 1
+            assert client.incr("counter") == writes
+        assert reply.result() and client.incr("counter") == writes + 1
+    assert count_leader_changes([leader, follower]) == before
+    assert not [line for node in (leader, follower) for line in node.log if "stepped down" in line]
+
+
+def test_leader_that_is_stopped_during_a_slow_command_is_replaced(cluster: KvCluster) -> None:
+    leader, followers = cluster.leader(), cluster.followers()
+    command = make_slow_command(leader, "ZUNION")
+    before = count_leader_changes(followers)
+    with leader.client() as client:
+        worker = client.info()["process_id"]
+        client.connection_pool.get_connection().send_command(*command)
+        with leader.client(socket_timeout=0.5) as probe, pytest.raises(redis.TimeoutError):
+            eventually(lambda: not probe.ping(), "the command to start")
+        os.kill(worker, signal.SIGSTOP)
+        try:
+            eventually(lambda: count_leader_changes(followers) > before, "a new leader")
+        finally:
+            os.kill(worker, signal.SIGCONT)
