@@ -76,10 +76,10 @@ static void poll_leader(shard *sh, bool read)
 static void send_entry(shard *sh, const batch *b)
 {
     fc_grow scripts = {.max = SIZE_MAX / 2};
-    if (b->scripts)
+    if (b->needs_trial)
         kvs_encode_scripts(&scripts, b);
-    const fc_grow *payload = b->scripts ? &scripts : &b->entry;
-    send_to_leader(sh, (forward_message){.type = b->scripts ? FORWARD_SCRIPTS : FORWARD_ENTRY,
+    const fc_grow *payload = b->needs_trial ? &scripts : &b->entry;
+    send_to_leader(sh, (forward_message){.type = b->needs_trial ? FORWARD_SCRIPTS : FORWARD_ENTRY,
                                          .sequence = b->sequence,
                                          .index = b->settings_version,
                                          .seed = b->script_seed,
@@ -291,7 +291,7 @@ static void mark_refused(batch *b, const forward_message *m)
 {
     if (b->sequence > m->sequence || b->refused)
         return;
-    b->refused = m->flags == EAGAIN && b->scripts           ? -EAGAIN
+    b->refused = m->flags == EAGAIN && b->needs_trial       ? -EAGAIN
                  : m->flags == EAGAIN || m->flags == ENOSPC ? -ENOSPC
                                                             : -ENOMEM;
     b->position = m->index;

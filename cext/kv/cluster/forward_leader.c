@@ -88,7 +88,7 @@ static void start_read(shard *sh, follower_read read)
  */
 static bool decode_scripts(shard *sh, batch *b, const forward_message *m)
 {
-    b->scripts = true;
+    b->needs_trial = true;
     b->script_seed = m->seed;
     b->disk_full = m->flags & FORWARD_DISK_FULL;
     return kvs_decode_scripts(sh->s, b, m->payload) &&

@@ -214,7 +214,7 @@ const fc_command ks_dump_commands[] = {
                "Same as RESTORE; a Redis Cluster node sends it for MIGRATE", GROWS | FC_COMMAND_ASKING,
                .group = "generic", .categories = CAT_KEYSPACE | CAT_DANGEROUS, .keys = {KEY(1, OVERWRITES)}),
     KS_COMMAND("restorefrom", -4, restorefrom, "fastcore", "key ttl source" OPTIONS,
-               "Create a key from the output of DUMP, stored in parts in a list", GROWS, .group = "generic",
+               "Create a key from the output of DUMP, stored in parts in a list", GROWS | AMPLIFIES, .group = "generic",
                .categories = CAT_KEYSPACE | CAT_DANGEROUS, .keys = {KEY(1, OVERWRITES), KEY(3, POPS)}),
     {0},
 };

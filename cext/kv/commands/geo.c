@@ -160,14 +160,14 @@ const fc_command ks_geo_commands[] = {
                .keys = {KEY(1, READS)}),
     KS_COMMAND(
         "georadius", -6, ks_cmd_georadius, "3.2.0", "key longitude latitude " RADIUS STORE,
-        "Find or store the members near a point", GROWS, GROUP_GEO,
+        "Find or store the members near a point", GROWS | AMPLIFIES, GROUP_GEO,
         .keys = {KEY(1, READS), KEYS_AFTER("STORE", 6, 0, 0, OVERWRITES), KEYS_AFTER("STOREDIST", 6, 0, 0, OVERWRITES)},
         .find_keys = ks_find_georadius_keys),
     KS_COMMAND("georadius_ro", -6, ks_cmd_georadius_ro, "3.2.10", "key longitude latitude " RADIUS,
                "Find the members near a point", READONLY, GROUP_GEO, .keys = {KEY(1, READS)}),
     KS_COMMAND(
         "georadiusbymember", -5, ks_cmd_georadiusbymember, "3.2.0", "key member " RADIUS STORE,
-        "Find or store the members near a member", GROWS, GROUP_GEO,
+        "Find or store the members near a member", GROWS | AMPLIFIES, GROUP_GEO,
         .keys = {KEY(1, READS), KEYS_AFTER("STORE", 5, 0, 0, OVERWRITES), KEYS_AFTER("STOREDIST", 5, 0, 0, OVERWRITES)},
         .find_keys = ks_find_georadius_keys),
     KS_COMMAND("georadiusbymember_ro", -5, ks_cmd_georadiusbymember_ro, "3.2.10", "key member " RADIUS,
@@ -175,6 +175,7 @@ const fc_command ks_geo_commands[] = {
     KS_COMMAND("geosearch", -7, ks_cmd_geosearch, "6.2.0", "key " SEARCH " " DETAILS,
                "Find the members in a circle or a box", READONLY, GROUP_GEO, .keys = {KEY(1, READS)}),
     KS_COMMAND("geosearchstore", -8, ks_cmd_geosearchstore, "6.2.0", "destination source " SEARCH " [STOREDIST]",
-               "Store the members in a circle or a box", GROWS, GROUP_GEO, .keys = {KEY(1, OVERWRITES), KEY(2, READS)}),
+               "Store the members in a circle or a box", GROWS | AMPLIFIES, GROUP_GEO,
+               .keys = {KEY(1, OVERWRITES), KEY(2, READS)}),
     {0},
 };

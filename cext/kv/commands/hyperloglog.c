@@ -294,11 +294,12 @@ static int pfmerge(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 }
 
 const fc_command ks_hyperloglog_commands[] = {
-    KS_COMMAND("pfadd", -2, pfadd, "2.8.9", "key [element...]", "Add elements to a HyperLogLog", GROWS | FAST,
-               GROUP_HYPERLOGLOG, .keys = {KEY(1, INSERTS)}),
+    KS_COMMAND("pfadd", -2, pfadd, "2.8.9", "key [element...]", "Add elements to a HyperLogLog",
+               GROWS | AMPLIFIES | FAST, GROUP_HYPERLOGLOG, .keys = {KEY(1, INSERTS)}),
     KS_COMMAND("pfcount", -2, pfcount, "2.8.9", "key...", "Estimate the number of distinct elements in HyperLogLogs",
                READONLY, GROUP_HYPERLOGLOG, .keys = {KEYS(1, -1, 1, KEY_RW | KEY_ACCESS)}),
     KS_COMMAND("pfmerge", -2, pfmerge, "2.8.9", "destination [source...]", "Merge HyperLogLogs into the first one",
-               GROWS, GROUP_HYPERLOGLOG, .keys = {KEY(1, KEY_RW | KEY_ACCESS | KEY_INSERT), KEYS(2, -1, 1, READS)}),
+               GROWS | AMPLIFIES, GROUP_HYPERLOGLOG,
+               .keys = {KEY(1, KEY_RW | KEY_ACCESS | KEY_INSERT), KEYS(2, -1, 1, READS)}),
     {0},
 };

@@ -228,7 +228,7 @@ static int memory(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 
 const fc_command ks_key_commands[] = {
     KS_COMMAND("copy", -3, copy, "6.2.0", "source destination [DB destination-db] [REPLACE]",
-               "Copy a value to another key", GROWS | FC_COMMAND_CROSS_DB, GROUP_GENERIC,
+               "Copy a value to another key", GROWS | AMPLIFIES | FC_COMMAND_CROSS_DB, GROUP_GENERIC,
                .keys = {KEY(1, READS), KEY(2, OVERWRITES)}),
     KS_COMMAND("del", -2, del, "1.0.0", "key...", "Delete keys", WRITE, GROUP_GENERIC,
                .keys = {KEYS(1, -1, 1, KEY_RM | KEY_DELETE)}, .tips = REQUEST("multi_shard") RESPONSE("agg_sum")),

@@ -254,7 +254,7 @@ static KS_VARIANT(sort_ro, sort_items, false);
 const fc_command ks_sort_commands[] = {
     KS_COMMAND("sort", -2, sort, "1.0.0",
                "key [BY pattern] [LIMIT (offset count)] [GET pattern]... [ASC|DESC] [ALPHA] [STORE destination]",
-               "Sort a list, set or sorted set, optionally storing the result", GROWS, .group = "generic",
+               "Sort a list, set or sorted set, optionally storing the result", GROWS | AMPLIFIES, .group = "generic",
                .categories = CAT_SET | CAT_SORTEDSET | CAT_LIST | CAT_DANGEROUS,
                .keys = {KEY(1, READS), UNKNOWN_KEYS(READS), UNKNOWN_KEYS(OVERWRITES)}, .find_keys = ks_find_sort_keys),
     KS_COMMAND("sort_ro", -2, sort_ro, "7.0.0",

@@ -259,13 +259,13 @@ static void copy_command(scripts *x, const item *it)
     require_memory(kvs_batch_add_copy(s, x->output, x->input, it));
 }
 
-/* Copies a write of a transaction, unless the undo log, which keeps the replaced values, has outgrown the memory. */
+/* Copies a write of a transaction, or aborts that if memory runs out. The undo log keeps the replaced values. */
 static void copy_write(scripts *x, const item *it)
 {
-    if (fc_keyspace_trial_stats(x->s->scripting->keyspace).bytes > x->room)
-        x->stop = TOO_MUCH_DATA;
-    else
-        copy_command(x, it);
+    copy_command(x, it);
+    if (x->output->items[x->output->count - 1].kind == ITEM_RESULT ||
+        fc_keyspace_trial_stats(x->s->scripting->keyspace).bytes > x->room)
+        x->stop = KV_NO_MEMORY;
 }
 
 /* Runs a MULTI/EXEC block of a batch with scripts. The keyspace is in exactly the state to which the log entry will be

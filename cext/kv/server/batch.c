@@ -122,8 +122,9 @@ bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kin
     if (!add_command(b, c, command, kind, &to) || !kvs_args_pack(to, client_db(c), args, argc))
         return false;
     if (FC_UNLIKELY(needs_interpreter(command, args)) && kind != ITEM_BARRIER)
-        b->scripts = b->items[b->count].script = true;
+        b->needs_trial = b->items[b->count].script = true;
     b->arguments += argc;
+    b->amplifiers += (command->flags & FC_COMMAND_AMPLIFIES) != 0;
     finish_item(b, command);
     return true;
 }
@@ -247,7 +248,7 @@ bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_sl
         return false;
     }
     b->grows |= commands->grows;
-    b->scripts |= commands->scripts;
+    b->needs_trial |= commands->needs_trial;
     return true;
 }
 

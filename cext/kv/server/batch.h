@@ -79,10 +79,12 @@ typedef struct batch {
     size_t accounted_bytes;  /* Bytes of this batch that have been added to server.batches.waiting_bytes. */
     fc_kv_write write;       /* The strictest durability requested by any write in the batch. */
     uint32_t arguments;      /* Number of arguments of the commands that kvs_batch_add has added. */
+    uint32_t amplifiers;     /* Number of those commands that have FC_COMMAND_AMPLIFIES. */
     bool grows;              /* Some command may need more memory and disk space. */
     fc_memory_limits memory; /* Memory limits recorded in the log entry; zero if there are none. */
-    /* The batch contains scripts, which must be run and replaced by their writes before it is logged. */
-    bool scripts;
+    /* The batch must run tentatively before it is logged (scripting/effects.c), because the outcome of a request
+     * decides what is logged. That is so for scripts, and for transactions that could run out of memory halfway. */
+    bool needs_trial;
     /* Whether this node was a Raft follower when the batch was created. If so, its reads may return stale data. */
     bool on_follower;
     /* Index of the first item that is still to be processed. Earlier items were moved to another batch when their

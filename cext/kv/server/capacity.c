@@ -88,3 +88,9 @@ bool kvs_has_memory_for(server *s, uint64_t bytes, uint64_t arguments)
     uint64_t needed = (UNIT_COPIES + (s->host ? PEER_COPIES : 0)) * bytes + ARGUMENT_OVERHEAD * arguments;
     return needed < SMALL_UNIT_BYTES || kvs_measure_memory(s) + s->batches.waiting_bytes + needed <= s->memory_capacity;
 }
+
+bool kvs_may_exhaust_memory(server *s, uint64_t commands)
+{
+    uint64_t used = kvs_measure_memory(s), each = used > FC_STRING_MAX ? used : FC_STRING_MAX;
+    return used + 2 * commands * each > s->memory_capacity;
+}

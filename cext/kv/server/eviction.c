@@ -77,7 +77,7 @@ void kvs_eviction_reset(server *s)
 
 static uint64_t growth_of(const batch *b)
 {
-    return b && (b->grows || b->scripts) ? batch_bytes(b) + (uint64_t)COMMAND_OVERHEAD * b->count : 0;
+    return b && (b->grows || b->needs_trial) ? batch_bytes(b) + (uint64_t)COMMAND_OVERHEAD * b->count : 0;
 }
 
 /* Estimates the memory that this node's pending writes will add. */

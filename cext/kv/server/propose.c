@@ -78,7 +78,7 @@ static void queue_evictions(shard *sh, const batch *next, bool background)
 void kvs_shard_evict(shard *sh, bool background)
 {
     const batch *next = first_waiting(sh);
-    if (next && (next->scripts || next->state == BATCH_EFFECTS))
+    if (next && (next->needs_trial || next->state == BATCH_EFFECTS))
         return;
     queue_evictions(sh, NULL, background);
     if (first_waiting(sh) != next)
@@ -95,14 +95,14 @@ typedef enum next_step {
 
 static next_step make_room(shard *sh, batch *b)
 {
-    if ((b->grows || b->scripts) && kvs_eviction_is_behind(sh)) {
+    if ((b->grows || b->needs_trial) && kvs_eviction_is_behind(sh)) {
         queue_evictions(sh, NULL, true);
         if (first_waiting(sh) != b)
             return START_OVER;
         if (sh->proposed) /* Wait for the evictions that are already in the log. */
             return WAIT;
     }
-    if (!b->grows || b->scripts || b->state == BATCH_HAS_ROOM)
+    if (!b->grows || b->needs_trial || b->state == BATCH_HAS_ROOM)
         return PROCEED;
     b->state = BATCH_HAS_ROOM;
     queue_evictions(sh, b, false);
@@ -165,7 +165,7 @@ static next_step propose_batch(shard *sh, batch *b, bool *evicts)
         kvs_check_permissions(sh, b);
         if (FC_UNLIKELY(*evicts) && (next = make_room(sh, b)) != PROCEED)
             return next;
-        if (b->scripts)
+        if (b->needs_trial)
             return RUN_SCRIPTS;
         if (b->entry.len) /* Scripts that ran while this batch waited have logged later timestamps. */
             fc_put64(b->entry.p, kvs_clock_ms(sh->s));

@@ -58,7 +58,7 @@ void kvs_fail_refused(shard *sh, batch *b, int error, bool may_retry)
     }
     kvs_batch_fail_requests(sh, b, needs_log, reason);
     b->entry.len = 0;
-    b->scripts = false;
+    b->needs_trial = false;
 }
 
 void kvs_shard_on_refused(shard *sh, int error)

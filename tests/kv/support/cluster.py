@@ -16,7 +16,7 @@ from tests.support.ports import free_ports
 from tests.support.waiting import eventually
 
 SMALL_LOG = "limits: {request: 2MB}\n"
-"""With the default limits, each node writes 430 MB to preallocate its log, which doubles the cost of starting it."""
+"""Makes the preallocated log segments small, so that a node starts faster."""
 
 
 def single_node_cluster(data: Path, peer_port: int) -> str:

@@ -98,8 +98,9 @@ enum {
     FC_COMMAND_ALLOW_BUSY = 1 << 18,
     /* The command reveals keys that it does not name, so it requires read access to all keys. */
     FC_COMMAND_READS_ANY_KEY = 1 << 19,
-    FC_COMMAND_ALL = 1 << 20,      /* Operates on the whole keyspace (DBSIZE, SCAN, FLUSHALL). */
-    FC_COMMAND_CROSS_DB = 1 << 22, /* May use a database other than fc_call.db (MOVE, COPY, SWAPDB). */
+    FC_COMMAND_ALL = 1 << 20,       /* Operates on the whole keyspace (DBSIZE, SCAN, FLUSHALL). */
+    FC_COMMAND_AMPLIFIES = 1 << 21, /* May add far more data than its arguments have, like SETRANGE or COPY. */
+    FC_COMMAND_CROSS_DB = 1 << 22,  /* May use a database other than fc_call.db (MOVE, COPY, SWAPDB). */
     /* The command runs Lua code. Only commands that the server layer defines have this flag. */
     FC_COMMAND_SCRIPT = 1 << 23,
 };

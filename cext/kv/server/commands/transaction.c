@@ -175,7 +175,7 @@ static void submit_transaction(client *c, shard *sh, const batch *commands, bool
 {
     server *s = c->s;
     bool logs_time = !c->pipeline.only_reads && reads_overdue_key(c, sh, commands); /* See exec_must_wait. */
-    bool is_read = !commands->entry.len && !commands->scripts && !logs_time;
+    bool is_read = !commands->entry.len && !commands->needs_trial && !logs_time;
     immediate = immediate && !logs_time && !c->pending;
     batch *b = immediate ? kvs_batch_take(s) : kvs_shard_batch_for(sh, c, is_read);
     if (!b || (commands->entry.len && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
@@ -222,7 +222,7 @@ static bool would_overtake(client *c, const batch *b)
         (c->pipeline.relays_messages && logs_messages(c->s, b)))
         return true;
     shard *sh = c->pipeline.only_reads ? shard_of(c) : NULL;
-    return sh && (b->entry.len || b->scripts || is_sharded(c->s) || reads_overdue_key(c, sh, b));
+    return sh && (b->entry.len || b->needs_trial || is_sharded(c->s) || reads_overdue_key(c, sh, b));
 }
 
 /* EXEC also waits if too many writes are pending, or if CLIENT PAUSE delays any of its commands. */
@@ -307,10 +307,12 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
     if (c->user->restricted)
         check_permissions(c);
     batch *commands = c->multi.commands;
+    commands->needs_trial |=
+        commands->amplifiers && commands->count > 1 && kvs_may_exhaust_memory(s, commands->amplifiers);
     levels wanted = transaction_levels(c, commands);
     shard *sh = shard_of(c);
     exec_mode mode = exec_mode_of(c, sh, commands->entry.len > 0, wanted.read);
-    bool immediate = (mode == EXEC_LOCAL && !commands->scripts) || (!commands->count && !s->settings.replicated);
+    bool immediate = (mode == EXEC_LOCAL && !commands->needs_trial) || (!commands->count && !s->settings.replicated);
     if (c->multi.failed) {
         PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of previous errors.");
     } else if (!commands->count && !c->multi.watched_count) {

@@ -118,13 +118,15 @@ class SmallProcess(KvProcess):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("transaction", [False, True], ids=["pipeline", "transaction"])
-def test_writes_that_exceed_the_process_memory_are_rejected(tmp_path: Path, transaction: bool) -> None:
+def test_writes_that_exceed_the_process_memory_are_rejected(tmp_path: Path) -> None:
     node = SmallProcess(tmp_path)
     try:
         with node.client() as client:
+            with pytest.raises(redis.ResponseError, match=r"Transaction discarded.*server's memory"):
+                grow(client, 100 * MB, transaction=True)
+            assert client.dbsize() == 0
             for _ in range(4):
-                succeeded = grow(client, 100 * MB, transaction)
+                succeeded = grow(client, 100 * MB)
             with pytest.raises(redis.OutOfMemoryError):
                 client.setrange("huge", 500 * MB, "x")
         assert succeeded[0] and not succeeded[-1]
