@@ -89,6 +89,10 @@ BENCHMARKS = {
         "In the synced rows, all servers sync to disk before they reply (appendfsync always). In the others, none "
         "has a log.",
     ),
+    "kv-commands": Benchmark(
+        "perf.load.kv.commands", "Key-value server, by command", "--seconds 0.01 --pairs 1 --match ^Z",
+        "Both servers log writes, and sync once a second (appendfsync everysec).",
+    ),
     "kv-jobs": Benchmark(
         "perf.load.kv.job_throughput", "Celery and BullMQ on the key-value server", "--jobs 100 --pairs 1",
         "Both servers sync to disk before they reply (appendfsync always).",

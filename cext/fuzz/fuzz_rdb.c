@@ -24,7 +24,7 @@ static void require(bool condition)
 /* Returns the first byte of the reply, which is in `out`. */
 static char run(fc_keyspace *k, const fc_slice *args, uint32_t argc)
 {
-    const fc_call call = {.now_ms = 1000, .index = 1, .memory = {.hard = MEMORY_MAX}};
+    const fc_call call = {.index = 1, .memory = {.hard = MEMORY_MAX}}; /* At time 0, no field has expired. */
     out.n = 0;
     require(fc_keyspace_run(k, fc_command_find(args[0]), args, argc, &call, &out) == 0 && !out.failed);
     return out.p[0];

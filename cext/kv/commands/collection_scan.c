@@ -24,9 +24,10 @@ static void reply_dict_item(scan *s, dict_item item)
     if (!is_wanted(s, item.name))
         return;
     ks_reply_text(s->out, item.name);
-    if (s->type == KV_HASH)
+    bool with_value = s->type == KV_HASH && !s->options.no_values;
+    if (with_value)
         ks_reply_text(s->out, item.value);
-    s->reply_count += 1 + (s->type == KV_HASH);
+    s->reply_count += 1 + with_value;
 }
 
 static void reply_zset_item(scan *s, zset_item item)

@@ -78,6 +78,20 @@ static bool *flag_of(search *q, fc_slice word)
                                                              : NULL;
 }
 
+/* Parses an option of GEOSEARCH that describes the area. The result is that of read_option. */
+static uint32_t read_area_option(search *q, const fc_slice *args, uint32_t left, fc_resp_out *out)
+{
+    if (left >= 2 && !q->from_point && fc_arg_is(args[0], "frommember"))
+        return (q->from_member = read_member(q, args[1], out)) ? 2 : 0;
+    if (left >= 3 && !q->from_member && fc_arg_is(args[0], "fromlonlat"))
+        return (q->from_point = geo_read_point(args + 1, &q->area.center, out)) ? 3 : 0;
+    if (left >= 3 && !q->area.is_box && fc_arg_is(args[0], "byradius"))
+        return read_radius(q, args + 1, out) ? 3 : 0;
+    if (left >= 4 && !q->by_radius && fc_arg_is(args[0], "bybox"))
+        return read_box(q, args + 1, out) ? 4 : 0;
+    return ks_reply_syntax(out);
+}
+
 /* Parses the option at the start of the `left` remaining arguments. Returns how many it used, or 0 after an error. */
 static uint32_t read_option(search *q, const fc_slice *args, uint32_t left, fc_resp_out *out)
 {
@@ -98,15 +112,7 @@ static uint32_t read_option(search *q, const fc_slice *args, uint32_t left, fc_r
         q->destination = &args[1];
         return left >= 2 && q->writes && (q->stores_distance || fc_arg_is(args[0], "store")) ? 2 : ks_reply_syntax(out);
     }
-    if (left >= 2 && !q->from_point && fc_arg_is(args[0], "frommember"))
-        return (q->from_member = read_member(q, args[1], out)) ? 2 : 0;
-    if (left >= 3 && !q->from_member && fc_arg_is(args[0], "fromlonlat"))
-        return (q->from_point = geo_read_point(args + 1, &q->area.center, out)) ? 3 : 0;
-    if (left >= 3 && !q->area.is_box && fc_arg_is(args[0], "byradius"))
-        return read_radius(q, args + 1, out) ? 3 : 0;
-    if (left >= 4 && !q->by_radius && fc_arg_is(args[0], "bybox"))
-        return read_box(q, args + 1, out) ? 4 : 0;
-    return ks_reply_syntax(out);
+    return read_area_option(q, args, left, out);
 }
 
 static bool reply_missing(const char *options, fc_slice command, fc_resp_out *out)
@@ -119,6 +125,18 @@ static bool reply_missing(const char *options, fc_slice command, fc_resp_out *ou
 
 #define NO_DETAILS " is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
 
+static bool check_options(const search *q, fc_slice command, fc_resp_out *out)
+{
+    if (q->destination != NULL && (q->with_distance || q->with_hash || q->with_point))
+        return ks_reply_error(out, q->form == BY_OPTIONS ? "ERR GEOSEARCHSTORE" NO_DETAILS
+                                                         : "ERR STORE option in GEORADIUS" NO_DETAILS);
+    if (q->form == BY_OPTIONS && !q->from_member && !q->from_point)
+        return reply_missing("FROMMEMBER or FROMLONLAT", command, out);
+    if (q->form == BY_OPTIONS && !q->by_radius && !q->area.is_box)
+        return reply_missing("BYRADIUS and BYBOX", command, out);
+    return !q->any || q->count > 0 || ks_reply_error(out, "ERR the ANY argument requires COUNT argument");
+}
+
 static bool read_search(search *q, const fc_slice *args, uint32_t argc, fc_resp_out *out)
 {
     uint32_t at = q->form == AROUND_POINT ? 6 : q->form == AROUND_MEMBER ? 5 : 2 + q->writes;
@@ -130,18 +148,9 @@ static bool read_search(search *q, const fc_slice *args, uint32_t argc, fc_resp_
     for (uint32_t used; at < argc; at += used)
         if ((used = read_option(q, args + at, argc - at, out)) == 0)
             return false;
-    if (q->destination != NULL && (q->with_distance || q->with_hash || q->with_point))
-        return ks_reply_error(out, q->form == BY_OPTIONS ? "ERR GEOSEARCHSTORE" NO_DETAILS
-                                                         : "ERR STORE option in GEORADIUS" NO_DETAILS);
-    if (q->form == BY_OPTIONS && !q->from_member && !q->from_point)
-        return reply_missing("FROMMEMBER or FROMLONLAT", args[0], out);
-    if (q->form == BY_OPTIONS && !q->by_radius && !q->area.is_box)
-        return reply_missing("BYRADIUS and BYBOX", args[0], out);
-    if (q->any && q->count == 0)
-        return ks_reply_error(out, "ERR the ANY argument requires COUNT argument");
     if (q->count > 0 && q->order == 0 && !q->any)
         q->order = 1;
-    return true;
+    return check_options(q, args[0], out);
 }
 
 /* --- execution ---------------------------------------------------------------------------------------------------- */

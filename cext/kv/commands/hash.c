@@ -224,7 +224,7 @@ const fc_command ks_hash_commands[] = {
                GROWS | FAST, GROUP_HASH, .keys = {KEY(1, UPDATES | KEY_ACCESS)}),
     KS_COMMAND("hrandfield", -2, ks_cmd_hrandfield, "6.2.0", "key [count [WITHVALUES]]", "Get random fields of a hash",
                READONLY, GROUP_HASH, .keys = {KEY(1, READS)}, .tips = VARIES),
-    KS_COMMAND("hscan", -3, ks_cmd_hscan, "2.8.0", "key cursor [MATCH pattern] [COUNT count]",
+    KS_COMMAND("hscan", -3, ks_cmd_hscan, "2.8.0", "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
                "Iterate over the fields and values of a hash", READONLY, GROUP_HASH, .keys = {KEY(1, READS)},
                .tips = VARIES),
     {0},

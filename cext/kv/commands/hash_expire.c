@@ -72,8 +72,8 @@ static bool read_request(request *r, const fc_slice *args, uint32_t argc, uint32
         }
         if (r->fields != NULL)
             return ks_reply_error(out, "ERR FIELDS keyword specified multiple times");
-        if (++i < argc && !ks_read_at_least(args[i], 1, bad_count, &count, out))
-            return false;
+        if (++i < argc && (!ks_read_integer(args[i], &count) || count < 1 || count > INT32_MAX))
+            return ks_reply_error(out, bad_count);
         if (i == argc || count > (argc - i - 1) / step)
             return ks_reply_error(out, "ERR wrong number of arguments");
         r->fields = args + i + 1;

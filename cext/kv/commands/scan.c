@@ -42,6 +42,11 @@ bool ks_read_scan_options(const fc_slice *args, uint32_t argc, uint32_t at, bool
             o->all = o->pattern.n == 1 && o->pattern.p[0] == '*';
         } else if (at + 1 < argc && types && fc_arg_is(args[at], "type")) {
             o->type = args[at + 1];
+        } else if (fc_arg_is(args[at], "novalues")) {
+            if (!fc_arg_is(args[0], "hscan"))
+                return ks_reply_error(out, "ERR NOVALUES option can only be used in HSCAN");
+            o->no_values = true;
+            at--;
         } else {
             break;
         }

@@ -170,10 +170,12 @@ static int info_consumers(fc_keyspace *k, const fc_slice *args, uint32_t argc, c
     stream_iter it = stream_consumers(entry_value(e), &g);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, stream_count_names(it));
     while (stream_next_consumer(&it, &name, &c)) {
-        fc_resp_put_aggregate(out, FC_RESP_MAP, 3);
+        fc_resp_put_aggregate(out, FC_RESP_MAP, 4);
         ks_reply_text(field(out, "name"), name);
         put_count(out, "pending", c.pending);
         fc_resp_put_integer(field(out, "idle"), elapsed_ms(clock_of(k, call), c.seen_ms));
+        /* A read that finds nothing is not logged, so a consumer is seen only when it is active. */
+        fc_resp_put_integer(field(out, "inactive"), elapsed_ms(clock_of(k, call), c.seen_ms));
     }
     return 0;
 }
@@ -207,9 +209,10 @@ static void put_full_group(const stream *s, const stream_group *g, fc_slice name
     put_pending(s, g, NULL, limit, out);
     fc_resp_put_aggregate(field(out, "consumers"), FC_RESP_ARRAY, stream_count_names(it));
     while (stream_next_consumer(&it, &name, &c)) {
-        fc_resp_put_aggregate(out, FC_RESP_MAP, 4);
+        fc_resp_put_aggregate(out, FC_RESP_MAP, 5);
         ks_reply_text(field(out, "name"), name);
         put_count(out, "seen-time", c.seen_ms);
+        put_count(out, "active-time", c.seen_ms);
         put_pending(s, g, &c, limit, out);
     }
 }

@@ -49,11 +49,11 @@ const char *fc_stream_read_parse(const fc_slice *args, uint32_t argc, fc_stream_
     return for_group && r->group == 0 ? "ERR Missing GROUP option for XREADGROUP" : NULL;
 }
 
-/* Parses the ID after which a read starts. "$" and ">" (only new entries) become the maximum ID. */
+/* Parses the ID after which a read starts. "$" and ">" (only new entries) and "+" become the maximum ID. */
 static bool read_last_seen(const fc_stream_read *r, fc_slice text, stream_id *id, fc_resp_out *out)
 {
     *id = STREAM_ID_MAX;
-    if (is_symbol(text, r->group ? '>' : '$'))
+    if (is_symbol(text, r->group ? '>' : '$') || (!r->group && is_symbol(text, '+')))
         return true;
     if (is_symbol(text, '>'))
         return ks_reply_error(out, "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> "
@@ -102,9 +102,12 @@ int ks_cmd_xread(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
             fc_resp_out_free(&streams);
             return 0;
         }
-        if (!e || entry_type(e) != KV_STREAM || stream_compare(stream_top(entry_value(e)), from) <= 0)
+        if (!e || entry_type(e) != KV_STREAM)
             continue;
-        stream_id_increment(&from);
+        if (is_symbol(args[i + r.keys], '+') && stream_count(entry_value(e)) > 0)
+            from = stream_top(entry_value(e));
+        else if (stream_compare(stream_top(entry_value(e)), from) <= 0 || !stream_id_increment(&from))
+            continue;
         begin_stream(args[i], &streams);
         ks_reply_stream_range(entry_value(e), from, STREAM_ID_MAX, false, r.count, &streams);
         found++;

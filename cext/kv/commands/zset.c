@@ -163,18 +163,25 @@ static int zmscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 static int reply_rank(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                       bool reverse)
 {
-    (void)argc;
-    const entry *e = ks_find_typed(k, args[1], KV_ZSET, call, out, fc_resp_put_null);
-    if (e == NULL)
-        return 0;
-    const zset *z = entry_value(e);
+    if (argc > 4)
+        return ks_reply_error(out, reverse ? "ERR wrong number of arguments for 'zrevrank' command"
+                                           : "ERR wrong number of arguments for 'zrank' command");
+    if (argc == 4 && !fc_arg_is(args[3], "withscore"))
+        return ks_reply_syntax(out);
+    const entry *e = ks_find(k, args[1], call);
     zset_bound bound = {.by = BY_BOTH, .name = args[2]};
-    if (zset_find(z, args[2], &bound.score)) {
-        uint32_t rank = zset_below(z, &bound);
-        fc_resp_put_integer(out, reverse ? zset_count(z) - 1 - rank : rank);
-    } else {
-        fc_resp_put_null(out);
+    if (!ks_check_type(e, KV_ZSET, out))
+        return 0;
+    if (e == NULL || !zset_find(entry_value(e), args[2], &bound.score)) {
+        (argc == 4 ? fc_resp_put_null_array : fc_resp_put_null)(out);
+        return 0;
     }
+    uint32_t rank = zset_below(entry_value(e), &bound);
+    if (argc == 4)
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
+    fc_resp_put_integer(out, reverse ? zset_count(entry_value(e)) - 1 - rank : rank);
+    if (argc == 4)
+        fc_resp_put_double(out, bound.score);
     return 0;
 }
 
@@ -195,9 +202,9 @@ const fc_command ks_zset_commands[] = {
                .keys = {KEY(1, READS)}),
     KS_COMMAND("zmscore", -3, zmscore, "6.2.0", "key member...", "Get the scores of several members", READONLY | FAST,
                GROUP_SORTED_SET, .keys = {KEY(1, READS)}),
-    KS_COMMAND("zrank", 3, zrank, "2.0.0", "key member", "Get a member's rank by ascending score", READONLY | FAST,
-               GROUP_SORTED_SET, .keys = {KEY(1, READS)}),
-    KS_COMMAND("zrevrank", 3, zrevrank, "2.0.0", "key member", "Get a member's rank by descending score",
+    KS_COMMAND("zrank", -3, zrank, "2.0.0", "key member [WITHSCORE]", "Get a member's rank by ascending score",
+               READONLY | FAST, GROUP_SORTED_SET, .keys = {KEY(1, READS)}),
+    KS_COMMAND("zrevrank", -3, zrevrank, "2.0.0", "key member [WITHSCORE]", "Get a member's rank by descending score",
                READONLY | FAST, GROUP_SORTED_SET, .keys = {KEY(1, READS)}),
     KS_COMMAND("zrandmember", -2, ks_cmd_zrandmember, "6.2.0", "key [count [WITHSCORES]]",
                "Get random members of a sorted set", READONLY, GROUP_SORTED_SET, .keys = {KEY(1, READS)},

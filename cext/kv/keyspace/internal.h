@@ -171,8 +171,10 @@ typedef struct scan_options {
     fc_slice pattern;
     uint64_t count; /* Number of items to examine; 10 by default. */
     fc_slice type;  /* SCAN's TYPE filter; empty matches all types. */
+    bool no_values; /* HSCAN's NOVALUES. */
 } scan_options;
-/* Parses MATCH, COUNT and, if `types` is set, TYPE, starting at args[at]. Returns false after an error reply. */
+/* Parses MATCH, COUNT, NOVALUES and, if `types` is set, TYPE, starting at args[at]. Returns false after an error reply.
+ */
 bool ks_read_scan_options(const fc_slice *args, uint32_t argc, uint32_t at, bool types, scan_options *o,
                           fc_resp_out *out);
 /* Writes the next cursor and the header of an array of `items` elements. */

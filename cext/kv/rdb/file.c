@@ -94,19 +94,14 @@ static fc_slice read_module_data(fc_rdb_parser *p, rdb_reader *r)
     return (fc_slice){p->module, MODULE_NAME_BYTES};
 }
 
-/* Builds the payload from the value's bytes in the file. If they expand further than RESTORE allows, encodes the value
- * again without compression. */
-static fc_slice make_payload(fc_rdb_parser *p, uint8_t type, fc_slice encoded, uint64_t work, const rdb_value *v)
+/* Builds the payload from the value's bytes in the file. */
+static fc_slice make_payload(fc_rdb_parser *p, uint8_t type, fc_slice encoded)
 {
     rdb_writer *w = &p->payload;
     fc_grow_reset(&w->out, 1u << 20);
-    if (work > rdb_work_limit(encoded.n)) {
-        rdb_write_payload(w, v);
-    } else {
-        rdb_write_byte(w, type);
-        rdb_write_bytes(w, encoded.p, encoded.n);
-        rdb_write_footer(w);
-    }
+    rdb_write_byte(w, type);
+    rdb_write_bytes(w, encoded.p, encoded.n);
+    rdb_write_footer(w);
     if (w->failed)
         fc_out_of_memory(encoded.n);
     return (fc_slice){w->out.p, w->out.len};
@@ -125,7 +120,7 @@ static bool read_key(fc_rdb_parser *p, rdb_reader *r, const char *type_at, fc_rd
         record->key = key;
     if (found) {
         record->expires_ms = p->expires_ms;
-        record->data = make_payload(p, (uint8_t)*type_at, (fc_slice){value_at, (size_t)(r->p - value_at)}, r->work, &v);
+        record->data = make_payload(p, (uint8_t)*type_at, (fc_slice){value_at, (size_t)(r->p - value_at)});
     }
     if (r->error == NULL)
         p->expires_ms = 0;

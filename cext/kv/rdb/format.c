@@ -51,18 +51,9 @@ uint64_t rdb_crc64(uint64_t crc, const char *p, size_t n)
 
 bool rdb_is_known_version(uint64_t version) { return version <= NEWEST_REDIS_VERSION || version == VALKEY_VERSION; }
 
-/* The first bound admits anything that LZF can produce, but keeps a small payload cheap. The second keeps a large one
- * from stalling every replica for much longer than an uncompressed payload would. */
-uint64_t rdb_work_limit(size_t n)
-{
-    uint64_t small = 2048 * (uint64_t)n, large = FC_STRING_MAX + 64 * (uint64_t)n;
-    return small < large ? small : large;
-}
-
 rdb_reader rdb_open_payload(fc_slice payload)
 {
     rdb_reader r = rdb_reader_of(payload);
-    r.work_max = rdb_work_limit(payload.n);
     if (payload.n < RDB_FOOTER_BYTES) {
         rdb_fail(&r, r.end, "the payload ends before its version and checksum");
         return r;
@@ -97,14 +88,6 @@ bool rdb_check_size(rdb_reader *r, uint64_t bytes)
         return r->error == NULL;
     r->allowed = bytes + bytes / 16;
     return r->fits(r->owner, bytes) || rdb_fail_unsupported(r, r->p, RDB_TOO_LARGE);
-}
-
-bool rdb_add_work(rdb_reader *r, uint64_t bytes)
-{
-    r->work += bytes;
-    if (r->work_max != 0 && r->work > r->work_max)
-        rdb_fail_unsupported(r, r->p, "the payload expands to too much data; use `fastcore kv import` for this key");
-    return r->error == NULL;
 }
 
 fc_slice rdb_read_bytes(rdb_reader *r, uint64_t n)
@@ -193,7 +176,7 @@ static fc_slice read_compressed(rdb_reader *r, const char *at, fc_grow *buffer)
     else if (n == 0 || n > packed_n * LZF_RATIO_MAX)
         rdb_fail(r, at, "a compressed string has an impossible length");
     fc_slice packed = rdb_read_bytes(r, packed_n);
-    if (rdb_add_work(r, n) && rdb_check_size(r, n) && (at = expand_lzf(packed, resize(buffer, n), n)) != NULL)
+    if (rdb_check_size(r, n) && (at = expand_lzf(packed, resize(buffer, n), n)) != NULL)
         rdb_fail(r, at, "the LZF data of a compressed string is invalid");
     return r->error == NULL ? (fc_slice){buffer->p, n} : (fc_slice){"", 0};
 }

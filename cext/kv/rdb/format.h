@@ -25,8 +25,6 @@ typedef struct rdb_reader {
     const char *error; /* Static description of the first error, or NULL. */
     size_t error_at;   /* Its offset from `start`. */
     bool unsupported;  /* The data may be valid, but the keyspace cannot represent it. */
-    /* The work of decoding so far, in bytes, and its limit (0 means none). A few bytes can stand for a lot of data. */
-    uint64_t work, work_max;
     /* Returns whether the decoded data may take `bytes` bytes in total. If not, `error` becomes RDB_TOO_LARGE. NULL
      * allows any size; a single string still cannot exceed FC_STRING_MAX. */
     bool (*fits)(void *owner, uint64_t bytes);
@@ -35,11 +33,6 @@ typedef struct rdb_reader {
 } rdb_reader;
 
 extern const char RDB_TOO_LARGE[], RDB_TRUNCATED[];
-
-/* The work of decoding one item of a collection, in addition to its length. */
-#define RDB_ITEM_WORK 32u
-/* Returns the most work that a payload of `n` bytes may cause. Every payload that DUMP writes stays below it. */
-uint64_t rdb_work_limit(size_t n);
 
 static inline rdb_reader rdb_reader_of(fc_slice data)
 {
@@ -53,8 +46,6 @@ bool rdb_fail(rdb_reader *r, const char *at, const char *error);
 bool rdb_fail_unsupported(rdb_reader *r, const char *at, const char *error);
 /* Returns whether `bytes` bytes of decoded data are allowed, and records an error if not. */
 bool rdb_check_size(rdb_reader *r, uint64_t bytes);
-/* Adds to the work. Returns false, and records an error, if that exceeds the limit. */
-bool rdb_add_work(rdb_reader *r, uint64_t bytes);
 
 fc_slice rdb_read_bytes(rdb_reader *r, uint64_t n);
 /* These functions read an unsigned integer of `n` bytes, at most 8, in little-endian or big-endian order. */

@@ -196,7 +196,7 @@ bool rdb_items_next(rdb_items *it, rdb_item *item)
         *item = (rdb_item){.text = rdb_read_string(it->r, &it->buffers[it->count % 2])};
     }
     it->count++;
-    return rdb_add_work(it->r, RDB_ITEM_WORK);
+    return it->r->error == NULL;
 }
 
 rdb_item rdb_items_require(rdb_items *it)

@@ -72,7 +72,7 @@ static void add_entry(loader *l, stream_id id)
     size_t n = l->entry.len / sizeof *items, scratch = n * (sizeof(fc_slice) + RDB_DIGITS_MAX), bytes = 0;
     for (size_t i = 0; i < n; i++)
         bytes += items[i].text.n;
-    if (!rdb_add_work(l->r, bytes) || !check_size(l, scratch + bytes))
+    if (!check_size(l, scratch + bytes))
         return;
     if (bytes > 2 * (size_t)FC_STRING_MAX) { /* The limit of XADD in Redis. */
         rdb_fail(l->r, l->r->p, "a stream entry is larger than 1 GB");

@@ -6,7 +6,7 @@
 /* A node ends at the defaults of Redis's stream-node-max-entries and stream-node-max-bytes. */
 #define NODE_ENTRIES 100u
 #define NODE_BYTES 4096u
-/* Longer field names are repeated in each entry, which keeps the work of decoding within rdb_work_limit. */
+/* Longer field names are repeated in each entry, so that a small payload does not expand to a huge stream. */
 #define SHARED_NAME_MAX 64u
 #define LISTPACK_HEADER_BYTES 6u
 

@@ -279,6 +279,7 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
         !(s->standalone->log = kvs_standalone_log_new(s->standalone, s->wal)))
         return -EMFILE;
     s->started_ms = s->snapshots.last_ms = fc_loop_now_ms(loop);
+    s->stats.last_snapshot_ms = fc_wall_ns() / FC_NS_PER_MS; /* As in Redis, the data counts as saved at the start. */
     s->users_unconfirmed = s->settings.replicated;
     kvs_config_refresh(s);
     kvs_eviction_reset(s);

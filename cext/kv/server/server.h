@@ -28,9 +28,9 @@
 #include "shard.h"
 #include "topology.h"
 
-#define HOUSEKEEPING_MS 100u   /* Interval of periodic maintenance. */
-#define REDIS_VERSION "7.0.15" /* The emulated Redis version. Clients use it to detect features. */
-#define PARAMETERS_MAX 256u    /* Capacity for the parameters of CONFIG. */
+#define HOUSEKEEPING_MS 100u  /* Interval of periodic maintenance. */
+#define REDIS_VERSION "7.4.6" /* The emulated Redis version. Clients use it to detect features. */
+#define PARAMETERS_MAX 256u   /* Capacity for the parameters of CONFIG. */
 
 /* The limits of client-output-buffer-limit for one class of clients. They apply in addition to settings.output_bytes.
  * A limit of 0 is disabled. */

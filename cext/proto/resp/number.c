@@ -138,33 +138,89 @@ bool fc_resp_big_number(const char *p, size_t n)
 
 size_t fc_resp_format_integer(char *out, int64_t v)
 {
-    char digits[FC_RESP_INTEGER_MAX];
-    size_t at = sizeof digits;
     uint64_t rest = v < 0 ? 0 - (uint64_t)v : (uint64_t)v;
+    size_t n = 1 + (v < 0);
+    for (uint64_t limit = 10; rest >= limit; limit *= 10) /* `rest` is below 10^19, so `limit` cannot overflow. */
+        n++;
+    char *p = out + n;
+    *out = '-';
+    for (; rest >= 100; rest /= 100) {
+        uint32_t pair = (uint32_t)(rest % 100);
+        *--p = (char)('0' + pair % 10);
+        *--p = (char)('0' + pair / 10);
+    }
+    *--p = (char)('0' + rest % 10);
+    if (rest >= 10)
+        *--p = (char)('0' + rest / 10);
+    return n;
+}
+
+/* Writes the shortest decimal that identifies `v`, which is not an integer and at least 2^-7. It generates digits until
+ * the rest is within half the distance to the next double (Steele and White 1990). In this range, that needs only 64
+ * bits, and the powers of two, whose lower neighbors are closer, end exactly. */
+static size_t format_fraction(char *out, double v)
+{
+    uint64_t bits;
+    memcpy(&bits, &v, sizeof bits);
+    unsigned shift = 1076 - (unsigned)(bits >> 52);
+    uint64_t one = UINT64_C(1) << shift, rest = (bits << 12 >> 12 | UINT64_C(1) << 52) << 1, margin = 1;
+    size_t whole = fc_resp_format_integer(out, (int64_t)(rest >> shift));
+    char *p = out + whole;
+    *p++ = '.';
+    rest &= one - 1;
     do {
-        digits[--at] = (char)('0' + rest % 10);
-        rest /= 10;
-    } while (rest);
-    if (v < 0)
-        digits[--at] = '-';
-    memcpy(out, digits + at, sizeof digits - at);
-    return sizeof digits - at;
+        rest *= 10;
+        margin *= 10;
+        *p++ = (char)('0' + (rest >> shift));
+        rest &= one - 1;
+    } while (rest >= margin && rest + margin <= one);
+    if (2 * rest > one || (2 * rest == one && p[-1] % 2))
+        p[-1]++;
+    if (whole > 4 && p - (out + whole) > 7) { /* Redis gives such a number an exponent. */
+        memmove(out + 2, out + 1, whole - 1);
+        out[1] = '.';
+        memcpy(p, "e+", 2);
+        p += 2 + fc_resp_format_integer(p + 2, (int64_t)whole - 1);
+    }
+    return (size_t)(p - out);
+}
+
+/* Writes any other positive number. The choice of an exponent is that of Redis. */
+static size_t format_any(char *out, double v)
+{
+    char text[FC_RESP_DOUBLE_MAX], digits[FC_RESP_DOUBLE_MAX], *p = text;
+    for (int precision = isnormal(v) ? 14 : 0; precision <= 16; precision++) {
+        snprintf(text, sizeof text, "%.*e", precision, v);
+        if (strtod(text, NULL) == v)
+            break;
+    }
+    int n = 0, length;
+    for (; *p != 'e'; p++)
+        if (is_digit(*p))
+            digits[n++] = *p;
+    while (n > 1 && digits[n - 1] == '0')
+        n--;
+    int exponent = atoi(p + 1), zeros = exponent + 1 - n;
+    if (zeros >= 0 && zeros < 8)
+        length = sprintf(out, "%.*s%.*s", n, digits, zeros, "0000000");
+    else if (exponent < 0 && (zeros > -7 || exponent > -4))
+        length = sprintf(out, "0.%.*s%.*s", -exponent - 1, "00000", n, digits);
+    else
+        length = sprintf(out, "%c%s%.*se%+d", digits[0], n > 1 ? "." : "", n - 1, digits + 1, exponent);
+    return (size_t)length;
 }
 
 size_t fc_resp_format_double(char *out, double v)
 {
     if (isnan(v))
         return memcpy(out, "nan", 3), 3u;
+    size_t sign = signbit(v) != 0;
+    *out = '-';
+    out += sign;
+    v = fabs(v);
+    if (v <= 0x1p62 && v == (double)(int64_t)v)
+        return sign + fc_resp_format_integer(out, (int64_t)v);
     if (isinf(v))
-        return v < 0 ? (memcpy(out, "-inf", 4), 4u) : (memcpy(out, "inf", 3), 3u);
-    locale_t before = point_is_dot() ? (locale_t)0 : uselocale(c_locale());
-    int n = 0;
-    for (int digits = 15; digits <= 17; digits++) {
-        n = snprintf(out, FC_RESP_DOUBLE_MAX, "%.*g", digits, v);
-        if (strtod(out, NULL) == v)
-            break;
-    }
-    if (before)
-        uselocale(before);
-    return (size_t)n;
+        return memcpy(out, "inf", 3), sign + 3;
+    return sign + (v >= 0x1p-7 && v < 0x1p52 ? format_fraction(out, v) : format_any(out, v));
 }

@@ -79,6 +79,13 @@ def _relies_on_c_parsing(command: Command) -> bool:
     return False
 
 
+def _is_newer_than_redis_7_0(command: Command) -> bool:
+    """test_recent_commands.py covers these options."""
+    if command.spec.name in ("zrank", "zrevrank"):
+        return len(command.words) > 3
+    return command.has_token(b"NOVALUES") or (command.spec.name == "xread" and b"+" in command.words)
+
+
 def _is_lexical(command: Command) -> bool:
     return "lex" in command.spec.name or command.has_token(b"BYLEX")
 
@@ -177,7 +184,7 @@ class CaseGenerator:
         name = command.spec.name
         if name not in self._redis or command.has_token(b"IFEQ") or _depends_on_timing(command):
             return False
-        if _relies_on_c_parsing(command):
+        if _relies_on_c_parsing(command) or _is_newer_than_redis_7_0(command):
             return False
         if wrapper == "script" and command.spec.group == "stream" and command.has_token(b"BLOCK"):
             return False  # Both refuse it, but Redis first reports an error in an earlier option.
@@ -246,7 +253,9 @@ def _without_stream_times(reply: Reply, field: bytes = b"") -> Any:
         return kind, [(*row[:-2], row[-2][1] < 10**12, row[-1]) for _, row in value]
     items = [item for pair in value for item in pair] if kind == "%" else value
     names = [b"", *(item[1] if item[0] == "$" else b"" for item in items)]
-    return kind, [_without_stream_times(item, name) for item, name in zip(items, names, strict=False)]
+    newer = {b"inactive", b"active-time"}  # Redis 7.2 added these.
+    rows = zip(items, names, names[1:], strict=False)
+    return kind, [_without_stream_times(item, name) for item, name, own in rows if not newer & {name, own}]
 
 
 def normalize(name: str, reply: Reply) -> Any:

@@ -82,11 +82,15 @@ def events_match(case: Case, actual: list[Event], expected: list[Event], misses:
     # docs/kv/notifications.md describes the misses of scripts. Those of a blocked command depend on its retries.
     misses = misses and case.wrapper in ("plain", "multi", "once") and not any(map(_has_other_misses, commands))
 
+    # The fields of scratch keys expire at any moment, which may also delete the key.
+    fields_expire = any(_is_event(event, b"hexpired") for event in actual)
+
     def comparable(events: list[Event]) -> list[Event]:
         return [
             event
             for event in events
             if not _is_event(event, b"expired")
+            and not (fields_expire and b"{a}scratch" in b"".join(event))
             and (misses or not _is_event(event, b"keymiss"))
             and b"fastcore:once:" not in b"".join(event)
         ]

@@ -119,6 +119,10 @@ def read_key(client: redis.Redis, key: bytes) -> tuple[Any, ...]:
             value = client.zrange(key, 0, -1, withscores=True)
         case b"stream":
             reply = client.execute_command("XINFO", "STREAM", key, "FULL", "COUNT", 0)
+            for group in reply[-1]:
+                for consumer in group[-1]:
+                    if b"active-time" in consumer[::2]:  # Redis 7.2 added it.
+                        del consumer[4:6]
             value = [pair for pair in zip(reply[::2], reply[1::2], strict=True) if not pair[0].startswith(b"radix")]
         case _:
             value = client.get(key)

@@ -162,15 +162,15 @@ def is_saving(replies: list[Reply]) -> bool:
 
 
 def _masked(reply: Reply) -> Reply:
-    """Remove the client ID from a reply to HELLO, and the wording from an error about a subcommand's arguments."""
+    """Remove the client ID and version from a reply to HELLO, and the wording from an error about a subcommand's arguments."""
     kind, value = reply
     if kind == "-" and re.match(rb"ERR (unknown subcommand|wrong number of arguments for '\w+\|)", value):
         return kind, b"ERR subcommand"
     if kind == "%":
-        return kind, [pair for pair in value if pair[0] != ("$", b"id")]
+        return kind, [pair for pair in value if pair[0] not in (("$", b"id"), ("$", b"version"))]
     if kind != "*" or not value:
         return reply
-    return kind, value[:6] + value[8:] if value[0] == ("$", b"server") else [_masked(item) for item in value]
+    return kind, value[:2] + value[4:6] + value[8:] if value[0] == ("$", b"server") else [_masked(item) for item in value]
 
 
 def comparable(spec: Spec, replies: list[Reply]) -> list[Any]:

@@ -295,7 +295,8 @@ char *fc_resp_command_write(char *out, const fc_resp_arg *args, size_t argc);
 #define FC_RESP_INTEGER_MAX 20 /* Maximum length of a formatted int64_t. */
 size_t fc_resp_format_integer(char *out, int64_t v);
 #define FC_RESP_DOUBLE_MAX 32 /* Buffer size for a formatted double. */
-/* Formats `v` with the fewest significant digits, from 15 to 17, that parse back exactly. Returns the length. */
+/* Formats `v` as Redis 7.2 does: integers up to 2^62 in full, and other numbers with the fewest significant digits that
+ * parse back exactly. Returns the length. */
 size_t fc_resp_format_double(char *out, double v);
 
 #endif

@@ -48,6 +48,7 @@ typedef struct acl_state {
     acl_user *internal_user;   /* For the control plane. It has all permissions, and is not in `users`. */
     uint64_t generation;       /* Increases whenever a user changes. */
     struct acl_log_entry *log; /* The newest entry comes first. */
+    uint64_t log_next_id;
     uint32_t log_max;
     /* Values of login.at_ms (logins.c): of the latest login, of the first one that `confirmation` does not cover, and
      * of the first one that is not confirmed. */

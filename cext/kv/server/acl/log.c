@@ -10,7 +10,8 @@
 
 typedef struct acl_log_entry {
     struct acl_log_entry *next;
-    uint64_t count, at_ms;
+    uint64_t count, at_ms, id;
+    uint64_t created_ms, updated_ms; /* Unix times. */
     denial_reason reason;
     acl_context context;
     fc_slice object, user, client_info; /* They point into `text`. */
@@ -36,6 +37,8 @@ void kvs_acl_log_add(const client *c, denial d, acl_context context, fc_slice us
         return;
     char *to = e->text;
     *e = (acl_log_entry){.count = 1, .at_ms = fc_loop_now_ms(c->s->loop), .reason = d.reason, .context = context};
+    e->id = a->log_next_id;
+    e->created_ms = e->updated_ms = fc_wall_ns() / FC_NS_PER_MS;
     e->object = copy_to(&to, object);
     e->user = copy_to(&to, user);
     e->client_info = copy_to(&to, info);
@@ -44,11 +47,14 @@ void kvs_acl_log_add(const client *c, denial d, acl_context context, fc_slice us
         if (old->reason == e->reason && old->context == context && old->at_ms + MERGED_MS > e->at_ms &&
             fc_slice_equal(old->object, object) && fc_slice_equal(old->user, user)) {
             e->count += old->count;
+            e->id = old->id;
+            e->created_ms = old->created_ms;
             *at = old->next;
             free(old);
             break;
         }
     }
+    a->log_next_id += e->count == 1;
     e->next = a->log;
     a->log = e;
     kvs_acl_log_trim(c->s, a->log_max);
@@ -80,7 +86,7 @@ void kvs_acl_log_put(server *s, int64_t count)
         found++;
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, (uint64_t)found);
     for (const acl_log_entry *e = s->acl->log; found--; e = e->next) {
-        fc_resp_put_aggregate(out, FC_RESP_MAP, 7);
+        fc_resp_put_aggregate(out, FC_RESP_MAP, 10);
         put_integer_field(out, "count", (int64_t)e->count);
         put_text_field(out, "reason", reasons[e->reason]);
         put_text_field(out, "context", contexts[e->context]);
@@ -89,5 +95,8 @@ void kvs_acl_log_put(server *s, int64_t count)
         PUT_TEXT(out, "age-seconds");
         fc_resp_put_double(out, (double)(fc_loop_now_ms(s->loop) - e->at_ms) / 1000);
         put_field(out, "client-info", e->client_info);
+        put_integer_field(out, "entry-id", (int64_t)e->id);
+        put_integer_field(out, "timestamp-created", (int64_t)e->created_ms);
+        put_integer_field(out, "timestamp-last-updated", (int64_t)e->updated_ms);
     }
 }

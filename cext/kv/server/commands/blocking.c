@@ -125,13 +125,14 @@ static uint64_t timeout_ms(const fc_command *command, const fc_slice *args, uint
     return seconds > 0 ? (uint64_t)fmin(ceil(seconds * 1000), (double)INT64_MAX) : 0;
 }
 
-/* Replaces each "$" of XREAD with the stream's current last ID, so that retries return the entries added since. */
+/* Replaces each "$" or "+" of XREAD with the stream's current last ID, so that retries return the entries added since.
+ */
 static void resolve_last_ids(shard *sh, uint8_t db, const uint32_t *keys, uint32_t count, fc_slice *args,
                              char ids[KEYS_MAX][FC_STREAM_ID_TEXT_MAX])
 {
     for (uint32_t i = 0; i < count; i++) {
         fc_slice *id = &args[keys[i] + count];
-        if (id->n == 1 && id->p[0] == '$')
+        if (id->n == 1 && (id->p[0] == '$' || id->p[0] == '+'))
             *id = (fc_slice){ids[i],
                              fc_keyspace_last_id(sh->keyspace, db, args[keys[i]], kvs_shard_read_time(sh), ids[i])};
     }

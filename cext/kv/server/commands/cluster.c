@@ -355,8 +355,8 @@ static void cluster(client *c, const fc_slice *args, uint32_t argc)
     server *s = c->s;
     if (arg_is(args[1], "info") && argc == 2)
         put_info(s);
-    else if (arg_is(args[1], "myid") && argc == 2)
-        kvs_reply_text(&s->out, s->node);
+    else if (arg_is(args[1], "myid") || arg_is(args[1], "myshardid")) /* Sharded nodes host different sets of groups. */
+        kvs_reply_text(&s->out, s->settings.replicated && args[1].n > 4 ? s->replication_id : s->node);
     else if (arg_is(args[1], "nodes") && argc == 2)
         put_nodes(s);
     else if (arg_is(args[1], "slots") && argc == 2)
@@ -420,6 +420,7 @@ static const fc_command cluster_subcommands[] = {
     {SUBCOMMAND("cluster|links", 2, "", STALE, 0), .tips = VARIES},
     {SUBCOMMAND("cluster|meet", -4, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
     {SUBCOMMAND("cluster|myid", 2, "", STALE, 0)},
+    {SUBCOMMAND("cluster|myshardid", 2, "", STALE, 0), .tips = VARIES},
     {SUBCOMMAND("cluster|nodes", 2, "", STALE, 0), .tips = VARIES},
     {SUBCOMMAND("cluster|replicas", 3, "node-id", ADMIN | STALE, 0), .tips = VARIES},
     {SUBCOMMAND("cluster|replicate", 3, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},

@@ -175,7 +175,7 @@ static void local_address(const client *c, char to[CLIENT_ADDRESS_MAX])
 size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
 {
     const server *s = c->s;
-    char address[CLIENT_ADDRESS_MAX], local[CLIENT_ADDRESS_MAX], flags[12];
+    char address[CLIENT_ADDRESS_MAX], local[CLIENT_ADDRESS_MAX], flags[16];
     size_t n = 0;
     uint64_t now = fc_loop_now_ms(s->loop);
     kvs_client_address(c, address);
@@ -198,6 +198,8 @@ size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
         flags[n++] = 'r';
     if (c->no_evict)
         flags[n++] = 'e';
+    if (c->no_touch)
+        flags[n++] = 'T';
     if (!n)
         flags[n++] = 'N';
     flags[n] = 0;
@@ -288,6 +290,12 @@ static int matches_kill_filters(client *c, client *other, const fc_slice *args, 
                 return -1;
             }
             chosen &= (uint64_t)id == other->id;
+        } else if (arg_is(args[i], "maxage")) {
+            if (!arg_number(args[i + 1], &id) || id < 1) {
+                PUT_ERROR(&c->s->out, "ERR maxage should be greater than 0");
+                return -1;
+            }
+            chosen &= (fc_loop_now_ms(c->s->loop) - other->info.connected_ms) / 1000 >= (uint64_t)id;
         } else if (arg_is(args[i], "addr") || arg_is(args[i], "laddr")) {
             (arg_is(args[i], "addr") ? kvs_client_address : local_address)(other, address);
             chosen &= arg_is(args[i + 1], address);

@@ -305,19 +305,24 @@ static void put_time(client *c, const fc_slice *args, uint32_t argc)
     fc_resp_put_blob(&c->s->out, digits, fc_resp_format_integer(digits, (int64_t)(now_us % 1000000)));
 }
 
-/* Replies to WAIT once kvs_wait_must_block has returned false. */
+/* Replies to WAIT or WAITAOF once kvs_wait_must_block has returned false. */
 static void wait_replicas(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)argc;
-    int64_t replicas, timeout;
-    if (!arg_number(args[1], &replicas))
+    int64_t local = 0, replicas, timeout;
+    bool synced = argc == 4;
+    if ((synced && !arg_number(*++args, &local)) || !arg_number(args[1], &replicas))
         PUT_ERROR(&c->s->out, "ERR value is not an integer or out of range");
     else if (!arg_number(args[2], &timeout))
         PUT_ERROR(&c->s->out, "ERR timeout is not an integer or out of range");
     else if (timeout < 0)
         PUT_ERROR(&c->s->out, "ERR timeout is negative");
+    else if (local < 0 || local > 1)
+        PUT_ERROR(&c->s->out, "ERR value is out of range, value must between 0 and 1");
+    else if (synced && (local || replicas > 0) && !kvs_writes_are_flushed(c))
+        PUT_ERROR(&c->s->out,
+                  "ERR WAITAOF cannot be used unless the connection's write level is flushed; see CONSISTENCY");
     else
-        kvs_put_wait_reply(c);
+        kvs_put_wait_reply(c, synced);
     kvs_wait_end(c);
 }
 
@@ -368,6 +373,10 @@ const server_command kvs_admin_commands[] = {
              CAT_CONNECTION),
      .c.tips = REQUEST("all_shards") RESPONSE("agg_min"), .c.syntax = "numreplicas timeout", .run = wait_replicas,
      .must_wait = kvs_wait_must_block},
+    {COMMAND("waitaof", 4, "server", "7.2.0", "Waits until nodes have synced the connection's writes.", NOSCRIPT,
+             CAT_CONNECTION),
+     .c.tips = REQUEST("all_shards") RESPONSE("agg_min"), .c.syntax = "numlocal numreplicas timeout",
+     .run = wait_replicas, .must_wait = kvs_wait_must_block},
     {COMMAND("role", 1, "server", "2.8.12", "Returns the node's replication role.", NOSCRIPT | ANY_STATE | FAST,
              CAT_ADMIN | CAT_DANGEROUS),
      .flags = CMD_BATCHABLE, .run = role},

@@ -1,4 +1,4 @@
-/* WAIT: blocks until enough replicas have received the connection's writes. */
+/* WAIT and WAITAOF: block until enough replicas have the connection's writes. */
 #include <stdlib.h>
 
 #include "kv/server/reply.h"
@@ -78,13 +78,38 @@ static bool all_committed(const client *c)
     return c->wait.count > 0;
 }
 
-void kvs_put_wait_reply(client *c)
+bool kvs_writes_are_flushed(const client *c)
 {
+    const fc_kv_settings *o = &c->s->settings;
+    bool flushed = (c->write >= 0 ? c->write : (int)o->write) == FC_KV_FLUSHED && o->write != FC_KV_MEMORY;
+    for (uint32_t i = 0; c->write < 0 && i < o->rules_count; i++)
+        flushed &= o->rules[i].write <= FC_KV_FLUSHED;
+    return flushed;
+}
+
+/* A majority that has synced an entry need not include this node. */
+static bool is_synced_locally(const client *c)
+{
+    bool synced = kvs_writes_are_flushed(c);
+    for (uint32_t i = 0; synced && i < c->wait.count; i++) {
+        const shard *sh = c->s->shards[c->wait.points[i].number];
+        synced = sh && sh->replica.group &&
+                 fc_raft_group_status_of(sh->replica.group).raft.durable_index >= c->wait.points[i].index;
+    }
+    return synced;
+}
+
+void kvs_put_wait_reply(client *c, bool synced)
+{
+    if (synced && !c->wait.in_doubt) {
+        fc_resp_put_aggregate(&c->s->out, FC_RESP_ARRAY, 2);
+        fc_resp_put_integer(&c->s->out, is_synced_locally(c));
+    }
     if (c->wait.in_doubt)
         PUT_ERROR(&c->s->out, "UNKNOWN This node lost leadership and cannot confirm this connection's writes. "
                               "Verify or repeat those writes at the new leader");
     else
-        fc_resp_put_integer(&c->s->out, min_replicas_caught_up(c));
+        fc_resp_put_integer(&c->s->out, synced && !kvs_writes_are_flushed(c) ? 0 : min_replicas_caught_up(c));
     if (all_committed(c))
         c->wait.written_groups = 0;
     c->wait.in_doubt = false;
@@ -100,12 +125,15 @@ void kvs_wait_leadership_lost(const shard *sh)
 
 bool kvs_wait_must_block(client *c, const fc_slice *args)
 {
-    int64_t wanted, timeout_ms;
+    int64_t local = 0, wanted, timeout_ms;
+    if (arg_is(args[0], "waitaof") && (!arg_number(*++args, &local) || !kvs_writes_are_flushed(c)))
+        return false;
     if (!c->s->host || !arg_number(args[1], &wanted) || !arg_number(args[2], &timeout_ms) || timeout_ms < 0)
         return false;
     if (c->wait.in_doubt || (!c->wait.points && !begin(c, timeout_ms)))
         return false;
-    return c->wait.count && !c->conn.peer_closed && min_replicas_caught_up(c) < wanted &&
+    return c->wait.count && !c->conn.peer_closed &&
+           (min_replicas_caught_up(c) < wanted || (local && !is_synced_locally(c))) &&
            (!c->wait.until_ms || fc_loop_now_ms(c->s->loop) < c->wait.until_ms);
 }
 

@@ -4,9 +4,12 @@
 
 #include "kv/server/server.h"
 
-/* Replies with the number of other nodes that have the client's writes, or with an error if that is unknown. */
-void kvs_put_wait_reply(client *c);
-/* Whether WAIT with these arguments must block. */
+/* Returns whether all writes of the client are acknowledged only after a sync, which WAITAOF relies on. */
+bool kvs_writes_are_flushed(const client *c);
+/* Replies with the number of other nodes that have the client's writes, or with an error if that is unknown. With
+ * `synced`, the reply is that of WAITAOF, which first tells whether this node has synced them. */
+void kvs_put_wait_reply(client *c, bool synced);
+/* Whether WAIT or WAITAOF with these arguments must block. */
 bool kvs_wait_must_block(client *c, const fc_slice *args);
 void kvs_wait_end(client *c);
 static inline uint64_t group_bit(const shard *sh) { return UINT64_C(1) << sh->number % 64; }

@@ -230,6 +230,8 @@ def test_log_and_revocation_during_a_transaction_match_redis(
         admin("ACL SETUSER u -incr")
         executed, log = user.typed("EXEC"), admin("ACL LOG")
         assert all(" user=u " in entry.pop("client-info") and entry.pop("age-seconds") >= 0 for entry in log)
+        for entry in log if port == kv.port else ():  # Redis 7.2 added these.
+            assert entry.pop("entry-id") >= 0 < entry.pop("timestamp-created") <= entry.pop("timestamp-last-updated")
         return executed, log, admin("EXISTS a2")
 
     assert run(kv.port) == run(reference.port)

@@ -119,6 +119,14 @@ def dump_database(port: int, db: Word, keep_until_ms: int, is_redis: bool) -> di
         commands += [[*str(name).split(), key, *rest], ["PEXPIRETIME", key]]
     replies = iter(read(commands))
     found = {key: (kind, *islice(replies, 2)) for key, kind in zip(keys, types, strict=True)}
+    for key, (kind, (_, items), expiry) in list(found.items()):
+        if kind == b"hash" and key.startswith(PRIVATE_KEYS) and not is_redis:  # Its fields may expire at any moment.
+            pairs = sorted(zip(items[::2], items[1::2], strict=True))
+            times = read([["HPEXPIRETIME", key, "FIELDS", 1, field] for (_, field), _ in pairs])
+            rows = [(pair, at) for pair, (_, [(_, at)]) in zip(pairs, times, strict=True)]
+            found[key] = (kind, [(pair, at) for pair, at in rows if at == -1 or at > keep_until_ms], expiry)
+            if not found[key][1]:
+                del found[key]
     return {key: row for key, row in found.items() if row[2][0] != ":" or row[2][1] == -1 or row[2][1] > keep_until_ms}
 
 

@@ -80,14 +80,13 @@ def test_restore_wakes_blocked_clients_and_notifies(clients: Clients, node: KvPr
         assert eventually(events.get_message, "the event")["data"] == b"list"
 
 
-def test_compressed_payload_is_rejected_only_if_it_expands_further_than_lzf_can(clients: Clients) -> None:
+def test_compressed_payload_may_expand_to_any_size_that_fits_in_memory(clients: Clients) -> None:
     ours, theirs = clients
     add_expanding_stream(theirs, "stream")
     theirs.rpush("list", *[0] * 4000)
-    with pytest.raises(redis.ResponseError, match="expands to too much data"):
-        ours.restore("stream", 0, theirs.dump("stream"))
+    ours.restore("stream", 0, theirs.dump("stream"))
     ours.restore("list", 0, theirs.dump("list"))
-    assert (ours.exists("stream"), ours.llen("list")) == (0, 4000)
+    assert (ours.xlen("stream"), ours.llen("list")) == (theirs.xlen("stream"), 4000)
 
 
 @pytest.mark.parametrize("options", ["", "REPLACE", "ABSTTL REPLACE", "IDLETIME 9 REPLACE", "FREQ 255", "FREQ 256"])

@@ -36,7 +36,7 @@ API_SCRIPTS = r"""
     return {redis.pcall(), redis.pcall({}), redis.pcall('get')}
     return {redis.error_reply(''), redis.error_reply('-a b\\r'), redis.error_reply('a', 'b'), redis.status_reply(1)}
     return {{err = 'a\\0b'}, {ok = 'a\\rb\\0c'}, redis.sha1hex({})}
-    return {_VERSION, redis.REDIS_VERSION, redis.REDIS_VERSION_NUM, redis.LOG_WARNING, redis.REPL_ALL, redis.REPL_SLAVE}
+    return {_VERSION, redis.REDIS_VERSION:sub(1, 2), math.floor(redis.REDIS_VERSION_NUM / 65536), redis.LOG_WARNING, redis.REPL_ALL, redis.REPL_SLAVE}
     return {_G._G.KEYS, rawget(_G, 'ARGV'), rawget(_G, 'none') == nil, rawequal(_G.math, math), rawset({}, 1, 2)}
     local names = {} for name in pairs(redis) do names[#names + 1] = name end table.sort(names) return names
     rawset(_G, 'a', 1)

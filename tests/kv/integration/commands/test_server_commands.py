@@ -267,8 +267,8 @@ RAW = [
     b"x" * 70_000,
 ]
 
-MASKS = [(re.compile(rb"(\$2\r\nid\r\n):\d+"), rb"\1:0")]
-"""Masks connection IDs, which differ between the servers."""
+MASKS = [(re.compile(rb"(\$2\r\nid\r\n):\d+"), rb"\1:0"), (re.compile(rb"\$\d\r\n7\.\d\.\d+"), b"7")]
+"""Masks connection IDs and versions, which differ between the servers."""
 
 
 def request(line: str) -> bytes:
