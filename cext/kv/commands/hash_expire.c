@@ -60,7 +60,7 @@ static bool read_request(request *r, const fc_slice *args, uint32_t argc, uint32
         r->allowed & NX ? "ERR Parameter `numFields` should be greater than 0" : "ERR invalid number of fields";
     for (uint32_t i = 0; i < argc; i++) {
         unsigned option;
-        int64_t count;
+        int64_t count = 0;
         if (!fc_arg_is(args[i], "fields")) {
             if (!add_option(r, args[i], &option, out))
                 return false;

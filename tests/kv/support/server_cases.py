@@ -170,7 +170,9 @@ def _masked(reply: Reply) -> Reply:
         return kind, [pair for pair in value if pair[0] not in (("$", b"id"), ("$", b"version"))]
     if kind != "*" or not value:
         return reply
-    return kind, value[:2] + value[4:6] + value[8:] if value[0] == ("$", b"server") else [_masked(item) for item in value]
+    return kind, value[:2] + value[4:6] + value[8:] if value[0] == ("$", b"server") else [
+        _masked(item) for item in value
+    ]
 
 
 def comparable(spec: Spec, replies: list[Reply]) -> list[Any]:
