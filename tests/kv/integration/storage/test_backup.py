@@ -56,6 +56,7 @@ def fill(client: Any) -> None:
     client.rpush("list", *range(500))
     # Too large for the compact encoding.
     client.hset("hash", mapping={str(number): "x" * 200 for number in range(500)})
+    client.hpexpireat("hash", 5 * 10**12, "7")
     client.zadd("scores", {"a": 1.5, "b": float("-inf")})
     client.set("ends", "soon", px=3_600_000)
     client.set("long", "x" * 3_000_000)
@@ -66,6 +67,7 @@ def check(client: Any) -> None:
     assert not wrong
     assert client.lrange("list", 0, -1) == [str(number) for number in range(500)]
     assert len(client.hgetall("hash")) == 500
+    assert client.hpexpiretime("hash", "7", "8") == [5 * 10**12, -1]
     assert client.zscore("scores", "b") == float("-inf")
     assert 0 < client.pttl("ends") <= 3_600_000
     assert client.strlen("long") == 3_000_000

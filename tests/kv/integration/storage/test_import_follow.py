@@ -16,7 +16,7 @@ from fastcore_services.kv.transfer.writer import MARKER, Writer, join_requests
 from perf.support import programs
 from tests.kv.support.follow import NO_DELAY, Importer, migrate
 from tests.kv.support.process import KvProcess
-from tests.kv.support.rdb import read_all
+from tests.kv.support.rdb import read_all, read_key
 from tests.support.fragmenting import Pki
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import eventually
@@ -31,7 +31,7 @@ flushall|set a 1 ex 900|set a 2 ifeq 1|set a 3 ifne 1 keepttl|incrbyfloat a 1.5|
 msetex 2 b 1 c 2 nx ex 900|getex b persist|expire c 1000 gt|rpush l 1 2 3 4|blpop l 1|lmpop 1 l left|sadd s 1 2 3|spop s 2
 hset h f 1 g 2 i 3 j 4|hexpire h 900 fields 2 f j|hincrbyfloat h f 1.5|hsetex h ex 900 fields 1 k 1|hgetdel h fields 1 i
 hgetex h persist fields 1 j|xadd x maxlen ~ 10 * f v|xadd x * f v|xgroup create x g 0|xreadgroup group g c streams x >
-zadd z 1 a 2 b|bzpopmin z 1|copy z y db 1|move s 1|swapdb 0 1|publish news hello|set brief 1 px 1|function delete old
+zadd z 1 a 2 b|bzpopmin z 1|copy z y db 1|move s 1|swapdb 0 1|publish news hello|set brief 1 px 1
 eval redis.call('incr','e')redis.call('select',1)redis.call('incr','e') 0|set last 1"""
 Follow = Callable[..., Importer]
 
@@ -71,6 +71,26 @@ def follow(node: KvProcess, tmp_path: Path) -> Iterator[Follow]:
 
 def wait_until_passed(client: redis.Redis, at_ms: int) -> None:
     eventually(lambda: (now := client.time())[0] * 1000 + now[1] // 1000 > at_ms, "the expiry time")
+
+
+def write_everything(source: RedisServer) -> None:
+    client = source.client(protocol=2)
+    client.response_callbacks.clear()
+    for line in WRITES.replace("\n", "|").split("|"):
+        with suppress(redis.ResponseError):  # Each server lacks some of the commands.
+            client.execute_command(*line.split())
+
+
+def read_everything(port: int) -> dict[tuple[int, bytes], Any]:
+    found: dict[tuple[int, bytes], Any] = {}
+    for db in (0, 1):
+        with redis.Redis(port=port, db=db, protocol=2) as client:
+            for key in set(client.keys()) - {MARKER, b"brief"}:
+                is_stream = key == b"x"  # The fields of XINFO depend on the version.
+                found[db, key] = (client.xrange(key), client.xpending(key, "g")) if is_stream else read_key(client, key)
+            with suppress(redis.ResponseError):  # Redis 7.0 has no such command.
+                found |= {(db, b"h.%d" % n): at for n, at in enumerate(client.hpexpiretime("h", *"fgjk")) if at > 0}
+    return found
 
 
 def test_keys_move_under_constant_writes_through_a_dropped_link(source: RedisServer, node: KvProcess) -> None:
@@ -135,27 +155,15 @@ def test_propagated_commands_have_the_same_effect(
     with closing(RedisServer(tmp_path, tls | NO_DELAY | {"repl-diskless-sync": diskless}, command=command)) as source:
         theirs = source.client(protocol=2)
         theirs.execute_command("ACL", "SETUSER", "copier", "on", ">secret", "+psync", "+replconf", "+info")
-        theirs.function_load(LIBRARY % ("old", "old")), theirs.set("flushed", 1)
+        theirs.function_load(LIBRARY % ("old", "old")), write_everything(source), theirs.set("flushed", 1)
         url = f"rediss://copier:secret@127.0.0.1:{source.public_port}"
         importer = follow(url, "--source-ca", pki.ca_file, "--source-cert", pki.pem)
         importer.wait_for("safe to switch")
-        theirs.function_load(LIBRARY % ("new", "new"))
-        theirs.response_callbacks.clear()
-        for line in WRITES.replace("\n", "|").split("|"):
-            with suppress(redis.ResponseError):  # Each server lacks some of the commands.
-                theirs.execute_command(*line.split())
-        assert theirs.execute_command("WAIT", 1, 600) == 0
+        assert (read_everything(node.port), ours.fcall("old", 0)) == (read_everything(source.port), 42)
+        theirs.function_load(LIBRARY % ("new", "new")), write_everything(source), theirs.function_delete("old")
+        assert theirs.wait(1, 600) == 0
         importer.finish()
-        for db in (0, 1):
-            with node.client(2, db=db, decode_responses=False) as client:
-                other = source.client(protocol=2, db=db)
-                if client.exists("x"):  # The other fields of XINFO depend on the version.
-                    assert client.xpending("x", "g") == other.xpending("x", "g")
-                    assert client.xrange("x") == other.xrange("x")
-                    client.delete("x"), other.delete("x")
-                assert read_all(client) == read_all(other)
-                with suppress(redis.ResponseError):
-                    assert other.hpexpiretime("h", *"fgjk") == client.hpexpiretime("h", *"fgjk")
+        assert read_everything(node.port) == read_everything(source.port)
         assert [library[1] for library in ours.function_list()] == [b"new"]
 
 

@@ -138,6 +138,8 @@ class StoreClient:
         self._known = deque([address, *alternatives])
         self._connections: dict[Address, Connection] = {}
         self._prepare: Callable[[Connection], None] = lambda connection: None
+        self.retry_seconds = TIMEOUT
+        self.on_retry: Callable[[], object] = lambda: None
         self.is_sharded = False
         self.leaders: list[tuple[int, int, Address]] = []
         """The first slot, the last slot and the leader's address of each slot range."""
@@ -220,7 +222,7 @@ class StoreClient:
         """Call `action` with a connection to the slot's leader, again after each node failure or leader change.
 
         Raises:
-            TimeoutError: No attempt succeeded within TIMEOUT of the first failure.
+            TimeoutError: No attempt succeeded within `retry_seconds` of the first failure.
             ReplyError: A command failed with an error that is not retryable.
         """
         for _ in self.retries(f"no leader of slot {slot} responded" if self.is_sharded else "no node responded"):
@@ -262,7 +264,7 @@ class StoreClient:
         """Run encoded requests, each given with its hash slot. Return the replies, including errors.
 
         If a node fails or stops leading, all requests that were sent to it are sent again, so they must be idempotent.
-        Raises TimeoutError if that continues for TIMEOUT.
+        Raises TimeoutError if that continues for `retry_seconds`.
         """
         replies: list[Any] = [None] * len(requests)
         pending = list(range(len(requests)))
@@ -302,18 +304,19 @@ class StoreClient:
         """Drive a retry loop: yield once per attempt, and pause and reload the slot leaders between attempts.
 
         Raises:
-            TimeoutError: TIMEOUT has passed since the first attempt ended. The error gives `message` as the reason.
+            TimeoutError: `retry_seconds` have passed since the first attempt ended. It gives `message` as the reason.
         """
         yield
-        until = time.monotonic() + TIMEOUT
+        until = time.monotonic() + self.retry_seconds
         while time.monotonic() < until:
+            self.on_retry()
             time.sleep(RETRY_DELAY)
             self._known.rotate(-1)  # A node that is cut off from the others still responds, with outdated leaders.
             with contextlib.suppress(ConnectionError):
                 self.refresh_leaders()
             yield
         raise TimeoutError(
-            f"timed out after {TIMEOUT:.0f} s because {message}; check the cluster with `fastcore kv status`"
+            f"timed out after {self.retry_seconds:.0f} s because {message}; check the cluster with `fastcore kv status`"
         )
 
     def close(self) -> None:

@@ -104,12 +104,16 @@ class Follower:
     def run(self) -> None:
         """Follow the source until `stop`. Raises OSError and RespError."""
         self._writer.commit()  # Expiry must pause before the source takes its snapshot.
+        # A large store takes long to restart. The replica keeps receiving meanwhile, which a second run would not.
+        self._writer.store.retry_seconds = PAUSE_MS / 1000
+        self._writer.store.on_retry = lambda: self._show("waiting for the store")
         self._replica.start()
         try:
             while not self._catch_up():
                 pass
         except BaseException:
             if not self._has_written:
+                self._writer.store.retry_seconds = 0
                 with contextlib.suppress(OSError, ReplyError):
                     self._writer.finish()
             raise
