@@ -14,11 +14,21 @@ from typing import IO
 from fastcore.resp import ReplyError, pack
 from fastcore_services.kv.transfer.client import Connection
 from fastcore_services.kv.transfer.rdb import Phases
-from fastcore_services.kv.transfer.source import CHUNK_BYTES, RedisSource, estimate_size, read_line, receive_snapshot
+from fastcore_services.kv.transfer.source import (
+    CHUNK_BYTES,
+    RedisSource,
+    announce_options,
+    estimate_size,
+    read_line,
+    receive_snapshot,
+)
 
 ACK_SECONDS = 0.25
 SILENCE_SECONDS = 60.0
 """Time without data after which the link counts as lost. An idle Redis sends a PING every ten seconds."""
+SNAPSHOT_RETRY_SECONDS = 5.0
+"""Each attempt makes the source fork."""
+DOWNLOADING = "waiting for the source's snapshot"
 TEMPORARY_ERRORS = ("NOMASTERLINK", "MASTERDOWN", "BUSY", "ERR max number", "ERR BGSAVE")
 
 
@@ -76,19 +86,20 @@ class Replica(threading.Thread):
             except Exception as error:
                 if not isinstance(error, ConnectionError) and not str(error).startswith(TEMPORARY_ERRORS):
                     self.error = error
+                delay = SNAPSHOT_RETRY_SECONDS if self.problem == DOWNLOADING else ACK_SECONDS
                 self.problem = f"reconnecting to the source: {error}"
-                self.closed.wait(ACK_SECONDS)
+                self.closed.wait(delay)
 
     def _synchronize(self, server: Connection) -> None:
         estimate = estimate_size(server)
         # Without `listening-port`, Sentinel cannot reach this replica, so it never promotes it.
-        server.execute("REPLCONF", "capa", "eof", "capa", "psync2")
+        announce_options(server, ("capa", "psync2"))
         server.send(pack("PSYNC", self.feed.replication_id, self.feed.end + 1))
         match read_line(server).decode(errors="replace").split():
             case ["+CONTINUE", *new_id]:
                 self.feed.replication_id = "".join(new_id) or self.feed.replication_id
             case ["+FULLRESYNC", replication_id, offset]:
-                self.problem = "waiting for the source's snapshot"
+                self.problem = DOWNLOADING
                 with contextlib.ExitStack() as stack, self._phases("download") as progress:
                     snapshot = stack.enter_context(tempfile.TemporaryFile(dir=self._directory))
                     receive_snapshot(server, snapshot, estimate, progress)

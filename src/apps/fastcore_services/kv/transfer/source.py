@@ -56,10 +56,7 @@ class RedisSource:
         """Write a point-in-time snapshot to `file`. Raises ReplyError, before writing, if the server refuses."""
         with self.connect(address) as server:
             estimate = estimate_size(server)
-            # These spare the server a file on its disk and a buffer of later writes. Old versions lack them.
-            for option in (("capa", "eof"), ("rdb-only", "1")):
-                with suppress(ReplyError):
-                    server.execute("REPLCONF", *option)
+            announce_options(server, ("rdb-only", "1"))  # This spares the server a buffer of later writes.
             server.send(pack("SYNC"))
             receive_snapshot(server, file, estimate, progress)
 
@@ -113,6 +110,13 @@ def _list_databases(server: Connection) -> list[int]:
 
 def estimate_size(server: Connection) -> int:
     return int(server.read_info("memory").get("used_memory", 0))
+
+
+def announce_options(server: Connection, *options: tuple[str, str]) -> None:
+    """Send the replication options that the server knows. Without a version, Valkey cannot send the TTLs of fields."""
+    for option in (("capa", "eof"), ("version", "9.1.0"), *options):
+        with suppress(ReplyError):
+            server.execute("REPLCONF", *option)
 
 
 def read_line(server: Connection) -> bytes:
