@@ -115,8 +115,7 @@ static int reply_time(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
         fc_resp_put_integer(out, e == NULL ? -2 : -1);
         return 0;
     }
-    uint64_t now_ms = clock_of(k, call); /* While expiry is paused, this is behind the wall clock. */
-    uint64_t since = !from_now ? 0 : call->clock_ms > now_ms ? call->clock_ms : now_ms;
+    uint64_t since = from_now ? ttl_clock_of(k, call) : 0;
     uint64_t ms = entry_expires(e) > since ? entry_expires(e) - since : 0;
     fc_resp_put_integer(out, (int64_t)(unit == SECONDS ? (ms + 500) / 1000 : ms));
     return 0;

@@ -14,6 +14,12 @@ bool ks_read_expiry(fc_slice text, time_unit unit, bool from_now, const char *co
                     int64_t *at_ms, fc_resp_out *out);
 bool ks_reply_bad_expiry(fc_resp_out *out, const char *command);
 
+/* Returns the time from which remaining TTLs count. While expiry is paused, clock_of is behind the wall clock. */
+static inline uint64_t ttl_clock_of(const fc_keyspace *k, const fc_call *call)
+{
+    return call->clock_ms > clock_of(k, call) ? call->clock_ms : clock_of(k, call);
+}
+
 enum { NX = 1, XX = 2, GT = 4, LT = 8 };
 
 /* Returns whether the expiry time `at` may replace `current`. 0 means no TTL, which compares as infinite. */

@@ -206,7 +206,7 @@ static int reply_times(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, r.count);
     for (uint32_t i = 0; i < r.count; i++) {
         bool exists = e != NULL && dict_find(e->value, r.fields[i], NULL);
-        uint64_t at = exists ? dict_deadline(e->value, r.fields[i]) : 0, since = from_now ? clock_of(k, call) : 0;
+        uint64_t at = exists ? dict_deadline(e->value, r.fields[i]) : 0, since = from_now ? ttl_clock_of(k, call) : 0;
         uint64_t left = at > since ? (at - since + unit - 1) / unit : 0;
         fc_resp_put_integer(out, !exists ? NO_FIELD : at == 0 ? NO_TTL : (int64_t)left);
     }

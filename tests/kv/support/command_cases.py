@@ -32,7 +32,8 @@ UNORDERED = {"smembers", "sinter", "sunion", "sdiff", "hkeys", "hvals", "keys"}
 RANDOM = {"spop", "srandmember", "hrandfield", "zrandmember"}
 IMPLEMENTATION_DEFINED = {"scan", "sscan", "hscan", "zscan", "randomkey", "dbsize", "object", "memory"}
 TIME_TOLERANCE = {"ttl": 600, "expiretime": 600, "pttl": 600_000, "pexpiretime": 600_000}
-RARE = {"flushall": 0.03, "flushdb": 0.03, "del": 0.3, "unlink": 0.3, "swapdb": 0.3}
+RARE = {"flushall": 0.03, "flushdb": 0.03, "del": 0.3, "unlink": 0.3, "swapdb": 0.3, "pauseexpiry": 0}
+"""Weights of commands. After PAUSEEXPIRY, keys would outlive those in Redis."""
 NOT_SHARDED = {"move", "swapdb"}
 FREQUENT = {"set", "rpush", "sadd", "zadd", "hset", "xadd", "xgroup|create", "xreadgroup", "geoadd"}
 

@@ -194,7 +194,7 @@ def test_redis_py_can_list_and_kill_clients_and_query_server_and_command_metadat
     with kv.client(client_name="victim") as victim:
         number = victim.client_id()
         assert client.client_kill_filter(_id=number) == 1
-    assert client.info("server")["redis_version"].startswith("7.0.")
+    assert client.info("server")["redis_version"].startswith("7.4.")
     assert client.command_getkeys("MSET", "a", "1", "b", "2") == ["a", "b"]
     assert client.command_getkeys("XREAD", "COUNT", "1", "STREAMS", "a", "b", "0", "0") == ["a", "b"]
     assert {"get", "exec", "publish"} <= set(client.command())

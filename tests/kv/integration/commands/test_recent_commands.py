@@ -2,11 +2,13 @@
 
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 import redis
 from redis.cache import CacheConfig
 
+from tests.kv.support.cluster import KvCluster
 from tests.kv.support.process import KvProcess
 from tests.kv.support.session import Session
 from tests.support.waiting import eventually
@@ -107,3 +109,16 @@ def test_client_side_cache_of_redis_py_sees_a_field_expire(kv: KvProcess, sessio
     session("HSET h b 2")
     with redis.Redis(port=kv.port, protocol=3, cache_config=CacheConfig()) as client:
         eventually(lambda: client.hgetall("h") == {b"b": b"2"}, "the invalidation")
+
+
+def test_every_replica_confirms_syncs_and_expires_fields(tmp_path: Path) -> None:
+    cluster = KvCluster(tmp_path, replicated=True)
+    try:
+        cluster.wait_until_replicated()
+        for node in cluster.running:
+            with Session(node.port, 2) as session:
+                assert session(f"HSETEX h PX 50 FIELDS 1 {node.port} 1") == 1
+                assert session("WAITAOF 1 2 0") == [1, 2]
+                eventually(lambda: session("DBSIZE") == 0, "the expiry")
+    finally:
+        cluster.stop()
