@@ -423,6 +423,7 @@ void fc_raft_tick(fc_raft *r, uint64_t now_ms)
 static bool check_term(fc_raft *r, const fc_raft_message *m)
 {
     bool is_vote_request = m->kind == FC_RAFT_PRE_VOTE || m->kind == FC_RAFT_REQUEST_VOTE;
+    r->leader_in_doubt |= is_vote_request && m->from == r->leader;
     if (m->term > r->current_term) {
         if (is_vote_request && !m->is_transfer && raft_has_recent_leader(r) &&
             !FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_DURING_LEASE))
@@ -447,7 +448,6 @@ static bool check_term(fc_raft *r, const fc_raft_message *m)
 int fc_raft_step(fc_raft *r, uint64_t now_ms, const fc_raft_message *m)
 {
     advance_clock(r, now_ms);
-    r->leader_in_doubt |= m->from == r->leader && m->kind == FC_RAFT_PRE_VOTE;
     if (m->to != r->o.id || !check_term(r, m))
         return 0;
     bool from_leader =

@@ -297,7 +297,7 @@ static void end(void)
         holds;                                                 \
     }))
 
-static void run_for(uint64_t ms)
+static inline void run_for(uint64_t ms)
 {
     uint64_t until = fc_monotonic_ns() + ms * FC_NS_PER_MS;
     while (fc_monotonic_ns() < until)
@@ -313,7 +313,7 @@ static uint64_t leader_of(uint64_t number)
     return 0;
 }
 
-static bool write_one(uint64_t number, uint64_t value)
+static inline bool write_one(uint64_t number, uint64_t value)
 {
     uint64_t index, id = leader_of(number);
     owner *o = &nodes[id].owners[number];
@@ -327,7 +327,7 @@ static bool write_one(uint64_t number, uint64_t value)
     return accepted;
 }
 
-static bool have_all(uint64_t number, uint64_t count)
+static inline bool have_all(uint64_t number, uint64_t count)
 {
     for (uint64_t id = 1; id <= NODES; id++) {
         const owner *o = &nodes[id].owners[number];
