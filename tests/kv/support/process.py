@@ -46,6 +46,9 @@ class KvProcess(ServiceProcess):
         """Return the number of log entries that the node has proposed."""
         return int(self.get("/metrics").split("\nfastcore_kv_log_entries_total ")[1].split()[0])
 
+    def count_leader_changes(self) -> int:
+        return int(self.get("/metrics").split("\nfastcore_kv_leader_changes_total ")[1].split()[0])
+
     def client(self, protocol: int = 3, **options: Any) -> "redis.Redis":
         """Return a redis-py client with retries disabled, so that the test sees every failure."""
         return redis.Redis(

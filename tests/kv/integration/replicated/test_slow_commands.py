@@ -29,7 +29,7 @@ def cluster(tmp_path: Path) -> Iterator[KvCluster]:
 
 
 def count_leader_changes(nodes: list[KvProcess]) -> list[int]:
-    return [int(node.get("/metrics").split("\nfastcore_kv_leader_changes_total ")[1].split()[0]) for node in nodes]
+    return [node.count_leader_changes() for node in nodes]
 
 
 def make_slow_command(node: KvProcess, name: str) -> list[object]:

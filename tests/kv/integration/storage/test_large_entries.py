@@ -17,10 +17,6 @@ SMALL_PARTS = "limits: {request: 256KB}\nsnapshot: {log_size: 1GB}\n"
 VALUE = Random(1).randbytes(200_000)
 
 
-def count_elections(cluster: KvCluster) -> int:
-    return sum("this node was elected leader" in line for node in cluster.nodes.values() for line in node.log)
-
-
 def test_entry_with_a_torn_tail_stays_dropped_after_later_writes(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         node = KvProcess(tmp_path, SMALL_PARTS)
@@ -76,12 +72,13 @@ def test_large_value_is_forwarded_and_survives_restarts_and_snapshot_transfer(tm
     value = VALUE * 500
     cluster = KvCluster(tmp_path, settings="limits: {request: 512MB}\n", replicated=True)
     try:
+        cluster.wait_until_balanced()
         leader, (follower, absent) = cluster.leader(), cluster.followers()
         absent.stop()
-        elections = count_elections(cluster)
+        changes = follower.count_leader_changes()
         with follower.client(decode_responses=False) as client:
             assert client.append("large", value) == len(value)
-        assert count_elections(cluster) == elections
+        assert follower.count_leader_changes() == changes
         leader.wait_for_line("group 1.*compacted the Raft log")
         absent.start()
         absent.wait_for_line("installed a snapshot")
