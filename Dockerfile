@@ -1,6 +1,6 @@
 # One image for every service: `docker run IMAGE gateway -c /etc/fastcore/gateway.yaml`.
 FROM python:3.11-slim-bookworm AS build
-RUN apt-get update && apt-get install -y --no-install-recommends gcc g++ make libc6-dev zlib1g-dev libssl-dev libnghttp2-dev libbrotli-dev libre2-dev liblua5.1-0-dev lua-cjson-dev lua-bitop-dev \
+RUN apt-get update && apt-get install -y --no-install-recommends gcc g++ make libc6-dev zlib1g-dev libssl-dev libnghttp2-dev libbrotli-dev libre2-dev libluajit-5.1-dev lua-cjson-dev \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 COPY . .
@@ -10,7 +10,7 @@ RUN python tools/requirements build >build.txt && pip install --no-cache-dir -c 
 RUN python -m venv /opt/fastcore && /opt/fastcore/bin/pip install --no-cache-dir -c constraints.txt "$(ls dist/*.whl)[all]"
 
 FROM python:3.11-slim-bookworm
-RUN apt-get update && apt-get install -y --no-install-recommends zlib1g libssl3 libnghttp2-14 libbrotli1 libre2-9 liblua5.1-0 lua-cjson lua-bitop \
+RUN apt-get update && apt-get install -y --no-install-recommends zlib1g libssl3 libnghttp2-14 libbrotli1 libre2-9 libluajit-5.1-2 lua-cjson \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --system --create-home --home-dir /var/lib/fastcore fastcore
 COPY --from=build /opt/fastcore /opt/fastcore

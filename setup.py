@@ -89,15 +89,18 @@ class SystemLibrary(NamedTuple):
     language: str = "c"
 
 
+# Optional: unless both are installed, the key-value server is built without scripting.
+SCRIPTING_LIBRARIES = [
+    SystemLibrary("lua-cjson-dev", "lua5.1/lua-cjson.h", ("lua5.1-cjson",), {"kvserver"}),
+    SystemLibrary("libluajit-5.1-dev", "luajit-2.1/lua.h", ("luajit-5.1",), {"kvserver"}),
+]
 SYSTEM_LIBRARIES = [
     SystemLibrary("zlib1g-dev", "zlib.h", ("z",), {"fanout", "proxy", "websocket"}),
     SystemLibrary("libssl-dev", "openssl/ssl.h", ("ssl", "crypto"), {"jwt", "kvserver", "kvtransfer", "tls"}),
     SystemLibrary("libnghttp2-dev", "nghttp2/nghttp2.h", ("nghttp2",), {"proxy", "wsgi"}),
     SystemLibrary("libbrotli-dev", "brotli/encode.h", ("brotlienc", "brotlidec"), {"proxy"}),
     SystemLibrary("libre2-dev g++", "re2/re2.h", ("re2", "stdc++"), {"proxy", "regex", "router"}, "c++"),
-    SystemLibrary("liblua5.1-0-dev", "lua5.1/lua.h", ("lua5.1",), {"kvserver"}),
-    SystemLibrary("lua-cjson-dev", "lua5.1/lua-cjson.h", ("lua5.1-cjson",), {"kvserver"}),
-    SystemLibrary("lua-bitop-dev", "lua5.1/lua-bitop.h", ("lua5.1-bitop",), {"kvserver"}),
+    *SCRIPTING_LIBRARIES,
 ]
 
 # The Cython modules by short name. The main module of a package, such as cache/_cache.pyx, has the package's name.
@@ -292,7 +295,16 @@ class BuildExt(build_ext):
         self.replaces_in_place = self.inplace  # setuptools clears `inplace` while it builds.
 
     def build_extensions(self) -> None:
-        sources = omit_sources(C_SOURCES, check_headers(self.compiler, LIBRARIES))
+        absent = check_headers(self.compiler, [library for library in LIBRARIES if library not in SCRIPTING_LIBRARIES])
+        if missing := [library.package for library in SCRIPTING_LIBRARIES if library in absent]:
+            absent += SCRIPTING_LIBRARIES
+            self.compiler.compiler_so.append("-DFC_WITHOUT_LUA")
+            if "kvserver" in MODULES:
+                print(f"warning: building without Lua scripting, which needs {' and '.join(missing)}", file=sys.stderr)
+        links = [f"-l{name}" for library in LIBRARIES if library not in absent for name in library.link_names]
+        for extension in self.extensions:
+            extension.extra_link_args = [*LINK_ARGS, *links]
+        sources = omit_sources(C_SOURCES, absent)
         if self.replaces_in_place:
             remove_incompatible_modules()
         print(f"Running Cython ({len(self.extensions)} modules)", flush=True)
@@ -311,19 +323,14 @@ C_SOURCES = sorted(
 )
 
 LINK_ARGS = [*LDFLAGS, "-Wl,--as-needed", "-lpthread", "-lm"]
-LINK_ARGS += [f"-l{name}" for library in LIBRARIES for name in library.link_names]
 
 EXTENSIONS = [
-    Extension(
-        ".".join(part for part in pyx.with_suffix("").parts[1:] if part != "apps"),
-        [str(pyx)],
-        extra_link_args=LINK_ARGS,
-    )
+    Extension(".".join(part for part in pyx.with_suffix("").parts[1:] if part != "apps"), [str(pyx)])
     for name, pyx in PYX.items()
     if name in MODULES
 ]
 if EXTENSIONS:
-    EXTENSIONS.append(Extension(CYTHON_SUPPORT, [str(CYTHON_SUPPORT_SOURCE)], extra_link_args=LDFLAGS))
+    EXTENSIONS.append(Extension(CYTHON_SUPPORT, [str(CYTHON_SUPPORT_SOURCE)]))
 
 if __name__ == "__main__":
     setup(cmdclass={"build_ext": BuildExt, "build_py": BuildPy}, ext_modules=EXTENSIONS)

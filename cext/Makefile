@@ -39,7 +39,7 @@ FLAGS_unsafe := -O2 -DFC_TEST_UNSAFE
 FLAGS_fuzz := -O1 -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=all
 
 COMPILE = $(CC_$(VARIANT)) -std=gnu11 -D_GNU_SOURCE -g -fno-omit-frame-pointer -Iinclude -I. -Wall -Wextra -Werror $(FLAGS_$(VARIANT))
-LIBS := -lpthread -lm -lz -lssl -lcrypto -lnghttp2 -lbrotlienc -lbrotlidec -llua5.1-cjson -llua5.1-bitop -llua5.1 -lre2 -lstdc++
+LIBS := -lpthread -lm -lz -lssl -lcrypto -lnghttp2 -lbrotlienc -lbrotlidec -llua5.1-cjson -lluajit-5.1 -lre2 -lstdc++
 
 SOURCES := $(shell find . \( -name '*.c' -o -name '*.cc' \) -not -path './test/*' -not -path './fuzz/*' -printf '%P\n' | sort)
 OBJECTS := $(patsubst %,$(OUT)/%.o,$(basename $(SOURCES)))

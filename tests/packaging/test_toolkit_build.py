@@ -33,7 +33,7 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def install_without_headers(source: Path, directory: Path, **variables: str) -> Installation:
-    headers = "zlib.h openssl/ssl.h openssl/evp.h nghttp2/nghttp2.h brotli/encode.h brotli/decode.h lua5.1/lua.h"
+    headers = "zlib.h openssl/ssl.h openssl/evp.h nghttp2/nghttp2.h brotli/encode.h brotli/decode.h luajit-2.1/lua.h"
     headers += " re2/re2.h"
     environ = build_environ(CC=str(source / "cc"), CPATH=hide_headers(source, *headers.split()), **variables)
     run_build(sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", directory, source, env=environ)

@@ -14,8 +14,8 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "effects.h"
 #include "fc/base/event.h"
-#include "interpreter.h"
 #include "kv/cluster/routing.h"
 #include "kv/server/acl/acl.h"
 #include "kv/server/capacity.h"
@@ -41,7 +41,6 @@
 #define ENTRY_COPIES 2               /* In the batch and in the log. */
 #define RETAINED_BYTES 65536u
 
-#define NO_EFFECT " The script had no effect."
 static const char KILLED[] = "ERR Script killed by user with SCRIPT KILL..." NO_EFFECT;
 static const char TOO_MANY_EFFECTS[] = "ERR The script's writes and messages must not exceed limits.request." NO_EFFECT;
 static const char TOO_MUCH_DATA[] = "OOM The script's writes do not fit in the server's memory." NO_EFFECT;
@@ -106,7 +105,7 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
         /* The disk is full, so abort this request now. If its write were recorded, the log would reject the whole
          * entry, including the writes of other requests. */
         x->stop = KV_DISK_FULL;
-    else if (before.bytes + ENTRY_COPIES * (int64_t)entry->len > x->room)
+    else if (before.bytes + ENTRY_COPIES * (int64_t)entry->len + (int64_t)x->used > x->room)
         x->stop = TOO_MUCH_DATA;
     if (writes && !effects_fit(x, total_bytes(args, argc)))
         return;
@@ -152,6 +151,12 @@ void kvs_script_broadcast(scripts *x, const fc_slice *args, uint32_t argc)
 }
 
 /* --- tentative execution of a batch ------------------------------------------------------------------------------- */
+
+int64_t kvs_script_room(server *s)
+{
+    int64_t room = (int64_t)(s->memory_capacity - kvs_measure_memory(s));
+    return room > ROOM_MIN ? room : ROOM_MIN;
+}
 
 static script_result begin_result(scripts *x, const item *it)
 {
@@ -360,8 +365,7 @@ static void run_trial(void *arg)
     int64_t growth_max = evicts ? (int64_t)kvs_eviction_margin(x->s) : INT64_MAX;
     x->applied = sh->applied;
     x->batch_memory = kvs_shard_memory_limits(sh);
-    x->room = (int64_t)(x->s->memory_capacity - kvs_measure_memory(x->s));
-    x->room = x->room > ROOM_MIN ? x->room : ROOM_MIN;
+    x->room = kvs_script_room(x->s);
     x->has_plain_reads = false;
     x->next_item = b->first;
     fc_keyspace_trial_begin(sh->keyspace);

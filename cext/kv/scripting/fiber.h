@@ -5,6 +5,7 @@
 #define FC_KV_SCRIPTING_FIBER_H
 
 #include <stdbool.h>
+#include <stddef.h>
 
 typedef struct fiber fiber;
 
@@ -16,5 +17,7 @@ void kvs_fiber_free(fiber *f);
 bool kvs_fiber_run(fiber *f);
 /* Suspends the function until the next kvs_fiber_run. */
 void kvs_fiber_yield(fiber *f);
+/* Returns the bytes of its stack that are in use. REQUIRES: the caller runs on the fiber. */
+size_t kvs_fiber_stack_used(const fiber *f);
 
 #endif

@@ -435,7 +435,7 @@ static void list(lua_State *L, const script_call *call, fc_resp_out *out)
     }
     inventory v = push_names(L);
     uint32_t count = 0;
-    for (uint32_t i = 0; i < v.libraries; i++, kvs_script_check(L))
+    for (uint32_t i = 0; i < v.libraries; i++)
         if (!pattern.p || fc_glob(pattern, v.names[i], true))
             v.names[count++] = v.names[i];
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);

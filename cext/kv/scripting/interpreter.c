@@ -1,7 +1,7 @@
-/* The Lua 5.1 interpreter: its limits on memory and time, compilation, and the execution of a script or function. */
+/* The LuaJIT interpreter: its limits on memory and time, and the execution of a script or function. */
+#include <luajit-2.1/luajit.h>
 #include <openssl/sha.h>
 #include <stdarg.h>
-#include <stdlib.h>
 
 #include "interpreter.h"
 #include "kv/server/dispatch.h"
@@ -10,21 +10,12 @@
 /* Compiled code is discarded above this many bytes. Clients resend their scripts after NOSCRIPT, and libraries are
  * compiled again from the keyspace. */
 #define CACHE_MAX (32u << 20)
-#define SOURCE_PIECE 1024u
-/* CPU time limit for compiling in SCRIPT LOAD, which blocks the event loop. Some input takes quadratic time. */
-#define LOAD_CPU_NS FC_NS_PER_S
-/* Dividing this by the Lua heap size gives roughly the number of instructions between checks for interrupting a script.
- * A larger heap needs more frequent checks, because one instruction can take time proportional to the heap size. */
-#define HOOK_WORK_BYTES (256u << 20)
-#define HOOK_HEAP_MIN (1u << 20)
-/* Instructions between checks in a coroutine, whose hook the allocator cannot shorten when the heap grows. */
-#define HOOK_COROUTINE 8
-#define PANICKED (-1)
-#define ABORT_GRACE_NS FC_NS_PER_S /* Time for which an aborted script may still allocate memory. */
+#define HOOK_INSTRUCTIONS 1000 /* Between checks. They can take 5 MB of the C stack, through string.gsub. */
+#define C_STACK_MAX (2u << 20) /* LuaJIT itself does not limit the nesting of coroutines and callbacks. */
 
 static const char NO_MEMORY[] = "OOM No memory for the Lua interpreter";
-static const char HEAP_FULL[] =
-    "ERR not enough memory: the script exceeded scripting.memory. The script had no effect.";
+static const char HEAP_FULL[] = "OOM The script's Lua values do not fit in the server's memory." NO_EFFECT;
+static const char STACK_FULL[] = "ERR C stack overflow." NO_EFFECT;
 
 /* --- interruption ------------------------------------------------------------------------------------------------- */
 
@@ -35,82 +26,43 @@ scripts *kvs_script_context(lua_State *L)
     return x;
 }
 
+/* LuaJIT has one hook for all coroutines. */
 static void on_hook(lua_State *L, lua_Debug *where)
 {
     (void)where;
     scripts *x = kvs_script_context(L);
-    x->rehook_at = 2 * x->used + HOOK_HEAP_MIN;
-    lua_sethook(L, on_hook, LUA_MASKCOUNT, L == x->L ? (int)(HOOK_WORK_BYTES / x->rehook_at) + 1 : HOOK_COROUTINE);
+    if (x->on_fiber && !x->stop && kvs_fiber_stack_used(x->fiber) > C_STACK_MAX)
+        x->stop = STACK_FULL;
     kvs_script_check(L);
 }
-
-void kvs_script_watch(lua_State *thread) { lua_sethook(thread, on_hook, LUA_MASKCOUNT, 1); }
 
 void kvs_script_check(lua_State *L)
 {
     scripts *x = kvs_script_context(L);
     kvs_script_yield_if_due(x);
-    if (x->slices > x->last_slice)
-        kvs_script_raise(L, "FUNCTION LOAD timeout");
-    if (!x->stop)
+    if (!x->stop && x->slices <= x->last_slice)
         return;
-    kvs_script_watch(L); /* Raise again at the next instruction if pcall catches this. */
-    lua_pushnil(L);
+    lua_sethook(L, on_hook, LUA_MASKCOUNT, 1); /* Raise again at the next instruction if pcall catches this. */
+    lua_pushstring(L, x->stop ? NULL : "FUNCTION LOAD timeout");
     lua_error(L);
 }
 
-void kvs_script_out_of_memory(lua_State *L)
-{
-    scripts *x = kvs_script_context(L);
-    if (!x->stop)
-        x->stop = HEAP_FULL;
-    kvs_script_check(L);
-}
-
-static bool can_allocate(const scripts *x, uint64_t bytes)
-{
-    return x->used <= x->limit && bytes <= x->limit - x->used;
-}
-
-void kvs_script_require_memory(lua_State *L, uint64_t bytes)
-{
-    if (!can_allocate(kvs_script_context(L), bytes))
-        kvs_script_out_of_memory(L);
-}
-
-/* Returns whether an aborted script has spent too long in one C function. Lua hashes only some bytes of a long string,
- * so creating many similar strings, as cjson.decode may, takes quadratic time. A memory error ends such a function. It
- * is the last resort, because lua-cjson then leaks a buffer. */
-static bool is_abort_overdue(scripts *x)
-{
-    if (!x->abort_at_ns)
-        x->abort_at_ns = kvs_coarse_ns() + ABORT_GRACE_NS;
-    return kvs_coarse_ns() > x->abort_at_ns;
-}
-
-/* Lua's allocator, which enforces the script memory limit. It also yields to the event loop, so that garbage collection
- * and C functions that build large values cannot block the server. */
+/* Enforces the memory limit. It wraps LuaJIT's allocator, because malloc may return addresses that LuaJIT cannot
+ * represent. It also yields to the event loop, so that C functions that build large values do not block the server. */
 static void *allocate(void *ctx, void *p, size_t before, size_t n)
 {
     scripts *x = ctx;
-    if (n >= 4096 || ++x->allocations % 64 == 0)
+    if (n >= 4096)
         kvs_script_yield_if_due(x);
-    if (!n) {
-        free(p);
-        x->used -= before;
-        return NULL;
-    }
-    if (n > before && (!can_allocate(x, n - before) || (x->stop && is_abort_overdue(x)))) {
-        if (x->on_fiber && !x->stop) /* Abort the script even if it catches the error. */
-            x->stop = HEAP_FULL;
-        return NULL;
-    }
-    void *resized = realloc(p, n);
-    if (resized)
+    void *resized = n <= before || x->used + (n - before) <= x->limit ? x->allocate(x->heap, p, before, n) : NULL;
+    if (resized || !n) {
         x->used += n - before;
-    if (FC_UNLIKELY(x->used > x->rehook_at))
-        kvs_script_watch(x->L);
-    return resized;
+        return resized;
+    }
+    x->must_close = true;
+    if (x->on_fiber && !x->stop) /* Abort the script even if it catches the error. */
+        x->stop = HEAP_FULL;
+    return NULL;
 }
 
 /* --- the interpreter ---------------------------------------------------------------------------------------------- */
@@ -125,36 +77,30 @@ static int open_libraries(lua_State *L)
     return 0;
 }
 
-/* Lua calls this for an error in a coroutine that is not running, and exits the process if it returns. That happens
- * when there is no memory for the arguments of coroutine.resume. */
-static int on_panic(lua_State *L) { longjmp(kvs_script_context(L)->panic, 1); }
-
-/* Works like lua_cpcall, but returns PANICKED if an error bypassed Lua's handlers. The interpreter is then unusable. */
-static int call_protected(scripts *x, lua_CFunction function, void *arg)
-{
-    if (setjmp(x->panic))
-        return PANICKED;
-    lua_atpanic(x->L, on_panic);
-    return lua_cpcall(x->L, function, arg);
-}
-
 static bool open_interpreter(scripts *x)
 {
-    if (x->L)
-        return true;
-    x->limit = x->rehook_at = SIZE_MAX;
+    if (x->L || !(x->L = luaL_newstate()))
+        return x->L != NULL;
+    x->limit = SIZE_MAX;
     x->last_slice = UINT64_MAX;
-    x->L = lua_newstate(allocate, x);
-    if (x->L && lua_cpcall(x->L, open_libraries, NULL))
+    x->used = (size_t)lua_gc(x->L, LUA_GCCOUNT, 0) * 1024 + (size_t)lua_gc(x->L, LUA_GCCOUNTB, 0);
+    x->allocate = lua_getallocf(x->L, &x->heap);
+    lua_setallocf(x->L, allocate, x);
+    luaJIT_setmode(x->L, 0, LUAJIT_MODE_ENGINE | LUAJIT_MODE_OFF);
+    if (lua_cpcall(x->L, open_libraries, NULL))
         kvs_script_close_interpreter(x);
     return x->L != NULL;
 }
 
 void kvs_script_close_interpreter(scripts *x)
 {
-    if (x->L)
-        lua_close(x->L);
+    if (!x->L)
+        return;
+    lua_setallocf(x->L, x->allocate, x->heap); /* Otherwise LuaJIT would not unmap its heap. */
+    lua_close(x->L);
     x->L = NULL;
+    x->used = 0;
+    x->must_close = false;
 }
 
 void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES])
@@ -180,17 +126,17 @@ int kvs_script_flush_cache(lua_State *L)
 {
     lua_newtable(L);
     lua_setfield(L, LUA_REGISTRYINDEX, SCRIPT_CACHE);
-    return collect_garbage(L);
+    return 0;
 }
 
 static void trim_caches(scripts *x)
 {
-    if (x->used > CACHE_MAX)
+    /* LuaJIT only halves its buffer for building strings in each collection. */
+    for (size_t before = SIZE_MAX; x->used > CACHE_MAX && x->used < before && !x->must_close;) {
+        before = x->used;
         lua_cpcall(x->L, collect_garbage, NULL);
-    if (x->used > CACHE_MAX)
-        lua_cpcall(x->L, kvs_script_flush_cache, NULL);
-    lua_settop(x->L, 0);
-    if (x->used > CACHE_MAX)
+    }
+    if (x->used > CACHE_MAX || x->must_close)
         kvs_script_close_interpreter(x);
 }
 
@@ -203,25 +149,17 @@ bool kvs_script_protect(server *s, lua_CFunction function, void *arg)
         PUT_ERROR(&s->out, NO_MEMORY);
         return false;
     }
-    if (s->settings.script_memory_bytes)
-        x->limit = x->used + s->settings.script_memory_bytes;
-    x->abort_at_ns = 0;
-    int status = call_protected(x, function, arg);
-    x->limit = x->rehook_at = SIZE_MAX;
+    /* The other half is for the replies that the values are made from, and for the script's writes. */
+    x->limit = x->used + (size_t)(x->on_fiber ? x->room : kvs_script_room(s)) / 2;
+    lua_sethook(x->L, on_hook, LUA_MASKCOUNT, HOOK_INSTRUCTIONS);
+    int status = lua_cpcall(x->L, function, arg);
+    x->limit = SIZE_MAX;
     x->last_slice = UINT64_MAX;
-    x->abort_at_ns = UINT64_MAX;
-    lua_sethook(x->L, NULL, 0, 0);
-    if ((status == LUA_ERRMEM || status == PANICKED) && x->on_fiber && !x->stop)
-        x->stop = HEAP_FULL;
     if (status) {
-        bool has_text = status != PANICKED && lua_type(x->L, -1) == LUA_TSTRING;
         s->out.n = from;
         s->out.failed = false;
-        kvs_reply_error(&s->out, "ERR %s", has_text ? lua_tostring(x->L, -1) : "unknown error");
-    }
-    if (status == PANICKED) {
-        kvs_script_close_interpreter(x);
-        return false;
+        kvs_reply_error(&s->out, "ERR %s",
+                        lua_type(x->L, -1) == LUA_TSTRING ? lua_tostring(x->L, -1) : "unknown error");
     }
     lua_settop(x->L, 0);
     trim_caches(x);
@@ -237,69 +175,13 @@ int kvs_script_raise(lua_State *L, const char *format, ...)
     return lua_error(L);
 }
 
-/* --- compilation -------------------------------------------------------------------------------------------------- */
-
-typedef struct source_reader {
-    fc_slice rest;
-    uint64_t until_ns;
-    bool stopped;
-} source_reader;
-
-static uint64_t thread_cpu_ns(void)
-{
-    struct timespec t;
-    clock_gettime(CLOCK_THREAD_CPUTIME_ID, &t);
-    return (uint64_t)t.tv_sec * FC_NS_PER_S + (uint64_t)t.tv_nsec;
-}
-
-/* Implements lua_Reader: returns the next piece of the script's source. Returns NULL early if the script was aborted or
- * compilation takes too long. */
-static const char *read_source(lua_State *L, void *ctx, size_t *n)
-{
-    scripts *x = kvs_script_context(L);
-    source_reader *r = ctx;
-    const char *piece = r->rest.p;
-    kvs_script_yield_if_due(x);
-    r->stopped |= x->on_fiber ? x->stop || x->slices > x->last_slice : thread_cpu_ns() > r->until_ns;
-    if (r->stopped)
-        return NULL;
-    *n = r->rest.n < SOURCE_PIECE ? r->rest.n : SOURCE_PIECE;
-    r->rest = (fc_slice){piece + *n, r->rest.n - *n};
-    return piece;
-}
-
-/* Bytecode is rejected because Lua does not verify it. The limit on the size keeps the lexer's counters from
- * overflowing (CVE-2025-46819). */
-bool kvs_script_compile(lua_State *L, fc_slice source, const char *chunk_name)
-{
-    source_reader r = {.rest = source, .until_ns = thread_cpu_ns() + LOAD_CPU_NS};
-    if ((source.n && source.p[0] == LUA_SIGNATURE[0]) || source.n > FC_STRING_MAX) {
-        lua_pushliteral(L, "the script must be source text of at most 512 MB, not Lua bytecode");
-        return false;
-    }
-    /* Keep the chunk name on the stack, because the parser does not protect it from the garbage collector
-     * (CVE-2025-49844). Lua interns strings, so this is the same object that the parser uses. */
-    lua_pushstring(L, chunk_name);
-    int error = lua_load(L, read_source, &r, chunk_name);
-    lua_remove(L, -2);
-    if (r.stopped) {
-        lua_pop(L, 1);
-        lua_pushliteral(L, "compilation timed out or was stopped");
-    }
-    if (error || r.stopped)
-        return false;
-    lua_getfield(L, LUA_REGISTRYINDEX, ENVIRONMENT);
-    lua_setfenv(L, -2);
-    return true;
-}
-
 /* --- execution ---------------------------------------------------------------------------------------------------- */
 
 /* Lua error handler that records where the error occurred, and leaves the error as it is. */
 static int record_position(lua_State *L)
 {
     lua_Debug frame;
-    for (int level = 1; level <= 4 && lua_getstack(L, level, &frame); level++) {
+    for (int level = 1; level <= 6 && lua_getstack(L, level, &frame); level++) {
         lua_getinfo(L, "Sl", &frame);
         if (frame.currentline > 0 && strcmp(frame.source, OWN_CHUNK)) {
             lua_pushfstring(L, ", on %s:%d.", frame.source, frame.currentline);
@@ -320,15 +202,6 @@ const char *kvs_script_error_text(lua_State *L)
     if (lua_isboolean(L, -1))
         return lua_toboolean(L, -1) ? "ERR true" : "ERR false";
     return lua_isnil(L, -1) ? "ERR nil" : "ERR unknown error: the script raised neither a string nor an error reply";
-}
-
-int kvs_script_pcall(lua_State *L, int argc, int handler)
-{
-    on_hook(L, NULL);
-    int status = lua_pcall(L, argc, 1, handler);
-    if (status == LUA_ERRMEM)
-        kvs_script_out_of_memory(L);
-    return status;
 }
 
 const char *kvs_script_parse_keys(script_call *call)
@@ -394,7 +267,7 @@ void kvs_script_invoke(lua_State *L, script_call *call)
     x->protocol = 2;
     x->random = fc_hash_next(&x->s->rng);
     call->started = true;
-    if (!kvs_script_pcall(L, call->is_function ? 2 : 0, handler)) {
+    if (!lua_pcall(L, call->is_function ? 2 : 0, 1, handler)) {
         kvs_script_put_value(L, &x->s->out, 0);
         return;
     }

@@ -1,173 +1,141 @@
-/* The `cjson` library: the system's lua-cjson, with bounds.
- *
- * lua-cjson allocates its buffers with malloc, outside the script's memory limit. It exits the process if that fails,
- * overflows at 2 GB (CVE-2022-24834), leaks a buffer if Lua raises a memory error, and cannot be interrupted. encode
- * and decode therefore measure their input first, and call the library only if the work is known to fit. */
-#include <lua5.1/lauxlib.h>
+/* The `cjson` library. Decoding and the settings are those of the system's lua-cjson. Its encoder is replaced, because
+ * it allocates outside the memory limit, overflows at 2 GB (CVE-2022-24834), and would write keys in a random order. */
+#include <luajit-2.1/lauxlib.h>
 /* This header needs lua_State. */
 #include <lua5.1/lua-cjson.h>
-#include <stdlib.h>
+#include <math.h>
+#include <stdio.h>
 
 #include "interpreter.h"
 
-#define SHARED "cjson"        /* Lua registry key of the lua-cjson instance behind the global `cjson`. */
-#define BUFFER_MAX (1u << 30) /* lua-cjson doubles its buffer, whose size is an int. */
-#define SMALL_BYTES 4096u     /* A buffer of this size needs no allocation test, and may be kept for the next call. */
-#define NUMBER_BYTES 24u
-/* Limit on the time slices for measuring a value. Encoding takes a similar time, and blocks the event loop. */
-#define MEASURE_SLICES 100u
-
-/* The wrappers' first upvalue is the table of the lua-cjson instance. */
-#define INSTANCE lua_upvalueindex(1)
-
-/* Raises a memory error unless lua-cjson can allocate a buffer of `bytes` bytes. */
-static void require_buffer(lua_State *L, uint64_t bytes)
-{
-    if (bytes <= SMALL_BYTES)
-        return;
-    void *volatile probe = bytes < BUFFER_MAX ? malloc(2 * bytes) : NULL;
-    if (!probe)
-        kvs_script_out_of_memory(L);
-    free(probe);
-}
-
-/* Calls the instance's function `name` on Lua argument 1, and returns the status of lua_pcall. */
-static int call_instance(lua_State *L, const char *name)
-{
-    lua_getfield(L, INSTANCE, name);
-    lua_pushvalue(L, 1);
-    return lua_pcall(L, 1, 1, 0);
-}
-
-/* Returns the result of call_instance to the script, or raises its error with the script's position. */
-static int finish_call(lua_State *L, int status)
-{
-    kvs_script_check(L);
-    if (status == LUA_ERRMEM)
-        kvs_script_out_of_memory(L);
-    return status ? luaL_error(L, "%s", lua_tostring(L, -1)) : 1;
-}
+#define SHARED "cjson" /* Lua registry key of the lua-cjson instance behind the global `cjson`. */
 
 /* --- encoding ----------------------------------------------------------------------------------------------------- */
 
-typedef struct measurement {
-    uint64_t bytes; /* Upper bound on the length of the JSON text. */
-    size_t longest_string;
-    uint64_t last_slice;
-    lua_Integer max_depth, sparse_ratio, sparse_safe;
-} measurement;
+/* The stack indexes at which json_encode keeps the instance's settings and its output. */
+enum { SPARSE_CONVERT = 2, SPARSE_RATIO, SPARSE_SAFE, MAX_DEPTH, PRECISION, INVALID_NUMBERS, OUTPUT };
 
-static void measure_scalar(lua_State *L, measurement *m, int index)
+static void put_text(packer *w, const char *text) { kvs_pack_bytes(w, text, strlen(text)); }
+
+static void refuse(lua_State *L, int index, const char *reason)
 {
-    size_t n;
-    if (lua_type(L, index) != LUA_TSTRING) {
-        m->bytes += NUMBER_BYTES;
-        return;
-    }
-    const unsigned char *p = (const unsigned char *)lua_tolstring(L, index, &n);
-    m->bytes += n + 3;
-    m->longest_string = n > m->longest_string ? n : m->longest_string;
-    for (size_t i = 0; i < n; i++)
-        m->bytes += p[i] < ' ' || p[i] == 0x7f ? 5 : p[i] == '"' || p[i] == '\\' || p[i] == '/';
+    luaL_error(L, "Cannot serialise %s: %s", luaL_typename(L, index), reason);
 }
 
-/* Adds the value on top of the stack to the measurement. */
-static void measure(lua_State *L, measurement *m, int depth)
+static void encode_string(packer *w, int index)
 {
-    if (m->bytes > SMALL_BYTES)
-        kvs_script_require_memory(L, m->bytes);
-    if (!lua_istable(L, -1)) {
-        measure_scalar(L, m, -1);
-        return;
+    static const char SPECIAL[] = "\"\\/\b\f\n\r\t", LETTERS[] = "\"\\/bfnrt";
+    size_t n, plain = 0;
+    const unsigned char *p = (const unsigned char *)lua_tolstring(w->L, index, &n);
+    put_text(w, "\"");
+    for (size_t i = 0; i < n; i++) {
+        if (p[i] >= ' ' && p[i] != 0x7f && p[i] != '"' && p[i] != '\\' && p[i] != '/')
+            continue;
+        const char *special = memchr(SPECIAL, p[i], sizeof SPECIAL - 1);
+        char escape[8] = {'\\', special ? LETTERS[special - SPECIAL] : 0};
+        if (!special)
+            snprintf(escape, sizeof escape, "\\u%04x", p[i]);
+        kvs_pack_bytes(w, p + plain, i - plain);
+        put_text(w, escape);
+        plain = i + 1;
     }
+    kvs_pack_bytes(w, p + plain, n - plain);
+    put_text(w, "\"");
+}
+
+static void encode_number(packer *w, int index)
+{
+    char text[40];
+    double v = lua_tonumber(w->L, index);
+    if (!isfinite(v) && !lua_toboolean(w->L, INVALID_NUMBERS))
+        refuse(w->L, index, "must not be NaN or Inf");
+    snprintf(text, sizeof text, "%.*g", (int)lua_tointeger(w->L, PRECISION), isnan(v) ? NAN : v);
+    put_text(w, !isfinite(v) && lua_isstring(w->L, INVALID_NUMBERS) ? "null" : text);
+}
+
+static void encode_value(packer *w, int depth);
+
+static void encode_pair(packer *w, int depth)
+{
+    if (lua_type(w->L, -2) == LUA_TSTRING) {
+        encode_string(w, -2);
+    } else if (lua_type(w->L, -2) == LUA_TNUMBER) {
+        put_text(w, "\"");
+        encode_number(w, -2);
+        put_text(w, "\"");
+    } else {
+        refuse(w->L, -2, "table key must be a number or string");
+    }
+    put_text(w, ":");
+    encode_value(w, depth);
+}
+
+/* A table is an array if it has keys, all of them are positive integers, and it is not too sparse. */
+static void encode_table(packer *w, int depth)
+{
+    lua_State *L = w->L;
+    lua_Number highest = 0, count = 0, ratio = lua_tonumber(L, SPARSE_RATIO);
     kvs_script_check(L);
-    if (kvs_script_context(L)->slices > m->last_slice)
-        luaL_error(L, "Cannot serialise table: it is too large to encode without blocking the server");
-    if (depth > m->max_depth || !lua_checkstack(L, 3))
+    if (depth > lua_tointeger(L, MAX_DEPTH) || !lua_checkstack(L, 6))
         luaL_error(L, "Cannot serialise, excessive nesting (%d)", depth);
-    lua_Number highest = 0, items = 0;
-    for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1), items++) {
+    for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1), count++) {
         lua_Number key = lua_type(L, -2) == LUA_TNUMBER ? lua_tonumber(L, -2) : 0;
-        if (key > highest && key <= INT_MAX)
-            highest = key;
-        measure_scalar(L, m, -2);
-        measure(L, m, depth + 1);
+        highest = fmax(highest, key >= 1 && key <= INT_MAX && key == floor(key) ? key : HUGE_VAL);
     }
-    /* The holes of a sparse array become "null,", up to the length at which the array counts as excessively sparse. */
-    lua_Number dense = items * (lua_Number)m->sparse_ratio + (lua_Number)m->sparse_safe;
-    m->bytes += 3 + 5 * (uint64_t)(m->sparse_ratio && highest > dense ? dense : highest);
+    bool is_array = count && highest <= INT_MAX;
+    if (is_array && ratio && highest > count * ratio && highest > lua_tonumber(L, SPARSE_SAFE)) {
+        if (!lua_toboolean(L, SPARSE_CONVERT))
+            refuse(L, -1, "excessively sparse array");
+        is_array = false;
+    }
+    put_text(w, is_array ? "[" : "{");
+    for (int i = 0; is_array && i < highest; i++) {
+        lua_rawgeti(L, -1, i + 1);
+        encode_value(w, depth);
+    }
+    if (!is_array)
+        kvs_pack_pairs(w, (size_t)count, encode_pair, depth);
+    w->n -= w->p[w->n - 1] == ',';
+    put_text(w, is_array ? "]" : "}");
 }
 
-/* Sets encode_keep_buffer, and returns its previous value. Turning it off frees the buffer. */
-static bool keep_buffer(lua_State *L, bool keep)
+/* Pops a value, and writes it followed by a comma. */
+static void encode_value(packer *w, int depth)
 {
-    lua_getfield(L, INSTANCE, "encode_keep_buffer");
-    lua_pushvalue(L, -1);
-    lua_call(L, 0, 1);
-    bool before = lua_toboolean(L, -1);
-    lua_pop(L, 1);
-    lua_pushboolean(L, keep);
-    lua_call(L, 1, 0);
-    return before;
+    int type = lua_type(w->L, -1);
+    if (type == LUA_TSTRING)
+        encode_string(w, -1);
+    else if (type == LUA_TNUMBER)
+        encode_number(w, -1);
+    else if (type == LUA_TTABLE)
+        encode_table(w, depth + 1);
+    else if (type == LUA_TBOOLEAN)
+        put_text(w, lua_toboolean(w->L, -1) ? "true" : "false");
+    else if (type == LUA_TNIL || type == LUA_TLIGHTUSERDATA) /* The only light userdata is cjson.null. */
+        put_text(w, "null");
+    else
+        refuse(w->L, -1, "type not supported");
+    put_text(w, ",");
+    lua_pop(w->L, 1);
 }
 
+/* Its upvalue is the lua-cjson instance. */
 static int json_encode(lua_State *L)
 {
+    static const char *const SETTINGS[] = {"encode_sparse_array", "encode_max_depth", "encode_number_precision",
+                                           "encode_invalid_numbers"};
+    char first[512];
+    packer w = {.L = L, .slot = OUTPUT, .p = first, .capacity = sizeof first};
     luaL_argcheck(L, lua_gettop(L) == 1, 1, "expected 1 argument");
-    lua_getfield(L, INSTANCE, "encode_max_depth");
-    lua_call(L, 0, 1);
-    lua_getfield(L, INSTANCE, "encode_sparse_array");
-    lua_call(L, 0, 3);
-    measurement m = {.last_slice = kvs_script_context(L)->slices + MEASURE_SLICES,
-                     .max_depth = lua_tointeger(L, 2),
-                     .sparse_ratio = lua_tointeger(L, 4),
-                     .sparse_safe = lua_tointeger(L, 5)};
-    lua_settop(L, 1);
-    measure(L, &m, 1);
-    kvs_script_require_memory(L, m.bytes);
-    uint64_t buffer = m.bytes + 6 * (uint64_t)m.longest_string; /* It reserves space to escape a whole string. */
-    require_buffer(L, buffer);
-    /* A kept buffer belongs to the instance, so it does not leak after an error. */
-    bool kept = keep_buffer(L, true);
-    int status = call_instance(L, "encode");
-    if (!kept || buffer > SMALL_BYTES) {
-        keep_buffer(L, false);
-        keep_buffer(L, kept);
+    for (size_t i = 0; i < FC_ARRAY_LEN(SETTINGS); i++) {
+        lua_getfield(L, lua_upvalueindex(1), SETTINGS[i]);
+        lua_call(L, 0, i ? 1 : 3);
     }
-    return finish_call(L, status);
-}
-
-/* --- decoding ----------------------------------------------------------------------------------------------------- */
-
-/* Estimates the heap that the decoded form of a JSON text takes, to within a small factor. */
-static uint64_t decoded_bytes(const char *p, size_t n)
-{
-    uint64_t bytes = n;
-    bool quoted = false;
-    for (size_t i = 0; i < n; i++) {
-        quoted ^= p[i] == '"';
-        if (quoted)
-            i += p[i] == '\\';
-        else if (p[i] == '[' || p[i] == '{')
-            bytes += 80;
-        else if (p[i] == ',' || p[i] == ':' || p[i] == '"')
-            bytes += 16;
-    }
-    return bytes;
-}
-
-static int json_decode(lua_State *L)
-{
-    scripts *x = kvs_script_context(L);
-    size_t n, limit = x->limit;
-    luaL_argcheck(L, lua_gettop(L) == 1, 1, "expected 1 argument");
-    const char *text = luaL_checklstring(L, 1, &n);
-    kvs_script_require_memory(L, decoded_bytes(text, n));
-    require_buffer(L, n);
-    x->limit = SIZE_MAX; /* A memory error in the middle of the call would leak the buffer. */
-    int status = call_instance(L, "decode");
-    x->limit = limit;
-    return finish_call(L, status);
+    lua_pushnil(L);
+    lua_pushvalue(L, 1);
+    encode_value(&w, 0);
+    lua_pushlstring(L, w.p, w.n - 1);
+    return 1;
 }
 
 /* --- settings ----------------------------------------------------------------------------------------------------- */
@@ -199,7 +167,7 @@ static int json_new(lua_State *L)
     int instance = lua_gettop(L);
     lua_newtable(L);
     wrap_settings(L, instance, instance + 1);
-    static const luaL_Reg own[] = {{"encode", json_encode}, {"decode", json_decode}, {"new", json_new}};
+    static const luaL_Reg own[] = {{"encode", json_encode}, {"new", json_new}};
     for (size_t i = 0; i < FC_ARRAY_LEN(own); i++) {
         lua_pushvalue(L, instance);
         lua_pushcclosure(L, own[i].func, 1);

@@ -1,11 +1,12 @@
 /* The `cmsgpack` library: MessagePack (https://msgpack.org) without the binary and extension types, as in Redis. */
 #include <float.h>
 #include <math.h>
+#include <stdlib.h>
 
+#include "fc/base/slice.h"
 #include "interpreter.h"
 
 #define PACK_DEPTH_MAX 16 /* As in Redis, more deeply nested tables are packed as nil, which also ends cycles. */
-#define CHECK_VALUES 1024u
 
 enum { /* The first byte of an encoded value. Wider variants of a type follow it, each twice as wide. */
        FIXMAP = 0x80,
@@ -32,15 +33,7 @@ typedef union float_bits {
 
 /* --- packing ------------------------------------------------------------------------------------------------------ */
 
-/* The output is a userdata at stack index `slot`, so it counts towards the script's memory and cannot leak. */
-typedef struct packer {
-    lua_State *L;
-    int slot;
-    char *p;
-    size_t n, capacity;
-} packer;
-
-static void put_bytes(packer *w, const void *p, size_t n)
+void kvs_pack_bytes(packer *w, const void *p, size_t n)
 {
     if (n > w->capacity - w->n) {
         w->capacity += w->capacity + n;
@@ -51,13 +44,37 @@ static void put_bytes(packer *w, const void *p, size_t n)
     w->n += n;
 }
 
+static int compare_slices(const void *a, const void *b)
+{
+    return fc_slice_compare(*(const fc_slice *)a, *(const fc_slice *)b);
+}
+
+void kvs_pack_pairs(packer *w, size_t count, void (*pack_pair)(packer *w, int depth), int depth)
+{
+    size_t start = w->n, found = 0;
+    fc_slice *pairs = lua_newuserdata(w->L, count * sizeof *pairs);
+    for (lua_pushnil(w->L); lua_next(w->L, -3); found++) { /* No Lua code runs, so the table cannot grow. */
+        size_t before = w->n;
+        pack_pair(w, depth);
+        pairs[found].n = w->n - before;
+    }
+    const char *copy = memcpy(lua_newuserdata(w->L, w->n - start), w->p + start, w->n - start);
+    for (size_t i = 0; i < found; copy += pairs[i++].n)
+        pairs[i].p = copy;
+    qsort(pairs, found, sizeof *pairs, compare_slices);
+    w->n = start;
+    for (size_t i = 0; i < found; i++)
+        kvs_pack_bytes(w, pairs[i].p, pairs[i].n);
+    lua_pop(w->L, 2);
+}
+
 /* Writes a type byte, followed by `value` as a big-endian integer of `width` bytes. */
 static void put_head(packer *w, unsigned type, uint64_t value, unsigned width)
 {
     uint8_t bytes[9] = {(uint8_t)type};
     for (unsigned i = width; i > 0; i--, value >>= 8)
         bytes[i] = (uint8_t)value;
-    put_bytes(w, bytes, 1 + width);
+    kvs_pack_bytes(w, bytes, 1 + width);
 }
 
 /* Writes `value` in the narrowest variant of `type`, starting at `width` bytes, that can hold `magnitude`. */
@@ -94,6 +111,13 @@ static void pack_number(packer *w, double v)
 
 static void pack_value(packer *w, int depth);
 
+static void pack_pair(packer *w, int depth)
+{
+    lua_pushvalue(w->L, -2);
+    pack_value(w, depth);
+    pack_value(w, depth);
+}
+
 /* Packs the table on top of the stack: as an array if its keys are 1 to n, and otherwise as a map. */
 static void pack_table(packer *w, int depth)
 {
@@ -101,7 +125,7 @@ static void pack_table(packer *w, int depth)
     int count = 0;
     lua_Number highest = 0;
     kvs_script_check(L);
-    luaL_checkstack(L, 5, "too many arguments");
+    luaL_checkstack(L, 6, "too many arguments");
     for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1), count++) {
         lua_Number key = lua_type(L, -2) == LUA_TNUMBER ? lua_tonumber(L, -2) : 0;
         highest = fmax(highest, key >= 1 && key == floor(key) ? key : HUGE_VAL);
@@ -115,11 +139,7 @@ static void pack_table(packer *w, int depth)
         return;
     }
     put_size(w, (uint64_t)count, FIXMAP, 16, MAP16, 2);
-    for (lua_pushnil(L); lua_next(L, -2);) {
-        lua_pushvalue(L, -2);
-        pack_value(w, depth + 1);
-        pack_value(w, depth + 1);
-    }
+    kvs_pack_pairs(w, (size_t)count, pack_pair, depth + 1);
 }
 
 /* Pops a value and packs it. */
@@ -131,7 +151,7 @@ static void pack_value(packer *w, int depth)
         size_t n;
         const char *p = lua_tolstring(L, -1, &n);
         put_size(w, n, FIXSTR, 32, STR8, 1);
-        put_bytes(w, p, n);
+        kvs_pack_bytes(w, p, n);
     } else if (type == LUA_TNUMBER) {
         pack_number(w, lua_tonumber(L, -1));
     } else if (type == LUA_TTABLE && depth < PACK_DEPTH_MAX) {
@@ -162,7 +182,6 @@ static int msgpack_pack(lua_State *L)
 typedef struct unpacker {
     lua_State *L;
     const char *p, *end;
-    uint32_t values;
 } unpacker;
 
 static const char *take(unpacker *r, uint64_t n)
@@ -203,8 +222,6 @@ static void unpack_string(unpacker *r, uint64_t n) { lua_pushlstring(r->L, take(
 static void unpack_value(unpacker *r)
 {
     lua_State *L = r->L;
-    if (++r->values % CHECK_VALUES == 0)
-        kvs_script_check(L);
     unsigned type = (unsigned)take_integer(r, 1);
     luaL_checkstack(L, 2, "too many return values at once; use unpack_one or unpack_limit instead.");
     if (type < FIXMAP || type >= NEGATIVE_FIXINT) {

@@ -10,8 +10,7 @@ static bool is_word(const char *text, const char *word)
     return fc_slice_is_nocase((fc_slice){text, strlen(text)}, word);
 }
 
-/* Time limits, in slices of 10 ms. Unlike a clock, these do not run out while the process is not scheduled. */
-#define COMPILE_SLICES 500u
+/* The time limit, in slices of 10 ms. Unlike a clock, it does not run out while the process is not scheduled. */
 #define RUN_SLICES 50u
 
 const char *kvs_library_push_lower(lua_State *L, fc_slice text)
@@ -132,13 +131,12 @@ void kvs_library_load(lua_State *L, fc_slice body, bool timed)
     lua_newtable(L);
     int functions = lua_gettop(L), environment = functions + 1;
     push_loading_environment(L);
-    x->last_slice = timed ? x->slices + COMPILE_SLICES : UINT64_MAX;
     if (!kvs_script_compile(L, body, "@user_function"))
         kvs_script_raise(L, "Error compiling function: %s", lua_tostring(L, -1));
     lua_pushvalue(L, environment);
     lua_setfenv(L, -2);
     x->last_slice = timed ? x->slices + RUN_SLICES : UINT64_MAX;
-    int status = kvs_script_pcall(L, 0, 0);
+    int status = lua_pcall(L, 0, 1, 0);
     x->last_slice = UINT64_MAX;
     if (status)
         kvs_script_raise(L, "Error registering functions: %s", kvs_script_error_text(L));

@@ -152,6 +152,8 @@ static const fc_slice *read_arguments(lua_State *L, fc_slice *few, const char **
         args[i].p = lua_tolstring(L, i + 1, &args[i].n);
         if (!args[i].p)
             *error = "ERR Lua redis lib command arguments must be strings or integers";
+        else if (args[i].n > FC_STRING_MAX)
+            *error = "ERR The arguments of a script's command must not exceed 512 MB each";
     }
     return *error ? NULL : args;
 }
@@ -172,6 +174,7 @@ static int call(lua_State *L, bool raise)
     kvs_script_check(L);
     if (x->reply.failed)
         return fail(L, "ERR The reply to a script's command must not exceed limits.output", true);
+    lua_settop(L, 0); /* The arguments may have filled the stack. */
     kvs_script_push_reply(L, x->reply.p);
     return raise && x->reply.p[0] == FC_RESP_ERROR ? lua_error(L) : 1;
 }

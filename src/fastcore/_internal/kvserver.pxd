@@ -164,7 +164,6 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         uint32_t snapshot_interval_ms, slowlog_threshold_us, slowlog_max_len
         bint scripting_disabled
         uint32_t script_busy_ms
-        uint64_t script_memory_bytes
         uint16_t port
         char *host
         char *master_name

@@ -107,7 +107,6 @@ class Node:
         slowlog_max_len: Maximum number of SLOWLOG entries.
         scripting: False makes EVAL and SCRIPT return an error.
         script_busy: Seconds that a script may run before other clients receive BUSY. 0: they keep waiting.
-        script_memory_bytes: Limits a script's Lua heap. 0: no limit.
         host: The host announced to clients.
         master_name: The name under which SENTINEL reports the leader.
         port: The port announced to clients.
@@ -175,7 +174,6 @@ class Node:
         incoming: ServerContext | None = None,
         scripting: bool = True,
         script_busy: float = 5,
-        script_memory_bytes: int = ...,
         progress: memoryview | None = None,
         eviction: str = "noeviction",
     ) -> None: ...

@@ -187,7 +187,6 @@ cdef class Node:
         slowlog_max_len: Maximum number of SLOWLOG entries.
         scripting: False makes EVAL and SCRIPT return an error.
         script_busy: Seconds that a script may run before other clients receive BUSY. 0: they keep waiting.
-        script_memory_bytes: Limits a script's Lua heap. 0: no limit.
         host: The host announced to clients.
         master_name: The name under which SENTINEL reports the leader.
         port: The port announced to clients.
@@ -225,7 +224,7 @@ cdef class Node:
                  str notify_events="",
                  uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), on_message=None,
                  double stall=0.25, leaderless=(), Context outgoing=None, Context incoming=None,
-                 bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20,
+                 bint scripting=True, double script_busy=5,
                  uint64_t[::1] progress=None, alternate_secret=None, alternate_password=None, bint replicated=False,
                  str cluster_id="", double failover=0, str eviction="noeviction"):
         cdef fc_kv_settings settings
@@ -264,7 +263,6 @@ cdef class Node:
         settings.slowlog_max_len = slowlog_max_len
         settings.scripting_disabled = not scripting
         settings.script_busy_ms = <uint32_t>round(script_busy * 1000)
-        settings.script_memory_bytes = script_memory_bytes
         settings.port = port
         copy_string(settings.host, host, FC_KV_HOST_MAX, "a host")
         copy_string(settings.master_name, master_name, FC_KV_MASTER_NAME_MAX, "a master name")

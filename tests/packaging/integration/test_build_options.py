@@ -25,14 +25,16 @@ def fail_to_build(directory: Path, **variables: str) -> str:
 
 
 def test_build_error_lists_the_missing_c_headers_and_the_apt_packages_that_provide_them(tmp_path: Path) -> None:
-    error = fail_to_build(tmp_path, CPATH=hide_headers(tmp_path, "lua5.1/lua.h", "nghttp2/nghttp2.h"))
-    assert "missing C headers: nghttp2/nghttp2.h, lua5.1/lua.h." in error
-    assert "apt-get install libnghttp2-dev liblua5.1-0-dev\n" in error
+    error = fail_to_build(
+        tmp_path, CPATH=hide_headers(tmp_path, "brotli/encode.h", "nghttp2/nghttp2.h", "luajit-2.1/lua.h")
+    )
+    assert "missing C headers: nghttp2/nghttp2.h, brotli/encode.h." in error
+    assert "apt-get install libnghttp2-dev libbrotli-dev\n" in error
     assert "FASTCORE_BUILD=toolkit" in error
 
 
 def test_partial_build_requires_only_the_headers_of_its_modules(tmp_path: Path) -> None:
-    hidden = hide_headers(tmp_path, "lua5.1/lua.h", "zlib.h")
+    hidden = hide_headers(tmp_path, "brotli/encode.h", "zlib.h")
     assert "apt-get install zlib1g-dev\n" in fail_to_build(tmp_path, CPATH=hidden, FASTCORE_MODULES="websocket")
 
 

@@ -9,8 +9,6 @@ from pathlib import Path
 
 C_SOURCES = Path(__file__).parents[3] / "cext"
 LOCALE_DEPENDENT = re.compile(r"<ctype\.h>|\b(strn?casecmp|strcasestr|strcoll)\(")
-# Lua's character classes use <ctype.h> only for ASCII characters, whose classes are the same in every locale.
-ALLOWED = {"kv/scripting/patterns.c"}
 
 
 def test_c_code_does_not_call_locale_dependent_character_functions() -> None:
@@ -19,4 +17,4 @@ def test_c_code_does_not_call_locale_dependent_character_functions() -> None:
         for path in C_SOURCES.rglob("*.[ch]")
         if LOCALE_DEPENDENT.search(path.read_text())
     }
-    assert found == ALLOWED, "use the ASCII functions of fc/base/slice.h instead"
+    assert not found, "use the ASCII functions of fc/base/slice.h instead"

@@ -113,9 +113,6 @@ typedef struct fc_kv_settings {
     uint32_t slowlog_max_len;
     bool scripting_disabled;
     uint32_t script_busy_ms; /* Clients receive BUSY once a script has run this long. 0: they keep waiting. */
-    /* Limit for a script's Lua heap. The same limit applies separately to the data that it adds to the keyspace. 0: no
-     * limit. */
-    uint64_t script_memory_bytes;
     /* The server stores here the ID of the log entry that it is replaying, or zeros. Point it at shared memory to find
      * out which entry caused a crash. May be NULL. */
     volatile fc_kv_entry_id *progress;

@@ -300,7 +300,6 @@ def open_node(
         slowlog_max_len=settings.slowlog.max_len,
         scripting=settings.scripting.enabled,
         script_busy=settings.scripting.busy_threshold / 1000,
-        script_memory_bytes=settings.scripting.memory,
         host=announced.host,
         port=announced.port,
         master_name=settings.master_name,

@@ -33,8 +33,14 @@ def count_leader_changes(nodes: list[KvProcess]) -> list[int]:
 
 
 def make_slow_command(node: KvProcess, name: str) -> list[object]:
-    """Store a sorted set, and return a command that takes about SLOW_SECONDS to combine it with itself."""
+    """Return a command that takes about SLOW_SECONDS, and store the sorted set that it may combine with itself."""
     with node.client() as client:
+        if name == "EVAL":  # One call of a library function, which takes quadratic time and cannot be interrupted.
+            client.config_set("busy-reply-threshold", 0)
+            script = "return {('('):rep(ARGV[1]):find('%b()') or 'none'}"
+            began = time.monotonic()
+            client.eval(script, 0, 20_000)
+            return [name, script, 0, int(20_000 * (SLOW_SECONDS / (time.monotonic() - began)) ** 0.5)]
         client.zadd("z", {str(number): number for number in range(50_000)})
         began = time.monotonic()
         client.zunionstore("out", ["z"] * 100)
@@ -42,7 +48,9 @@ def make_slow_command(node: KvProcess, name: str) -> list[object]:
     return [name, *["out"] * (name == "ZUNIONSTORE"), count, *["z"] * count]
 
 
-@pytest.mark.parametrize(("role", "name"), [("leader", "ZUNION"), ("follower", "ZUNION"), ("follower", "ZUNIONSTORE")])
+@pytest.mark.parametrize(
+    ("role", "name"), [("leader", "ZUNION"), ("follower", "ZUNION"), ("follower", "ZUNIONSTORE"), ("follower", "EVAL")]
+)
 def test_slow_command_causes_no_election_and_no_errors(cluster: KvCluster, role: str, name: str) -> None:
     """One node is down, so the leader also depends on the other follower for its quorum."""
     leader, (follower, absent) = cluster.leader(), cluster.followers()

@@ -46,6 +46,14 @@ def test_script_empties_a_backlog_of_jobs(client: Any) -> None:
     assert client.dbsize() == 0
 
 
+@pytest.mark.full
+def test_script_deletes_a_million_keys_that_it_reads_into_a_table(client: Any) -> None:
+    fill = "for i = 1, 1e6 do local id = ('%040d'):format(i) redis.call('sadd', 'ids', id) redis.call('set', id, i) end"
+    client.eval(fill, 0)
+    client.eval("for _, id in ipairs(redis.call('smembers', 'ids')) do redis.call('del', id) end", 0)
+    assert client.dbsize() == 1
+
+
 def test_transaction_may_exceed_16_megabytes(client: Any) -> None:
     transaction = client.pipeline()
     for number in range(2000):

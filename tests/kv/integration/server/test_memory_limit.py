@@ -138,6 +138,32 @@ def test_writes_that_exceed_the_process_memory_are_rejected(tmp_path: Path) -> N
 
 
 @pytest.mark.full
+def test_script_whose_values_exceed_the_process_memory_has_no_effect(tmp_path: Path) -> None:
+    wide = "local t = {('x'):rep(1000)} for i = 1, 15 do t = {t, t, t, t, t, t} end "
+    node = SmallProcess(tmp_path)
+    try:
+        with node.client() as client:
+            for script in [
+                "local t = {} while true do t[#t + 1] = ('x'):rep(1000000) .. #t end",
+                "pcall(string.rep, 'x', 2^30)",
+                "coroutine.wrap(function() return ('x'):rep(2^30) end)()",
+                "local t, f = {}, function() coroutine.yield() end "
+                "for i = 1, 1e6 do t[i] = coroutine.wrap(f) t[i](unpack({}, 1, 7000)) end",
+                wide + "cjson.encode(t)",
+                wide + "cmsgpack.pack(t)",
+                "cjson.encode_sparse_array(false, 0) cjson.encode({[2^31 - 1] = 1})",
+                "cjson.decode('[' .. ('[],'):rep(1e7) .. '1]')",
+            ]:
+                with pytest.raises(redis.ResponseError, match=r"server's memory.*no effect"):
+                    client.eval("redis.call('set', 'written', 1) " + script, 0)
+                assert client.eval("return redis.call('exists', 'written')", 0) == 0
+            with pytest.raises(redis.ResponseError, match="server's memory"):
+                client.function_load("#!lua name=l\nlocal s = ('x'):rep(1e9)")
+    finally:
+        node.kill()
+
+
+@pytest.mark.full
 def test_consumer_groups_cannot_exhaust_the_process_memory(tmp_path: Path) -> None:
     def read(client: redis.Redis, number: int) -> bool:
         try:

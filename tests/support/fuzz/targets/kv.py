@@ -32,7 +32,6 @@ password: {SECRET}
 acl_file: users.acl
 notify_keyspace_events: KEA
 limits: {{request: 256KB, output: 1MB, memory: 16MB}}
-scripting: {{memory: 8MB}}
 """
 # The fuzzer's user may do anything except stop the server or lock the harness out.
 USERS = """user app on >secret ~* &* +@all -shutdown -client|pause -client|kill -config|set -acl|setuser -acl|deluser -acl|load

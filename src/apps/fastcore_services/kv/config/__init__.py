@@ -130,10 +130,6 @@ class Scripting(Section):
     busy_threshold: Annotated[Duration, Field(le=86_400_000)] = 5000
     """Other clients wait while a script runs, and receive `BUSY` once it has run this long. 0: they keep waiting.
     Redis calls it `busy-reply-threshold`."""
-    memory: Annotated[Size, Field(ge=1 << 20)] = 128 << 20
-    """Memory limit for one Lua script. It applies separately to the Lua heap, including uncollected garbage, and to the
-    data that the script adds to the store. A script that exceeds it fails without any effect.
-    """
 
 
 ReadConsistency = Literal["linearizable", "lease", "any"]
