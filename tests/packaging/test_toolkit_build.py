@@ -7,8 +7,10 @@ import sysconfig
 from pathlib import Path
 
 import pytest
+import redis
 
 from fastcore_client._shared.exits import UNAVAILABLE
+from tests.kv.support.process import KvProcess
 from tests.support.installation import BUILD_SECONDS, Installation, build_environ, hide_headers, run_build
 from tests.support.processes import ROOT
 
@@ -76,3 +78,30 @@ def test_library_only_build_has_working_modules_and_refuses_to_start_services(so
         )
         assert done.returncode == UNAVAILABLE and "Traceback" not in done.stderr, done.stderr
         assert "needs a full build" in done.stderr
+
+
+def test_server_built_without_lua_refuses_scripts_and_runs_transactions(source: Path, tmp_path: Path) -> None:
+    hidden = hide_headers(tmp_path, "luajit-2.1/lua.h", "luajit-2.1/lauxlib.h")
+    environ = build_environ(CC=str(source / "cc"), CPATH=hidden, FASTCORE_MODULES="kvserver")
+    run_build(sys.executable, "setup.py", "build_ext", "-b", tmp_path, "-t", tmp_path, cwd=source, env=environ)
+    (module,) = tmp_path.glob("fastcore/_internal/kvserver.*.so")
+    assert b"libluajit" not in module.read_bytes()
+
+    class WithoutLua(KvProcess):
+        def command_line(self) -> list[str]:
+            main = f"import runpy, fastcore._internal as package; package.__path__.insert(0, '{module.parent}')\n"
+            main += "runpy.run_module('fastcore_services.cli.main', run_name='__main__')"
+            return [sys.executable, "-c", main, *super().command_line()[3:]]
+
+    node = WithoutLua(tmp_path)
+    try:
+        with node.client() as client:
+            for command in ("EVAL x 0", "FCALL f 0", "SCRIPT LOAD x", "FUNCTION LOAD x", "FUNCTION STATS"):
+                with pytest.raises(redis.ResponseError, match="built without LuaJIT"):
+                    client.execute_command(*command.split())
+            transaction = client.pipeline()
+            for number in range(1000):  # These could exhaust the memory, so they run in a trial, as scripts do.
+                transaction.setrange("key", number, "x")
+            assert transaction.execute() == list(range(1, 1001))
+    finally:
+        node.stop()

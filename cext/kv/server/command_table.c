@@ -27,13 +27,13 @@ static const fc_command *const KEYED[] = {&kvs_eval_command,       &kvs_evalsha_
  * used during connection setup. */
 static const fc_command *find_server_command(fc_slice name)
 {
+    for (size_t i = 0; i < FC_ARRAY_LEN(KEYED); i++)
+        if (arg_is(name, KEYED[i]->name))
+            return KEYED[i];
     for (size_t i = 0; i < FC_ARRAY_LEN(SERVER_COMMANDS); i++)
         for (const server_command *c = SERVER_COMMANDS[i]; c->c.name; c++)
             if (arg_is(name, c->c.name))
                 return &c->c;
-    for (size_t i = 0; i < FC_ARRAY_LEN(KEYED); i++)
-        if (arg_is(name, KEYED[i]->name))
-            return KEYED[i];
     return NULL;
 }
 

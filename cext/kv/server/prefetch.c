@@ -20,10 +20,10 @@ static inline const char *read_count(const char *p, const char *end, uint32_t *v
     return end - p >= 2 && *p == '\r' ? p + 2 : NULL;
 }
 
-/* Sets *key to a request's first argument, which is usually its key. Returns the end of the request, or NULL. */
+/* Sets *key to a request's first argument, which is usually its key, or to a script's first key. Returns the end of the request, or NULL. */
 static const char *read_key(const char *p, const char *end, fc_slice *key)
 {
-    uint32_t argc, n;
+    uint32_t argc, n, key_at = 1;
     p = *p == '*' ? read_count(p + 1, end, &argc) : NULL;
     if (p == NULL || argc > ARGS_MAX)
         return NULL;
@@ -31,7 +31,9 @@ static const char *read_key(const char *p, const char *end, fc_slice *key)
         p = p < end && *p == '$' ? read_count(p + 1, end, &n) : NULL;
         if (p == NULL || n + 2 > (size_t)(end - p))
             return NULL;
-        if (i == 1)
+        if (i == 0 && n >= 4 && (!memcmp(p, "EVAL", 4) || !memcmp(p, "eval", 4)))
+            key_at = 3;
+        if (i == key_at)
             *key = (fc_slice){p, n};
         p += n + 2;
     }
