@@ -33,7 +33,7 @@ static bool returns_fallible_call(fc_slice code)
 {
     static const char API[] = "return redis.";
     if (fc_arg_starts_with(code, API))
-        return code.p[strlen(API) + strspn(code.p + strlen(API), "abcdefghijklmnopqrstuvwxyz_1")] == '(';
+        return code.p[strlen(API) + strspn(code.p + strlen(API), NAME_BYTES)] == '(';
     return fc_arg_starts_with(code, "return cjson.decode(") || fc_arg_starts_with(code, "return cjson.encode(");
 }
 
@@ -59,7 +59,7 @@ static void push_translated(lua_State *L, fc_slice source)
             p += strlen("return ");
             open = 0;
         } else if (!n) {
-            n = 1;
+            n = strspn(p, NAME_BYTES) ?: 1;
             open += open >= 0 && *p == '(';
             if (open > 0 && *p == ')' && !--open) {
                 luaL_addchar(&out, ')');

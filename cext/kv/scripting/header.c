@@ -84,7 +84,7 @@ void kvs_library_check_name(lua_State *L)
 {
     size_t n;
     const char *name = lua_tolstring(L, -1, &n);
-    if (!n || strspn(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_") != n)
+    if (!n || strspn(name, NAME_BYTES) != n)
         kvs_script_raise(L, "Library names can only contain letters, numbers, or underscores(_) and must be at least "
                             "one character long");
 }

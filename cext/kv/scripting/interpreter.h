@@ -19,6 +19,7 @@
 
 #define SCRIPT_NAME_BYTES 41u /* Size of a SHA1 digest in hexadecimal, plus a NUL. */
 #define OWN_CHUNK "=sandbox"  /* Chunk name of the server's own Lua code. */
+#define NAME_BYTES "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_"
 
 /* Keys of the Lua registry. */
 #define ENVIRONMENT "environment" /* The read-only globals. */

@@ -20,7 +20,8 @@ static inline const char *read_count(const char *p, const char *end, uint32_t *v
     return end - p >= 2 && *p == '\r' ? p + 2 : NULL;
 }
 
-/* Sets *key to a request's first argument, which is usually its key, or to a script's first key. Returns the end of the request, or NULL. */
+/* Sets *key to a request's first argument, which is usually its key, or to a script's first key. Returns the end of the
+ * request, or NULL. */
 static const char *read_key(const char *p, const char *end, fc_slice *key)
 {
     uint32_t argc, n, key_at = 1;

@@ -76,6 +76,7 @@ SCRIPTS = [
     r"""return {'\.\-\x41\z \65\\\'', "'\d\"", [[\d']], [=[]]\d]=]} -- it's""",
     "--[[ ' ]] local s = 'return redis.call(' -- return redis.call(\nreturn redis.call('echo', s .. (')')):byte(1, 2)",
     "return {tostring(1e15), 2^53 .. '', 1/3 .. '', ('%d %5.2f %x'):format(2^53, 1.005, 2^40), math.mod(7, 4)}",
+    "local to_return = 1 local copy = to_return redis.call('ping') return copy",
     "return type(coroutine.wrap(function() end)) .. tostring(pcall(coroutine.wrap, type))",
 ]
 
