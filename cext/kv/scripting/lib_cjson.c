@@ -159,15 +159,26 @@ static void wrap_settings(lua_State *L, int instance, int wrapper)
     }
 }
 
+/* Replaces encode_keep_buffer, because json_encode never keeps one. */
+static int json_keep_buffer(lua_State *L)
+{
+    lua_pushboolean(L, false);
+    return 1;
+}
+
 /* Pushes a new lua-cjson instance, and then the table through which scripts use it. */
 static int json_new(lua_State *L)
 {
     lua_pushcfunction(L, luaopen_cjson);
     lua_call(L, 0, 1);
     int instance = lua_gettop(L);
+    lua_getfield(L, instance, "encode_keep_buffer"); /* Free the buffer of its unused encoder. */
+    lua_pushboolean(L, false);
+    lua_call(L, 1, 0);
     lua_newtable(L);
     wrap_settings(L, instance, instance + 1);
-    static const luaL_Reg own[] = {{"encode", json_encode}, {"new", json_new}};
+    static const luaL_Reg own[] = {
+        {"encode", json_encode}, {"encode_keep_buffer", json_keep_buffer}, {"new", json_new}};
     for (size_t i = 0; i < FC_ARRAY_LEN(own); i++) {
         lua_pushvalue(L, instance);
         lua_pushcclosure(L, own[i].func, 1);
@@ -183,7 +194,6 @@ void kvs_script_reset_cjson(lua_State *L)
                                    "json.encode_max_depth(1000)\n"
                                    "json.decode_max_depth(1000)\n"
                                    "json.encode_number_precision(14)\n"
-                                   "json.encode_keep_buffer(true)\n"
                                    "json.encode_invalid_numbers(false)\n"
                                    "json.decode_invalid_numbers(true)\n";
     if (luaL_loadbuffer(L, DEFAULTS, sizeof DEFAULTS - 1, OWN_CHUNK))
