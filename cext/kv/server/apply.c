@@ -193,6 +193,7 @@ static void process_items(shard *sh, const batch *b, bool rejected, const char *
 {
     server *s = sh->s;
     client *before = s->current;
+    uint32_t replied = 0;
     kvs_start_timing(s);
     for (uint32_t i = b->first; i < b->count;) {
         client *c = b->items[i].client;
@@ -219,11 +220,13 @@ static void process_items(shard *sh, const batch *b, bool rejected, const char *
             kvs_client_order_reply(c, it->reply_seq, from);
         } while (i < b->count && b->items[i].client == c && s->out.n - begin < OUT_FLUSH_BYTES && !s->out.failed);
         kvs_client_deliver(c, begin);
+        replied += completed;
         bool recheck = c->login.recheck && !c->conn.dead; /* Completion may free a closed client. */
         kvs_client_complete_pending(c, completed);
         if (FC_UNLIKELY(recheck))
             kvs_acl_enforce(c);
     }
+    kvs_record_latency(s, b->read_ns, b->read_ns ? replied : 0);
     s->current = before;
     if (before)
         s->out.protocol = before->protocol;

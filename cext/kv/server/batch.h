@@ -76,6 +76,7 @@ typedef struct batch {
     fc_grow unlogged; /* Arguments of commands that are not logged: reads and server commands. */
     item *items;
     uint32_t count, capacity;
+    uint64_t read_ns;        /* Monotonic time at which its first request was read. */
     size_t accounted_bytes;  /* Bytes of this batch that have been added to server.batches.waiting_bytes. */
     fc_kv_write write;       /* The strictest durability requested by any write in the batch. */
     uint32_t arguments;      /* Number of arguments of the commands that kvs_batch_add has added. */

@@ -366,6 +366,7 @@ static size_t process_requests(client *c, const char *p, size_t n)
     /* `prefetched` starts at 1 so that the first request does not trigger key prefetching, which only helps
      * pipelines. */
     size_t at = 0, begin = s->out.n, prefetched = 1;
+    uint32_t replied = 0;
     s->current = c;
     c->processing = true;
     s->out.protocol = c->protocol;
@@ -395,6 +396,7 @@ static size_t process_requests(client *c, const char *p, size_t n)
         if (c->request.argc && !kvs_handle_request(c))
             break;
         at += (size_t)used;
+        replied += !c->pending && !c->blocked;
         /* Each read can hold 20,000 requests, so a flood of connections could keep the node busy writing errors. */
         if (FC_UNLIKELY(!c->authenticated) && s->out.n > begin + UNAUTHENTICATED_OUT_MAX) {
             s->stats.too_slow++;
@@ -410,6 +412,7 @@ static size_t process_requests(client *c, const char *p, size_t n)
     }
     s->current = NULL;
     c->processing = false;
+    kvs_record_latency(s, c->pipeline.read_ns, replied);
     kvs_client_deliver(c, begin);
     return at;
 }
@@ -465,6 +468,7 @@ static void receive(client *c)
         return;
     }
     s->stats.bytes_in += (uint64_t)got;
+    c->pipeline.read_ns = fc_monotonic_ns();
     c->info.last_input_ms = fc_loop_now_ms(s->loop);
     if (c->closing) {
         /* Discard the input, because the connection is being closed. */

@@ -86,6 +86,7 @@ typedef struct pipeline_state {
     bool logs_messages;   /* They may put Pub/Sub messages in the log, so a later PUBLISH must follow through it. */
     bool relays_messages; /* They include a PUBLISH that bypasses the log, which a logged one could overtake. */
     bool caught_up;       /* The ITEM_BARRIER of the next request has completed. */
+    uint64_t read_ns;     /* Monotonic time at which the latest requests were read. */
 } pipeline_state;
 
 /* See commands/transaction.c. */

@@ -113,6 +113,8 @@ uint64_t kvs_timing_ns(const server *s);
 void kvs_start_timing(server *s);
 /* Charges the elapsed time to `command`, and returns whether SLOWLOG or LATENCY must record it. */
 bool kvs_record_timing(server *s, const fc_command *command, uint64_t *took_us);
+/* Records that requests which were read at the monotonic time `since_ns` have been replied to. */
+void kvs_record_latency(server *s, uint64_t since_ns, uint32_t requests);
 /* Returns server.args with capacity for `argc` arguments, or NULL if memory is exhausted. */
 fc_slice *kvs_reserve_args(server *s, uint32_t argc);
 

@@ -25,6 +25,8 @@ void kvs_shard_on_enqueued(shard *sh, batch *b, client *c)
     c->replies.last_seq++;
     c->pipeline.last_shard = sh->number;
     c->pending++;
+    if (!b->read_ns && !c->call && !c->blocked)
+        b->read_ns = c->pipeline.read_ns;
     c->pipeline.only_reads = b->state == BATCH_READS;
     sh->s->batches.waiting_bytes += batch_bytes(b) - b->accounted_bytes;
     b->accounted_bytes = batch_bytes(b);
@@ -239,6 +241,7 @@ static void link_effects(shard *sh, batch *output, uint32_t next_item)
     output->state = BATCH_EFFECTS;
     output->write = input->write;
     output->on_follower = input->on_follower;
+    output->read_ns = input->read_ns;
     output->settings_version = input->settings_version;
     output->accounted_bytes = batch_bytes(output);
     sh->s->batches.waiting_bytes += output->accounted_bytes;

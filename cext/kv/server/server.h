@@ -66,7 +66,8 @@ typedef struct command_timing {
     uint64_t last_ns; /* Time of `timing_clock` at the end of the last command. */
     /* The clock that times commands. It has a low resolution, unless SLOWLOG or LATENCY need short durations. */
     clockid_t clock;
-    uint64_t reported_us; /* SLOWLOG or LATENCY record commands that take at least this long. */
+    uint64_t reported_us;                   /* SLOWLOG or LATENCY record commands that take at least this long. */
+    uint64_t request_us[FC_WAL_SYNC_CELLS]; /* See fc_kvserver_request_times. */
 } command_timing;
 
 /* The batches of all shards (batch.c). */

@@ -24,3 +24,12 @@ bool kvs_record_timing(server *s, const fc_command *command, uint64_t *took_us)
     count_of(&s->counts, command)->took_us += *took_us;
     return *took_us >= s->timing.reported_us;
 }
+
+void kvs_record_latency(server *s, uint64_t since_ns, uint32_t requests)
+{
+    if (requests)
+        fc_hist_record_many(FC_WAL_SYNC_US, s->timing.request_us, (fc_monotonic_ns() - since_ns) / FC_NS_PER_US + 1,
+                            requests);
+}
+
+const uint64_t *fc_kvserver_request_times(const fc_kvserver *s) { return s->timing.request_us; }

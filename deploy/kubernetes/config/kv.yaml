@@ -5,6 +5,7 @@ peers:
   - 1=kv-1.kv-nodes.${POD_NAMESPACE}.svc:6382
   - 2=kv-2.kv-nodes.${POD_NAMESPACE}.svc:6382
   - 3=kv-3.kv-nodes.${POD_NAMESPACE}.svc:6382
+follower_role: master  # Applications reach any of the nodes under one name.
 peer_listen: ":6382"
 peer_secret: ${KV_PEER_SECRET}
 listen: [":6380"]

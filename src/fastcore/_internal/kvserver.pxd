@@ -179,7 +179,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         fc_securer *outgoing
         fc_securer *incoming
         uint32_t linger_ms, stall_ms, election_ms, failover_ms
-        bint replicated
+        bint replicated, followers_are_masters
         char cluster_id[16]
         fc_kv_read read
         const fc_kv_rule *rules
@@ -247,6 +247,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
     void fc_kvserver_free(fc_kvserver *s)
     fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     void fc_kvserver_log_report(const fc_kvserver *s, fc_wal_report *out)
+    const uint64_t *fc_kvserver_request_times(const fc_kvserver *s)
     const char *fc_kvserver_node_id(const fc_kvserver *s)
 
 

@@ -122,6 +122,7 @@ class Node:
         replicated: Whether the cluster has one data group, for which every node serves ordinary Redis clients.
         cluster_id: The cluster ID, if it is known; see `set_cluster_id`. Replicated mode needs it for its hash seed.
         election: The Raft election timeout in seconds.
+        followers_are_masters: In replicated mode, whether ROLE reports followers as masters too.
         failover: In replicated mode, seconds for which requests wait for a leader. 0: six election timeouts.
         stall: Seconds that a leader waits for its disk before it transfers its leadership.
         on_message: Called with the sender's ID and the payload of each `send_message` from another node.
@@ -164,6 +165,7 @@ class Node:
         stall: float = 0.25,
         election: float = 0.75,
         replicated: bool = False,
+        followers_are_masters: bool = False,
         cluster_id: str = "",
         failover: float = 0,
         read: Literal["linearizable", "lease", "any"] = "linearizable",
@@ -299,8 +301,8 @@ class Node:
         `error`, `snapshot_error` and `leaderless_error` are negative error codes, or 0. `ready` is true if the node can
         serve or redirect a command on any key.
         """
-    def sync_times(self) -> dict[float, int]:
-        """Return a histogram of all log fsyncs, as a mapping from approximate seconds to a count."""
+    def durations(self) -> tuple[dict[float, int], dict[float, int]]:
+        """Return histograms of all log fsyncs and of all requests, as mappings from approximate seconds to a count."""
 
 def crdt_merge(first: bytes, first_horizon: int, second: bytes, second_horizon: int) -> bytes:
     """Merge two replicas' serialized CRDT values of one key, and return the result. b"" means that the key is absent.

@@ -161,6 +161,14 @@ cdef bytes decode_cluster_id(str cluster_id):
     return raw
 
 
+cdef dict read_histogram(const uint64_t *cells):
+    # Represent each bucket by a duration just above its lower bound (17/16 of it), in seconds. If the caller recorded
+    # the exact bound in another histogram, it could be counted one bucket too low.
+    cdef int i
+    return {fc_hist_floor(FC_WAL_SYNC_US, i) * 17 / 16e6: cells[FC_HIST_FIRST + i]
+            for i in range(FC_WAL_SYNC_CELLS - FC_HIST_FIRST) if cells[FC_HIST_FIRST + i] > 0}
+
+
 @cython.final
 @cython.no_gc_clear  # __dealloc__ uses self.disk and self.reactor, so the garbage collector must not clear them first.
 cdef class Node:
@@ -202,6 +210,7 @@ cdef class Node:
         replicated: Whether the cluster has one data group, for which every node serves ordinary Redis clients.
         cluster_id: The cluster ID, if it is known; see `set_cluster_id`. Replicated mode needs it for its hash seed.
         election: The Raft election timeout in seconds.
+        followers_are_masters: In replicated mode, whether ROLE reports followers as masters too.
         failover: In replicated mode, seconds for which requests wait for a leader. 0: six election timeouts.
         stall: Seconds that a leader waits for its disk before it transfers its leadership.
         on_message: Called with the sender's ID and the payload of each `send_message` from another node.
@@ -226,6 +235,7 @@ cdef class Node:
                  double stall=0.25, leaderless=(), Context outgoing=None, Context incoming=None,
                  bint scripting=True, double script_busy=5,
                  uint64_t[::1] progress=None, alternate_secret=None, alternate_password=None, bint replicated=False,
+                 bint followers_are_masters=False,
                  str cluster_id="", double failover=0, str eviction="noeviction"):
         cdef fc_kv_settings settings
         cdef fc_kv_diagnostic open_error
@@ -290,6 +300,7 @@ cdef class Node:
         settings.election_ms = <uint32_t>(election * 1000)
         settings.failover_ms = <uint32_t>round(failover * 1000)
         settings.replicated = replicated
+        settings.followers_are_masters = followers_are_masters
         cdef bytes raw_cluster_id = decode_cluster_id(cluster_id)
         memcpy(settings.cluster_id, <const char *>raw_cluster_id, sizeof(settings.cluster_id))
         settings.read = READS[read]
@@ -618,15 +629,11 @@ cdef class Node:
         keyspace, leaderless = stats.pop("keyspace"), stats.pop("leaderless")
         return stats | keyspace | {f"leaderless_{name}": value for name, value in leaderless.items()}
 
-    def sync_times(self):
-        """Return a histogram of all log fsyncs, as a mapping from approximate seconds to a count."""
+    def durations(self):
+        """Return histograms of all log fsyncs and of all requests, as mappings from approximate seconds to a count."""
         cdef fc_wal_report r
-        cdef int i
         fc_kvserver_log_report(self.use(), &r)
-        # Represent each histogram bucket by a duration just above its lower bound (17/16 of it), in seconds. If the
-        # caller recorded the exact bound in another histogram, it could be counted one bucket too low.
-        return {fc_hist_floor(FC_WAL_SYNC_US, i) * 17 / 16e6: r.sync_us[FC_HIST_FIRST + i]
-                for i in range(FC_WAL_SYNC_CELLS - FC_HIST_FIRST) if r.sync_us[FC_HIST_FIRST + i] > 0}
+        return read_histogram(r.sync_us), read_histogram(fc_kvserver_request_times(self.s))
 
     cdef fc_kvserver *use(self) except NULL:
         if self.s == NULL:

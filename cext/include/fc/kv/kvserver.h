@@ -121,6 +121,7 @@ typedef struct fc_kv_settings {
     char notify_events[FC_KV_NOTIFY_MAX]; /* Initial value of notify-keyspace-events, NUL-terminated. */
     /* The name under which SENTINEL reports the leader. */
     char master_name[FC_KV_MASTER_NAME_MAX];
+    bool followers_are_masters; /* In replicated mode, ROLE reports every node that accepts writes as a master. */
     char password[FC_KV_PASSWORD_MAX]; /* The default user's password, NUL-terminated. May be empty. */
     /* A second password of the default user, for rotation. May be empty. */
     char alternate_password[FC_KV_PASSWORD_MAX];
@@ -343,6 +344,8 @@ void fc_kv_snapshot_close(fc_kv_snapshot *c);
 fc_kv_stats fc_kvserver_stats(fc_kvserver *s);
 /* Fills `out` with the statistics of the write-ahead log, or with zeros if there is no log. */
 void fc_kvserver_log_report(const fc_kvserver *s, fc_wal_report *out);
+/* Returns a histogram of the microseconds from reading a request to replying, in the layout FC_WAL_SYNC_US. */
+const uint64_t *fc_kvserver_request_times(const fc_kvserver *s);
 /* Appends the reply to COMMAND DOCS, which describes all commands. */
 void fc_kvserver_command_docs(fc_resp_out *out);
 /* Returns the node ID as 40 hexadecimal digits. It is fixed for the life of the data directory. */

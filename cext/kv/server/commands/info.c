@@ -154,19 +154,13 @@ static uint64_t offset_of(const server *s)
     return entries;
 }
 
-/* Redis replication roles. A node that accepts writes is a master, because some clients refuse to write to any other
- * role. Any other node is reported as a replica of the node that leads the most groups. */
+/* Redis replication roles. A leader is a master. Any other node is reported as a replica of the node that leads the
+ * most groups. */
 typedef struct roles {
     const node_view *all, *master;
     uint32_t count, online; /* `online` counts the connected peers that host a replica. */
     bool accepts_writes, is_master;
 } roles;
-
-/* ioredis writes to a node of any role, but reconnects for ever if a replica that Sentinel named reports `master`. */
-static bool wants_raft_role(const client *c)
-{
-    return c && c->info.lib_name && !strncmp(c->info.lib_name, "ioredis", 7);
-}
 
 static roles roles_of(server *s)
 {
@@ -175,7 +169,7 @@ static roles roles_of(server *s)
     r.master = r.all;
     const shard *sh = s->settings.replicated ? s->shards[FC_KV_REPLICATED_GROUP] : NULL;
     r.accepts_writes = r.all[0].leader_count || (sh && sh->replica.group && !sh->replica.forwarder.cut_off);
-    r.is_master = wants_raft_role(s->current) ? r.all[0].leader_count > 0 : r.accepts_writes;
+    r.is_master = s->settings.followers_are_masters ? r.accepts_writes : r.all[0].leader_count > 0;
     for (uint32_t i = 1; i < r.count; i++) {
         r.online += r.all[i].up && r.all[i].replica_count;
         if (!r.all[0].leader_count && r.all[i].leader_count > r.master->leader_count)
@@ -306,6 +300,8 @@ static void put_time(client *c, const fc_slice *args, uint32_t argc)
 }
 
 /* Replies to WAIT or WAITAOF once kvs_wait_must_block has returned false. */
+bool kvs_is_master(server *s) { return roles_of(s).is_master; }
+
 static void wait_replicas(client *c, const fc_slice *args, uint32_t argc)
 {
     int64_t local = 0, replicas, timeout;

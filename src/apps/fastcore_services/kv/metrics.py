@@ -125,8 +125,11 @@ class NodeMetrics:
         self._counters = {key: metrics.counter(f"{PREFIX}_{name}", text) for key, (name, text) in COUNTERS.items()}
         self._gauges = {key: metrics.gauge(f"{PREFIX}_{name}", text) for key, (name, text) in GAUGES.items()}
         self._health = {name: metrics.gauge(f"{PREFIX}_{name}", text) for name, text in HEALTH_GAUGES.items()}
-        self._syncs = metrics.histogram(f"{PREFIX}_log_sync_seconds", "Duration of write-ahead log fsyncs")
-        self._published_syncs: dict[float, int] = {}
+        self._histograms = (
+            metrics.histogram(f"{PREFIX}_log_sync_seconds", "Duration of write-ahead log fsyncs"),
+            metrics.histogram(f"{PREFIX}_request_seconds", "Time from reading a request to replying"),
+        )
+        self._published_durations: tuple[dict[float, int], ...] = ({}, {})
         self._cluster = ClusterMetrics(cluster, metrics) if cluster else None
 
     def publish(self) -> None:
@@ -154,10 +157,11 @@ class NodeMetrics:
         self._health["read_only"].set(int(has_failed(stats)))
         self._health["snapshot_failed"].set(int(stats["snapshot_error"] != 0))
         self._health["clock_error_seconds"].set(stats["clock_error_ms"] // 1000)
-        syncs = self._node.sync_times()
-        for seconds, count in syncs.items():
-            self._syncs.observe(seconds, count - self._published_syncs.get(seconds, 0))
-        self._published_syncs = syncs
+        durations = self._node.durations()
+        for histogram, counts, published in zip(self._histograms, durations, self._published_durations, strict=True):
+            for seconds, count in counts.items():
+                histogram.observe(seconds, count - published.get(seconds, 0))
+        self._published_durations = durations
 
 
 class ClusterMetrics:

@@ -303,6 +303,7 @@ def open_node(
         host=announced.host,
         port=announced.port,
         master_name=settings.master_name,
+        followers_are_masters=settings.follower_role == "master",
         password=settings.password.get_secret_value() if settings.password else None,
         alternate_password=settings.password_alternate.get_secret_value() if settings.password_alternate else None,
         acl_file=settings.acl_file,

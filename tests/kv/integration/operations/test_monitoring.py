@@ -44,6 +44,8 @@ def test_metrics_count_keys_hits_misses_and_syncs(node: KvProcess) -> None:
         now = read_metrics(node)
         assert now["log_sync_seconds_count"] > before["log_sync_seconds_count"]
         assert 0 < now["log_sync_seconds_sum"] < 60
+        assert now["request_seconds_count"] >= before["request_seconds_count"] + 3
+        assert before["request_seconds_sum"] < now["request_seconds_sum"] < 60
         assert now["keys"] == now["key_hits_total"] == now["key_misses_total"] == 1, (
             "the cluster metadata key must not be counted"
         )

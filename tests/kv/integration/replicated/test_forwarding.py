@@ -19,7 +19,10 @@ Connect = Callable[["redis.Redis"], Any]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
     nodes = KvCluster(
-        tmp_path_factory.mktemp("kv"), settings="scripting: {busy_threshold: 1s}\n", replicated=True, small_log=False
+        tmp_path_factory.mktemp("kv"),
+        settings="scripting: {busy_threshold: 1s}\nfollower_role: master\n",
+        replicated=True,
+        small_log=False,
     )
     try:
         eventually(lambda: all(node.get("/status")["connected"] == 2 for node in nodes.running), "all connections")
@@ -104,6 +107,10 @@ def test_watch_sees_exactly_the_later_writes_through_other_nodes(nodes: Nodes) -
             transaction.multi()
             with pytest.raises(redis.WatchError):
                 transaction.incr("k").execute()
+
+
+def test_followers_can_report_themselves_as_masters(nodes: Nodes) -> None:
+    assert [(node.role()[0], node.info("replication")["role"]) for node in nodes] == [("master", "master")] * 3
 
 
 def test_scan_cursor_is_valid_on_every_node(nodes: Nodes) -> None:

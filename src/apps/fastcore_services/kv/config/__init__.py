@@ -211,6 +211,9 @@ class Kv(ProcessSettings):
     """
     master_name: Annotated[str, Field(pattern=r"^[0-9A-Za-z._-]{1,64}$")] = "mymaster"
     """The name under which Redis Sentinel clients find the leader. Use the same name on all nodes."""
+    follower_role: Literal["replica", "master"] = "replica"
+    """In replicated mode: the role that a follower reports to clients. It accepts writes either way. Use `master` if a
+    client that insists on a master, such as valkey-glide, has the address of only one node or of a load balancer."""
     read: ReadConsistency = "linearizable"
     """In a cluster: the consistency of reads. `linearizable`: a read sees every acknowledged write; the leader confirms
     its leadership with a quorum once per batch of reads (ReadIndex). `lease`: the same guarantee, provided that the
