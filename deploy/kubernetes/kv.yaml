@@ -39,7 +39,8 @@ spec:
             - {name: gossip, containerPort: 6382, protocol: UDP}
           # The control plane responds only after the node has loaded its data. This allows 15 minutes.
           startupProbe: {httpGet: {path: /livez, port: control}, periodSeconds: 5, timeoutSeconds: 3, failureThreshold: 180}
-          livenessProbe: {httpGet: {path: /livez, port: control}, timeoutSeconds: 5, failureThreshold: 6}
+          # A restart would only repeat a slow write, and the other nodes replace a leader that hangs.
+          livenessProbe: {httpGet: {path: /livez, port: control}, timeoutSeconds: 5, failureThreshold: 360}
           readinessProbe:
             httpGet: {path: /readyz, port: control}
             periodSeconds: 5

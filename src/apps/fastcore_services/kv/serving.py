@@ -12,8 +12,8 @@ from fastcore_services.common.process.worker_account import load_plan, prepare_d
 from fastcore_services.kv.config import Kv, checked
 from fastcore_services.kv.service import KvApp
 
-WORKER_TIMEOUT = 60
-"""Seconds after which gunicorn kills a silent worker. Its default of 30 leaves no margin for a command that long."""
+WORKER_TIMEOUT = 3600
+"""Seconds after which gunicorn kills a silent worker. A slow write must finish, or every restart would repeat it."""
 
 
 def plan(launch: Launch, settings: Kv) -> Plan:
