@@ -22,6 +22,7 @@
 #define CLIENTS_MAX 8u
 /* Tests run this script once beforehand, because its first run logs it for the other nodes, which is a write. */
 #define READ_SCRIPT "EVAL \"return redis.call('get', 'k')\" 0"
+#define MESSAGE(digit) "*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\n" digit "\r\n"
 
 typedef struct node {
     fc_loop *loop;
@@ -258,6 +259,35 @@ static void test_script_runs_once_and_gets_its_reply_although_the_response_of_th
         heal();
         CHECK(starts_with(receive(fd), i ? "$1\r\n1" : ":1"));
     }
+}
+
+static void test_message_that_did_not_reach_the_leader_is_sent_again_and_delivered_once(void)
+{
+    int publisher = connect_to(follower), subscriber = connect_to(other);
+    CHECK(starts_with(call(subscriber, "SUBSCRIBE c"), "*3"));
+    send_command(publisher, "PUBLISH c 1");
+    run_node(follower);
+    run_node(leader);
+    fc_raft_host_drop_peer(leader->s->host, id_of(follower));
+    run_node(follower);
+    CHECK(shard_of(follower)->replica.relay.outbox.len > 0);
+    heal();
+    CHECK(starts_with(receive(publisher), ":") && receives(subscriber, MESSAGE("1")));
+    kvs_relay_resend(shard_of(follower));
+    CHECK(starts_with(call(publisher, "PUBLISH c 2"), ":") && receives(subscriber, MESSAGE("2")));
+}
+
+static void test_node_that_has_missed_a_message_closes_its_subscribers(void)
+{
+    int publisher = connect_to(leader), missing = connect_to(other), receiving = connect_to(follower);
+    CHECK(starts_with(call(missing, "SUBSCRIBE c"), "*3") && starts_with(call(receiving, "SUBSCRIBE c"), "*3"));
+    CHECK(starts_with(call(publisher, "PUBLISH c 1"), ":") && receives(missing, MESSAGE("1")));
+    fc_raft_host_drop_peer(leader->s->host, id_of(other));
+    fc_raft_host_drop_peer(other->s->host, id_of(leader));
+    CHECK(starts_with(call(publisher, "PUBLISH c 2"), ":"));
+    heal();
+    RUN_UNTIL(is_closed(missing));
+    CHECK(receives(receiving, MESSAGE("1") MESSAGE("2")));
 }
 
 static void test_requests_of_clients_that_left_are_discarded_when_the_same_leader_returns(void)
@@ -636,6 +666,8 @@ int main(void)
 {
     void (*const tests[])(void) = {
         test_script_runs_once_and_gets_its_reply_although_the_response_of_the_leader_is_lost,
+        test_message_that_did_not_reach_the_leader_is_sent_again_and_delivered_once,
+        test_node_that_has_missed_a_message_closes_its_subscribers,
         test_requests_of_clients_that_left_are_discarded_when_the_same_leader_returns,
         test_new_session_does_not_repeat_an_uncommitted_write_of_the_same_term,
         test_script_at_a_weak_read_level_is_refused_on_a_node_that_is_cut_off,

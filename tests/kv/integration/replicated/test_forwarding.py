@@ -284,6 +284,16 @@ def test_user_works_at_once_on_every_node_and_loses_a_permission_at_once(nodes: 
         assert node.acl_deluser("app") == 1
 
 
+def test_script_through_a_follower_runs_with_the_user_database_and_protocol_of_its_client(nodes: Nodes) -> None:
+    nodes[0].execute_command("ACL", "SETUSER", "reader", "on", ">word", "+@all", "~allowed")
+    port = nodes[1].get_connection_kwargs()["port"]
+    with redis.Redis(port=port, username="reader", password="word", db=2, protocol=3, decode_responses=True) as client:
+        assert client.eval("redis.call('set', 'allowed', 1) return {double = 1.5}", 0) == 1.5
+        with pytest.raises(redis.ResponseError, match="can't access at least one of the keys"):
+            client.eval("return redis.call('get', 'secret')", 0)
+        assert (client.get("allowed"), nodes[0].get("allowed")) == ("1", None)
+
+
 def test_function_can_be_called_on_every_node_as_soon_as_it_is_loaded(nodes: Nodes) -> None:
     for step, node in enumerate(nodes, 1):
         body = f"function(keys) return redis.call('incrby', keys[1], {step}) end"
