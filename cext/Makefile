@@ -91,6 +91,9 @@ $(OUT)/%.o: %.c
 	@mkdir -p $(@D)
 	@$(COMPILE) -MMD -MP -c $< -o $@
 
+# It embeds these files.
+$(OUT)/kv/scripting/sandbox.o: $(wildcard kv/scripting/*.lua)
+
 # Without RTTI, the sanitizers need no C++ run-time library, so the C compiler can link every program.
 $(OUT)/%.o: %.cc
 	@mkdir -p $(@D)

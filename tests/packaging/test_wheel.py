@@ -22,6 +22,7 @@ def test_sdist_contains_all_sources_and_no_binaries(built: Path) -> None:
     sources = [
         *ROOT.glob("cext/**/*.[ch]"),
         *ROOT.glob("cext/**/*.cc"),
+        *ROOT.glob("cext/**/*.lua"),
         *ROOT.glob("src/**/*.p[yx][xdi]"),
         ROOT / "LICENSE",
     ]

@@ -2,6 +2,8 @@
 #include "interpreter.h"
 #include "kv/server/reply.h"
 
+#define NAME_BYTES "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_"
+
 /* Returns the length of the long string, such as [=[text]=], that starts at `p`, or 0. */
 static size_t long_string_length(const char *p, const char *end)
 {

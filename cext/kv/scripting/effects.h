@@ -9,7 +9,7 @@
 
 #define NO_EFFECT " The script had no effect."
 
-enum { /* The flags that a script or function declares, in the order of kvs_script_flag_names. */
+enum { /* The flags that a script or function declares, in the order of FLAGS in functions.lua. */
        SCRIPT_NO_WRITES = 1,
        SCRIPT_ALLOW_OOM = 2,
        SCRIPT_ALLOW_STALE = 4, /* Has no effect: the client's read level decides whether data may be stale. */
@@ -79,10 +79,10 @@ struct scripts {
     uint32_t slot; /* In a cluster, the hash slot of the declared keys. */
     uint8_t db;    /* The selected database. A script's SELECT does not affect its client. */
     uint32_t flags;
-    uint8_t protocol;            /* The RESP version that redis.setresp has chosen. */
-    const script_call *function; /* The running FCALL or FUNCTION request, or NULL. */
-    uint64_t random;             /* Generator state of math.random. */
-    fc_resp_out reply;           /* The reply to the current redis.call. */
+    uint8_t protocol;      /* The RESP version that redis.setresp has chosen. */
+    script_call *function; /* The running FCALL or FUNCTION request, or NULL. */
+    uint64_t random;       /* Generator state of math.random. */
+    fc_resp_out reply;     /* The reply to the current redis.call. */
 
     /* The rate limit of redis.log: the start of the current second, and the number of messages in it. */
     uint64_t log_since_ns;

@@ -53,11 +53,11 @@ static int load_task(lua_State *L)
     int cache = lua_gettop(L) - 1;
     fc_slice body = lua_isuserdata(L, -1) ? (fc_slice){lua_touserdata(L, -1), lua_objlen(L, -1)} : t->source;
     if (!lua_isfunction(L, -1) && body.p) {
-        uint32_t flags = kvs_script_parse_header(L, &body);
-        if (!kvs_script_compile(L, body, "@user_script"))
-            kvs_script_raise(L, "Error compiling script (new function): %s", lua_tostring(L, -1));
-        lua_pushvalue(L, -1);
-        lua_pushinteger(L, flags);
+        lua_getfield(L, LUA_REGISTRYINDEX, "compile_script");
+        lua_pushlstring(L, body.p, body.n);
+        lua_call(L, 1, 2);
+        lua_pushvalue(L, -2);
+        lua_insert(L, -2);
         lua_rawset(L, cache);
         lua_pushvalue(L, -1);
         lua_setfield(L, cache, t->name);
@@ -66,7 +66,7 @@ static int load_task(lua_State *L)
     }
     lua_pushvalue(L, -1);
     lua_rawget(L, cache);
-    t->call.flags = (uint32_t)lua_tointeger(L, -1);
+    t->call.flags = (uint32_t)luaL_optinteger(L, -1, SCRIPT_UNDECLARED);
     lua_pop(L, 1);
     return 0;
 }

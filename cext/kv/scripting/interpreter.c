@@ -70,11 +70,7 @@ static void *allocate(void *ctx, void *p, size_t before, size_t n)
 static int open_libraries(lua_State *L)
 {
     kvs_script_open_sandbox(L);
-    lua_newtable(L);
-    lua_setfield(L, LUA_REGISTRYINDEX, SCRIPT_CACHE);
-    lua_newtable(L);
-    lua_setfield(L, LUA_REGISTRYINDEX, LIBRARY_CACHE);
-    return 0;
+    return kvs_script_flush_cache(L);
 }
 
 static bool open_interpreter(scripts *x)
@@ -235,7 +231,7 @@ static const char *check_flags(const scripts *x, const script_call *call)
     return !(call->flags & SCRIPT_ALLOW_OOM) && kvs_script_is_over_memory(x) ? FC_KEYSPACE_FULL : NULL;
 }
 
-static void push_strings(lua_State *L, const fc_slice *strings, uint32_t count)
+void kvs_script_push_strings(lua_State *L, const fc_slice *strings, uint32_t count)
 {
     lua_createtable(L, (int)count, 0);
     for (uint32_t i = 0; i < count; i++) {
@@ -252,14 +248,17 @@ void kvs_script_invoke(lua_State *L, script_call *call)
         fc_resp_put_error(&x->s->out, error, strlen(error));
         return;
     }
-    if (x->json_configured)
-        kvs_script_reset_cjson(L);
+    if (x->json_configured) { /* The settings of one script must not affect the next. */
+        lua_getfield(L, LUA_REGISTRYINDEX, "reset_json");
+        lua_call(L, 0, 0);
+        x->json_configured = false;
+    }
     int handler = lua_gettop(L);
     lua_pushliteral(L, "");
     lua_pushcclosure(L, record_position, 1);
     lua_insert(L, handler);
-    push_strings(L, call->args + 3, call->keys);
-    push_strings(L, call->args + 3 + call->keys, call->argc - 3 - call->keys);
+    kvs_script_push_strings(L, call->args + 3, call->keys);
+    kvs_script_push_strings(L, call->args + 3 + call->keys, call->argc - 3 - call->keys);
     if (call->is_function)
         lua_settop(L, lua_gettop(L) + 2);
     kvs_script_set_arguments(L);

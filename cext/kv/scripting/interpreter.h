@@ -3,12 +3,10 @@
  * interpreter.c the interpreter, its limits, and the execution of a script
  * compiler.c    compiles Lua 5.1 source text
  * eval.c        the script cache, and the commands EVAL and SCRIPT
- * functions.c   the stored libraries, and the commands FUNCTION and FCALL
- * library.c     runs a library's code to register its functions
- * header.c      the "#!lua" line of scripts and libraries
+ * functions.*   the stored libraries, the commands FUNCTION and FCALL, and the "#!lua" line
  * redis_api.c   the `redis` table
  * values.c      conversions between replies and Lua values
- * sandbox.c     the standard library that scripts see
+ * sandbox.*     the standard library that scripts see
  * lib_*.c       the libraries cjson, cmsgpack and struct */
 #ifndef FC_KV_SCRIPTING_INTERPRETER_H
 #define FC_KV_SCRIPTING_INTERPRETER_H
@@ -19,13 +17,11 @@
 
 #define SCRIPT_NAME_BYTES 41u /* Size of a SHA1 digest in hexadecimal, plus a NUL. */
 #define OWN_CHUNK "=sandbox"  /* Chunk name of the server's own Lua code. */
-#define NAME_BYTES "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_"
 
-/* Keys of the Lua registry. */
+/* Keys of the Lua registry. Our Lua files share that table with the C code, under the name `server`. */
 #define ENVIRONMENT "environment" /* The read-only globals. */
 #define GLOBALS "globals"         /* The real table behind ENVIRONMENT. */
 #define SCRIPT_CACHE "scripts"
-#define LIBRARY_CACHE "libraries"
 
 /* --- interpreter.c ------------------------------------------------------------------------------------------------ */
 
@@ -48,50 +44,31 @@ int kvs_script_flush_cache(lua_State *L);
 scripts *kvs_script_context(lua_State *L);
 /* Yields to the event loop if the time slice is used up, and raises a Lua error if the script was aborted. */
 void kvs_script_check(lua_State *L);
+/* Pushes an array of the strings. */
+void kvs_script_push_strings(lua_State *L, const fc_slice *strings, uint32_t count);
 void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES]);
 
-/* --- header.c, library.c, functions.c ----------------------------------------------------------------------------- */
-
-extern const char *const kvs_script_flag_names[]; /* Ends with NULL. */
-/* Removes the "#!lua" line from a script's source, and returns its flags. Raises an error if it is invalid. */
-uint32_t kvs_script_parse_header(lua_State *L, fc_slice *source);
-/* Removes the "#!lua" line from a library's source, and pushes and returns the name. Raises an error if it is
- * invalid. */
-const char *kvs_library_parse_header(lua_State *L, fc_slice *source);
-/* Raises an error unless the string on top of the stack is a valid name for a library or function. */
-void kvs_library_check_name(lua_State *L);
-
-/* Indexes of the Lua table that describes a registered function. */
-enum { FUNCTION_NAME = 1, FUNCTION_CALLBACK, FUNCTION_DESCRIPTION, FUNCTION_FLAGS };
-/* Runs a library's code, and pushes a table of its functions by lower-case name. Raises an error if the library is
- * invalid or, with `timed`, takes too long. */
-void kvs_library_load(lua_State *L, fc_slice body, bool timed);
-/* Pushes and returns `text` in lower case. */
-const char *kvs_library_push_lower(lua_State *L, fc_slice text);
+/* --- functions.c -------------------------------------------------------------------------------------------------- */
 
 /* Runs FCALL or FUNCTION; see kvs_script_run. */
-bool kvs_function_run(scripts *x, script_call *call);
+bool kvs_function_run(scripts *x, const script_call *call);
+extern const luaL_Reg kvs_function_natives[];
 
 /* --- redis_api.c, sandbox.c. All of these may raise Lua errors. */
 
 /* Creates the global table `redis`. */
-void kvs_script_open_api(lua_State *L);
-/* Adds the part of the `redis` table that a library can use while it loads to the table on top of the stack. */
-void kvs_script_add_log_api(lua_State *L);
+int kvs_script_open_api(lua_State *L);
 /* Loads the libraries, and creates the ENVIRONMENT. */
 void kvs_script_open_sandbox(lua_State *L);
 /* Pops two values, and makes them the globals KEYS and ARGV. */
 void kvs_script_set_arguments(lua_State *L);
-/* Replaces the table on top of the stack with a read-only view. With `strict`, reading a missing field is an error. */
-void kvs_script_make_read_only(lua_State *L, bool strict);
 
 /* --- lib_*.c. Each kvs_script_open function creates the global table of its library. ------------------------------ */
 
-int kvs_script_open_cjson(lua_State *L);
 int kvs_script_open_cmsgpack(lua_State *L);
 int kvs_script_open_struct(lua_State *L);
-/* Restores the default settings of cjson, so that those of one script do not affect the next. */
-void kvs_script_reset_cjson(lua_State *L);
+/* Takes the settings of cjson, in the order of lib_cjson.c, and a value. Returns its JSON text. */
+int kvs_script_encode_json(lua_State *L);
 
 /* The output of an encoder. It grows into a userdata at stack index `slot`, which cannot leak after an error. */
 typedef struct packer {

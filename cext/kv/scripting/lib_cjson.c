@@ -1,19 +1,12 @@
-/* The `cjson` library. Decoding and the settings are those of the system's lua-cjson. Its encoder is replaced, because
- * it allocates outside the memory limit, overflows at 2 GB (CVE-2022-24834), and would write keys in a random order. */
-#include <luajit-2.1/lauxlib.h>
-/* This header needs lua_State. */
-#include <lua5.1/lua-cjson.h>
+/* The encoder of `cjson`. That of the system's lua-cjson allocates outside the memory limit, overflows at 2 GB
+ * (CVE-2022-24834), and would write keys in a random order. */
 #include <math.h>
 #include <stdio.h>
 
 #include "interpreter.h"
 
-#define SHARED "cjson" /* Lua registry key of the lua-cjson instance behind the global `cjson`. */
-
-/* --- encoding ----------------------------------------------------------------------------------------------------- */
-
-/* The stack indexes at which json_encode keeps the instance's settings and its output. */
-enum { SPARSE_CONVERT = 2, SPARSE_RATIO, SPARSE_SAFE, MAX_DEPTH, PRECISION, INVALID_NUMBERS, OUTPUT };
+/* The stack indexes of the encoder's arguments and of its output. */
+enum { SPARSE_CONVERT = 1, SPARSE_RATIO, SPARSE_SAFE, MAX_DEPTH, PRECISION, INVALID_NUMBERS, VALUE, OUTPUT };
 
 static void put_text(packer *w, const char *text) { kvs_pack_bytes(w, text, strlen(text)); }
 
@@ -119,95 +112,14 @@ static void encode_value(packer *w, int depth)
     lua_pop(w->L, 1);
 }
 
-/* Its upvalue is the lua-cjson instance. */
-static int json_encode(lua_State *L)
+int kvs_script_encode_json(lua_State *L)
 {
-    static const char *const SETTINGS[] = {"encode_sparse_array", "encode_max_depth", "encode_number_precision",
-                                           "encode_invalid_numbers"};
     char first[512];
     packer w = {.L = L, .slot = OUTPUT, .p = first, .capacity = sizeof first};
-    luaL_argcheck(L, lua_gettop(L) == 1, 1, "expected 1 argument");
-    for (size_t i = 0; i < FC_ARRAY_LEN(SETTINGS); i++) {
-        lua_getfield(L, lua_upvalueindex(1), SETTINGS[i]);
-        lua_call(L, 0, i ? 1 : 3);
-    }
+    luaL_argcheck(L, lua_gettop(L) == VALUE, 1, "expected 1 argument");
     lua_pushnil(L);
-    lua_pushvalue(L, 1);
+    lua_pushvalue(L, VALUE);
     encode_value(&w, 0);
     lua_pushlstring(L, w.p, w.n - 1);
     return 1;
-}
-
-/* --- settings ----------------------------------------------------------------------------------------------------- */
-
-/* Wraps a function that reads or changes a setting. The upvalues are lua-cjson's own, followed by the function. */
-static int json_setting(lua_State *L)
-{
-    kvs_script_context(L)->json_configured = true;
-    return lua_tocfunction(L, lua_upvalueindex(2))(L);
-}
-
-/* Copies the fields of `instance` to `wrapper`, and wraps the settings, whose names contain an underscore. */
-static void wrap_settings(lua_State *L, int instance, int wrapper)
-{
-    for (lua_pushnil(L); lua_next(L, instance);) {
-        if (lua_isfunction(L, -1) && strchr(lua_tostring(L, -2), '_') && lua_getupvalue(L, -1, 1)) {
-            lua_insert(L, -2);
-            lua_pushcclosure(L, json_setting, 2);
-        }
-        lua_setfield(L, wrapper, lua_tostring(L, -2));
-    }
-}
-
-/* Replaces encode_keep_buffer, because json_encode never keeps one. */
-static int json_keep_buffer(lua_State *L)
-{
-    lua_pushboolean(L, false);
-    return 1;
-}
-
-/* Pushes a new lua-cjson instance, and then the table through which scripts use it. */
-static int json_new(lua_State *L)
-{
-    lua_pushcfunction(L, luaopen_cjson);
-    lua_call(L, 0, 1);
-    int instance = lua_gettop(L);
-    lua_getfield(L, instance, "encode_keep_buffer"); /* Free the buffer of its unused encoder. */
-    lua_pushboolean(L, false);
-    lua_call(L, 1, 0);
-    lua_newtable(L);
-    wrap_settings(L, instance, instance + 1);
-    static const luaL_Reg own[] = {
-        {"encode", json_encode}, {"encode_keep_buffer", json_keep_buffer}, {"new", json_new}};
-    for (size_t i = 0; i < FC_ARRAY_LEN(own); i++) {
-        lua_pushvalue(L, instance);
-        lua_pushcclosure(L, own[i].func, 1);
-        lua_setfield(L, -2, own[i].name);
-    }
-    return 1;
-}
-
-void kvs_script_reset_cjson(lua_State *L)
-{
-    static const char DEFAULTS[] = "local json = ...\n"
-                                   "json.encode_sparse_array(false, 2, 10)\n"
-                                   "json.encode_max_depth(1000)\n"
-                                   "json.decode_max_depth(1000)\n"
-                                   "json.encode_number_precision(14)\n"
-                                   "json.encode_invalid_numbers(false)\n"
-                                   "json.decode_invalid_numbers(true)\n";
-    if (luaL_loadbuffer(L, DEFAULTS, sizeof DEFAULTS - 1, OWN_CHUNK))
-        lua_error(L);
-    lua_getfield(L, LUA_REGISTRYINDEX, SHARED);
-    lua_call(L, 1, 0);
-    kvs_script_context(L)->json_configured = false;
-}
-
-int kvs_script_open_cjson(lua_State *L)
-{
-    json_new(L);
-    lua_pushvalue(L, -2);
-    lua_setfield(L, LUA_REGISTRYINDEX, SHARED);
-    lua_setglobal(L, "cjson");
-    return 0;
 }

@@ -272,54 +272,18 @@ static int redis_log(lua_State *L)
     return 0;
 }
 
-static void set_integer(lua_State *L, const char *name, int value)
-{
-    lua_pushinteger(L, value);
-    lua_setfield(L, -2, name);
-}
-
-void kvs_script_add_log_api(lua_State *L)
-{
-    static const char *const LEVELS[] = {"LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"};
-    int major = 0, minor = 0, patch = 0;
-    for (int level = 0; level <= LOG_WARNING; level++)
-        set_integer(L, LEVELS[level], level);
-    lua_pushcfunction(L, redis_log);
-    lua_setfield(L, -2, "log");
-    sscanf(REDIS_VERSION, "%d.%d.%d", &major, &minor, &patch);
-    set_integer(L, "REDIS_VERSION_NUM", major << 16 | minor << 8 | patch);
-    lua_pushliteral(L, REDIS_VERSION);
-    lua_setfield(L, -2, "REDIS_VERSION");
-}
-
-void kvs_script_open_api(lua_State *L)
+int kvs_script_open_api(lua_State *L)
 {
     static const luaL_Reg functions[] = {{"call", redis_call},
                                          {"pcall", redis_pcall},
+                                         {"log", redis_log},
                                          {"sha1hex", redis_sha1hex},
                                          {"setresp", redis_setresp},
                                          {"set_repl", redis_set_repl},
                                          {"acl_check_cmd", redis_acl_check_cmd},
                                          {NULL, NULL}};
-    /* As in Redis, breakpoint and debug do nothing outside a debugging session. */
-    static const char source[] =
-        "local function is_text(...) return select('#', ...) == 1 and type(...) == 'string' end\n"
-        "local INVALID = 'ERR wrong number or type of arguments'\n"
-        "function redis.error_reply(...)\n"
-        "    if not is_text(...) then return {err = INVALID} end\n"
-        "    local code, text = (...):match('^%-?([^ ]*) (.*)')\n"
-        "    text = (text or (...):gsub('^%-', '')):match('^[\\r\\n]*(.-)[\\r\\n]*$')\n"
-        "    return {err = (code or 'ERR') .. ' ' .. text}\n"
-        "end\n"
-        "function redis.status_reply(...) return is_text(...) and {ok = ...} or {err = INVALID} end\n"
-        "function redis.replicate_commands() return true end\n"
-        "function redis.breakpoint() return false end\n"
-        "function redis.debug() end\n"
-        "redis.REPL_NONE, redis.REPL_AOF, redis.REPL_SLAVE, redis.REPL_REPLICA, redis.REPL_ALL = 0, 1, 2, 2, 3\n";
     luaL_register(L, "redis", functions);
-    kvs_script_add_log_api(L);
-    lua_pop(L, 1);
-    if (luaL_loadbuffer(L, source, sizeof source - 1, OWN_CHUNK))
-        lua_error(L);
-    lua_call(L, 0, 0);
+    lua_pushliteral(L, REDIS_VERSION);
+    lua_setfield(L, -2, "REDIS_VERSION");
+    return 0;
 }

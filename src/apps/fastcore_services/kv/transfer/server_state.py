@@ -12,7 +12,7 @@ OVERRIDES_KEY = b"overrides"
 """The key and its encoding are defined in cext/kv/server/config/overrides.h."""
 LIBRARY_PREFIX = b"library:"
 FUNCTION_PREFIX = b"function:"
-"""These keys and their encoding are defined in cext/kv/scripting/functions.c."""
+"""These keys and their encoding are defined in cext/kv/scripting/functions.lua."""
 CLEAR_USER = ("resetpass", "resetkeys", "resetchannels", "clearselectors", "-@all")
 """Unlike `reset`, these rules do not add the flag `sanitize-payload`."""
 
