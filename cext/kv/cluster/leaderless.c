@@ -1,6 +1,6 @@
 /* Connects the server to the store for keys that use leaderless (Dynamo-style) replication instead of Raft
- * (fc/kv/leaderless.h). Any node accepts commands on these keys. They belong to no shard, and are stored in the
- * subdirectory `available`. */
+ * (fc/kv/leaderless.h). Any node of a sharded cluster accepts commands on these keys. They belong to no shard, and are
+ * stored in the subdirectory `available`. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -83,8 +83,7 @@ static void on_timer(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
     leaderless_state *x = FC_CONTAINER_OF(timer, leaderless_state, timer);
-    if (x->s->host)
-        update_connectivity(x);
+    update_connectivity(x);
     tick(x);
     fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + FC_LEADERLESS_TICK_MS);
 }
@@ -92,7 +91,7 @@ static void on_timer(fc_timer *timer, void *ctx)
 int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *nodes, uint32_t count)
 {
     leaderless_state *x = s->leaderless;
-    if (!x || !s->host || count > FC_LEADERLESS_NODES)
+    if (!x || count > FC_LEADERLESS_NODES)
         return x ? -EINVAL : 0;
     memcpy(x->nodes, nodes, count * sizeof *nodes);
     x->nodes_count = count;
@@ -121,10 +120,11 @@ int kvs_leaderless_open(server *s, fc_kv_diagnostic *diagnostic)
 {
     const fc_kv_settings *o = &s->settings;
     fc_leaderless_error reason = {0};
-    fc_leaderless_options options = {
-        .id = o->id ? o->id : 1, .spaces_count = o->spaces_count, .memory = o->write == FC_KV_MEMORY, .send = on_send};
+    fc_leaderless_options options = {.id = o->id, .spaces_count = o->spaces_count, .send = on_send};
     if (!o->spaces_count)
         return 0;
+    if (!is_sharded(s))
+        return -EINVAL;
     options.secret = derive_key(o->secret);
     if (o->alternate_secret[0])
         options.alternate_secret = derive_key(o->alternate_secret);
@@ -181,8 +181,6 @@ int kvs_leaderless_start(server *s)
     }
     fc_wal_watch_add(fc_leaderless_log(x->store), &x->watch);
     tick(x); /* Run the first tick now, to give the leaderless store the current time. */
-    if (!s->host)
-        fc_leaderless_set_nodes(x->store, &(fc_leaderless_node){.id = 1, .connected = true}, 1);
     fc_loop_timer(s->loop, &x->timer, fc_loop_now_ms(s->loop) + FC_LEADERLESS_TICK_MS);
     return 0;
 }

@@ -5,7 +5,6 @@
 #include "forward.h"
 #include "kv/scripting/scripting.h"
 #include "kv/server/dispatch.h"
-#include "leaderless.h"
 #include "relay.h"
 #include "routing.h"
 #include "shared_registry.h"
@@ -137,8 +136,7 @@ static void tick(server *s)
     kvs_cluster_tick(s);
 }
 
-const topology kvs_replicated = {.intercept = kvs_leaderless_intercept,
-                                 .run_keyed = run_keyed,
+const topology kvs_replicated = {.run_keyed = run_keyed,
                                  .run_server_command = run_server_command,
                                  .exec_mode = choose_mode,
                                  .redirect_error = redirect_error,

@@ -10,15 +10,13 @@
 #include "leaderless.h"
 #include "routing.h"
 
-bool kvs_leaderless_intercept(client *c, const fc_command *command, fc_slice *args, uint32_t argc, bool *done)
+static bool intercept(client *c, const fc_command *command, fc_slice *args, uint32_t argc, bool *done)
 {
     server *s = c->s;
     const char *reason = s->cluster.refused_count ? kvs_find_prefix_error(s, command, args, argc) : NULL;
     if (!reason && (!s->leaderless || (c->protocol < 3 && kvs_subscription_count(c)) ||
                     !kvs_has_leaderless_key(s, command, args, argc)))
         return false;
-    if (!reason && client_db(c) != 0)
-        reason = "ERR Leaderless keys exist only in database 0. Send SELECT 0 first";
     /* CLIENT PAUSE may apply only to writes. `command` is NULL for commands that exist only for leaderless keys; all of
      * those except SIBLINGS are writes. */
     if (!reason && kvs_is_paused(s, command ? command->flags & FC_COMMAND_WRITES : !arg_is(args[0], "siblings")))
@@ -108,7 +106,7 @@ static const char *rejection(server *s, const batch *b, const item *it, const ch
     return reason && it->logged ? reason : redirect_error(s, kvs_slot_of_batch(s, b, it));
 }
 
-const topology kvs_sharded = {.intercept = kvs_leaderless_intercept,
+const topology kvs_sharded = {.intercept = intercept,
                               .run_keyed = run_keyed,
                               .run_server_command = kvs_run_server_command,
                               .exec_mode = choose_mode,

@@ -8,7 +8,7 @@ void leaderless_when_durable(leaderless *a, wait w)
         return;
     *queued = w;
     queued->next = NULL;
-    queued->pos = a->options.memory ? 0 : a->written;
+    queued->pos = a->written;
     *a->waits_end = queued;
     a->waits_end = &queued->next;
 }

@@ -1,6 +1,5 @@
 /* The topology of a node that belongs to no cluster. */
 #include "dispatch.h"
-#include "kv/cluster/leaderless.h"
 #include "kv/server/commands/admin.h"
 #include "kv/server/commands/consistency.h"
 
@@ -41,8 +40,7 @@ static const char *rejection(server *s, const batch *b, const item *it, const ch
     return reason;
 }
 
-const topology kvs_standalone = {.intercept = kvs_leaderless_intercept,
-                                 .run_keyed = run_keyed,
+const topology kvs_standalone = {.run_keyed = run_keyed,
                                  .run_server_command = kvs_run_server_command,
                                  .after_request = after_request,
                                  .exec_mode = choose_mode,

@@ -102,7 +102,7 @@ class Trial:
         self._shim = directory / "failing_disk.so"
         source = ROOT / "tests/kv/support/failing_disk.c"
         subprocess.run(["gcc", "-shared", "-fPIC", "-O1", "-o", self._shim, source], check=True)
-        self.nodes = [Node(file, self._shim) for file in write_settings(directory, 3)]
+        self.nodes = [Node(file, self._shim) for file in write_settings(directory, 3, "sharded")]
 
     async def run(self, name: str, scenario: Callable[["Trial"], Awaitable[None]]) -> None:
         try:
@@ -174,6 +174,7 @@ class Trial:
         write_file(
             file,
             {
+                "mode": one.mode,
                 "join": [str(one.peer_listen)],
                 "peer_listen": peer,
                 "peer_secret": one.peer_secret.get_secret_value(),

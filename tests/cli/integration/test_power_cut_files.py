@@ -28,7 +28,7 @@ from tests.support.waiting import SECONDS, eventually
 pytestmark = pytest.mark.full
 
 FASTCORE = [sys.executable, "-m", "fastcore_services.cli.main"]
-SMALL_KV = {"FASTCORE_KV_LIMITS": "{request: 1MB}", "FASTCORE_KV_GROUPS": "1"}
+SMALL_KV = {"FASTCORE_KV_LIMITS": "{request: 1MB}"}
 ONLY_XFS = pytest.mark.parametrize("disk", ["xfs"], indirect=True)  # XFS loses more unsynced data than ext4.
 EDITOR_UPDATE = """
 import os, sys, gevent

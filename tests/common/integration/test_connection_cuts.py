@@ -164,7 +164,7 @@ def kv_peer(directory: Path, short_timeouts: bool) -> Iterator[Server]:
     [peer], senders = free_ports(1), itertools.count(2)
     cluster_id = bootstrap_directories({directory / "data": Node(1, "127.0.0.1", peer)}, groups=1, replicas=1)
     settings = f"data: {directory}/data\nnode: 1\npeers: ['1=127.0.0.1:{peer}']\npeer_listen: 127.0.0.1:{peer}\n"
-    with service("kv", directory, f"{settings}peer_secret: {SECRET}", "") as (_, server):
+    with service("kv", directory, f"{settings}mode: sharded\npeer_secret: {SECRET}", "") as (_, server):
         authenticated = Conversation(lambda: connect_peer(peer, cluster_id, next(senders)), PRE_VOTE)
         # The port keeps only the 64 newest unauthenticated connections, which include some in each state.
         yield Server([authenticated, *on_port(peer, peer_hello(cluster_id) + bytes(PROOF_BYTES - 1))], server.pids)

@@ -31,7 +31,7 @@ from tests.support.namespaces import UNSHARE
 from tests.support.waiting import SECONDS, eventually
 
 WRITERS, READERS = 8, 4
-SETTINGS = "snapshot: {log_size: 1MB}\nlimits: {request: 1MB}\nchecksum_interval: 3s\n" + chaos_leaderless.SETTINGS
+SETTINGS = "snapshot: {log_size: 1MB}\nlimits: {request: 1MB}\nchecksum_interval: 3s\n"
 WIPE, CLOCK_JUMP = "disk wiped", "clocks jump"
 JUMPS = [-86_400, -3600, -5, 5, 3600, 86_400]
 """Offsets of clock jumps, in seconds."""
@@ -66,8 +66,8 @@ class Chaos:
         self._fault_log: list[tuple[float, str]] = []
         count, groups = self._rng.choice([3, 5]), self._rng.choice([1, 8])
         replicas = self._rng.choice([3, count])
-        self._settings = SETTINGS + f"mode: {mode}\n"
         self._is_sharded = mode == "sharded"
+        self._settings = SETTINGS + f"mode: {mode}\n" + chaos_leaderless.SETTINGS * self._is_sharded
         settings = self._settings + (f"groups: {groups}\nreplicas: {replicas}\n" if self._is_sharded else "")
         self.hosts = make_hosts(directory, count, settings, any(CLOCK_JUMP in faults for faults in rounds))
         padding = LARGE if any("full" in faults for faults in rounds) else 0
@@ -75,7 +75,7 @@ class Chaos:
         self.clients = [
             Client(self.hosts, name, seed, padding, only_reads=name >= WRITERS) for name in range(WRITERS + READERS)
         ]
-        self._leaderless_writers = [chaos_leaderless.LeaderlessWriter(host) for host in self.hosts]
+        self._leaderless_writers = [chaos_leaderless.LeaderlessWriter(host) for host in self.hosts if self._is_sharded]
         for client in [*self.clients, *self._leaderless_writers]:
             client.start()
         self._wait_for_writes("the first write of every client", 60)
@@ -86,17 +86,10 @@ class Chaos:
         )
 
     def _wait_for_increments(self) -> None:
-        """Wait for two more leaderless increments on each node. The first may have been sent before the fault.
-
-        In replicated mode, a node that has not reached the leader since its restart does not know the users, and
-        serves no keys.
-        """
+        """Wait for two more leaderless increments on each node. The first may have been sent before the fault."""
         before = {writer: writer.counted for writer in self._leaderless_writers}
         eventually(
-            lambda: all(
-                writer.counted > count + 1 or (writer.is_loading and not self._is_sharded)
-                for writer, count in before.items()
-            ),
+            lambda: all(writer.counted > count + 1 for writer, count in before.items()),
             "leaderless writes on both sides of the partition",
             60,
         )
@@ -292,6 +285,8 @@ class Chaos:
 
     def _leaderless_problems(self) -> list[str]:
         """Wait for the leaderless keys to converge, and return the inconsistencies that remain after the timeout."""
+        if not self._is_sharded:
+            return []
         deadline = time.monotonic() + SECONDS
         while (
             found := list(chaos_leaderless.find_inconsistencies(self.hosts, self._leaderless_writers))

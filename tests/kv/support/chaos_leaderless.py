@@ -38,9 +38,6 @@ class LeaderlessWriter(threading.Thread):
         self.keys: dict[str, bool] = {}
         self.stop, self.pause = threading.Event(), threading.Lock()
         self.error: Exception | None = None
-        self.is_loading = False
-        """Whether the node has been refusing commands with LOADING ever since it restarted."""
-        self._was_disconnected = False
 
     def run(self) -> None:
         try:
@@ -66,10 +63,8 @@ class LeaderlessWriter(threading.Thread):
         try:
             reply = self._client.execute_command(*command)
         except redis.BusyLoadingError:
-            self.is_loading = self._was_disconnected
             return False
-        except (redis.ConnectionError, redis.TimeoutError) as error:
-            self._was_disconnected |= isinstance(error, redis.ConnectionError)
+        except (redis.ConnectionError, redis.TimeoutError):
             return None
         except redis.ResponseError as error:
             if isinstance(error, redis.exceptions.ClusterDownError) or str(error).startswith(REJECTIONS):
@@ -77,7 +72,6 @@ class LeaderlessWriter(threading.Thread):
             if str(error).startswith("UNKNOWN"):
                 return None
             raise
-        self.is_loading = self._was_disconnected = False
         return reply
 
 

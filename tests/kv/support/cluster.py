@@ -20,9 +20,17 @@ SMALL_LOG = "limits: {request: 2MB}\n"
 
 
 def single_node_cluster(data: Path, peer_port: int) -> str:
-    """Bootstrap a cluster of one node in `data`, and return its settings except for `data` and `peer_secret`."""
+    """Bootstrap a sharded cluster of one node in `data`, and return its settings except for `data` and `peer_secret`."""
     bootstrap_directories({data: Node(1, "127.0.0.1", peer_port)}, groups=1, replicas=1)
-    return f"node: 1\npeers: ['1=127.0.0.1:{peer_port}']\npeer_listen: '127.0.0.1:{peer_port}'\n"
+    return f"mode: sharded\nnode: 1\npeers: ['1=127.0.0.1:{peer_port}']\npeer_listen: '127.0.0.1:{peer_port}'\n"
+
+
+def sharded_node(directory: Path, settings: str = "", **options: Any) -> KvProcess:
+    """Return the only node of a new sharded cluster. `options` are those of `KvProcess`."""
+    (port,) = free_ports(1)
+    data = directory / f"sharded-{port}"
+    membership = single_node_cluster(data, port) + "peer_secret: a secret of all nodes\n"
+    return KvProcess(directory, membership + settings, data, **options)
 
 
 class KvCluster:
@@ -57,7 +65,7 @@ class KvCluster:
         def node(number: int) -> KvProcess:
             own = f"node: {number}\npeer_listen: 127.0.0.1:{ports[number - 1]}\n"
             own += "timeouts: {stall: 10s}\n"  # A busy disk must not make the leader step down.
-            own += "mode: replicated\n" if replicated else f"groups: {groups}\n"
+            own += "" if replicated else f"mode: sharded\ngroups: {groups}\n"
             return KvProcess(
                 directory,
                 f"{own}peers: [{peers}]\npeer_secret: a secret of all nodes\n{settings}",

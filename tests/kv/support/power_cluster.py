@@ -19,8 +19,10 @@ from tests.support.power import FILE_SYSTEMS, Client, PowerDisk
 from tests.support.waiting import eventually
 
 # Small log segments and frequent snapshots, so that cuts interrupt both.
-SETTINGS = "limits: {request: 64KB}\nsnapshot: {log_size: 1MB}\nleaderless: [{prefix: 'views:', kind: counter}]\n"
+SETTINGS = "limits: {request: 64KB}\nsnapshot: {log_size: 1MB}\n"
 CLUSTER_SETTINGS = """\
+mode: sharded
+leaderless: [{prefix: 'views:', kind: counter}]
 peer_secret: a secret of all nodes
 timeouts: {stall: 10s}
 rules: [{prefix: 'quorum:', write: quorum}]

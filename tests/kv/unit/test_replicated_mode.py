@@ -11,7 +11,7 @@ from fastcore_services.kv.cluster.metadata import state
 from fastcore_services.kv.cluster.metadata.commands import CommandRejectedError, Drain, Fail, Join, Replicate, apply
 from fastcore_services.kv.cluster.placement.targets import compute_goals, initial_metadata
 from fastcore_services.kv.cluster.startup import load_identity
-from fastcore_services.kv.config import Kv
+from fastcore_services.kv.config import Kv, load_settings
 
 
 def node(number: int, replicated: bool = True) -> state.Node:
@@ -42,7 +42,7 @@ def test_node_with_another_mode_is_refused(tmp_path: Path, replicated: bool) -> 
     ours, theirs = ("replicated", "sharded") if replicated else ("sharded", "replicated")
     with pytest.raises(ValueError, match="`mode` must be the same"):
         initial_metadata([node(1, replicated), node(2, not replicated)])
-    with pytest.raises(CommandRejectedError, match=f"is in {ours} mode, but this node has `mode: {theirs}`"):
+    with pytest.raises(CommandRejectedError, match=f"is in {ours} mode, but this node is in {theirs} mode"):
         apply(initial_metadata([node(1, replicated)]), Join(node(2, not replicated)))
 
     bootstrap_directories({tmp_path: node(1, replicated)}, groups=1, replicas=1)
@@ -53,6 +53,15 @@ def test_node_with_another_mode_is_refused(tmp_path: Path, replicated: bool) -> 
     settings = Kv.model_validate({"data": str(tmp_path), "node": 1, "peers": ["1=127.0.0.1:1"], "mode": theirs})
     with pytest.raises(OSError, match=f"set `mode: {ours}`"):
         load_identity(settings)
+
+
+@pytest.mark.parametrize("membership", ["", "node: 1\npeers: ['1=a:1']\npeer_secret: sixteen bytes or more\n"])
+@pytest.mark.parametrize("line", ["groups: 64", "replicas: 3", "leaderless: [{prefix: a, kind: set}]"])
+def test_settings_of_sharded_mode_require_it(membership: str, line: str) -> None:
+    (problem,) = load_settings(text=membership + line, environ={}).problems
+    assert problem.path == (line.split(":")[0],) and "set `mode: sharded`" in problem.message
+    problems = load_settings(text=f"mode: sharded\n{membership}{line}", environ={}).problems
+    assert [one.message for one in problems] == ([] if membership else ["sharded mode requires `peers` or `join`"])
 
 
 def test_metadata_of_a_sharded_cluster_does_not_mention_the_mode() -> None:

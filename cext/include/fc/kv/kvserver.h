@@ -127,7 +127,7 @@ typedef struct fc_kv_settings {
     char alternate_password[FC_KV_PASSWORD_MAX];
     char acl_file[FC_KV_PATH_MAX]; /* Path of the file that defines users. May be empty. */
 
-    fc_leaderless_space spaces[FC_LEADERLESS_SPACES];
+    fc_leaderless_space spaces[FC_LEADERLESS_SPACES]; /* Only in a sharded cluster. */
     uint32_t spaces_count;
 
     uint64_t id;                     /* Node ID, fixed for the life of the data directory. 0: standalone. */

@@ -77,7 +77,6 @@ typedef struct fc_leaderless_options {
     /* A second key to accept while `secret` is being rotated, or zeros. This node exchanges reads and writes with peers
      * that use this key, but does not run anti-entropy with them. */
     fc_hash_key alternate_secret;
-    bool memory;              /* Acknowledge writes without waiting for fsync. */
     uint32_t timeout_ms;      /* Timeout for requests to other nodes. Default: 2,000. */
     uint32_t anti_entropy_ms; /* Anti-entropy interval per partition and peer. Default: 5,000. */
     /* How far a client's timestamp may be ahead of the wall clock. After startup, the node also delays commands for

@@ -18,7 +18,8 @@ from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.startup import load_identity
 from fastcore_services.kv.config import load_settings
 from fastcore_services.kv.service import open_node
-from tests.kv.support.cluster import KvCluster, single_node_cluster
+from tests.kv.support.cluster import KvCluster, sharded_node, single_node_cluster
+from tests.kv.support.damage import contents
 from tests.kv.support.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.waiting import eventually
@@ -286,3 +287,18 @@ def test_unusable_data_directory_is_refused_and_not_modified(tmp_path: Path, dam
     with pytest.raises(OSError, match=reason):
         open_node(settings, print)
     assert {file: file.read_bytes() for file in data.iterdir()} == before
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+def test_sharded_directory_is_refused_and_untouched_without_the_mode(tmp_path: Path, has_run: bool) -> None:
+    node = sharded_node(tmp_path, SMALL, start=has_run)
+    if has_run:
+        node.stop()
+    before = contents(node.data)
+    node.file.write_text(node.file.read_text().replace("mode: sharded\n", ""))
+    try:
+        with pytest.raises(AssertionError, match="set `mode: sharded`"):
+            node.start()
+    finally:
+        node.kill()
+    assert contents(node.data) == before

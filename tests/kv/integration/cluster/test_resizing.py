@@ -50,7 +50,8 @@ def join_node(directory: Path, cluster: KvCluster) -> KvProcess:
     [port] = free_ports(1)
     first = cluster.nodes[1].get("/cluster")["nodes"][0]["address"]
     return KvProcess(
-        directory, f"join: ['{first}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a secret of all nodes\n"
+        directory,
+        f"mode: sharded\njoin: ['{first}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a secret of all nodes\n",
     )
 
 

@@ -156,8 +156,7 @@ SESSIONS = {
 
 @pytest.fixture(scope="module")
 def kv(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
-    leaderless = "leaderless: [{prefix: 'cart:', kind: siblings, n: 1, r: 1, w: 1}]\n"
-    node = KvProcess(tmp_path_factory.mktemp("kv"), f"{leaderless}control_token: {HASH}\n", start=False)
+    node = KvProcess(tmp_path_factory.mktemp("kv"), f"control_token: {HASH}\n", start=False)
     node.token = HASH
     node.start()
     yield node
@@ -249,10 +248,6 @@ def test_log_and_revocation_during_a_transaction_match_redis(
         "RESTOREFROM a 0 b",
         "SET w new IFEQ guess",
         "BACKUP BEGIN 0",
-        "GET cart:1",
-        "SET cart:1 x",
-        "SIBLINGS cart:1",
-        "DELSEEN cart:1 x",
         "XREADGROUP COUNT 1 GROUP streams a STREAMS b >",
         "GEORADIUS a 0 0 1 m STOREDIST STORE STORE b",
     ],
@@ -263,9 +258,8 @@ def test_requests_that_redis_lacks_or_misparses_are_checked(connect: Connect, re
 
 
 def test_own_commands_work_on_permitted_keys(connect: Connect) -> None:
-    _, user = log_in(connect, "~a ~cart:* %R~* +@all")
-    assert [user(line) for line in ("ONCE t 1000 SET a 1", "SET cart:2 x")] == ["OK", "OK"]
-    assert user.typed("SIBLINGS cart:2")[0] == "*"
+    _, user = log_in(connect, "~a %R~* +@all")
+    assert user("ONCE t 1000 SET a 1") == "OK"
 
 
 def test_once_does_not_return_the_reply_stored_by_another_user(connect: Connect) -> None:

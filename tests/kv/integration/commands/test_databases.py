@@ -15,7 +15,7 @@ from tests.kv.support.redis_twin import Word
 from tests.kv.support.sanitized_node import run_pipeline
 from tests.support.waiting import SECONDS, eventually
 
-SETTINGS = "notify_keyspace_events: Ex$x\nleaderless: [{prefix: 'views:', kind: counter}]\n"
+SETTINGS = "notify_keyspace_events: Ex$x\n"
 OK = ("+", b"OK")
 
 Connect = Callable[[int], "redis.Redis"]
@@ -127,13 +127,6 @@ def test_once_token_belongs_to_one_database(connect: Connect) -> None:
     for db, total in ((0, 1), (1, 2), (0, 1), (1, 2)):
         assert connect(db).execute_command("ONCE", "a", 10**6, "INCR", "n") == 1
         assert connect(db).execute_command("ONCE", "b", 10**6, "EVAL", script, 0) == total
-
-
-def test_leaderless_prefix_is_rejected_outside_database_0(connect: Connect) -> None:
-    commands: list[list[Word]] = [["INCR", "views:a"], ["COPY", "a", "views:a", "DB", 0]]
-    for command in commands:
-        with pytest.raises(redis.ResponseError, match="only in database 0"):
-            connect(1).execute_command(*command)
 
 
 @pytest.mark.full

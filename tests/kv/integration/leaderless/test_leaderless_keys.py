@@ -14,7 +14,7 @@ import pytest
 import redis
 
 from fastcore_services.cli.main import main
-from tests.kv.support.cluster import KvCluster
+from tests.kv.support.cluster import SMALL_LOG, KvCluster, sharded_node
 from tests.kv.support.process import KvProcess
 from tests.support.waiting import SECONDS, eventually
 
@@ -69,12 +69,17 @@ def test_a_leaderless_key_is_not_written_to_the_raft_log(cluster: KvCluster, com
         client.execute_command(*command)
 
 
-def test_restricted_user_cannot_pose_as_the_internal_command_that_changes_settings(tmp_path: Path) -> None:
-    kv = KvProcess(tmp_path, SETTINGS)
+def test_restricted_user_reaches_only_permitted_keys_and_no_internal_command(tmp_path: Path) -> None:
+    (tmp_path / "users").write_text("user limited on >secret ~cart:own +@all\n")
+    kv = sharded_node(tmp_path, f"{SETTINGS}acl_file: {tmp_path}/users\n")
     try:
-        with kv.client() as admin:
-            admin.execute_command("ACL", "SETUSER", "limited", "on", ">secret", "~own", "+@all")
         limited = kv.client(username="limited", password="secret")
+        for command in "GET cart:1", "SET cart:1 x", "SIBLINGS cart:1", "DELSEEN cart:1 x":
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                limited.execute_command(*command.split())
+        assert limited.set("cart:own", "x") and limited.execute_command("SIBLINGS", "cart:own", NEVER_DECODE=True)[
+            1:
+        ] == [b"x"]
         with limited, pytest.raises(redis.ResponseError, match="unknown command"):
             limited.execute_command("fastcore:change", "last:a", "once", "x")
     finally:
@@ -87,7 +92,7 @@ def test_restricted_user_cannot_pose_as_the_internal_command_that_changes_settin
 )
 def test_client_pause_delays_commands_on_leaderless_keys(tmp_path: Path, mode: str, command: bytes) -> None:
     with ExitStack() as stack:
-        kv = KvProcess(tmp_path, SETTINGS)
+        kv = sharded_node(tmp_path, SETTINGS)
         stack.callback(kv.stop)
         admin = stack.enter_context(kv.client(decode_responses=False))
         sock = stack.enter_context(socket.create_connection(("127.0.0.1", kv.port), SECONDS))
@@ -152,8 +157,8 @@ def test_leaderless_keys_work_in_pipelines_but_not_in_transactions_or_list_comma
         pipe.set("last:a", 1).execute()
 
 
-def test_leaderless_keys_survive_a_crash_of_a_standalone_node(tmp_path: Path) -> None:
-    node = KvProcess(tmp_path, SETTINGS)
+def test_leaderless_keys_survive_a_crash_of_the_only_node(tmp_path: Path) -> None:
+    node = sharded_node(tmp_path, SETTINGS)
     with node.client() as client:
         assert client.set("last:a", "kept") and client.incrby("views:a", 5) == 5
     node.kill()
@@ -166,10 +171,8 @@ def test_leaderless_keys_survive_a_crash_of_a_standalone_node(tmp_path: Path) ->
 
 @pytest.mark.full
 def test_backup_and_restore_include_leaderless_keys(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """The keys move from a standalone node to a cluster in which no node holds them all, and back while one node is
-    down.
-    """
-    settings = SETTINGS + "  - {prefix: 'two:', kind: counter, n: 2, w: 2}\nwrite: memory\n"
+    """The keys move from one node to a cluster in which no node holds them all, and back while one node is down."""
+    settings = SETTINGS + "  - {prefix: 'two:', kind: counter, n: 2, w: 2}\n"
     spread = [f"two:{number}" for number in range(200)]
     same_partition = [f"last:{{one part}}{number}" for number in range(1100)]  # More than one scan page.
 
@@ -178,8 +181,9 @@ def test_backup_and_restore_include_leaderless_keys(tmp_path: Path, capsys: pyte
         return "".join(capsys.readouterr())
 
     with ExitStack() as running:
-        first, last, plain = (KvProcess(tmp_path, text) for text in (settings, settings, "write: memory"))
-        cluster = KvCluster(tmp_path, settings=settings.removesuffix("write: memory\n"))
+        first, last = (sharded_node(tmp_path, SMALL_LOG + settings) for _ in range(2))
+        plain = KvProcess(tmp_path, "write: memory")
+        cluster = KvCluster(tmp_path, settings=settings)
         for store in first, last, plain, cluster:
             running.callback(store.stop)
         with first.client() as client, client.pipeline(transaction=False) as pipe:

@@ -36,7 +36,7 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InProcessCluster]
 def control(live: InProcessCluster) -> Iterator[str]:
     """Serve the control plane of node 1, and yield its address."""
     settings = load_settings(
-        text="{node: 1, peers: ['1=h:1'], peer_secret: sixteen bytes or more}", environ={}
+        text="{mode: sharded, node: 1, peers: ['1=h:1'], peer_secret: sixteen bytes or more}", environ={}
     ).settings
     assert settings is not None
     service = KvService(settings)

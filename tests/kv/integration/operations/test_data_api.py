@@ -13,7 +13,7 @@ import trustme
 
 from fastcore_services.common.clients.http import WIRE_BYTES_MAX
 from fastcore_services.kv.config import load_settings
-from tests.kv.support.cluster import SMALL_LOG, KvCluster
+from tests.kv.support.cluster import SMALL_LOG, KvCluster, sharded_node
 from tests.kv.support.data_api import call, read_pages, read_rows, run, scan
 from tests.kv.support.process import KvProcess
 from tests.support.sanitizers.environment import ASAN
@@ -35,7 +35,7 @@ REQUESTS = {
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
-    process = KvProcess(tmp_path_factory.mktemp("kv"), SMALL_LOG + LEADERLESS)
+    process = KvProcess(tmp_path_factory.mktemp("kv"), SMALL_LOG)
     yield process
     process.stop()
 
@@ -77,7 +77,11 @@ def test_any_key_name_can_be_listed_read_and_deleted(node: KvProcess, client: re
     assert "longer than" in call(node, "/keys/scan", pattern="k*")[1]["keys"][0]["error"]
 
 
-def test_patterns_match_leaderless_keys_like_other_keys(node: KvProcess, client: redis.Redis) -> None:
+def test_patterns_match_leaderless_keys_like_other_keys(tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    node = sharded_node(tmp_path, SMALL_LOG + LEADERLESS)
+    request.addfinalizer(node.kill)
+    client = node.client()
+    request.addfinalizer(client.close)
     for name in b"a", b"b", b"c", b"!", b"]", b"-", b"*", b"\n", b"\\", b"abcab":
         client.sadd(b"tags:" + name, 1)
         client.sadd(b"tagz:" + name, 1)
@@ -85,8 +89,18 @@ def test_patterns_match_leaderless_keys_like_other_keys(node: KvProcess, client:
         names = [key.split(":") for key in scan(node, pattern=f"tag?:{pattern}")]
         assert [n for prefix, n in names if prefix == "tags"] == [n for prefix, n in names if prefix == "tagz"], pattern
     assert scan(node, pattern=r"tag?:[\x00-\x1f]") == [r"tags:\x0a", r"tagz:\x0a"]
-    for key in scan(node, pattern="tags:*"):  # FLUSHALL ignores them.
+    for key in scan(node, pattern="tags:*"):
         assert call(node, "/keys/delete", key=key)[0] == 200
+
+
+def test_scan_warns_a_user_who_may_not_list_leaderless_keys(tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    (tmp_path / "users").write_text("user ann on >pw %R~open:* +@read\n")
+    settings = f"{SMALL_LOG}{LEADERLESS}acl_file: {tmp_path}/users\ncontrol_token: the-token-of-prometheus\n"
+    node = sharded_node(tmp_path, settings, start=False)
+    node.token = "the-token-of-prometheus"
+    node.start()
+    request.addfinalizer(node.kill)
+    assert "+backup" in call(node, "/keys/scan", login={"username": "ann", "password": "pw"})[1]["warnings"][-1]
 
 
 @pytest.mark.skipif(ASAN, reason="str.translate calls realloc for each byte, and under ASan each call copies")
@@ -275,7 +289,7 @@ def test_runaway_script_can_be_killed_by_a_user_with_a_password(node: KvProcess,
 
 
 def test_control_token_grants_only_the_permissions_of_a_user_with_a_password(tmp_path: Path) -> None:
-    node = KvProcess(tmp_path, f"{SMALL_LOG}{LEADERLESS}control_token: the-token-of-prometheus\n")
+    node = KvProcess(tmp_path, f"{SMALL_LOG}control_token: the-token-of-prometheus\n")
     node.token = "the-token-of-prometheus"
     try:
         with node.client() as client:
@@ -292,7 +306,6 @@ def test_control_token_grants_only_the_permissions_of_a_user_with_a_password(tmp
             assert call(node, "/keys/delete", key="open:1", login=ann)[0] == 403
             page = call(node, "/keys/scan", login=ann)[1]
             assert [(info["key"], info["length"]) for info in page["keys"]] == [("k", None), ("open:1", 6)]
-            assert "+backup" in page["warnings"][0]
             client.execute_command("ACL", "SETUSER", "ann", "off")
             assert statuses(node, login=ann) == {403}
     finally:
@@ -367,7 +380,7 @@ def test_endpoints_are_disabled_by_client_certificates_or_the_setting(tmp_path: 
 @pytest.mark.full
 @pytest.mark.parametrize("mode", ["sharded", "replicated"])
 def test_every_node_of_a_cluster_serves_all_keys(tmp_path: Path, mode: str) -> None:
-    settings = write_certificates(tmp_path) + LEADERLESS + "password: pw\n" + "replicas: 2\n" * (mode == "sharded")
+    settings = write_certificates(tmp_path) + "password: pw\n" + f"{LEADERLESS}replicas: 2\n" * (mode == "sharded")
     settings += f"data_api: {{access: trusted, ca_file: {tmp_path}/ca.pem}}\n"
     cluster = KvCluster(tmp_path, 3, settings, groups=5, replicated=mode == "replicated")
     try:
@@ -379,19 +392,23 @@ def test_every_node_of_a_cluster_serves_all_keys(tmp_path: Path, mode: str) -> N
         names = [f"{{{tag}}}{number}" for tag in range(10) for number in range(150)]
         for start in range(0, len(names), 150):
             assert run(nodes[0], "MSET " + " ".join(f"{name} v" for name in names[start : start + 150])) == "OK"
-        leaderless = [f"{prefix}:{number}" for prefix in ("tags", "views") for number in range(6)]
-        for name in leaderless:
-            command = f"SADD {name} a" if name.startswith("tags") else f"INCR {name}"
-            eventually(lambda command=command: run(nodes[1], command) == "(integer) 1", command)
-        assert [run(nodes[2], f"SET cart:1 {value}") for value in "ab"] == ["OK", "OK"]
+        leaderless = []
+        if mode == "sharded":
+            leaderless = [f"{prefix}:{number}" for prefix in ("tags", "views") for number in range(6)]
+            for name in leaderless:
+                command = f"SADD {name} a" if name.startswith("tags") else f"INCR {name}"
+                eventually(lambda command=command: run(nodes[1], command) == "(integer) 1", command)
+            assert [run(nodes[2], f"SET cart:1 {value}") for value in "ab"] == ["OK", "OK"]
+            leaderless.append("cart:1")
         for node in nodes:
-            eventually(lambda node=node: scan(node) == sorted([*names, *leaderless, "cart:1"]), "all keys")
-            assert scan(node, pattern="*s:[1]") == ["tags:1", "views:1"]
+            eventually(lambda node=node: scan(node) == sorted([*names, *leaderless]), "all keys")
             assert [read_rows(node, name) for name in names[::150]] == [[["v"]]] * 10
-            assert sorted(read_rows(node, "cart:1")) == [["a"], ["b"]]
-            assert (read_rows(node, "tags:1"), read_rows(node, "views:1")) == ([["a"]], [["1"]])
             assert run(node, "DBSIZE") == "(integer) 1500"
-        assert {call(nodes[2], "/keys/delete", key=name)[0] for name in [*names[::150], "tags:1"]} == {200}
+            if leaderless:
+                assert scan(node, pattern="*s:[1]") == ["tags:1", "views:1"]
+                assert sorted(read_rows(node, "cart:1")) == [["a"], ["b"]]
+                assert (read_rows(node, "tags:1"), read_rows(node, "views:1")) == ([["a"]], [["1"]])
+        assert {call(nodes[2], "/keys/delete", key=name)[0] for name in [*names[::150], *leaderless[:1]]} == {200}
         forged = run(nodes[0], "EVAL \"return redis.error_reply('MOVED 1 127.0.0.1:1')\" 1 k")
         assert forged == "(error) MOVED 1 127.0.0.1:1"
         assert run(nodes[1], "FLUSHALL") == "OK"

@@ -42,7 +42,9 @@ def kv(node: KvProcess, *arguments: str) -> int:
 
 def join(member: KvProcess, directory: Path) -> KvProcess:
     [port], seed = free_ports(1), member.get("/cluster")["nodes"][0]["address"]
-    settings = f"join: ['{seed}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a secret of all nodes\n{SMALL}"
+    settings = (
+        f"mode: sharded\njoin: ['{seed}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a secret of all nodes\n{SMALL}"
+    )
     return KvProcess(directory, settings)
 
 
@@ -232,7 +234,9 @@ def test_node_joins_only_after_its_wrong_peer_secret_is_corrected(cluster: KvClu
     first.post("/cluster/replicas", {"replicas": 4})
     wait_for_advice(first, "only 3 usable node(s)", "Add nodes")
     [port], seed = free_ports(1), first.get("/cluster")["nodes"][0]["address"]
-    settings = f"join: ['{seed}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a typo of all nodes\n{SMALL}"
+    settings = (
+        f"mode: sharded\njoin: ['{seed}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a typo of all nodes\n{SMALL}"
+    )
     new = cluster.nodes[4] = KvProcess(tmp_path, settings, start=False)
     new.launch()
     new.wait_for_line("waiting for a cluster")

@@ -11,7 +11,7 @@ import pytest
 import redis
 
 from fastcore_services.cli.main import main
-from tests.kv.support.cluster import single_node_cluster
+from tests.kv.support.cluster import sharded_node, single_node_cluster
 from tests.kv.support.damage import contents, failed_start, flip_byte, kv_command
 from tests.kv.support.process import KvProcess
 from tests.support.ports import free_ports
@@ -32,8 +32,8 @@ Make = Callable[..., KvProcess]
 def make(tmp_path: Path) -> Iterator[Make]:
     nodes = []
 
-    def make(settings: str = SMALL, **options: Any) -> KvProcess:
-        nodes.append(KvProcess(tmp_path, settings, **options))
+    def make(settings: str = SMALL, sharded: bool = False, **options: Any) -> KvProcess:
+        nodes.append((sharded_node if sharded else KvProcess)(tmp_path, settings, **options))
         return nodes[-1]
 
     yield make
@@ -88,14 +88,14 @@ def test_switching_between_standalone_and_cluster_mode_requires_backup_and_resto
 
 
 def test_interrupted_restore_can_be_run_again(make: Make, tmp_path: Path, capsys: Any) -> None:
-    source, backup = make(SMALL + COUNTERS), tmp_path / "backup"
+    source, backup = make(SMALL + COUNTERS, sharded=True), tmp_path / "backup"
     with source.client() as client:
         for number in range(50):
             client.set(f"key{number}", FILLER)
         client.incrby("cart:1", 5)
     assert kv("backup", backup, "--port", source.port) == 0
 
-    target = make(SMALL.replace("}", ", memory: 1MB}"))
+    target = make(SMALL.replace("}", ", memory: 1MB}"), sharded=True)
     assert kv("restore", backup, "--port", target.port) == 1
     [setting] = re.findall("give each node (.*) under `leaderless`", capsys.readouterr().err)
     target.stop()

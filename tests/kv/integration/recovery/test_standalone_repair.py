@@ -17,6 +17,7 @@ from fastcore_services.kv.repair.directory import PENDING, RepairError
 from fastcore_services.kv.repair.procedures import Options, repair
 from fastcore_services.kv.repair.replay import UNAPPLIABLE_MAX
 from tests.kv.support import damage
+from tests.kv.support.cluster import sharded_node
 from tests.kv.support.damage import contents, failed_start, flip_byte, follow_advice, kv_command
 from tests.kv.support.process import KvProcess
 from tests.support.waiting import eventually
@@ -305,7 +306,7 @@ def test_repair_reports_and_skips_a_log_entry_that_hangs_startup(
 
 @pytest.mark.full
 def test_repair_command_suggested_in_the_error_fixes_a_damaged_leaderless_store(tmp_path: Path) -> None:
-    node = KvProcess(tmp_path, SETTINGS + "leaderless: [{prefix: 'cart:', kind: register}]\n")
+    node = sharded_node(tmp_path, SETTINGS + "leaderless: [{prefix: 'cart:', kind: register}]\n")
     try:
         with node.client() as client:
             for number in range(3):

@@ -22,7 +22,7 @@ from tests.support.service_process import ServiceProcess
 from tests.support.waiting import SECONDS, eventually
 
 SMALL = {"FASTCORE_KV_LIMITS_REQUEST": "16KB"}
-SETTINGS = "password: old password\nleaderless: [{prefix: 'views:', kind: counter}]\n"
+SETTINGS = "password: old password\n"
 ONCE = ("ONCE", "token", 600_000, "INCR", "counter")
 
 
@@ -41,7 +41,6 @@ def crashed(tmp_path_factory: pytest.TempPathFactory) -> Path:
             client.save()
             client.set("expiring", "in the log", exat=1 << 33)
             client.execute_command(*ONCE)
-            client.incrby("views:home", 5)
             client.copy("hash", "hash", destination_db=3)
     finally:
         node.kill()
@@ -74,7 +73,6 @@ class Member(ServiceProcess):
             client.execute_command("CONSISTENCY", "READ", "any")
             eventually(lambda: client.hgetall("hash") == {"field": "in the snapshot"}, "the node has its replica")
             assert (client.get("expiring"), client.expiretime("expiring")) == ("in the log", 1 << 33)
-            eventually(lambda: client.get("views:home") == "5", "the node has the leaderless key")
 
     def client(self) -> redis.Redis:
         port = self.settings.listen[0].port
@@ -195,7 +193,7 @@ def test_node_without_a_config_file_gets_a_password_if_other_machines_can_reach_
 
 
 def test_prepared_cluster_settings_are_used_as_they_are(crashed: Path, tmp_path: Path) -> None:
-    settings = "mode: replicated\nnode: 7\npeers: ['7=kv.internal:6382']\npeer_secret: sixteen bytes or more\n"
+    settings = "node: 7\npeers: ['7=kv.internal:6382']\npeer_secret: sixteen bytes or more\n"
     old = copy_of(crashed, tmp_path, settings)
     assert main(["kv", "convert", "-c", str(old.file)]) == 0
     cluster = Diagnosis(old.data, SECONDS).cluster
@@ -206,7 +204,7 @@ def test_prepared_cluster_settings_are_used_as_they_are(crashed: Path, tmp_path:
     ("settings", "message"),
     [
         ("write: memory\n", "cluster mode does not support `memory`"),
-        ("node: 1\npeers: ['1=a:1']\npeer_secret: sixteen bytes or more\n", "or have `mode: replicated`"),
+        ("mode: sharded\nnode: 1\npeers: ['1=a:1']\npeer_secret: sixteen bytes or more\n", "or of replicated mode"),
         ("", "run `fastcore kv repair"),
     ],
     ids=["unsuitable settings", "sharded", "damaged"],

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import redis
 
-from tests.kv.support.cluster import KvCluster, RedirectingClient
+from tests.kv.support.cluster import KvCluster, RedirectingClient, sharded_node
 from tests.kv.support.process import KvProcess
 from tests.support.fake_clock import FakeClock
 from tests.support.waiting import eventually
@@ -114,10 +114,11 @@ def test_keys_expire_on_time_after_the_clock_was_behind(node: KvProcess, clock: 
         assert 0 < client.ttl("before") <= HOUR
 
 
-@pytest.mark.parametrize("node", [LEADERLESS], ids=["register"], indirect=True)
 def test_leaderless_writes_take_effect_after_a_clock_that_was_ahead_is_corrected(
-    node: KvProcess, clock: FakeClock
+    tmp_path: Path, clock: FakeClock, request: pytest.FixtureRequest
 ) -> None:
+    node = sharded_node(tmp_path, LEADERLESS, environment=clock.environment)
+    request.addfinalizer(node.kill)
     clock.set(DAY)
     with node.client() as client:
         client.set("free:key", "ahead")

@@ -15,7 +15,7 @@ from fastcore_services.kv.transfer.client import Connection, StoreClient
 from fastcore_services.kv.transfer.manifest import Progress
 from fastcore_services.kv.transfer.restore import restore
 from fastcore_services.kv.transfer.writer import MARKER
-from tests.kv.support.cluster import KvCluster
+from tests.kv.support.cluster import KvCluster, sharded_node
 from tests.kv.support.process import KvProcess
 from tests.kv.support.rdb import read_all
 
@@ -250,7 +250,7 @@ def test_items_larger_than_the_request_limit_are_restored(
 def test_second_run_does_not_repeat_increments_or_siblings(tmp_path: Path) -> None:
     settings = "leaderless: [{prefix: 'views:', kind: counter}, {prefix: 'cart:', kind: siblings}]"
     with contextlib.ExitStack() as stack:
-        source, target = KvProcess(tmp_path, settings), KvProcess(tmp_path, settings)
+        source, target = sharded_node(tmp_path, settings), sharded_node(tmp_path, settings)
         stack.callback(source.kill)
         stack.callback(target.kill)
         with source.client() as client:

@@ -150,7 +150,7 @@ def test_damaged_last_record_is_reported_as_corruption_after_clean_stop(start: S
     [
         pytest.param(False, "", id="standalone"),
         pytest.param(True, "", id="cluster", marks=pytest.mark.full),
-        pytest.param(False, "available/", id="leaderless", marks=pytest.mark.full),
+        pytest.param(True, "available/", id="leaderless", marks=pytest.mark.full),
     ],
 )
 def test_truncation_of_a_torn_log_tail_is_logged(start: Start, clustered: bool, directory: str) -> None:
@@ -169,7 +169,7 @@ def test_truncation_of_a_torn_log_tail_is_logged(start: Start, clustered: bool, 
 def test_node_with_a_damaged_or_missing_leaderless_store_starts_after_the_fix_that_its_error_suggests(
     start: Start,
 ) -> None:
-    node = start(LEADERLESS, prefix="cart:")
+    node = start(LEADERLESS, clustered=True, prefix="cart:")
     node.stop()
     next((node.data / "available").glob("MANIFEST-*")).unlink()
     flip_bit_in(node.data / "available", b"value-99")

@@ -101,7 +101,7 @@ class Kv(Target):
         self.launch_service(
             "kv",
             f"listen: 127.0.0.1:{cluster}\ndata: node\nnode: 1\npeers: ['1=127.0.0.1:{peer}']\nleaderless: [{kinds}]\n"
-            f"peer_listen: 127.0.0.1:{peer}\npeer_secret: {SECRET}{SETTINGS}",
+            f"mode: sharded\npeer_listen: 127.0.0.1:{peer}\npeer_secret: {SECRET}{SETTINGS}",
         )
         pki = Pki(self.directory)
         first, second = self._launch_replicas(kinds.replace("n: 1", "n: 2"), pki)
@@ -131,7 +131,7 @@ class Kv(Target):
             self.launch_service(
                 "kv",
                 f"listen: 127.0.0.1:{port}\ndata: replica{n}\nnode: {n}\npeers: {addresses}\nleaderless: [{kinds}]\n"
-                f"{tls}peer_listen: 127.0.0.1:{peers[n]}\npeer_secret: {SECRET}{SETTINGS}",
+                f"mode: sharded\n{tls}peer_listen: 127.0.0.1:{peers[n]}\npeer_secret: {SECRET}{SETTINGS}",
             )
         return ports
 

@@ -84,7 +84,7 @@ def run(arguments: argparse.Namespace) -> int:
     return OK
 
 
-def write_settings(directory: Path, count: int, mode: str = "sharded") -> list[Path]:
+def write_settings(directory: Path, count: int, mode: str = "replicated") -> list[Path]:
     """Return the paths of the node config files in `directory`.
 
     If the directory has no node config files yet, first create a new cluster of `count` nodes there.

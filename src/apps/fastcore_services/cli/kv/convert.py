@@ -33,7 +33,7 @@ EXAMPLES = f"""\
   fastcore kv convert --data var/kv                               for other nodes on this machine
 
 Stop the node first. Its data directory is converted in place. Its settings, with those of a cluster added, are written
-to {setup.CONFIG_FILE} in --dir. If they already have `mode: replicated` and only this node in `peers`, only the data is
+to {setup.CONFIG_FILE} in --dir. If they already have `peers`, with only this node in it, only the data is
 converted. If the command is interrupted, run it again. See docs/kv/replicated.md."""
 
 
@@ -96,7 +96,7 @@ def run(arguments: argparse.Namespace) -> int:
 def _check_cluster_settings(settings: Kv, arguments: argparse.Namespace) -> None:
     if not settings.is_replicated or len(settings.peers) != 1:
         raise CommandError(
-            "cannot convert: the settings must be those of a standalone node, or have `mode: replicated` and only this "
+            "cannot convert: the settings must be those of a standalone node, or of replicated mode with only this "
             "node in `peers`. The other nodes use `join`",
             CONFIG,
         )

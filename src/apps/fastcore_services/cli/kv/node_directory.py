@@ -85,9 +85,8 @@ def add_mode_flag(parser: argparse.ArgumentParser) -> None:
 
 
 def choose_mode(arguments: argparse.Namespace) -> str:
-    """Return the mode of a new cluster. Settings in the environment that only apply to sharded mode imply it."""
-    implies_sharding = any(f"{PREFIX}{name}" in os.environ for name in ("GROUPS", "REPLICAS"))
-    return arguments.mode or os.environ.get(f"{PREFIX}MODE") or ("sharded" if implies_sharding else "replicated")
+    """Return the mode of a new cluster."""
+    return arguments.mode or os.environ.get(f"{PREFIX}MODE") or "replicated"
 
 
 def read_settings(file: str | None, flags: Flags | None = None) -> Kv:

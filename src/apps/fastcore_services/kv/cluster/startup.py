@@ -35,7 +35,9 @@ def load_identity(settings: Kv) -> Record:
             errno.EINVAL,
             f"this is the directory of node {number}, not {settings.node}; correct the `node` or `data` setting",
         )
-    if record.joined and record.cluster and (mismatch := record.cluster.explain_mode_mismatch(settings.is_replicated)):
+    cluster = record.cluster
+    is_member = cluster and (record.joined or record.node in cluster.nodes)
+    if cluster and is_member and (mismatch := cluster.explain_mode_mismatch(settings.is_replicated)):
         raise OSError(errno.EINVAL, mismatch)
     return record
 

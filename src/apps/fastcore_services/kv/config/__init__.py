@@ -178,7 +178,7 @@ class Kv(ProcessSettings):
     under a new ID."""
     join: Annotated[tuple[SocketAddress, ...], Listed, Field(max_length=PEERS_MAX)] = ()
     """Peer addresses of nodes in a running cluster. This node joins that cluster and receives a share of its keys."""
-    mode: Literal["sharded", "replicated"] = "sharded"
+    mode: Literal["replicated", "sharded"] = "replicated"
     """With `peers` or `join`: how the cluster stores keys. `replicated`: every node has all keys, and ordinary Redis
     clients can use any node. `sharded`: the keys are divided among the nodes, which requires Redis Cluster clients. It
     must be the same on all nodes, and cannot be changed later."""
@@ -223,9 +223,8 @@ class Kv(ProcessSettings):
     rules: Annotated[tuple[Rule, ...], Field(max_length=64)] = ()
     """Consistency levels for particular key prefixes. The first matching rule applies."""
     leaderless: Annotated[tuple[Leaderless, ...], Field(max_length=PREFIXES_MAX)] = ()
-    """Prefixes of leaderless (CRDT) keys, which stay writable on both sides of a partition. Must be the same on all
-    nodes.
-    """
+    """In sharded mode: prefixes of leaderless (CRDT) keys, which stay writable on both sides of a partition. Must be
+    the same on all nodes."""
     checksum_interval: Duration = 600_000
     """In a cluster: the time between comparisons of each group's replicas by checksum. 0 disables the background check;
     `fastcore kv verify` still works."""
@@ -289,8 +288,7 @@ def _check_settings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Findin
         yield from check_peer_tls(settings.peer_tls)
     if settings.peers or settings.join or settings.node:
         yield from _check_cluster(settings)
-    if settings.mode == "replicated":
-        yield from _check_replicated(settings)
+    yield from _check_mode(settings)
     yield from check_prefixes(settings.leaderless)
     if FilePath(settings.data).exists() and not FilePath(settings.data).is_dir():
         yield ("data",), f"{settings.data} is not a directory"
@@ -326,14 +324,16 @@ def _check_cluster(settings: Kv) -> Iterator[Finding]:
         yield ("listen",), "must include a TCP address, so that clients can be redirected to this node"
 
 
-def _check_replicated(settings: Kv) -> Iterator[Finding]:
-    if not settings.is_clustered:
-        yield ("mode",), "replicated mode requires `peers` or `join`"
+def _check_mode(settings: Kv) -> Iterator[Finding]:
+    if "mode" in settings.model_fields_set and not settings.is_clustered:
+        yield ("mode",), f"{settings.mode} mode requires `peers` or `join`"
+    if settings.mode == "sharded":
+        return
     if len(settings.peers) > REPLICAS_MAX:
-        yield ("peers",), f"must have at most {REPLICAS_MAX} nodes in replicated mode, but has {len(settings.peers)}"
-    for name in ("groups", "replicas"):
-        if getattr(settings, name) != Kv.model_fields[name].default:
-            yield (name,), "must not be set in replicated mode, in which every node stores all keys"
+        yield ("peers",), f"more than {REPLICAS_MAX} nodes require `mode: sharded`"
+    for name in ("groups", "replicas", "leaderless"):
+        if name in settings.model_fields_set and getattr(settings, name):
+            yield (name,), "applies only to a sharded cluster; remove it, or set `mode: sharded` on all nodes"
 
 
 def _check_peers(settings: Kv) -> Iterator[Finding]:

@@ -197,7 +197,7 @@ def _describe_losses(diagnosis: Diagnosis) -> list[str]:
     return lines
 
 
-def _leaderless_sources(diagnosis: Diagnosis, others: Sequence[Diagnosis] = ()) -> list[Diagnosis]:
+def _leaderless_sources(diagnosis: Diagnosis, others: Sequence[Diagnosis]) -> list[Diagnosis]:
     """Return the data directories from which to rebuild the store of leaderless keys.
 
     The list is empty if this node's store (`diagnosis`) is intact and the `others` have no such keys to merge into it.
@@ -232,7 +232,6 @@ def _rebuild_standalone(diagnosis: Diagnosis, truncate: bool) -> Plan:
         if replay(source, diagnosis.timeout, skip, lambda keys, _: keys.save(staged, end)).unappliable:
             raise RepairError(REPLAY_DIFFERED)
         durable.write(staged / node_record.SERVER_ID_FILE, diagnosis.node_name or secrets.token_hex(20).encode())
-        leaderless.rebuild(_leaderless_sources(diagnosis), staged)
 
     return Plan(
         [*losses, f"Repair: write a new snapshot with {outcome.keys:,} keys."], _replaced_files(diagnosis), stage

@@ -181,7 +181,7 @@ def check_kinds(store: StoreClient, entries: list[LeaderlessFile]) -> None:
             raise OSError(
                 errno.EINVAL,
                 "the backup has leaderless keys whose prefix is not configured with the same kind here: give "
-                f"each node {setting} under `leaderless`",
+                f"each node {setting} under `leaderless`, which requires sharded mode",
             )
 
 

@@ -51,7 +51,7 @@ class RdbImport:
             ) from None
         if prefixes := tuple(prefix.encode() for prefix in leaderless.fetch_kinds(writer.store)):
             for db, key in self._list_keys():
-                if db == 0 and key.startswith(prefixes):
+                if key.startswith(prefixes):
                     raise TransferError(f"the key {describe_key(db, key)} has a leaderless prefix; rename it")
         self.libraries = self._choose_libraries()
         if existing == "fail":

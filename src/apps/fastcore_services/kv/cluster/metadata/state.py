@@ -123,7 +123,7 @@ class Cluster(Struct, frozen=True, omit_defaults=True):
             return ""
         ours, theirs = ("replicated", "sharded") if self.replicated else ("sharded", "replicated")
         return (
-            f"the cluster is in {ours} mode, but this node has `mode: {theirs}`; set `mode: {ours}`. To change the "
+            f"the cluster is in {ours} mode, but this node is in {theirs} mode; set `mode: {ours}`. To change the "
             "mode of a cluster, use `fastcore kv backup` and `fastcore kv restore`"
         )
 

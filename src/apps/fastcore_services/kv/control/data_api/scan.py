@@ -85,7 +85,7 @@ class Scan:
             groups = sorted(cluster.data_groups, key=lambda group: group.number)
             sources = [functools.partial(self._scan_group, group) for group in groups]
         literal = re.split(rb"[*?[\\]", self._pattern)[0]
-        for space in self._session.service.settings.leaderless if self._session.db == 0 else ():
+        for space in self._session.service.settings.leaderless:
             prefix, kind = space.prefix.encode(), "set" if space.kind == "set" else "string"
             if self._kind in ("", kind) and (literal.startswith(prefix) or prefix.startswith(literal)):
                 sources += [functools.partial(self._scan_partition, space, number) for number in range(PARTITIONS)]
@@ -121,8 +121,8 @@ class Scan:
     def _scan_partition(self, space: Leaderless, number: int) -> None:
         """List leaderless keys, which SCAN ignores, on as many replicas as a read needs."""
         cluster, cursors = self._session.cluster, []
-        others = [node.id for node in cluster.nodes if node.state not in ("down", "failed")] if cluster else []
-        nodes = [LOCAL, *(node for node in others if cluster and node != cluster.node)]
+        assert cluster is not None
+        nodes = [LOCAL, *(n.id for n in cluster.nodes if n.id != cluster.node and n.state not in ("down", "failed"))]
         for node in nodes if self._may_list_leaderless else ():
             try:
                 [reply] = self._session.pipeline(node, [("BACKUP", "KEYS", space.prefix, number, self._position)])

@@ -89,7 +89,7 @@ def describe_keys(session: Session, keys: Mapping[bytes, int]) -> list[KeyInfo]:
 def _describe_on_node(session: Session, keys: list[bytes], node: int) -> dict[bytes, KeyInfo]:
     found: dict[bytes, KeyInfo] = {}
     queries: list[tuple[KeyInfo, str, Command]] = []
-    spaces = session.service.settings.leaderless if session.db == 0 else ()
+    spaces = session.service.settings.leaderless
     for key, (_, kind) in zip(keys, session.route([("TYPE", key) for key in keys], node), strict=True):
         if isinstance(kind, ReplyError):
             found[key] = KeyInfo(escape(key), error=str(kind))
