@@ -73,7 +73,4 @@ void kvs_slowlog_clear(server *s);
 /* Changes the capacity, and keeps the newest entries. */
 void kvs_slowlog_resize(server *s, uint32_t max_len);
 
-/* Returns whether ROLE, INFO and HELLO report this node as a master. */
-bool kvs_is_master(server *s);
-
 #endif

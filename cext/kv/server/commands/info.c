@@ -300,8 +300,6 @@ static void put_time(client *c, const fc_slice *args, uint32_t argc)
 }
 
 /* Replies to WAIT or WAITAOF once kvs_wait_must_block has returned false. */
-bool kvs_is_master(server *s) { return roles_of(s).is_master; }
-
 static void wait_replicas(client *c, const fc_slice *args, uint32_t argc)
 {
     int64_t local = 0, replicas, timeout;
