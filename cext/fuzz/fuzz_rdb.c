@@ -30,10 +30,14 @@ static char run(fc_keyspace *k, const fc_slice *args, uint32_t argc)
     return out.p[0];
 }
 
-static uint64_t checksum(fc_keyspace *k, fc_slice key)
+static uint64_t checksum(fc_keyspace *k)
 {
-    require(RUN(k, WORD("checksum"), key) == ':');
-    return strtoull(out.p + 1, NULL, 10);
+    uint64_t sum;
+    require(fc_keyspace_checksum_begin(k, 0) == 0);
+    while (fc_keyspace_checksum_next(k, 1u << 20, &sum))
+        ;
+    fc_keyspace_snapshot_end(k);
+    return sum;
 }
 
 static void check_dump(fc_keyspace *k)
@@ -59,7 +63,7 @@ static void check_snapshot(fc_keyspace *k)
         ;
     fc_keyspace_snapshot_end(k);
     require(fc_keyspace_load(loaded, snapshot.p, snapshot.len, &used) == 0);
-    require(checksum(loaded, WORD("a")) == checksum(k, WORD("a")));
+    require(checksum(loaded) == checksum(k));
     fc_grow_reset(&snapshot, 0);
     fc_keyspace_free(loaded);
 }
@@ -69,13 +73,13 @@ static uint64_t restore(fc_slice payload)
 {
     fc_keyspace *k = fc_keyspace_new(&(fc_keyspace_options){.seed = {1, 2}});
     RUN(k, WORD("set"), WORD("a"), WORD("old"));
-    uint64_t before = checksum(k, WORD("a")), after = 0;
+    uint64_t before = checksum(k), after = 0;
     if (RUN(k, WORD("restore"), WORD("a"), WORD("0"), payload, WORD("replace")) == '+') {
-        after = checksum(k, WORD("a"));
+        after = checksum(k);
         check_snapshot(k);
         check_dump(k);
     } else {
-        require(checksum(k, WORD("a")) == before);
+        require(checksum(k) == before);
     }
     fc_keyspace_free(k);
     return after;

@@ -1,4 +1,4 @@
-/* DUMP and RESTORE, and the two commands that `fastcore kv import` needs besides: RESTOREFROM and CHECKSUM. */
+/* DUMP and RESTORE, and RESTOREFROM, which `fastcore kv import` needs for large values. */
 #include <stdio.h>
 
 #include "commands.h"
@@ -26,19 +26,6 @@ static int dump(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     else
         fc_resp_put_blob(out, w.out.p, w.out.len);
     fc_grow_reset(&w.out, 0);
-    return 0;
-}
-
-static int checksum(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)argc;
-    const entry *e = ks_find(k, args[1], call);
-    if (e == NULL) {
-        fc_resp_put_null(out);
-        return 0;
-    }
-    rdb_value v = rdb_value_of(e);
-    fc_resp_put_integer(out, (int64_t)ks_checksum_value(v.type, v.string, v.collection, entry_expires(e)));
     return 0;
 }
 
@@ -203,8 +190,6 @@ static int restorefrom(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
 #define OPTIONS " [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"
 
 const fc_command ks_dump_commands[] = {
-    KS_COMMAND("checksum", 2, checksum, "fastcore", "key", "Get a checksum of a key's type, value and expiry time",
-               READONLY, GROUP_GENERIC, .keys = {KEY(1, READS)}),
     KS_COMMAND("dump", 2, dump, "2.6.0", "key", "Serialize a key's value in Redis's format", READONLY, GROUP_GENERIC,
                .keys = {KEY(1, READS)}, .tips = VARIES),
     KS_COMMAND("restore", -4, restore, "2.6.0", "key ttl serialized-value" OPTIONS,

@@ -160,19 +160,6 @@ static void add_part(fc_keyspace *k, size_t bytes)
     }
 }
 
-uint64_t ks_checksum_value(kv_type type, fc_slice string, const void *collection, uint64_t expires_ms)
-{
-    value_checksum v = {.key = combine(type, expires_ms)};
-    if (type == KV_STRING)
-        return combine(v.key, hash_text(string)) >> 1;
-    fc_grow bytes = {.max = SIZE_MAX};
-    if (ks_ops_of(type)->write(collection, &bytes) < 0)
-        fc_out_of_memory(bytes.len);
-    add_serialized(&v, type, &bytes);
-    fc_grow_reset(&bytes, 0);
-    return combine(v.key, v.sum) >> 1;
-}
-
 /* --- the interface ------------------------------------------------------------------------------------------------ */
 
 int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms)

@@ -68,12 +68,6 @@ uint8_t ks_select(fc_keyspace *k, uint8_t db);
  * "keymiss" are reported by the keyspace itself. */
 void ks_notify(fc_keyspace *k, uint32_t class, const char *event, fc_slice key);
 
-/* --- checksum.c --------------------------------------------------------------------------------------------------- */
-
-/* Returns a 63-bit checksum of a value (`string` or `collection`, by `type`) and its expiry time. It does not depend on
- * the encoding, or on the order in which the members of a hash or set were added. */
-uint64_t ks_checksum_value(kv_type type, fc_slice string, const void *collection, uint64_t expires_ms);
-
 /* --- limits.c: bounds on the memory and work of one command ------------------------------------------------------- */
 
 /* Checks that a result of `bytes` bytes fits within the hard memory limit; otherwise replies with OOM and returns

@@ -167,24 +167,6 @@ def test_file_with_a_stream_that_expands_beyond_the_memory_limit_is_rejected() -
         read_file(b"REDIS0010" + body[:1] + string(b"k") + body[1:], 4 << 20)
 
 
-def test_checksum_covers_type_value_and_expiry_but_not_insertion_order() -> None:
-    keyspace = Keyspace()
-    for command in [
-        "SADD a 1 2",
-        "SADD same 2 1",
-        "SADD b 1 3",
-        "RPUSH c 1 2",
-        "RPUSH d 2 1",
-        "HSET e 1 2",
-        "SADD f 1 2",
-    ]:
-        run(keyspace, *command.split())
-    run(keyspace, "EXPIRE", "f", 1000)
-    assert run(keyspace, "CHECKSUM", "same") == run(keyspace, "CHECKSUM", "a")
-    assert len({run(keyspace, "CHECKSUM", key) for key in "abcdef"}) == 6
-    assert run(keyspace, "CHECKSUM", "missing") is None
-
-
 def test_restorefrom_consumes_its_list_only_on_success() -> None:
     keyspace, data = Keyspace(), payload(b"\0\5hello")
     run(keyspace, "RPUSH", "parts", data[:4], data[4:9])

@@ -244,7 +244,6 @@ def test_log_and_revocation_during_a_transaction_match_redis(
         "ONCE token 1000 SORT a STORE b",
         "ONCE token 1000 EVAL 'return 1' 1 b",
         "DELIFEQ b old",
-        "CHECKSUM w",
         "RESTOREFROM a 0 b",
         "SET w new IFEQ guess",
         "BACKUP BEGIN 0",
