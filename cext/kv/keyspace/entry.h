@@ -84,7 +84,6 @@ struct fc_keyspace {
     uint64_t skipped_ms;  /* Keys that had expired at this time have no `expired` event. */
     uint64_t other_bytes; /* Logical size of the databases that are not selected. */
     fc_hash_key key;
-    fc_keyspace_options options;
     uint64_t now_ms;          /* Time of the last write. Keys that have expired by then may be freed. */
     uint64_t paused_until_ms; /* `now_ms` does not advance before this time (PAUSEEXPIRY). */
     uint64_t index;           /* Log index of the last write. */

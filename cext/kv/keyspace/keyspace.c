@@ -11,7 +11,6 @@ fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options)
 {
     fc_keyspace *k = ks_malloc(sizeof *k);
     memset(k, 0, sizeof *k);
-    k->options = *options;
     k->key = (fc_hash_key){options->seed[0], options->seed[1]};
     fc_grow_init(&k->ready, SIZE_MAX);
     fc_grow_init(&k->parts, SIZE_MAX);
@@ -129,11 +128,6 @@ int fc_keyspace_get(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms, f
         return -1;
     *value = string_of(e);
     return 0;
-}
-
-bool fc_keyspace_full(const fc_keyspace *k)
-{
-    return k->options.memory_max && fc_keyspace_bytes(k) > k->options.memory_max;
 }
 
 void fc_keyspace_prefetch(const fc_keyspace *k, uint8_t db, const fc_slice *keys, uint32_t count)

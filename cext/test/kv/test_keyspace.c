@@ -127,19 +127,6 @@ static void test_sort_applies_patterns_and_stores_result(void)
     calls_free(&c);
 }
 
-static void test_keyspace_is_full_only_above_memory_max(void)
-{
-    fc_keyspace *k = fc_keyspace_new(&(fc_keyspace_options){.memory_max = 1000});
-    calls c = {.k = k, .call = {.now_ms = BEGIN_MS}, .out = fc_resp_out_growing(1 << 16, 2)};
-    int n = 0;
-    for (char text[32]; !fc_keyspace_full(k); n++) {
-        snprintf(text, sizeof text, "set k%d value", n);
-        CHECK(replies_with(&c, text, "+OK\r\n"));
-    }
-    CHECK(n > 5 && n < 20 && replies_with(&c, "del k0 k1", ":2\r\n") && !fc_keyspace_full(k));
-    calls_free(&c);
-}
-
 int main(void)
 {
     test_random_set_get_del_match_model();
@@ -147,6 +134,5 @@ int main(void)
     test_command_table_gives_arity_and_key_positions();
     test_set_ifeq_writes_only_when_value_matches();
     test_sort_applies_patterns_and_stores_result();
-    test_keyspace_is_full_only_above_memory_max();
     return check_done("keyspace");
 }

@@ -15,30 +15,24 @@ cdef extern from "fc/kv/keyspace.h" nogil:
     void fc_resp_out_free(fc_resp_out *out)
 
     enum:
-        FC_COMMAND_GROWS
         FC_DATABASES
     ctypedef struct fc_keyspace:
         pass
     ctypedef struct fc_keyspace_options:
-        uint64_t memory_max
         uint64_t seed[2]
     ctypedef struct fc_call:
         uint64_t now_ms, seed, index
-        bint waited
         uint8_t db
     ctypedef struct fc_command:
         const char *name
-        uint32_t flags
     ctypedef struct fc_keyspace_stats:
         uint64_t keys, expires, bytes, hits, misses, expired
-    const char *FC_KEYSPACE_FULL
     const fc_command *fc_command_find(fc_slice name)
     const char *fc_command_check(const fc_command *c, uint32_t argc)
     fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options)
     void fc_keyspace_free(fc_keyspace *k)
     int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc, const fc_call *call,
                         fc_resp_out *out)
-    bint fc_keyspace_full(const fc_keyspace *k)
     uint64_t fc_keyspace_version(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t now_ms)
     uint64_t fc_keyspace_index(const fc_keyspace *k)
     fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k)

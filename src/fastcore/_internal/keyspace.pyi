@@ -36,12 +36,11 @@ class Keyspace:
 
     Args:
         seed: A secret 16-byte key for its hash tables, random by default. Command results do not depend on it.
-        max_bytes: Memory limit above which commands that may allocate are rejected. 0 means unlimited.
     """
     @property
     def index(self) -> int:
         """The replication log index of the last write command that was executed. See the `index` argument of `run`."""
-    def __new__(cls, *, seed: bytes | None = None, max_bytes: int = 0) -> Keyspace: ...
+    def __new__(cls, *, seed: bytes | None = None) -> Keyspace: ...
     def run(
         self,
         *words: _Word,

@@ -53,15 +53,13 @@ cdef class Keyspace:
 
     Args:
         seed: A secret 16-byte key for its hash tables, random by default. Command results do not depend on it.
-        max_bytes: Memory limit above which commands that may allocate are rejected. 0 means unlimited.
     """
 
-    def __cinit__(self, *, bytes seed=None, uint64_t max_bytes=0):
+    def __cinit__(self, *, bytes seed=None):
         cdef fc_keyspace_options options
         seed = os.urandom(16) if seed is None else seed
         if len(seed) != 16:
             raise ValueError(f"seed must be 16 bytes, not {len(seed)}")
-        options.memory_max = max_bytes
         options.seed[0] = int.from_bytes(seed[:8], "little")
         options.seed[1] = int.from_bytes(seed[8:], "little")
         self.k = fc_keyspace_new(&options)
@@ -103,8 +101,6 @@ cdef class Keyspace:
         if command == NULL:
             raise LookupError(f"unknown command {texts[0].decode(errors='replace')!r}")
         cdef const char *error = fc_command_check(command, argc)
-        if error == NULL and command.flags & FC_COMMAND_GROWS and fc_keyspace_full(self.k):
-            error = FC_KEYSPACE_FULL
         if error != NULL:
             return b"-" + error + b"\r\n"
         cdef fc_call call

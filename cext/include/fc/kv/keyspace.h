@@ -45,8 +45,7 @@ typedef struct fc_keyspace fc_keyspace;
 #define FC_SYSTEM_DB FC_DATABASES /* The highest valid value of a `db` argument. */
 
 typedef struct fc_keyspace_options {
-    uint64_t memory_max; /* Memory usage in bytes above which fc_keyspace_full returns true; 0 means no limit. */
-    uint64_t seed[2];    /* Secret hash seed. SCAN cursors are portable between replicas that share it. */
+    uint64_t seed[2]; /* Secret hash seed. SCAN cursors are portable between replicas that share it. */
 } fc_keyspace_options;
 
 /* Limits on the logical size of the unexpired keys, in bytes; 0 means none. A command that violates one gets an OOM
@@ -183,9 +182,7 @@ void fc_keyspace_free(fc_keyspace *k);
  * command must block. */
 int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc, const fc_call *call,
                     fc_resp_out *out);
-/* Returns whether memory use exceeds memory_max. The caller should then reject FC_COMMAND_GROWS commands with
- * FC_KEYSPACE_FULL before logging them. */
-bool fc_keyspace_full(const fc_keyspace *k);
+/* The error for a command that adds data while the memory limit is exceeded. */
 #define FC_KEYSPACE_FULL "OOM command not allowed when used memory > 'maxmemory'."
 /* Prefetches the entries of `keys` into the CPU cache. Pass about 16 keys of a pipeline so that their cache misses
  * overlap. */

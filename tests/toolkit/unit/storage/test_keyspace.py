@@ -37,16 +37,6 @@ def test_keys_expire_by_the_supplied_clock_and_their_version_is_the_log_index_of
     assert keys.index == keys.version("k") == 40
 
 
-def test_memory_limit_rejects_set_but_allows_get_and_del() -> None:
-    keys = Keyspace(max_bytes=1000)
-    replies = [keys.run("set", n, "x" * 100) for n in range(20)]
-    assert replies[0] == b"+OK\r\n"
-    assert replies[-1] == b"-OOM command not allowed when used memory > 'maxmemory'.\r\n"
-    assert keys.run("get", 0) == b"$100\r\n" + b"x" * 100 + b"\r\n"
-    assert keys.run("del", *range(10)) == b":%d\r\n" % min(10, replies.count(b"+OK\r\n"))
-    assert keys.run("set", "k", "v") == b"+OK\r\n"
-
-
 def test_snapshot_excludes_writes_made_after_its_first_chunk_was_read() -> None:
     keys, other = Keyspace(), Keyspace()
     for n in range(1000):
