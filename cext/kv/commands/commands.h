@@ -22,10 +22,10 @@ command_run ks_cmd_hlen, ks_cmd_llen, ks_cmd_scard, ks_cmd_zcard, ks_cmd_hdel, k
 command_run ks_cmd_hrandfield, ks_cmd_srandmember, ks_cmd_zrandmember;
 /* Commands that scan a collection, defined in collection_scan.c. */
 command_run ks_cmd_hscan, ks_cmd_sscan, ks_cmd_zscan;
-/* Set intersection, union and difference, defined in set_algebra.c. */
+/* Set intersection, union and difference, defined in algebra.c. */
 command_run ks_cmd_sinter, ks_cmd_sunion, ks_cmd_sdiff, ks_cmd_sinterstore, ks_cmd_sunionstore, ks_cmd_sdiffstore,
     ks_cmd_sintercard;
-/* Sorted set intersection, union and difference, defined in zset_algebra.c. */
+/* Sorted set intersection, union and difference, defined in algebra.c. */
 command_run ks_cmd_zinter, ks_cmd_zunion, ks_cmd_zdiff, ks_cmd_zinterstore, ks_cmd_zunionstore, ks_cmd_zdiffstore,
     ks_cmd_zintercard;
 /* ZADD, on which GEOADD is built. */

@@ -1,4 +1,4 @@
-/* Set commands. A set is a dict without values. Union, intersection and difference are in set_algebra.c. */
+/* Set commands. A set is a dict without values. Union, intersection and difference are in algebra.c. */
 #include "commands.h"
 #include "kv/keyspace/dict.h"
 #include "kv/keyspace/edit.h"

@@ -90,13 +90,6 @@ typedef struct source_sizes {
 } source_sizes;
 /* REQUIRES: no key holds a string. */
 source_sizes ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call);
-/* Chooses the algorithm for the difference of `n` sets. Returns true if copying the first set and removing the others'
- * members is cheaper than looking up each member of the first set in all the others. */
-static inline bool subtracts_by_removal(const source_sizes *sizes, uint32_t n)
-{
-    return sizes->first / 16 > sizes->distinct / n;
-}
-
 /* --- operations that each collection type implements -------------------------------------------------------------- */
 
 /* Snapshots serialize collections above this many bytes incrementally. The threshold must exceed the size of any hash,

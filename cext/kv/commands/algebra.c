@@ -1,4 +1,6 @@
-/* ZINTER, ZUNION, ZDIFF, their STORE variants, and ZINTERCARD. Inputs may be plain sets, whose members have score 1. */
+/* The intersection, union and difference of sets (SINTER etc.) and of sorted sets (ZINTER etc.), whose inputs may also
+ * be plain sets, with the score 1. The order of a result depends only on the order of the inputs, so it is the same on
+ * all replicas. */
 #include <math.h>
 #include <stdlib.h>
 
@@ -17,6 +19,7 @@ typedef struct source {
 typedef enum aggregate { SUM, MIN, MAX } aggregate;
 
 typedef struct request {
+    kv_type type; /* The type of the result: KV_SET or KV_ZSET. */
     source *from;
     uint32_t n;
     aggregate aggregate;
@@ -74,6 +77,14 @@ static double aggregate_scores(aggregate by, double a, double b)
 
 /* --- intersection, union and difference --------------------------------------------------------------------------- */
 
+static void put(void *to, const request *r, zset_item item)
+{
+    if (r->type == KV_SET)
+        dict_put(to, item.name, (fc_slice){0});
+    else
+        zset_put(to, item.name, item.score);
+}
+
 /* Orders the input sets by size, for qsort. Redis adds scores in this order, which affects floating-point sums. */
 static int smaller_first(const void *a, const void *b)
 {
@@ -93,25 +104,27 @@ static bool is_in_all(const request *r, zset_item *item)
     return true;
 }
 
-static void intersect(zset *to, const request *r)
+static void intersect(void *to, const request *r)
 {
     zset_item item;
     qsort(r->from, r->n, sizeof *r->from, smaller_first);
     for (source_iter w = begin(r->from); next(r->from, &w, &item);)
         if (is_in_all(r, &item))
-            zset_put(to, item.name, item.score);
+            put(to, r, item);
 }
 
-static void unite(zset *to, const request *r)
+static void unite(void *to, const request *r)
 {
     zset_item item;
-    qsort(r->from, r->n, sizeof *r->from, smaller_first);
+    double before;
+    if (r->type == KV_ZSET)
+        qsort(r->from, r->n, sizeof *r->from, smaller_first);
     for (uint32_t i = 0; i < r->n; i++)
         for (source_iter w = begin(&r->from[i]); next(&r->from[i], &w, &item);) {
-            double score = weighted(&r->from[i], item.score), before;
-            if (zset_find(to, item.name, &before))
-                score = aggregate_scores(r->aggregate, before, score);
-            zset_put(to, item.name, score);
+            item.score = weighted(&r->from[i], item.score);
+            if (r->type == KV_ZSET && zset_find(to, item.name, &before))
+                item.score = aggregate_scores(r->aggregate, before, item.score);
+            put(to, r, item);
         }
 }
 
@@ -124,35 +137,39 @@ static bool is_in_another(const request *r, fc_slice name)
     return false;
 }
 
-static void subtract(zset *to, const request *r)
+static void subtract(void *to, const request *r)
 {
     zset_item item;
-    bool by_removal = subtracts_by_removal(&r->sizes, r->n);
+    /* With many small inputs, removing their members is cheaper than looking up each member of the first in them. */
+    bool by_removal = r->sizes.first / 16 > r->sizes.distinct / r->n;
     for (source_iter w = begin(r->from); next(r->from, &w, &item);)
         if (by_removal || !is_in_another(r, item.name))
-            zset_put(to, item.name, item.score);
+            put(to, r, item);
     for (uint32_t i = 1; by_removal && i < r->n; i++)
         for (source_iter w = begin(&r->from[i]); next(&r->from[i], &w, &item);)
-            zset_remove(to, item.name);
+            r->type == KV_SET ? dict_remove(to, item.name) : zset_remove(to, item.name);
 }
 
 /* --- arguments ---------------------------------------------------------------------------------------------------- */
 
 typedef enum options { WEIGHTS = 1, SCORES = 2, LIMIT = 4 } options;
 
+/* Looks up the r->n input keys. The caller must free r->from, also after an error. */
 static bool find_sources(fc_keyspace *k, const fc_slice *keys, request *r, const fc_call *call, fc_resp_out *out)
 {
+    r->from = ks_malloc(r->n * sizeof *r->from);
     for (uint32_t i = 0; i < r->n; i++) {
         const entry *e = ks_find_source(k, keys[i], call);
         r->from[i] = (source){.weight = 1, .index = i};
         if (e && entry_type(e) == KV_SET) {
             r->from[i].plain = entry_value(e);
-        } else if (e && entry_type(e) == KV_ZSET) {
+        } else if (e && entry_type(e) == r->type) {
             r->from[i].sorted = entry_value(e);
         } else if (e) {
             return ks_reply_wrong_type(out);
         }
     }
+    r->sizes = ks_measure_sources(k, keys, r->n, call);
     return true;
 }
 
@@ -198,85 +215,122 @@ static bool read_options(const fc_slice *args, uint32_t argc, request *r, option
     return true;
 }
 
-/* Parses `numkeys key [key ...]` and options, starting at args[at]. On success, the caller must free r->from. */
+/* Parses `numkeys key [key ...]` and options, starting at args[at]. The caller must free r->from. */
 static bool read_request(fc_keyspace *k, const fc_slice *args, uint32_t argc, uint32_t at, request *r, options allowed,
                          const fc_call *call, fc_resp_out *out, const char *no_keys)
 {
     int64_t n;
-    *r = (request){0};
+    *r = (request){.type = KV_ZSET};
     if (!ks_read_integer_or_reply(args[at], &n, out))
         return false;
     if (n < 1 || n > argc - at - 1)
         return ks_reply_error(out, n < 1 ? no_keys : "ERR syntax error");
     r->n = (uint32_t)n;
-    r->from = ks_malloc(r->n * sizeof *r->from);
     const fc_slice *keys = args + at + 1;
-    if (find_sources(k, keys, r, call, out) && read_options(keys + n, argc - at - 1 - r->n, r, allowed, out)) {
-        r->sizes = ks_measure_sources(k, keys, r->n, call);
-        return true;
-    }
-    free(r->from);
-    return false;
+    return find_sources(k, keys, r, call, out) && read_options(keys + n, argc - at - 1 - r->n, r, allowed, out);
 }
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
 
-typedef void set_operation(zset *to, const request *r);
+typedef void set_operation(void *to, const request *r);
 
-#define NO_KEYS(name) "ERR at least 1 input key is needed for '" name "' command"
-
-static int reply_result(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
-                        set_operation *op, options allowed, const char *no_keys)
+/* Returns an upper bound on the size of the result. */
+static uint64_t result_bytes(const request *r, set_operation *op)
 {
-    request r;
-    if (!read_request(k, args, argc, 1, &r, allowed, call, out, no_keys))
-        return 0;
-    zset *z = zset_new(ks_hash_key(k));
-    op(z, &r);
-    ks_reply_scored_head(zset_count(z), r.scores, out);
-    zset_item item;
-    for (zset_iter w = zset_from(z, 0, false); zset_next(&w, &item);)
-        ks_reply_scored(item.name, item.score, r.scores, out);
-    zset_free(z, UINT32_MAX);
-    free(r.from);
-    return 0;
+    return op == unite ? r->sizes.distinct : op == subtract ? r->sizes.first : r->sizes.smallest;
 }
 
-static int store(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
-                 set_operation *op, options allowed, const char *no_keys)
+static void reply_cardinality(const request *r, fc_resp_out *out)
 {
-    request r;
-    if (!read_request(k, args, argc, 2, &r, allowed, call, out, no_keys))
-        return 0;
-    uint64_t bytes = op == unite ? r.sizes.distinct : op == subtract ? r.sizes.first : r.sizes.smallest;
-    const char *event = op == unite ? "zunionstore" : op == subtract ? "zdiffstore" : "zinterstore";
-    if (ks_reserve_memory(k, bytes, call, out)) {
-        zset *z = zset_new(ks_hash_key(k));
-        op(z, &r);
-        fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, z, event, call));
+    int64_t count = 0;
+    zset_item item;
+    qsort(r->from, r->n, sizeof *r->from, smaller_first);
+    for (source_iter w = begin(r->from); (r->limit == 0 || count < r->limit) && next(r->from, &w, &item);)
+        count += is_in_all(r, &item);
+    fc_resp_put_integer(out, count);
+}
+
+/* `event` is the keyspace event of a command that stores its result, or NULL. */
+static int combine_sets(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                        set_operation *op, const char *event)
+{
+    uint32_t at = event ? 2 : 1;
+    request r = {.type = KV_SET, .n = argc - at};
+    if (find_sources(k, args + at, &r, call, out) && ks_reserve_memory(k, result_bytes(&r, op), call, out)) {
+        dict *d = dict_new(false, ks_hash_key(k));
+        dict_item item;
+        op(d, &r);
+        if (event) {
+            fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_SET, d, event, call));
+        } else {
+            fc_resp_put_aggregate(out, FC_RESP_SET, dict_count(d));
+            for (dict_iter w = {0}; dict_next(d, &w, &item);)
+                ks_reply_text(out, item.name);
+            dict_free(d, UINT32_MAX);
+        }
     }
     free(r.from);
     return 0;
 }
 
-KS_VARIANT(ks_cmd_zinter, reply_result, intersect, WEIGHTS | SCORES, NO_KEYS("zinter"));
-KS_VARIANT(ks_cmd_zunion, reply_result, unite, WEIGHTS | SCORES, NO_KEYS("zunion"));
-KS_VARIANT(ks_cmd_zdiff, reply_result, subtract, SCORES, NO_KEYS("zdiff"));
-KS_VARIANT(ks_cmd_zinterstore, store, intersect, WEIGHTS, NO_KEYS("zinterstore"));
-KS_VARIANT(ks_cmd_zunionstore, store, unite, WEIGHTS, NO_KEYS("zunionstore"));
-KS_VARIANT(ks_cmd_zdiffstore, store, subtract, 0, NO_KEYS("zdiffstore"));
+KS_VARIANT(ks_cmd_sinter, combine_sets, intersect, NULL);
+KS_VARIANT(ks_cmd_sunion, combine_sets, unite, NULL);
+KS_VARIANT(ks_cmd_sdiff, combine_sets, subtract, NULL);
+KS_VARIANT(ks_cmd_sinterstore, combine_sets, intersect, "sinterstore");
+KS_VARIANT(ks_cmd_sunionstore, combine_sets, unite, "sunionstore");
+KS_VARIANT(ks_cmd_sdiffstore, combine_sets, subtract, "sdiffstore");
+
+/* Implements `SINTERCARD numkeys key [key ...] [LIMIT n]`. */
+int ks_cmd_sintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    int64_t n;
+    if (!ks_read_at_least(args[1], 1, "ERR numkeys should be greater than 0", &n, out))
+        return 0;
+    if (n > argc - 2)
+        return ks_reply_error(out, "ERR Number of keys can't be greater than number of args");
+    request r = {.type = KV_SET, .n = (uint32_t)n};
+    if (read_options(args + 2 + n, argc - 2 - r.n, &r, LIMIT, out) && find_sources(k, args + 2, &r, call, out))
+        reply_cardinality(&r, out);
+    free(r.from);
+    return 0;
+}
+
+#define NO_KEYS(name) "ERR at least 1 input key is needed for '" name "' command"
+
+static int combine_sorted(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                          set_operation *op, options allowed, const char *event, const char *no_keys)
+{
+    request r;
+    if (read_request(k, args, argc, event ? 2 : 1, &r, allowed, call, out, no_keys) &&
+        (!event || ks_reserve_memory(k, result_bytes(&r, op), call, out))) {
+        zset *z = zset_new(ks_hash_key(k));
+        zset_item item;
+        op(z, &r);
+        if (event) {
+            fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, z, event, call));
+        } else {
+            ks_reply_scored_head(zset_count(z), r.scores, out);
+            for (zset_iter w = zset_from(z, 0, false); zset_next(&w, &item);)
+                ks_reply_scored(item.name, item.score, r.scores, out);
+            zset_free(z, UINT32_MAX);
+        }
+    }
+    free(r.from);
+    return 0;
+}
+
+KS_VARIANT(ks_cmd_zinter, combine_sorted, intersect, WEIGHTS | SCORES, NULL, NO_KEYS("zinter"));
+KS_VARIANT(ks_cmd_zunion, combine_sorted, unite, WEIGHTS | SCORES, NULL, NO_KEYS("zunion"));
+KS_VARIANT(ks_cmd_zdiff, combine_sorted, subtract, SCORES, NULL, NO_KEYS("zdiff"));
+KS_VARIANT(ks_cmd_zinterstore, combine_sorted, intersect, WEIGHTS, "zinterstore", NO_KEYS("zinterstore"));
+KS_VARIANT(ks_cmd_zunionstore, combine_sorted, unite, WEIGHTS, "zunionstore", NO_KEYS("zunionstore"));
+KS_VARIANT(ks_cmd_zdiffstore, combine_sorted, subtract, 0, "zdiffstore", NO_KEYS("zdiffstore"));
 
 int ks_cmd_zintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     request r;
-    if (!read_request(k, args, argc, 1, &r, LIMIT, call, out, NO_KEYS("zintercard")))
-        return 0;
-    int64_t count = 0;
-    zset_item item;
-    qsort(r.from, r.n, sizeof *r.from, smaller_first);
-    for (source_iter w = begin(r.from); (r.limit == 0 || count < r.limit) && next(r.from, &w, &item);)
-        count += is_in_all(&r, &item);
+    if (read_request(k, args, argc, 1, &r, LIMIT, call, out, NO_KEYS("zintercard")))
+        reply_cardinality(&r, out);
     free(r.from);
-    fc_resp_put_integer(out, count);
     return 0;
 }
