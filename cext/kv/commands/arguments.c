@@ -28,24 +28,3 @@ bool ks_check_timeout(fc_slice text, fc_resp_out *out)
         return ks_reply_error(out, "ERR timeout is out of range");
     return true;
 }
-
-bool ks_read_pop_request(const fc_slice *args, uint32_t argc, uint32_t at, const char *first, const char *second,
-                         pop_request *r, fc_resp_out *out)
-{
-    int64_t n;
-    if (!ks_read_at_least(args[at], 1, "ERR numkeys should be greater than 0", &n, out))
-        return false;
-    if (n >= argc - at - 1 || !(fc_arg_is(args[at + 1 + n], first) || fc_arg_is(args[at + 1 + n], second)))
-        return ks_reply_syntax(out);
-    uint32_t where = at + 1 + (uint32_t)n;
-    *r = (pop_request){args + at + 1, (uint32_t)n, fc_arg_is(args[where], second), 1};
-    if (argc == where + 1)
-        return true;
-    if (argc < where + 3 || !fc_arg_is(args[where + 1], "count"))
-        return ks_reply_syntax(out);
-    if (!ks_read_at_least(args[where + 2], 1, "ERR count should be greater than 0", &r->count, out))
-        return false;
-    if (argc > where + 3)
-        return ks_reply_syntax(out);
-    return true;
-}

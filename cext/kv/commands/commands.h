@@ -34,9 +34,9 @@ command_run ks_cmd_zadd;
 command_run ks_cmd_zrange, ks_cmd_zrevrange, ks_cmd_zrangebyscore, ks_cmd_zrevrangebyscore, ks_cmd_zrangebylex,
     ks_cmd_zrevrangebylex, ks_cmd_zrangestore, ks_cmd_zcount, ks_cmd_zlexcount, ks_cmd_zremrangebyrank,
     ks_cmd_zremrangebyscore, ks_cmd_zremrangebylex;
-/* Sorted set pop commands, defined in zset_pop.c. */
+/* Sorted set pop commands, defined in pop.c. */
 command_run ks_cmd_zpopmin, ks_cmd_zpopmax, ks_cmd_zmpop, ks_cmd_bzpopmin, ks_cmd_bzpopmax, ks_cmd_bzmpop;
-/* List pop and move commands, defined in list_pop.c. */
+/* List pop and move commands, defined in pop.c. */
 command_run ks_cmd_lpop, ks_cmd_rpop, ks_cmd_lmpop, ks_cmd_lmove, ks_cmd_rpoplpush, ks_cmd_blpop, ks_cmd_brpop,
     ks_cmd_blmpop, ks_cmd_blmove, ks_cmd_brpoplpush;
 
@@ -57,16 +57,6 @@ bool ks_read_signed_count(fc_slice text, int64_t *v, fc_resp_out *out);
 bool ks_read_database(fc_slice text, uint8_t *db, fc_resp_out *out);
 /* Validates a blocking timeout in seconds. The server enforces the timeout. */
 bool ks_check_timeout(fc_slice text, fc_resp_out *out);
-
-/* The arguments of LMPOP and ZMPOP: numkeys key [key ...] direction [COUNT n]. */
-typedef struct pop_request {
-    const fc_slice *keys;
-    uint32_t key_n;
-    bool second; /* The direction argument is RIGHT or MAX, rather than LEFT or MIN. */
-    int64_t count;
-} pop_request;
-bool ks_read_pop_request(const fc_slice *args, uint32_t argc, uint32_t at, const char *first, const char *second,
-                         pop_request *r, fc_resp_out *out);
 
 /* These functions write the array header and the members of a sorted set reply. With scores, RESP3 uses nested pairs
  * and RESP2 a flat array. */

@@ -1,4 +1,4 @@
-/* List commands. The pop and move commands are in list_pop.c. */
+/* List commands. The pop and move commands are in pop.c. */
 #include "kv/keyspace/list.h"
 #include "commands.h"
 #include "fc/base/slice.h"

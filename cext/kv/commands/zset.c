@@ -1,4 +1,4 @@
-/* Sorted set commands on individual members. See also zset_range.c, zset_pop.c and algebra.c. */
+/* Sorted set commands on individual members. See also zset_range.c, pop.c and algebra.c. */
 #include <math.h>
 #include <stdlib.h>
 
