@@ -169,16 +169,17 @@ static void combine(bit_operation operation, char *to, fc_slice from)
 }
 
 /* Returns the `longest` bytes of the result, which the caller frees. A missing or shorter source counts as zeros. */
-static char *combine_all(bit_operation operation, const source_key *sources, uint32_t n, size_t longest)
+static char *combine_all(const fc_keyspace *k, bit_operation operation, const fc_slice *keys, uint32_t n,
+                         size_t longest, const fc_call *call)
 {
     /* NOT is computed as XOR with all ones. */
     char *result = memset(ks_malloc(longest), operation == BIT_AND || operation == BIT_NOT ? 0xFF : 0, longest);
     size_t shortest = longest;
     for (uint32_t i = 0; i < n; i++) {
-        fc_slice value = sources[i].e != NULL ? string_of(sources[i].e) : (fc_slice){"", 0};
+        const entry *e = ks_peek(k, keys[i], call->now_ms);
+        fc_slice value = e != NULL ? string_of(e) : (fc_slice){"", 0};
         shortest = value.n < shortest ? value.n : shortest;
-        if (operation != BIT_XOR || sources[i].repeats % 2)
-            combine(operation, result, value);
+        combine(operation, result, value);
     }
     if (operation == BIT_AND)
         memset(result + shortest, 0, longest - shortest);
@@ -208,13 +209,10 @@ static int bitop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
         return 0;
     entry *old = ks_find(k, args[2], call);
     if (longest > 0) {
-        uint32_t n = argc - 3;
-        source_key *sources = ks_distinct_sources(k, args + 3, &n, call);
-        char *result = combine_all(operation, sources, n, longest);
+        char *result = combine_all(k, operation, args + 3, argc - 3, longest, call);
         ks_put_string(k, args[2], old, (fc_slice){result, longest}, false, call)->flags |= EDITED;
         ks_notify(k, FC_NOTIFY_STRING, "set", args[2]);
         free(result);
-        free(sources);
     } else if (old != NULL) {
         ks_delete_key(k, old);
     }

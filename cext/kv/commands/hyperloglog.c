@@ -168,15 +168,14 @@ static bool check_sketch(const entry *e, fc_resp_out *out)
 static bool merge_keys(sketch *s, fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call,
                        fc_resp_out *out)
 {
-    for (uint32_t i = 0; i < n; i++)
-        if (!check_sketch(ks_find_source(k, keys[i], call), out))
+    for (uint32_t i = 0; i < n; i++) {
+        const entry *e = ks_find_source(k, keys[i], call);
+        if (!check_sketch(e, out))
             return false;
-    source_key *sources = ks_distinct_sources(k, keys, &n, call);
-    bool valid = true;
-    for (uint32_t i = 0; i < n && valid; i++)
-        valid = sources[i].e == NULL || merge(s, string_of(sources[i].e));
-    free(sources);
-    return valid || ks_reply_error(out, CORRUPT);
+        if (e != NULL && !merge(s, string_of(e)))
+            return ks_reply_error(out, CORRUPT);
+    }
+    return true;
 }
 
 /* --- the estimator (Ertl's algorithm 6) --------------------------------------------------------------------------- */

@@ -42,35 +42,22 @@ bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_r
 
 static int by_address(const void *a, const void *b)
 {
-    uintptr_t x = (uintptr_t)((const source_key *)a)->e, y = (uintptr_t)((const source_key *)b)->e;
+    uintptr_t x = (uintptr_t)*(const entry *const *)a, y = (uintptr_t)*(const entry *const *)b;
     return (x > y) - (x < y);
-}
-
-source_key *ks_distinct_sources(const fc_keyspace *k, const fc_slice *keys, uint32_t *n, const fc_call *call)
-{
-    source_key *sources = ks_malloc(*n * sizeof *sources);
-    uint32_t distinct = 0;
-    for (uint32_t i = 0; i < *n; i++)
-        sources[i] = (source_key){ks_peek(k, keys[i], call->now_ms), 1};
-    qsort(sources, *n, sizeof *sources, by_address);
-    for (uint32_t i = 0; i < *n; i++)
-        if (distinct > 0 && sources[distinct - 1].e == sources[i].e)
-            sources[distinct - 1].repeats++;
-        else
-            sources[distinct++] = sources[i];
-    *n = distinct;
-    return sources;
 }
 
 static uint64_t size_of(const entry *e) { return e != NULL ? entry_value_bytes(e) : 0; }
 
 source_sizes ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call)
 {
-    source_key *sources = ks_distinct_sources(k, keys, &n, call);
-    source_sizes sizes = {.first = size_of(ks_peek(k, keys[0], call->now_ms)), .smallest = UINT64_MAX};
+    const entry **sources = ks_malloc(n * sizeof *sources);
+    for (uint32_t i = 0; i < n; i++)
+        sources[i] = ks_peek(k, keys[i], call->now_ms);
+    source_sizes sizes = {.first = size_of(sources[0]), .smallest = UINT64_MAX};
+    qsort(sources, n, sizeof *sources, by_address);
     for (uint32_t i = 0; i < n; i++) {
-        uint64_t size = size_of(sources[i].e);
-        sizes.distinct += size;
+        uint64_t size = size_of(sources[i]);
+        sizes.distinct += i == 0 || sources[i] != sources[i - 1] ? size : 0;
         sizes.smallest = size < sizes.smallest ? size : sizes.smallest;
     }
     free(sources);

@@ -68,20 +68,11 @@ uint8_t ks_select(fc_keyspace *k, uint8_t db);
  * "keymiss" are reported by the keyspace itself. */
 void ks_notify(fc_keyspace *k, uint32_t class, const char *event, fc_slice key);
 
-/* --- limits.c: bounds on the memory and work of one command ------------------------------------------------------- */
+/* --- limits.c: bounds on the memory of one command ---------------------------------------------------------------- */
 
 /* Checks that a result of `bytes` bytes fits within the hard memory limit; otherwise replies with OOM and returns
  * false. It may free expired keys, but pointers to other entries stay valid. */
 bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_resp_out *out);
-
-/* A key that a command reads, and how often the command names it. */
-typedef struct source_key {
-    const entry *e; /* NULL stands for all missing keys. */
-    uint32_t repeats;
-} source_key;
-/* Looks up *n keys, and returns the distinct ones in an order that differs between replicas. Sets *n to their number.
- * The caller frees the array. */
-source_key *ks_distinct_sources(const fc_keyspace *k, const fc_slice *keys, uint32_t *n, const fc_call *call);
 
 /* The sizes of the collections that a command combines. Missing keys count as empty. */
 typedef struct source_sizes {
