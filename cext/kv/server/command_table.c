@@ -136,10 +136,21 @@ bool kvs_is_help(const server_command *handler, const fc_slice *args, uint32_t a
     return handler->c.subcommands && argc == 2 && arg_is(args[1], "help");
 }
 
+/* Subcommands without an arity are checked by their handler, and those without a syntax are not implemented. */
+static bool rejects_subcommand(const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    if (!command->subcommands || !command->subcommands->arity || argc < 2)
+        return false;
+    const fc_command *row = kvs_find_subcommand(command, args[1]);
+    return !row || (row->syntax && !has_arity(row, argc));
+}
+
 void kvs_run_handler(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
 {
     if (kvs_is_help(handler, args, argc))
         put_help(&c->s->out, handler->c.subcommands);
+    else if (rejects_subcommand(&handler->c, args, argc))
+        kvs_reply_subcommand_error(c, args);
     else
         handler->run(c, args, argc);
 }

@@ -97,7 +97,7 @@ bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, c
                       fc_slice *args, uint32_t argc);
 /* Runs a server command in order with the client's pending commands. Returns false if it must wait. */
 bool kvs_run_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc);
-/* Runs a server command now, or replies to its HELP subcommand. */
+/* Runs a server command now. Replies to HELP itself, and to a subcommand that is unknown or has the wrong arity. */
 void kvs_run_handler(client *c, const server_command *handler, const fc_slice *args, uint32_t argc);
 /* Handles the request that was parsed last. Returns false if it must wait, in which case it is not consumed. */
 bool kvs_handle_request(client *c);

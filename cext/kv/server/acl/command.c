@@ -304,11 +304,11 @@ static void acl(client *c, const fc_slice *args, uint32_t argc)
     server *s = c->s;
     fc_resp_out *out = &s->out;
     fc_slice subcommand = args[1];
-    if (arg_is(subcommand, "whoami") && argc == 2) {
+    if (arg_is(subcommand, "whoami")) {
         kvs_reply_text(out, c->user->name);
-    } else if ((arg_is(subcommand, "users") || arg_is(subcommand, "list")) && argc == 2) {
+    } else if (arg_is(subcommand, "users") || arg_is(subcommand, "list")) {
         put_users(s, arg_is(subcommand, "list"));
-    } else if (arg_is(subcommand, "getuser") && argc == 3) {
+    } else if (arg_is(subcommand, "getuser")) {
         const acl_user *u = kvs_acl_find_user(s, args[2]);
         if (u)
             put_user(out, &u->rules);
@@ -316,13 +316,13 @@ static void acl(client *c, const fc_slice *args, uint32_t argc)
             fc_resp_put_null(out);
     } else if (arg_is(subcommand, "cat") && argc <= 3) {
         put_categories(out, args, argc);
-    } else if (arg_is(subcommand, "dryrun") && argc > 3) {
+    } else if (arg_is(subcommand, "dryrun")) {
         dry_run(s, args[2], args + 3, argc - 3);
     } else if (arg_is(subcommand, "genpass") && argc <= 3) {
         put_password(out, args, argc);
     } else if (arg_is(subcommand, "log") && argc <= 3) {
         read_log(s, args, argc);
-    } else if ((arg_is(subcommand, "load") || arg_is(subcommand, "save")) && argc == 2) {
+    } else if (arg_is(subcommand, "load") || arg_is(subcommand, "save")) {
         use_file(s, arg_is(subcommand, "save"));
     } else if (arg_is(subcommand, "cat") || arg_is(subcommand, "genpass") || arg_is(subcommand, "log")) {
         kvs_reply_error(out, "ERR unknown subcommand or wrong number of arguments for '%.*s'. Try ACL HELP.",

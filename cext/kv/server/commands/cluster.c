@@ -344,47 +344,40 @@ static void put_keys_in_slot(server *s, fc_slice slot, fc_slice limit)
 }
 
 /* The subcommands that are declared but not implemented are those that change the topology of a Redis Cluster. */
-static bool changes_topology(const fc_slice *args)
-{
-    const fc_command *subcommand = kvs_spec_of(args, 2);
-    return subcommand && !subcommand->syntax;
-}
-
 static void cluster(client *c, const fc_slice *args, uint32_t argc)
 {
+    (void)argc;
     server *s = c->s;
-    if (arg_is(args[1], "info") && argc == 2)
+    if (arg_is(args[1], "info"))
         put_info(s);
     else if (arg_is(args[1], "myid") || arg_is(args[1], "myshardid")) /* Sharded nodes host different sets of groups. */
         kvs_reply_text(&s->out, s->settings.replicated && args[1].n > 4 ? s->replication_id : s->node);
-    else if (arg_is(args[1], "nodes") && argc == 2)
+    else if (arg_is(args[1], "nodes"))
         put_nodes(s);
-    else if (arg_is(args[1], "slots") && argc == 2)
+    else if (arg_is(args[1], "slots"))
         put_groups(s, put_slot_range);
-    else if (arg_is(args[1], "shards") && argc == 2)
+    else if (arg_is(args[1], "shards"))
         put_groups(s, put_shard);
-    else if (arg_is(args[1], "keyslot") && argc == 3)
+    else if (arg_is(args[1], "keyslot"))
         fc_resp_put_integer(&s->out, fc_crc16_slot(args[2].p, args[2].n));
-    else if (arg_is(args[1], "countkeysinslot") && argc == 3)
+    else if (arg_is(args[1], "countkeysinslot"))
         count_keys_in_slot(s, args[2]);
-    else if (arg_is(args[1], "getkeysinslot") && argc == 4)
+    else if (arg_is(args[1], "getkeysinslot"))
         put_keys_in_slot(s, args[2], args[3]);
-    else if ((arg_is(args[1], "replicas") || arg_is(args[1], "slaves")) && argc == 3)
+    else if (arg_is(args[1], "replicas") || arg_is(args[1], "slaves"))
         put_replicas(s, args[2]);
-    else if (arg_is(args[1], "count-failure-reports") && argc == 3)
+    else if (arg_is(args[1], "count-failure-reports"))
         count_failure_reports(s, args[2]);
-    else if (arg_is(args[1], "links") && argc == 2)
+    else if (arg_is(args[1], "links"))
         put_links(s);
-    else if (arg_is(args[1], "saveconfig") && argc == 2) /* Every change of the cluster is saved when it is made. */
+    else if (arg_is(args[1], "saveconfig")) /* Every change of the cluster is saved when it is made. */
         PUT_OK(&s->out);
-    else if (changes_topology(args) && !is_sharded(s))
+    else if (!is_sharded(s))
         PUT_ERROR(&s->out, "ERR This instance has cluster support disabled");
-    else if (changes_topology(args))
+    else
         PUT_ERROR(&s->out,
                   "ERR The cluster assigns slots, replicas and leaders automatically. Add a node with the `join` "
                   "setting, and remove one with `fastcore kv remove`");
-    else
-        kvs_reply_subcommand_error(c, args);
 }
 
 /* Implements READONLY and READWRITE. */

@@ -433,42 +433,42 @@ static void client_command(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
     fc_slice subcommand = args[1];
-    if (arg_is(subcommand, "id") && argc == 2) {
+    if (arg_is(subcommand, "id")) {
         fc_resp_put_integer(out, (int64_t)c->id);
-    } else if (arg_is(subcommand, "getname") && argc == 2) {
+    } else if (arg_is(subcommand, "getname")) {
         if (c->info.name)
             kvs_reply_text(out, c->info.name);
         else
             fc_resp_put_null(out);
-    } else if (arg_is(subcommand, "setname") && argc == 3) {
+    } else if (arg_is(subcommand, "setname")) {
         if (set_attribute(c, &c->info.name, args[2], "Client names"))
             PUT_OK(out);
-    } else if (arg_is(subcommand, "setinfo") && argc == 4) {
+    } else if (arg_is(subcommand, "setinfo")) {
         client_setinfo(c, args);
-    } else if (arg_is(subcommand, "info") && argc == 2) {
+    } else if (arg_is(subcommand, "info")) {
         char line[CLIENT_LINE_MAX];
         fc_resp_put_verbatim(out, "txt", line, kvs_client_describe(c, line));
     } else if (arg_is(subcommand, "list")) {
         client_list(c, args, argc);
-    } else if (arg_is(subcommand, "kill") && argc > 2) {
+    } else if (arg_is(subcommand, "kill")) {
         client_kill(c, args, argc);
-    } else if (arg_is(subcommand, "unblock") && (argc == 3 || argc == 4)) {
+    } else if (arg_is(subcommand, "unblock") && argc <= 4) {
         client_unblock(c, args, argc);
-    } else if (arg_is(subcommand, "reply") && argc == 3) {
+    } else if (arg_is(subcommand, "reply")) {
         client_reply(c, args[2]);
-    } else if ((arg_is(subcommand, "no-evict") || arg_is(subcommand, "no-touch")) && argc == 3) {
+    } else if (arg_is(subcommand, "no-evict") || arg_is(subcommand, "no-touch")) {
         set_switch(c, arg_is(subcommand, "no-evict") ? &c->no_evict : &c->no_touch, args[2]);
-    } else if (arg_is(subcommand, "pause") && (argc == 3 || argc == 4)) {
+    } else if (arg_is(subcommand, "pause") && argc <= 4) {
         kvs_client_pause(c, args, argc);
-    } else if (arg_is(subcommand, "unpause") && argc == 2) {
+    } else if (arg_is(subcommand, "unpause")) {
         kvs_client_unpause(c);
-    } else if (arg_is(subcommand, "tracking") && argc > 2) {
+    } else if (arg_is(subcommand, "tracking")) {
         kvs_client_tracking(c, args, argc);
-    } else if (arg_is(subcommand, "caching") && argc == 3) {
+    } else if (arg_is(subcommand, "caching")) {
         kvs_client_caching(c, args[2]);
-    } else if (arg_is(subcommand, "trackinginfo") && argc == 2) {
+    } else if (arg_is(subcommand, "trackinginfo")) {
         kvs_client_tracking_info(c);
-    } else if (arg_is(subcommand, "getredir") && argc == 2) {
+    } else if (arg_is(subcommand, "getredir")) {
         fc_resp_put_integer(out, tracking_redirect_id(c));
     } else {
         kvs_reply_subcommand_error(c, args);

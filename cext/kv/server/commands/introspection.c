@@ -275,7 +275,7 @@ static void command(client *c, const fc_slice *args, uint32_t argc)
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, argc - 2);
         for (uint32_t i = 2; i < argc && !out->failed; i++)
             put_info(out, if_listed(kvs_spec_find(args[i])));
-    } else if (arg_is(args[1], "count") && argc == 2) {
+    } else if (arg_is(args[1], "count")) {
         fc_resp_put_integer(out, list_specs(all));
     } else if (arg_is(args[1], "list")) {
         list(out, args, argc);
@@ -283,10 +283,8 @@ static void command(client *c, const fc_slice *args, uint32_t argc)
         fc_kvserver_command_docs(out);
     } else if (arg_is(args[1], "docs")) {
         docs(out, args + 2, argc - 2);
-    } else if ((arg_is(args[1], "getkeys") || arg_is(args[1], "getkeysandflags")) && argc > 3) {
+    } else { /* GETKEYS or GETKEYSANDFLAGS */
         get_keys(out, args + 2, argc - 2, !arg_is(args[1], "getkeys"));
-    } else {
-        kvs_reply_subcommand_error(c, args);
     }
 }
 

@@ -229,20 +229,18 @@ static void reset(server *s, const fc_slice *names, uint32_t count)
 static void latency(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
-    if (arg_is(args[1], "latest") && argc == 2)
+    if (arg_is(args[1], "latest"))
         put_latest(s);
-    else if (arg_is(args[1], "history") && argc == 3)
+    else if (arg_is(args[1], "history"))
         put_history(&s->out, find_event(s, args[2]));
-    else if (arg_is(args[1], "graph") && argc == 3)
+    else if (arg_is(args[1], "graph"))
         put_graph(s, args[2]);
     else if (arg_is(args[1], "reset"))
         reset(s, args + 2, argc - 2);
     else if (arg_is(args[1], "histogram"))
         put_histograms(s, args + 2, argc - 2);
-    else if (arg_is(args[1], "doctor") && argc == 2)
+    else /* DOCTOR */
         put_advice(s);
-    else
-        kvs_reply_subcommand_error(c, args);
 }
 
 static const fc_command latency_subcommands[] = {

@@ -78,20 +78,17 @@ static const char *diagnose(server *s)
 static void memory(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
-    if (argc != 2) {
-        kvs_reply_subcommand_error(c, args);
-    } else if (arg_is(args[1], "stats")) {
+    (void)argc;
+    if (arg_is(args[1], "stats")) {
         put_stats(c->s);
     } else if (arg_is(args[1], "purge")) {
         kvs_reclaim_purge(c->s);
         PUT_OK(out);
     } else if (arg_is(args[1], "malloc-stats")) {
         put_allocator_stats(out);
-    } else if (arg_is(args[1], "doctor")) {
+    } else { /* DOCTOR */
         const char *report = diagnose(c->s);
         fc_resp_put_verbatim(out, "txt", report, strlen(report));
-    } else {
-        kvs_reply_subcommand_error(c, args);
     }
 }
 

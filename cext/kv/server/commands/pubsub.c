@@ -237,7 +237,7 @@ static void pubsub(client *c, const fc_slice *args, uint32_t argc)
         count_subscribers(s, CHANNELS, args + 2, argc - 2);
     else if (arg_is(args[1], "shardnumsub"))
         count_subscribers(s, SHARD_CHANNELS, args + 2, argc - 2);
-    else if (arg_is(args[1], "numpat") && argc == 2)
+    else if (arg_is(args[1], "numpat"))
         fc_resp_put_integer(&s->out, s->registries[PATTERNS].count);
     else
         kvs_reply_subcommand_error(c, args);

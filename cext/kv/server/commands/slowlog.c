@@ -107,9 +107,9 @@ static void slowlog(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
     int64_t count = 10;
-    if (arg_is(args[1], "len") && argc == 2) {
+    if (arg_is(args[1], "len")) {
         fc_resp_put_integer(&s->out, s->slowlog.count);
-    } else if (arg_is(args[1], "reset") && argc == 2) {
+    } else if (arg_is(args[1], "reset")) {
         kvs_slowlog_clear(s);
         PUT_OK(&s->out);
     } else if (arg_is(args[1], "get") && argc <= 3) {
