@@ -118,3 +118,18 @@ int kvs_data_dir_check_leaderless(fc_disk *disk, fc_kv_diagnostic *diagnostic)
 }
 
 void kvs_data_dir_expect_leaderless(fc_disk *disk) { create_marker(disk, AVAILABLE_MARKER); }
+
+int kvs_data_dir_replace(fc_disk *disk, const char *name, const char *temporary, fc_slice content)
+{
+    fc_file *file;
+    fc_disk_remove(disk, temporary);
+    int error = fc_disk_file(disk, temporary, FC_FILE_CREATE, &file);
+    if (error)
+        return error;
+    if (!(error = fc_file_write(file, content.p, content.n, 0)))
+        error = fc_file_sync(file);
+    fc_file_close(file);
+    if (!error)
+        error = fc_disk_rename(disk, temporary, name);
+    return error ? error : fc_disk_sync_dir(disk, "");
+}

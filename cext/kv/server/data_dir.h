@@ -1,4 +1,4 @@
-/* Checks of the data directory at startup. */
+/* The small files of the data directory, and its checks at startup. */
 #ifndef FC_KV_SERVER_DATA_DIR_H
 #define FC_KV_SERVER_DATA_DIR_H
 
@@ -9,6 +9,8 @@
 #define REPAIR_ADVICE "put the original file back if you have it"
 
 bool kvs_data_dir_has(fc_disk *disk, const char *name);
+/* Atomically and durably replace the file `name` with `content`, through the file `temporary`. Returns 0 or -errno. */
+int kvs_data_dir_replace(fc_disk *disk, const char *name, const char *temporary, fc_slice content);
 /* Report the result of fc_wal_open: describe `error` in `diagnostic` or, on success, log any incomplete records that
  * were truncated from the end of the log. */
 void kvs_data_dir_report_log(int error, const fc_wal_report *report, fc_kv_diagnostic *diagnostic);

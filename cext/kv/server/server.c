@@ -77,21 +77,8 @@ static int read_node_file(server *s, fc_kv_diagnostic *diagnostic)
 
 static int create_node_file(server *s)
 {
-    fc_file *file;
-    int name_error = make_name(s->settings.id, s->node);
-    if (name_error)
-        return name_error;
-    fc_disk_remove(s->disk, "node~");
-    int error = fc_disk_file(s->disk, "node~", FC_FILE_CREATE, &file);
-    if (error)
-        return error;
-    error = fc_file_write(file, s->node, 40, 0);
-    if (!error)
-        error = fc_file_sync(file);
-    fc_file_close(file);
-    if (!error)
-        error = fc_disk_rename(s->disk, "node~", "node");
-    return error ? error : fc_disk_sync_dir(s->disk, "");
+    int error = make_name(s->settings.id, s->node);
+    return error ? error : kvs_data_dir_replace(s->disk, "node", "node~", (fc_slice){s->node, 40});
 }
 
 static int open_wal(server *s, fc_wal_report *recovery, fc_kv_diagnostic *diagnostic)

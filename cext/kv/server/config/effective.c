@@ -8,6 +8,7 @@
 #include "kv/cluster/routing.h"
 #include "kv/server/acl/acl.h"
 #include "kv/server/acl/rules.h"
+#include "kv/server/data_dir.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "parameter.h"
@@ -78,21 +79,6 @@ static int read_history(server *s)
     text->len = error ? 0 : (size_t)size;
     kvs_settings_decode(&s->config->configured, list_text(text));
     return error;
-}
-
-static int write_history(server *s)
-{
-    fc_file *file;
-    fc_disk_remove(s->disk, HISTORY_FILE "~");
-    int error = fc_disk_file(s->disk, HISTORY_FILE "~", FC_FILE_CREATE, &file);
-    if (error)
-        return error;
-    if (!(error = fc_file_write(file, s->config->text.p, s->config->text.len, 0)))
-        error = fc_file_sync(file);
-    fc_file_close(file);
-    if (!error)
-        error = fc_disk_rename(s->disk, HISTORY_FILE "~", HISTORY_FILE);
-    return error ? error : fc_disk_sync_dir(s->disk, "");
 }
 
 int kvs_config_open(server *s, fc_kv_diagnostic *diagnostic)
@@ -249,7 +235,9 @@ void kvs_config_refresh(server *s)
     x->replaced = false;
     s->settings_version = version;
     apply(s, stored);
-    int error = version && x->unsaved ? write_history(s) : 0;
+    int error = version && x->unsaved
+                    ? kvs_data_dir_replace(s->disk, HISTORY_FILE, HISTORY_FILE "~", list_text(&s->config->text))
+                    : 0;
     if (error)
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
                      "cannot write the file `" HISTORY_FILE "`, so later edits of "
