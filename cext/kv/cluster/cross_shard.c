@@ -4,7 +4,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/base/slice.h"
 #include "kv/server/commands/consistency.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"

@@ -1,7 +1,6 @@
 /* Replicated mode (forward.h): a follower's session with the leader, and the fate of requests during a failover. */
 #include <errno.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "fc/base/event.h"
 #include "forward.h"

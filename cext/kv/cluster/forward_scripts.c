@@ -9,7 +9,6 @@
 #include "forward.h"
 #include "kv/server/acl/acl.h"
 #include "kv/server/commands/tracking.h"
-#include "kv/server/config/effective.h"
 #include "kv/server/dispatch.h"
 
 enum { IS_LOGGED = 1, IS_SCRIPT = 2, USES_RESP3 = 4, NO_TOUCH = 8, TRACKS_READS = 16, IS_INTERNAL = 32 };

@@ -11,9 +11,7 @@
  *
  * Unlike in Redis, PFCOUNT never refreshes the cached cardinality, because a read must not change replicated state. */
 #include <math.h>
-#include <stdlib.h>
 
-#include "commands.h"
 #include "fc/base/varint.h"
 #include "kv/keyspace/entry.h"
 #include "rows.h"

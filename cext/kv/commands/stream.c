@@ -1,10 +1,9 @@
 /* The commands on the entries of a stream, and the table of all stream commands. */
-#include <stdio.h>
 
+#include "stream.h"
 #include "kv/keyspace/edit.h"
 #include "kv/keyspace/entry.h"
 #include "rows.h"
-#include "stream.h"
 
 /* --- IDs in arguments --------------------------------------------------------------------------------------------- */
 

@@ -12,8 +12,6 @@
 #include "kv/server/acl/acl.h"
 #include "kv/server/commands/admin.h"
 #include "kv/server/commands/blocking.h"
-#include "kv/server/commands/consistency.h"
-#include "kv/server/commands/database.h"
 #include "kv/server/commands/once.h"
 #include "kv/server/commands/pubsub.h"
 #include "kv/server/commands/tracking.h"

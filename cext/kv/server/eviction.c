@@ -8,7 +8,6 @@
  * so that clients continue while the excess is evicted in the background. */
 #include "eviction.h"
 
-#include "capacity.h"
 #include "dispatch.h"
 #include "kv/server/commands/once.h"
 #include "reclaim.h"

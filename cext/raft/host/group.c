@@ -1,7 +1,6 @@
 /* Drives one Raft group: applies committed entries, completes reads, sends messages and compacts the log. */
 #include <errno.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "fc/base/clock.h"
 #include "fc/base/hash.h"

@@ -4,7 +4,6 @@
  * lock has been released since. Its low half is the owner's thread ID. A PID would not distinguish the threads of one
  * process, and kill(tid, 0) can check that the owner is alive with either kind of ID. */
 #include <sched.h>
-#include <unistd.h>
 
 #include "fc/base/clock.h"
 #include "internal.h"

@@ -8,7 +8,6 @@
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"
 #include "kv/server/server.h"
-#include "kv/server/spec/spec.h"
 
 #define LAST_SLOT (FC_CRC16_SLOTS - 1)
 

@@ -4,7 +4,6 @@
 #include <stdlib.h>
 
 #include "consistency.h"
-#include "kv/cluster/routing.h"
 #include "kv/commands/rows.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"

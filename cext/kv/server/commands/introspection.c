@@ -4,7 +4,6 @@
 
 #include "admin.h"
 #include "fc/base/glob.h"
-#include "fc/base/slice.h"
 #include "kv/commands/rows.h"
 #include "kv/server/dispatch.h"
 #include "kv/server/reply.h"

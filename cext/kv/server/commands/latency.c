@@ -1,7 +1,6 @@
 /* LATENCY: the history of latency spikes, and histograms of the commands' durations. Both are off by default, because
  * they need a precise clock. */
 #include <inttypes.h>
-#include <stdio.h>
 
 #include "admin.h"
 #include "kv/commands/rows.h"

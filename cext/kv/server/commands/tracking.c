@@ -2,8 +2,6 @@
 
 #include <stdlib.h>
 
-#include "fc/base/slice.h"
-#include "kv/server/dispatch.h"
 #include "kv/server/notifications.h"
 #include "kv/server/reply.h"
 #include "pubsub.h"
