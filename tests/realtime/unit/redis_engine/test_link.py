@@ -1,9 +1,9 @@
 """Matching of replies to commands on a Redis connection that also carries unrequested pushes."""
 
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import MagicMock
 
-import gevent
 import pytest
 import redis
 
@@ -30,13 +30,19 @@ def test_slot_migration_during_sunsubscribe_does_not_shift_later_replies(is_redi
     assert replies == [b"value"] and not link.is_busy
 
 
-def test_command_times_out_only_once_redis_is_silent() -> None:
-    link = Link("here", dict, 0.2, 100, MagicMock(), needs_primary=False)
+def test_command_times_out_only_once_redis_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+    now, replies = [0.0], list(range(8))
+    monkeypatch.setattr(f"{Link.__module__}.time", SimpleNamespace(monotonic=lambda: now[0]))
+    link = Link("here", dict, 4, 100, MagicMock(), needs_primary=False)
     link.close()
     link.is_up = True
-    waiting = gevent.spawn(link.send_all([("GET", b"key")] * 9).wait)
-    for number in range(8):  # These replies take twice the timeout.
-        gevent.sleep(0.05)
-        link._handle_reply(number)
-    *replies, last = waiting.get()
-    assert replies == list(range(8)) and "timed out" in str(last)
+    link.send_all([("GET", b"key")] * 9)
+
+    def wait_for_last_reply(seconds: float) -> bool:
+        now[0] += seconds
+        if replies and seconds >= 1:
+            link._handle_reply(replies.pop())
+        return False
+
+    assert not link.wait(wait_for_last_reply)
+    assert not replies and now[0] == pytest.approx(9 * 4, abs=1)
