@@ -468,7 +468,7 @@ static void receive(client *c)
         return;
     }
     s->stats.bytes_in += (uint64_t)got;
-    c->pipeline.read_ns = fc_monotonic_ns();
+    c->pipeline.read_ns = c->s->loop->now_ns;
     c->info.last_input_ms = fc_loop_now_ms(s->loop);
     if (c->closing) {
         /* Discard the input, because the connection is being closed. */

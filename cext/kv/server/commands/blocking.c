@@ -290,7 +290,7 @@ void kvs_clear_blocked(client *c)
     client *next[KEYS_MAX];
     uint32_t count = w->retry_pending ? choose_next_clients(c, next) : 0;
     c->blocked = NULL;
-    c->pipeline.read_ns = fc_monotonic_ns(); /* Requests behind a blocked command waited by their own choice. */
+    c->pipeline.read_ns = c->s->loop->now_ns; /* Requests behind a blocked command waited by their own choice. */
     kvs_registry_remove_all(c, BLOCKING_KEYS);
     fc_loop_timer_cancel(c->s->loop, &w->timer);
     free(w->args.p);
