@@ -152,8 +152,10 @@ def _choose(diagnosis: Diagnosis, survivors: Sequence[Diagnosis], options: Optio
         return _replace(diagnosis)
     if options.skip_entries:
         return _skip_entries(diagnosis, options.skip_entries)
-    if not (diagnosis.damage or diagnosis.unappliable):
-        return None
+    return _repair_member(diagnosis) if diagnosis.damage or diagnosis.unappliable else None
+
+
+def _repair_member(diagnosis: Diagnosis) -> Plan:
     groups = _voting_groups(diagnosis)
     if diagnosis.record and groups and all(group.members == (diagnosis.record.node,) for group in groups.values()):
         description = ["No other node has a replica of this node's groups."]
@@ -300,6 +302,28 @@ def _find_latest_replica(survivors: Sequence[Diagnosis], number: int) -> Diagnos
     return max(survivors, key=rank)
 
 
+def _check_lost_groups(old: Cluster, diagnosis: Diagnosis, others: Sequence[Diagnosis], options: Options) -> list[str]:
+    """Describe the groups of which no replica has survived. Raises RepairError unless `options` accept their loss."""
+    lost = {
+        number: group.slots
+        for number, group in old.groups.items()
+        if group.slots and not any(_has_replica(survivor, number) for survivor in (diagnosis, *others))
+    }
+    if lost:
+        slots = [slot for first, last in lost.values() for slot in range(first, last + 1)]
+        missing = f"group(s) {format_ranges(lost)}: slots {format_ranges(slots)} ({len(slots) / SLOTS:.0%} of all)"
+        if not (options.allow_empty_groups or options.dry_run):
+            flags = "".join(f"--merge {shlex.quote(str(other.path.absolute()))} " for other in others)
+            raise RepairError(
+                f"nothing was changed, because this directory has no replica of {missing}.\n"
+                "Stop the other surviving nodes, copy their data directories to this machine, and add --merge DIR for "
+                "each. If no replica has survived, accept the permanent loss of those keys with "
+                f"{repair_command(diagnosis.path, f'--force-new-cluster {flags}--allow-empty-groups')}"
+            )
+        return [f"LOST: all keys of {missing}. There is no replica here; see --merge."]
+    return []
+
+
 def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], options: Options) -> Plan:
     old, node = diagnosis.cluster, diagnosis.node_id
     if old is None or node not in old.nodes:
@@ -326,23 +350,7 @@ def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], option
         for other in others
         if (taken := [number for number, origin in origins.items() if origin is other])
     ]
-    lost = {
-        number: group.slots
-        for number, group in old.groups.items()
-        if group.slots and not any(_has_replica(survivor, number) for survivor in survivors)
-    }
-    if lost:
-        slots = [slot for first, last in lost.values() for slot in range(first, last + 1)]
-        missing = f"group(s) {format_ranges(lost)}: slots {format_ranges(slots)} ({len(slots) / SLOTS:.0%} of all)"
-        if not (options.allow_empty_groups or options.dry_run):
-            flags = "".join(f"--merge {shlex.quote(str(other.path.absolute()))} " for other in others)
-            raise RepairError(
-                f"nothing was changed, because this directory has no replica of {missing}.\n"
-                "Stop the other surviving nodes, copy their data directories to this machine, and add --merge DIR for "
-                "each. If no replica has survived, accept the permanent loss of those keys with "
-                f"{repair_command(diagnosis.path, f'--force-new-cluster {flags}--allow-empty-groups')}"
-            )
-        description.append(f"LOST: all keys of {missing}. There is no replica here; see --merge.")
+    description += _check_lost_groups(old, diagnosis, others, options)
     if any(survivor.has_leaderless for survivor in survivors):
         description.append("Possibly LOST: leaderless keys of which the surviving data has no current replica.")
     description += [f"The leaderless keys of {other.path} are merged." for other in others if other.has_leaderless]
