@@ -269,9 +269,10 @@ class ClusterRuntime:
     def _log_liveness(self, now: float) -> None:
         agent = self.agent
         if agent.cluster is not None and not agent.is_removed and now >= self._started + STATUS_TTL:
-            down = {
-                node for node in agent.cluster.nodes if agent.status_table.seconds_since_seen(node, now) >= STATUS_TTL
-            }
+            seen = agent.status_table.seconds_since_seen
+            silent = [node for node in agent.cluster.nodes if seen(node, now) >= STATUS_TTL]
+            # During a long command a node sends no status, but its busy signals keep its connections open.
+            down = {node for node in silent if node in self._down or not self._host.is_connected(node)}
             log_events(describe_liveness(self._down, down, agent.cluster))
             self._down = down
 
