@@ -7,29 +7,40 @@ The server runs on one core and the clients on another. There are a million keys
   memory   Commands per CPU-second for GET and SET without persistence, unpipelined and in pipelines of 16.
   durable  Synced SETs per second from 50 clients (the peers: appendfsync always).
   mixed    p99 of GET, with 45 clients reading and 5 sending synced SETs.
+  transactions
+           Transactions per second from one connection that sends 200 times MULTI, INCR, EXPIRE and EXEC in each
+           write, with syncs delayed by 2 ms. Also through a follower of three nodes, against the same single peers.
 
-The last two are repeated with syncs delayed by 1 and 4 ms (slow_disk.c), because a virtual disk syncs so fast that
-group commit hardly matters.
+`durable` and `mixed` are repeated with syncs delayed by 1 and 4 ms (slow_disk.c), because a virtual disk syncs so
+fast that group commit hardly matters.
 
-Not covered: other commands, larger values, real networks, clusters.
+Not covered: other commands, larger values, real networks.
 """
 
 import argparse
 import csv
 import io
+import socket
 import subprocess
 import tempfile
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from fastcore_services.cli.kv.cluster import write_settings
+from fastcore_services.kv.config import checked
+from perf.load.kv.cluster import NODES
+from perf.load.kv.forwarding import find_port
 from perf.load.tasks import servers
 from perf.support import cprogram, loadlib, programs
 from perf.support.loadlib import ROOT, SOURCES, Row, Service, fastcore_command, free_port, version
 
 KEYS = 1_000_000
+TRANSACTIONS = 200
+TRANSACTION_SYNC_MS = 2
 
 
 @dataclass
@@ -174,7 +185,42 @@ def mixed(bench: Bench) -> None:
         bench.compare(label, "p99 in ms", measured, lambda run: run.p99_ms, less_is_better=True)
 
 
-SCENARIOS: dict[str, Callable[[Bench], None]] = {scenario.__name__: scenario for scenario in (memory, durable, mixed)}
+def run_transactions(service: Service, writes: int) -> Run:
+    words = [b"MULTI"], [b"INCR", b"n"], [b"EXPIRE", b"n", b"60"], [b"EXEC"]
+    request = b"".join(b"*%d\r\n" % len(one) + b"".join(b"$%d\r\n%b\r\n" % (len(w), w) for w in one) for one in words)
+    seconds = []
+    with socket.create_connection(("127.0.0.1", service.port), 60) as sock:
+        for _ in range(writes):
+            began, replies = time.perf_counter(), b""
+            sock.sendall(request * TRANSACTIONS)
+            while replies.count(b"\n") < 6 * TRANSACTIONS:
+                replies += (more := sock.recv(1 << 16))
+                assert more and b"-" not in more, replies
+            seconds.append(time.perf_counter() - began)
+    p50, p99 = (1000 * sorted(seconds)[int(writes * share)] for share in (0.5, 0.99))
+    return Run(writes * TRANSACTIONS / sum(seconds), p50, p99, writes * TRANSACTIONS, 0)
+
+
+def transactions(bench: Bench) -> None:
+    with ExitStack() as stack:
+        single, *peers = stack.enter_context(start_servers(bench, durable=True, slower_ms=TRANSACTION_SYNC_MS))
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=bench.directory)))
+        nodes = [settings for file in write_settings(directory, NODES) if (settings := checked(str(file)).settings)]
+        start = [*fastcore_command(), "kv", "cluster", "--data", str(directory)]
+        cluster = Service("cluster", start, nodes[0].listen[0].port or 0, environ=single.environ)
+        stack.enter_context(loadlib.running(cluster, directory))
+        follower = replace(cluster, port=find_port(nodes, leads=False))
+        writes = max(1, bench.requests // 3000)
+        measured = loadlib.interleave([single, follower, *peers], bench.pairs, lambda s: run_transactions(s, writes))
+    for where, service in ("one node", single), ("through a follower", follower):
+        runs = {one.name: measured[one.name] for one in (service, *peers)}
+        label = slowed(f"pipelined transactions, {where}", TRANSACTION_SYNC_MS)
+        bench.compare(label, "transactions/s", runs, lambda run: run.rate)
+
+
+SCENARIOS: dict[str, Callable[[Bench], None]] = {
+    scenario.__name__: scenario for scenario in (memory, durable, mixed, transactions)
+}
 
 
 def main(argv: list[str] | None = None) -> None:
