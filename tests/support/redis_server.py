@@ -1,6 +1,7 @@
 """A temporary redis-server on a free port, without persistence."""
 
 import contextlib
+import os
 import shutil
 import signal
 import subprocess
@@ -23,10 +24,16 @@ class RedisServer:
         settings: Additional redis.conf settings. With a certificate, `public_port` is an additional TLS port.
         sentinel: Run as a Sentinel with this configuration.
         command: The program, if not the system's redis-server.
+        environment: Additional environment variables.
     """
 
     def __init__(
-        self, directory: Path, settings: Mapping[str, str] = MappingProxyType({}), sentinel: str = "", command: str = ""
+        self,
+        directory: Path,
+        settings: Mapping[str, str] = MappingProxyType({}),
+        sentinel: str = "",
+        command: str = "",
+        environment: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
         command = command or shutil.which("redis-server") or ""
         assert command, "redis-server is not installed; run tools/system-packages test"
@@ -36,6 +43,7 @@ class RedisServer:
             self.command += [str(directory / "sentinel.conf"), "--sentinel"]
         self.directory = directory
         self.settings = settings
+        self._environment = environment
         self.clients = contextlib.ExitStack()
         for attempt in range(5):
             (self.port,) = free_ports(1)
@@ -52,7 +60,7 @@ class RedisServer:
         arguments = [
             str(word) for name, value in {**defaults, **self.settings}.items() for word in (f"--{name}", value)
         ]
-        self.process = subprocess.Popen([*self.command, *arguments])
+        self.process = subprocess.Popen([*self.command, *arguments], env={**os.environ, **self._environment})
         with redis.Redis(port=self.port, socket_timeout=5) as client:
             deadline = time.monotonic() + 20
             while self.process.poll() is None and time.monotonic() < deadline:

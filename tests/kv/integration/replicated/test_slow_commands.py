@@ -11,6 +11,7 @@ import pytest
 import redis
 
 from tests.kv.support.cluster import KvCluster
+from tests.kv.support.drills import make_slow_union
 from tests.kv.support.process import KvProcess
 from tests.support.waiting import eventually
 
@@ -41,11 +42,7 @@ def make_slow_command(node: KvProcess, name: str) -> list[object]:
             began = time.monotonic()
             client.eval(script, 0, 20_000)
             return [name, script, 0, int(20_000 * (SLOW_SECONDS / (time.monotonic() - began)) ** 0.5)]
-        client.zadd("z", {str(number): number for number in range(50_000)})
-        began = time.monotonic()
-        client.zunionstore("out", ["z"] * 100)
-        count = int(100 * SLOW_SECONDS / (time.monotonic() - began))
-    return [name, *["out"] * (name == "ZUNIONSTORE"), count, *["z"] * count]
+        return [name, *["out"] * (name == "ZUNIONSTORE"), *make_slow_union(client, SLOW_SECONDS)]
 
 
 @pytest.mark.parametrize(

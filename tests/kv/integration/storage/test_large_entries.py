@@ -1,7 +1,6 @@
 """Writes that are larger than a log record, or that arrive faster than the disk syncs them."""
 
 import contextlib
-import subprocess
 from pathlib import Path
 from random import Random
 
@@ -10,6 +9,7 @@ import pytest
 from fastcore_services.kv.repair.diagnosis import Diagnosis
 from tests.kv.support.cluster import KvCluster
 from tests.kv.support.damage import flip_byte
+from tests.kv.support.drills import slow_disk
 from tests.kv.support.process import KvProcess
 
 SMALL_PARTS = "limits: {request: 256KB}\nsnapshot: {log_size: 1GB}\n"
@@ -53,11 +53,7 @@ def test_repair_reads_only_whole_entries(tmp_path: Path, lost_part: int | None) 
 
 @pytest.mark.full
 def test_writes_wait_for_a_slow_disk(tmp_path: Path) -> None:
-    library = tmp_path / "slow_disk.so"
-    source = Path(__file__).parents[4] / "perf/load/kv/slow_disk.c"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
-    environment = {"LD_PRELOAD": str(library), "FASTCORE_SYNC_MS": "300"}
-    node = KvProcess(tmp_path, "write: quorum\nlimits: {request: 2MB}\n", environment=environment)
+    node = KvProcess(tmp_path, "write: quorum\nlimits: {request: 2MB}\n", environment=slow_disk(tmp_path, 300))
     try:
         with node.client() as client, client.pipeline(transaction=False) as pipeline:
             for number in range(1500):
