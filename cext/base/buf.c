@@ -293,3 +293,9 @@ void fc_buf_recycle(fc_buf *buf)
         LIST_INSERT_HEAD(&k->partial, s, link);
     }
 }
+
+void fc_bufpool_raise_limit(fc_bufpool *pool, size_t bytes_max)
+{
+    if (pool->bytes_max < bytes_max)
+        pool->bytes_max = bytes_max;
+}

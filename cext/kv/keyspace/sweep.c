@@ -129,3 +129,5 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
         ks_report_ready(k);
     return n;
 }
+
+uint64_t fc_keyspace_paused_until(const fc_keyspace *k) { return k->paused_until_ms; }

@@ -1,5 +1,4 @@
 /* The `redis` table of Lua scripts. */
-#include <math.h>
 #include <stdio.h>
 
 #include "fc/base/event.h"
@@ -127,15 +126,11 @@ static int fail(lua_State *L, const char *message, bool raise)
     return raise ? lua_error(L) : 1;
 }
 
-/* Converts the number at stack `index` to a string with %.17g, as Redis does. Lua's own conversion keeps only 14
- * digits. */
+/* Converts the number at stack `index` to a string as Redis 7.2 does. Lua's own conversion keeps only 14 digits. */
 static void replace_number_with_text(lua_State *L, int index)
 {
-    char text[32];
-    double v = lua_tonumber(L, index);
-    bool whole = fabs(v) < 1e17 && v != 0 && v == (double)(int64_t)v;
-    size_t n = whole ? fc_resp_format_integer(text, (int64_t)v) : (size_t)snprintf(text, sizeof text, "%.17g", v);
-    lua_pushlstring(L, text, n);
+    char text[FC_RESP_DOUBLE_MAX];
+    lua_pushlstring(L, text, fc_resp_format_double(text, lua_tonumber(L, index) + 0.0)); /* The sum turns -0 into 0. */
     lua_replace(L, index);
 }
 

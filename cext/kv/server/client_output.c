@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/base/event.h"
 #include "kv/server/commands/pubsub.h"
 #include "reply.h"
 #include "server.h"
@@ -21,8 +22,11 @@ static int queue_output(client *c, const char *p, size_t n)
         if (!c->replies.tail || !fc_buf_available(c->replies.tail)) {
             kvs_client_drop_tail(c);
             c->replies.tail = fc_buf_get(c->s->loop->bufs, n < FC_BUF_LARGE ? n : FC_BUF_LARGE);
-            if (!c->replies.tail)
+            if (!c->replies.tail) {
+                fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
+                             "closed a client, because the unsent replies of all clients do not fit in memory");
                 return -ENOMEM;
+            }
         }
         size_t part = n < fc_buf_available(c->replies.tail) ? n : fc_buf_available(c->replies.tail);
         char *to = c->replies.tail->data + c->replies.tail->used;

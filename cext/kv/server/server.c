@@ -257,6 +257,7 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
     disable_fastbins();
     s->loop = loop;
     fc_loop_touch(loop);
+    fc_bufpool_raise_limit(loop->bufs, s->memory_capacity / 2); /* The pool holds the unsent replies of all clients. */
     int error = make_name(0, s->replication_id);
     if (!error && s->host)
         error = fc_raft_host_start(s->host, loop);

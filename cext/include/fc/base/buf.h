@@ -33,6 +33,8 @@ typedef struct fc_buf {
 
 /* Create a pool that maps at most `bytes_max` bytes. Returns NULL if allocation fails. */
 fc_bufpool *fc_bufpool_new(size_t bytes_max);
+/* Raise the limit to `bytes_max`, if it is lower. The budget of clients stays the same. */
+void fc_bufpool_raise_limit(fc_bufpool *pool, size_t bytes_max);
 /* Free the pool. All of its buffers must have been released. */
 void fc_bufpool_free(fc_bufpool *pool);
 size_t fc_bufpool_mapped(const fc_bufpool *pool); /* Return the number of mapped bytes. */

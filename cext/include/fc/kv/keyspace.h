@@ -276,6 +276,8 @@ fc_keyspace_stats fc_keyspace_database_stats(const fc_keyspace *k, uint8_t db);
 void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms);
 /* Returns a time before which no stored key expires, or UINT64_MAX if no key has a TTL. */
 uint64_t fc_keyspace_next_expiry(const fc_keyspace *k);
+/* Returns the Unix time in milliseconds until which PAUSEEXPIRY has stopped expiry, or 0. */
+uint64_t fc_keyspace_paused_until(const fc_keyspace *k);
 /* Returns whether the key has expired by the wall clock time `clock_ms`, but not yet by the keyspace's own time, which
  * is that of the last write. */
 bool fc_keyspace_is_overdue(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t clock_ms);

@@ -95,8 +95,9 @@ static void append_memory(server *s, info_buffer *t)
 static void append_persistence(server *s, info_buffer *t)
 {
     uint64_t changes = 0;
-    bool logged = false;
+    bool logged = false, paused = false;
     FOR_SHARDS (s, sh) {
+        paused |= fc_keyspace_paused_until(sh->keyspace) > kvs_clock_ms(s);
         changes += sh->applied - sh->snapshot.applied;
         logged |= sh->log != NULL;
     }
@@ -109,8 +110,8 @@ static void append_persistence(server *s, info_buffer *t)
                     logged, s->stats.error ? "err" : "ok");
     kvs_info_append(t,
                     "rdb_saves:%llu\r\naof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0\r\n"
-                    "aof_last_bgrewrite_status:%s\r\n",
-                    (unsigned long long)s->stats.snapshots_created, s->stats.snapshot_error ? "err" : "ok");
+                    "aof_last_bgrewrite_status:%s\r\nexpiry_paused:%d\r\n",
+                    (unsigned long long)s->stats.snapshots_created, s->stats.snapshot_error ? "err" : "ok", paused);
 }
 
 /* A keyspace's counters start at 0 again when it is replaced by a snapshot. */

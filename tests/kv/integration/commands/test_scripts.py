@@ -119,7 +119,12 @@ def test_script_results_match_redis(client: "redis.Redis", real: "redis.Redis") 
             assert actual == expected, script
 
 
-@pytest.mark.parametrize("number", ["1798194185171391", "2^53", "-100000000000000", "0.1", "1/3", "1e17", "1e300"])
+def test_lua_numbers_become_the_same_arguments_as_in_recent_versions_of_redis(client: "redis.Redis") -> None:
+    script = "local t = {} for i, v in ipairs{0.1, math.ceil(-0.2), 1e17, 1e300} do t[i] = redis.call('echo', v) end"
+    assert client.eval(script + " return t", 0) == ["0.1", "0", "100000000000000000", "1e+300"]
+
+
+@pytest.mark.parametrize("number", ["1798194185171391", "2^53", "-100000000000000", "0.1", "1/3", "1e300"])
 def test_lua_numbers_passed_to_redis_call_lose_no_precision(
     client: "redis.Redis", real: "redis.Redis", number: str
 ) -> None:

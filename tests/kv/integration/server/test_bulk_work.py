@@ -1,5 +1,7 @@
 """Bulk work that Redis performs succeeds with the default settings, on one node and through any of three."""
 
+import contextlib
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -114,3 +116,15 @@ def test_write_with_an_oversized_reply_reports_that_it_was_executed(tmp_path: Pa
             assert (client.xinfo_groups("s")[0]["lag"], client.llen("l")) == (0, 0)
     finally:
         node.stop()
+
+
+@pytest.mark.full
+def test_many_clients_may_fetch_a_large_value_before_any_reads_it(node: KvProcess, client: Any) -> None:
+    client.set("page", b"x" * (20 * MB))
+    with contextlib.ExitStack() as stack:
+        readers = [stack.enter_context(socket.create_connection(("127.0.0.1", node.port), PATIENCE)) for _ in range(70)]
+        for reader in readers:
+            reader.sendall(b"GET page\r\n")
+            reader.recv(1, socket.MSG_PEEK)
+        for reader in readers:
+            assert len(stack.enter_context(reader.makefile("rb")).read(20 * MB)) == 20 * MB

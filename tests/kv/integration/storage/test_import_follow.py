@@ -129,6 +129,7 @@ def test_batch_is_applied_once_if_its_connection_fails(
 @pytest.mark.parametrize("restart", [False, pytest.param(True, marks=pytest.mark.full)])
 def test_nothing_expires_until_the_pause_ends(restart: bool, node: KvProcess, ours: redis.Redis) -> None:
     ours.execute_command("PAUSEEXPIRY", 10**6)
+    assert ours.info("persistence")["expiry_paused"] == 1
     ours.set("early", 1, px=20)
     at_ms = ours.pexpiretime("early")
     wait_until_passed(ours, at_ms)
