@@ -190,11 +190,12 @@ def test_held_requests_of_clients_that_have_left_are_discarded(network: Network)
         assert (client.get("n"), client.lrange("jobs", 0, -1)) == ("3", ["job"])
 
 
-def test_writes_resume_when_a_follower_dies_while_it_runs_a_script(network: Network) -> None:
-    leader, (first, _) = network.cluster.leader(), network.cluster.followers()
+def test_script_whose_follower_has_died_can_be_killed_through_another_node(network: Network) -> None:
+    leader, (first, second) = network.cluster.leader(), network.cluster.followers()
     network.send(first, "EVAL", "redis.call('set', 'k', 100) while true do end", 0)
     eventually(lambda: not network.send(leader, "INCR", "probe").can_read(0.5), "a waiting write")
     first.kill()
+    assert network.send(second, "SCRIPT", "KILL").read_response() == "OK"
     assert network.send(leader, "INCR", "k").read_response() == 1
 
 

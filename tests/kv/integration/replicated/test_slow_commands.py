@@ -55,6 +55,7 @@ def test_slow_command_causes_no_election_and_no_errors(cluster: KvCluster, role:
     busy, other = (leader, follower) if role == "leader" else (follower, leader)
     command = make_slow_command(busy, name)
     before, writes = count_leader_changes([leader, follower]), 0
+    logs = [(node.log, len(node.log)) for node in (leader, follower)]
     with (
         busy.client(socket_timeout=90) as slow,
         other.client(socket_timeout=90) as client,
@@ -66,7 +67,7 @@ def test_slow_command_causes_no_election_and_no_errors(cluster: KvCluster, role:
             assert client.incr("counter") == writes
         assert reply.result() and client.incr("counter") == writes + 1
     assert count_leader_changes([leader, follower]) == before
-    assert not [line for node in (leader, follower) for line in node.log if "stepped down" in line]
+    assert not [line for log, start in logs for line in log[start:] if "stepped down" in line]
 
 
 def test_leader_that_is_stopped_during_a_slow_command_is_replaced(cluster: KvCluster) -> None:

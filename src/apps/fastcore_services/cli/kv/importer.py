@@ -124,7 +124,10 @@ def _follow(source: "RedisSource", store: "StoreClient", source_id: str, directo
 
     writer = Writer(store, source_id, PAUSE_MS)
     follower = Follower(source, writer, directory, Progress, lambda line: print(line, flush=True))
-    consequence = f"the import is incomplete; run the same command within {PAUSE_MS // 60_000} minutes to resume it"
+    consequence = (
+        f"the import is incomplete; run the same command within {PAUSE_MS // 60_000} minutes to resume it. "
+        "Until then no key expires in the store, unless you send PAUSEEXPIRY 0"
+    )
     with ExitStack() as stack:
         for number in (signal.SIGINT, signal.SIGTERM):
             stack.callback(signal.signal, number, signal.signal(number, lambda *_: follower.stop()))
