@@ -1,4 +1,5 @@
 /* The `redis` table of Lua scripts. */
+#include <math.h>
 #include <stdio.h>
 
 #include "fc/base/event.h"
