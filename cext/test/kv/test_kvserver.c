@@ -221,8 +221,8 @@ static void test_server_with_a_full_disk_accepts_deletes_and_later_recovers(void
     CHECK(request(&w, fd, "STRLEN k0000\r\n", 14) == ':');
     for (int i = 0; i < stored; i++)
         CHECK(request(&w, fd, del, (size_t)snprintf(del, sizeof del, "DEL k%04d\r\n", i)) == ':');
-    /* Writes resume after a snapshot, log compaction and up to one second of backoff. */
-    for (uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S; reply != '+' && fc_monotonic_ns() < until;) {
+    /* Writes resume after a snapshot and log compaction. A slow snapshot that failed delays the next by up to 60 s. */
+    for (uint64_t until = fc_monotonic_ns() + 90 * FC_NS_PER_S; reply != '+' && fc_monotonic_ns() < until;) {
         run_loop(&w, 10);
         reply = request(&w, fd, "SET k v\r\n", 9);
     }
