@@ -206,7 +206,11 @@ static void test_server_with_a_full_disk_accepts_deletes_and_later_recovers(void
     char del[64];
     fixture w = {.loop = fc_loop_new(64 << 20),
                  .disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .capacity = 30 << 20})};
+    /* An early snapshot, whose size depends on timing, could leave no space even for an empty one. */
+    uint64_t usual = settings.snapshot_log_bytes;
+    settings.snapshot_log_bytes = 1 << 30;
     CHECK(open_server(&w));
+    settings.snapshot_log_bytes = usual;
     int fd = connect_to(&w), stored = 0;
     char reply = '+';
     while (reply == '+' && stored < 5000) {

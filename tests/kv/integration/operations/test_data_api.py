@@ -85,6 +85,7 @@ def test_patterns_match_leaderless_keys_like_other_keys(tmp_path: Path, request:
     for name in b"a", b"b", b"c", b"!", b"]", b"-", b"*", b"\n", b"\\", b"abcab":
         client.sadd(b"tags:" + name, 1)
         client.sadd(b"tagz:" + name, 1)
+    eventually(lambda: scan(node, pattern="tagz:a"), "the control plane knows the group's leader")
     for pattern in "[!a]", "[^a]", "[c-a]", r"[a\]]", "[ab", "[^]", "[]", r"\x2a", "\\", "?", "a*c*b", "*a*ab":
         names = [key.split(":") for key in scan(node, pattern=f"tag?:{pattern}")]
         assert [n for prefix, n in names if prefix == "tags"] == [n for prefix, n in names if prefix == "tagz"], pattern
