@@ -166,6 +166,10 @@ def test_services_are_restarted_after_their_masters_are_killed(up: Up) -> None:
 
     eventually(is_back, "all services are back", 3 * SECONDS)
     assert len(children(up.process.pid)) == len(masters) == 6
+    rows = json.loads((up.directory / "var/processes.json").read_text())["processes"]
+    assert {row["pid"] for row in rows} == set(children(up.process.pid))
+    assert {(row["state"], row["restarts"], row["last_exit"]) for row in rows} == {("running", 1, "signal KILL")}
+    assert [row["name"] for row in rows if row["role"] == "application"] == ["worker", "app"]
 
 
 def test_hup_loads_new_code_and_keeps_the_old_code_if_the_new_code_is_broken(up: Up) -> None:

@@ -14,9 +14,11 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from fastcore_client._shared.exits import UNAVAILABLE, CommandError
 from fastcore_client._shared.units import Address
+from fastcore_services.cli import process_table
 from fastcore_services.cli.child_output import OutputRelay
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1)
@@ -47,6 +49,8 @@ class Child:
     """How long the child may take to exit after TERM, if it needs longer than the supervisor's default."""
     has_new_code: Callable[[], bool] = lambda: False
     """Whether the child's code has changed since the previous call. A change ends the delay before a restart."""
+    row: process_table.Row = field(default_factory=process_table.Row)
+    """The child's entry in the process table. The supervisor fills in its name and state."""
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
 
     def send_signal(self, number: int) -> None:
@@ -89,6 +93,7 @@ class Supervisor:
         stop_seconds: How long each child may take to exit after TERM, before it is killed.
         relay: Labels the output of the children. Without it, they write directly to this process's output.
         reload: Called for HUP. Without it, HUP is a stop signal.
+        table: The file in which to keep the process table.
     """
 
     def __init__(
@@ -98,7 +103,9 @@ class Supervisor:
         stop_seconds: float,
         relay: OutputRelay | None = None,
         reload: Callable[[], None] | None = None,
+        table: Path | None = None,
     ):
+        self._table = table
         self._start_seconds, self._stop_seconds, self._relay, self._reload = start_seconds, stop_seconds, relay, reload
         self._runs: dict[Child, _Run] = {}
         self._is_serving = self._is_reload_pending = False
@@ -121,6 +128,9 @@ class Supervisor:
         finally:
             for run in self._runs.values():
                 run.kill()
+            if self._table is not None:
+                with contextlib.suppress(OSError):
+                    self._table.unlink()
             if self._relay is not None:
                 self._relay.close()
             while signal.sigtimedwait(SIGNALS, 0):
@@ -136,8 +146,10 @@ class Supervisor:
         """
         for child in children:
             self._runs[child] = self._spawn(child, RESTART_SECONDS_MIN)
+            self._record(child, "starting")
         for child in children:
             self._wait_until_ready(child)
+            self._record(child, "running")
 
     def run_once(self, child: Child, seconds: float) -> int | None:
         """Run `child` to its end and return its exit status, or kill it after `seconds` and return None."""
@@ -157,6 +169,16 @@ class Supervisor:
             if self._is_reload_pending and self._reload is not None:
                 self._is_reload_pending = False
                 self._reload()
+
+    def _record(self, child: Child, state: process_table.State) -> None:
+        row, process = child.row, self._runs[child].process
+        if process.returncode is not None:
+            row.pid, row.last_exit = None, describe_exit(process.returncode)
+        elif row.pid != process.pid:
+            row.pid, row.started_at = process.pid, time.time()
+        row.name, row.state = child.name, state
+        if self._table is not None:
+            process_table.write(self._table, (each.row for each in self._runs))
 
     def _spawn(self, child: Child, restart_delay: float) -> _Run:
         # Only this process keeps the write end of the pipe. When that closes, even by SIGKILL, the kernel sends the
@@ -227,12 +249,15 @@ class Supervisor:
                 if now - run.started_at >= RESTART_SECONDS_MAX:
                     run.restart_delay = RESTART_SECONDS_MIN
                 run.restart_at = now + run.restart_delay
+                self._record(child, "restarting")
                 log.error("%s; restarting it in %g s", ended, run.restart_delay)
 
     def _restart(self, child: Child, previous: _Run) -> None:
         delay = min(2 * previous.restart_delay, RESTART_SECONDS_MAX)
         try:
             self._runs[child] = self._spawn(child, delay)
+            child.row.restarts += 1
+            self._record(child, "running")
         except CommandError as error:
             # The cause, such as a lack of memory, may pass, so the other children keep running.
             previous.restart_delay, previous.restart_at = delay, time.monotonic() + delay
@@ -277,7 +302,7 @@ def describe_exit(status: int) -> str:
     """Describe the return code of a process."""
     if status >= 0:
         return f"exit status {status}"
-    return f"signal {next((each.name for each in signal.Signals if each == -status), -status)}"
+    return f"signal {next((each.name[3:] for each in signal.Signals if each == -status), -status)}"
 
 
 def passes_readyz(address: Address) -> bool:

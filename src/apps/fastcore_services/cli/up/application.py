@@ -15,6 +15,7 @@ from pathlib import Path
 from fastcore_client._shared import auto_instrumentation
 from fastcore_client._shared.exits import USAGE, CommandError
 from fastcore_client._shared.units import Address, parse_address, parse_duration
+from fastcore_services.cli.process_table import Row
 from fastcore_services.cli.supervisor import Child, Supervisor, describe_exit, has_worker, passes_readyz
 from fastcore_services.cli.up import app_tasks, tracing
 from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
@@ -65,19 +66,21 @@ class Application:
             environment = {**info.environment, **environment}
         # A probe request would run the application's views, and fill its error log.
         is_ready = functools.partial(has_worker, address)
-        return Child(
-            "app", command, [address], environment, is_ready, stop_seconds=info.graceful_seconds + EXIT_SECONDS
-        )
+        row = Row(role="application", command=f"gunicorn {self.arguments.app}", address=str(address))
+        seconds = info.graceful_seconds + EXIT_SECONDS
+        return Child("app", command, [address], environment, is_ready, stop_seconds=seconds, row=row)
 
     def demo(self, address: Address) -> Child:
         """Return the demo application."""
         command = fastcore_command("demo", "--listen", str(address))
-        return Child("demo", command, [address], self._environment(), functools.partial(has_worker, address))
+        row = Row(role="application", command="fastcore demo", address=str(address))
+        return Child("demo", command, [address], self._environment(), functools.partial(has_worker, address), row=row)
 
     def worker(self, target: str, info: AppInfo, health: Address) -> Child:
         """Return the task worker for `target`, which is MODULE:APP with any options of `fastcore worker`."""
         command = fastcore_command("worker", *shlex.split(target), *self._reload_flag())
         child = Child("worker", command, environment=self.worker_environment(info), directory=info.directory)
+        child.row = Row(role="application", command=f"fastcore worker {target}")
         with contextlib.suppress(ValueError):  # The worker reports an invalid value itself.
             child.stop_seconds = parse_duration(_worker_option(target, "grace") or 0) / 1000 + 2 * EXIT_SECONDS
         # The user may have chosen the address of the health endpoint, for an orchestrator's probes.
@@ -90,7 +93,7 @@ class Application:
             command.append(f"--health={health}")
         # The probe does not support the TLS that the other health options enable.
         if "--health-" not in target and not any(name.startswith(f"{HEALTH_VARIABLE}_") for name in os.environ):
-            child.is_ready = functools.partial(passes_readyz, health)
+            child.is_ready, child.row.health = functools.partial(passes_readyz, health), str(health)
         return child
 
     def worker_environment(self, info: AppInfo) -> dict[str, str]:

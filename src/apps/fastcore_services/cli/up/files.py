@@ -10,6 +10,7 @@ from typing import BinaryIO
 
 from fastcore._internal import durable
 from fastcore_client._shared.exits import CONFIG, NO_PERMISSION, UNAVAILABLE, CommandError
+from fastcore_services.cli import process_table
 from fastcore_services.common.config.damage import is_blank, with_end_marker
 from fastcore_services.common.runtime.gitignore import ignore_file, make_ignored_directory
 
@@ -27,6 +28,7 @@ class Files:
     def __init__(self, directory: Path):
         self.directory = directory
         self.environment = directory / "env"
+        self.processes = directory.absolute() / process_table.FILE_NAME
 
     def lock(self) -> BinaryIO:
         """Lock the directory until the returned file is closed here and in every process that inherited it.

@@ -17,6 +17,7 @@ from pydantic import SecretStr
 
 from fastcore_client._shared.exits import CONFIG, CommandError
 from fastcore_client._shared.units import Address
+from fastcore_services.cli.process_table import Row
 from fastcore_services.cli.supervisor import Child, passes_readyz
 from fastcore_services.cli.up.files import Files
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
@@ -153,7 +154,8 @@ class Service:
             "OTEL_SERVICE_NAME": f"fastcore-{self.name}",
         }
         control = self.settings.control
-        return Child(self.name, command, [control], environment, functools.partial(passes_readyz, control))
+        row = Row(command=f"fastcore {self.name}", address=str(self.address), health=str(control))
+        return Child(self.name, command, [control], environment, functools.partial(passes_readyz, control), row=row)
 
     def _load(self) -> Loaded[Any]:
         load, environ = functools.partial(LOADERS[self.name], self.file), {**os.environ, **self.variables}

@@ -17,6 +17,7 @@ from fastcore._internal import logformat, logstream
 from fastcore_client._shared.exits import CONFIG, USAGE, CommandError
 from fastcore_client._shared.file_watcher import FileWatcher
 from fastcore_client._shared.units import Address, parse_address
+from fastcore_services.cli import process_table
 from fastcore_services.cli.child_output import OutputRelay
 from fastcore_services.cli.commands.common import flags
 from fastcore_services.cli.settings_errors import translate_settings_errors
@@ -89,6 +90,7 @@ class Stack:
             stop_seconds=max(STOP_SECONDS_MIN, gateway.timeouts.drain / 1000 + 5),
             relay=_capture_output(),
             reload=self._reload,
+            table=self._files.processes,
         )
         for warning in self._services.warnings:
             log.warning("%s", warning)
@@ -210,13 +212,15 @@ class Stack:
         # The `fastcore up` process has no metrics endpoint. Setting HELPER_VARIABLE makes the gateway's metrics include
         # the number of log lines that this process has dropped.
         environment = {**self._gateway_variables, logstream.HELPER_VARIABLE: "1"}
+        environment[process_table.VARIABLE] = str(self._files.processes)
         addresses = [*(each.address for each in gateway.listen), gateway.control]
         child = Child("gateway", command, addresses, environment)
+        child.row = process_table.Row(command="fastcore gateway", address=str(gateway.addresses()[0]))
         self._prepare_service(child, lock)
         # Wait for /readyz only with the generated config, because a user's upstreams may not be running. The probe does
         # not support TLS.
         if self._config is None and gateway.control_tls is None:
-            child.is_ready = functools.partial(passes_readyz, gateway.control)
+            child.is_ready, child.row.health = functools.partial(passes_readyz, gateway.control), str(gateway.control)
         self._supervisor.start(child)
         return child
 

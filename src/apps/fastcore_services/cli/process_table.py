@@ -1,0 +1,42 @@
+"""The file in which `fastcore up` describes its processes, for `fastcore status` and the console."""
+
+import logging
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Literal
+
+import msgspec
+
+from fastcore._internal import durable
+
+FILE_NAME = "processes.json"
+VARIABLE = "FASTCORE_UP_PROCESSES"
+"""Gives the gateway the absolute path of the file."""
+State = Literal["starting", "running", "restarting", "exited"]
+
+log = logging.getLogger("fastcore")
+
+
+class Row(msgspec.Struct):
+    """One supervised process."""
+
+    name: str = ""
+    role: Literal["application", "service"] = "service"
+    command: str = ""
+    state: State = "starting"
+    pid: int | None = None
+    address: str | None = None
+    started_at: float = 0
+    """The Unix time of the latest start."""
+    restarts: int = 0
+    last_exit: str | None = None
+    health: str | None = None
+    """The address that serves /readyz."""
+
+
+def write(path: Path, rows: Iterable[Row]) -> None:
+    """Replace the file atomically. A failure is only logged, because the processes do not depend on the file."""
+    try:
+        durable.write(path, msgspec.json.encode({"processes": list(rows)}), 0o666)
+    except OSError as error:
+        log.warning("cannot write %s: %s", path, error.strerror)
