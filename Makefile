@@ -53,7 +53,7 @@ CEXT = $(MAKE) --no-print-directory -C cext -j$$(($(JOBS) + 1)) --keep-going --o
 ifndef OVERLAP
 .NOTPARALLEL:
 endif
-.PHONY: help build toolkit dev run test-fast test test-full test-jitter chaos lint format docs check-c asan-build asan test-asan tsan refs fuzz fuzz-servers fuzz-cover bench flame annotate cover clean
+.PHONY: help build toolkit dev run test-fast test test-full test-jitter chaos test-endurance test-upgrade lint format docs check-c asan-build asan test-asan tsan refs fuzz fuzz-servers fuzz-cover bench flame annotate cover clean
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -98,6 +98,17 @@ test-full: lint $(VENV)/.installed-test-full check-c $(if $(SERVICE),,docs) ## e
 chaos: dev ## run the fault tests, and print the operations that were acknowledged, lost and duplicated
 	@tools/system-packages test
 	$(if $(CHAOS_TESTS),$(PY) -m pytest --verbosity=1 $(CHAOS_TESTS),@echo 'tests/$(SERVICE) has no fault tests')
+
+test-endurance: dev ## run the high-availability deployment for 90 minutes under faults, and check it for leaks
+	@tools/system-packages test
+	FASTCORE_SOAK_SECONDS=$(or $(FASTCORE_SOAK_SECONDS),5400) $(PY) -m pytest -s tests/deploy/chaos -k high-availability
+
+test-upgrade: dev ## upgrade that deployment under load, from the revision FROM (default: the latest tag)
+	@tools/system-packages test
+	rm -rf build/earlier && mkdir -p build/earlier
+	set -o pipefail; git archive $(or $(FROM),$$(git describe --tags --abbrev=0)) | tar -x -C build/earlier
+	cd build/earlier && $(CURDIR)/$(PY) setup.py -q build --build-lib lib
+	FASTCORE_EARLIER_BUILD=$(CURDIR)/build/earlier/lib $(PY) -m pytest -s tests/deploy/chaos -k high-availability
 
 # The fuzz test starts a sanitized server, which does not allow another preloaded library. The corpus replay
 # would take a paused server for an idle one.

@@ -22,7 +22,7 @@ store = redis.Redis.from_url(os.environ["FASTCORE_KV_URL"], decode_responses=Tru
 jobs = App()  # It reads FASTCORE_TASKS_URL.
 
 
-@jobs.task(retry=50, backoff=Exponential(first=0.5, cap=30), dedupe_for=DAY)
+@jobs.task(retry=50, backoff=Exponential(first=0.5, cap=30), dedupe_for=600)
 def ship(number: int) -> None:
     """Ship an order. A job can run more than once, so each step is safe to repeat."""
     publish("orders", number, key=f"shipped-{number}")
@@ -43,7 +43,7 @@ def publish(channel: str, data: object, key: str) -> None:
 
 class Order:
     def on_put(self, req: falcon.Request, resp: falcon.Response, number: int) -> None:
-        """Place an order. A client that gets no response, or an error, can repeat the request."""
+        """Place an order. A client that gets no response, or an error, can repeat the request for ten minutes."""
         store.set(f"order:{number}", "received", nx=True, ex=DAY)
         ship.options(id=f"order-{number}").enqueue(number)
         resp.status = falcon.HTTP_202
@@ -56,6 +56,13 @@ class Order:
     def on_delete(self, req: falcon.Request, resp: falcon.Response, number: int) -> None:
         store.delete(f"order:{number}")
         resp.status = falcon.HTTP_204
+
+
+class Product:
+    def on_get(self, req: falcon.Request, resp: falcon.Response, number: int) -> None:
+        """Describe a product. The gateway caches the response."""
+        resp.cache_control = ["public", "max-age=3600"]
+        resp.media = {"number": number, "description": "A fine product. " * 1000}
 
 
 class Token:
@@ -77,6 +84,7 @@ def unavailable(req: falcon.Request, resp: falcon.Response, error: Exception, pa
 
 application = falcon.App()
 application.add_route("/orders/{number:int}", Order())
+application.add_route("/products/{number:int}", Product())
 application.add_route("/token", Token())
 application.add_route("/healthz", Health())
 application.add_error_handler((redis.RedisError, UnavailableError), unavailable)

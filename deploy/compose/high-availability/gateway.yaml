@@ -33,7 +33,7 @@ routes:
   # The real-time server's /api is only for backends, so it has no route.
   - {name: connection, path: /connection/, upstream: realtime}
   - {name: emulation, exact: /emulation, upstream: realtime}
-  - {name: app, path: /, upstream: app, rate_limits: [per_client]}
+  - {name: app, path: /, upstream: app, rate_limits: [per_client], cache: true}
 
 console:
   - {service: gateway, name: "${OTHER_GATEWAY}", url: "http://${OTHER_GATEWAY}:8081"}

@@ -1,6 +1,7 @@
 """The Compose projects lose no acknowledged order when they run as local processes, under load and faults.
 
-FASTCORE_SOAK_SECONDS=1800 runs the high-availability project for 30 minutes, and checks it for leaks as well.
+`make test-endurance` runs the high-availability project for 90 minutes, and checks it for leaks as well.
+`make test-upgrade` starts it on the build of an earlier revision, which the rolling restart replaces.
 """
 
 import os
@@ -14,6 +15,7 @@ from tests.support.namespaces import require_namespaces
 from tests.support.seeds import SEED
 
 SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "0"))
+EARLIER_BUILD = os.environ.get("FASTCORE_EARLIER_BUILD", "")
 MEGABYTES_GROWTH_MAX, DESCRIPTOR_GROWTH_MAX = 4, 10
 
 
@@ -21,16 +23,19 @@ MEGABYTES_GROWTH_MAX, DESCRIPTOR_GROWTH_MAX = 4, 10
 @pytest.mark.parametrize("name", project.PROJECTS)
 def test_no_acknowledged_order_is_lost_in_kills_and_restarts(name: str, tmp_path: Path, report: Report) -> None:
     require_namespaces()
-    result = scenarios.run(name, tmp_path, SEED, SECONDS)
+    result = scenarios.run(name, tmp_path, SEED, SECONDS, EARLIER_BUILD)
     orders = result.orders
-    print(orders, *(f"{name}: {quarters}" for name, quarters in result.usage.items()), sep="\n")
+    print(orders, result.turnover, *result.usage.items(), *result.disk.items(), sep="\n")
     lost = len(orders.missing) + len(orders.unshipped) + orders.missed_deliveries
     duplicated = orders.repeated_jobs + orders.repeated_deliveries
     report(FaultCounts("all", f"Compose, {name}", len(result.faults), orders.acknowledged, lost, duplicated))
     assert (orders.missing, orders.unshipped, result.problems) == ([], [], [])
     assert (orders.missed_deliveries, orders.repeated_deliveries, orders.failed_recoveries) == (0, 0, 0)
     assert orders.is_order_consistent and orders.acknowledged > 10
-    assert result.usage or name == "single" or SECONDS < 1800
+    assert name == "single" or all(result.turnover.get(step, 0) > 10 for step in ("visit", "view_page", "write_key"))
+    assert (result.usage and result.disk) or name == "single" or SECONDS < 1800
     for service, (_, early, _, late) in result.usage.items():  # Caches and buffers fill during the first quarter.
         assert late.megabytes - early.megabytes <= MEGABYTES_GROWTH_MAX, service
         assert late.descriptors - early.descriptors <= DESCRIPTOR_GROWTH_MAX, service
+    for volume, (_, early_size, _, late_size) in result.disk.items():  # Vacuum and snapshots free space in steps.
+        assert late_size <= 1.1 * early_size + MEGABYTES_GROWTH_MAX, volume

@@ -70,6 +70,8 @@ class Service:
         self.network: dict[str, Any] = definition["networks"]["default"] or {}
         self.address = ""
         self.process: subprocess.Popen[bytes] | None = None
+        self.build: Path | None = None
+        """The directory with another build of our packages, which replaces this clone's from the next start on."""
 
     @property
     def init(self) -> int:
@@ -89,7 +91,7 @@ class Deployment:
     """A Compose project whose volumes, logs and secrets are in `directory`."""
 
     def __init__(self, name: str, directory: Path):
-        self._directory = directory
+        self._directory, self.volumes = directory, directory / "volumes"
         self.secrets = project.create_secrets(directory)
         self._project = project.load(name, directory / ".env")
         self.services = {
@@ -232,13 +234,15 @@ class Deployment:
             options += ["--ro-bind-try", path, path]
         if service.image is IMAGES["haproxy"]:
             options += ["--tmpfs", "/usr/local"]  # The mount point of its config file must be created there.
+        if service.build:
+            options += ["--ro-bind", service.build, service.build]
         for file in self._etc.iterdir():
             options += ["--ro-bind", file, f"/etc/{file.name}"]
         options += ["--dir", "/var/lib/fastcore", "--chdir", definition.get("working_dir", "/var/lib/fastcore")]
         for volume in definition.get("volumes", ()):
             source = Path(volume["source"])
             if volume["type"] == "volume":
-                source = self._directory / "volumes" / source
+                source = self.volumes / source
                 source.mkdir(parents=True, exist_ok=True)
             options += ["--ro-bind" if volume.get("read_only") else "--bind", source, volume["target"]]
         for secret in definition.get("secrets", ()):
@@ -248,7 +252,7 @@ class Deployment:
         if definition.get("read_only"):
             options += ["--remount-ro", "/"]
         path = f"{Path(sys.executable).parent}:{Path(binary('initdb')).resolve().parent}:/usr/sbin:/usr/bin:/bin"
-        options += ["--clearenv"]
+        options += ["--clearenv", *(["--setenv", "PYTHONPATH", service.build] if service.build else [])]
         for variable in {"PATH": path, "HOME": "/var/lib/fastcore", **definition.get("environment", {})}.items():
             options += ["--setenv", *variable]
         return ["nsenter", f"--net=/run/netns/{service.name}", "bwrap", *map(str, options), *command]

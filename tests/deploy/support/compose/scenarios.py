@@ -1,6 +1,6 @@
 """Runs a Compose project under load and faults.
 
-    python -m tests.deploy.support.compose.scenarios PROJECT DIRECTORY SEED SECONDS
+    python -m tests.deploy.support.compose.scenarios PROJECT DIRECTORY SEED SECONDS [EARLIER_BUILD]
 
 This is a separate program because it needs its own namespaces; tests start it with `run`. It reports its progress on
 standard error, and prints the result as JSON. The services' logs are left in DIRECTORY.
@@ -22,12 +22,13 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from random import Random
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 import pytest
 import redis
 
+from tests.deploy.support.compose import turnover
 from tests.deploy.support.compose.orders import OrderResult, Orders
 from tests.deploy.support.compose.project import install_compose
 from tests.deploy.support.compose.runner import Deployment
@@ -36,6 +37,7 @@ from tests.support.namespaces import UNSHARE
 from tests.support.processes import children
 from tests.support.waiting import eventually
 
+T = TypeVar("T")
 ORDERS_PER_SECOND = 50
 DISCOVERY_SECONDS = 10
 """The time that the gateways and the balancer get to find a restarted instance and to check its health."""
@@ -44,10 +46,13 @@ KV_NODES = ("kv-1", "kv-2", "kv-3")
 SURVIVORS = (*(f"{kind}-2" for kind in PAIRS), "kv-3")
 """The instances that are spared after the rolling restart. A leak shows only in a process that keeps running."""
 SMALL_BUFFERS = {
+    "gateway": {"FASTCORE_GATEWAY_CACHE_MEMORY": "16MB"},
     "realtime": {"FASTCORE_REALTIME_MEMORY_RING": "1MB"},
     "kv": {"FASTCORE_KV_SNAPSHOT_LOG_SIZE": "2MB"},
 }
 """With their default size of 64 MB, these buffers would still be filling at the end, which looks like a leak."""
+VOLUMES = {"buffers": "buffers", "kv-3": "kv-3", "postgres": "postgres/base"}
+"""The directories whose size is sampled. PostgreSQL's own log is left out, because max_wal_size bounds it."""
 TCP_ESTABLISHED, TCP_LISTEN = "01", "0A"  # in /proc/net/tcp
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -70,6 +75,9 @@ class Result(msgspec.Struct):
     problems: list[str]
     usage: dict[str, list[Usage]]
     """The median usage of each survivor in each quarter of the last phase. It is empty after a short run."""
+    disk: dict[str, list[float]]
+    """The same for the megabytes that each of VOLUMES occupies."""
+    turnover: dict[str, int]
 
 
 def progress(message: str) -> None:
@@ -77,17 +85,20 @@ def progress(message: str) -> None:
 
 
 class Scenario:
-    """Starts a project as its guide describes, and puts load on it."""
+    """Starts a project as its guide describes, on `earlier_build` if there is one, and puts load on it."""
 
-    def __init__(self, name: str, directory: Path, seed: int):
+    def __init__(self, name: str, directory: Path, seed: int, earlier_build: Path | None):
         self.deployment, self.rng = Deployment(name, directory), Random(seed)
         self.services = self.deployment.services
         self.faults: list[str] = []
         self.problems: list[str] = []
         self.samples: dict[str, list[Usage]] = defaultdict(list)
+        self._disk_samples: dict[str, list[float]] = defaultdict(list)
         self._pids: dict[str, set[int]] = {}
         for instance, service in self.services.items():
-            service.definition.setdefault("environment", {}).update(SMALL_BUFFERS.get(instance.partition("-")[0], {}))
+            kind, environment = instance.partition("-")[0], service.definition.setdefault("environment", {})
+            environment.update(SMALL_BUFFERS.get(kind, {}) | (turnover.SETTINGS if kind == "realtime" else {}))
+            service.build = earlier_build
         self.deployment.up()
         if "kv-1" in self.services:
             bootstrap = self.deployment.execute("kv-1", "fastcore", "kv", "bootstrap", "--wait", "120")
@@ -96,6 +107,7 @@ class Scenario:
         self.front = (self.services.get("balancer") or self.services["gateway"]).address
         self.orders = Orders(self.front, ORDERS_PER_SECOND)
         self.orders.wait_for_progress()
+        self.turnover = None if name == "single" else turnover.Turnover(self.deployment, self.front)
         progress("all services are healthy")
 
     def wait_until_healthy(self, names: Iterable[str]) -> None:
@@ -130,10 +142,14 @@ class Scenario:
         self.orders.wait_for_progress()
 
     def restart(self, names: Iterable[str]) -> None:
-        """Restart services one at a time, as docs/deployment/compose.md describes."""
+        """Restart services one at a time on this clone's build, as docs/deployment/compose.md describes."""
         for name in names:
-            self.record(f"{name} restarted")
+            service = self.services[name]
+            self.record(f"{name} upgraded" if service.build else f"{name} restarted")
+            if service.build and not name.startswith(("app", "worker")):  # The client is pure Python.
+                assert str(service.build) in Path(f"/proc/{service.processes()[-1]}/maps").read_text()
             self.deployment.stop(name)
+            service.build = None
             self.deployment.start(name)
             self.wait_until_healthy([name])
             if name.endswith("-1"):  # Its twin is next.
@@ -158,6 +174,8 @@ class Scenario:
             time.sleep(self.rng.uniform(2, 10))
             for name in spared:
                 self._sample(name)
+            for name, directory in VOLUMES.items() if spared else ():
+                self._disk_samples[name].append(disk_megabytes(self.deployment.volumes / directory))
 
     def _sample(self, name: str) -> None:
         """Measure a spared instance. A process that crashes and is replaced would hide a leak, so that is a problem."""
@@ -208,13 +226,19 @@ class Scenario:
             refusal.value.close()
 
     def finish(self) -> Result:
+        steps = self.turnover.finish() if self.turnover else {}
         self.orders.finish()
         logs = {name: service.log.read_text() for name, service in self.services.items()}
         for secret, value in self.deployment.secrets.items():
             self.problems += [f"the log of {name} contains {secret}" for name, log in logs.items() if value in log]
         orders = self.orders.result(log for name, log in logs.items() if name.startswith("worker"))
         usage = {name: medians_by_quarter(samples) for name, samples in self.samples.items() if len(samples) >= 12}
-        return Result(self.faults, orders, self.problems, usage)
+        disk = {
+            name: [round(statistics.median(quarter), 1) for quarter in quarters(samples)]
+            for name, samples in self._disk_samples.items()
+            if len(samples) >= 12
+        }
+        return Result(self.faults, orders, self.problems, usage, disk, steps)
 
 
 def accepted_connections(pid: int) -> set[str]:
@@ -242,15 +266,23 @@ def measure(pids: Iterable[int]) -> Usage:
     return usage
 
 
+def disk_megabytes(directory: Path) -> float:
+    # du fails if a file disappears while it runs, but it still prints the total.
+    return int(subprocess.run(["du", "-sk", directory], capture_output=True).stdout.split()[0]) / 1024
+
+
+def quarters(samples: list[T]) -> list[list[T]]:
+    return [samples[len(samples) * number // 4 : len(samples) * (number + 1) // 4] for number in range(4)]
+
+
 def medians_by_quarter(samples: list[Usage]) -> list[Usage]:
-    quarters = [samples[len(samples) * number // 4 : len(samples) * (number + 1) // 4] for number in range(4)]
     return [
         Usage(
             round(statistics.median(each.megabytes for each in quarter), 1),
             statistics.median(each.descriptors for each in quarter),
             statistics.median(each.clients for each in quarter),
         )
-        for quarter in quarters
+        for quarter in quarters(samples)
     ]
 
 
@@ -262,27 +294,27 @@ def run_single(scenario: Scenario) -> None:
 def run_high_availability(scenario: Scenario, seconds: float) -> None:
     """Kill any instance for a third of the time, restart all of them, and then kill all but SURVIVORS.
 
-    With `seconds` 0, one instance of each service is killed, and the other is restarted.
+    With `seconds` 0, one instance of each service is killed, and the other is restarted. An upgrade restarts all.
     """
     began = time.monotonic()
     scenario.kill([scenario.kv_leader(), *(f"{kind}-1" for kind in PAIRS)], expect_service=True)
     scenario.inject_random_faults(began + seconds / 3)
     everything = [*KV_NODES, *(f"{kind}-{number}" for kind in PAIRS for number in (1, 2))]
-    scenario.restart(everything if seconds else SURVIVORS)
+    scenario.restart(everything if seconds or scenario.services["kv-1"].build else SURVIVORS)
     scenario.inject_random_faults(began + seconds, SURVIVORS)
     scenario.problems += scenario.check_monitoring()
 
 
-def run(name: str, directory: Path, seed: int, seconds: float) -> Result:
+def run(name: str, directory: Path, seed: int, seconds: float, earlier_build: str) -> Result:
     """Run the scenario of the project `name` in namespaces that no process outlives."""
     install_compose()  # The namespace has no network.
     unshare = [*UNSHARE, "--pid", "--fork", "--kill-child", "--mount-proc"]
-    command = [*unshare, sys.executable, "-m", __name__, name, str(directory), str(seed), str(seconds)]
+    command = [*unshare, sys.executable, "-m", __name__, name, str(directory), str(seed), str(seconds), earlier_build]
     return msgspec.json.decode(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout, type=Result)
 
 
-def main(name: str, directory: str, seed: str, seconds: str) -> None:
-    scenario = Scenario(name, Path(directory), int(seed))
+def main(name: str, directory: str, seed: str, seconds: str, earlier_build: str = "") -> None:
+    scenario = Scenario(name, Path(directory), int(seed), Path(earlier_build) if earlier_build else None)
     if name == "single":
         run_single(scenario)
     else:
