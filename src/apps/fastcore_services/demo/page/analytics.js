@@ -5,6 +5,7 @@ import { connect } from "./channels.js";
 import { chart, logarithmic } from "./chart.js";
 import { act } from "./dialog.js";
 import { h, show } from "./dom.js";
+import { buttons, empty, head, tiles } from "./elements.js";
 import { duration, number, short } from "./format.js";
 import { person } from "./person.js";
 
@@ -39,18 +40,14 @@ function draw() {
   const latency = (index) => (one) => one.tumbling.ms[index] / 1000 || null;
   show(
     document.getElementById("main"),
-    h(
-      "div",
-      { class: "head" },
-      h("h1", {}, "Live shop traffic"),
-      h(
-        "div",
-        { class: "buttons" },
+    head(
+      "Live shop traffic",
+      buttons(
         h("button", { onclick: () => visit("/hats", 1) }, "View a product"),
         h("button", { class: "primary", onclick: () => visit("/sale", SALE) }, "Start a sale"),
       ),
     ),
-    last ? tiles(last.sliding, shown) : h("p", { class: "card empty" }, "The first window will appear in a few seconds."),
+    last ? totals(last.sliding, shown) : empty("The first window will appear in a few seconds."),
     h(
       "div",
       { class: "charts" },
@@ -84,19 +81,15 @@ function draw() {
   );
 }
 
-function tiles(sliding, shown) {
+function totals(sliding, shown) {
   const end = shown.at(-1).at - sliding.seconds * 1000;
   const rejected = shown.filter(({ at }) => at > end).reduce((sum, { tumbling }) => sum + tumbling.rejected, 0);
-  return h(
-    "div",
-    { class: "tiles" },
-    [
-      [number(sliding.views), "views in the last minute"],
-      [number(sliding.visitors), "unique visitors"],
-      [duration(sliding.ms[1] / 1000 || null), "p95 load time"],
-      [number(rejected), "late events rejected"],
-    ].map(([value, name]) => h("div", { class: "card tile" }, h("b", {}, value), name)),
-  );
+  return tiles([
+    [number(sliding.views), "views in the last minute"],
+    [number(sliding.visitors), "unique visitors"],
+    [duration(sliding.ms[1] / 1000 || null), "p95 load time"],
+    [number(rejected), "late events rejected"],
+  ]);
 }
 
 function pages({ pages }) {

@@ -1,6 +1,7 @@
 // Modal dialogs and toast notifications.
 
 import { h } from "./dom.js";
+import { buttons } from "./elements.js";
 
 const toast = document.getElementById("toast");
 let timer;
@@ -63,7 +64,7 @@ export function openDialog({ title, text, fields = [], action, danger, run }) {
       ),
     ),
     problem,
-    h("div", { class: "buttons" }, cancel, submit),
+    buttons(cancel, submit),
   );
   const dialog = h("dialog", { "aria-labelledby": "dialog-title" }, form);
   dialog.addEventListener("close", () => dialog.remove());

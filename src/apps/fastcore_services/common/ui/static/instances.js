@@ -7,7 +7,8 @@
 import { Problem, getFrom } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { duration, unit } from "./format.js";
+import { head, tiles } from "./elements.js";
+import { duration } from "./format.js";
 
 const SERVICES = { gateway: "API gateway", tasks: "Task queue", realtime: "Real-time server", kv: "Key-value store" };
 const SPAN_SECONDS = 300; // The default span of /statistics.
@@ -45,12 +46,7 @@ export function instancesOverview(instances, onChange) {
   return () => {
     const ready = instances.filter(({ path }) => reports.get(path)?.kind === "good").length;
     return [
-      h(
-        "div",
-        { class: "head" },
-        h("h1", {}, "All services"),
-        h("span", { class: "soft" }, `Healthy instances: ${ready} of ${instances.length}`),
-      ),
+      head("All services", h("span", { class: "soft" }, `Healthy instances: ${ready} of ${instances.length}`)),
       h(
         "div",
         { class: "instances" },
@@ -115,7 +111,7 @@ const card = (instance, { text, kind, reasons = [], release, numbers, options, n
     reasons.length > 0 && h("ul", { class: kind }, ...reasons.map((reason) => h("li", {}, reason))),
     note && h("p", { class: "soft" }, note),
     numbers && [
-      h("div", { class: "tiles" }, ...numbers.map(([value, label]) => h("div", { class: "tile" }, h("b", {}, value), unit(value, label)))),
+      tiles(numbers),
       chart(options),
     ],
   );

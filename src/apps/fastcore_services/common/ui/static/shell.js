@@ -2,6 +2,7 @@
 
 import { Problem, ROOT, get, getFrom, getText, hasToken, setToken } from "./api.js";
 import { h, show } from "./dom.js";
+import { head } from "./elements.js";
 import { short } from "./format.js";
 import { instancesOverview, isUnreachable, linkTo, stateOf } from "./instances.js";
 
@@ -175,7 +176,7 @@ async function raw({ about }) {
   if (!Object.hasOwn(RAW_TITLES, about)) throw new Problem(404, "This page does not exist.");
   const text = about === "metrics" ? await getText([about]) : JSON.stringify(await get([about]), null, 2);
   return () => [
-    h("div", { class: "head" }, h("h1", {}, RAW_TITLES[about]), h("code", { class: "soft" }, `GET ${ROOT}${about}`)),
+    head(RAW_TITLES[about], h("code", { class: "soft" }, `GET ${ROOT}${about}`)),
     h("section", { class: "card" }, h("pre", {}, text)),
   ];
 }

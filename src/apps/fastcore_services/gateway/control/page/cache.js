@@ -3,10 +3,10 @@
 import { get, post } from "./api.js";
 import { dangerButton, openDialog } from "./dialog.js";
 import { h } from "./dom.js";
+import { buttons, empty, head, tiles } from "./elements.js";
 import { number, size } from "./format.js";
-import { empty } from "./labels.js";
 import { spanOf, spans } from "./spans.js";
-import { charts, hitRatio, tiles } from "./traffic.js";
+import { charts, hitRatio } from "./traffic.js";
 
 const SELECTORS = {
   url: ["URL", "https://example.com/page?query", "All variants of this URL are purged."],
@@ -18,18 +18,18 @@ export async function cache({ query }) {
   const span = spanOf(query);
   const [cache, series] = await Promise.all([get(["cache"]), get(["statistics"], { span: span.name })]);
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Cache"), spans("#/cache", span)),
+    head("Cache", spans("#/cache", span)),
     cache.enabled === false
       ? empty("No route has a cache. Set cache: true on a route to cache its responses.")
       : [
           tiles([
-            ["cached", "cache hit ratio", hitRatio({ cache_hits: cache.hits, cache_misses: cache.misses })],
-            ["entries", ["entry", "entries"], number(cache.entries)],
-            ["memory", `used of ${size(cache.capacity)}`, size(cache.bytes)],
-            ["evictions", ["eviction", "evictions"], number(cache.evictions)],
+            [hitRatio({ cache_hits: cache.hits, cache_misses: cache.misses }), "cache hit ratio", { id: "cached" }],
+            [number(cache.entries), ["entry", "entries"], { id: "entries" }],
+            [size(cache.bytes), `used of ${size(cache.capacity)}`, { id: "memory" }],
+            [number(cache.evictions), ["eviction", "evictions"], { id: "evictions" }],
           ]),
           charts(series, span, ["cache"]),
-          h("div", { class: "buttons" }, Object.keys(SELECTORS).map(purgeButton), purgeAllButton()),
+          buttons(Object.keys(SELECTORS).map(purgeButton), purgeAllButton()),
         ],
   ];
 }

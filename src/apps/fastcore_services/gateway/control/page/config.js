@@ -3,8 +3,8 @@
 import { get, post } from "./api.js";
 import { dangerButton } from "./dialog.js";
 import { badge, h } from "./dom.js";
+import { buttons, empty, head } from "./elements.js";
 import { moment, number } from "./format.js";
-import { empty } from "./labels.js";
 import { table } from "./table.js";
 
 const CHANGES_MAX = 500;
@@ -23,16 +23,14 @@ export async function history() {
       (SOURCES[entry.source] ?? entry.source) + (entry.by && ` by ${entry.by}`),
       number(entry.routes),
       running.filter((one) => one === entry.number).length,
-      h(
-        "div",
-        { class: "buttons" },
+      buttons(
         i > 0 && changesLink(configurations[i - 1].number, entry.number, "Changes"),
         entry.number !== active && [changesLink(active, entry.number, "Preview rollback"), rollBackButton(entry.number)],
       ),
     ],
   });
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Config history")),
+    head("Config history"),
     table(["Configuration", "Activated", "Source", "Routes", "Workers", ""], configurations.map(row).reverse()),
   ];
 }
@@ -47,7 +45,7 @@ export async function changes({ query }) {
     cells: [h("b", {}, path), value(change.from), value(change.to)],
   });
   return () => [
-    h("div", { class: "head" }, h("h1", {}, `Changes from configuration ${from} to ${to}`), to < from && h("div", { class: "buttons" }, rollBackButton(to))),
+    head(`Changes from configuration ${from} to ${to}`, to < from && buttons(rollBackButton(to))),
     entries.length
       ? h("div", { class: "changes" }, table(["Setting", "Before", "After"], entries.slice(0, CHANGES_MAX).map(row)))
       : empty("No visible setting differs."),

@@ -3,7 +3,7 @@
 import { get, page, post, put, remove } from "./api.js";
 import { dangerButton, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
-import { empty } from "./labels.js";
+import { buttons, empty, head } from "./elements.js";
 import { searchForm } from "./search.js";
 import { table } from "./table.js";
 
@@ -12,16 +12,16 @@ const KEY_FIELD = { name: "key", label: "Key", hint: "Leave it empty to generate
 export async function consumers({ query }) {
   const search = query.get("search") ?? "";
   const plans = await get(["plans"]);
-  if (!plans.length) return () => [h("div", { class: "head" }, h("h1", {}, "Consumers")), empty("No plans are configured.")];
+  if (!plans.length) return () => [head("Consumers"), empty("No plans are configured.")];
   const { found, after } = await page(["consumers"], { search, after: query.get("after"), limit: 50 });
   const link = (parameters) => "#/consumers?" + new URLSearchParams({ search, ...parameters });
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Consumers"), h("button", { onclick: () => create(plans) }, "New consumer")),
+    head("Consumers", h("button", { onclick: () => create(plans) }, "New consumer")),
     searchForm("search", search, "Name, plan or group", (text) => link({ search: text })),
     found.length
       ? table(["Name", "Plan", "Groups", "Keys", ""], found.map((consumer) => row(consumer, plans)))
       : empty("No consumer was found."),
-    after && h("div", { class: "buttons" }, h("a", { class: "button", href: link({ after }) }, "Next")),
+    after && buttons(h("a", { class: "button", href: link({ after }) }, "Next")),
   ];
 }
 

@@ -2,6 +2,7 @@
 
 import { post } from "./api.js";
 import { h } from "./dom.js";
+import { head } from "./elements.js";
 import { routeLink } from "./labels.js";
 
 let input = { method: "GET", url: "", headers: "", client: "", listener: "" };
@@ -11,7 +12,7 @@ export async function explain() {
   const field = (name, label, properties) =>
     h("label", {}, label, h("input", { name, value: input[name], autocomplete: "off", spellcheck: "false", ...properties }));
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Explain a request")),
+    head("Explain a request"),
     h("p", { class: "soft" }, "See how the active configuration would handle a request. Nothing is sent to an upstream."),
     h(
       "form",

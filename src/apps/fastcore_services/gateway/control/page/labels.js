@@ -2,8 +2,6 @@
 
 import { h } from "./dom.js";
 
-export const empty = (text) => h("p", { class: "card empty" }, text);
-export const section = (id, title, content) => h("section", { id, "data-key": id }, h("h2", { class: "title" }, title), content);
 export const routeLink = (name) => h("a", { href: `#/route/${encodeURIComponent(name)}` }, h("b", {}, name));
 
 const RECENT_SECONDS = 300;

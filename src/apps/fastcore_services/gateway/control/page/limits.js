@@ -2,8 +2,9 @@
 
 import { get } from "./api.js";
 import { badge, h } from "./dom.js";
+import { empty, head } from "./elements.js";
 import { number } from "./format.js";
-import { empty, formatLimit } from "./labels.js";
+import { formatLimit } from "./labels.js";
 import { spanOf, spans } from "./spans.js";
 import { table } from "./table.js";
 import { charts } from "./traffic.js";
@@ -24,10 +25,8 @@ export async function limits({ query }) {
     ],
   });
   return () => [
-    h(
-      "div",
-      { class: "head" },
-      h("h1", {}, "Rate limits"),
+    head(
+      "Rate limits",
       redis?.unreachable && h("span", { id: "redis", class: "badge bad" }, "Redis is unreachable"),
       spans("#/limits", span),
     ),

@@ -2,12 +2,13 @@
 
 import { get } from "./api.js";
 import { badge, h } from "./dom.js";
+import { head, section, tiles } from "./elements.js";
 import { duration, number } from "./format.js";
-import { countTargets, section } from "./labels.js";
+import { countTargets } from "./labels.js";
 import { combinedNote, routeTable } from "./routes.js";
 import { spanOf, spans } from "./spans.js";
 import { table } from "./table.js";
-import { charts, tiles, totalTiles } from "./traffic.js";
+import { charts, totalTiles } from "./traffic.js";
 
 export async function overview({ query }) {
   const span = spanOf(query);
@@ -25,10 +26,8 @@ export async function overview({ query }) {
     return count > 0 && alert(`Targets ${state}: ${count} of ${targets.length}`, kind);
   };
   return () => [
-    h(
-      "div",
-      { class: "head" },
-      h("h1", {}, "Overview"),
+    head(
+      "Overview",
       Object.entries({ down: "bad", "recently failed": "warn", "not checked": "" }).map(targetAlert),
       open > 0 && alert(`Open circuit breakers: ${open}`),
       spans("#/overview", span),
@@ -36,8 +35,8 @@ export async function overview({ query }) {
     (status.degraded ?? []).map((problem) => h("p", { class: "bad", role: "alert" }, problem)),
     tiles([
       ...totalTiles(busiest.totals),
-      ["workers", ["worker", "workers"], status.workers.filter((worker) => !worker.draining).length],
-      ["uptime", "uptime", duration(status.uptime_seconds)],
+      [status.workers.filter((worker) => !worker.draining).length, ["worker", "workers"], { id: "workers" }],
+      [duration(status.uptime_seconds), "uptime", { id: "uptime" }],
     ]),
     charts(series, span),
     busiest.configured > 0 && section("routes", "Busiest routes", routeTable(busiest.routes)),

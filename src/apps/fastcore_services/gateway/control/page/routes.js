@@ -2,12 +2,13 @@
 
 import { get } from "./api.js";
 import { badge, h } from "./dom.js";
+import { buttons, empty, facts, head, section, tabs, tiles } from "./elements.js";
 import { duration, json, number, short } from "./format.js";
-import { destination, empty, features, matches, routeLink, section, upstreamsOf } from "./labels.js";
+import { destination, features, matches, routeLink, upstreamsOf } from "./labels.js";
 import { searchForm } from "./search.js";
 import { spanOf, spans } from "./spans.js";
 import { table } from "./table.js";
-import { charts, hitRatio, tiles, totalTiles } from "./traffic.js";
+import { charts, hitRatio, totalTiles } from "./traffic.js";
 import { upstreamSection } from "./upstreams.js";
 
 const PAGE_SIZE = 50;
@@ -30,17 +31,11 @@ export async function routes({ query }) {
     "#/routes?" + new URLSearchParams(Object.entries({ search, sort, ...changes }).filter(([, value]) => value));
   const end = offset + page.routes.length;
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Routes")),
+    head("Routes"),
     searchForm("search", search, "Name, host, path, upstream or rate limit", (text) => link({ search: text })),
-    h(
-      "nav",
-      { class: "tabs", "aria-label": "Sort by" },
-      Object.entries(ORDERS).map(([key, name]) => h("a", { href: link({ sort: key }), "aria-current": key === sort && "true" }, name)),
-    ),
+    tabs("Sort by", Object.entries(ORDERS).map(([key, name]) => [link({ sort: key }), key === sort, name])),
     page.routes.length ? routeTable(page.routes) : empty(page.configured ? "No route matches." : "No routes are configured."),
-    h(
-      "div",
-      { class: "buttons" },
+    buttons(
       h("span", { class: "soft wide" }, end > offset && `${number(offset + 1)} to ${number(end)} of ${number(page.matching)}`),
       offset > 0 && h("a", { class: "button", href: link({ offset: Math.max(0, offset - PAGE_SIZE) }) }, "Previous"),
       end < page.matching && h("a", { class: "button", href: link({ offset: end }) }, "Next"),
@@ -82,19 +77,15 @@ export async function route({ about, query }) {
   ]);
   const [{ route, totals, rate_limits }] = page.routes;
   const wanted = ["traffic", "errors", "latency", route.cache && "cache", rate_limits.length && "limits"].filter(Boolean);
-  const facts = {
+  const details = {
     Matches: matches(route),
     Destination: destination(route),
     Features: features(route),
     "Rate limits": rate_limits.join(", "),
   };
   return () => [
-    h("div", { class: "head" }, h("h1", {}, `Route ${about}`), spans(`#/route/${encodeURIComponent(about)}`, span)),
-    h(
-      "section",
-      { class: "card" },
-      h("dl", {}, Object.entries(facts).map(([title, value]) => value && [h("dt", {}, title), h("dd", {}, value)]).filter(Boolean)),
-    ),
+    head(`Route ${about}`, spans(`#/route/${encodeURIComponent(about)}`, span)),
+    facts(details),
     totals ? [tiles(totalTiles(totals)), charts(series, span, wanted)] : empty(COMBINED),
     upstreams.filter(({ name }) => upstreamsOf(route).includes(name)).map(upstreamSection),
     section("settings", "Settings", h("section", { class: "card" }, h("pre", {}, json(route)))),

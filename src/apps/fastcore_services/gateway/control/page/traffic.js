@@ -2,7 +2,7 @@
 
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { duration, number, short, unit } from "./format.js";
+import { duration, number, short } from "./format.js";
 
 const lines = (series, names) =>
   Object.entries(names).map(([column, name], i) => ({ name, values: series[column], area: i === 0 }));
@@ -26,19 +26,11 @@ export function hitRatio({ cache_hits: hits, cache_misses: misses }) {
   return hits !== null && misses !== null && hits + misses ? `${Math.round((100 * hits) / (hits + misses))}%` : "–";
 }
 
-/** Renders a row of tiles from [id, title, value] entries. */
-export const tiles = (entries) =>
-  h(
-    "div",
-    { class: "tiles" },
-    entries.map(([id, title, value]) => h("div", { class: "tile card" }, h("b", { id }, value), unit(value, title))),
-  );
-
 /** Returns the tile entries for the totals since the gateway started. */
 export const totalTiles = (totals) => [
-  ["total", ["total request", "total requests"], number(totals.requests)],
-  ["errors", "total 5xx", number(totals.errors)],
-  ["p99", "overall p99", duration(totals.p99)],
-  ["cached", "cache hit ratio", hitRatio(totals)],
-  ["refused", "total rate-limited", number(totals.rate_limited)],
+  [number(totals.requests), ["total request", "total requests"], { id: "total" }],
+  [number(totals.errors), "total 5xx", { id: "errors" }],
+  [duration(totals.p99), "overall p99", { id: "p99" }],
+  [hitRatio(totals), "cache hit ratio", { id: "cached" }],
+  [number(totals.rate_limited), "total rate-limited", { id: "refused" }],
 ];

@@ -2,8 +2,9 @@
 
 import { get } from "./api.js";
 import { badge, h } from "./dom.js";
+import { empty, head, section } from "./elements.js";
 import { duration, number } from "./format.js";
-import { empty, section, targetState } from "./labels.js";
+import { targetState } from "./labels.js";
 import { searchForm } from "./search.js";
 import { table } from "./table.js";
 
@@ -20,7 +21,7 @@ export async function upstreams({ query }) {
   const text = ({ name, targets }) => [name, ...targets.map(({ address }) => address)].join("\n").toLowerCase();
   const found = all.filter((one) => text(one).includes(search.toLowerCase())).sort((a, b) => isFailing(b) - isFailing(a));
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Upstreams")),
+    head("Upstreams"),
     searchForm("search", search, "Name or target address", (search) => "#/upstreams?" + new URLSearchParams({ search })),
     found.length ? found.slice(0, SHOWN_MAX).map(upstreamSection) : empty(all.length ? "No upstream matches." : "No upstreams are configured."),
     found.length > SHOWN_MAX &&

@@ -3,6 +3,7 @@
 import { get, remove } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
+import { empty, head } from "./elements.js";
 import { duration, size } from "./format.js";
 import { table } from "./table.js";
 
@@ -13,9 +14,9 @@ export async function clients() {
   const status = await get(["status"]);
   const found = await get(["clients"]);
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Clients")),
+    head("Clients"),
     found.length === 0
-      ? h("p", { class: "card empty" }, "No clients are connected.")
+      ? empty("No clients are connected.")
       : table(
           ["Client", "Last command", "Idle for", "Connected for", "Output buffer", ""],
           found.map((client) => ({

@@ -1,6 +1,7 @@
 // The command console, which works like redis-cli.
 
 import { h, show } from "./dom.js";
+import { buttons, head } from "./elements.js";
 import { send, userButtons } from "./store.js";
 
 const ENTRIES_MAX = 50;
@@ -21,7 +22,7 @@ let running = Promise.resolve();
 export async function commands(route, session) {
   if (user !== session.user) [user, db] = [session.user, 0]; // The new user may not be allowed to use SELECT.
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Command console"), h("div", { class: "buttons" }, userButtons(session.user))),
+    head("Command console", buttons(userButtons(session.user))),
     h("section", { class: "card terminal", id: "terminal" }, terminal()),
     h("p", { class: "soft" }, HELP),
   ];

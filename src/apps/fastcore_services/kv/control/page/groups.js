@@ -2,6 +2,7 @@
 
 import { get } from "./api.js";
 import { badge, h } from "./dom.js";
+import { empty, head, tabs } from "./elements.js";
 import { number, quantity } from "./format.js";
 import { table } from "./table.js";
 
@@ -55,16 +56,10 @@ export async function groups({ query }) {
   const only = KINDS[query.get("only")] ? query.get("only") : "";
   const found = groups.filter(KINDS[only][1]);
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Groups")),
-    h(
-      "nav",
-      { class: "tabs", "aria-label": "Filter" },
-      Object.entries(KINDS).map(([to, [text]]) =>
-        h("a", { href: to ? `#/groups?only=${to}` : "#/groups", "aria-current": to === only && "true" }, text),
-      ),
-    ),
+    head("Groups"),
+    tabs("Filter", Object.entries(KINDS).map(([to, [text]]) => [to ? `#/groups?only=${to}` : "#/groups", to === only, text])),
     found.length === 0
-      ? h("p", { class: "card empty" }, "No groups match.")
+      ? empty("No groups match.")
       : table(
           ["Group", "Leader", "Replicas", "Keys"],
           found.map((group) => ({

@@ -2,6 +2,7 @@
 
 import { dangerButton, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
+import { buttons, empty, facts, head } from "./elements.js";
 import { duration, number, quantity, size } from "./format.js";
 import { send, userButtons } from "./store.js";
 import { table } from "./table.js";
@@ -28,13 +29,13 @@ export async function keys({ query }, session) {
   const filter = { pattern: query.get("pattern") ?? "", type: query.get("type") ?? "", db: query.get("db") ?? "0" };
   const cursor = query.get("cursor") ?? "";
   const page = await send(["keys", "scan"], { ...filter, cursor });
-  const empty = page.cursor ? "No keys match so far." : cursor ? "No more keys match." : "No keys match.";
+  const none = page.cursor ? "No keys match so far." : cursor ? "No more keys match." : "No keys match.";
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Keys"), h("div", { class: "buttons" }, userButtons(session.user))),
+    head("Keys", buttons(userButtons(session.user))),
     filterForm(filter, session.databases),
     page.warnings.map((warning) => h("p", { class: "bad", role: "alert" }, warning)),
     page.keys.length === 0
-      ? h("p", { class: "card empty" }, empty)
+      ? empty(none)
       : table(
           ["Key", "Type", "TTL", "Length", "Memory"],
           page.keys.map((info) => ({ cells: [keyLink(info, filter), type(info), ttl(info), length(info), memory(info)] })),
@@ -77,9 +78,7 @@ function filterForm(filter, databases) {
 }
 
 const pager = (page, parameters, cursor, next, label = "Next page") =>
-  h(
-    "div",
-    { class: "buttons" },
+  buttons(
     cursor && h("a", { class: "button", href: link(page, parameters) }, "First page"),
     next && h("a", { class: "button", href: link(page, { ...parameters, cursor: next }) }, label),
   );
@@ -89,27 +88,20 @@ export async function key({ query }) {
   const target = { key: query.get("name") ?? "", db: filter.db };
   const cursor = query.get("cursor") ?? "";
   const { info, columns, rows, cursor: next } = await send(["keys", "value"], { ...target, cursor });
-  const facts = () => ({ Type: type(info), Database: target.db, TTL: ttl(info), Length: length(info), Memory: memory(info) });
   return () => [
     h("p", {}, h("a", { href: link("keys", filter) }, "← Keys")),
     h(
       "div",
       { class: "head" },
       h("h1", { class: "data" }, shorten(info.key)),
-      h(
-        "div",
-        { class: "buttons" },
+      buttons(
         h("button", { onclick: refresh }, "Refresh"),
         (!info.leaderless || info.leaderless === "register") &&
           h("button", { onclick: () => changeTtl(target, info) }, "Change TTL…"),
         deleteButton(target, link("keys", filter)),
       ),
     ),
-    h(
-      "section",
-      { class: "card" },
-      h("dl", {}, Object.entries(facts()).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)])),
-    ),
+    facts({ Type: type(info), Database: target.db, TTL: ttl(info), Length: length(info), Memory: memory(info) }),
     info.key.length > NAME_SHOWN &&
       h("details", { class: "card" }, h("summary", {}, "Full name"), h("pre", { tabindex: 0 }, info.key)),
     columns[0] === "Value"
@@ -120,7 +112,7 @@ export async function key({ query }) {
           h("pre", { tabindex: 0 }, cell(rows[0][0])),
         )
       : rows.length === 0
-        ? h("p", { class: "card empty" }, next || cursor ? "This page has no elements." : "The value has no elements.")
+        ? empty(next || cursor ? "This page has no elements." : "The value has no elements.")
         : table(columns, rows.map((row) => ({ cells: row.map(cell) }))),
     pager("key", { name: target.key, ...filter }, cursor, next),
   ];

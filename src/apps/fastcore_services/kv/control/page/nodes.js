@@ -3,6 +3,7 @@
 import { post } from "./api.js";
 import { act, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
+import { buttons } from "./elements.js";
 import { number, quantity, size } from "./format.js";
 import { table } from "./table.js";
 
@@ -26,7 +27,7 @@ export const nodes = (cluster) =>
         size(node.bytes),
         number(node.lag),
         `${node.load} %`,
-        buttons(node, cluster.replicated),
+        actions(node, cluster.replicated),
       ],
     })),
     "number",
@@ -56,13 +57,11 @@ const change = (node, action) => post(["cluster", "nodes", String(node.id), acti
 const confirmButton = (dialog) =>
   h("button", { class: dialog.danger && "danger", onclick: () => openDialog(dialog) }, `${dialog.action}…`);
 
-function buttons(node, replicated) {
+function actions(node, replicated) {
   const isLeaving = node.state === "draining" || node.state === "drained";
   const isEmpty = node.replicas + node.incoming_replicas === 0;
   const name = `node ${node.id}`;
-  return h(
-    "div",
-    { class: "buttons" },
+  return buttons(
     isLeaving &&
       h("button", { onclick: () => act(() => change(node, "resume").then(() => `Resumed ${name}.`)) }, "Resume"),
     (node.state === "up" || (replicated && node.state === "failed" && !isEmpty)) &&

@@ -3,7 +3,8 @@
 import { get } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { duration, number, short, size, unit } from "./format.js";
+import { head, tiles } from "./elements.js";
+import { duration, number, short, size } from "./format.js";
 import { moving } from "./groups.js";
 import { nodes, replicasButton } from "./nodes.js";
 import { spanOf, spans } from "./spans.js";
@@ -18,11 +19,11 @@ export async function overview({ query }) {
   const cluster = "groups" in status ? await get(["cluster"]) : null;
   const isSharded = cluster && status.mode !== "replicated";
   return () => [
-    h("div", { class: "head" }, h("h1", {}, cluster ? "Cluster" : "Overview"), isSharded && replicasButton(cluster)),
+    head(cluster ? "Cluster" : "Overview", isSharded && replicasButton(cluster)),
     diagnostics.map(diagnostic),
     cluster && [nodes(cluster), isSharded && moving(cluster)],
     h("div", { class: "head" }, h("h2", {}, cluster ? `Node ${cluster.node}` : "Activity"), spans("#/overview", span)),
-    tiles(status),
+    tiles(numbers(status)),
     charts(history, span.seconds),
   ];
 }
@@ -35,19 +36,14 @@ const diagnostic = ({ problem, advice, severe }) =>
     h("p", {}, advice),
   );
 
-const tiles = (status) =>
-  h(
-    "div",
-    { class: "tiles" },
-    [
-      [number(status.keys), status.mode === "sharded" ? ["key on this node", "keys on this node"] : ["key", "keys"]],
-      ...(status.leaderless_keys ? [[number(status.leaderless_keys), ["leaderless key or tombstone", "leaderless keys and tombstones"]]] : []),
-      [size(status.bytes), "memory used"],
-      [size(status.log_bytes), "log since last snapshot"],
-      [number(status.blocked), ["blocked client", "blocked clients"]],
-      [number(status.subscribers), ["subscriber", "subscribers"]],
-    ].map(([value, text]) => h("div", { class: "tile card" }, h("b", {}, value), unit(value, text))),
-  );
+const numbers = (status) => [
+  [number(status.keys), status.mode === "sharded" ? ["key on this node", "keys on this node"] : ["key", "keys"]],
+  status.leaderless_keys && [number(status.leaderless_keys), ["leaderless key or tombstone", "leaderless keys and tombstones"]],
+  [size(status.bytes), "memory used"],
+  [size(status.log_bytes), "log since last snapshot"],
+  [number(status.blocked), ["blocked client", "blocked clients"]],
+  [number(status.subscribers), ["subscriber", "subscribers"]],
+];
 
 function charts(history, span) {
   const times = history.at.map(Date.parse);

@@ -2,15 +2,16 @@
 
 import { get } from "./api.js";
 import { h } from "./dom.js";
+import { empty, head } from "./elements.js";
 import { duration, moment } from "./format.js";
 import { table } from "./table.js";
 
 export async function slow() {
   const entries = await get(["slowlog"]);
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Slow log")),
+    head("Slow log"),
     entries.length === 0
-      ? h("p", { class: "card empty" }, "The slow log is empty. It records commands that take longer than slowlog.threshold.")
+      ? empty("The slow log is empty. It records commands that take longer than slowlog.threshold.")
       : table(
           ["Command", "Duration", "Time", "Client"],
           entries.map((entry) => ({

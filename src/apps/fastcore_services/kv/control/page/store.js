@@ -3,6 +3,7 @@
 import { Problem, post } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { h } from "./dom.js";
+import { head } from "./elements.js";
 
 let login = null;
 
@@ -47,7 +48,7 @@ export const storePage = (title, load) => ({
           ? h("button", { class: "primary", onclick: signIn }, "Sign in to the store…")
           : h("button", { onclick: () => dispatchEvent(new Event("changed")) }, "Try again");
       return () => [
-        h("div", { class: "head" }, h("h1", {}, title)),
+        head(title),
         h("section", { class: "card failure" }, h("p", { role: "alert" }, error.message), action()),
       ];
     }

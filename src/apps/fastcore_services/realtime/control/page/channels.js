@@ -3,7 +3,8 @@
 import { exact, page, post } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { h } from "./dom.js";
-import { json, number, short, unit } from "./format.js";
+import { buttons, empty, head, tabs, tiles } from "./elements.js";
+import { json, number, short } from "./format.js";
 import { searchForm } from "./search.js";
 import { table } from "./table.js";
 
@@ -20,17 +21,11 @@ export async function channels({ query }) {
   const listLink = (others) =>
     "#/channels?" + new URLSearchParams(Object.entries({ text, order, ...others }).filter(([, value]) => value));
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Channels"), h("button", { onclick: () => publish("") }, "Publish…")),
-    h(
-      "nav",
-      { class: "tabs", "aria-label": "Order" },
-      Object.entries(ORDERS).map(([to, name]) =>
-        h("a", { href: listLink({ order: to }), "aria-current": to === order && "true" }, name),
-      ),
-    ),
+    head("Channels", h("button", { onclick: () => publish("") }, "Publish…")),
+    tabs("Order", Object.entries(ORDERS).map(([to, name]) => [listLink({ order: to }), to === order, name])),
     searchForm("text", text, "Filter by name", (text) => listLink({ text })),
     found.length === 0
-      ? h("p", { class: "card empty" }, text ? "No matching channels." : "No active channels.")
+      ? empty(text ? "No matching channels." : "No active channels.")
       : table(
           ["Channel", "Subscribers", "Publications per second"],
           found.map((one) => ({
@@ -45,23 +40,15 @@ export async function channels({ query }) {
 
 export async function channel({ about }) {
   const one = await exact(["channels", about]);
-  const tile = (value, text) => h("div", { class: "tile card" }, h("b", {}, value), unit(value, text));
   const hasHistory = one.settings.history_size;
   return () => [
-    h(
-      "div",
-      { class: "head" },
-      h("h1", {}, one.channel),
-      h("div", { class: "buttons" }, h("button", { onclick: () => publish(one.channel) }, "Publish…")),
-    ),
-    h(
-      "div",
-      { class: "tiles" },
-      tile(number(one.clients), ["subscriber", "subscribers"]),
-      tile(short(readNumber(one.rate)), ["publication per second", "publications per second"]),
-      one.settings.presence && tile(number(one.presence_count), ["client in presence", "clients in presence"]),
-      hasHistory && tile(number(one.offset), `latest offset (epoch: ${one.epoch || "none"})`),
-    ),
+    head(one.channel, buttons(h("button", { onclick: () => publish(one.channel) }, "Publish…"))),
+    tiles([
+      [number(one.clients), ["subscriber", "subscribers"]],
+      [short(readNumber(one.rate)), ["publication per second", "publications per second"]],
+      one.settings.presence && [number(one.presence_count), ["client in presence", "clients in presence"]],
+      hasHistory && [number(one.offset), `latest offset (epoch: ${one.epoch || "none"})`],
+    ]),
     hasHistory && one.publications.length > 0
       ? table(
           ["Data", "Publisher", "Offset"],
@@ -71,7 +58,7 @@ export async function channel({ about }) {
           })),
           "number",
         )
-      : h("p", { class: "card empty" }, hasHistory ? "No messages in the history." : NO_HISTORY),
+      : empty(hasHistory ? "No messages in the history." : NO_HISTORY),
     one.presence.length > 0 &&
       h(
         "section",

@@ -3,6 +3,7 @@
 import { get, page, remove } from "./api.js";
 import { openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
+import { buttons, empty, facts, head } from "./elements.js";
 import { moment, number, size } from "./format.js";
 import { searchForm } from "./search.js";
 import { table } from "./table.js";
@@ -15,17 +16,15 @@ export async function connections({ query }) {
   const { found, after } = await page(["connections"], { ...filters, limit: "50", after: query.get("after") });
   const next = new URLSearchParams(Object.entries({ ...filters, after }).filter(([, value]) => value));
   return () => [
-    h(
-      "div",
-      { class: "head" },
-      h("h1", {}, filters.slow ? "Slow connections" : "Connections"),
+    head(
+      filters.slow ? "Slow connections" : "Connections",
       filters.user &&
         found.length > 0 &&
         h("button", { class: "danger", onclick: () => disconnectUser(filters.user) }, `Disconnect all of ${filters.user}…`),
     ),
     searchForm("term", filters.user, "User or client ID", (term) => searchLink(term.trim())),
     found.length === 0
-      ? h("p", { class: "card empty" }, emptyMessage(filters))
+      ? empty(emptyMessage(filters))
       : table(
           ["Client ID", "User", "Address", "Transport", "Connected", "Subscriptions", "Lag", "Worker", ""],
           found.map((one) => ({
@@ -65,40 +64,22 @@ function searchLink(term) {
 export async function connection({ about }) {
   const one = await get(["connections", about]);
   return () => [
-    h(
-      "div",
-      { class: "head" },
-      h("h1", {}, one.user || "Anonymous client"),
+    head(
+      one.user || "Anonymous client",
       one.behind_bytes > 0 && badge(`${size(one.behind_bytes)} behind`, "warn"),
-      h(
-        "div",
-        { class: "buttons" },
-        h("button", { class: "danger", onclick: () => disconnect(one, "#/connections") }, "Disconnect…"),
-      ),
+      buttons(h("button", { class: "danger", onclick: () => disconnect(one, "#/connections") }, "Disconnect…")),
     ),
-    h(
-      "section",
-      { class: "card" },
-      h(
-        "dl",
-        {},
-        h("dt", {}, "Client ID"),
-        h("dd", {}, h("code", {}, one.client)),
-        h("dt", {}, "Address"),
-        h("dd", {}, one.address || "–"),
-        h("dt", {}, "Transport"),
-        h("dd", {}, transport(one)),
-        h("dt", {}, "Connected"),
-        h("dd", {}, unixTime(one.connected_at)),
-        h("dt", {}, "Worker"),
-        h("dd", {}, one.worker),
-        h("dt", {}, "Expires"),
-        h("dd", {}, expiry(one.expires)),
-        one.info && [h("dt", {}, "Connection info"), h("dd", {}, h("code", {}, one.info))],
-      ),
-    ),
+    facts({
+      "Client ID": h("code", {}, one.client),
+      Address: one.address || "–",
+      Transport: transport(one),
+      Connected: unixTime(one.connected_at),
+      Worker: one.worker,
+      Expires: expiry(one.expires),
+      "Connection info": one.info && h("code", {}, one.info),
+    }),
     one.subscriptions.length === 0
-      ? h("p", { class: "card empty" }, "No subscriptions.")
+      ? empty("No subscriptions.")
       : table(
           ["Channel", "Delivery", "Expires"],
           one.subscriptions.map((sub) => ({

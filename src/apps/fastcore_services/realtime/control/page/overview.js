@@ -3,6 +3,7 @@
 import { get } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
+import { head } from "./elements.js";
 import { duration, number, short, size } from "./format.js";
 import { spanOf, spans } from "./spans.js";
 import { table } from "./table.js";
@@ -11,7 +12,7 @@ export async function overview({ query }) {
   const span = spanOf(query);
   const [{ workers, backbone, degraded = [] }, series] = await Promise.all([get(["status"]), get(["statistics"], { span: span.name })]);
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Overview"), badge(backbone, `Backbone ${backbone}`), spans("#/overview", span)),
+    head("Overview", badge(backbone, `Backbone ${backbone}`), spans("#/overview", span)),
     ...degraded.map((problem) => h("p", { class: "bad", role: "alert" }, problem)),
     h("div", { class: "head" }, h("h2", {}, "Activity on this node")),
     charts(series, span.seconds),

@@ -2,6 +2,7 @@
 
 import { get, page } from "./api.js";
 import { badge, h } from "./dom.js";
+import { buttons, empty, head, tabs } from "./elements.js";
 import { duration, moment, number } from "./format.js";
 import { jobCells, pager, readFilter, refreshButton, search, withQuery } from "./jobs.js";
 import { table } from "./table.js";
@@ -25,27 +26,18 @@ export async function finished({ about, query }) {
     get(["queues"]),
   ]);
   const link = (to, others) => withQuery("#/finished/" + to, { ...filter, ...others });
-  const tab = (to, name) => h("a", { href: link(to), "aria-current": to === outcome && "true" }, name);
+  const tab = (to, name) => [link(to), to === outcome, name];
   const isFiltered = outcome || Object.values(filter).some(Boolean);
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Finished jobs"), refreshButton()),
-    h(
-      "nav",
-      { class: "tabs", "aria-label": "Outcomes" },
-      tab("", "All"),
-      Object.entries(OUTCOMES).map(([to, [name]]) => tab(to, name)),
-    ),
+    head("Finished jobs", refreshButton()),
+    tabs("Outcomes", [tab("", "All"), ...Object.entries(OUTCOMES).map(([to, [name]]) => tab(to, name))]),
     search("#/finished/" + outcome, filter, queues),
     outcome === "failed" &&
       h("p", { class: "soft" }, "These jobs had retries disabled. Jobs that have exhausted their retries are under Dead."),
     found.length === 0
-      ? h("p", { class: "card empty" }, isFiltered ? "No matching jobs." : EMPTY_MESSAGE)
+      ? empty(isFiltered ? "No matching jobs." : EMPTY_MESSAGE)
       : table(["Job", "Arguments", "Queue", "Outcome", "Attempts", "Run time", "Finished"], found.map(row)),
-    h(
-      "div",
-      { class: "buttons" },
-      pager((others) => link(outcome, others), query, found, after),
-    ),
+    buttons(pager((others) => link(outcome, others), query, found, after)),
   ];
 }
 

@@ -2,6 +2,7 @@
 
 import { exact } from "./api.js";
 import { badge, h } from "./dom.js";
+import { facts, head } from "./elements.js";
 import { OUTCOMES } from "./finished.js";
 import { duration, json, moment, quantity } from "./format.js";
 import { STATES, actions } from "./jobs.js";
@@ -26,10 +27,8 @@ export async function job({ about }) {
   const isStored = job.jobtype !== undefined && !job.outcome && job.state in STATES;
   const { kwargs, ...custom } = job.custom || {};
   return () => [
-    h(
-      "div",
-      { class: "head" },
-      h("h1", {}, job.jobtype || (job.workflow ? (job.workflow === job.jid ? "Workflow" : "Workflow step") : "Job")),
+    head(
+      job.jobtype || (job.workflow ? (job.workflow === job.jid ? "Workflow" : "Workflow step") : "Job"),
       badge(label.toLowerCase(), kind),
       isStored && actions(job.jid, job.state),
     ),
@@ -59,14 +58,7 @@ export async function job({ about }) {
     job.result !== undefined
       ? card("Result", code(json(job.result)))
       : job.outcome === "success" && card("Result", h("p", { class: "soft" }, NO_RESULT)),
-    card(
-      "Details",
-      h(
-        "dl",
-        {},
-        detailRows(job).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]),
-      ),
-    ),
+    facts(Object.fromEntries(detailRows(job)), "Details"),
     job.failure && job.outcome === "success" && failure(job.failure),
     hasEntries(custom) && folded("Custom", json(custom)),
     job.truncated?.custom && folded("Custom (truncated)", job.truncated.custom + "…"),
@@ -119,7 +111,7 @@ function detailRows(job) {
     ["Worker", job.wid],
     ["Lease expires", job.reserve_until && moment(job.reserve_until)],
     ["Last updated", !job.outcome && job.updated_at && moment(job.updated_at)],
-  ].filter(([, value]) => value !== undefined && value !== false);
+  ];
 }
 
 const failure = (error) =>

@@ -3,6 +3,7 @@
 import { get, page, post, remove } from "./api.js";
 import { act, dangerButton, openDialog, showToast } from "./dialog.js";
 import { h } from "./dom.js";
+import { buttons, empty, head, tabs } from "./elements.js";
 import { moment, number, quantity } from "./format.js";
 import { table } from "./table.js";
 
@@ -60,30 +61,16 @@ export async function jobs({ about, query }) {
   const inQueue = filter.queue && queueCounts(queues.find(({ name }) => name === filter.queue));
   const counts = filter.jobtype || filter.text ? {} : inQueue || totals;
   const link = (to, others) => withQuery("#/jobs/" + to, { ...filter, ...others });
+  const count = (to) => to in counts && [" ", h("span", { class: "soft" }, number(counts[to]))];
   return () => [
-    h(
-      "div",
-      { class: "head" },
-      h("h1", {}, state === "dead" ? "Dead jobs" : "Jobs"),
-      h("div", { class: "buttons" }, refreshButton(), h("button", { onclick: push }, "Push a job…")),
+    head(
+      state === "dead" ? "Dead jobs" : "Jobs",
+      buttons(refreshButton(), h("button", { onclick: push }, "Push a job…")),
     ),
-    h(
-      "nav",
-      { class: "tabs", "aria-label": "States" },
-      Object.entries(STATES).map(([to, name]) =>
-        h(
-          "a",
-          { href: link(to), "aria-current": to === state && "true" },
-          name,
-          to in counts && [" ", h("span", { class: "soft" }, number(counts[to]))],
-        ),
-      ),
-    ),
+    tabs("States", Object.entries(STATES).map(([to, name]) => [link(to), to === state, name, count(to)])),
     search("#/jobs/" + state, filter, queues),
     found.length === 0
-      ? h(
-          "p",
-          { class: "card empty" },
+      ? empty(
           after
             ? "No matches in the jobs scanned so far."
             : Object.values(filter).some(Boolean)
@@ -101,9 +88,7 @@ export async function jobs({ about, query }) {
           ],
           found.map((job) => row(job, state)),
         ),
-    h(
-      "div",
-      { class: "buttons" },
+    buttons(
       found.length > 0 && state !== "leased" && bulkButtons(state, filter),
       pager((others) => link(state, others), query, found, after),
     ),
@@ -172,11 +157,7 @@ export function actions(jid, state) {
       return "Job deleted.";
     },
   });
-  return h(
-    "div",
-    { class: "buttons" },
-    { scheduled: [retry, cancel], retries: [retry, cancel], dead: [retry, discard] }[state] || cancel,
-  );
+  return buttons({ scheduled: [retry, cancel], retries: [retry, cancel], dead: [retry, discard] }[state] || cancel);
 }
 
 /** Returns the search form of the list at the address `base`. Searching for a job's ID opens that job. */

@@ -4,7 +4,8 @@ import { get, put, remove } from "./api.js";
 import { chart, logarithmic, spark } from "./chart.js";
 import { act, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
-import { duration, number, quantity, short, unit } from "./format.js";
+import { buttons, head, tiles } from "./elements.js";
+import { duration, number, quantity, short } from "./format.js";
 import { STATES, queueCounts } from "./jobs.js";
 import { spanOf, spans } from "./spans.js";
 import { table } from "./table.js";
@@ -17,10 +18,10 @@ export async function queues({ query }) {
     get(["statistics", "depths"], { span: span.name }),
   ]);
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Queues"), spans("#/queues", span)),
+    head("Queues", spans("#/queues", span)),
     charts(series, span),
     found.length === 0
-      ? empty()
+      ? noQueues()
       : table(
           ["Queue", "Ready", "", "Held back", "Scheduled", "Retrying", "Running", "Oldest", "Run time", "Workers", ""],
           found.map((queue) => ({
@@ -49,38 +50,27 @@ export async function queue({ about, query }) {
   ]);
   const here = "#/queue/" + encodeURIComponent(about);
   const jobs = (state) => `#/jobs/${state}?queue=${encodeURIComponent(about)}`;
-  const tile = (value, text, href) => h(href ? "a" : "div", { class: "tile card", href }, h("b", {}, value), unit(value, text));
   return () => [
-    h(
-      "div",
-      { class: "head" },
-      h("h1", {}, about),
+    head(
+      about,
       badges(found),
-      h(
-        "div",
-        { class: "buttons" },
+      buttons(
         pause(found),
         h("button", { onclick: () => limit(found) }, "Limit…"),
         h("button", { class: "danger", onclick: () => drop(found) }, "Remove…"),
       ),
       spans(here, span),
     ),
-    h(
-      "div",
-      { class: "tiles" },
-      Object.entries(queueCounts(found)).map(([state, count]) =>
-        tile(number(count), STATES[state].toLowerCase(), jobs(state)),
-      ),
-      tile(found.oldest_seconds ? duration(found.oldest_seconds) : "–", "oldest job age"),
-      tile(found.service_seconds ? duration(found.service_seconds) : "–", "average run time"),
-      tile(number(found.workers), ["worker", "workers"], "#/workers"),
-    ),
+    tiles([
+      ...Object.entries(queueCounts(found)).map(([state, count]) => [number(count), STATES[state].toLowerCase(), { href: jobs(state) }]),
+      [found.oldest_seconds ? duration(found.oldest_seconds) : "–", "oldest job age"],
+      [found.service_seconds ? duration(found.service_seconds) : "–", "average run time"],
+      [number(found.workers), ["worker", "workers"], { href: "#/workers" }],
+    ]),
     series
       ? charts(series, span)
       : h("p", { class: "soft" }, "History is recorded only for the first 100 queues."),
-    h(
-      "div",
-      { class: "buttons" },
+    buttons(
       h("a", { class: "button", href: jobs("dead") }, "Dead jobs"),
       h("a", { class: "button", href: "#/finished?queue=" + encodeURIComponent(about) }, "Finished jobs"),
     ),
@@ -192,7 +182,7 @@ function drop(queue) {
   });
 }
 
-const empty = () =>
+const noQueues = () =>
   h(
     "section",
     { class: "card empty" },

@@ -3,15 +3,16 @@
 import { exact, post, put, remove } from "./api.js";
 import { act, dangerButton, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
+import { buttons, empty, head } from "./elements.js";
 import { duration, json, moment } from "./format.js";
 import { table } from "./table.js";
 
 export async function schedules() {
   const found = await exact(["schedules"]);
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Schedules"), h("button", { onclick: () => edit() }, "New schedule…")),
+    head("Schedules", h("button", { onclick: () => edit() }, "New schedule…")),
     found.length === 0
-      ? h("p", { class: "card empty" }, "No schedules yet.")
+      ? empty("No schedules yet.")
       : table(
           ["Schedule", "Runs", "Next", "Job", ""],
           found.map((schedule) => ({
@@ -27,18 +28,16 @@ export async function schedules() {
                 : `every ${duration(schedule.every)}`,
               moment(schedule.next_at),
               [schedule.job.jobtype, h("small", { class: "soft" }, `in ${schedule.job.queue || "default"}`)],
-              buttons(schedule),
+              actions(schedule),
             ],
           })),
         ),
   ];
 }
 
-function buttons(schedule) {
+function actions(schedule) {
   const at = ["schedules", schedule.name];
-  return h(
-    "div",
-    { class: "buttons" },
+  return buttons(
     h("button", { onclick: () => act(async () => `Pushed as ${(await post([...at, "run"])).jid}.`) }, "Run now"),
     schedule.paused
       ? h("button", { onclick: () => act(() => remove([...at, "pause"]), `${schedule.name} was resumed.`) }, "Resume")

@@ -3,6 +3,7 @@
 import { get } from "./api.js";
 import { chart, logarithmic } from "./chart.js";
 import { h } from "./dom.js";
+import { buttons, head } from "./elements.js";
 import { duration, moment, number, short } from "./format.js";
 import { withQuery } from "./jobs.js";
 import { spanOf, spans } from "./spans.js";
@@ -13,7 +14,7 @@ const address = (name) => "#/task/" + encodeURIComponent(name);
 export async function tasks() {
   const found = await get(["tasks"]);
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Tasks")),
+    head("Tasks"),
     found.length === 0
       ? h("section", { class: "card empty" }, h("h2", {}, "No job has ended yet"))
       : table(
@@ -40,7 +41,7 @@ export async function task({ about, query }) {
   const axis = { times: series?.at.map(Date.parse), span: span.seconds };
   const jobs = (page, text) => h("a", { class: "button", href: withQuery(page, { jobtype: about }) }, text);
   return () => [
-    h("div", { class: "head" }, h("h1", {}, about), spans(address(about), span)),
+    head(about, spans(address(about), span)),
     series
       ? h(
           "div",
@@ -64,6 +65,6 @@ export async function task({ about, query }) {
           }),
         )
       : h("p", { class: "soft" }, "No sample has been recorded for this period yet."),
-    h("div", { class: "buttons" }, jobs("#/jobs/dead", "Dead jobs"), jobs("#/finished", "Finished jobs")),
+    buttons(jobs("#/jobs/dead", "Dead jobs"), jobs("#/finished", "Finished jobs")),
   ];
 }

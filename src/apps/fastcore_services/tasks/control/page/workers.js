@@ -3,6 +3,7 @@
 import { get, post } from "./api.js";
 import { act, dangerButton } from "./dialog.js";
 import { badge, h } from "./dom.js";
+import { buttons, empty, head } from "./elements.js";
 import { bytes, moment } from "./format.js";
 import { table } from "./table.js";
 
@@ -12,9 +13,9 @@ const STATE_LABELS = { running: "", quiet: "quiet", terminate: "terminating" };
 export async function workers() {
   const found = await get(["workers"]);
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Workers")),
+    head("Workers"),
     found.length === 0
-      ? h("p", { class: "card empty" }, "No worker is connected.")
+      ? empty("No worker is connected.")
       : table(
           ["Worker", "Queues", "Jobs", "Memory", "Last seen", "Started", ""],
           found.map((worker) => ({
@@ -48,18 +49,16 @@ export async function workers() {
               worker.rss_kb ? bytes(worker.rss_kb) : "–",
               moment(worker.seen),
               moment(worker.started),
-              buttons(worker),
+              actions(worker),
             ],
           })),
         ),
   ];
 }
 
-function buttons(worker) {
+function actions(worker) {
   const signal = (state, text) => post(["workers", worker.wid, state]).then(() => text);
-  return h(
-    "div",
-    { class: "buttons" },
+  return buttons(
     worker.state === "running" &&
       h("button", { onclick: () => act(() => signal("quiet", `${worker.wid} will stop fetching.`)) }, "Quiet"),
     worker.state !== "terminate" &&

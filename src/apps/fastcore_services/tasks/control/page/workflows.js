@@ -3,6 +3,7 @@
 import { get, page, post } from "./api.js";
 import { act, dangerButton } from "./dialog.js";
 import { badge, h } from "./dom.js";
+import { buttons, empty, facts, head, tabs } from "./elements.js";
 import { moment, number, quantity } from "./format.js";
 import { STEP_STATES, countStates, graph, stepState } from "./graph.js";
 import { layOut } from "./layout.js";
@@ -26,26 +27,22 @@ const progress = ({ jobs, succeeded }) => [
   h("span", { class: "number" }, `${number(succeeded)} of ${number(jobs)}`),
 ];
 
-const tab = (href, isCurrent, ...label) => h("a", { href, "aria-current": isCurrent && "true" }, label);
+const soft = (count) => h("span", { class: "soft" }, number(count));
 
 export async function workflows({ about, query }) {
   const state = Object.hasOwn(STATES, about) ? about : "";
   const { found, after } = await page(["workflows"], { state, limit: PAGE_ROWS, after: query.get("after") });
   const here = "#/workflows/" + state;
   return () => [
-    h("div", { class: "head" }, h("h1", {}, "Workflows")),
-    h(
-      "nav",
-      { class: "tabs", "aria-label": "States" },
-      tab("#/workflows", !state, "All"),
-      Object.entries(STATES).map(([to, [name]]) => tab("#/workflows/" + to, to === state, name)),
-    ),
+    head("Workflows"),
+    tabs("States", [
+      ["#/workflows", !state, "All"],
+      ...Object.entries(STATES).map(([to, [name]]) => ["#/workflows/" + to, to === state, name]),
+    ]),
     found.length === 0
-      ? h("p", { class: "card empty" }, after ? "No matches in the workflows scanned so far." : "No workflows.")
+      ? empty(after ? "No matches in the workflows scanned so far." : "No workflows.")
       : table(["Workflow", "State", "Jobs done", "Created", "Finished", ""], found.map(workflowRow)),
-    h(
-      "div",
-      { class: "buttons" },
+    buttons(
       h("span", { class: "wide" }),
       query.get("after") && h("a", { class: "button", href: here }, "First page"),
       after &&
@@ -80,9 +77,7 @@ function actions({ id, state, resumable }) {
     const { resumed } = await post(["workflows", id, "resume"]);
     return `Resumed ${quantity(resumed, "step")}.`;
   };
-  return h(
-    "div",
-    { class: "buttons" },
+  return buttons(
     resumable && h("button", { onclick: () => act(resume) }, "Resume"),
     (resumable || state === "running") &&
       dangerButton("Cancel…", {
@@ -130,30 +125,18 @@ export async function workflow({ about, query }) {
         stateBadge(workflow),
         actions(workflow),
       ),
-      h(
-        "section",
-        { class: "card" },
-        h(
-          "dl",
-          {},
-          [
-            ["ID", h("code", {}, workflow.id)],
-            ["Jobs done", progress(workflow)],
-            ["Created", moment(workflow.created_at)],
-            workflow.finished_at && ["Finished", moment(workflow.finished_at)],
-            workflow.state === "success" && ["Result", h("a", { href: "#/job/" + encodeURIComponent(about) }, "Show")],
-          ].map((row) => row && [h("dt", {}, row[0]), h("dd", {}, row[1])]),
-        ),
-      ),
-      h(
-        "nav",
-        { class: "tabs", "aria-label": "Views" },
-        tab(link({}), !state && !selected, "Graph"),
-        selected && tab(location.hash, true, "Selected steps"),
-        countStates(jobs).map(([to, count]) =>
-          tab(link({ state: to }), to === state, STEP_STATES[to].label, " ", h("span", { class: "soft" }, number(count))),
-        ),
-      ),
+      facts({
+        ID: h("code", {}, workflow.id),
+        "Jobs done": progress(workflow),
+        Created: moment(workflow.created_at),
+        Finished: workflow.finished_at && moment(workflow.finished_at),
+        Result: workflow.state === "success" && h("a", { href: "#/job/" + encodeURIComponent(about) }, "Show"),
+      }),
+      tabs("Views", [
+        [link({}), !state && !selected, "Graph"],
+        selected && [location.hash, true, "Selected steps"],
+        ...countStates(jobs).map(([to, count]) => [link({ state: to }), to === state, STEP_STATES[to].label, " ", soft(count)]),
+      ]),
       state || selected
         ? stepPage(selected ?? jobs.filter((step) => step.state === state), query, link)
         : [
@@ -177,10 +160,8 @@ function stepPage(steps, query, link) {
   const shown = sorted.slice(start, start + PAGE_ROWS);
   const button = (label, to) => h("a", { class: "button", href: link({ ...Object.fromEntries(query), start: to }) }, label);
   return [
-    shown.length > 0 ? stepTable(shown) : h("p", { class: "card empty" }, "No such steps."),
-    h(
-      "div",
-      { class: "buttons" },
+    shown.length > 0 ? stepTable(shown) : empty("No such steps."),
+    buttons(
       h("span", { class: "wide soft" }, shown.length > 0 && `${start + 1} to ${start + shown.length} of ${number(steps.length)}`),
       start > 0 && button("Previous page", Math.max(0, start - PAGE_ROWS)),
       start + PAGE_ROWS < steps.length && button("Next page", start + PAGE_ROWS),
