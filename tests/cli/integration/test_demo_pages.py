@@ -209,7 +209,7 @@ def test_analytics_chart_updates_and_is_restored_after_reload(demo: DemoProcess,
     bob.open(f"{demo.url}/analytics")
     for browser in people:
         browser.wait_for("/sale")
-    points = "document.querySelector('.chart .line1 path:last-child').getAttribute('d').split('L').length"
+    points = "document.querySelector('.chart .line-plain path:last-child').getAttribute('d').split('L').length"
     known = ann.run(points)
     assert known > 2
     ann.reload()

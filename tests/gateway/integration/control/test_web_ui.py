@@ -119,8 +119,8 @@ def test_unit_is_singular_if_the_value_is_shown_as_one(gateway: Gateway, browser
     visit(browser, gateway, "route/broken", "Route broken")
     assert browser.page.locator(".tile").first.inner_text().split() == ["1", "total", "request"]
     script = """async (values) => {
-      const { charts } = await import("/page/traffic.js");
-      const draw = (value) => charts({ at: ["2026-01-01"], requests: [value] }, { seconds: 300 }, ["traffic"]);
+      const { trafficCharts } = await import("/page/traffic.js");
+      const draw = (value) => trafficCharts({ at: ["2026-01-01"], requests: [value] }, { seconds: 300 }, ["traffic"]);
       return values.map((value) => draw(value).querySelector(".legend").textContent);
     }"""
     legends = browser.page.evaluate(script, [0, 0.5, 1, 1.02, 21])

@@ -36,7 +36,7 @@ function draw() {
   const shown = [...windows.values()].sort((one, other) => one.at - other.at);
   const last = shown.at(-1);
   const times = shown.map(({ at }) => at);
-  const line = (name, value, area) => ({ name, area, values: shown.map((one) => value(one) ?? null) });
+  const line = (name, colour, value, area) => ({ name, colour, area, values: shown.map((one) => value(one) ?? null) });
   const latency = (index) => (one) => one.tumbling.ms[index] / 1000 || null;
   show(
     document.getElementById("main"),
@@ -57,8 +57,8 @@ function draw() {
         span: SPAN,
         format: short,
         lines: [
-          line("now", ({ tumbling }) => tumbling.views / tumbling.seconds, true),
-          line("last minute", ({ sliding }) => sliding.views / sliding.seconds),
+          line("now", "plain", ({ tumbling }) => tumbling.views / tumbling.seconds, true),
+          line("last minute", "calm", ({ sliding }) => sliding.views / sliding.seconds),
         ],
       }),
       chart({
@@ -67,7 +67,7 @@ function draw() {
         span: SPAN,
         format: duration,
         scale: logarithmic,
-        lines: [line("median", latency(0)), line("95 %", latency(1)), line("99 %", latency(2))],
+        lines: [line("median", "calm", latency(0)), line("95 %", "plain", latency(1)), line("99 %", "strong", latency(2))],
       }),
     ),
     last && pages(last.sliding),

@@ -10,7 +10,20 @@ const UNITS = [1, 60, 3600, 86400, 2 ** 10, 2 ** 20, 2 ** 30, 2 ** 40];
 let cursor = null; // The cursor's position on the time axis, from 0 to 1.
 
 /**
- * Renders a line chart. `lines` is [{name, values, area}], `times` is in milliseconds and `span` in seconds.
+ * Renders a chart of a /statistics response. `columns` maps each column that is drawn to [name, colour], and the first
+ * one is filled. A colour states the meaning: good, warn, bad, or one of calm, plain (the default) and strong.
+ */
+export function seriesChart(series, span, [title, format, columns, scale]) {
+  const lines = Object.entries(columns).map(([column, [name, colour]], i) => ({ name, colour, values: series[column], area: !i }));
+  return chart({ title, times: series.at.map(Date.parse), span, lines, format, scale });
+}
+
+/** Renders a row of charts, each described as for `seriesChart`. `span` is the result of `spanOf`. */
+export const charts = (series, span, descriptions) =>
+  h("div", { class: "charts" }, descriptions.map((description) => seriesChart(series, span.seconds, description)));
+
+/**
+ * Renders a line chart. `lines` is [{name, values, colour, area}], `times` is in milliseconds and `span` in seconds.
  * `format` converts a value to text. A name may be [singular, plural].
  */
 export function chart({ title, times, span, lines, format, scale = linear }) {
@@ -38,7 +51,7 @@ export function chart({ title, times, span, lines, format, scale = linear }) {
     h(
       "ul",
       { class: "legend" },
-      lines.map((line, i) => h("li", { class: `line${i + 1}` }, h("b", {}, value(line)), " ", name(line))),
+      lines.map((line) => h("li", { class: classOf(line) }, h("b", {}, value(line)), " ", name(line))),
     ),
     h(
       "div",
@@ -62,10 +75,10 @@ export function chart({ title, times, span, lines, format, scale = linear }) {
           },
         },
         h("path", { class: "grid", d: `M0 0H${WIDTH}M0 ${HEIGHT / 2}H${WIDTH}M0 ${HEIGHT}H${WIDTH}` }),
-        lines.map((line, i) =>
+        lines.map((line) =>
           h(
             "g",
-            { class: `line${i + 1}` },
+            { class: classOf(line) },
             line.area && h("path", { class: "area", d: trace(times, line.values, at, height, true) }),
             h("path", { class: "dots", d: trace(times, line.values.map(ifIsolated), at, height) }),
             h("path", { d: trace(times, line.values, at, height) }),
@@ -78,6 +91,8 @@ export function chart({ title, times, span, lines, format, scale = linear }) {
   );
 }
 
+const classOf = ({ colour = "plain" }) => `line-${colour}`;
+
 /** Renders a sparkline that is wide enough for `capacity` values. */
 export function spark(values, capacity) {
   const max = Math.max(1, ...values),
@@ -87,7 +102,7 @@ export function spark(values, capacity) {
     height = (value) => value / max;
   return h(
     "svg",
-    { class: "spark line1", viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" },
+    { class: "spark line-plain", viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" },
     h("path", { class: "area", d: trace(times, values, at, height, true) }),
     h("path", { d: trace(times, values, at, height) }),
   );

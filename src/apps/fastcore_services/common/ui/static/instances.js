@@ -1,11 +1,11 @@
 // The console's landing page: the health and key numbers of every instance.
 //
-// Each service has a module `summary.js`. Its function `summary(get, status)` returns {numbers, chart, problems}:
-// [value, label] pairs, the title, format and lines of a chart with the times `at`, and reasons to report the instance
-// as degraded.
+// Each service has a module `summary.js`. Its function `summary(get, status)` returns {numbers, series, chart,
+// problems}: the entries of `tiles`, a /statistics response, its description for `seriesChart`, and reasons to report
+// the instance as degraded.
 
 import { Problem, getFrom } from "./api.js";
-import { chart } from "./chart.js";
+import { seriesChart } from "./chart.js";
 import { h } from "./dom.js";
 import { head, tiles } from "./elements.js";
 import { duration } from "./format.js";
@@ -75,11 +75,11 @@ async function probe({ path, service }) {
     await get(["readyz"]).catch((error) => (report.reasons = strings(error.body?.reasons ?? error.message)));
   try {
     const { summary } = await import(`${path}page/summary.js`);
-    const { numbers, chart: plot, problems } = await summary(get, status);
+    const { numbers, series, chart, problems } = await summary(get, status);
     report.reasons.push(...strings(problems));
-    const options = { ...plot, times: plot.at.map(Date.parse), span: SPAN_SECONDS };
-    chart(options); // Malformed data must fail here, instead of while the whole page is drawn.
-    Object.assign(report, { numbers, options });
+    const plot = () => seriesChart(series, SPAN_SECONDS, chart);
+    plot(); // Malformed data must fail here, instead of while the whole page is drawn.
+    Object.assign(report, { numbers, plot });
   } catch (error) {
     // A local client needs no password for /status, but does for the endpoints that report problems.
     if (status.ready && [401, 403].includes(error.status)) return { ...report, ...failed(error) };
@@ -97,7 +97,7 @@ function failed(error) {
 
 const strings = (value) => [value].flat().filter((one) => typeof one === "string").slice(0, REASONS_MAX);
 
-const card = (instance, { text, kind, reasons = [], release, numbers, options, note }) =>
+const card = (instance, { text, kind, reasons = [], release, numbers, plot, note }) =>
   h(
     "section",
     { class: kind === "bad" ? "card instance failure" : "card instance", "data-key": instance.name },
@@ -110,8 +110,5 @@ const card = (instance, { text, kind, reasons = [], release, numbers, options, n
     h("p", { class: "soft" }, SERVICES[instance.service], release && ` · ${release}`),
     reasons.length > 0 && h("ul", { class: kind }, ...reasons.map((reason) => h("li", {}, reason))),
     note && h("p", { class: "soft" }, note),
-    numbers && [
-      tiles(numbers),
-      chart(options),
-    ],
+    numbers && [tiles(numbers), plot()],
   );

@@ -6,7 +6,7 @@ import { h } from "./dom.js";
 import { buttons, empty, head, tiles } from "./elements.js";
 import { number, size } from "./format.js";
 import { spanOf, spans } from "./spans.js";
-import { charts, hitRatio } from "./traffic.js";
+import { hitRatio, trafficCharts } from "./traffic.js";
 
 const SELECTORS = {
   url: ["URL", "https://example.com/page?query", "All variants of this URL are purged."],
@@ -28,7 +28,7 @@ export async function cache({ query }) {
             [size(cache.bytes), `used of ${size(cache.capacity)}`, { id: "memory" }],
             [number(cache.evictions), ["eviction", "evictions"], { id: "evictions" }],
           ]),
-          charts(series, span, ["cache"]),
+          trafficCharts(series, span, ["cache"]),
           buttons(Object.keys(SELECTORS).map(purgeButton), purgeAllButton()),
         ],
   ];

@@ -7,7 +7,7 @@ import { number } from "./format.js";
 import { formatLimit } from "./labels.js";
 import { spanOf, spans } from "./spans.js";
 import { table } from "./table.js";
-import { charts } from "./traffic.js";
+import { trafficCharts } from "./traffic.js";
 
 export async function limits({ query }) {
   const span = spanOf(query);
@@ -32,7 +32,7 @@ export async function limits({ query }) {
     ),
     limits.length
       ? [
-          charts(series, span, ["limits"]),
+          trafficCharts(series, span, ["limits"]),
           table(["Name", "Limit", "Key", "Storage", "Routes", "Admitted", "Refused"], limits.map(row), "number"),
           h("p", { class: "soft" }, `Keys in use: ${number(keys.live)} of ${number(keys.capacity)}.`),
         ]

@@ -8,7 +8,7 @@ import { countTargets } from "./labels.js";
 import { combinedNote, routeTable } from "./routes.js";
 import { spanOf, spans } from "./spans.js";
 import { table } from "./table.js";
-import { charts, totalTiles } from "./traffic.js";
+import { totalTiles, trafficCharts } from "./traffic.js";
 
 export async function overview({ query }) {
   const span = spanOf(query);
@@ -38,7 +38,7 @@ export async function overview({ query }) {
       [status.workers.filter((worker) => !worker.draining).length, ["worker", "workers"], { id: "workers" }],
       [duration(status.uptime_seconds), "uptime", { id: "uptime" }],
     ]),
-    charts(series, span),
+    trafficCharts(series, span),
     busiest.configured > 0 && section("routes", "Busiest routes", routeTable(busiest.routes)),
     combinedNote(busiest),
     section(

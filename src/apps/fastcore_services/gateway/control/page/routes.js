@@ -8,7 +8,7 @@ import { destination, features, matches, routeLink, upstreamsOf } from "./labels
 import { searchForm } from "./search.js";
 import { spanOf, spans } from "./spans.js";
 import { table } from "./table.js";
-import { charts, hitRatio, totalTiles } from "./traffic.js";
+import { hitRatio, totalTiles, trafficCharts } from "./traffic.js";
 import { upstreamSection } from "./upstreams.js";
 
 const PAGE_SIZE = 50;
@@ -86,7 +86,7 @@ export async function route({ about, query }) {
   return () => [
     head(`Route ${about}`, spans(`#/route/${encodeURIComponent(about)}`, span)),
     facts(details),
-    totals ? [tiles(totalTiles(totals)), charts(series, span, wanted)] : empty(COMBINED),
+    totals ? [tiles(totalTiles(totals)), trafficCharts(series, span, wanted)] : empty(COMBINED),
     upstreams.filter(({ name }) => upstreamsOf(route).includes(name)).map(upstreamSection),
     section("settings", "Settings", h("section", { class: "card" }, h("pre", {}, json(route)))),
   ];

@@ -3,9 +3,16 @@
 import { duration, number, short } from "./format.js";
 import { countTargets } from "./labels.js";
 
+const OUTCOMES = {
+  succeeded: ["successful", "good"],
+  client_errors: [["client error", "client errors"], "warn"],
+  errors: [["server error", "server errors"], "bad"],
+};
+
 export async function summary(get, status) {
   const [series, upstreams] = await Promise.all([get(["statistics"]), get(["upstreams"])]);
   const targets = (state) => [number(countTargets(upstreams, state)), [`target ${state}`, `targets ${state}`]];
+  const failures = (i) => series.client_errors[i] + series.errors[i] + series.no_response[i];
   return {
     numbers: [
       [duration(series.p99.at(-1)), "p99 latency"],
@@ -14,15 +21,7 @@ export async function summary(get, status) {
       ...["recently failed", "not checked"].filter((state) => countTargets(upstreams, state)).map(targets),
       [number(status.workers.filter(({ draining }) => !draining).length), ["worker", "workers"]],
     ],
-    chart: {
-      title: "Requests per second",
-      at: series.at,
-      format: short,
-      lines: [
-        { name: ["request", "requests"], values: series.requests, area: true },
-        { name: ["client error", "client errors"], values: series.client_errors },
-        { name: ["server error", "server errors"], values: series.errors },
-      ],
-    },
+    series: { ...series, succeeded: series.requests.map((all, i) => Math.max(0, all - failures(i))) },
+    chart: ["Requests per second", short, OUTCOMES],
   };
 }

@@ -1,26 +1,19 @@
 // The charts and totals that the gateway as a whole and each route have in common.
 
-import { chart } from "./chart.js";
-import { h } from "./dom.js";
+import { charts, logarithmic } from "./chart.js";
 import { duration, number, short } from "./format.js";
 
-const lines = (series, names) =>
-  Object.entries(names).map(([column, name], i) => ({ name, values: series[column], area: i === 0 }));
-
+const ERRORS = { client_errors: ["client (4xx)", "warn"], no_response: ["aborted", "calm"], errors: ["server (5xx)", "bad"] };
 const CHARTS = {
-  traffic: ["Requests per second", short, { requests: ["request", "requests"] }],
-  errors: ["Errors per second", short, { client_errors: "client (4xx)", no_response: "aborted", errors: "server (5xx)" }],
-  latency: ["Latency", duration, { p99: "p99", p95: "p95", median: "p50" }],
-  cache: ["Cache lookups per second", short, { cache_hits: ["hit", "hits"], cache_misses: ["miss", "misses"] }],
-  limits: ["Rate-limited requests per second", short, { rate_limited: "refused" }],
+  traffic: ["Requests per second", short, { requests: [["request", "requests"]] }],
+  errors: ["Errors per second", short, ERRORS],
+  latency: ["Latency", duration, { median: ["p50", "calm"], p95: ["p95"], p99: ["p99", "strong"] }, logarithmic],
+  cache: ["Cache lookups per second", short, { cache_hits: [["hit", "hits"], "good"], cache_misses: [["miss", "misses"], "calm"] }],
+  limits: ["Rate-limited requests per second", short, { rate_limited: ["refused", "warn"] }],
 };
 
 /** Renders the charts named in `wanted` from a /statistics response. `span` is the result of `spanOf`. */
-export function charts(series, span, wanted = Object.keys(CHARTS)) {
-  const times = series.at.map(Date.parse);
-  const draw = ([title, format, names]) => chart({ title, times, span: span.seconds, format, lines: lines(series, names) });
-  return h("div", { class: "charts" }, wanted.map((name) => draw(CHARTS[name])));
-}
+export const trafficCharts = (series, span, wanted = Object.keys(CHARTS)) => charts(series, span, wanted.map((name) => CHARTS[name]));
 
 export function hitRatio({ cache_hits: hits, cache_misses: misses }) {
   return hits !== null && misses !== null && hits + misses ? `${Math.round((100 * hits) / (hits + misses))}%` : "–";

@@ -1,13 +1,23 @@
 // The overview page: diagnostics, cluster nodes and charts.
 
 import { get } from "./api.js";
-import { chart } from "./chart.js";
+import { charts } from "./chart.js";
 import { h } from "./dom.js";
 import { head, tiles } from "./elements.js";
 import { duration, number, short, size } from "./format.js";
 import { moving } from "./groups.js";
 import { nodes, replicasButton } from "./nodes.js";
 import { spanOf, spans } from "./spans.js";
+
+export const COMMANDS = ["Commands per second", short, { commands: [["command", "commands"]], refused_commands: ["refused", "warn"] }];
+const CHARTS = [
+  COMMANDS,
+  ["Fsync latency", duration, { median: ["p50", "calm"], p99: ["p99", "strong"] }],
+  ["Network traffic per second", size, { sent_bytes: ["sent"], received_bytes: ["received", "calm"] }],
+  ["Memory used", size, { key_bytes: ["keys and values"] }],
+  ["Clients", number, { clients: ["connected"] }],
+  ["Log entries per second", short, { log_entries: [["entry", "entries"]] }],
+];
 
 export async function overview({ query }) {
   const span = spanOf(query);
@@ -24,7 +34,7 @@ export async function overview({ query }) {
     cluster && [nodes(cluster), isSharded && moving(cluster)],
     h("div", { class: "head" }, h("h2", {}, cluster ? `Node ${cluster.node}` : "Activity"), spans("#/overview", span)),
     tiles(numbers(status)),
-    charts(history, span.seconds),
+    charts(history, span, CHARTS),
   ];
 }
 
@@ -44,27 +54,3 @@ const numbers = (status) => [
   [number(status.blocked), ["blocked client", "blocked clients"]],
   [number(status.subscribers), ["subscriber", "subscribers"]],
 ];
-
-function charts(history, span) {
-  const times = history.at.map(Date.parse);
-  const draw = (title, format, lines) => chart({ title, times, span, format, lines });
-  return h(
-    "div",
-    { class: "charts" },
-    draw("Commands per second", short, [
-      { name: ["command", "commands"], values: history.commands, area: true },
-      { name: "refused", values: history.refused_commands },
-    ]),
-    draw("Fsync latency", duration, [
-      { name: "p99", values: history.p99, area: true },
-      { name: "median", values: history.median },
-    ]),
-    draw("Network traffic per second", size, [
-      { name: "sent", values: history.sent_bytes, area: true },
-      { name: "received", values: history.received_bytes },
-    ]),
-    draw("Memory used", size, [{ name: "keys and values", values: history.key_bytes, area: true }]),
-    draw("Clients", number, [{ name: "connected", values: history.clients, area: true }]),
-    draw("Log entries per second", short, [{ name: ["entry", "entries"], values: history.log_entries, area: true }]),
-  );
-}

@@ -1,6 +1,7 @@
 // The key-value store's card on the console's landing page.
 
-import { number, short, size } from "./format.js";
+import { number, size } from "./format.js";
+import { COMMANDS } from "./overview.js";
 
 export async function summary(get, status) {
   const [series, diagnostics] = await Promise.all([get(["statistics"]), get(["diagnostics"])]);
@@ -13,15 +14,8 @@ export async function summary(get, status) {
         ? [`${status.led_groups} of ${status.groups}`, status.groups === 1 ? "group led" : "groups led"]
         : [number(status.subscribers), ["subscriber", "subscribers"]],
     ],
-    chart: {
-      title: "Commands per second",
-      at: series.at,
-      format: short,
-      lines: [
-        { name: ["command", "commands"], values: series.commands, area: true },
-        { name: "refused", values: series.refused_commands },
-      ],
-    },
+    series,
+    chart: COMMANDS,
     problems: diagnostics.filter(({ severe }) => severe).map(({ problem }) => problem),
   };
 }

@@ -1,6 +1,7 @@
 // The real-time server's card on the console's landing page.
 
-import { number, short } from "./format.js";
+import { number } from "./format.js";
+import { MESSAGES } from "./overview.js";
 
 export async function summary(get, { workers }) {
   const series = await get(["statistics"]);
@@ -12,14 +13,7 @@ export async function summary(get, { workers }) {
       [sum("lagging"), "slow"],
       [number(workers.length), ["worker", "workers"]],
     ],
-    chart: {
-      title: "Messages per second",
-      at: series.at,
-      format: short,
-      lines: [
-        { name: "delivered", values: series.deliveries, area: true },
-        { name: "published", values: series.publications },
-      ],
-    },
+    series,
+    chart: MESSAGES,
   };
 }

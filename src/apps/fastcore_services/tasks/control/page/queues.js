@@ -1,7 +1,7 @@
 // The queue list and queue details pages, with their charts.
 
 import { get, put, remove } from "./api.js";
-import { chart, logarithmic, spark } from "./chart.js";
+import { charts, logarithmic, spark } from "./chart.js";
 import { act, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
 import { buttons, head, tiles } from "./elements.js";
@@ -9,6 +9,15 @@ import { duration, number, quantity, short } from "./format.js";
 import { STATES, queueCounts } from "./jobs.js";
 import { spanOf, spans } from "./spans.js";
 import { table } from "./table.js";
+
+export const JOBS = ["Jobs per second", short, { pushed: ["pushed"], done: ["done", "good"], failed: ["failed", "bad"] }];
+const BACKLOG = {
+  ready: ["ready"],
+  leased: ["running", "good"],
+  held_back: ["held back", "strong"],
+  scheduled: ["scheduled", "calm"],
+  retries: ["retrying", "warn"],
+};
 
 export async function queues({ query }) {
   const span = spanOf(query);
@@ -19,7 +28,7 @@ export async function queues({ query }) {
   ]);
   return () => [
     head("Queues", spans("#/queues", span)),
-    charts(series, span),
+    queueCharts(series, span),
     found.length === 0
       ? noQueues()
       : table(
@@ -68,7 +77,7 @@ export async function queue({ about, query }) {
       [number(found.workers), ["worker", "workers"], { href: "#/workers" }],
     ]),
     series
-      ? charts(series, span)
+      ? queueCharts(series, span)
       : h("p", { class: "soft" }, "History is recorded only for the first 100 queues."),
     buttons(
       h("a", { class: "button", href: jobs("dead") }, "Dead jobs"),
@@ -77,47 +86,10 @@ export async function queue({ about, query }) {
   ];
 }
 
-function charts(series, { seconds: span }) {
-  const times = series.at.map(Date.parse);
-  return h(
-    "div",
-    { class: "charts" },
-    chart({
-      title: "Backlog",
-      times,
-      span,
-      format: short,
-      lines: [
-        { name: "ready", values: series.ready, area: true },
-        { name: "running", values: series.leased },
-        { name: "held back", values: series.held_back },
-        { name: "scheduled", values: series.delayed.map((delayed, i) => delayed && delayed - series.retries[i]) },
-        { name: "retrying", values: series.retries },
-      ],
-    }),
-    chart({
-      title: "Jobs per second",
-      times,
-      span,
-      format: short,
-      lines: [
-        { name: "pushed", values: series.pushed },
-        { name: "done", values: series.done, area: true },
-        { name: "failed", values: series.failed },
-      ],
-    }),
-    chart({
-      title: "Latency, 95th percentile",
-      times,
-      span,
-      format: duration,
-      scale: logarithmic,
-      lines: [
-        { name: "waiting", values: series.wait, area: true },
-        { name: "running", values: series.service },
-      ],
-    }),
-  );
+function queueCharts(series, span) {
+  const scheduled = series.delayed.map((delayed, i) => delayed && delayed - series.retries[i]);
+  const latency = ["Latency, 95th percentile", duration, { wait: ["waiting", "calm"], service: ["running"] }, logarithmic];
+  return charts({ ...series, scheduled }, span, [["Backlog", short, BACKLOG], JOBS, latency]);
 }
 
 function badges(queue) {

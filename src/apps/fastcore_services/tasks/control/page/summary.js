@@ -1,6 +1,7 @@
 // The task queue's card on the console's landing page.
 
-import { number, short } from "./format.js";
+import { number } from "./format.js";
+import { JOBS } from "./queues.js";
 
 export async function summary(get, { jobs }) {
   const series = await get(["statistics"]);
@@ -12,15 +13,7 @@ export async function summary(get, { jobs }) {
       [number(jobs.retries), "retrying"],
       [number(jobs.dead), "dead"],
     ],
-    chart: {
-      title: "Jobs per second",
-      at: series.at,
-      format: short,
-      lines: [
-        { name: "pushed", values: series.pushed },
-        { name: "done", values: series.done, area: true },
-        { name: "failed", values: series.failed },
-      ],
-    },
+    series,
+    chart: JOBS,
   };
 }

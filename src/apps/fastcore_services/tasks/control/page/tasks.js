@@ -1,7 +1,7 @@
 // The task list, and the page with one task's charts.
 
 import { get } from "./api.js";
-import { chart, logarithmic } from "./chart.js";
+import { charts, logarithmic } from "./chart.js";
 import { h } from "./dom.js";
 import { buttons, head } from "./elements.js";
 import { duration, moment, number, short } from "./format.js";
@@ -9,6 +9,10 @@ import { withQuery } from "./jobs.js";
 import { spanOf, spans } from "./spans.js";
 import { table } from "./table.js";
 
+const CHARTS = [
+  ["Attempts per second", short, { done: ["done", "good"], failed: ["failed", "bad"] }],
+  ["Mean run time", duration, { run: ["running"] }, logarithmic],
+];
 const address = (name) => "#/task/" + encodeURIComponent(name);
 
 export async function tasks() {
@@ -38,32 +42,11 @@ export async function tasks() {
 export async function task({ about, query }) {
   const span = spanOf(query);
   const series = await get(["tasks", about, "statistics"], { span: span.name }).catch(() => null);
-  const axis = { times: series?.at.map(Date.parse), span: span.seconds };
   const jobs = (page, text) => h("a", { class: "button", href: withQuery(page, { jobtype: about }) }, text);
   return () => [
     head(about, spans(address(about), span)),
     series
-      ? h(
-          "div",
-          { class: "charts" },
-          chart({
-            title: "Attempts per second",
-            ...axis,
-            format: short,
-            lines: [
-              { name: "all", values: series.done.map((done, i) => done + series.failed[i]) },
-              { name: "done", values: series.done, area: true },
-              { name: "failed", values: series.failed },
-            ],
-          }),
-          chart({
-            title: "Mean run time",
-            ...axis,
-            format: duration,
-            scale: logarithmic,
-            lines: [{ name: "running", values: series.run, area: true }],
-          }),
-        )
+      ? charts(series, span, CHARTS)
       : h("p", { class: "soft" }, "No sample has been recorded for this period yet."),
     buttons(jobs("#/jobs/dead", "Dead jobs"), jobs("#/finished", "Finished jobs")),
   ];
