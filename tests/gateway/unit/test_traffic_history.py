@@ -53,11 +53,18 @@ def test_rates_and_percentiles_are_recorded_by_route_and_in_total(workers: Worke
     workers.serve("b", 2, "502", seconds=2)
     workers.tick()
     workers.serve("a", 6, "404")
-    workers.tick(2)
+    workers.tick(12)
     total, b = series(workers.leader), series(workers.leader, route="b")
-    assert (total["requests"], total["errors"], total["client_errors"]) == ([100, 3], [2, 0], [0, 3])
+    assert (total["requests"], total["errors"], total["client_errors"]) == ([100, 0.5], [2, 0], [0, 0.5])
     assert 0.01 <= total["median"][0] == total["p95"][0] < 0.0125 and 2 <= total["p99"][0] < 2.5
     assert (b["requests"], b["median"]) == ([2, 0], [total["p99"][0], None])
+
+
+def test_rates_of_the_shortest_span_cover_ten_seconds(workers: Workers) -> None:
+    for second in range(30):
+        workers.serve("a", 4 * (second % 2))
+        workers.tick()
+    assert series(workers.leader)["requests"][9:] == [2] * 21
 
 
 def test_new_leader_continues_the_history_without_losing_or_repeating_requests(workers: Workers) -> None:

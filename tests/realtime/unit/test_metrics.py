@@ -55,11 +55,11 @@ def test_charted_publication_rate_is_the_sum_over_all_channel_namespaces() -> No
     counted.latency.observe(0.010)
     clock.now += 2
     history.sample()
-    clock.now += 1
+    clock.now += 10
     history.sample()
     clock.now -= 100  # The clock jumps backwards.
     history.sample()
     rows = [dict(zip(CHART_COLUMNS.names, row, strict=True)) for row in history.spans["5m"].rows]
     assert [row["publications"] for row in rows] == [5, 0]
     assert 0.009 < rows[0]["p99"] < 0.013 and math.isnan(rows[1]["p99"])
-    assert len(history.spans["1h"].rows) == 0
+    assert len(history.spans["1h"].rows) == 1

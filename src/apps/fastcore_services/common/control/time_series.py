@@ -16,6 +16,8 @@ from fastcore_services.common.runtime import background
 
 SPANS = "5m (1-second steps), 1h (10-second steps) or 24h (5-minute steps)"
 _SPAN_SHAPES = {"5m": (1, 300), "1h": (10, 360), "24h": (300, 288)}
+WINDOW_SECONDS = 10
+"""The rates and percentiles of a shorter step cover this much time. At a few events per second, they would be noise."""
 LABELS_MAX = 100  # Maximum number of labels, such as queue names, that get their own series. Each uses about 100 KB.
 
 Sample = TypeVar("Sample")
@@ -80,6 +82,7 @@ class Recorder(ABC, Generic[Sample]):
         self._clock = clock
         self.spans = {name: TimeSeries(step, length, labels_max) for name, (step, length) in _SPAN_SHAPES.items()}
         self._previous: dict[str, tuple[float, Sample]] = {}
+        self._window: list[tuple[float, Sample]] = []
         self._greenlet: gevent.Greenlet[[], None] | None = None
 
     @abstractmethod
@@ -110,6 +113,10 @@ class Recorder(ABC, Generic[Sample]):
             since, previous = self._previous.setdefault(name, (at, sample))
             if at // span.step != since // span.step:
                 self._previous[name] = at, sample
+                if span.step < WINDOW_SECONDS:
+                    recent = (one for one in self._window if at - WINDOW_SECONDS - span.step / 2 < one[0] < since)
+                    self._window = [*recent, (since, previous)]
+                    since, previous = self._window[0]
                 if at > since:  # Skip the interval if the system clock has been set back.
                     span.append(at, *self._make_rows(previous, sample, at - since))
 
