@@ -110,6 +110,7 @@ static const struct { response_filter *run; uint32_t sources; } response_filters
 static exchange_observer *const observers[] = {
     metrics_record,
     access_log_write,
+    access_log_keep_recent,
     trace_export,
 };
 

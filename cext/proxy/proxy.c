@@ -38,9 +38,10 @@ int fc_proxy_init(fc_proxy *proxy, fc_loop *loop, const fc_proxy_settings *setti
     proxy->settings.trusted = malloc((settings->trusted_len + 1) * sizeof(fc_net));
     proxy->scratch = fc_router_scratch_new();
     proxy->messages = malloc(sizeof *proxy->messages);
+    proxy->recent = calloc(2, sizeof *proxy->recent);
     proxy->pipeline = &proxy_pipeline;
     proxy->random = seed;
-    if (!proxy->settings.name || !proxy->settings.trusted || !proxy->scratch || !proxy->messages) {
+    if (!proxy->settings.name || !proxy->settings.trusted || !proxy->scratch || !proxy->messages || !proxy->recent) {
         fc_proxy_close(proxy);
         return -ENOMEM;
     }
@@ -68,6 +69,7 @@ void fc_proxy_close(fc_proxy *proxy)
     fc_grow_reset(&proxy->last_cache_key, 0);
     fc_router_scratch_free(proxy->scratch);
     free(proxy->messages);
+    free(proxy->recent);
     free((void *)(uintptr_t)proxy->settings.name);
     free((void *)(uintptr_t)proxy->settings.trusted);
     memset(proxy, 0, sizeof *proxy);

@@ -15,6 +15,8 @@
 #define TARGET_MAX 1024
 #define METHOD_MAX 64
 #define AGENT_MAX 256
+#define RECENT_PATH_MAX 200
+#define SLOW_US 500000
 /* A secret parameter name of at least this length also matches as a suffix: "token" covers "access_token". */
 #define SUFFIX_MIN 5
 
@@ -258,4 +260,32 @@ void access_log_write(const fc_exchange *ex)
     memcpy(out.p, "}\n", 2);
     if (!fc_logfile_put(proxy->log, line, fc_text_len(&out) + 2))
         count(proxy, FC_CELL_LOG_DROPPED, 1);
+}
+
+void access_log_keep_recent(const fc_exchange *ex)
+{
+    uint64_t latency_us = exchange_latency_us(ex);
+    if (FC_LIKELY(ex->output.status < 500 && latency_us < SLOW_US && !ex->report.error && ex->grpc.status <= 0))
+        return;
+    bool failed = ex->output.status >= 500 || exchange_grpc_failed(ex) ||
+                  (ex->report.error && !strcmp(ex->report.error, "response_truncated"));
+    if ((!failed && latency_us < SLOW_US) || ex->subrequest || ex->report.unlogged || (ex->route && !ex->route->log))
+        return;
+    const fc_http_req *req = ex->req;
+    fc_recent *ring = &proxy_of(req)->recent[!failed];
+    fc_text out = fc_text_at(ring->lines[ring->count++ % FC_RECENT_LINES], FC_RECENT_LINE_BYTES);
+    put_time(proxy_of(req), &out);
+    PUT_STRING(&out, "method", clip(fc_http_slice(req, req->head.method), METHOD_MAX));
+    PUT_STRING(&out, "path", clip(fc_http_slice(req, req->head.path), RECENT_PATH_MAX));
+    PUT_NUMBER(&out, "duration_us", latency_us);
+    PUT_NUMBER(&out, "status", ex->output.status);
+    PUT_NUMBER(&out, "grpc_status", ex->grpc.status > 0 ? (uint64_t)ex->grpc.status : 0);
+    PUT_STRING(&out, "error", slice_of(ex->report.error ? ex->report.error : ""));
+    PUT_STRING(&out, "request_id", exchange_request_id(ex));
+    char id[32];
+    PUT_STRING(&out, "trace_id", (fc_slice){id, exchange_trace_id(ex, id) ? sizeof id : 0});
+    put_upstream(ex, &out);
+    fc_text_put(&out, "}", sizeof "}");
+    if (out.overflow) /* The names of the route and the upstream are too long. */
+        ring->lines[--ring->count % FC_RECENT_LINES][0] = '\0';
 }

@@ -23,8 +23,7 @@ void metrics_record(const fc_exchange *ex)
     row[metrics->cell[FC_CELL_BYTES_IN]] += req->body_in;
     row[metrics->cell[FC_CELL_BYTES_OUT]] += req->bytes_out;
     uint64_t head_ns = ex->upstream.first_byte_ns;
-    uint64_t end_ns = ex->report.open_ended && head_ns ? head_ns : exchange_loop(ex)->now_ns;
-    fc_hist_record(FC_HIST_LATENCY_US, row + route->duration_us, (end_ns - req->started_ns) / FC_NS_PER_US);
+    fc_hist_record(FC_HIST_LATENCY_US, row + route->duration_us, exchange_latency_us(ex));
     const fc_upstream *upstream = ex->upstream.lease.upstream;
     if (head_ns && upstream && upstream->duration_us)
         fc_hist_record(FC_HIST_LATENCY_US, row + upstream->duration_us,

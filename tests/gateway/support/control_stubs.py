@@ -39,6 +39,9 @@ class ControlOnly:
     def status(self) -> dict[str, Any]:
         return {"workers": [{"pid": os.getpid(), "draining": False}]}
 
+    def recent_requests(self, kind: str) -> list[Any]:
+        return []
+
     def routes(self) -> list[dict[str, Any]]:
         return describe_routes(self.settings)
 

@@ -338,6 +338,16 @@ typedef struct fc_proxy_tracing {
     fc_records *spans;
 } fc_proxy_tracing;
 
+#define FC_RECENT_LINES 100
+#define FC_RECENT_LINE_BYTES 2048
+
+/* A ring of the latest failed or slow requests, as NUL-terminated JSON objects with some fields of the access log. */
+typedef struct fc_recent {
+    uint64_t
+        count; /* Requests since the owner last emptied the ring. The next one goes to `count % FC_RECENT_LINES`. */
+    char lines[FC_RECENT_LINES][FC_RECENT_LINE_BYTES];
+} fc_recent;
+
 struct fc_proxy {
     fc_http_server server;
     fc_proxy_settings settings;
@@ -346,6 +356,7 @@ struct fc_proxy {
     fc_router_scratch *scratch;
     struct fc_proxy_scratch *messages;
     fc_logfile *log;
+    fc_recent *recent;        /* Two rings: that of the failed requests, and that of the slow ones. */
     fc_cache *cache;          /* The response cache. Required if any route uses caching. */
     fc_hash_key cache_secret; /* The secret with which cache keys are hashed. Required with `cache`. */
     fc_grow last_cache_key;   /* The text of the latest cache key. It is recorded only if `max` is set. */

@@ -461,7 +461,12 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint64_t disk_bytes_max, failures
         int last_errno
         fc_budget disk, files
+    enum: FC_RECENT_LINES, FC_RECENT_LINE_BYTES
+    ctypedef struct fc_recent:
+        uint64_t count
+        char lines[FC_RECENT_LINES][FC_RECENT_LINE_BYTES]
     ctypedef struct fc_proxy:
+        fc_recent *recent
         fc_spool_storage spool
         fc_http_server server
         fc_route_table *table

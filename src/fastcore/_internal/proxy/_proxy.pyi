@@ -517,6 +517,8 @@ class Proxy:
         """
     def spool_stats(self) -> dict[str, Any]:
         """Return the memory, disk space and files that clients hold, and the counts of failures and refusals."""
+    def take_recent(self, *, slow: bool) -> list[bytes]:
+        """Remove and return the last 100 requests that failed, or else were slow, as JSON objects in no order."""
     def log_stats(self) -> dict[str, int] | None:
         """Return access log statistics, or None if no log is open.
 

@@ -537,6 +537,12 @@ cdef class Proxy:
         with nogil:
             fc_logfile_close(log)
 
+    def take_recent(self, *, bint slow):
+        """Remove and return the last 100 requests that failed, or else were slow, as JSON objects in no order."""
+        cdef fc_recent *ring = &self.handle.recent[slow]
+        count, ring.count = min(ring.count, <uint64_t>FC_RECENT_LINES), 0
+        return [<bytes>ring.lines[i] for i in range(count) if ring.lines[i][0]]
+
     def log_stats(self):
         """Return access log statistics, or None if no log is open.
 

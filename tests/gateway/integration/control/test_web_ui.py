@@ -102,6 +102,15 @@ def test_overview_and_route_views_show_the_numbers_of_all_workers(gateway: Gatew
     assert tiles(browser, "total", "refused") == ["2", "1"] and browser.sees("limits, compression")
 
 
+def test_count_of_server_errors_leads_to_the_failed_requests(gateway: Gateway, browser: Browser) -> None:
+    visit(browser, gateway, "overview", "Busiest routes")
+    for label, colour in {"client (4xx)": "warn", "refused": "warn", "server (5xx)": "bad", "p50": "calm"}.items():
+        assert browser.page.locator(".legend li", has_text=label).get_attribute("class") == f"line-{colour}"
+    browser.page.click("#errors")
+    browser.wait_for("cannot connect to the upstream")
+    assert rows(browser)[0][0] == "GET /broken"
+
+
 def test_target_is_up_only_if_a_health_check_has_passed(gateway: Gateway, browser: Browser) -> None:
     def has_failure_expired() -> bool:
         targets = {upstream["name"]: upstream["targets"][0] for upstream in gateway.get("/upstreams")[1]}

@@ -22,7 +22,7 @@ channel.on("subscribed", async () => {
   addWindows(publications.map(({ data }) => data));
 });
 channel.subscribe();
-addEventListener("cursormove", draw);
+addEventListener("redraw", draw);
 draw();
 
 function addWindows(received) {

@@ -4,7 +4,10 @@ The handlers get plain data from a `Service`. Any worker may handle a request, s
 over all workers.
 """
 
+import json
+import os
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, Protocol
 
 import falcon
@@ -99,11 +102,22 @@ class DrainableService:
     def __init__(self, service: Service, configuration: Configuration):
         self._service, self._configuration = service, configuration
         self.settings, self.started = service.settings, service.started
-        self.status, self.exposition = service.status, service.exposition
+        self.exposition = service.exposition
+
+    def status(self) -> dict[str, Any]:
+        return self._service.status() | ({"processes": processes} if (processes := _supervised_processes()) else {})
 
     def not_ready(self) -> list[str]:
         reasons = ["draining: requested by POST /drain"] if self._configuration.draining else []
         return [*reasons, *self._service.not_ready()]
+
+
+def _supervised_processes() -> list[dict[str, Any]]:
+    """Return the process table of `fastcore up`, or nothing if the gateway runs alone or the file has been removed."""
+    try:
+        return list(json.loads(Path(os.environ["FASTCORE_UP_PROCESSES"]).read_bytes())["processes"])
+    except (KeyError, OSError, ValueError):
+        return []
 
 
 class _Control:
@@ -148,7 +162,11 @@ class _Control:
         resp.media = self._service.routes()
 
     def upstreams(self, req: falcon.Request, resp: falcon.Response) -> None:
+        states = {process["address"]: process["state"] for process in _supervised_processes()}
         resp.media = self._service.upstreams()
+        for target in (target for upstream in resp.media for target in upstream["targets"]):
+            if target["address"] in states:
+                target["process"] = states[target["address"]]
 
     def limits(self, req: falcon.Request, resp: falcon.Response) -> None:
         resp.media = self._service.limits()

@@ -2,9 +2,11 @@
 
 import math
 from collections.abc import Iterator
+from functools import partial
 from typing import Any, Protocol
 
 import falcon
+import msgspec
 
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.control.statistics import reject_unknown_parameters, series_schema
@@ -15,8 +17,10 @@ from fastcore_services.gateway.config.route_table import route_name
 from fastcore_services.gateway.data.routing import describe_route, upstreams_of
 from fastcore_services.gateway.statistics.counts import COLUMNS, COUNTERS, OTHER_ROUTES, UNROUTED, Counts
 from fastcore_services.gateway.statistics.history import TrafficHistory
+from fastcore_services.gateway.statistics.recent_requests import KEPT, Kind, RecentRequest
 
 DIGITS = 6
+PATH_KEYS = ("path", "exact", "template", "regex")
 PAGE_SIZE, PAGE_SIZE_MAX = 50, 200
 SERIES_QUERY = {"span": SPANS, "route": "the name of a route (default: all requests)"}
 ROUTES_QUERY = {
@@ -37,9 +41,11 @@ class StatisticsService(Protocol):
     @property
     def history(self) -> TrafficHistory: ...
 
+    def recent_requests(self, kind: Kind) -> list[RecentRequest]: ...
+
 
 class StatisticsViews:
-    """Handlers for /statistics and /statistics/routes."""
+    """Handlers for /statistics, /statistics/routes and /requests."""
 
     def __init__(self, service: StatisticsService):
         self._service = service
@@ -61,7 +67,24 @@ class StatisticsViews:
                 query=ROUTES_QUERY,
                 errors={404: "no such route"},
             ),
+            *(
+                Endpoint(
+                    f"/requests/{kind}",
+                    f"List the last {KEPT} requests that {text}, newest first.",
+                    partial(self.recent, kind=kind),
+                    schema=list[RecentRequest],
+                )
+                for kind, text in (("failed", "failed with a server error"), ("slow", "took at least 500 ms"))
+            ),
         )
+
+    def recent(self, req: falcon.Request, resp: falcon.Response, kind: Kind) -> None:
+        routes = enumerate(self._service.settings.routes)
+        hidden = {
+            route_name(index, route) for index, route in routes if any((key,) in route.masks for key in PATH_KEYS)
+        }
+        found = self._service.recent_requests(kind)
+        resp.media = [msgspec.to_builtins(one) | ({"path": "***"} if one.route in hidden else {}) for one in found]
 
     def series(self, req: falcon.Request, resp: falcon.Response) -> None:
         reject_unknown_parameters(req, SERIES_QUERY)
@@ -155,6 +178,6 @@ def _search(settings: Gateway, text: str) -> Iterator[int]:
 
 def _search_text(settings: Gateway, index: int, route: Route) -> str:
     # Searching a masked path would reveal it one character at a time.
-    paths = [getattr(route, key) for key in ("path", "exact", "template", "regex") if (key,) not in route.masks]
+    paths = [getattr(route, key) for key in PATH_KEYS if (key,) not in route.masks]
     words = (route_name(index, route), *route.host, *paths, *upstreams_of(route))
     return "\n".join(filter(None, (*words, *route.rate_limits))).lower()

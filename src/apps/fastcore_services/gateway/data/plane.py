@@ -18,6 +18,7 @@ from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
+from fastcore_services.common.config import up_environment
 from fastcore_services.common.process.listeners import assign_addresses
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.failed_logins import failed_logins
@@ -39,6 +40,7 @@ from fastcore_services.gateway.ratelimit.limits import RouteLimits
 from fastcore_services.gateway.reload.compiled import YieldCallback, no_yield
 from fastcore_services.gateway.statistics.counts import RouteCounts
 from fastcore_services.gateway.statistics.history import TrafficHistory
+from fastcore_services.gateway.statistics.recent_requests import Kind, RecentRequest, RecentRequests
 from fastcore_services.gateway.statistics.series_cleanup import SeriesCleanup
 from fastcore_services.gateway.statistics.store import open_store
 from fastcore_services.gateway.statistics.workers import WorkerReports
@@ -129,6 +131,7 @@ class DataPlane:
             self.proxy.listen(sock, context, name=own.name, https=own.behind_tls, proxy_protocol=own.proxy_protocol)
         store = open_store(self._region, self.metrics_registry.series_max)
         self._workers = WorkerReports(store, self.metrics_registry)
+        self._recent = RecentRequests(self.proxy, store, self.metrics_registry)
         self.started = self._workers.started
         self._publish()
         self.history = TrafficHistory(
@@ -236,6 +239,10 @@ class DataPlane:
             "connections": self._engine_metrics.gauges["connections"].value,
             "active_requests": self._engine_metrics.gauges["active_requests"].value,
         }
+
+    def recent_requests(self, kind: Kind) -> list[RecentRequest]:
+        self._publish()
+        return self._recent.read(kind)
 
     def routes(self) -> list[dict[str, Any]]:
         return describe_routes(self.settings)
@@ -426,3 +433,6 @@ class DataPlane:
             self._tls.publish()
         self._engine_metrics.publish()
         self._workers.publish(self._engine_metrics.worker())
+        self._recent.publish(
+            log_failures=self.settings.access_log.path == "off" and up_environment.VARIABLE in os.environ
+        )

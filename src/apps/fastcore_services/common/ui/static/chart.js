@@ -35,7 +35,7 @@ export function chart({ title, times, span, lines, format, scale = linear }) {
   const index = cursor === null ? times.length - 1 : nearest(times, start + cursor * (end - start));
   const point = (to) => {
     cursor = to;
-    dispatchEvent(new Event("cursormove"));
+    dispatchEvent(new Event("redraw"));
   };
   const value = (line) => (index < 0 || line.values[index] === null ? "–" : format(line.values[index]));
   const name = (line) => unitOf(value(line), line.name);

@@ -5,6 +5,7 @@
 // the instance as degraded.
 
 import { Problem, getFrom } from "./api.js";
+import { applicationCard } from "./application.js";
 import { seriesChart } from "./chart.js";
 import { h } from "./dom.js";
 import { head, tiles } from "./elements.js";
@@ -44,12 +45,14 @@ export function instancesOverview(instances, onChange) {
     });
   }
   return () => {
+    const own = reports.get("/");
     const ready = instances.filter(({ path }) => reports.get(path)?.kind === "good").length;
     return [
       head("All services", h("span", { class: "soft" }, `Healthy instances: ${ready} of ${instances.length}`)),
       h(
         "div",
         { class: "instances" },
+        own?.processes && applicationCard(own),
         instances.map((instance) => card(instance, reports.get(instance.path) ?? CHECKING)),
       ),
     ];
@@ -67,7 +70,7 @@ async function probe({ path, service }) {
       return { text: "misconfigured", kind: "bad", reasons: [reason] };
     }
     const release = `version ${status.version} · up ${duration(status.uptime_seconds)}`;
-    report = { release, reasons: strings(status.degraded) };
+    report = { release, processes: status.processes, reasons: strings(status.degraded) };
   } catch (error) {
     return failed(error);
   }
@@ -75,11 +78,11 @@ async function probe({ path, service }) {
     await get(["readyz"]).catch((error) => (report.reasons = strings(error.body?.reasons ?? error.message)));
   try {
     const { summary } = await import(`${path}page/summary.js`);
-    const { numbers, series, chart, problems } = await summary(get, status);
+    const { numbers, series, chart, problems, totals } = await summary(get, status);
     report.reasons.push(...strings(problems));
     const plot = () => seriesChart(series, SPAN_SECONDS, chart);
     plot(); // Malformed data must fail here, instead of while the whole page is drawn.
-    Object.assign(report, { numbers, plot });
+    Object.assign(report, { numbers, plot, totals });
   } catch (error) {
     // A local client needs no password for /status, but does for the endpoints that report problems.
     if (status.ready && [401, 403].includes(error.status)) return { ...report, ...failed(error) };

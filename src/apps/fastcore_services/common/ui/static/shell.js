@@ -12,6 +12,7 @@ const byId = (id) => document.getElementById(id);
 const main = byId("main");
 let service, pages, links;
 let instances = null; // The response of /instances. It has several elements if the `console` setting is used.
+let hasProcesses = false; // Whether `fastcore up` runs this instance, which may be its only service.
 let draw = () => [];
 let shown = null;
 let isLoaded = false; // Whether `draw` shows the page, instead of an error or the login form.
@@ -29,7 +30,7 @@ export function start(name, routes, navigation) {
   addEventListener("hashchange", takeToken);
   addEventListener("hashchange", refresh);
   addEventListener("changed", refresh); // A user action has changed the server's state.
-  addEventListener("cursormove", redraw); // The chart cursor has moved.
+  addEventListener("redraw", redraw); // The state of a page has changed, such as the chart cursor.
   addEventListener("resize", redraw);
   addEventListener("keydown", search);
   byId("sign-out").onclick = signOut;
@@ -67,7 +68,7 @@ function decode(text) {
   }
 }
 
-const isOverview = () => ROOT === "/" && instances?.length > 1 && location.hash.length <= 2;
+const isOverview = () => ROOT === "/" && (instances?.length > 1 || hasProcesses) && location.hash.length <= 2;
 
 function redraw() {
   show(main, draw());
@@ -79,6 +80,7 @@ function redraw() {
 /** Fetches the current page's data. Returns its render function or an error, and the service's status if known. */
 async function load(route) {
   try {
+    if (instances === null && ROOT === "/") hasProcesses = "processes" in (await get(["status"]));
     if (instances === null || isOverview()) instances = await getFrom("/")(["instances"]);
   } catch (error) {
     return { error };
@@ -135,7 +137,7 @@ function header(route, status, error) {
     );
   show(
     byId("instances"),
-    instances?.length > 1 && [
+    (instances?.length > 1 || hasProcesses) && [
       link("/#/", "All services", isOverview()),
       instances.map((one) => link(linkTo(one), one.name, !isOverview() && one.path === ROOT)),
     ],

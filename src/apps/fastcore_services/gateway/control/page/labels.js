@@ -7,10 +7,11 @@ export const routeLink = (name) => h("a", { href: `#/route/${encodeURIComponent(
 const RECENT_SECONDS = 300;
 
 /** Returns what is known about a target. The API's `health` is "up" for every target that the gateway would try. */
-export function targetState({ health, check, connect_failed_ago: failedAgo }) {
-  if (health === "down") return "down";
+export function targetState({ health, check, process, connect_failed_ago: failedAgo }) {
+  if (health === "down" || process === "restarting" || process === "exited") return "down";
   if (check === "healthy") return "up";
-  return (failedAgo ?? Infinity) < RECENT_SECONDS ? "recently failed" : "not checked";
+  if ((failedAgo ?? Infinity) < RECENT_SECONDS) return "recently failed";
+  return process === "running" ? "up" : "not checked";
 }
 
 /** Returns the number of targets in `state`, given the /upstreams response. */

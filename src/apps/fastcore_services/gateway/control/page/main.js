@@ -6,12 +6,14 @@ import { consumers } from "./consumers.js";
 import { explain } from "./explain.js";
 import { limits } from "./limits.js";
 import { overview } from "./overview.js";
+import { requests } from "./requests.js";
 import { route, routes } from "./routes.js";
 import { start } from "./shell.js";
 import { upstreams } from "./upstreams.js";
 
 const PAGES = {
   overview: { load: overview },
+  requests: { load: requests },
   routes: { load: routes },
   route: { load: route },
   upstreams: { load: upstreams },
@@ -25,6 +27,7 @@ const PAGES = {
 
 start("fastcore gateway", PAGES, (status, { name }) => [
   { to: "overview", name: "Overview", here: name === "overview" },
+  { to: "requests", name: "Requests", here: name === "requests" },
   { to: "routes", name: "Routes", here: name.startsWith("route") },
   { to: "upstreams", name: "Upstreams", here: name === "upstreams" },
   { to: "limits", name: "Rate limits", here: name === "limits" },

@@ -51,7 +51,7 @@ export function routeTable(items) {
   const numbers = ({ totals, rates }) => [
     short(rates.requests),
     number(totals.requests),
-    h("span", { class: totals.errors > 0 && "bad" }, number(totals.errors)),
+    totals.errors ? h("a", { class: "bad", href: "#/requests/failed" }, number(totals.errors)) : "0",
     duration(totals.p99),
     hitRatio(totals),
     number(totals.rate_limited),

@@ -10,7 +10,11 @@ const OUTCOMES = {
 };
 
 export async function summary(get, status) {
-  const [series, upstreams] = await Promise.all([get(["statistics"]), get(["upstreams"])]);
+  const [series, upstreams, { totals }] = await Promise.all([
+    get(["statistics"]),
+    get(["upstreams"]),
+    status.processes ? get(["statistics", "routes"], { limit: "0" }) : {},
+  ]);
   const targets = (state) => [number(countTargets(upstreams, state)), [`target ${state}`, `targets ${state}`]];
   const failures = (i) => series.client_errors[i] + series.errors[i] + series.no_response[i];
   return {
@@ -21,6 +25,7 @@ export async function summary(get, status) {
       ...["recently failed", "not checked"].filter((state) => countTargets(upstreams, state)).map(targets),
       [number(status.workers.filter(({ draining }) => !draining).length), ["worker", "workers"]],
     ],
+    totals,
     series: { ...series, succeeded: series.requests.map((all, i) => Math.max(0, all - failures(i))) },
     chart: ["Requests per second", short, OUTCOMES],
   };

@@ -22,8 +22,8 @@ export function hitRatio({ cache_hits: hits, cache_misses: misses }) {
 /** Returns the tile entries for the totals since the gateway started. */
 export const totalTiles = (totals) => [
   [number(totals.requests), ["total request", "total requests"], { id: "total" }],
-  [number(totals.errors), "total 5xx", { id: "errors" }],
-  [duration(totals.p99), "overall p99", { id: "p99" }],
+  [number(totals.errors), "total 5xx", { id: "errors", href: "#/requests/failed" }],
+  [duration(totals.p99), "overall p99", { id: "p99", href: "#/requests/slow" }],
   [hitRatio(totals), "cache hit ratio", { id: "cached" }],
   [number(totals.rate_limited), "total rate-limited", { id: "refused" }],
 ];

@@ -1,0 +1,38 @@
+// The landing page's card for the application that `fastcore up` runs.
+
+import { badge, h } from "./dom.js";
+import { tiles } from "./elements.js";
+import { duration, number } from "./format.js";
+import { table } from "./table.js";
+
+const KINDS = { running: "good", starting: "warn", restarting: "bad", exited: "bad" };
+
+/** Renders the processes in the /status response of the console's gateway, and links to its failed and slow requests. */
+export function applicationCard({ processes, totals }) {
+  const own = processes.filter(({ role }) => role === "application");
+  const state = ["exited", "restarting", "starting", "running"].find((one) => own.some((process) => process.state === one));
+  if (!state) return null;
+  return h(
+    "section",
+    { class: `card instance application ${KINDS[state] === "bad" ? "failure" : ""}`, "data-key": "/application" },
+    h("div", { class: "head" }, h("h2", {}, "Application"), h("span", { class: `badge ${KINDS[state]}` }, state)),
+    table(["Process", "State", "Uptime", "Restarts", "Last exit"], own.map(row)),
+    totals &&
+      tiles([
+        [number(totals.requests), ["request", "requests"]],
+        [number(totals.errors), "failed requests (5xx)", { href: "#/requests/failed" }],
+        [duration(totals.p99), "p99 (slow requests)", { href: "#/requests/slow" }],
+      ]),
+  );
+}
+
+const row = ({ name, command, state, pid, started_at: started, restarts, last_exit: lastExit }) => ({
+  key: name,
+  cells: [
+    [h("b", {}, name), h("small", { class: "soft" }, command)],
+    badge(state, KINDS[state]),
+    pid ? duration(Math.max(0, Date.now() / 1000 - started)) : "–",
+    number(restarts),
+    lastExit ?? "–",
+  ],
+});

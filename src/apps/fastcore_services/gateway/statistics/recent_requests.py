@@ -1,0 +1,74 @@
+"""Shares each worker's latest failed and slow requests, so that any worker can list those of all.
+
+The engine overwrites a small ring, and the worker empties it once per second. A flood of errors therefore causes a
+fixed amount of work here.
+"""
+
+import logging
+from typing import Literal, get_args
+
+import msgspec
+
+from fastcore._internal.proxy import Proxy
+from fastcore.metrics import Metrics
+from fastcore.sharedcache import SharedCache
+
+log = logging.getLogger("fastcore.gateway")
+
+Kind = Literal["failed", "slow"]
+KEPT = 100
+LOGGED = 10  # The maximum number of log lines for each call of `publish`.
+
+
+class RecentRequest(msgspec.Struct, omit_defaults=True):
+    """A request, with the fields of the access log. An upgrade or an event stream lasts until its response head."""
+
+    time: str
+    method: str
+    path: str
+    status: int
+    duration_us: int
+    request_id: str
+    trace_id: str = ""
+    route: str = ""
+    upstream: str = ""
+    error: str = ""
+    grpc_status: int = 0
+
+
+class RecentRequests:
+    """The lists are stored under the workers' slots in the metrics registry, where the next worker continues them."""
+
+    def __init__(self, proxy: Proxy, store: SharedCache, metrics: Metrics):
+        self._proxy, self._store, self._slots, self._slot = proxy, store, metrics.slots_max, metrics.claim()
+
+    def publish(self, *, log_failures: bool) -> None:
+        """Move this worker's new requests to shared memory."""
+        for kind in get_args(Kind):
+            if not (lines := self._proxy.take_recent(slow=kind == "slow")):
+                continue
+            new = [msgspec.json.decode(line, type=RecentRequest) for line in lines]
+            kept = _newest(new + self._load(kind, self._slot))[:KEPT]
+            self._store.set(f"{kind}:{self._slot}".encode(), msgspec.msgpack.encode(kept))
+            for one in new[:LOGGED] if log_failures and kind == "failed" else ():
+                reason = f" ({one.error})" if one.error else ""
+                log.warning(
+                    "%s %r failed with status %d%s; request ID %s",
+                    one.method,
+                    one.path,
+                    one.status,
+                    reason,
+                    one.request_id,
+                )
+
+    def read(self, kind: Kind) -> list[RecentRequest]:
+        """Return the last KEPT requests of all workers, newest first."""
+        return _newest([one for slot in range(self._slots) for one in self._load(kind, slot)])[:KEPT]
+
+    def _load(self, kind: Kind, slot: int) -> list[RecentRequest]:
+        data = self._store.get(f"{kind}:{slot}".encode())
+        return msgspec.msgpack.decode(data, type=list[RecentRequest]) if data else []
+
+
+def _newest(requests: list[RecentRequest]) -> list[RecentRequest]:
+    return sorted(requests, key=lambda request: request.time, reverse=True)
