@@ -64,6 +64,22 @@ def test_scan_pages_through_the_keys_of_a_pattern_type_and_database(node: KvProc
         assert call(node, "/keys/scan", **invalid)[0] == 400
 
 
+@pytest.mark.parametrize(
+    ("pattern", "counts"),
+    [("", {"user:": 4, "a*:": 1, "\\xff:": 1}), ("user:*", {"user:1:": 2, "user:2:": 1}), ("a\\*:*", {"a*:b:": 1})],
+)
+def test_keys_are_counted_by_their_next_prefix(
+    node: KvProcess, client: redis.Redis, pattern: str, counts: object
+) -> None:
+    client.mset(dict.fromkeys([b"user:1:a", b"user:1:b:c", b"user:2:a", b"user:3", b"a*:b:c", b"\xff:1", b"plain"], 1))
+    assert call(node, "/keys/prefixes", pattern=pattern) == (200, {"counts": counts, "cursor": None})
+
+
+def test_counting_of_many_prefixes_is_bounded_and_can_continue(node: KvProcess, client: redis.Redis) -> None:
+    client.mset({f"{number}:key": 1 for number in range(15_000)})
+    assert [len(page["counts"]) for page in read_pages(node, "/keys/prefixes")] == [100, 100]
+
+
 def test_any_key_name_can_be_listed_read_and_deleted(node: KvProcess, client: redis.Redis) -> None:
     names = [b"", b".", b"..", b"a/b?c#d", b"\xff\x00\n", rb"\xff\x00", b"<b>", "né\u202e".encode(), b"k" * 60_000]
     client.mset({name: number for number, name in enumerate(names)})

@@ -99,6 +99,24 @@ def test_key_written_in_the_console_can_be_found_changed_and_deleted(browser: Br
 
 
 @pytest.mark.full
+def test_keys_are_grouped_by_prefix_and_json_is_indented_exactly(browser: Browser, cluster: KvCluster) -> None:
+    cluster.wait_until_balanced()
+    names = ["[a]*:x:1", "[a]*:x:2", "[a]*:y"]
+    for name in names:
+        cluster.retry("SET", name, '{"id":9007199254740993,"a":[1.10,"b, {\\"c"],"d":{}}')
+    navigate(browser, "keys")
+    browser.wait_for("[a]*:\n\t\n3")
+    browser.click("[a]*:")
+    browser.click("[a]*:x:")
+    browser.wait_for("All keys / [a]*: / x:")
+    audit(browser.page)
+    browser.click("[a]*:x:1")
+    browser.wait_for('{\n  "id": 9007199254740993,\n  "a": [\n    1.10,\n    "b, {\\"c"\n  ],\n  "d": {}\n}')
+    for name in names:
+        cluster.retry("DEL", name)
+
+
+@pytest.mark.full
 def test_views_pass_the_audit(browser: Browser, cluster: KvCluster) -> None:
     cluster.wait_until_balanced()
     navigate(browser, "commands")

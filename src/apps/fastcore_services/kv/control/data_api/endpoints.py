@@ -17,13 +17,13 @@ from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.kv.control.data_api import access, commands
 from fastcore_services.kv.control.data_api.quoting import split_command, unescape, unescape_pattern
-from fastcore_services.kv.control.data_api.scan import KeyPage, Scan
+from fastcore_services.kv.control.data_api.scan import KeyPage, PrefixPage, Scan
 from fastcore_services.kv.control.data_api.session import KEY_BYTES, LOCAL, Session, checked
 from fastcore_services.kv.control.data_api.values import ValuePage, read_value
 from fastcore_services.kv.control.node import send_json
 from fastcore_services.kv.control.state import ServiceState
 
-READ_PATHS = ("/login", "/keys/scan", "/keys/value")
+READ_PATHS = ("/login", "/keys/scan", "/keys/prefixes", "/keys/value")
 """The endpoints that change nothing, and are therefore in the audit log only if the login fails."""
 DATABASES = 16
 TIMEOUT = 15.0
@@ -86,6 +86,7 @@ class DataViews:
         self.endpoints = [
             self._endpoint("/login", "Check the credentials of an ACL user.", Request, _identify, Identity),
             self._endpoint("/keys/scan", "List a page of the whole store's keys.", ScanRequest, _scan, KeyPage),
+            self._endpoint("/keys/prefixes", "Count keys by prefix.", ScanRequest, _count, PrefixPage),
             self._endpoint("/keys/value", "Get a page of a key's value.", ValueRequest, _read, ValuePage),
             self._endpoint("/keys/delete", "Delete a key.", KeyRequest, _delete, dict),
             self._endpoint("/keys/expire", "Set or remove a key's TTL.", ExpireRequest, _expire, dict),
@@ -140,6 +141,10 @@ def _identify(session: Session, body: Request, logged: AuditFields) -> Identity:
 
 def _scan(session: Session, body: ScanRequest, logged: AuditFields) -> KeyPage:
     return Scan(session, unescape_pattern(body.pattern or "*"), body.type).read_page(body.cursor)
+
+
+def _count(session: Session, body: ScanRequest, logged: AuditFields) -> PrefixPage:
+    return Scan(session, unescape_pattern(body.pattern or "*"), body.type).count_prefixes(body.cursor)
 
 
 def _read(session: Session, body: ValueRequest, logged: AuditFields) -> ValuePage:

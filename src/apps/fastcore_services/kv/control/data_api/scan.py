@@ -7,7 +7,8 @@ one replica's hash table means nothing in another's.
 
 import functools
 import re
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterator
 
 import falcon
 from msgspec import Struct
@@ -17,6 +18,7 @@ from fastcore.resp import ReplyError
 from fastcore_services.kv.cluster.metadata.state import GROUPS_MAX
 from fastcore_services.kv.cluster.view import GroupView
 from fastcore_services.kv.config.leaderless import Leaderless
+from fastcore_services.kv.control.data_api.quoting import escape
 from fastcore_services.kv.control.data_api.session import LOCAL, Command, Session, UnreachableError, checked
 from fastcore_services.kv.control.data_api.values import KeyInfo, describe_keys
 from fastcore_services.kv.transfer.leaderless import PARTITIONS
@@ -26,12 +28,22 @@ PAGE_KEYS = 100
 STEPS_MAX = 256
 """Limits the work of one request if few keys match."""
 SPARSE_COUNT = 1000
-"""The COUNT of SCAN once many steps have found nothing."""
+"""The COUNT of SCAN for counting, and once many steps have found nothing."""
 SPARSE_STEPS = 10
 TAIL_BYTES_MAX = 128
 """Limits the part of a pattern after its first `*`, which the store may try at every position of every key."""
 CHEAP_TAIL_BYTES = 8
 """A longer tail reduces the COUNT of SCAN in proportion, because the store serves no other client during a SCAN."""
+PREFIXES_MAX = 10_000
+"""Counting ends with the step that reaches this many different prefixes."""
+SEGMENT_BYTES_MAX = 200
+
+
+class PrefixPage(Struct, frozen=True):
+    counts: dict[str, int]
+    """The number of keys with each of the most frequent prefixes, which are escaped like the names of keys."""
+    cursor: str | None
+    """Counts further keys, or is null if all have been counted."""
 
 
 class KeyPage(Struct, frozen=True):
@@ -56,11 +68,30 @@ class Scan:
         self._found: dict[bytes, int] = {}
         self._warnings: dict[str, None] = {}
         self._node, self._position = LOCAL, b""
-        self._empty_steps = 0
+        self._empty_steps, self._count = 0, PAGE_KEYS
         self._may_list_leaderless = True
 
     def read_page(self, cursor: str) -> KeyPage:
         """Return the page at `cursor`, which is empty for the first page."""
+        for following in self._steps(cursor):  # noqa: B007
+            if len(self._found) >= PAGE_KEYS:
+                break
+        return KeyPage(describe_keys(self._session, self._found), following, list(self._warnings))
+
+    def count_prefixes(self, cursor: str) -> PrefixPage:
+        """Group the keys from `cursor` on by their text up to the first colon after the pattern's literal start."""
+        start = len(re.split(rb"[*?[]", re.sub(rb"(?s)\\.", b"-", self._pattern))[0])
+        counts, self._count = Counter[bytes](), SPARSE_COUNT
+        for following in self._steps(cursor):  # noqa: B007
+            ends = ((key, key.find(b":", start, start + SEGMENT_BYTES_MAX) + 1) for key in self._found)
+            counts.update(key[:end] for key, end in ends if end)
+            self._found.clear()
+            if len(counts) >= PREFIXES_MAX:
+                break
+        return PrefixPage({escape(prefix): count for prefix, count in counts.most_common(PAGE_KEYS)}, following)
+
+    def _steps(self, cursor: str) -> Iterator[str | None]:
+        """Add keys to `_found`, and yield the next cursor after each step."""
         sources = self._list_sources()
         match = re.fullmatch(r"([0-9]{1,9}):([0-9]{1,20}):([0-9a-f]*)", cursor or "0:0:")
         if not match or len(match[3]) % 2 or int(match[1]) >= len(sources):
@@ -71,10 +102,10 @@ class Scan:
             sources[index]()
             self._empty_steps = self._empty_steps + 1 if len(self._found) == before else 0
             index += not self._position
-            if index == len(sources) or len(self._found) >= PAGE_KEYS:
-                break
-        following = f"{index}:{self._node}:{self._position.hex()}" if index < len(sources) else None
-        return KeyPage(describe_keys(self._session, self._found), following, list(self._warnings))
+            if index == len(sources):
+                yield None
+                return
+            yield f"{index}:{self._node}:{self._position.hex()}"
 
     def _list_sources(self) -> list[Callable[[], None]]:
         """Return a function for each source. It takes one step, and clears the position at the end of the source."""
@@ -92,7 +123,7 @@ class Scan:
         return sources
 
     def _scan_command(self, cursor: bytes | int) -> Command:
-        count = SPARSE_COUNT if self._empty_steps >= SPARSE_STEPS else PAGE_KEYS
+        count = SPARSE_COUNT if self._empty_steps >= SPARSE_STEPS else self._count
         count = count * CHEAP_TAIL_BYTES // max(self._tail_bytes, CHEAP_TAIL_BYTES)
         return ["SCAN", cursor, "MATCH", self._pattern, "COUNT", count, *(["TYPE", self._kind] if self._kind else [])]
 

@@ -4,10 +4,12 @@ import { dangerButton, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
 import { buttons, empty, facts, head } from "./elements.js";
 import { duration, number, quantity, size } from "./format.js";
+import { breadcrumbs, prefixes } from "./prefixes.js";
 import { send, userButtons } from "./store.js";
 import { table } from "./table.js";
 
 const TYPES = ["string", "list", "set", "zset", "hash", "stream"];
+const INDENT_MAX = 20;
 const NAME_SHOWN = 200; // The number of characters of a key's name in a list or a title.
 
 // The name is a query parameter, because it may be empty or consist of dots.
@@ -28,11 +30,13 @@ function length({ type, length }) {
 export async function keys({ query }, session) {
   const filter = { pattern: query.get("pattern") ?? "", type: query.get("type") ?? "", db: query.get("db") ?? "0" };
   const cursor = query.get("cursor") ?? "";
-  const page = await send(["keys", "scan"], { ...filter, cursor });
+  const [page, groups] = await Promise.all([send(["keys", "scan"], { ...filter, cursor }), !cursor && prefixes(filter)]);
   const none = page.cursor ? "No keys match so far." : cursor ? "No more keys match." : "No keys match.";
   return () => [
     head("Keys", buttons(userButtons(session.user))),
     filterForm(filter, session.databases),
+    breadcrumbs(filter),
+    groups && groups(),
     page.warnings.map((warning) => h("p", { class: "bad", role: "alert" }, warning)),
     page.keys.length === 0
       ? empty(none)
@@ -110,6 +114,7 @@ export async function key({ query }) {
           { class: "card" },
           h("h2", {}, cursor || next ? `Value, from byte ${number(Number(cursor))}` : "Value"),
           h("pre", { tabindex: 0 }, cell(rows[0][0])),
+          indentJson(rows[0][0].text) && h("details", {}, h("summary", {}, "As stored"), h("pre", {}, rows[0][0].text)),
         )
       : rows.length === 0
         ? empty(next || cursor ? "This page has no elements." : "The value has no elements.")
@@ -118,8 +123,24 @@ export async function key({ query }) {
   ];
 }
 
+/** Indents a JSON object or array, or returns null for other text. It copies each token, so no number is rounded. */
+function indentJson(text) {
+  try {
+    if (!(JSON.parse(text) instanceof Object)) return null;
+  } catch {
+    return null;
+  }
+  let depth = 0;
+  const newline = () => "\n" + "  ".repeat(Math.min(depth, INDENT_MAX));
+  return text.replace(/"(?:\\.|[^"\\])*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
+    depth += "{[".includes(token) - "]}".includes(token);
+    if (["{", "[", ","].includes(token)) return token + newline();
+    return "]}".includes(token) ? newline() + token : token === ":" ? ": " : token.trim();
+  });
+}
+
 const cell = ({ text, is_escaped: isEscaped, omitted_bytes: omitted }) => [
-  text === "" ? badge("empty") : h("span", { class: "data" }, text),
+  text === "" ? badge("empty") : h("span", { class: "data" }, indentJson(text) ?? text),
   isEscaped && badge("binary"),
   omitted > 0 && badge(quantity(omitted, "more byte"), "warn"),
 ];
