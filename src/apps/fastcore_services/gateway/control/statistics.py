@@ -20,6 +20,7 @@ from fastcore_services.gateway.statistics.history import TrafficHistory
 from fastcore_services.gateway.statistics.recent_requests import KEPT, Kind, RecentRequest
 
 DIGITS = 6
+KINDS: dict[Kind, str] = {"failed": "failed with a server error", "slow": "took at least 500 ms"}
 PATH_KEYS = ("path", "exact", "template", "regex")
 PAGE_SIZE, PAGE_SIZE_MAX = 50, 200
 SERIES_QUERY = {"span": SPANS, "route": "the name of a route (default: all requests)"}
@@ -74,7 +75,7 @@ class StatisticsViews:
                     partial(self.recent, kind=kind),
                     schema=list[RecentRequest],
                 )
-                for kind, text in (("failed", "failed with a server error"), ("slow", "took at least 500 ms"))
+                for kind, text in KINDS.items()
             ),
         )
 

@@ -70,6 +70,7 @@ class DataPlane:
     def __init__(self, settings: Gateway):
         self.settings = settings
         self.started = time.time()
+        self._is_under_up = up_environment.VARIABLE in os.environ
         self.auth: AuthService | None = None
         self.cache: SharedCache | None = None
         self._hooks: HookRunner | None = None
@@ -433,6 +434,5 @@ class DataPlane:
             self._tls.publish()
         self._engine_metrics.publish()
         self._workers.publish(self._engine_metrics.worker())
-        self._recent.publish(
-            log_failures=self.settings.access_log.path == "off" and up_environment.VARIABLE in os.environ
-        )
+        # Under `fastcore up`, a developer watches the log. Elsewhere, that is the task of the access log.
+        self._recent.publish(log_failures=self._is_under_up and self.settings.access_log.path == "off")

@@ -51,15 +51,8 @@ class RecentRequests:
             kept = _newest(new + self._load(kind, self._slot))[:KEPT]
             self._store.set(f"{kind}:{self._slot}".encode(), msgspec.msgpack.encode(kept))
             for one in new[:LOGGED] if log_failures and kind == "failed" else ():
-                reason = f" ({one.error})" if one.error else ""
-                log.warning(
-                    "%s %r failed with status %d%s; request ID %s",
-                    one.method,
-                    one.path,
-                    one.status,
-                    reason,
-                    one.request_id,
-                )
+                outcome = f"{one.status} ({one.error})" if one.error else one.status
+                log.warning("%s %r failed with status %s; request ID %s", one.method, one.path, outcome, one.request_id)
 
     def read(self, kind: Kind) -> list[RecentRequest]:
         """Return the last KEPT requests of all workers, newest first."""

@@ -12,7 +12,7 @@ const byId = (id) => document.getElementById(id);
 const main = byId("main");
 let service, pages, links;
 let instances = null; // The response of /instances. It has several elements if the `console` setting is used.
-let hasProcesses = false; // Whether `fastcore up` runs this instance, which may be its only service.
+let hasProcesses; // Whether `fastcore up` runs this instance, which may be its only service.
 let draw = () => [];
 let shown = null;
 let isLoaded = false; // Whether `draw` shows the page, instead of an error or the login form.
@@ -80,8 +80,8 @@ function redraw() {
 /** Fetches the current page's data. Returns its render function or an error, and the service's status if known. */
 async function load(route) {
   try {
-    if (instances === null && ROOT === "/") hasProcesses = "processes" in (await get(["status"]));
     if (instances === null || isOverview()) instances = await getFrom("/")(["instances"]);
+    if (instances.length === 1) hasProcesses ??= "processes" in (await get(["status"]));
   } catch (error) {
     return { error };
   }

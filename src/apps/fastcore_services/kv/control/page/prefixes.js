@@ -14,7 +14,7 @@ const link = (filter, pattern, ...text) => h("a", { class: "data", href: "#" + p
 /** Renders links to the prefixes that enclose the pattern. */
 export function breadcrumbs(filter) {
   const parts = filter.pattern.match(/[^:]*:/g) ?? [];
-  const crumb = (part, i) => [" / ", link(filter, parts.slice(0, i + 1).join("") + "*", part)];
+  const crumb = (part, i) => [" / ", link(filter, parts.slice(0, i + 1).join("") + "*", part.replace(/\\([*?[])/g, "$1"))];
   return parts.length > 0 && h("p", {}, link(filter, "", "All keys"), parts.map(crumb));
 }
 
