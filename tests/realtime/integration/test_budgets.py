@@ -1,4 +1,4 @@
-"""One user or address gets a bounded share of a worker's memory and connections (S105)."""
+"""One user or address gets a bounded share of a worker's memory and connections."""
 
 import contextlib
 import itertools

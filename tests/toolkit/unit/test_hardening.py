@@ -1,4 +1,4 @@
-"""The modules that face the network are compiled with the usual exploit mitigations (S112)."""
+"""The modules that face the network are compiled with the usual exploit mitigations."""
 
 import subprocess
 import sysconfig

@@ -1,4 +1,4 @@
-"""One address or provider cannot use up a worker's pending verifications (S104)."""
+"""One address or provider cannot use up a worker's pending verifications."""
 
 import contextlib
 import json

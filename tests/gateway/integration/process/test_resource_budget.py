@@ -119,7 +119,6 @@ def check_others_are_served(gateway: Gateway, *more: tuple[str, str]) -> None:
 def test_one_address_gets_a_fraction_of_the_default_memory_total(
     start: Start, stack: contextlib.ExitStack, attack: str
 ) -> None:
-    """S102."""
     gateway, (connections, abuse) = start(), ATTACKS[attack]
     before = gateway.resident(gateway.worker)
     for _ in range(connections):
@@ -230,7 +229,6 @@ def announce(wire: Wire, length: int) -> int:
 
 
 def test_uploads_are_admitted_by_their_declared_length(start: Start, stack: contextlib.ExitStack) -> None:
-    """G124, and the default body limit of S103."""
     gateway = start("buffering: {total_disk_bytes: 40MB}")
     wires = [stack.enter_context(gateway.connect(ABUSER)) for _ in range(4)]
     assert list(map(announce, wires, [12 * MB] * 3 + [100 * MB + 1])) == [100, 100, 503, 413]
@@ -241,7 +239,6 @@ def test_uploads_are_admitted_by_their_declared_length(start: Start, stack: cont
 
 
 def test_upload_that_slows_to_a_trickle_times_out(start: Start) -> None:
-    """S103."""
     with start("timeouts: {body: 1s}").connect() as wire:
         wire.send(get("/", f"Content-Length: {MB + 100}", method="POST") + TEXT)
         while not select.select([wire.sock], [], [], 0.2)[0]:
@@ -254,7 +251,6 @@ def test_upload_that_slows_to_a_trickle_times_out(start: Start) -> None:
 def test_many_addresses_leave_free_disk_space(
     start: Start, stack: contextlib.ExitStack, tmp_path: Path, declared: bool
 ) -> None:
-    """S103."""
     with SmallDisk(tmp_path / "disk", 64 * MB) as disk:
         gateway = start(f"buffering: {{directory: {disk.path}}}")
         for address in range(2, 30):
