@@ -58,6 +58,7 @@ nav:
       - Tutorial: tutorial.md
       - up.md
       - console.md
+      - troubleshooting.md
       - changelog.md
   - Gateway:
       - gateway/index.md

@@ -93,6 +93,15 @@ def test_relative_links_point_to_existing_files(document: Path) -> None:
             assert (document.parent / target).exists(), target
 
 
+def test_messages_on_the_troubleshooting_page_occur_in_the_source() -> None:
+    """The page sets our messages in bold code."""
+    messages = re.findall(r"\*\*`([^`]+)`\*\*", (ROOT / "docs/troubleshooting.md").read_text())
+    files = [ROOT / "setup.py", *ROOT.glob("src/**/*.py"), *ROOT.glob("src/**/*.pxi"), *ROOT.glob("cext/**/*.[ch]")]
+    source = "".join(file.read_text() for file in files if not file.is_relative_to(ROOT / "cext/test"))
+    assert messages
+    assert [message for message in messages if message not in source] == []
+
+
 def test_every_dependency_is_documented() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     requirements = [
