@@ -1,8 +1,11 @@
 # `make help` describes every target. After the first build, no target needs pip or the network again.
-SHELL := /bin/bash
 PYTHON ?= python3
 VENV := .venv
 PY := $(VENV)/bin/python
+# This comes first, because other systems may lack bash and nproc. tools/system-packages deals with a missing Python.
+UNSUPPORTED := $(shell python=$$(command -v $(or $(wildcard $(PY)),$(PYTHON))) && "$$python" tools/check-platform 2>&1)
+$(if $(UNSUPPORTED),$(error $(UNSUPPORTED:.=)))
+SHELL := /bin/bash
 JOBS := $(shell nproc)
 # The tests spend much of their time waiting for servers and timers, so two workers per CPU keep the machine busy.
 TEST_WORKERS ?= $(shell echo $$(($(JOBS) < 8 ? 2 * $(JOBS) : 16)))
@@ -19,7 +22,7 @@ CONSTRAINTS ?= constraints.txt
 PIP_INSTALL = tools/quietly pip $(PY) -m pip install --disable-pip-version-check --no-compile
 COMPILE = $(PY) setup.py -q build_ext --inplace --build-temp build/cext/release
 
-C_FILES := $(shell find cext \( -name '*.[ch]' -o -name '*.cc' \) -not -path 'cext/test/*' -not -path 'cext/fuzz/*')
+C_FILES := $(shell find cext \( -name '*.[ch]' -o -name '*.cc' -o -name '*.lua' \) -not -path 'cext/test/*' -not -path 'cext/fuzz/*')
 CYTHON_FILES := $(shell find src -name '*.pyx' -o -name '*.px[di]')
 STUBBED := $(shell find src/fastcore src/apps -name '*.pyi' | sed 's|^src/apps/||; s|^src/||; s|\.pyi$$||; s|/|.|g')
 
@@ -220,7 +223,7 @@ endef
 
 $(VENV)/.installed-build: pyproject.toml $(CONSTRAINTS)
 	@PYTHON=$(PYTHON) tools/system-packages $(if $(MODULES)$(filter toolkit,$(MAKECMDGOALS)),compiler,build)
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "fastcore needs Python 3.11 or newer: make PYTHON=/path/to/python3.11 " + " ".join(sys.argv[1:]))' build
+	@test -x $(PY) || $(PYTHON) tools/check-platform
 	@test -x $(PY) || $(PYTHON) -m venv $(VENV)
 	$(call install-requirements,build)
 
@@ -237,6 +240,7 @@ $(VENV)/.installed-demo: $(VENV)/bin/fastcore
 
 # Bytecode is written here, once and in parallel, instead of by the first few of the processes that the tests start.
 $(VENV)/.installed-test: $(VENV)/.installed-core
+	@PYTHON=$(PY) tools/system-packages dev
 	$(call install-requirements,all test)
 	@$(PY) -m compileall -qq -j$(JOBS) $(VENV)/lib || true
 
@@ -250,7 +254,7 @@ $(VENV)/.installed-bench: $(VENV)/.installed-test
 	$(call install-requirements,bench)
 
 # A build of some modules leaves no stamp, so that the next complete build still compiles the others.
-build/extensions.stamp: $(VENV)/.installed-build setup.py cext/Makefile $(C_FILES) $(CYTHON_FILES)
+build/extensions.stamp: $(VENV)/.installed-build setup.py cext/Makefile cext/libraries $(C_FILES) $(CYTHON_FILES)
 	@$(if $(MODULES),,PYTHON=$(PY) tools/system-packages build)
 	@FASTCORE_BUILD=full FASTCORE_MODULES=$(MODULES) $(COMPILE)
 	@$(if $(MODULES),,touch $@)

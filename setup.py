@@ -2,6 +2,7 @@
 
 Cython translates the modules to C, cext/Makefile compiles them and the static C library, and setuptools links them.
 Each module contains its own copy of the library functions that it calls, so modules do not share C global variables.
+pkg-config finds the libraries in cext/libraries; set PKG_CONFIG_PATH for those outside the standard directories.
 
 FASTCORE_BUILD=toolkit                builds only the toolkit modules that need no system library (see `make toolkit`)
 FASTCORE_MODULES=cache,limiter        builds only these modules and the ones they import
@@ -15,6 +16,7 @@ import functools
 import gc
 import os
 import re
+import runpy
 import shlex
 import shutil
 import subprocess
@@ -28,11 +30,7 @@ from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 
-if sys.platform != "linux":
-    raise SystemExit(
-        f"error: fastcore's servers and toolkit require Linux, not {sys.platform}; run them in a container. "
-        "An application needs only the portable task SDK and worker: pip install ./src/client"
-    )
+runpy.run_path("tools/check-platform")
 
 SANITIZE = os.environ.get("FASTCORE_SANITIZE", "")
 COVERAGE = os.environ.get("FASTCORE_COVERAGE") == "1"
@@ -79,29 +77,19 @@ OPTIMIZATION = {
 
 
 class SystemLibrary(NamedTuple):
-    package: str
-    """The Debian packages that provide the headers, and any additional compiler."""
+    """A row of cext/libraries."""
+
+    name: str
     header: str
-    """A header to probe for. Every header in the same directory belongs to this library."""
-    link_names: tuple[str, ...]
-    modules: set[str]
-    """The modules that link it. test_build_options.py compares this with the compiled modules."""
-    language: str = "c"
+    debian: str
+    fedora: str
+    modules: frozenset[str] = frozenset()
 
 
-# Optional: unless both are installed, the key-value server is built without scripting.
-SCRIPTING_LIBRARIES = [
-    SystemLibrary("lua-cjson-dev", "lua5.1/lua-cjson.h", ("lua5.1-cjson",), {"kvserver"}),
-    SystemLibrary("libluajit-5.1-dev", "luajit-2.1/lua.h", ("luajit-5.1",), {"kvserver"}),
-]
-SYSTEM_LIBRARIES = [
-    SystemLibrary("zlib1g-dev", "zlib.h", ("z",), {"fanout", "proxy", "websocket"}),
-    SystemLibrary("libssl-dev", "openssl/ssl.h", ("ssl", "crypto"), {"jwt", "kvserver", "kvtransfer", "tls"}),
-    SystemLibrary("libnghttp2-dev", "nghttp2/nghttp2.h", ("nghttp2",), {"proxy", "wsgi"}),
-    SystemLibrary("libbrotli-dev", "brotli/encode.h", ("brotlienc", "brotlidec"), {"proxy"}),
-    SystemLibrary("libre2-dev g++", "re2/re2.h", ("re2", "stdc++"), {"proxy", "regex", "router"}, "c++"),
-    *SCRIPTING_LIBRARIES,
-]
+ROWS = [line.split() for line in Path("cext/libraries").read_text().splitlines() if not line.startswith("#")]
+SYSTEM_LIBRARIES = [SystemLibrary(*row[:4], frozenset(row[4:])) for row in ROWS]
+LUAJIT = next(library for library in SYSTEM_LIBRARIES if library.name == "luajit")
+PKG_CONFIG = shlex.split(os.environ.get("PKG_CONFIG") or "pkg-config")
 
 # The Cython modules by short name. The main module of a package, such as cache/_cache.pyx, has the package's name.
 PYX = {pyx.stem.lstrip("_"): pyx for pyx in sorted(Path("src").rglob("*.pyx"))}
@@ -157,9 +145,9 @@ def select_modules() -> set[str]:
 
 @functools.cache
 def find_system_headers(source: Path) -> frozenset[str]:
-    """Return the first path component of each <header> that a C file includes, also through its private headers."""
+    """Return the directory or else the name of each <header> that a C file includes, also through private headers."""
     text = source.read_text()
-    found = set(re.findall(r"^#include <([^/>]+)", text, re.MULTILINE))
+    found = set(re.findall(r"^#include <([^/>]+/?)", text, re.MULTILINE))
     for name in re.findall(r'^#include "(.+?)"', text, re.MULTILINE):
         if (private := Path("cext", name) if "/" in name else source.parent / name).exists():
             found |= find_system_headers(private.resolve())
@@ -168,40 +156,65 @@ def find_system_headers(source: Path) -> frozenset[str]:
 
 def omit_sources(sources: list[str], libraries: list[SystemLibrary]) -> list[str]:
     """Return `sources` without the files that include a header of one of `libraries`."""
-    absent = {library.header.partition("/")[0] for library in libraries}
+    absent = {library.header for library in libraries}
     return [source for source in sources if not absent or not absent & find_system_headers(Path(source))]
 
 
-def check_headers(compiler: CCompiler, libraries: list[SystemLibrary]) -> list[SystemLibrary]:
-    """Exit with the names of the missing Debian packages unless the headers of libc, Python and `libraries` are found.
+def succeeds(command: list[str], text: str = "") -> bool:
+    """Return whether `command` exists and exits with status 0, given `text` as its input."""
+    try:
+        return subprocess.run(command, input=text.encode(), capture_output=True).returncode == 0
+    except OSError:
+        return False
+
+
+def query_flags(option: str, libraries: list[SystemLibrary]) -> list[str]:
+    """Return the flags that `pkg-config OPTION` prints for `libraries`."""
+    names = [library.name for library in libraries]
+    return shlex.split(subprocess.check_output([*PKG_CONFIG, option, *names], text=True)) if names else []
+
+
+def describe_missing(missing: list[SystemLibrary]) -> str:
+    """Return the names of `missing`, and the commands that install them."""
+    return (
+        f"{', '.join(library.name for library in missing)}.\n"
+        f"    Debian, Ubuntu: sudo apt-get install {' '.join(dict.fromkeys(library.debian for library in missing))}\n"
+        f"    Fedora:         sudo dnf install {' '.join(dict.fromkeys(library.fedora for library in missing))}"
+    )
+
+
+def check_requirements(compiler: CCompiler, required: list[SystemLibrary]) -> list[SystemLibrary]:
+    """Exit with the packages to install unless the build tools and the `required` libraries are found.
 
     Returns:
-        The other system libraries whose headers are missing.
+        The other system libraries that are missing.
     """
 
-    def has_header(header: str) -> bool:
-        language = next((library.language for library in SYSTEM_LIBRARIES if library.header == header), "c")
+    def has_header(header: str, language: str = "c") -> bool:
         command = [*compiler.compiler_so, f"-I{sysconfig.get_path('include')}", "-E", "-x", language, "-"]
-        return subprocess.run(command, input=f"#include <{header}>\n".encode(), capture_output=True).returncode == 0
+        return succeeds(command, f"#include <{header}>\n")
 
-    required = {"stdio.h": "libc6-dev", "Python.h": "python3-dev"}
-    required |= {library.header: library.package for library in libraries}
-    try:
-        missing = {header: package for header, package in required.items() if not has_header(header)}
-    except OSError as error:
-        raise SystemExit(
-            f"error: cannot run the C compiler {compiler.compiler_so[0]}: {error.strerror}. On Debian or Ubuntu:\n"
-            f"    sudo apt-get install gcc {' '.join(required.values())}"
-        ) from None
+    tools = {
+        (f"the C compiler {compiler.compiler_so[0]}", "gcc libc6-dev", "gcc"): has_header("stdio.h"),
+        ("Python.h", "python3-dev", "python3-devel"): has_header("Python.h"),
+        ("GNU make", "make", "make"): shutil.which("make"),
+    }
+    absent = [library for library in SYSTEM_LIBRARIES if not succeeds([*PKG_CONFIG, "--exists", library.name])]
+    has_cxx = has_header("string", "c++")
+    if required:
+        tools[PKG_CONFIG[0], "pkg-config", "pkgconf-pkg-config"] = shutil.which(PKG_CONFIG[0])
+    if any(library.name == "re2" for library in required):
+        tools["a C++ compiler", "g++", "gcc-c++"] = has_cxx
+    missing = [SystemLibrary(name, "", *packages) for (name, *packages), found in tools.items() if not found]
+    missing += [library for library in absent if library in required]
     if missing:
-        message = (
-            f"error: missing C headers: {', '.join(missing)}. On Debian or Ubuntu:\n"
-            f"    sudo apt-get install {' '.join(missing.values())}"
-        )
-        if not missing.keys() & {"stdio.h", "Python.h"}:
-            message += "\nTo build only the toolkit modules that need no system library, set FASTCORE_BUILD=toolkit."
+        message = f"error: the build cannot find {describe_missing(missing)}"
+        if set(missing) & set(required):
+            message += (
+                "\nFor libraries in another prefix, set PKG_CONFIG_PATH. FASTCORE_BUILD=toolkit needs none of them."
+            )
         raise SystemExit(message)
-    return [library for library in SYSTEM_LIBRARIES if library not in libraries and not has_header(library.header)]
+    return [library for library in SYSTEM_LIBRARIES if library in absent or (library.name == "re2" and not has_cxx)]
 
 
 def remove_incompatible_modules() -> None:
@@ -243,17 +256,23 @@ def translate(extensions: list[Extension]) -> None:
         vars(extension).update(vars(by_name[extension.name]))
 
 
-def compile_objects(compiler: CCompiler, directory: Path, sources: list[str], extensions: list[Extension]) -> None:
-    """Compile the C library and the translated `extensions` in `directory`. Afterwards they only need to be linked."""
-    if not shutil.which("make"):
-        raise SystemExit("error: the build requires GNU make. On Debian or Ubuntu:\n    sudo apt-get install make")
-    includes = [f"-I{Path(include).absolute()}" for include in compiler.include_dirs]
+def compile_objects(
+    compiler: CCompiler, directory: Path, absent: list[SystemLibrary], extensions: list[Extension]
+) -> None:
+    """Compile the translated `extensions`, and the C library without the users of `absent`, in `directory`."""
+    sources = omit_sources(C_SOURCES, absent)
+    print(f"Compiling the modules and the C library ({len(sources)} files)", flush=True)
+    present = [library for library in SYSTEM_LIBRARIES if library not in absent]
+    library_flags = [*query_flags("--cflags-only-I", present), *(["-DFC_WITHOUT_LUA"] if LUAJIT in absent else [])]
+    includes = query_flags("--cflags-only-I", [library for library in present if library != LUAJIT])
+    includes += [f"-I{Path(include).absolute()}" for include in compiler.include_dirs]
     # The longest module starts first, so that no CPU is idle at the end.
     generated = sorted((Path(ext.sources[0]) for ext in extensions), key=lambda file: -file.stat().st_size)
     variables = {
         "VARIANT": "python",
         "OUT": os.path.relpath(directory, "cext"),
         "COMPILE": shlex.join([*compiler.compiler_so, *CFLAGS, "-Iinclude", "-I."]),
+        "LIBRARY_FLAGS": shlex.join(library_flags),
         "MODULE_FLAGS": shlex.join([*CYTHON_CFLAGS, *includes]),
         "SOURCES": " ".join(os.path.relpath(source, "cext") for source in sources),
         "MODULE_SOURCES": " ".join(map(str, generated)),
@@ -262,11 +281,13 @@ def compile_objects(compiler: CCompiler, directory: Path, sources: list[str], ex
             for level, names in OPTIMIZATION.items()
         },
     }
-    # Every object depends on this file, so that a different compiler or flag rebuilds it.
-    flags, text = directory / "flags", f"{variables['COMPILE']} {variables['MODULE_FLAGS']}"
-    if not flags.exists() or flags.read_text() != text:
-        directory.mkdir(parents=True, exist_ok=True)
-        flags.write_text(text)
+    # The objects depend on these files, so that a different compiler or flag rebuilds them. The C library does not
+    # depend on Python's headers, so the wheels for several versions of Python can share it.
+    directory.mkdir(parents=True, exist_ok=True)
+    for name, variable in ("library-flags", "LIBRARY_FLAGS"), ("flags", "MODULE_FLAGS"):
+        flags, text = directory / name, f"{variables['COMPILE']} {variables[variable]}"
+        if not flags.exists() or flags.read_text() != text:
+            flags.write_text(text)
     command = ["make", "-s", f"-j{JOBS}", "-C", "cext", "modules", *map("=".join, variables.items())]
     if subprocess.run(command, env={**os.environ, "MAKEFLAGS": ""}).returncode:
         raise SystemExit("error: the C compiler failed; see its messages above")
@@ -295,22 +316,21 @@ class BuildExt(build_ext):
         self.replaces_in_place = self.inplace  # setuptools clears `inplace` while it builds.
 
     def build_extensions(self) -> None:
-        absent = check_headers(self.compiler, [library for library in LIBRARIES if library not in SCRIPTING_LIBRARIES])
-        if missing := [library.package for library in SCRIPTING_LIBRARIES if library in absent]:
-            absent += SCRIPTING_LIBRARIES
-            self.compiler.compiler_so.append("-DFC_WITHOUT_LUA")
-            if "kvserver" in MODULES:
-                print(f"warning: building without Lua scripting, which needs {' and '.join(missing)}", file=sys.stderr)
-        links = [f"-l{name}" for library in LIBRARIES if library not in absent for name in library.link_names]
+        absent = check_requirements(self.compiler, [library for library in LIBRARIES if library != LUAJIT])
+        if LUAJIT in absent and LUAJIT in LIBRARIES:
+            print(f"warning: building without Lua scripting, which needs {describe_missing([LUAJIT])}", file=sys.stderr)
+        links = query_flags("--libs", [library for library in LIBRARIES if library not in absent])
+        # pkg-config omits the standard directories, and the dynamic linker would not search the others.
+        links += [f"-Wl,-rpath,{flag[2:]}" for flag in links if flag.startswith("-L")]
+        if "-lre2" in links:
+            links.append("-lstdc++")
         for extension in self.extensions:
             extension.extra_link_args = [*LINK_ARGS, *links]
-        sources = omit_sources(C_SOURCES, absent)
         if self.replaces_in_place:
             remove_incompatible_modules()
         print(f"Running Cython ({len(self.extensions)} modules)", flush=True)
         translate(self.extensions)
-        print(f"Compiling the modules and the C library ({len(sources)} files)", flush=True)
-        compile_objects(self.compiler, Path(self.build_temp), sources, self.extensions)
+        compile_objects(self.compiler, Path(self.build_temp), absent, self.extensions)
         super().build_extensions()
 
 

@@ -11,6 +11,7 @@
 SHELL := /bin/bash
 VARIANT ?= gcc
 FUZZ_SECONDS ?= 60
+PKG_CONFIG ?= pkg-config
 # The time limit of one test program, in seconds. Raise it for soak runs.
 TEST_TIMEOUT ?= 600
 BUILD := ../build/cext
@@ -39,7 +40,17 @@ FLAGS_unsafe := -O2 -DFC_TEST_UNSAFE
 FLAGS_fuzz := -O1 -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=all
 
 COMPILE = $(CC_$(VARIANT)) -std=gnu11 -D_GNU_SOURCE -g -fno-omit-frame-pointer -Iinclude -I. -Wall -Wextra -Werror $(FLAGS_$(VARIANT))
-LIBS := -lpthread -lm -lz -lssl -lcrypto -lnghttp2 -lbrotlienc -lbrotlidec -llua5.1-cjson -lluajit-5.1 -lre2 -lstdc++
+
+# setup.py finds the libraries itself, because it can leave some of them out.
+ifneq ($(VARIANT),python)
+LIBRARIES := $(shell awk '/^[a-z]/ { print $$1 }' libraries)
+# Only the include paths are taken, because some versions of RE2 also name a C++ standard.
+LIBRARY_FLAGS := $(shell $(PKG_CONFIG) --cflags-only-I $(LIBRARIES))
+LIBS := $(shell $(PKG_CONFIG) --libs $(LIBRARIES))
+$(if $(LIBS),,$(error pkg-config must find $(LIBRARIES); cext/libraries lists their packages))
+RPATH := -Wl,-rpath,
+LIBS += $(patsubst -L%,$(RPATH)%,$(filter -L%,$(LIBS))) -lstdc++ -lpthread -lm
+endif
 
 SOURCES := $(shell find . \( -name '*.c' -o -name '*.cc' \) -not -path './test/*' -not -path './fuzz/*' -printf '%P\n' | sort)
 OBJECTS := $(patsubst %,$(OUT)/%.o,$(basename $(SOURCES)))
@@ -89,7 +100,7 @@ $(RUNS): run-%: $(OUT)/%
 
 $(OUT)/%.o: %.c
 	@mkdir -p $(@D)
-	@$(COMPILE) -MMD -MP -c $< -o $@
+	@$(COMPILE) $(LIBRARY_FLAGS) -MMD -MP -c $< -o $@
 
 # It embeds these files.
 $(OUT)/kv/scripting/sandbox.o: $(wildcard kv/scripting/*.lua)
@@ -97,12 +108,12 @@ $(OUT)/kv/scripting/sandbox.o: $(wildcard kv/scripting/*.lua)
 # Without RTTI, the sanitizers need no C++ run-time library, so the C compiler can link every program.
 $(OUT)/%.o: %.cc
 	@mkdir -p $(@D)
-	@$(filter-out -std=%,$(COMPILE)) -std=gnu++17 -fno-rtti -MMD -MP -c $< -o $@
+	@$(filter-out -std=%,$(COMPILE)) $(LIBRARY_FLAGS) -std=gnu++17 -fno-rtti -MMD -MP -c $< -o $@
 
 # setup.py runs this target with Python's compiler and flags. MODULE_SOURCES are the files that Cython generated.
 ifeq ($(VARIANT),python)
 modules: $(MODULE_SOURCES:%.c=$(OUT)/modules/%.o) $(OUT)/libfastcore.a
-$(OBJECTS): $(OUT)/flags
+$(OBJECTS): $(OUT)/library-flags
 # The sanitized build measures the coverage of the library and of the modules that parse network input themselves.
 ifdef COVERAGE_FLAGS
 PARSING_MODULES := $(filter %/_wsgi.c %/intake.c %/json_transform.c %/jwt.c %/verification.c,$(MODULE_SOURCES))

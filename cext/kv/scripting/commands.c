@@ -9,7 +9,7 @@
 #ifdef FC_WITHOUT_LUA
 static bool refuse(server *s)
 {
-    PUT_ERROR(&s->out, "ERR Scripting is not available, because this server was built without LuaJIT and lua-cjson");
+    PUT_ERROR(&s->out, "ERR Scripting is not available, because this server was built without LuaJIT");
     return false;
 }
 

@@ -1,5 +1,5 @@
 /* The LuaJIT interpreter: its limits on memory and time, and the execution of a script or function. */
-#include <luajit-2.1/luajit.h>
+#include <luajit.h>
 #include <openssl/sha.h>
 #include <stdarg.h>
 

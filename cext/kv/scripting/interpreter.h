@@ -11,7 +11,7 @@
 #ifndef FC_KV_SCRIPTING_INTERPRETER_H
 #define FC_KV_SCRIPTING_INTERPRETER_H
 
-#include <luajit-2.1/lauxlib.h>
+#include <lauxlib.h>
 
 #include "effects.h"
 
@@ -67,8 +67,9 @@ void kvs_script_set_arguments(lua_State *L);
 
 int kvs_script_open_cmsgpack(lua_State *L);
 int kvs_script_open_struct(lua_State *L);
-/* Takes the settings of cjson, in the order of lib_cjson.c, and a value. Returns its JSON text. */
+/* These take the settings of cjson, in the order of lib_cjson.c and lib_cjson_decode.c, and then a value or a text. */
 int kvs_script_encode_json(lua_State *L);
+int kvs_script_decode_json(lua_State *L);
 
 /* The output of an encoder. It grows into a userdata at stack index `slot`, which cannot leak after an error. */
 typedef struct packer {

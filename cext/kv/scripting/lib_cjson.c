@@ -1,5 +1,5 @@
-/* The encoder of `cjson`. That of the system's lua-cjson allocates outside the memory limit, overflows at 2 GB
- * (CVE-2022-24834), and would write keys in a random order. */
+/* The encoder of `cjson`. We do not link lua-cjson: few distributions package it for LuaJIT, it allocates outside the
+ * memory limit, overflows at 2 GB (CVE-2022-24834), and would write keys in a random order. */
 #include <math.h>
 #include <stdio.h>
 

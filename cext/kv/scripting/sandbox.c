@@ -1,8 +1,6 @@
 /* Sets up the interpreter's libraries, and provides the C functions of sandbox.lua. The libraries `jit`, `ffi`,
  * `package`, `debug`, `io` and `os` are never opened. */
-#include <luajit-2.1/lualib.h>
-/* This header needs lua_State. */
-#include <lua5.1/lua-cjson.h>
+#include <lualib.h>
 
 #include "interpreter.h"
 
@@ -75,10 +73,14 @@ void kvs_script_open_sandbox(lua_State *L)
     static const lua_CFunction OPENERS[] = {
         luaopen_base, luaopen_table,       luaopen_string,           luaopen_math,
         luaopen_bit,  kvs_script_open_api, kvs_script_open_cmsgpack, kvs_script_open_struct};
-    static const luaL_Reg NATIVES[] = {{"compile", base_loadstring},         {"random", math_random},
-                                       {"randomseed", math_randomseed},      {"is_c_function", is_c_function},
-                                       {"open_cjson", luaopen_cjson},        {"encode_json", kvs_script_encode_json},
-                                       {"on_json_setting", on_json_setting}, {NULL, NULL}};
+    static const luaL_Reg NATIVES[] = {{"compile", base_loadstring},
+                                       {"random", math_random},
+                                       {"randomseed", math_randomseed},
+                                       {"is_c_function", is_c_function},
+                                       {"decode_json", kvs_script_decode_json},
+                                       {"encode_json", kvs_script_encode_json},
+                                       {"on_json_setting", on_json_setting},
+                                       {NULL, NULL}};
     for (size_t i = 0; i < FC_ARRAY_LEN(OPENERS); i++) {
         lua_pushcfunction(L, OPENERS[i]);
         lua_call(L, 0, 0);

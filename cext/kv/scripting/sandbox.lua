@@ -86,29 +86,52 @@ function G.load(read, name)
     end
 end
 
--- cjson. Decoding and the settings are those of the system's lua-cjson; see lib_cjson.c for encoding. --
+-- cjson, with the interface of lua-cjson 2.1.0. lib_cjson.c encodes, and lib_cjson_decode.c decodes. --
+
+local JSON_DEFAULTS = {
+    encode_sparse_array = {false, 2, 10}, encode_max_depth = {1000}, encode_number_precision = {14},
+    encode_invalid_numbers = {false}, decode_max_depth = {1000}, decode_invalid_numbers = {true},
+}
+local SWITCH = {[true] = true, [false] = false, on = true, off = false}
+
+-- Returns the value that argument `i` of the function `name` selects.
+local function parse_json_setting(name, i, value)
+    local low, high = i == 1 and 1 or 0, name == 'encode_number_precision' and 14 or 2 ^ 31 - 1
+    local number, problem = tonumber(value), ('expected integer between %d and %d'):format(low, high)
+    if type(JSON_DEFAULTS[name][i]) == 'boolean' then
+        if value == 'null' and name == 'encode_invalid_numbers' then return value end
+        if SWITCH[value] ~= nil then return SWITCH[value] end
+        problem = ("invalid option '%s'"):format(tostring(value))
+    elseif number and number >= low and number <= high then
+        return number - number % 1
+    end
+    error(("bad argument #%d to '?' (%s)"):format(i, problem), 3)
+end
 
 -- Returns an instance, and a function that restores its default settings.
 local function new_json()
-    local json
-    local function reset()
-        json = server.open_cjson()
-        json.encode_keep_buffer(false) -- Free the buffer of its unused encoder.
+    local json, changed = {_NAME = 'cjson', _VERSION = '2.1.0', null = server.decode_json(1, false, 'null')}, {}
+    local function get(name) return unpack(changed[name] or JSON_DEFAULTS[name]) end
+    for name in pairs(JSON_DEFAULTS) do
+        json[name] = function(...)
+            local values, given = {get(name)}, {...}
+            for i = 1, #values do
+                if given[i] ~= nil then values[i] = parse_json_setting(name, i, given[i]) end
+            end
+            server.on_json_setting()
+            changed[name] = values
+            return unpack(values)
+        end
     end
-    reset()
-    local view = pick(json, '_NAME _VERSION null')
-    for name in pairs(json) do
-        if name:find('code_') then view[name] = function(...) server.on_json_setting() return json[name](...) end end
+    function json.encode_keep_buffer() return false end
+    function json.new() return (new_json()) end
+    function json.decode(...) return server.decode_json(get('decode_max_depth'), get('decode_invalid_numbers'), ...) end
+    function json.encode(...)
+        local convert, ratio, safe = get('encode_sparse_array')
+        local depth, precision = get('encode_max_depth'), get('encode_number_precision')
+        return server.encode_json(convert, ratio, safe, depth, precision, get('encode_invalid_numbers'), ...)
     end
-    function view.encode_keep_buffer() return false end
-    function view.new() return (new_json()) end
-    function view.decode(...) return json.decode(...) end
-    function view.encode(...)
-        local convert, ratio, safe = json.encode_sparse_array()
-        local depth, precision = json.encode_max_depth(), json.encode_number_precision()
-        return server.encode_json(convert, ratio, safe, depth, precision, json.encode_invalid_numbers(), ...)
-    end
-    return view, reset
+    return json, function() changed = {} end
 end
 G.cjson, server.reset_json = new_json()
 

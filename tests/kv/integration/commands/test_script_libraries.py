@@ -31,6 +31,7 @@ TRY = """
 NUMBERS = [
     sign * 2**bits + step for sign in (1, -1) for bits in (0, 5, 7, 8, 15, 16, 31, 32, 52) for step in (-1, 0, 1)
 ]
+UTF16_UNITS = [0, 0x7F, 0x80, 0x7FF, 0x800, 0xD7FF, 0xD800, 0xDBFF, 0xDC00, 0xDFFF, 0xE000, 0xFFFF]
 FRACTIONS = [0.5, -0.1, 1e-310, 3.5e38, 1e300, 2.0**63, -(2.0**63), 2.0**64]
 
 
@@ -88,6 +89,32 @@ def test_cjson_matches_redis_on_valid_and_damaged_documents(servers: Servers) ->
         *(damage(rng, json.dumps(random_value(rng)).encode()) for _ in range(500)),
         "[" * 1001,
         "[nan, inf, 0x10, -1e999]",
+    )
+
+
+@pytest.mark.parametrize("invalid_numbers", ["on", "off"])
+def test_cjson_decodes_arbitrary_sequences_of_tokens_as_redis_does(servers: Servers, invalid_numbers: str) -> None:
+    rng = random.Random(SEED)
+    tokens = [
+        *'{}[]:,"+-. \t\v\0$019ex',
+        "true",
+        "false",
+        "null",
+        "nul",
+        "Inf",
+        "inity",
+        "NaN",
+        "(0xfffffffffffff)",
+        '"k":',
+    ]
+    pieces = [*'a"\\u0é\n\0', "a" * 600, r"\n", r"\/", *(f"\\u{unit:04x}" for unit in UTF16_UNITS)]
+    servers.compare(
+        f"""local json = cjson.new()
+        json.decode_invalid_numbers('{invalid_numbers}')
+        for _, text in ipairs(ARGV) do try(json.decode, text) end""",
+        *(rng.choice(["", "[", '{"k":']) + "".join(rng.choices(tokens, k=rng.randrange(5))) for _ in range(5000)),
+        *('"' + "".join(rng.choices(pieces, k=rng.randrange(4))) + '"' for _ in range(2000)),
+        "-nan(0xfffffffffffff)",
     )
 
 
