@@ -1,16 +1,17 @@
 # One image for every service: `docker run IMAGE gateway -c /etc/fastcore/gateway.yaml`.
-FROM python:3.11-slim-bookworm AS build
-RUN apt-get update && apt-get install -y --no-install-recommends gcc g++ make libc6-dev zlib1g-dev libssl-dev libnghttp2-dev libbrotli-dev libre2-dev libluajit-5.1-dev lua-cjson-dev \
-    && rm -rf /var/lib/apt/lists/*
+# It is meant for linux/amd64 and linux/arm64. `--build-arg PYTHON=3.13` selects another version of Python.
+ARG PYTHON=3.15
+FROM python:${PYTHON}-slim-bookworm AS build
 WORKDIR /source
 COPY . .
+RUN apt-get update && apt-get install -y --no-install-recommends make && tools/system-packages build
 # Constraints do not apply to pip's isolated build environment, so the pinned build requirements are installed first.
 RUN python tools/requirements build >build.txt && pip install --no-cache-dir -c constraints.txt -r build.txt \
     && pip wheel --no-cache-dir --no-build-isolation --no-deps --wheel-dir dist .
 RUN python -m venv /opt/fastcore && /opt/fastcore/bin/pip install --no-cache-dir -c constraints.txt "$(ls dist/*.whl)[all]"
 
-FROM python:3.11-slim-bookworm
-RUN apt-get update && apt-get install -y --no-install-recommends zlib1g libssl3 libnghttp2-14 libbrotli1 libre2-9 libluajit-5.1-2 lua-cjson \
+FROM python:${PYTHON}-slim-bookworm
+RUN apt-get update && apt-get install -y --no-install-recommends zlib1g libssl3 libnghttp2-14 libbrotli1 libre2-9 libluajit-5.1-2 \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --system --create-home --home-dir /var/lib/fastcore fastcore
 COPY --from=build /opt/fastcore /opt/fastcore

@@ -56,11 +56,11 @@ CEXT = $(MAKE) --no-print-directory -C cext -j$$(($(JOBS) + 1)) --keep-going --o
 ifndef OVERLAP
 .NOTPARALLEL:
 endif
-.PHONY: help build toolkit dev run test-fast test test-full test-jitter chaos test-endurance test-upgrade lint format docs check-c asan-build asan test-asan tsan refs fuzz fuzz-servers fuzz-cover bench flame annotate cover clean
+.PHONY: help build toolkit dev run test-fast test test-full test-jitter chaos test-endurance test-upgrade test-aarch64 dist lint format docs check-c asan-build asan test-asan tsan refs fuzz fuzz-servers fuzz-cover bench flame annotate cover clean
 .DEFAULT_GOAL := help
 
 help: ## list the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | awk -F'\t' '{ printf "  make %-12s %s\n", $$1, $$2 }'
+	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1\t/' | awk -F'\t' '{ printf "  make %-13s %s\n", $$1, $$2 }'
 	@echo "The test targets and chaos take SERVICE=NAME, one of: $(SERVICES)"
 
 # pip installs the run-time packages while the extensions compile.
@@ -76,6 +76,10 @@ dev: build $(VENV)/.installed-test ## build, then install the linters and the pa
 run: build ## build, then start all services with the demos; Ctrl-C stops them
 	@$(PY) -m fastcore_services.demo.download || true
 	@exec $(VENV)/bin/fastcore up
+
+dist: $(VENV)/.installed-dist ## build the sdists and self-contained wheels in dist/ (PYTHONS="python3.12 ..." selects the versions)
+	@PYTHON=$(PY) tools/system-packages build
+	@PYTHONS='$(PYTHONS)' tools/dist $(PY) dist
 
 test-fast: lint ## lint, C unit tests, Python unit and property tests (about 3 minutes on two cores)
 	FASTCORE_SHORT=1 $(CEXT) check-unit VARIANT=release
@@ -119,6 +123,13 @@ test-jitter: dev ## run the integration tests (or TESTS=path) with random pauses
 	$(CC) -O2 -shared -fPIC -o build/jitter.so tests/support/jitter.c
 	LD_PRELOAD=$(CURDIR)/build/jitter.so $(PYTEST_PARALLEL) -m 'not full' --ignore-glob '*/test_command_fuzz.py' \
 	    --ignore-glob '*/test_fuzz_corpus.py' $(or $(TESTS),$(TEST_ROOTS)/integration)
+
+test-aarch64: build/arm64 ## cross-compile the C tests for aarch64, and run them under qemu-user (needs Debian)
+	@tools/system-packages aarch64
+	FASTCORE_SHORT=1 $(CEXT) check VARIANT=aarch64
+
+build/arm64: cext/libraries
+	@tools/arm64-libraries $@
 
 lint: dev ## verify formatting, import layers, types (mypy --strict) and the .pyi stubs
 	$(VENV)/bin/ruff check .
@@ -244,7 +255,10 @@ $(VENV)/.installed-test: $(VENV)/.installed-core
 	$(call install-requirements,all test)
 	@$(PY) -m compileall -qq -j$(JOBS) $(VENV)/lib || true
 
-$(VENV)/.installed-test-full: $(VENV)/.installed-test
+$(VENV)/.installed-dist: $(VENV)/.installed-build
+	$(call install-requirements,dist)
+
+$(VENV)/.installed-test-full: $(VENV)/.installed-test $(VENV)/.installed-dist
 	$(call install-requirements,test-full)
 
 $(VENV)/.installed-docs: $(VENV)/.installed-test

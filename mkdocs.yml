@@ -55,6 +55,7 @@ nav:
   - Overview:
       - index.md
       - installation.md
+      - platforms.md
       - Tutorial: tutorial.md
       - up.md
       - console.md
@@ -216,7 +217,6 @@ nav:
       - deployment/compose.md
       - deployment/systemd.md
       - deployment/kubernetes.md
-      - deployment/wheels.md
       - deployment/checklist.md
       - deployment/sizing.md
       - deployment/scaling.md

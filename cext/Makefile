@@ -3,6 +3,7 @@
 #   make -j2 check VARIANT=gcc|clang|asan|cover   build and run the programs in test/; asan also replays the fuzz corpus
 #   make -j2 check VARIANT=tsan                   run the tests that use threads under ThreadSanitizer
 #   make -j2 check VARIANT=unsafe                 verify that the simulations detect each omitted safety step (fc/base/unsafe.h)
+#   make -j2 check VARIANT=aarch64                cross-compile, and run under qemu-user; `make test-aarch64` prepares that
 #   make -j2 check-unit VARIANT=release           run the quick tests against the library that `make build` produced
 #   make -j2 check DIRS='kv raft'                 only the tests in these directories of test/, and the fuzzers of that code
 #   make run-test_wal VARIANT=asan                build and run one test; run-replay_wal replays one fuzz corpus
@@ -27,10 +28,12 @@ CC_asan := gcc
 CC_tsan := gcc
 CC_cover := gcc
 CC_unsafe := gcc
+CC_aarch64 := aarch64-linux-gnu-gcc
 CC_clang := $(CLANG)
 CC_fuzz := $(CLANG)
 FLAGS_gcc := -O2
 FLAGS_release := -O1 -g1
+FLAGS_aarch64 = -O2 -g1 --sysroot=$(SYSROOT)
 FLAGS_clang := -O2
 FLAGS_asan := -O1 -g1 -fsanitize=address,undefined -fno-sanitize-recover=all
 # -Wno-tsan: ThreadSanitizer does not support fences, which only the shared ring buffer uses (shm/channels/channels.c).
@@ -40,6 +43,13 @@ FLAGS_unsafe := -O2 -DFC_TEST_UNSAFE
 FLAGS_fuzz := -O1 -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=all
 
 COMPILE = $(CC_$(VARIANT)) -std=gnu11 -D_GNU_SOURCE -g -fno-omit-frame-pointer -Iinclude -I. -Wall -Wextra -Werror $(FLAGS_$(VARIANT))
+
+ifeq ($(VARIANT),aarch64)
+SYSROOT := $(abspath ../build/arm64)
+AR := aarch64-linux-gnu-ar
+PKG_CONFIG := PKG_CONFIG_PATH= PKG_CONFIG_SYSROOT_DIR=$(SYSROOT) PKG_CONFIG_LIBDIR=$(SYSROOT)/usr/lib/aarch64-linux-gnu/pkgconfig pkg-config
+EMULATOR := qemu-aarch64-static -L $(SYSROOT)
+endif
 
 # setup.py finds the libraries itself, because it can leave some of them out.
 ifneq ($(VARIANT),python)
@@ -94,7 +104,7 @@ check-unit: $(addprefix run-,$(filter-out $(SIMULATIONS),$(TESTS)))
 
 # A program's output is kept in a log beside it and shown only if it fails, because parallel runs would interleave it.
 $(RUNS): run-%: $(OUT)/%
-	@timeout --verbose --kill-after=5 $(TEST_TIMEOUT) $< $(if $(filter replay_%,$*),fuzz/corpus/$(*:replay_%=%)/*) >$<.log 2>&1 \
+	@timeout --verbose --kill-after=5 $(TEST_TIMEOUT) $(EMULATOR) $< $(if $(filter replay_%,$*),fuzz/corpus/$(*:replay_%=%)/*) >$<.log 2>&1 \
 	    || { status=$$?; tail -n 100 $<.log; echo "FAILED: $* ($(VARIANT)), exit status $$status"; exit 1; }; \
 	    echo "ok $* ($(VARIANT), $$SECONDS s)"
 

@@ -1,4 +1,4 @@
-"""Fixtures that build an sdist, build a wheel from it, and install that wheel in an empty environment.
+"""Fixtures that run the script of `make dist` for this interpreter, and install its wheel in an empty environment.
 
 pip installs the wheel's dependencies from the package index, so these tests need the network.
 """
@@ -15,12 +15,18 @@ from tests.support.processes import ROOT
 @pytest.fixture(scope="session")
 def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("dist")
-    run_build(sys.executable, "-m", "build", "--no-isolation", "--outdir", directory, ROOT, env=build_environ())
+    run_build(ROOT / "tools/dist", sys.executable, directory, env=build_environ(PYTHONS=sys.executable))
     return directory
 
 
 @pytest.fixture(scope="session")
-def installed(built: Path, tmp_path_factory: pytest.TempPathFactory) -> Installation:
+def wheel(built: Path) -> Path:
+    (wheel,) = built.glob("fastcore_services-*.whl")
+    return wheel
+
+
+@pytest.fixture(scope="session")
+def installed(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Installation:
     installation = Installation(tmp_path_factory.mktemp("installed"))
-    installation.install(*built.glob("*.whl"))
+    installation.install("--only-binary", ":all:", wheel)
     return installation

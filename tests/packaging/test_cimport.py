@@ -28,10 +28,10 @@ setup(name="each", py_modules=[], ext_modules=cythonize(modules, compiler_direct
 
 
 @pytest.fixture(scope="module")
-def installed(built: Path, tmp_path_factory: pytest.TempPathFactory) -> Installation:
+def installed(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Installation:
     """Install the wheel with Cython and setuptools, in an environment separate from that of the other tests."""
     installation = Installation(tmp_path_factory.mktemp("cimport"))
-    installation.install(*built.glob("*.whl"), *PYPROJECT["build-system"]["requires"])
+    installation.install(wheel, *PYPROJECT["build-system"]["requires"])
     return installation
 
 

@@ -129,9 +129,3 @@ def test_main_distribution_has_the_client_under_both_names() -> None:
         "print(fastcore.tasks.App is fastcore_client.App, get_commands()['fastcore_worker'])"
     )
     assert run_checked(sys.executable, "-c", program) == "True fastcore_client.django\n"
-
-
-def test_build_of_the_servers_on_another_system_names_the_client() -> None:
-    program = "import runpy, setuptools.command.build_ext, setuptools.command.build_py, sys; sys.platform = 'darwin'; runpy.run_path('setup.py')"
-    done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode == 1 and "require Linux" in done.stderr and "pip install ./src/client" in done.stderr

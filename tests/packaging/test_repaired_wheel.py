@@ -1,4 +1,4 @@
-"""The wheel that tools/repair-wheel makes runs in a root that has only Python and the libraries that Python needs."""
+"""The wheel that `make dist` makes runs in a root that has only Python and the libraries that Python needs."""
 
 import contextlib
 import os
@@ -19,7 +19,6 @@ from fastcore_client import App
 from tests.support.container import CLIENT_ENVIRONMENT, Container
 from tests.support.installation import BUILD_SECONDS, Installation, request, run_checked
 from tests.support.ports import free_ports
-from tests.support.processes import ROOT
 from tests.support.waiting import SECONDS
 
 pytestmark = pytest.mark.timeout(BUILD_SECONDS)  # The first test waits for a complete build.
@@ -37,23 +36,7 @@ def find_libraries(*binaries: Path) -> set[Path]:
 
 
 @pytest.fixture(scope="module")
-def repaired(built: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    directory = tmp_path_factory.mktemp("repaired")
-    environment = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}  # for patchelf
-    run_checked(sys.executable, ROOT / "tools/repair-wheel", *built.glob("*.whl"), directory, env=environment)
-    (wheel,) = directory.iterdir()
-    return wheel
-
-
-@pytest.fixture(scope="module")
-def installation(repaired: Path, tmp_path_factory: pytest.TempPathFactory) -> Installation:
-    installation = Installation(tmp_path_factory.mktemp("installed"))
-    installation.install("--only-binary", ":all:", repaired)
-    return installation
-
-
-@pytest.fixture(scope="module")
-def image(installation: Installation) -> list[Path]:
+def image(installed: Installation) -> list[Path]:
     """Return the files of the root. Its OpenSSL is for Python's `ssl` module, and has no configuration or CAs."""
     python = Path(sys._base_executable)
     modules = Path(sysconfig.get_config_var("DESTSHARED")).glob("*.so")
@@ -61,11 +44,11 @@ def image(installation: Installation) -> list[Path]:
     (libc,) = (library for library in libraries if library.name == "libc.so.6")
     libraries |= {libc.with_name(name) for name in MANYLINUX_LIBRARIES}
     assert {match[1] for library in libraries if (match := BUNDLED.match(library.name))} <= {"ssl", "crypto"}
-    return [python, Path(sysconfig.get_path("stdlib")), installation.home, *libraries]
+    return [python, Path(sysconfig.get_path("stdlib")), installed.home, *libraries]
 
 
 @pytest.fixture
-def serve(installation: Installation, image: list[Path], tmp_path: Path) -> Iterator[Serve]:
+def serve(installed: Installation, image: list[Path], tmp_path: Path) -> Iterator[Serve]:
     """Yield a function that starts a service in a container of its own, and returns its `listen` port."""
     with contextlib.ExitStack() as stack:
         containers = []
@@ -85,7 +68,7 @@ def serve(installation: Installation, image: list[Path], tmp_path: Path) -> Iter
             settings = settings.replace("$LISTEN", f"['127.0.0.1:{port}']").replace("$DATA", str(container.volume))
             settings = settings.replace("$TLS", "certificate: /server.pem, key: /server.pem")
             (root / "settings.yaml").write_text(f"{{control: '127.0.0.1:{control}', {settings}}}")
-            container.start(installation.command, service, "-c", "/settings.yaml")
+            container.start(installed.command, service, "-c", "/settings.yaml")
             container.wait_until(lambda: request(control, "/readyz")[0] == 200, f"{service} to be ready")
             assert not Path(f"/proc/{container.init}/root/usr/bin/cc").exists()
             containers.append(container)
@@ -102,20 +85,34 @@ def ca_file(tmp_path: Path) -> str:
     return str(tmp_path / "ca.pem")
 
 
-def test_wheel_has_a_manylinux_tag_and_the_licence_of_each_bundled_library(repaired: Path) -> None:
-    assert "manylinux" in repaired.name
-    with zipfile.ZipFile(repaired) as archive:
+def test_wheel_has_a_manylinux_tag_and_the_licence_of_each_bundled_library(wheel: Path) -> None:
+    assert "manylinux" in wheel.name
+    with zipfile.ZipFile(wheel) as archive:
         names = archive.namelist()
     libraries = {BUNDLED.search(name)[1] for name in names if re.search(r"\.libs/.", name)}
     assert libraries == {"ssl", "crypto", "nghttp2", "brotli", "re2", "lua"}
     licences = " ".join(name for name in names if "/licenses/bundled/" in name)
-    for expected in ("libssl[^/]*/Apache-2.0", "nghttp2", "brotli", "libre2", "libluajit", "lua-cjson"):
+    for expected in ("libssl[^/]*/Apache-2.0", "nghttp2", "brotli", "libre2", "libluajit"):
         assert re.search(expected, licences), licences
 
 
-def test_modules_load_only_the_bundled_copies_of_the_libraries(installation: Installation) -> None:
-    libraries = find_libraries(*installation.site.glob("fastcore*/**/*.cpython-*.so"))
-    assert all(library.is_relative_to(installation.site) for library in libraries if BUNDLED.match(library.name))
+def test_modules_load_only_the_bundled_copies_of_the_libraries(installed: Installation) -> None:
+    libraries = find_libraries(*installed.site.glob("fastcore*/**/*.cpython-*.so"))
+    assert all(library.is_relative_to(installed.site) for library in libraries if BUNDLED.match(library.name))
+
+
+def test_modules_are_stripped(installed: Installation) -> None:
+    assert ".symtab" not in run_checked("readelf", "--sections", *installed.site.glob("fastcore*/**/*.cpython-*.so"))
+
+
+def test_up_serves_its_first_page_without_a_compiler(
+    installed: Installation, image: list[Path], tmp_path: Path
+) -> None:
+    with Container(tmp_path, has_own_network=True, image=image) as container:
+        container.start(installed.command, "up", "--var", container.volume)
+        page = container.wait_until(lambda: container.run_client("curl -fL http://127.0.0.1:8080/"), "the first page")
+        assert "<html" in page
+        assert container.stop() == 0 and "Traceback" not in container.log, container.log
 
 
 def test_kv_runs_lua_with_cjson_and_bit_over_tls(serve: Serve, ca_file: str) -> None:

@@ -11,7 +11,14 @@ import redis
 
 from fastcore_client._shared.exits import UNAVAILABLE
 from tests.kv.support.process import KvProcess
-from tests.support.installation import BUILD_SECONDS, Installation, build_environ, hide_headers, run_build
+from tests.support.installation import (
+    BUILD_SECONDS,
+    Installation,
+    build_environ,
+    hide_headers,
+    hide_libraries,
+    run_build,
+)
 from tests.support.processes import ROOT
 
 pytestmark = pytest.mark.timeout(BUILD_SECONDS)
@@ -26,6 +33,7 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
     source = tmp_path_factory.mktemp("source")
     shutil.copytree(ROOT / "cext", source / "cext", ignore=shutil.ignore_patterns("test", "fuzz"))
     shutil.copytree(ROOT / "src", source / "src", ignore=shutil.ignore_patterns("*.c", "*.so", "__pycache__"))
+    shutil.copytree(ROOT / "tools", source / "tools")
     for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, source)
     # The last -O option wins. Optimisation is irrelevant here and would triple the time.
@@ -35,9 +43,9 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def install_without_headers(source: Path, directory: Path, **variables: str) -> Installation:
-    headers = "zlib.h openssl/ssl.h openssl/evp.h nghttp2/nghttp2.h brotli/encode.h brotli/decode.h luajit-2.1/lua.h"
-    headers += " re2/re2.h"
-    environ = build_environ(CC=str(source / "cc"), CPATH=hide_headers(source, *headers.split()), **variables)
+    headers = "zlib.h openssl/ssl.h openssl/evp.h nghttp2/nghttp2.h brotli/encode.h brotli/decode.h re2/re2.h"
+    hidden = hide_headers(source, *headers.split())
+    environ = build_environ(CC=str(source / "cc"), CPATH=hidden, PKG_CONFIG="/nonexistent", **variables)
     run_build(sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", directory, source, env=environ)
     installation = Installation(directory / "venv")
     installation.install(*directory.glob("*.whl"))
@@ -81,8 +89,8 @@ def test_library_only_build_has_working_modules_and_refuses_to_start_services(so
 
 
 def test_server_built_without_lua_refuses_scripts_and_runs_transactions(source: Path, tmp_path: Path) -> None:
-    hidden = hide_headers(tmp_path, "luajit-2.1/lua.h", "luajit-2.1/lauxlib.h")
-    environ = build_environ(CC=str(source / "cc"), CPATH=hidden, FASTCORE_MODULES="kvserver")
+    hidden = hide_libraries(tmp_path, "luajit")
+    environ = build_environ(CC=str(source / "cc"), PKG_CONFIG=hidden, FASTCORE_MODULES="kvserver")
     run_build(sys.executable, "setup.py", "build_ext", "-b", tmp_path, "-t", tmp_path, cwd=source, env=environ)
     (module,) = tmp_path.glob("fastcore/_internal/kvserver.*.so")
     assert b"libluajit" not in module.read_bytes()

@@ -9,14 +9,24 @@ from pathlib import Path
 import pytest
 
 from fastcore_services.cli.commands import SUMMARIES
-from tests.support.installation import BUILD_SECONDS, SERVICE_CHECKS, Installation, toolkit_modules
+from tests.support.installation import BUILD_SECONDS, PYPROJECT, SERVICE_CHECKS, Installation, toolkit_modules
 from tests.support.processes import ROOT
 
 pytestmark = pytest.mark.timeout(BUILD_SECONDS)  # The first test waits for a complete build.
 
 
+def test_both_distributions_have_an_sdist_and_a_wheel_of_the_same_version(built: Path, wheel: Path) -> None:
+    version = PYPROJECT["project"]["version"]
+    assert wheel.name.startswith(f"fastcore_services-{version}-")
+    assert {file.name for file in built.iterdir() if file != wheel} == {
+        f"fastcore_services-{version}.tar.gz",
+        f"fastcore_client-{version}.tar.gz",
+        f"fastcore_client-{version}-py3-none-any.whl",
+    }
+
+
 def test_sdist_contains_all_sources_and_no_binaries(built: Path) -> None:
-    (sdist,) = built.glob("*.tar.gz")
+    (sdist,) = built.glob("fastcore_services-*.tar.gz")
     with tarfile.open(sdist) as archive:
         names = {name.partition("/")[2] for name in archive.getnames()}
     sources = [
@@ -24,6 +34,7 @@ def test_sdist_contains_all_sources_and_no_binaries(built: Path) -> None:
         *ROOT.glob("cext/**/*.cc"),
         *ROOT.glob("cext/**/*.lua"),
         *ROOT.glob("src/**/*.p[yx][xdi]"),
+        ROOT / "cext/libraries",
         ROOT / "LICENSE",
     ]
     missing = {str(path.relative_to(ROOT)) for path in sources} - names
@@ -31,8 +42,7 @@ def test_sdist_contains_all_sources_and_no_binaries(built: Path) -> None:
     assert not [name for name in names if name.endswith((".so", ".o"))]
 
 
-def test_wheel_contains_stubs_headers_and_ui_files_but_no_generated_c(built: Path) -> None:
-    (wheel,) = built.glob("*.whl")
+def test_wheel_contains_stubs_headers_and_ui_files_but_no_generated_c(wheel: Path) -> None:
     names = {re.sub(r"^[^/]+\.data/(pure|plat)lib/", "", name) for name in zipfile.ZipFile(wheel).namelist()}
     assert {
         "fastcore/py.typed",
@@ -80,11 +90,10 @@ def test_wheel_installs_and_runs_without_a_compiler(installed: Installation, tmp
     assert "ok (1 routes, 1 upstreams)" in installed.fastcore("check", "-c", settings, env=bare, cwd=tmp_path)
 
 
-def test_wheel_installs_only_our_three_packages(built: Path) -> None:
-    (wheel,) = built.glob("*.whl")
+def test_wheel_installs_only_our_three_packages(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         top_level = {name.partition("/")[0] for name in archive.namelist() if ".dist-info/" not in name}
-    assert top_level == {"fastcore", "fastcore_client", "fastcore_services"}
+    assert top_level == {"fastcore", "fastcore_client", "fastcore_services", "fastcore_services.libs"}
 
 
 @pytest.mark.parametrize("command", SUMMARIES)

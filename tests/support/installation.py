@@ -76,6 +76,16 @@ def hide_headers(directory: Path, *headers: str) -> str:
     return str(directory / "hidden")
 
 
+def hide_libraries(directory: Path, *names: str) -> str:
+    """Return a value for PKG_CONFIG with which the libraries `names` seem not to be installed."""
+    script = directory / "pkg-config"
+    script.write_text(
+        f'#!/bin/sh\nfor word; do case $word in {"|".join(names)}) exit 1; esac; done\nexec pkg-config "$@"\n'
+    )
+    script.chmod(0o755)
+    return str(script)
+
+
 def find_distributions(requirements: Iterable[str]) -> dict[str, importlib.metadata.Distribution]:
     """Return the installed distributions that `requirements` need, directly or not, by canonical name."""
     found: dict[str, importlib.metadata.Distribution] = {}
