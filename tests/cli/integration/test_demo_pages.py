@@ -1,6 +1,7 @@
 """The chat, editor and analytics demos in real browsers, with the unmodified npm clients."""
 
 import json
+import sys
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -197,6 +198,10 @@ def test_editor_merges_offline_edits_after_reconnect(demo: DemoProcess, people: 
         browser.wait_for("Your changes are not being saved")
 
 
+needs_sketches = pytest.mark.skipif(sys.version_info >= (3, 14), reason="datasketches has no wheel for this version")
+
+
+@needs_sketches
 def test_analytics_chart_updates_and_is_restored_after_reload(demo: DemoProcess, people: list[Browser]) -> None:
     ann, bob = people
     ann.open(f"{demo.url}/analytics")
@@ -230,6 +235,7 @@ def post(url: str, payload: Any, kind: str = "application/json") -> tuple[int, A
             return error.code, json.load(error)
 
 
+@needs_sketches
 def test_views_endpoint_accepts_events_and_batches_and_rejects_invalid_bodies(demo: DemoProcess) -> None:
     view = {"page": "/", "visitor": "ann", "ms": 12}
     url = f"{demo.url}/views"

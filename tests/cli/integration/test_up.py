@@ -143,8 +143,9 @@ def test_demos_work_in_a_browser_through_the_gateway(up: Up, tmp_path: Path) -> 
         browser.open(f"{up.front}/editor")
         browser.wait_for("Write something.")
         browser.wait_for("live")
-        browser.open(f"{up.front}/analytics")
-        browser.wait_for("Top pages")
+        if sys.version_info < (3, 14):  # datasketches has no newer wheels.
+            browser.open(f"{up.front}/analytics")
+            browser.wait_for("Top pages")
         assert browser.errors == []
     finally:
         browser.close()
