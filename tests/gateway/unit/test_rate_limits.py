@@ -298,9 +298,9 @@ def test_reset_endpoint_requires_token_and_valid_json_body() -> None:
 
 
 def test_openapi_document_describes_limit_endpoints() -> None:
-    paths = client().simulate_get("/openapi.json").json["paths"]
+    document = client().simulate_get("/openapi.json").json
+    paths = document["paths"]
     assert set(paths["/limits/reset"]) == {"post"}
-    assert paths["/limits/reset"]["post"]["requestBody"]["content"]["application/json"]["schema"]["required"] == [
-        "name"
-    ]
+    schema = paths["/limits/reset"]["post"]["requestBody"]["content"]["application/json"]["schema"]
+    assert document["components"]["schemas"][schema["$ref"].rpartition("/")[2]]["required"] == ["name"]
     assert set(paths["/limits"]) == {"get"}

@@ -5,6 +5,7 @@ import re
 from pathlib import Path
 from typing import Any
 
+import falcon.testing
 import pytest
 from prometheus_client.openmetrics import parser as openmetrics
 
@@ -53,6 +54,23 @@ def test_cross_site_requests_are_rejected() -> None:
                 assert response.status_code == 415, path
     assert api.get("/status")["jobs"]["dead"] == 1
     assert api.request("DELETE", "/jobs/a", Host="evil.example").status_code == 421
+
+
+def test_operation_without_a_body_needs_a_content_type_only_from_a_web_page() -> None:
+    api = ControlPlane()
+    client = falcon.testing.TestClient(api.client.app, headers={"Host": "localhost"})
+    posts = [(path, one) for path, method, one in operations(api.get("/openapi.json")) if method == "post"]
+    for path in (re.sub("{.*?}", "a", path) for path, one in posts if "requestBody" not in one and "{" in path):
+        assert client.simulate_post(path).status_code == 404, path
+        assert client.simulate_post(path, headers={"Origin": "http://evil.example"}).status_code == 415, path
+
+
+def test_document_gives_the_types_of_query_parameters() -> None:
+    parameters = {
+        one["name"]: one for one in ControlPlane().get("/openapi.json")["paths"]["/jobs"]["get"]["parameters"]
+    }
+    assert parameters["state"]["required"] and "dead" in parameters["state"]["schema"]["enum"]
+    assert parameters["limit"]["schema"] == {"type": "integer", "minimum": 1, "maximum": 1000, "default": 100}
 
 
 def test_all_endpoints_except_probes_and_ui_require_token() -> None:

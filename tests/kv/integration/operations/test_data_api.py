@@ -6,6 +6,7 @@ import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from urllib.error import HTTPError
 
 import pytest
 import redis
@@ -154,6 +155,13 @@ def test_values_of_every_type_are_paged_completely(node: KvProcess, client: redi
     client.rpush("large", b"\xff" * 1_000_000)
     [[_, cell]] = call(node, "/keys/value", key="large")[1]["rows"]
     assert cell == {"text": r"\xff" * 2048, "is_escaped": True, "omitted_bytes": 1_000_000 - 2048}
+
+
+@pytest.mark.parametrize("number", ["0", "123456", "9" * 30, "%D9%A3", "-1"])
+def test_closing_an_unknown_client_gives_404(node: KvProcess, number: str) -> None:
+    with pytest.raises(HTTPError, match="404") as raised:
+        node.request("DELETE", f"/clients/{number}")
+    raised.value.close()
 
 
 def test_ttl_can_be_set_and_removed(node: KvProcess, client: redis.Redis) -> None:

@@ -101,7 +101,8 @@ def create_control_app(
         resp.media = describe_settings(loaded())
 
     def describe(req: falcon.Request, resp: falcon.Response) -> None:
-        resp.media = openapi.document(f"fastcore {service}: control plane", table)
+        scheme = {"type": "http", "scheme": "bearer"}
+        resp.media = openapi.document(f"fastcore {service}: control plane", table, scheme, optional=not tokens)
 
     settings = plane.settings
     console = Console(service, settings)
@@ -118,7 +119,7 @@ def create_control_app(
             "/metrics",
             "Get the metrics of all workers. The Accept header selects the format.",
             metrics,
-            OPENMETRICS,
+            f"{OPENMETRICS},text/plain",
             {"type": "string"},
         ),
         Endpoint("/status", "Get the version, uptime and state of the service.", status),

@@ -10,13 +10,14 @@ import falcon
 import msgspec
 
 from fastcore import __version__
+from fastcore_services.common.control.inputs import Parameter, read_query
 
 BODY_BYTES = 65_536
 ANY_TYPE = "*/*"
 """In `Endpoint.body_types`, accepts any Content-Type. Only an endpoint that always requires a secret may use it."""
 
 Handler = Callable[..., None]
-"""Called with the request, the response, and the path parameters as keyword arguments."""
+"""Called with the request, the response, and the path and query parameters as keyword arguments."""
 
 _PATH_PARAMETER = re.compile(r"{(\w+)}")
 # Browsers resolve the path segments "." and ".." even if they are percent-encoded, so these names need an escape.
@@ -43,9 +44,11 @@ class Endpoint:
     summary: str
     handler: Handler
     media_type: str = "application/json"
+    """The type of the response body, or several types separated by commas."""
     schema: Any = field(default_factory=lambda: {"type": "object"})
     """The schema of the response body: a JSON Schema, or a type that msgspec supports."""
     responses: dict[int, str] = field(default_factory=lambda: {200: "success"})
+    """Descriptions by status code. The first status applies unless the handler sets another."""
     errors: dict[int, str] = field(default_factory=dict)
     """Descriptions of the error responses (RFC 9457 problem details), by status code."""
     needs_token: bool = True
@@ -54,10 +57,9 @@ class Endpoint:
     """The schema of the request body, in the same form as `schema`."""
     body_types: tuple[str, ...] = (falcon.MEDIA_JSON,)
     body_bytes: int = BODY_BYTES
-    query: Mapping[str, str] = field(default_factory=dict)
-    """Query parameters by name, each with a description."""
-    headers: Mapping[str, str] = field(default_factory=dict)
-    """Optional request headers by name, each with a description."""
+    query: Mapping[str, Parameter] = field(default_factory=dict)
+    headers: Mapping[str, Parameter] = field(default_factory=dict)
+    """Request headers, which the handler must check itself."""
 
 
 class _Resource:
@@ -65,7 +67,7 @@ class _Resource:
 
     To prevent CSRF, every request that changes state must be of a kind that needs a CORS preflight. Without a token,
     any local client is authorized, including a browser. PUT and DELETE always need a preflight; POST needs one because
-    of its required media type.
+    of its required media type. If it has no body, only a request that may come from a web page needs that type.
     """
 
     def __init__(self, endpoints: Sequence[Endpoint]):
@@ -79,14 +81,21 @@ def _responder(endpoint: Endpoint) -> Handler:
     def respond(req: falcon.Request, resp: falcon.Response, **params: str) -> None:
         if endpoint.method != "GET":
             _check_body(endpoint, req)
-        decoded = {name: _ESCAPED_NAMES.get(value) or unquote(value) for name, value in params.items()}
+        decoded: dict[str, Any] = {name: _ESCAPED_NAMES.get(value) or unquote(value) for name, value in params.items()}
+        # Probes and scrapers may add parameters to a plain GET, and the real-time server's API key can be one.
+        if endpoint.query or (endpoint.method != "GET" and ANY_TYPE not in endpoint.body_types):
+            decoded |= read_query(req, endpoint.query)
+        resp.status = next(iter(endpoint.responses))
         endpoint.handler(req, resp, **decoded)
 
     return respond
 
 
 def _check_body(endpoint: Endpoint, req: falcon.Request) -> None:
-    needs_type = (endpoint.body is not None or endpoint.method == "POST") and ANY_TYPE not in endpoint.body_types
+    # Browsers send Origin with every POST. Even without it, a form has a Content-Type, and cannot carry a bearer token.
+    may_be_form = (req.content_type or req.content_length) and not (req.auth or "").lower().startswith("bearer ")
+    may_be_forged = endpoint.method == "POST" and (may_be_form or req.get_header("Origin") is not None)
+    needs_type = (endpoint.body is not None or may_be_forged) and ANY_TYPE not in endpoint.body_types
     if needs_type and (req.content_type or "").partition(";")[0].strip().lower() not in endpoint.body_types:
         raise falcon.HTTPUnsupportedMediaType(
             description=f"the request must have Content-Type: {' or '.join(endpoint.body_types)}"
@@ -120,11 +129,14 @@ def add_routes(app: "falcon.App[Any, Any]", endpoints: Sequence[Endpoint]) -> No
         app.add_route(path, _Resource(methods))
 
 
-def document(title: str, endpoints: Sequence[Endpoint]) -> dict[str, Any]:
-    """Return the OpenAPI document for `endpoints`."""
+def document(title: str, endpoints: Sequence[Endpoint], scheme: dict[str, str], *, optional: bool) -> dict[str, Any]:
+    """Return the OpenAPI document for `endpoints`. Their token has the security `scheme`, and may be `optional`."""
+    security: list[Any] = [{"token": []}, *([{}] if optional else [])]
     endpoints, components = _resolve_schemas(endpoints)
     paths = {
-        path: {endpoint.method.lower(): _operation(endpoint, single=len(methods) == 1) for endpoint in methods}
+        path: {
+            endpoint.method.lower(): _operation(endpoint, security, single=len(methods) == 1) for endpoint in methods
+        }
         for path, methods in by_path(endpoints).items()
     }
     return {
@@ -133,7 +145,7 @@ def document(title: str, endpoints: Sequence[Endpoint]) -> dict[str, Any]:
         "paths": paths,
         "components": {
             "schemas": {"Problem": PROBLEM, **components},
-            "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
+            "securitySchemes": {"token": scheme},
         },
     }
 
@@ -154,23 +166,22 @@ def _is_schema(kind: Any) -> bool:
     return kind is None or isinstance(kind, dict)
 
 
-def _operation(endpoint: Endpoint, *, single: bool) -> dict[str, Any]:
+def _operation(endpoint: Endpoint, security: list[Any], *, single: bool) -> dict[str, Any]:
     name = "_".join(re.findall(r"\w+", endpoint.path)) or "page"
-    parameters = [
-        {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
+    parameters: list[dict[str, Any]] = [
+        {"name": name, "in": "path", "required": True, "schema": {"type": "string", "minLength": 1}}
         for name in _PATH_PARAMETER.findall(endpoint.path)
     ]
-    parameters += [
-        {"name": name, "in": location, "description": text, "schema": {"type": "string"}}
-        for location, described in (("query", endpoint.query), ("header", endpoint.headers))
-        for name, text in described.items()
-    ]
-    content = {"content": {endpoint.media_type: {"schema": endpoint.schema}}}
+    for place, declared in (("query", endpoint.query), ("header", endpoint.headers)):
+        for key, (text, kind, default, required) in declared.items():
+            schema = msgspec.json.schema(kind) | ({} if default is None else {"default": default})
+            parameters.append({"name": key, "in": place, "description": text, "required": required, "schema": schema})
+    content = {"content": {kind: {"schema": endpoint.schema} for kind in endpoint.media_type.split(",")}}
     problem = {"content": {"application/problem+json": {"schema": {"$ref": "#/components/schemas/Problem"}}}}
     operation: dict[str, Any] = {
         "summary": endpoint.summary,
         "operationId": name if single else f"{endpoint.method.lower()}_{name}",
-        "security": [{"token": []}] if endpoint.needs_token else [],
+        "security": security if endpoint.needs_token else [],
         "responses": {
             **{
                 str(status): {"description": text} | ({} if status == 204 else content)

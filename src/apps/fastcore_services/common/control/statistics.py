@@ -7,7 +7,7 @@ import msgspec
 
 from fastcore_services.common.control.history import Columns, History
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.common.control.time_series import SPANS, requested_span
+from fastcore_services.common.control.time_series import SPAN, requested_span
 
 
 def statistics(columns: Columns, summary: str, history: Callable[[], History | None]) -> Endpoint:
@@ -17,22 +17,14 @@ def statistics(columns: Columns, summary: str, history: Callable[[], History | N
     started.
     """
 
-    def respond(req: falcon.Request, resp: falcon.Response) -> None:
-        reject_unknown_parameters(req, ["span"])
-        resp.media = requested_span(req, history()).to_columns(columns.names, digits=6)
+    def respond(req: falcon.Request, resp: falcon.Response, span: str) -> None:
+        resp.media = requested_span(span, history()).to_columns(columns.names, digits=6)
 
-    return Endpoint("/statistics", summary, respond, schema=series_schema(columns.names), query={"span": SPANS})
+    return Endpoint("/statistics", summary, respond, schema=series_schema(columns.names), query=SPAN)
 
 
-def series_schema(names: Collection[str]) -> type:
+def series_schema(names: Collection[str], title: str = "Lines") -> type:
     """Return the type of a /statistics response that has the columns `names`."""
     return msgspec.defstruct(
-        "Lines", [("at", list[str]), *((name, list[float | None]) for name in names)], module=__name__
+        title, [("at", list[str]), *((name, list[float | None]) for name in names)], module=__name__
     )
-
-
-def reject_unknown_parameters(req: falcon.Request, known: Collection[str]) -> None:
-    """Raise an HTTP 400 error if the request has a query parameter that is not `known`."""
-    for name in req.params:
-        if name not in known:
-            raise falcon.HTTPBadRequest(description=f"unknown query parameter {name!r}; use only {', '.join(known)}")

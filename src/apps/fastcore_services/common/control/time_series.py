@@ -7,14 +7,15 @@ from array import array
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Literal, TypeVar
 
 import falcon
 import gevent
 
+from fastcore_services.common.control.inputs import Parameter
 from fastcore_services.common.runtime import background
 
-SPANS = "5m (1-second steps), 1h (10-second steps) or 24h (5-minute steps)"
+SPAN = {"span": Parameter("5m (1-second steps), 1h (10 s) or 24h (5 min)", Literal["5m", "1h", "24h"], "5m")}
 _SPAN_SHAPES = {"5m": (1, 300), "1h": (10, 360), "24h": (300, 288)}
 WINDOW_SECONDS = 10
 """The rates and percentiles of a shorter step cover this much time. At a few events per second, they would be noise."""
@@ -121,19 +122,13 @@ class Recorder(ABC, Generic[Sample]):
                     span.append(at, *self._make_rows(previous, sample, at - since))
 
 
-def requested_span(req: falcon.Request, recorder: Recorder[Any] | None) -> TimeSeries:
-    """Return the metric history for the period in the `span` query parameter: 5m (the default), 1h or 24h.
-
-    Raises an HTTP 400 error if the parameter is invalid, or a 503 error if `recorder` is None because the service has
-    not started.
-    """
+def requested_span(span: str, recorder: Recorder[Any] | None) -> TimeSeries:
+    """Return the history for a value of SPAN. Raises HTTP 503 if there is no `recorder` before the service starts."""
     if recorder is None:
         raise falcon.HTTPServiceUnavailable(
             description="statistics are unavailable until the service has started; try again when it is ready"
         )
-    if (span := recorder.spans.get(req.get_param("span", default="5m"))) is None:
-        raise falcon.HTTPBadRequest(description=f"the query parameter span must be {SPANS}")
-    return span
+    return recorder.spans[span]
 
 
 def format_time(at: float) -> str:

@@ -28,7 +28,7 @@ WRITE_SECONDS = 75.0  # A gateway can take a minute to apply a new configuration
 CONCURRENT_MAX = 32  # The limit applies to each instance in each worker.
 
 METHODS = ("GET", "HEAD", "POST", "PUT", "DELETE")
-REQUEST_HEADERS = ("Authorization", "Content-Type", "Idempotency-Key", "If-Match")
+REQUEST_HEADERS = ("Authorization", "Content-Type", "Idempotency-Key", "If-Match", "Origin")
 # An instance may restrict a request that has passed through a proxy, so the console must not hide that it has.
 PROXY_HEADERS = ("Forwarded", "X-Forwarded-For", "X-Real-IP")
 RESPONSE_HEADERS = ("ETag", "Idempotent-Replayed", "Retry-After", "WWW-Authenticate")

@@ -11,9 +11,11 @@ from pathlib import Path
 from typing import Any, Protocol
 
 import falcon
+import msgspec
 
 from fastcore_services.common.control.app import Plane, create_control_app
 from fastcore_services.common.control.audit import AuditTrail, details
+from fastcore_services.common.control.inputs import decode_body
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.ui import pages
 from fastcore_services.gateway.config.model import Gateway
@@ -24,24 +26,18 @@ from fastcore_services.gateway.control.consumers import ConsumerService, Consume
 from fastcore_services.gateway.control.explain import explain_endpoint
 from fastcore_services.gateway.control.statistics import StatisticsService, StatisticsViews
 
-RESET_SCHEMA = {
-    "type": "object",
-    "required": ["name"],
-    "properties": {
-        "name": {"type": "string", "description": "name of the rate limit"},
-        "key": {
-            "type": "object",
-            "additionalProperties": {"type": "string"},
-            "description": "the value of each `by` component of the limit; omitted components count as absent",
-        },
-    },
-}
 
-DRAIN_SCHEMA = {
-    "type": "object",
-    "properties": {"on": {"type": "boolean", "description": "true (the default) starts draining; false stops it"}},
-    "additionalProperties": False,
-}
+class Reset(msgspec.Struct, forbid_unknown_fields=True):
+    """The name of a rate limit, and the value of each of its `by` components. Omitted components count as absent."""
+
+    name: str
+    key: dict[str, str] = {}
+
+
+class Drain(msgspec.Struct, forbid_unknown_fields=True):
+    """Starts draining, or stops it if `on` is false."""
+
+    on: bool = True
 
 
 class Service(Plane, Revoker, CacheService, ConsumerService, StatisticsService, Protocol):
@@ -132,14 +128,13 @@ class _Control:
                 "/limits/reset",
                 "Reset the usage of one key of a rate limit.",
                 self.reset_limit,
-                responses={
-                    200: "done",
+                errors={
                     400: "the key does not match the limit's `by` setting",
                     404: "no such limit",
                     503: "the data plane or Redis is unavailable",
                 },
                 method="POST",
-                body=RESET_SCHEMA,
+                body=Reset,
             ),
             *StatisticsViews(service).endpoints,
             explain_endpoint(lambda: service.settings, configuration.explain),
@@ -151,9 +146,10 @@ class _Control:
                 "/drain",
                 "Start or stop draining. While draining, /readyz fails but requests are still served.",
                 self.drain,
-                responses={200: "applied in all workers", 400: "the body is invalid"},
+                responses={200: "applied in all workers"},
+                errors={400: "the body is invalid"},
                 method="POST",
-                body=DRAIN_SCHEMA,
+                body=Drain,
             ),
             *pages.endpoints("gateway"),
         )
@@ -172,12 +168,7 @@ class _Control:
         resp.media = self._service.limits()
 
     def reset_limit(self, req: falcon.Request, resp: falcon.Response) -> None:
-        body = req.get_media()
-        name, key = (body.get("name"), body.get("key", {})) if isinstance(body, dict) else (None, None)
-        if not isinstance(name, str) or not isinstance(key, dict) or not all(isinstance(v, str) for v in key.values()):
-            raise falcon.HTTPBadRequest(
-                description='the body must have the form {"name": "per_ip", "key": {"ip": "192.0.2.7"}}'
-            )
+        name, key = msgspec.structs.astuple(decode_body(req, Reset))
         try:
             details(req).update(limit=name, key=key)
             had_usage = self._service.reset_limit(name, key)
@@ -193,9 +184,6 @@ class _Control:
         resp.media = {"name": name, "key": key, "had_usage": had_usage}
 
     def drain(self, req: falcon.Request, resp: falcon.Response) -> None:
-        body = req.get_media()
-        if not isinstance(body, dict) or set(body) - {"on"} or type(body.get("on", True)) is not bool:
-            raise falcon.HTTPBadRequest(description='the body must be {"on": true} or {"on": false}')
-        details(req).update(on=body.get("on", True))
-        self._configuration.drain(body.get("on", True))
+        details(req)["on"] = on = decode_body(req, Drain).on
+        self._configuration.drain(on)
         resp.media = {"draining": self._configuration.draining}

@@ -1,12 +1,15 @@
 """Control plane endpoints that list auth providers and revoke credentials."""
 
 from datetime import UTC, datetime
-from typing import Any, Protocol
+from typing import Annotated, Any, Protocol
 
 import falcon
+import msgspec
+from msgspec import UNSET, UnsetType
 
 from fastcore_client._shared.units import parse_duration
 from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.inputs import decode_body, one_of
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.auth.revocation_file import NotSavedError
 from fastcore_services.gateway.auth.revocations import TableBusyError, TableFullError
@@ -16,17 +19,21 @@ VALUE_LENGTH_MAX = 16_384  # Maximum length of a token, token ID or subject.
 
 REVOCATION_NOT_SHARED = f"{NOT_SHARED} (a restart before then loses it, unless `auth.revocations` is set)"
 NOT_SAVED = "enforced, but not saved, so a restart can undo it; `auth.revocations` must name a writable file"
-REVOCATION_SCHEMA = {
-    "type": "object",
-    "properties": {
-        "token": {"type": "string", "description": "the token or API key to revoke"},
-        "jti": {"type": "string", "description": "the ID of the token to revoke"},
-        "sub": {"type": "string", "description": "revoke all credentials issued to this subject so far"},
-        "provider": {"type": "string", "description": "restrict jti or sub to this provider"},
-        "for": {"type": "string", "description": "duration, such as 12h; defaults to a token's own expiry"},
-    },
-    "additionalProperties": False,
-}
+KINDS = ("token", "jti", "sub")
+Value = Annotated[str, msgspec.Meta(min_length=1, max_length=VALUE_LENGTH_MAX)]
+
+
+class Revocation(msgspec.Struct, forbid_unknown_fields=True):
+    """Revokes a `token` or API key, the token with the ID `jti`, or all credentials issued to the subject `sub` so far.
+
+    `provider` restricts `jti` or `sub`. `for` is a duration, such as 12h; the default is a token's own expiry.
+    """
+
+    token: Value | UnsetType = UNSET
+    jti: Value | UnsetType = UNSET
+    sub: Value | UnsetType = UNSET
+    provider: str | UnsetType = UNSET
+    duration: str | UnsetType = msgspec.field(default=UNSET, name="for")
 
 
 class Revoker(Sharer, Protocol):
@@ -68,7 +75,7 @@ class AuthViews:
                     202: "enforced on this gateway, but not saved or not shared yet; `detail` has the reason",
                 },
                 method="POST",
-                body=REVOCATION_SCHEMA,
+                body=Annotated[Revocation, one_of(*KINDS)],
             ),
         )
 
@@ -76,20 +83,12 @@ class AuthViews:
         resp.media = self._service.auth_providers()
 
     def revoke(self, req: falcon.Request, resp: falcon.Response) -> None:
-        document = req.get_media()
-        if not isinstance(document, dict) or not all(isinstance(value, str) for value in document.values()):
-            raise falcon.HTTPBadRequest(description="the body must be an object whose values are strings")
-        unknown = set(document) - set(REVOCATION_SCHEMA["properties"])  # type: ignore[call-overload]
-        kinds = [kind for kind in ("token", "jti", "sub") if document.get(kind)]
-        if unknown or len(kinds) != 1:
+        document = msgspec.to_builtins(decode_body(req, Revocation))
+        if len(kinds := [kind for kind in KINDS if kind in document]) != 1:
             raise falcon.HTTPBadRequest(
                 description="the body must have exactly one of token, jti, sub, and optionally `provider` and `for`"
             )
         selector = {key: document[key] for key in (*kinds, "provider") if key in document}
-        if len(selector[kinds[0]]) > VALUE_LENGTH_MAX:
-            raise falcon.HTTPBadRequest(
-                description=f"the field {kinds[0]} must have at most {VALUE_LENGTH_MAX} characters"
-            )
         # Leave the token out of the audit log, because it is a secret.
         audited = {key: value for key, value in selector.items() if key != "token"}
         details(req).update(revoked=kinds[0], **audited)

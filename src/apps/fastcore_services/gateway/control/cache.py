@@ -1,25 +1,31 @@
 """Control plane endpoints for response cache statistics and purging."""
 
-from typing import Any, Protocol
+from typing import Annotated, Any, Protocol
 
 import falcon
+import msgspec
+from msgspec import UNSET, UnsetType
 
 from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.inputs import decode_body, one_of
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.control.sharing import NOT_SHARED, Sharer, share_and_report
 
 PURGE_USAGE = "the body must have exactly one of url, prefix, tag, all, and optionally soft"
-PURGE_SCHEMA = {
-    "type": "object",
-    "properties": {
-        "url": {"type": "string", "description": "purge all variants of this URL: https://example.com/a?b"},
-        "prefix": {"type": "string", "description": "purge all URLs with this prefix, which must end with /"},
-        "tag": {"type": "string", "description": "purge all responses with this tag in their Cache-Tag header"},
-        "all": {"type": "boolean", "description": "purge the whole cache"},
-        "soft": {"type": "boolean", "description": "mark the entries as stale instead of removing them"},
-    },
-    "additionalProperties": False,
-}
+Text = Annotated[str, msgspec.Meta(min_length=1)]
+
+
+class Purge(msgspec.Struct, forbid_unknown_fields=True):
+    """Selects all variants of a `url`, the URLs under a `prefix` that ends with /, a `tag` of Cache-Tag, or `all`.
+
+    `soft` marks the entries as stale instead of removing them.
+    """
+
+    url: Text | UnsetType = UNSET
+    prefix: Text | UnsetType = UNSET
+    tag: Text | UnsetType = UNSET
+    all: Annotated[bool, msgspec.Meta(extra_json_schema={"const": True})] | UnsetType = UNSET
+    soft: bool = False
 
 
 class CacheService(Sharer, Protocol):
@@ -54,7 +60,7 @@ class CacheViews:
                 self.purge,
                 responses={200: "purged", 202: NOT_SHARED},
                 method="POST",
-                body=PURGE_SCHEMA,
+                body=Annotated[Purge, one_of("url", "prefix", "tag", "all")],
             ),
         )
 
@@ -62,18 +68,11 @@ class CacheViews:
         resp.media = self._service.cache_statistics() or {"enabled": False}
 
     def purge(self, req: falcon.Request, resp: falcon.Response) -> None:
-        document = req.get_media()
-        if not isinstance(document, dict) or set(document) - set(PURGE_SCHEMA["properties"]):  # type: ignore[call-overload]
-            raise falcon.HTTPBadRequest(description=PURGE_USAGE)
-        soft = document.pop("soft", False)
+        document = msgspec.to_builtins(decode_body(req, Purge))
+        soft = document.pop("soft")
         kinds = [kind for kind, value in document.items() if value]
         selector = {kind: document[kind] for kind in kinds if kind != "all"}
-        if (
-            len(kinds) != 1
-            or not all(isinstance(value, str) for value in selector.values())
-            or not isinstance(soft, bool)
-            or not isinstance(document.get("all", False), bool)
-        ):
+        if len(kinds) != 1:
             raise falcon.HTTPBadRequest(description=PURGE_USAGE)
         details(req).update(selector or {"all": True}, soft=soft)
         try:

@@ -6,27 +6,24 @@ from collections.abc import Callable, Sequence
 from typing import Any, Protocol, TypeVar
 
 import falcon
+import msgspec
 
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.yaml_source import Bounds
 from fastcore_services.common.control.audit import details, forwarded_for
+from fastcore_services.common.control.inputs import Parameter, decode_body, read_body
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.explain.request import Request
 from fastcore_services.gateway.reload.history import ConfigConflictError, Entry, NeedsReloadError, TokenRequiredError
 
 YAML_TYPES = ("application/yaml", "application/x-yaml", "text/yaml", falcon.MEDIA_JSON)
-ROLLBACK_SCHEMA = {
-    "type": "object",
-    "required": ["number"],
-    "properties": {
-        "number": {"type": "integer", "description": "number of the configuration to restore"},
-        "save": {"type": "boolean", "description": "also write it to the config file (default: true)"},
-    },
-    "additionalProperties": False,
-}
+SAVE = {"save": Parameter("false leaves the config file unchanged, so the change lasts until a restart", bool, True)}
+NOT_FOUND = {404: "the configuration is not in the history"}
 CHANGE_RESPONSES = {
     200: "active in all workers",
     202: "not yet active in all workers, so the outcome is unknown; see /config/history",
+}
+CHANGE_ERRORS = {
     403: "no control_token is set",
     409: "the change needs new workers, but is not saved to a file or the master cannot be signalled",
     412: "If-Match does not match the active configuration",
@@ -34,6 +31,13 @@ CHANGE_RESPONSES = {
 }
 
 T = TypeVar("T")
+
+
+class Rollback(msgspec.Struct, forbid_unknown_fields=True):
+    """The number of the configuration to restore, and whether to write it to the config file too."""
+
+    number: int
+    save: bool = True
 
 
 class Configuration(Protocol):
@@ -65,8 +69,9 @@ class ConfigViews:
                 "Show the active settings and their sources, with secrets masked. The ETag is the configuration "
                 "number. To edit the settings, use /config/source.",
                 self.show,
-                query={"number": "number of an earlier configuration to show"},
-                responses={200: "settings by dotted path", 404: "the configuration is not in the history"},
+                query={"number": Parameter("number of an earlier configuration to show", int)},
+                responses={200: "settings by dotted path"},
+                errors=NOT_FOUND,
             ),
             Endpoint(
                 "/config",
@@ -76,8 +81,9 @@ class ConfigViews:
                 body={"type": "object", "description": "a settings file, as YAML or as JSON"},
                 body_types=YAML_TYPES,
                 body_bytes=Bounds().file_bytes,
-                query={"save": "false leaves the config file unchanged, so the change lasts only until a restart"},
+                query=SAVE,
                 responses=CHANGE_RESPONSES,
+                errors=CHANGE_ERRORS,
             ),
             Endpoint(
                 "/config/source",
@@ -95,24 +101,26 @@ class ConfigViews:
                 "Show the settings that differ between two configurations, with secrets masked.",
                 self.compare,
                 query={
-                    "from": "configuration number (default: the one before `to`)",
-                    "to": "configuration number (default: the active one)",
+                    "from": Parameter("configuration number (default: the one before `to`)", int),
+                    "to": Parameter("configuration number (default: the active one)", int),
                 },
-                responses={200: "differences by dotted path", 404: "the configuration is not in the history"},
+                responses={200: "differences by dotted path"},
+                errors=NOT_FOUND,
             ),
             Endpoint(
                 "/config/rollback",
                 "Roll back to an earlier configuration.",
                 self.roll_back,
                 method="POST",
-                body=ROLLBACK_SCHEMA,
-                query={"save": "false leaves the config file unchanged"},
-                responses={**CHANGE_RESPONSES, 404: "the configuration is not in the history"},
+                body=Rollback,
+                query=SAVE,
+                responses=CHANGE_RESPONSES,
+                errors=CHANGE_ERRORS | NOT_FOUND,
             ),
         )
 
-    def show(self, req: falcon.Request, resp: falcon.Response) -> None:
-        number = req.get_param_as_int("number", default=self._configuration.number)
+    def show(self, req: falcon.Request, resp: falcon.Response, number: int | None) -> None:
+        number = self._configuration.number if number is None else number
         resp.media = _with_http_errors(lambda: self._configuration.describe(number))
         resp.etag = str(number)
 
@@ -138,36 +146,26 @@ class ConfigViews:
             ],
         }
 
-    def compare(self, req: falcon.Request, resp: falcon.Response) -> None:
-        after = req.get_param_as_int("to", default=self._configuration.number)
+    def compare(self, req: falcon.Request, resp: falcon.Response, to: int | None, **query: Any) -> None:
+        after = self._configuration.number if to is None else to
         numbers = [entry.number for entry in self._configuration.entries() if entry.number < after]
-        before = req.get_param_as_int("from", default=numbers[-1] if numbers else after)
+        before = max(numbers, default=after) if query["from"] is None else query["from"]
         resp.media = {
             "from": before,
             "to": after,
             "settings": _with_http_errors(lambda: self._configuration.compare(before, after)),
         }
 
-    def put(self, req: falcon.Request, resp: falcon.Response) -> None:
-        try:
-            text = req.bounded_stream.read(Bounds().file_bytes + 1).decode()
-        except UnicodeDecodeError as error:
-            raise falcon.HTTPBadRequest(description=f"the body is not UTF-8 at byte {error.start}") from None
-        save = req.get_param_as_bool("save", default=True)
+    def put(self, req: falcon.Request, resp: falcon.Response, save: bool) -> None:
+        text = read_body(req).decode()
         by = _author(req)
         expect = _expected_number(req)
         details(req).update(save=save, before=self._configuration.number)
         _respond_to_change(req, resp, lambda: self._configuration.put(text, by=by, save=save, expect=expect))
 
-    def roll_back(self, req: falcon.Request, resp: falcon.Response) -> None:
-        body = req.get_media()
-        number, save = (body.get("number"), body.get("save", True)) if isinstance(body, dict) else (None, None)
-        if type(number) is not int or type(save) is not bool or set(body) - {"number", "save"}:
-            raise falcon.HTTPBadRequest(
-                description='the body must have the form {"number": 12}, where 12 is the configuration to restore'
-            )
-        by = _author(req)
-        save = req.get_param_as_bool("save", default=True) and save
+    def roll_back(self, req: falcon.Request, resp: falcon.Response, save: bool) -> None:
+        body, by = decode_body(req, Rollback), _author(req)
+        number, save = body.number, body.save and save
         expect = _expected_number(req)
         details(req).update(to=number, save=save, before=self._configuration.number)
         _respond_to_change(req, resp, lambda: self._configuration.roll_back(number, by=by, save=save, expect=expect))

@@ -3,12 +3,12 @@
 from collections.abc import Callable
 from functools import partial
 from typing import Annotated, Any, Protocol, TypeVar
-from urllib.parse import urlencode
 
 import falcon
 import msgspec
 
 from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.inputs import Parameter, decode_body, link_next_page, paging
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.consumers import operations
@@ -20,11 +20,7 @@ from fastcore_services.gateway.control.sharing import Sharer, share_and_report
 T = TypeVar("T")
 Batch = Annotated[list[NewConsumer], msgspec.Meta(max_length=BATCH_MAX)]
 
-SEARCH = {
-    "search": "part of a name, or a plan or group",
-    "after": "the last name of the previous page; the Link header has the URL of the next page",
-    "limit": f"consumers per page, at most {BATCH_MAX}; the default is 100",
-}
+SEARCH = {"search": Parameter("part of a name, or a plan or group", str, ""), **paging(BATCH_MAX)}
 NOT_SHARED = "saved and applied on this gateway, but not shared yet; `detail` has the reason"
 ERRORS = {400: "a field is invalid", 404: "no such consumer or key", 409: "the name or key exists already"}
 
@@ -59,7 +55,7 @@ class ConsumerViews:
                 method="PUT",
                 body=Batch,
                 body_bytes=8 << 20,
-                query={"dry_run": "true only checks the request"},
+                query={"dry_run": Parameter("true only checks the request", bool, False)},
             ),
             Endpoint(one, "Show a consumer.", self.show, errors={404: ERRORS[404]}),
             changing(one, "Change a consumer.", self.change, method="PUT", body=ConsumerChange),
@@ -71,45 +67,40 @@ class ConsumerViews:
     def plans(self, req: falcon.Request, resp: falcon.Response) -> None:
         resp.media = list(self._service.settings.plans)
 
-    def search(self, req: falcon.Request, resp: falcon.Response) -> None:
-        text, after = req.get_param("search", default=""), req.get_param("after", default="")
-        limit = req.get_param_as_int("limit", min_value=1, max_value=BATCH_MAX, default=100)
-        page = self._run(lambda db: [operations.describe(db, each) for each in db.search(text, after, limit + 1)])
+    def search(self, req: falcon.Request, resp: falcon.Response, search: str, limit: int, after: str | None) -> None:
+        page = self._run(lambda db: [operations.describe(db, one) for one in db.search(search, after or "", limit + 1)])
         resp.media = page[:limit]
         if page[limit:]:
-            following = urlencode({"search": text, "limit": limit, "after": page[limit - 1]["name"]})
-            resp.append_link(f"/consumers?{following}", "next")
+            link_next_page(req, resp, after=page[limit - 1]["name"])
 
     def show(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         resp.media = self._run(lambda db: operations.describe(db, operations.find(db, name)))
 
     def create(self, req: falcon.Request, resp: falcon.Response) -> None:
-        given, plans = _body(req, NewConsumer), self._service.settings.plans
-        resp.status = falcon.HTTP_201
+        given, plans = decode_body(req, NewConsumer), self._service.settings.plans
         details(req)["consumer"] = given.name
         self._write(req, resp, lambda db: operations.save(db, given, plans, "$", merge=False))
 
-    def load(self, req: falcon.Request, resp: falcon.Response) -> None:
-        batch: list[NewConsumer] = _body(req, Batch)
+    def load(self, req: falcon.Request, resp: falcon.Response, dry_run: bool) -> None:
+        batch: list[NewConsumer] = decode_body(req, Batch)
         save = partial(operations.save, plans=self._service.settings.plans, merge=True)
-        is_dry = req.get_param_as_bool("dry_run", default=False)
-        details(req).update({"dry_run": True} if is_dry else {"consumers": [given.name for given in batch]})
+        details(req).update({"dry_run": True} if dry_run else {"consumers": [given.name for given in batch]})
 
         def save_all(db: Database) -> dict[str, Any]:
             saved = [save(db, given, at=f"$[{index}]") for index, given in enumerate(batch)]
-            return {"consumers": [] if is_dry else saved}
+            return {"consumers": [] if dry_run else saved}
 
-        self._write(req, resp, save_all, commit=not is_dry)
+        self._write(req, resp, save_all, commit=not dry_run)
 
     def change(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
-        edit = partial(operations.change, given=_body(req, ConsumerChange), plans=self._service.settings.plans)
+        edit = partial(operations.change, given=decode_body(req, ConsumerChange), plans=self._service.settings.plans)
         self._write(req, resp, lambda db: operations.describe(db, edit(db, operations.find(db, name))))
 
     def delete(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         self._write(req, resp, lambda db: operations.delete(db, name))
 
     def add_key(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
-        given, resp.status = _body(req, NewKey), falcon.HTTP_201
+        given = decode_body(req, NewKey)
         self._write(req, resp, lambda db: operations.add_key(db, operations.find(db, name).id, given))
 
     def revoke_key(self, req: falcon.Request, resp: falcon.Response, name: str, key_id: str) -> None:
@@ -152,10 +143,3 @@ class ConsumerViews:
         if (store := self._service.consumers()) is None:
             raise falcon.HTTPConflict(description="consumers require an auth provider with `api_keys.consumers: true`")
         return store
-
-
-def _body(req: falcon.Request, kind: type[T]) -> T:
-    try:
-        return msgspec.convert(req.get_media(), kind)
-    except msgspec.ValidationError as error:
-        raise falcon.HTTPBadRequest(description=str(error)) from None

@@ -8,7 +8,8 @@ import falcon
 import msgspec
 
 from fastcore_services.common.config.base import field_token
-from fastcore_services.common.control.openapi import BODY_BYTES, Endpoint
+from fastcore_services.common.control.inputs import decode_body
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.explain.request import Request, build_request, parse_header, parse_url
 
@@ -27,8 +28,8 @@ def explain_endpoint(settings: Callable[[], Gateway], explain: Callable[[Request
     """Return the /explain endpoint. It uses POST, because the request's URL and headers may contain credentials."""
 
     def respond(req: falcon.Request, resp: falcon.Response) -> None:
+        body = decode_body(req, ExplainedRequest)
         try:
-            body = msgspec.json.decode(req.bounded_stream.read(BODY_BYTES), type=ExplainedRequest)
             request = build_request(
                 settings(),
                 field_token(body.method),
@@ -37,7 +38,7 @@ def explain_endpoint(settings: Callable[[], Gateway], explain: Callable[[Request
                 None if body.client is None else ip_address(body.client),
                 body.listener,
             )
-        except (msgspec.DecodeError, ValueError) as error:
+        except ValueError as error:
             raise falcon.HTTPBadRequest(description=f"cannot explain the request: {error}") from None
         try:
             resp.media = explain(request)

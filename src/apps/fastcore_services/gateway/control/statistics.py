@@ -3,14 +3,15 @@
 import math
 from collections.abc import Iterator
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, Literal, Protocol
 
 import falcon
 import msgspec
 
+from fastcore_services.common.control.inputs import Parameter, integer
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.common.control.statistics import reject_unknown_parameters, series_schema
-from fastcore_services.common.control.time_series import SPANS, requested_span
+from fastcore_services.common.control.statistics import series_schema
+from fastcore_services.common.control.time_series import SPAN, requested_span
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.route_table import route_name
@@ -23,13 +24,13 @@ DIGITS = 6
 KINDS: dict[Kind, str] = {"failed": "failed with a server error", "slow": "took at least 500 ms"}
 PATH_KEYS = ("path", "exact", "template", "regex")
 PAGE_SIZE, PAGE_SIZE_MAX = 50, 200
-SERIES_QUERY = {"span": SPANS, "route": "the name of a route (default: all requests)"}
+SERIES_QUERY = SPAN | {"route": Parameter("the name of a route (default: all requests)")}
 ROUTES_QUERY = {
-    "name": "only the route with this name",
-    "search": "only routes whose name, host, path, upstream or rate limit contains this text, ignoring case",
-    "sort": f"sort by this total, largest first: {', '.join(COLUMNS)} (default: the order of the config file)",
-    "offset": "the number of routes to skip",
-    "limit": f"the maximum number of routes, from 0 to {PAGE_SIZE_MAX} (default: {PAGE_SIZE})",
+    "name": Parameter("only the route with this name"),
+    "search": Parameter("text in the name, host, path, upstream or rate limit of a route, ignoring case", str, ""),
+    "sort": Parameter(f"sort by this total, largest first: {', '.join(COLUMNS)}", Literal[COLUMNS]),
+    "offset": Parameter("the number of routes to skip", integer(0), 0),
+    "limit": Parameter("the maximum number of routes", integer(0, PAGE_SIZE_MAX), PAGE_SIZE),
 }
 
 
@@ -87,24 +88,18 @@ class StatisticsViews:
         found = self._service.recent_requests(kind)
         resp.media = [msgspec.to_builtins(one) | ({"path": "***"} if one.route in hidden else {}) for one in found]
 
-    def series(self, req: falcon.Request, resp: falcon.Response) -> None:
-        reject_unknown_parameters(req, SERIES_QUERY)
+    def series(self, req: falcon.Request, resp: falcon.Response, span: str, route: str | None) -> None:
         history = self._service.history
-        span, label, unknown = requested_span(req, history), None, set[str]()
-        if (name := req.get_param("route")) is not None:
+        series, label, unknown = requested_span(span, history), None, set[str]()
+        if route is not None:
             settings = self._service.settings
-            route = settings.routes[_find_route(settings, name)]
-            unknown = self._unknown_columns(settings, name, route, history.counts.read())
-            label = history.counts.id_of(name) or ""  # No step has the empty label, so the route appears idle.
-        columns = span.to_columns(COLUMNS, DIGITS, label)
+            found = settings.routes[_find_route(settings, route)]
+            unknown = self._unknown_columns(settings, route, found, history.counts.read())
+            label = history.counts.id_of(route) or ""  # No step has the empty label, so the route appears idle.
+        columns = series.to_columns(COLUMNS, DIGITS, label)
         resp.media = columns | {column: [None] * len(columns["at"]) for column in unknown}
 
-    def routes(self, req: falcon.Request, resp: falcon.Response) -> None:
-        reject_unknown_parameters(req, ROUTES_QUERY)
-        offset = req.get_param_as_int("offset", min_value=0, default=0)
-        limit = req.get_param_as_int("limit", min_value=0, max_value=PAGE_SIZE_MAX, default=PAGE_SIZE)
-        if (sort := req.get_param("sort")) not in (None, *COLUMNS):
-            raise falcon.HTTPBadRequest(description=f"the query parameter sort must be one of {', '.join(COLUMNS)}")
+    def routes(self, req: falcon.Request, resp: falcon.Response, offset: int, limit: int, **query: Any) -> None:
         settings, history = self._service.settings, self._service.history
         counts, latest = history.counts.read(), history.latest()
 
@@ -125,10 +120,10 @@ class StatisticsViews:
                 "rates": None if "requests" in unknown else rates | unknown,
             }
 
-        found = list(_search(settings, req.get_param("search", default="").lower()))
-        if (wanted := req.get_param("name")) is not None:
+        found = list(_search(settings, query["search"].lower()))
+        if (wanted := query["name"]) is not None:
             found = list({_find_route(settings, wanted)}.intersection(found))
-        if sort is not None:
+        if (sort := query["sort"]) is not None:
             keys = {}
             for index in found:
                 if (values := counts.get(route_name(index, settings.routes[index]))) is not None:

@@ -4,9 +4,9 @@ import time
 
 import falcon
 import gevent
-import msgspec
 from msgspec import Struct
 
+from fastcore_services.common.control.inputs import decode_body, read_body
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.kv.cluster.bootstrap import BootstrapError, PeersMissingError
 from fastcore_services.kv.cluster.metadata.commands import Command, Drain, Fail, Remove, Replicate, Resume
@@ -94,7 +94,7 @@ class ClusterViews:
     def _change(self, path: str, summary: str, kind: type[Drain | Resume | Fail | Remove]) -> Endpoint:
         def handle(req: falcon.Request, resp: falcon.Response, node: str) -> None:
             known = self._runtime().agent.cluster
-            if not node.isdecimal() or known is None or int(node) not in known.nodes:
+            if known is None or node not in map(str, known.nodes):
                 raise falcon.HTTPNotFound(description=f"there is no node {node} in the cluster")
             if kind is Remove:
                 self._check_empty(int(node))
@@ -130,17 +130,10 @@ class ClusterViews:
             raise falcon.HTTPConflict(description=str(error)) from None
 
     def _replicate(self, req: falcon.Request, resp: falcon.Response) -> None:
-        try:
-            body = msgspec.json.decode(req.bounded_stream.read(), type=ReplicaCount)
-        except msgspec.DecodeError as error:
-            raise falcon.HTTPBadRequest(description=str(error)) from None
-        self._submit(resp, Replicate(body.replicas))
+        self._submit(resp, Replicate(decode_body(req, ReplicaCount).replicas))
 
     def _start_checksums(self, req: falcon.Request, resp: falcon.Response) -> None:
-        try:
-            groups = msgspec.json.decode(req.bounded_stream.read() or b"{}", type=ChecksumGroups).groups
-        except msgspec.DecodeError as error:
-            raise falcon.HTTPBadRequest(description=str(error)) from None
+        groups = decode_body(req, ChecksumGroups).groups if read_body(req) else None
         agent = self._runtime().agent
         if agent.cluster is None or agent.membership_error():
             raise falcon.HTTPServiceUnavailable(description=agent.membership_error())

@@ -1,5 +1,6 @@
 """The endpoints for this node's diagnostics, slow log and clients."""
 
+import re
 from datetime import UTC, datetime
 from typing import Any
 
@@ -109,9 +110,8 @@ class NodeViews:
         send_json(resp, clients[:RESULTS_MAX])
 
     def _close(self, req: falcon.Request, resp: falcon.Response, client: str) -> None:
-        if not client.isdecimal() or not self._execute("CLIENT", "KILL", "ID", client):
+        if not re.fullmatch("[1-9][0-9]{0,17}", client) or not self._execute("CLIENT", "KILL", "ID", client):
             raise falcon.HTTPNotFound(description=f"no client with ID {client} is connected to this node")
-        resp.status = falcon.HTTP_204
 
     def _execute(self, *command: str | int) -> Any:
         try:

@@ -11,6 +11,7 @@ import falcon
 
 from fastcore_services.common.config.credentials import accepted_values, is_accepted
 from fastcore_services.common.control import openapi, problems
+from fastcore_services.common.control.inputs import Parameter
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.realtime.api.documents import Documents
@@ -67,7 +68,7 @@ def _endpoints(methods: Methods, tracer: ApiTracer, limits: dict[str, int]) -> l
             body_types=(falcon.MEDIA_JSON, openapi.ANY_TYPE),  # Centrifugo's curl examples send no JSON type.
             body_bytes=limits.get(name, BODY_BYTES),
             responses={200: "`result`, or `error` with `code` and `message`"},
-            headers={"X-Centrifugo-Error-Mode": "`transport` reports errors with an HTTP status"},
+            headers={"X-Centrifugo-Error-Mode": Parameter("`transport` reports errors with an HTTP status")},
             errors={401: "X-API-Key is missing or wrong"},
         )
         for name, method in methods.table.items()
@@ -84,7 +85,8 @@ def _endpoints(methods: Methods, tracer: ApiTracer, limits: dict[str, int]) -> l
     )
 
     def describe(req: falcon.Request, resp: falcon.Response) -> None:
-        resp.media = openapi.document("fastcore realtime: server API", endpoints)
+        scheme = {"type": "apiKey", "in": "header", "name": "X-API-Key"}
+        resp.media = openapi.document("fastcore realtime: server API", endpoints, scheme, optional=False)
 
     endpoints.append(Endpoint(OPENAPI_PATH, "Return this OpenAPI document.", describe))
     return endpoints

@@ -1,6 +1,6 @@
 """Admin endpoints that list and inspect channels and publish test messages."""
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import falcon
 import msgspec
@@ -8,8 +8,9 @@ from msgspec import Struct
 
 from fastcore_services.common.config import masking
 from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.inputs import Parameter, link_next_page
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.realtime.control.queries import PAGING, Workers, check_query_params, link_next, page_limit
+from fastcore_services.realtime.control.queries import PAGING, Workers
 from fastcore_services.realtime.core.claims import validate_json
 from fastcore_services.realtime.core.codes import CommandError
 from fastcore_services.realtime.core.publications import Entry
@@ -18,7 +19,7 @@ from fastcore_services.realtime.engine.base import Publication
 
 PUBLICATIONS_MAX = 20  # Maximum number of recent publications in a channel's details.
 PRESENCE_MAX = 100  # Maximum number of presence entries in a channel's details.
-SORT_ORDERS = ("name", "clients", "rate")
+Order = Literal["name", "clients", "rate"]
 
 
 class Channel(Struct, kw_only=True):
@@ -58,8 +59,10 @@ class ChannelViews:
                 self.list_channels,
                 schema=list[Channel],
                 query={
-                    "text": "Return only channels whose name contains this text",
-                    "order": "Sort by `name`, or in descending order by `clients` or `rate` (first page only)",
+                    "text": Parameter("Return only channels whose name contains this text", str, ""),
+                    "order": Parameter(
+                        "Sort by name, or descending by clients or rate (first page only)", Order, "name"
+                    ),
                     **PAGING,
                 },
             ),
@@ -81,19 +84,16 @@ class ChannelViews:
             ),
         )
 
-    def list_channels(self, req: falcon.Request, resp: falcon.Response) -> None:
-        check_query_params(req, "text", "order", "limit", "after")
-        limit, order = page_limit(req), req.get_param("order", default="name")
-        if order not in SORT_ORDERS:
-            raise falcon.HTTPBadRequest(description=f"order must be one of {', '.join(SORT_ORDERS)}, not {order!r}")
-        text, after = req.get_param("text", default=""), req.get_param("after", default="")
-        replies = self._workers.query("list_channels", text=text, order=order, after=after, limit=limit)
+    def list_channels(
+        self, req: falcon.Request, resp: falcon.Response, text: str, order: Order, limit: int, after: str | None
+    ) -> None:
+        replies = self._workers.query("list_channels", text=text, order=order, after=after or "", limit=limit)
         names = sorted({name for names in replies for name in names})
         channels = self._summaries(names[:limit] if order == "name" else names)
         if order != "name":
             channels.sort(key=lambda channel: getattr(channel, order), reverse=True)
         elif len(names) >= limit:
-            link_next(req, resp, names[limit - 1])
+            link_next_page(req, resp, after=names[limit - 1])
         resp.media = msgspec.to_builtins(channels[:limit])
 
     def _summaries(self, names: list[str]) -> list[Channel]:

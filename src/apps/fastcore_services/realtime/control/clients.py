@@ -6,8 +6,9 @@ import falcon
 from msgspec import Struct
 
 from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.inputs import Parameter, integer, link_next_page
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.realtime.control.queries import PAGING, Workers, check_query_params, link_next, page_limit
+from fastcore_services.realtime.control.queries import PAGING, Workers
 from fastcore_services.realtime.core.codes import FORCE_DISCONNECT
 
 
@@ -62,9 +63,12 @@ class ClientViews:
         self._workers = workers
         not_found = {404: "Client not found"}
         close_params = {
-            "code": f"Close code (default {FORCE_DISCONNECT.code}). Clients reconnect after 3000 to 3499, but not "
-            "after 3500 to 3999",
-            "reason": f"Close reason (default: {FORCE_DISCONNECT.reason})",
+            "code": Parameter(
+                "Clients reconnect after 3000 to 3499, but not after 3500 to 3999",
+                integer(3000, 4999),
+                FORCE_DISCONNECT.code,
+            ),
+            "reason": Parameter("Close reason, of at most 123 bytes", str, FORCE_DISCONNECT.reason),
         }
         disconnected = {200: "The number of disconnected clients"}
         self.endpoints = (
@@ -74,8 +78,8 @@ class ClientViews:
                 self.list_clients,
                 schema=list[Client],
                 query={
-                    "user": "Return only this user's clients; an empty value selects anonymous clients",
-                    "slow": "If true, return only clients that read too slowly to keep up",
+                    "user": Parameter("Return only this user's clients; an empty value selects anonymous clients"),
+                    "slow": Parameter("If true, return only clients that read too slowly to keep up", bool, False),
                     **PAGING,
                 },
             ),
@@ -101,20 +105,14 @@ class ClientViews:
             ),
         )
 
-    def list_clients(self, req: falcon.Request, resp: falcon.Response) -> None:
-        check_query_params(req, "user", "slow", "limit", "after")
-        limit = page_limit(req)
-        replies = self._workers.query(
-            "list_clients",
-            user=req.get_param("user"),
-            slow=bool(req.get_param_as_bool("slow")),
-            after=req.get_param("after", default=""),
-            limit=limit,
-        )
+    def list_clients(
+        self, req: falcon.Request, resp: falcon.Response, limit: int, after: str | None, **filters: Any
+    ) -> None:
+        replies = self._workers.query("list_clients", after=after or "", limit=limit, **filters)
         found = sorted((client for clients in replies for client in clients), key=lambda client: client["client"])
         resp.media = found[:limit]
         if len(found) >= limit:
-            link_next(req, resp, found[limit - 1]["client"])
+            link_next_page(req, resp, after=found[limit - 1]["client"])
 
     def show(self, req: falcon.Request, resp: falcon.Response, client: str) -> None:
         replies = self._workers.query("describe_client", client=client)
@@ -125,17 +123,14 @@ class ClientViews:
             subscription["server_side"] = subscription.pop("given")
         resp.media = replies[0]
 
-    def disconnect(self, req: falcon.Request, resp: falcon.Response, client: str) -> None:
-        if not self._disconnect(req, resp, client=client, user=None):
+    def disconnect(self, req: falcon.Request, resp: falcon.Response, client: str, **close: Any) -> None:
+        if not self._disconnect(req, resp, client=client, user=None, **close):
             raise falcon.HTTPNotFound(description=f"client {client!r} is not connected")
 
-    def disconnect_user(self, req: falcon.Request, resp: falcon.Response, user: str) -> None:
-        self._disconnect(req, resp, client=None, user=user)
+    def disconnect_user(self, req: falcon.Request, resp: falcon.Response, user: str, **close: Any) -> None:
+        self._disconnect(req, resp, client=None, user=user, **close)
 
-    def _disconnect(self, req: falcon.Request, resp: falcon.Response, **selector: Any) -> int:
-        check_query_params(req, "code", "reason")
-        code = req.get_param_as_int("code", min_value=3000, max_value=4999, default=FORCE_DISCONNECT.code)
-        reason = req.get_param("reason", default=FORCE_DISCONNECT.reason)
+    def _disconnect(self, req: falcon.Request, resp: falcon.Response, code: int, reason: str, **selector: Any) -> int:
         if len(reason.encode()) > 123:  # The payload limit of a Close frame, less the code (RFC 6455, section 5.5).
             raise falcon.HTTPBadRequest(description="reason must be at most 123 bytes long to fit into a Close frame")
         number = sum(self._workers.query("dismiss", code=code, reason=reason, **selector))

@@ -3,9 +3,12 @@
 import falcon
 from msgspec import UNSET, Struct, UnsetType
 
+from fastcore_services.common.control.inputs import (
+    decode_body,
+)
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.job_schemas import JobRequest, check_job_request
-from fastcore_services.tasks.control.store_access import StoreAccess, decode_body, require_found
+from fastcore_services.tasks.control.store_access import StoreAccess, require_found
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.data.extension_commands import Batch, new_group
 from fastcore_services.tasks.data.protocol import BadRequestError

@@ -10,7 +10,7 @@ import functools
 import hashlib
 import math
 import re
-from typing import Any
+from typing import Annotated, Any
 from uuid import UUID
 
 import falcon
@@ -18,8 +18,9 @@ import msgspec
 from msgspec import Raw, Struct
 
 from fastcore_client.job import new_jid
+from fastcore_services.common.control.inputs import Parameter, read_body
 from fastcore_services.common.control.openapi import Endpoint, Handler
-from fastcore_services.tasks.control.store_access import StoreAccess, read_body
+from fastcore_services.tasks.control.store_access import StoreAccess
 from fastcore_services.tasks.core.job import to_json
 
 HEADER = "Idempotency-Key"
@@ -28,6 +29,10 @@ TTL_MS = 86_400_000  # How long a key and its response are kept.
 
 # Matches an Idempotency-Key value: a quoted string (RFC 8941) or unquoted text.
 _KEY = re.compile(r'"([ -~]{1,255})"|([!#-~][ -~]{0,254})')
+_PARAMETER = Parameter(
+    "A unique value. A retry with the same one gets the first response and changes nothing.",
+    Annotated[str, msgspec.Meta(pattern=f"^(?:{_KEY.pattern})$")],
+)
 _members = msgspec.json.Decoder(dict[str, Raw]).decode
 
 
@@ -65,7 +70,7 @@ class Idempotency:
         return dataclasses.replace(
             endpoint,
             handler=functools.partial(self._handle, endpoint.handler),
-            headers={HEADER: "A unique value. A retry with the same one gets the first response and changes nothing."},
+            headers={HEADER: _PARAMETER},
             errors={
                 **endpoint.errors,
                 409: "; or ".join(filter(None, (endpoint.errors.get(409), in_progress))),

@@ -10,6 +10,7 @@ import msgspec
 from msgspec import Struct
 
 from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.inputs import decode_body
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.job_schemas import describe_deferral
 from fastcore_services.tasks.control.jobs import build_filter, read_page
@@ -17,7 +18,6 @@ from fastcore_services.tasks.control.store_access import (
     INVALID_CURSOR,
     TIME_BUDGET_SECONDS,
     StoreAccess,
-    decode_body,
     require_found,
     time_slices,
 )
@@ -106,8 +106,8 @@ class JobActionViews:
         )
 
     def discard(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
-        is_deleted = self._change(jid, lambda store, now: store.discard(jid, now), or_cancel=True)
-        resp.status = falcon.HTTP_204 if is_deleted else falcon.HTTP_202
+        if not self._change(jid, lambda store, now: store.discard(jid, now), or_cancel=True):
+            resp.status, resp.media = falcon.HTTP_202, NewState(jid, "leased")
 
     def retry(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
         if not self._change(jid, lambda store, now: store.requeue(jid, now)):

@@ -11,6 +11,7 @@ import falcon
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
+from fastcore_services.common.control.inputs import Parameter, paging
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.job_schemas import (
     ARGS_PREVIEW_CHARS,
@@ -22,11 +23,7 @@ from fastcore_services.tasks.control.job_schemas import (
 )
 from fastcore_services.tasks.control.jobs import FILTERS, JOBS_MAX, build_filter
 from fastcore_services.tasks.control.store_access import (
-    INVALID_CURSOR,
     StoreAccess,
-    check_parameters,
-    link_next_page,
-    time_slices,
 )
 from fastcore_services.tasks.core.finished import FinishedJob, Outcome
 from fastcore_services.tasks.core.timestamps import format_time, parse_time
@@ -62,19 +59,14 @@ class JobHistoryViews:
 
     def __init__(self, access: StoreAccess):
         self._access = access
-        self._parameters = {
-            "outcome": f"filter by outcome: {', '.join(OUTCOMES)}",
-            **FILTERS,
-            "limit": f"page size (default 100, maximum {JOBS_MAX})",
-            "after": "cursor from the Link header of the previous response",
-        }
+        outcome = Parameter(f"filter by outcome: {', '.join(OUTCOMES)}", Outcome)
         self.endpoints = (
             Endpoint(
                 "/history",
                 "List recently finished jobs, newest first. The Link header points to the next page.",
                 self.list_all,
                 schema=list[FinishedSummary],
-                query=self._parameters,
+                query={"outcome": outcome, **FILTERS, **paging(JOBS_MAX)},
             ),
             Endpoint(
                 "/history/{jid}",
@@ -85,28 +77,20 @@ class JobHistoryViews:
             ),
         )
 
-    def list_all(self, req: falcon.Request, resp: falcon.Response) -> None:
-        check_parameters(req, self._parameters)
-        limit = req.get_param_as_int("limit", min_value=1, max_value=JOBS_MAX, default=100)
-        outcome: Any = req.get_param("outcome") or None
-        if outcome not in (None, *OUTCOMES):
-            raise falcon.HTTPBadRequest(description=f"outcome must be one of {', '.join(OUTCOMES)}, not {outcome!r}")
-        job_filter = build_filter(req.get_param("queue"), req.get_param("jobtype"), req.get_param("text"))
-        found: list[FinishedSummary] = []
-        after = req.get_param("after")
-        for _ in time_slices():
-            try:
-                page = self._access.read(
-                    lambda store, now: store.history(job_filter, outcome, now, after, limit - len(found))  # noqa: B023
-                )
-            except ValueError:
-                raise falcon.HTTPBadRequest(description=INVALID_CURSOR) from None
-            found += map(_summarize, page.jobs)
-            if (after := page.after) is None or len(found) >= limit:
-                break
-        resp.media = found
-        if after is not None:
-            link_next_page(req, resp, after=after)
+    def list_all(
+        self,
+        req: falcon.Request,
+        resp: falcon.Response,
+        outcome: Outcome | None,
+        limit: int,
+        after: str | None,
+        **filters: Any,
+    ) -> None:
+        def read(store: JobStore, now: int, cursor: str | None, count: int) -> tuple[list[FinishedJob], str | None]:
+            page = store.history(build_filter(**filters), outcome, now, cursor, count)
+            return page.jobs, page.after
+
+        resp.media = list(map(_summarize, self._access.read_pages(req, resp, read, limit, after)))
 
     def show(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
         resp.media = self._access.read(lambda store, now: _inspect(store, now, jid))

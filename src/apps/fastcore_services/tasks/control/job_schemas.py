@@ -1,6 +1,6 @@
 """Request and response schemas of the job endpoints."""
 
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
@@ -8,7 +8,7 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 from fastcore_client._internal.masking import MASKED
 from fastcore_client.job import WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core.finished import TRACK_STATES, FinishedJob, Outcome
-from fastcore_services.tasks.core.job import InvalidJobError, Job
+from fastcore_services.tasks.core.job import RETRIES_MAX, InvalidJobError, Job, Name
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import Track
 
@@ -28,14 +28,14 @@ class JobRequest(Struct):
     Unknown fields are rejected. A job without an ID (`jid`) gets a random one.
     """
 
-    jobtype: str
+    jobtype: Name
     args: list[Any]
-    jid: str | UnsetType = UNSET
-    queue: str = "default"
-    at: str | UnsetType = UNSET
+    jid: Name | UnsetType = UNSET
+    queue: str | None = "default"
+    at: str | UnsetType | None = UNSET
     """Earliest start time, in RFC 3339 format."""
-    retry: int = 25
-    reserve_for: int = 1800
+    retry: Annotated[int, msgspec.Meta(ge=-1, le=RETRIES_MAX)] | None = 25
+    reserve_for: Annotated[float, msgspec.Meta(ge=0)] | None = 1800
     custom: dict[str, Any] = {}
 
 

@@ -1,12 +1,12 @@
 """HTTP endpoints that enqueue, list and inspect jobs."""
 
-from typing import Any
+from typing import Any, Literal
 
 import falcon
-import msgspec
 from msgspec import Raw
 
 from fastcore._internal import redis_glob
+from fastcore_services.common.control.inputs import Parameter, decode_body, paging, read_body
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.idempotency import identify_job
 from fastcore_services.tasks.control.job_schemas import (
@@ -23,10 +23,6 @@ from fastcore_services.tasks.control.job_schemas import (
 from fastcore_services.tasks.control.store_access import (
     INVALID_CURSOR,
     StoreAccess,
-    check_parameters,
-    link_next_page,
-    read_body,
-    time_slices,
     to_http_error,
 )
 from fastcore_services.tasks.core.duplicates import DUPLICATE
@@ -39,9 +35,9 @@ BODY_BYTES_MAX = 16 << 20
 NO_SUCH_JOB = "no such job: it has finished or was never enqueued"
 
 FILTERS = {
-    "queue": "filter by queue",
-    "jobtype": "filter by job type",
-    "text": "filter by a substring of the job's JSON",
+    "queue": Parameter("filter by queue"),
+    "jobtype": Parameter("filter by job type"),
+    "text": Parameter("filter by a substring of the job's JSON"),
 }
 
 
@@ -51,11 +47,10 @@ class JobViews:
     def __init__(self, access: StoreAccess):
         self._access = access
         list_parameters = {
-            "state": f"{', '.join(STATES)}; required",
+            "state": Parameter(f"one of {', '.join(STATES)}", State, required=True),
             **FILTERS,
-            "order": "`newest` lists dead jobs in reverse chronological order",
-            "limit": f"page size (default 100, maximum {JOBS_MAX})",
-            "after": "cursor from the Link header of the previous response",
+            "order": Parameter("`newest` lists dead jobs in reverse chronological order", Literal["newest"]),
+            **paging(JOBS_MAX),
         }
         not_found = {404: "no such job"}
         self.endpoints = (
@@ -91,44 +86,28 @@ class JobViews:
                 "/why",
                 "Explain why a job is not running.",
                 self.why,
-                query={"jid": "job id"},
+                query={"jid": Parameter("job id", required=True)},
                 errors=not_found,
             ),
         )
 
     # --- queries ---
 
-    def list_all(self, req: falcon.Request, resp: falcon.Response) -> None:
-        check_parameters(req, ("state", *FILTERS, "order", "limit", "after"))
-        limit = req.get_param_as_int("limit", min_value=1, max_value=JOBS_MAX, default=100)
-        state: Any = req.get_param("state", required=True)
-        if state not in STATES:
-            raise falcon.HTTPBadRequest(description=f"state must be one of {', '.join(STATES)}")
-        order = req.get_param("order")
-        if order not in (None, "newest") or (order and state != "dead"):
-            raise falcon.HTTPBadRequest(
-                description="order must be 'newest' or omitted, and order=newest requires state=dead"
-            )
-        job_filter = build_filter(
-            req.get_param("queue"), req.get_param("jobtype"), req.get_param("text"), None, bool(order)
-        )
-        found, after = self._scan(state, job_filter, req.get_param("after"), limit)
+    def list_all(
+        self, req: falcon.Request, resp: falcon.Response, state: State, limit: int, after: str | None, **query: Any
+    ) -> None:
+        if query["order"] and state != "dead":
+            raise falcon.HTTPBadRequest(description="order=newest requires state=dead")
+        job_filter = build_filter(query["queue"], query["jobtype"], query["text"], None, bool(query["order"]))
+
+        def read(store: JobStore, now: int, cursor: str | None, count: int) -> tuple[list[Job], str | None]:
+            page = store.jobs(state, job_filter, now, cursor, count)
+            return page.jobs, page.after
+
+        found = self._access.read_pages(req, resp, read, limit, after)
         workers = self._access.read(lambda store, now: store.list_workers(now, True)) if state == "leased" else []
         holders = {jid: worker.wid for worker in workers for jid in worker.jobs}
         resp.media = [job_summary(job, holders.get(job.jid)) for job in found]
-        if after is not None:
-            link_next_page(req, resp, after=after)
-
-    def _scan(self, state: State, job_filter: Filter, after: str | None, limit: int) -> tuple[list[Job], str | None]:
-        found: list[Job] = []
-        for _ in time_slices():
-            remaining = limit - len(found)
-            page = self._access.read(lambda store, now: read_page(store, now, state, job_filter, after, remaining))  # noqa: B023
-            found += page.jobs
-            after = page.after
-            if after is None or len(found) >= limit:
-                break
-        return found, after
 
     def show(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
         # Applications expose this route to clients that poll for a result. It must not reveal the arguments of a
@@ -142,8 +121,7 @@ class JobViews:
 
         resp.media = self._access.read(read)
 
-    def why(self, req: falcon.Request, resp: falcon.Response) -> None:
-        jid = req.get_param("jid", required=True)
+    def why(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
         _, track, explanation = self._access.read(lambda store, now: _inspect(store, now, jid))
         if explanation is None and not track.is_deferred:
             raise falcon.HTTPNotFound(description=NO_SUCH_JOB)
@@ -152,13 +130,9 @@ class JobViews:
     # --- enqueueing ---
 
     def push(self, req: falcon.Request, resp: falcon.Response) -> None:
-        check_parameters(req, ())
         text = read_body(req)
         is_single = text.lstrip()[:1] != b"["
-        try:
-            texts = [Raw(text)] if is_single else msgspec.json.decode(text, type=list[Raw])
-        except (msgspec.DecodeError, RecursionError) as error:
-            raise falcon.HTTPBadRequest(description=str(error)) from None
+        texts = [Raw(text)] if is_single else decode_body(req, list[Raw])
         if len(texts) > JOBS_MAX:
             raise falcon.HTTPBadRequest(description=f"the array in the request body must have at most {JOBS_MAX} jobs")
         now = self._access.server.clock()

@@ -1,16 +1,21 @@
 """HTTP endpoints that list, pause, limit and delete queues."""
 
+from typing import Annotated
+
 import falcon
 import msgspec
 from msgspec import UNSET, Struct, UnsetType
 
 from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.inputs import decode_body
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.tasks.control.store_access import StoreAccess, decode_body, require_found
+from fastcore_services.tasks.control.store_access import StoreAccess, require_found
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.data.faktory_commands import QueueLimit
 from fastcore_services.tasks.metrics import workers_per_queue
 from fastcore_services.tasks.store.interface import JobStore
+
+SETS_LIMIT = [{"required": [name], "properties": {name: {"type": "integer"}}} for name in ("concurrency", "rate")]
 
 
 class Queue(Struct, kw_only=True):
@@ -77,7 +82,7 @@ class QueueViews:
                 "Limit a queue to `concurrency` running jobs and to `rate` job starts in `per` seconds.",
                 self.limit,
                 method="PUT",
-                body=QueueLimit,
+                body=Annotated[QueueLimit, msgspec.Meta(extra_json_schema={"anyOf": SETS_LIMIT})],
                 responses={204: "the limit was set"},
             ),
             Endpoint(
@@ -98,15 +103,12 @@ class QueueViews:
     def remove(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:
         self._access.read(lambda store, now: require_found(find_queue(store, now, queue), "queue"))
         self._access.change(lambda store, now: store.remove_queues([queue], wildcard=False))
-        resp.status = falcon.HTTP_204
 
     def pause(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:
         self._access.change(lambda store, now: store.pause([queue], True))
-        resp.status = falcon.HTTP_204
 
     def resume(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:
         self._access.change(lambda store, now: store.pause([queue], False))
-        resp.status = falcon.HTTP_204
 
     def limit(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:
         request = decode_body(req, QueueLimit)
@@ -114,11 +116,9 @@ class QueueViews:
             raise falcon.HTTPBadRequest(description="a limit must set concurrency, rate, or both")
         self._access.change(lambda store, now: store.limit_queue(queue, limit))
         details(req).update(msgspec.to_builtins(request))
-        resp.status = falcon.HTTP_204
 
     def remove_limit(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:
         self._access.change(lambda store, now: store.limit_queue(queue, None))
-        resp.status = falcon.HTTP_204
 
 
 def find_queue(store: JobStore, now: int, name: str) -> Queue | None:

@@ -1,16 +1,19 @@
 """HTTP endpoints for periodic job schedules."""
 
 from functools import partial
+from typing import Annotated
 
 import falcon
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
 from fastcore_client._internal.masking import MASKED, mask_secrets
+from fastcore_client._internal.timing import EVERY_MAX, MISSED_MAX
+from fastcore_services.common.control.inputs import decode_body
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.idempotency import identify_job
 from fastcore_services.tasks.control.job_schemas import check_job_request
-from fastcore_services.tasks.control.store_access import StoreAccess, decode_body, require_found, to_http_error
+from fastcore_services.tasks.control.store_access import StoreAccess, require_found, to_http_error
 from fastcore_services.tasks.core.cron import Schedule as StoredSchedule
 from fastcore_services.tasks.core.job import read_job, to_json
 from fastcore_services.tasks.core.timestamps import format_time
@@ -29,9 +32,9 @@ class Schedule(Struct, kw_only=True, forbid_unknown_fields=True):
     """A five-field cron expression such as `30 2 * * *`, or a nickname such as `@hourly`."""
     tz: str = "UTC"
     """IANA time zone of `cron`, such as Europe/Berlin."""
-    every: int | UnsetType = UNSET
+    every: Annotated[int, msgspec.Meta(ge=1, le=EVERY_MAX)] | UnsetType = UNSET
     """Interval in seconds, aligned to the Unix epoch."""
-    missed: int = 1
+    missed: Annotated[int, msgspec.Meta(ge=0, le=MISSED_MAX)] = 1
     """Maximum number of missed runs to catch up on after downtime."""
     paused: bool = False
     declared_by: str | UnsetType = UNSET
@@ -93,17 +96,14 @@ class ScheduleViews:
             self._access.change(update)
         except msgspec.ValidationError as error:
             raise falcon.HTTPBadRequest(description=str(error)) from None
-        resp.status = falcon.HTTP_204
 
     def remove(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         self._access.change(lambda store, now: require_found(store.remove_schedule(name, now) or None, "schedule"))
-        resp.status = falcon.HTTP_204
 
     def set_paused(self, req: falcon.Request, resp: falcon.Response, name: str, paused: bool) -> None:
         self._access.change(
             lambda store, now: require_found(store.pause_schedule(name, paused, now) or None, "schedule")
         )
-        resp.status = falcon.HTTP_204
 
     def run(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         def update(store: JobStore, now: int) -> str:

@@ -2,18 +2,20 @@
 
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import falcon
 import gevent
-import msgspec
 
+from fastcore_services.common.control.inputs import link_next_page
 from fastcore_services.tasks.control.service_state import ServiceState
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.store.interface import DATABASE_UNAVAILABLE, JobStore, RejectedError, StoreUnavailableError
 
 T = TypeVar("T")
+PageReader = Callable[[JobStore, int, str | None, int], tuple[list[T], str | None]]
+"""Returns items and the next cursor, given the store, the time, a cursor and the maximum number of items."""
 
 # Seconds that a request may spend listing or changing jobs. It then returns a partial result and a pagination cursor.
 TIME_BUDGET_SECONDS = 2.0
@@ -59,6 +61,23 @@ class StoreAccess:
             raise _unavailable(server, str(failure)) from None
         except RejectedError as refused:
             raise to_http_error(refused) from None
+
+    def read_pages(
+        self, req: falcon.Request, resp: falcon.Response, read: PageReader[T], limit: int, after: str | None
+    ) -> list[T]:
+        """Collect up to `limit` items within the time budget, and link to the rest. Raise 400 for an invalid cursor."""
+        found: list[T] = []
+        for _ in time_slices():
+            try:
+                items, after = self.read(lambda store, now: read(store, now, after, limit - len(found)))  # noqa: B023
+            except ValueError:
+                raise falcon.HTTPBadRequest(description=INVALID_CURSOR) from None
+            found += items
+            if after is None or len(found) >= limit:
+                break
+        if after is not None:
+            link_next_page(req, resp, after=after)
+        return found
 
     def change(self, update: Callable[[JobStore, int], T]) -> T:
         """Call `update(store, now)` under the store lock, make its changes durable, and return its result."""
@@ -110,41 +129,8 @@ def _unavailable(server: TaskServer, reason: str) -> falcon.HTTPError:
     return falcon.HTTPServiceUnavailable(description=describe_failure(server, reason))
 
 
-def read_body(req: falcon.Request) -> bytes:
-    """Return the request body. Raise 400 if it is not valid UTF-8."""
-    if "body" not in req.context:
-        req.context.body = req.bounded_stream.read()
-    body: bytes = req.context.body
-    try:
-        body.decode()
-    except UnicodeDecodeError as error:
-        raise falcon.HTTPBadRequest(description=f"the request body has invalid UTF-8 at byte {error.start}") from None
-    return body
-
-
-def decode_body(req: falcon.Request, kind: type[T]) -> T:
-    """Decode the JSON body as `kind`. Raise 400 with the path of the invalid field if that fails."""
-    try:
-        return msgspec.json.decode(read_body(req), type=kind)
-    except (msgspec.DecodeError, RecursionError) as error:
-        raise falcon.HTTPBadRequest(description=str(error)) from None
-
-
 def require_found(found: T | None, resource: str) -> T:
     """Return `found`, or raise 404 if it is None."""
     if found is None:
         raise falcon.HTTPNotFound(description=f"no such {resource}")
     return found
-
-
-def link_next_page(req: falcon.Request, resp: falcon.Response, **cursor: str) -> None:
-    """Add a Link header that repeats the request with the query parameters `cursor`."""
-    resp.append_link(req.path + falcon.to_query_str({**req.params, **cursor}), "next")
-
-
-def check_parameters(req: falcon.Request, names: Any) -> None:
-    """Raise 400 for query parameters not in `names`, so that a misspelled filter does not select every job."""
-    for name in req.params:
-        if name not in names:
-            supported = ", ".join(names) or "none"
-            raise falcon.HTTPBadRequest(description=f"unknown parameter {name!r}; supported: {supported}")

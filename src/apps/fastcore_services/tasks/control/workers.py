@@ -56,7 +56,6 @@ class WorkerViews:
     def signal(self, req: falcon.Request, resp: falcon.Response, wid: str, state: str) -> None:
         require_found(self._workers_by_id().get(wid), "worker")
         self._access.change(lambda store, now: store.signal_worker(wid, state))
-        resp.status = falcon.HTTP_202
         resp.media = _to_response(require_found(self._workers_by_id().get(wid), "worker"))
 
     def _workers_by_id(self) -> dict[str, WorkerRecord]:

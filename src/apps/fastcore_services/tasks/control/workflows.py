@@ -1,30 +1,26 @@
 """HTTP endpoints that submit, list, describe, cancel and resume workflows."""
 
-from typing import Any, get_args
+from typing import Annotated, Any, get_args
 
 import falcon
-from msgspec import UNSET, Raw, Struct, UnsetType
+from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from fastcore_client.job import WORKFLOW_BYTES_MAX, WORKFLOW_JOBTYPE, WORKFLOW_STEPS_MAX
 from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.inputs import Parameter, decode_body, integer, link_next_page, paging
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.idempotency import identify_job
 from fastcore_services.tasks.control.job_schemas import API_STATES, JobRequest, check_job_request
 from fastcore_services.tasks.control.store_access import (
-    INVALID_CURSOR,
     StoreAccess,
-    check_parameters,
-    decode_body,
-    link_next_page,
     require_found,
-    time_slices,
     to_http_error,
 )
 from fastcore_services.tasks.core.duplicates import DUPLICATE
-from fastcore_services.tasks.core.job import InvalidJobError, read_job, to_json
+from fastcore_services.tasks.core.job import InvalidJobError, Name, read_job, to_json
 from fastcore_services.tasks.core.trace_context import read_trace_context, with_trace_context
 from fastcore_services.tasks.core.workflow_records import WorkflowState
-from fastcore_services.tasks.store.interface import JobStore, WorkflowInfo, WorkflowPage
+from fastcore_services.tasks.store.interface import JobStore, WorkflowInfo
 
 PAGE_MAX = 1000  # Maximum number of workflows or steps in one response.
 STATES = get_args(WorkflowState)
@@ -50,8 +46,8 @@ class WorkflowRequest(Struct):
     `custom` holds the options `name`, `result` (the number of the result step), `track` and `dedupe_for`.
     """
 
-    steps: list[StepRequest]
-    id: str | UnsetType = UNSET
+    steps: Annotated[list[StepRequest], Meta(min_length=1, max_length=WORKFLOW_STEPS_MAX)]
+    id: Name | UnsetType = UNSET
     at: str | UnsetType = UNSET
     """Earliest start time, in RFC 3339 format."""
     custom: dict[str, Any] = {}
@@ -94,11 +90,7 @@ class WorkflowViews:
                 "List workflows without their steps, newest first. The Link header points to the next page.",
                 self.list_all,
                 schema=list[WorkflowInfo],
-                query={
-                    "state": f"filter by state: {', '.join(STATES)}",
-                    "limit": f"page size (default 100, maximum {PAGE_MAX})",
-                    "after": "cursor from the Link header of the previous response",
-                },
+                query={"state": Parameter(f"filter by state: {', '.join(STATES)}", WorkflowState), **paging(PAGE_MAX)},
             ),
             Endpoint(
                 "/workflows",
@@ -118,8 +110,8 @@ class WorkflowViews:
                 self.show,
                 schema=WorkflowInfo,
                 query={
-                    "start": "the number of the first step (default 0)",
-                    "limit": f"the number of steps (default and maximum {PAGE_MAX})",
+                    "start": Parameter("the number of the first step", integer(0, WORKFLOW_STEPS_MAX), 0),
+                    "limit": Parameter("the number of steps", integer(0, PAGE_MAX), PAGE_MAX),
                 },
                 errors=not_found,
             ),
@@ -144,35 +136,16 @@ class WorkflowViews:
 
     # --- queries ---
 
-    def list_all(self, req: falcon.Request, resp: falcon.Response) -> None:
-        check_parameters(req, ("state", "limit", "after"))
-        limit = req.get_param_as_int("limit", min_value=1, max_value=PAGE_MAX, default=100)
-        state: Any = req.get_param("state")
-        if state not in (None, *STATES):
-            raise falcon.HTTPBadRequest(description=f"state must be one of {', '.join(STATES)}, not {state!r}")
-        found: list[WorkflowInfo] = []
-        after = req.get_param("after")
+    def list_all(
+        self, req: falcon.Request, resp: falcon.Response, state: WorkflowState | None, limit: int, after: str | None
+    ) -> None:
+        def read(store: JobStore, now: int, cursor: str | None, count: int) -> tuple[list[WorkflowInfo], str | None]:
+            page = store.workflows(state, cursor, count)
+            return page.workflows, page.after
 
-        def read_page(store: JobStore, now: int) -> WorkflowPage:
-            try:
-                return store.workflows(state, after, limit - len(found))
-            except ValueError:
-                raise falcon.HTTPBadRequest(description=INVALID_CURSOR) from None
+        resp.media = self._access.read_pages(req, resp, read, limit, after)
 
-        for _ in time_slices():
-            page = self._access.read(read_page)
-            found += page.workflows
-            after = page.after
-            if after is None or len(found) >= limit:
-                break
-        resp.media = found
-        if after is not None:
-            link_next_page(req, resp, after=after)
-
-    def show(self, req: falcon.Request, resp: falcon.Response, id: str) -> None:
-        check_parameters(req, ("start", "limit"))
-        start = req.get_param_as_int("start", min_value=0, max_value=WORKFLOW_STEPS_MAX, default=0)
-        limit = req.get_param_as_int("limit", min_value=0, max_value=PAGE_MAX, default=PAGE_MAX)
+    def show(self, req: falcon.Request, resp: falcon.Response, id: str, start: int, limit: int) -> None:
         workflow = require_found(
             self._access.read(lambda store, now: store.workflow(id, now, start, limit)), "workflow"
         )
@@ -185,7 +158,6 @@ class WorkflowViews:
     # --- changes ---
 
     def submit(self, req: falcon.Request, resp: falcon.Response) -> None:
-        check_parameters(req, ())
         request = decode_body(req, _RawRequest)
         fields = {"jid": request.id, "at": request.at, "args": request.steps, "custom": request.custom}
         text = to_json({"jobtype": WORKFLOW_JOBTYPE} | {name: one for name, one in fields.items() if one is not UNSET})

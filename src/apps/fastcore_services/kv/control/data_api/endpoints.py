@@ -9,10 +9,10 @@ from typing import Annotated, Any, Literal, TypeVar
 import falcon
 import gevent
 import gevent.lock
-import msgspec
 from msgspec import Meta, Struct
 
 from fastcore_services.common.control import audit
+from fastcore_services.common.control.inputs import decode_body
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.runtime.failed_logins import failed_logins
 from fastcore_services.kv.control.data_api import access, commands
@@ -64,7 +64,7 @@ class ExpireRequest(KeyRequest, frozen=True):
 
 
 class CommandRequest(Request, frozen=True):
-    command: Annotated[str, Meta(max_length=65_536)]
+    command: Annotated[str, Meta(min_length=1, max_length=65_536)]
 
 
 class Identity(Struct, frozen=True):
@@ -99,10 +99,7 @@ class DataViews:
         def handle(req: falcon.Request, resp: falcon.Response) -> None:
             settings = self._service.settings
             access.check_enabled(settings)
-            try:
-                body = msgspec.json.decode(req.bounded_stream.read(), type=kind, strict=False)
-            except (msgspec.DecodeError, UnicodeDecodeError) as error:
-                raise falcon.HTTPBadRequest(description=f"the request body is invalid: {error}") from None
+            body = decode_body(req, kind, strict=False)
             if self._permits.locked():
                 raise falcon.HTTPServiceUnavailable(
                     description=f"{CONCURRENT_MAX} requests for keys are already in progress; try again later"

@@ -1,0 +1,81 @@
+"""Reads the query parameters and JSON bodies of requests, by the same types that the OpenAPI document shows."""
+
+from collections.abc import Mapping
+from typing import Annotated, Any, NamedTuple, TypeVar
+
+import falcon
+import msgspec
+
+T = TypeVar("T")
+
+
+class Parameter(NamedTuple):
+    """A query parameter or a header. `kind` is a type that msgspec can convert a string to."""
+
+    description: str
+    kind: Any = str
+    default: Any = None
+    required: bool = False
+
+
+def integer(low: int, high: int | None = None) -> Any:
+    """Return the type of the integers from `low` to `high`, inclusive."""
+    return Annotated[int, msgspec.Meta(ge=low, le=high)]
+
+
+def one_of(*names: str) -> msgspec.Meta:
+    """Return an annotation which documents that an object must have exactly one of the members `names`."""
+    return msgspec.Meta(extra_json_schema={"oneOf": [{"required": [name]} for name in names]})
+
+
+def paging(size_max: int) -> dict[str, Parameter]:
+    """Return the parameters of a listing that `link_next_page` continues."""
+    return {
+        "limit": Parameter("page size", integer(1, size_max), 100),
+        "after": Parameter("cursor from the Link header of the previous response"),
+    }
+
+
+def link_next_page(req: falcon.Request, resp: falcon.Response, **cursor: str) -> None:
+    """Add a Link header that repeats the request with the query parameters `cursor`."""
+    resp.append_link(req.path + falcon.to_query_str({**req.params, **cursor}), "next")
+
+
+def read_query(req: falcon.Request, declared: Mapping[str, Parameter]) -> dict[str, Any]:
+    """Return the value of each declared parameter.
+
+    Raises HTTP 400 for an invalid one, and for an unknown one, so that a misspelled filter does not select everything.
+    """
+    values = {name: parameter.default for name, parameter in declared.items() if not parameter.required}
+    for name, text in req.params.items():
+        if name not in declared:
+            supported = ", ".join(declared) or "none"
+            raise falcon.HTTPBadRequest(description=f"unknown query parameter {name!r}; supported: {supported}")
+        try:
+            values[name] = msgspec.convert(text, declared[name].kind, strict=False)
+        except msgspec.ValidationError as error:
+            detail = f"the query parameter {name} is invalid: {error} ({declared[name].description})"
+            raise falcon.HTTPBadRequest(description=detail) from None
+    if missing := declared.keys() - values.keys():
+        raise falcon.HTTPBadRequest(description=f"the query parameter {min(missing)} is required")
+    return values
+
+
+def read_body(req: falcon.Request) -> bytes:
+    """Return the request body. Raise 400 if it is not valid UTF-8."""
+    if "body" not in req.context:
+        req.context.body = req.bounded_stream.read()
+    body: bytes = req.context.body
+    try:
+        body.decode()
+    except UnicodeDecodeError as error:
+        raise falcon.HTTPBadRequest(description=f"the request body has invalid UTF-8 at byte {error.start}") from None
+    return body
+
+
+def decode_body(req: falcon.Request, kind: type[T], *, strict: bool = True) -> T:
+    """Decode the JSON body as `kind`. Raise 400 with the path of the invalid field if that fails."""
+    try:
+        return msgspec.json.decode(read_body(req), type=kind, strict=strict)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise falcon.HTTPBadRequest(description=f"the request body is invalid: {error}") from None
