@@ -34,8 +34,8 @@ TAIL_BYTES_MAX = 128
 """Limits the part of a pattern after its first `*`, which the store may try at every position of every key."""
 CHEAP_TAIL_BYTES = 8
 """A longer tail reduces the COUNT of SCAN in proportion, because the store serves no other client during a SCAN."""
-PREFIXES_MAX = 10_000
-"""Counting ends with the step that reaches this many different prefixes."""
+COUNTED_MAX, PREFIXES_MAX = 100_000, 10_000
+"""Counting ends with the step that reaches this many keys, or different prefixes."""
 SEGMENT_BYTES_MAX = 200
 
 
@@ -81,12 +81,12 @@ class Scan:
     def count_prefixes(self, cursor: str) -> PrefixPage:
         """Group the keys from `cursor` on by their text up to the first colon after the pattern's literal start."""
         start = len(re.split(rb"[*?[]", re.sub(rb"(?s)\\.", b"-", self._pattern))[0])
-        counts, self._count = Counter[bytes](), SPARSE_COUNT
+        counts, counted, self._count = Counter[bytes](), 0, SPARSE_COUNT
         for following in self._steps(cursor):  # noqa: B007
             ends = ((key, key.find(b":", start, start + SEGMENT_BYTES_MAX) + 1) for key in self._found)
             counts.update(key[:end] for key, end in ends if end)
-            self._found.clear()
-            if len(counts) >= PREFIXES_MAX:
+            counted, self._found = counted + len(self._found), {}
+            if counted >= COUNTED_MAX or len(counts) >= PREFIXES_MAX:
                 break
         return PrefixPage({escape(prefix): count for prefix, count in counts.most_common(PAGE_KEYS)}, following)
 

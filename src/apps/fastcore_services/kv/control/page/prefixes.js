@@ -28,15 +28,16 @@ export async function prefixes(filter) {
     for (const [prefix, count] of Object.entries(page.counts)) counts.set(prefix, (counts.get(prefix) ?? 0) + count);
     cursor = page.cursor;
   }
+  const report = (error) => showToast(`The keys cannot be counted: ${error.message}`, true);
   async function onclick({ target }) {
     target.disabled = true;
-    await countMore().catch((error) => showToast(error.message, true));
+    await countMore().catch(report);
     dispatchEvent(new Event("redraw"));
   }
   const row = ([prefix, count]) => ({
     cells: [link(filter, prefix.replace(/[*?[]/g, "\\$&") + "*", prefix), (cursor ? "at least " : "") + number(count)],
   });
-  await countMore();
+  await countMore().catch(report);
   return () => {
     const shared = [...counts].filter(([, count]) => count > 1).sort((a, b) => b[1] - a[1]);
     return shared.length > 0 && [
