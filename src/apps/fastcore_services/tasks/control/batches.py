@@ -1,7 +1,7 @@
 """HTTP endpoints for batches: groups of jobs with completion callbacks."""
 
 import falcon
-from msgspec import UNSET, Struct, UnsetType
+from msgspec import Struct
 
 from fastcore_services.common.control.inputs import (
     decode_body,
@@ -19,9 +19,9 @@ class BatchRequest(Struct):
     """The definition of a new batch."""
 
     description: str = ""
-    complete: JobRequest | UnsetType = UNSET
+    complete: JobRequest | None = None
     """Callback job to enqueue when all jobs in the batch have ended, successfully or not."""
-    success: JobRequest | UnsetType = UNSET
+    success: JobRequest | None = None
     """Callback job to enqueue when all jobs in the batch have succeeded."""
 
 
