@@ -1,7 +1,9 @@
 """HTTP endpoints for batches: groups of jobs with completion callbacks."""
 
+from typing import Annotated
+
 import falcon
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from fastcore_services.common.control.inputs import (
     decode_body,
@@ -18,7 +20,7 @@ from fastcore_services.tasks.store.interface import JobStore
 class BatchRequest(Struct):
     """The definition of a new batch."""
 
-    description: str = ""
+    description: Annotated[str, Meta(max_length=1000)] | None = None
     complete: JobRequest | None = None
     """Callback job to enqueue when all jobs in the batch have ended, successfully or not."""
     success: JobRequest | None = None
