@@ -10,6 +10,8 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.support.browser import Browser, audit
+from tests.support.ports import free_ports
+from tests.support.service_process import ServiceProcess
 from tests.support.up_command import Up
 from tests.support.waiting import SECONDS, eventually
 
@@ -48,3 +50,21 @@ def test_console_shows_the_restarts_and_failed_requests_of_the_application(tmp_p
             assert browser.page.locator("main img").count() == 0 and browser.errors == []
     finally:
         up.stop()
+
+
+def test_landing_page_shows_a_crashed_application_if_the_gateway_is_the_only_service(tmp_path: Path) -> None:
+    port, control = free_ports(2)
+    row = {"name": "web", "role": "application", "state": "restarting", "address": "127.0.0.1:1", "restarts": 3}
+    table, file = tmp_path / "processes.json", tmp_path / "gateway.yaml"
+    table.write_text(json.dumps({"processes": [row | {"last_exit": "signal KILL"}]}))
+    routes = "upstreams: {app: {targets: ['127.0.0.1:1']}}\nroutes: [{path: /, upstream: app}]\n"
+    file.write_text(f"listen: ['127.0.0.1:{port}']\ncontrol: '127.0.0.1:{control}'\nworkers: 1\n{routes}")
+    gateway = ServiceProcess("gateway", file, control, {"FASTCORE_UP_PROCESSES": str(table)})
+    try:
+        with closing(Browser(tmp_path / "browser")) as browser:
+            browser.open(f"http://127.0.0.1:{control}/")
+            for text in ("signal KILL", "1\ntarget down", "Healthy instances: 1 of 1"):
+                browser.wait_for(text)
+            audit(browser.page)
+    finally:
+        gateway.stop()
