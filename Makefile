@@ -12,7 +12,7 @@ TEST_WORKERS ?= $(shell echo $$(($(JOBS) < 8 ? 2 * $(JOBS) : 16)))
 # Unit tests do not wait, so more workers than CPUs would only repeat the collection.
 UNIT_TEST_WORKERS = $(shell echo $$((($(TEST_WORKERS) + 1) / 2)))
 FUZZ_SECONDS ?= 60
-FUZZ_TARGETS ?= gateway wsgi realtime broker kv
+FUZZ_TARGETS ?= gateway wsgi realtime broker kv sharded
 # Build only these modules and the ones they import: make build MODULES=cache,limiter
 MODULES ?=
 # Test only one directory of tests/ and the C code under it: make test SERVICE=kv

@@ -7,7 +7,9 @@ import pytest
 from tests.support.fuzz.target import CORPUS, TARGETS, read_inputs, running
 
 
-@pytest.mark.parametrize("name", TARGETS)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[pytest.mark.full] * (name == "sharded")) for name in TARGETS]
+)
 def test_seeds_reach_their_features_and_the_corpus_causes_no_failure(tmp_path: Path, name: str) -> None:
     with running(name, tmp_path, {}) as target:
         for data, expected in target.seeds():

@@ -20,7 +20,7 @@ from tests.support.processes import ROOT
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS, eventually
 
-TARGETS = "gateway", "wsgi", "realtime", "broker", "kv"
+TARGETS = "gateway", "wsgi", "realtime", "broker", "kv", "sharded"
 CORPUS = Path(__file__).with_name("corpus")
 SECRET = "0f3a9c5e7b1d48e2a6c4f8b09d7e1a35c2b6"
 

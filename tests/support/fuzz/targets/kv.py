@@ -1,4 +1,4 @@
-"""A standalone KV node with a password, the client and peer ports of a one-node cluster, and two replicas with TLS."""
+"""A standalone KV node, the client and peer ports of a one-node cluster, and two replicas with TLS and eviction."""
 
 import hmac
 import json
@@ -10,12 +10,14 @@ from functools import cached_property, partial
 from typing import Any
 
 import msgpack
+import redis
 
 from fastcore.hashing import crc32c, crc32c_mask
 from fastcore.resp import pack_many
 from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
 from fastcore_services.kv.cluster.gossip.authentication import mac
 from fastcore_services.kv.cluster.metadata.state import Node
+from tests.kv.support import rdb
 from tests.kv.support.command_cases import CaseGenerator, is_data_command
 from tests.kv.support.command_generator import read_table
 from tests.kv.support.server_cases import SessionGenerator
@@ -31,6 +33,7 @@ SETTINGS = f"""
 password: {SECRET}
 acl_file: users.acl
 notify_keyspace_events: KEA
+slowlog: {{threshold: 0s, max_len: 4}}
 limits: {{request: 256KB, output: 1MB, memory: 16MB}}
 """
 # The fuzzer's user may do anything except stop the server or lock the harness out.
@@ -44,7 +47,38 @@ SCRIPTS = [
     "return {struct.unpack('>I2sc3d', struct.pack('>I2sc3d', 7, 'a', 'abc', 1.5))}",
     "return {('a(b)c'):gsub('(%a+)%b()', '%1'), ('ab'):find('[^b]-$'), redis.sha1hex(''), bit.tohex(1)}",
     "redis.setresp(3) redis.call('hset', KEYS[1], 1, 2) return {redis.call('hgetall', KEYS[1]), redis.pcall('x')}",
+    "redis.log(redis.LOG_DEBUG, 'a', 1) redis.set_repl(3) return {'', redis.acl_check_cmd('get', 'a'), redis.call('time')}",
+    "return {'', {verbatim_string={format='txt', string='a'}}, {big_number='1'}, {set={a=true}}, redis.call('ping')}",
 ]
+STREAM = "XADD s 1-1 f v;XADD s 2-1 f 7;XADD s 3-1 g w;XGROUP CREATE s g 0;XREADGROUP GROUP g c COUNT 2 STREAMS s >;XDEL s 1-1"
+SENTINEL_COMMANDS = "GET-MASTER-ADDR-BY-NAME", "REPLICAS", "SENTINELS", "CKQUORUM", "MASTER"
+SET_KEY = "redis.call('set',KEYS[1],ARGV[1])"
+SESSIONS = [
+    ("BLPOP l 0", "RPUSH l 1 2"),
+    ("BLMOVE l m LEFT RIGHT 0", "MULTI;RPUSH l 1;SWAPDB 0 1;SWAPDB 0 1;EXEC"),
+    ("SELECT 1;BZPOPMIN z 0", "ZADD z 1 a;MOVE z 1"),
+    ("DEL s;XGROUP CREATE s g $ MKSTREAM;XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "XADD s * f v;DEL s"),
+    ("SUBSCRIBE a;PSUBSCRIBE __key*;SSUBSCRIBE b", "PUBLISH a 1;SPUBLISH b 1;SET a 1;PUBLISH a 2;PUBSUB NUMSUB a"),
+    ("SUBSCRIBE a", "MULTI;SET a 1;PUBLISH a 1;EXEC;EVAL redis.call('publish','a',1) 0;PUBSUB CHANNELS"),
+    ("WATCH a;MULTI;INCR a", "SET a 1 PX 1;ONCE t 99 INCR b;ONCE t 99 INCR b;FLUSHALL ASYNC"),
+    ("MONITOR", f"MULTI;SET a 1;EVAL {SET_KEY} 1 a 2;FCALL f 0;EXEC"),
+    (f"WATCH b;MULTI;EVAL {SET_KEY} 1 a 2;GET a", f"SCRIPT LOAD return~1;EVAL {SET_KEY} 1 a 3;SCRIPT FLUSH"),
+    ("FUNCTION LOAD REPLACE #!lua~name=l\nredis.register_function('f',function()~return~1~end)", "FCALL f 0"),
+    ("HELLO 3;CLIENT TRACKING ON;GET a;MGET b c", "SET a 1;MULTI;DEL b;SET c 1;EXEC;FLUSHDB"),
+    ("HELLO 3;CLIENT TRACKING ON BCAST PREFIX a PREFIX b;CLIENT TRACKING ON BCAST PREFIX ab", "MSET a 1 b 2"),
+    ("SET a 1;WAIT 1 50;WAITAOF 1 1 50", "SET a 2;MULTI;WAIT 1 0;WAITAOF 0 0 0;EXEC;ROLE;INFO everything"),
+    ("PING", ";".join(f"SENTINEL {name} mymaster" for name in SENTINEL_COMMANDS) + ";SENTINEL MASTERS"),
+    ("GET a", ";".join(f"SETRANGE {key} 200000 x;STRLEN a" for key in "abcdefghij") + ";EVAL return~1 0;FLUSHALL"),
+    (
+        "DEL s;" + STREAM,
+        "XINFO STREAM s FULL;XINFO CONSUMERS s g;XINFO GROUPS s;XPENDING s g - + 9;XAUTOCLAIM s g d 0 0",
+    ),
+    ("SADD t a b c 1 2;HSET h a 1 b 2 c 3", "SRANDMEMBER t 2;SRANDMEMBER t -7;HRANDFIELD h 2 WITHVALUES;SPOP t 4"),
+    ("DEL p q;PFADD p " + " ".join(map(str, range(40))), "PFADD q 1;PFMERGE q p;PFDEBUG TODENSE p;PFCOUNT p q"),
+    ("SET a 1;GET a", "SLOWLOG GET;LATENCY HISTOGRAM;LATENCY HISTOGRAM get;LATENCY LATEST;INFO latencystats"),
+    ("ZADD z 1e-7 a 1.25 b 1e300 c 0.1 d", "HELLO 3;ZRANGE z 0 -1 WITHSCORES;INCRBYFLOAT f 0.1;BACKUP"),
+]
+"""Commands of two clients. In this table, spaces separate words, `;` separates commands, and `~` stands for a space."""
 HOST = "127.0.0.77"
 HELLO_BYTES, PROOF_BYTES = 72, 32
 
@@ -89,25 +123,32 @@ def encode_gossip(cluster_id: str, payload: bytes) -> bytes:
     return mac(SECRET.encode(), body) + body
 
 
+def encode_restore(body: bytes) -> bytes:
+    """Restore an RDB value with a valid checksum, and read it again."""
+    return pack_many([["RESTORE", "a", 0, rdb.payload(body, 12), "REPLACE"], ["DUMP", "a"], ["COPY", "a", "b"]])
+
+
 class Kv(Target):
+    cluster_settings = "mode: replicated\neviction: {policy: allkeys-lru}\n"
+    groups = 1
+
     def start(self) -> None:
         self._port, cluster, peer = free_ports(3)
         (self.directory / "users.acl").write_text(USERS)
         control = self.launch_service("kv", f"listen: 127.0.0.1:{self._port}\ndata: standalone{SETTINGS}")
-        cluster_id = bootstrap_directories({self.directory / "node": Node(1, "127.0.0.1", peer)}, groups=2, replicas=1)
-        kinds = ", ".join(
-            f"{{prefix: '{kind}:', kind: {kind}, n: 1}}" for kind in ("register", "siblings", "set", "counter")
-        )
+        nodes = {self.directory / "node": self._node(1, peer)}
+        cluster_id = bootstrap_directories(nodes, groups=self.groups, replicas=1)
         self.launch_service(
             "kv",
-            f"listen: 127.0.0.1:{cluster}\ndata: node\nnode: 1\npeers: ['1=127.0.0.1:{peer}']\nleaderless: [{kinds}]\n"
-            f"mode: sharded\npeer_listen: 127.0.0.1:{peer}\npeer_secret: {SECRET}{SETTINGS}",
+            f"listen: 127.0.0.1:{cluster}\ndata: node\nnode: 1\npeers: ['1=127.0.0.1:{peer}']\n"
+            f"{self.cluster_settings.replace('$N', '1')}peer_listen: 127.0.0.1:{peer}\npeer_secret: {SECRET}{SETTINGS}",
         )
         pki = Pki(self.directory)
-        first, second = self._launch_replicas(kinds.replace("n: 1", "n: 2"), pki)
+        first, second = self._launch_replicas(pki)
         self.endpoints = {
             "c": Endpoint(partial(connect, self._port, first=LOGIN), encode_commands),
             "a": Endpoint(partial(connect, self._port), encode_commands),
+            "d": Endpoint(partial(connect, self._port, first=LOGIN), encode_restore),
             "s": Endpoint(partial(connect, cluster, first=LOGIN), encode_commands),
             "r": Endpoint(partial(connect, first, first=LOGIN), encode_commands),
             "q": Endpoint(partial(connect, second, pki.client(), LOGIN), encode_commands),
@@ -117,21 +158,25 @@ class Kv(Target):
             "g": Endpoint(partial(connect_gossip, peer), partial(encode_gossip, cluster_id)),
         }
 
-    def _launch_replicas(self, kinds: str, pki: Pki) -> list[int]:
-        """Return the client ports of two nodes of one Raft group, one of which must forward its writes.
+    def _node(self, number: int, port: int) -> Node:
+        return Node(number, "127.0.0.1", port, replicated="replicated" in self.cluster_settings)
+
+    def _launch_replicas(self, pki: Pki) -> list[int]:
+        """Return the client ports of two nodes of one Raft group, one of which must forward or redirect its writes.
 
         They use TLS between them, and the second also uses it for its clients.
         """
         ports, peers = free_ports(2), dict(enumerate(free_ports(2), 1))
-        nodes = {self.directory / f"replica{n}": Node(n, "127.0.0.1", peer) for n, peer in peers.items()}
+        nodes = {self.directory / f"replica{n}": self._node(n, peer) for n, peer in peers.items()}
         bootstrap_directories(nodes, groups=1, replicas=2)
         addresses = [f"{n}=127.0.0.1:{peer}" for n, peer in peers.items()]
         peer_tls = f"peer_tls: {pki.block(f'ca_file: {pki.ca_file}')}\n"
         for n, port, tls in zip(peers, ports, (peer_tls, f"{peer_tls}tls: {pki.block()}\n"), strict=True):
             self.launch_service(
                 "kv",
-                f"listen: 127.0.0.1:{port}\ndata: replica{n}\nnode: {n}\npeers: {addresses}\nleaderless: [{kinds}]\n"
-                f"mode: sharded\n{tls}peer_listen: 127.0.0.1:{peers[n]}\npeer_secret: {SECRET}{SETTINGS}",
+                f"listen: 127.0.0.1:{port}\ndata: replica{n}\nnode: {n}\npeers: {addresses}\n{tls}"
+                f"{self.cluster_settings.replace('$N', '2')}peer_listen: 127.0.0.1:{peers[n]}\n"
+                f"peer_secret: {SECRET}{SETTINGS.replace('16MB', '1MB')}",
             )
         return ports
 
@@ -153,16 +198,6 @@ class Kv(Target):
         yield steps("c", "WATCH\ta\rMULTI\rINCR\ta") + steps("C", "SET\ta\t1\tPX\t9999") + steps("c", "EXEC"), b"*-1"
         yield steps("c", "PSUBSCRIBE\t*", action=STALL) + steps("C", "PUBLISH\ta\t$FILL", action=REPEAT), b":1"
         yield steps("c", "MONITOR") + steps("C", "GET\ta"), b'"a"'
-        yield steps("s", "MSET\ta\t1\tb\t2\rGET\ta\rSCAN\t0\rCLUSTER\tSHARDS\rCLUSTER\tNODES"), b"myself"
-        yield steps("s", "SET\tregister:a\t1\rSET\tsiblings:a\t1\rSIBLINGS\tsiblings:a\rDEL\tregister:a"), b":1"
-        yield steps("s", "INCRBY\tcounter:a\t2\rSADD\tset:a\tone\ttwo\rSREM\tset:a\tone\rSMEMBERS\tset:a"), b"two"
-        for node, other in ("rq", "qr"):  # An election may fail these commands, so only the last reply is certain.
-            for text in (
-                "WATCH\ta\rMULTI\rINCR\ta\rEXEC\rGET\ta\rONCE\tt\t99\tINCR\ta\rEVAL\treturn 1\t1\ta\rPUBLISH\ta\tb",
-                "SET\tsiblings:a\t1\rSADD\tset:a\tb\rINCR\tcounter:a\rGET\tcounter:a\rSCAN\t0",
-            ):
-                waiting = steps(other, "BLPOP\tl\t0") + steps(other.upper(), "SUBSCRIBE\ta")
-                yield waiting + steps(node, f"{text}\rRPUSH\tl\t1\rPING"), b"PONG"
         yield steps("c", "XADD\ts\t1\tf\tv\rXGROUP\tCREATE\ts\tg\t0\rDUMP\ts"), b"1-0"
         for script in SCRIPTS:
             yield steps("c", f"EVAL\t{script}\t1\ta"), b"\r\n$"
@@ -176,8 +211,30 @@ class Kv(Target):
         ):
             body = json.dumps({"login": {"username": "app", "password": "secret"}, **fields})
             yield steps("c", "HSET\ta\tb\t\xff") + steps("m", request(path, token, JSON, body=body)), b" 200 "
+        yield from self._session_seeds()
+        yield from self._restore_seeds()
         yield from self._command_seeds()
         yield from self._peer_seeds()
+
+    def _session_seeds(self) -> Iterator[Seed]:
+        for first, second in SESSIONS:
+            first, second = (text.replace(" ", "\t").replace("~", " ").replace(";", "\r") for text in (first, second))
+            # An election may fail the commands, so only the reply to ECHO is certain.
+            for one, other in ("cC", "rq", "qr"):
+                yield steps(one, first) + steps(other, f"{second}\rECHO\tdone") + steps(one, "EXEC\rRESET"), b"done"
+
+    def _restore_seeds(self) -> Iterator[Seed]:
+        with redis.Redis(port=self._port, password=SECRET, socket_timeout=WAIT_SECONDS) as client:
+            for command in (*STREAM.split(";"), "HSET h a 1 b x", "HPEXPIREAT h 5000000000000 FIELDS 1 a", "SADD i 1 70000",
+                            "SADD t a", "ZADD z 1.5 a -7 b", "RPUSH l a 300 -70000 5000000000"):  # fmt: skip
+                client.execute_command(*command.split())
+            bodies = [client.dump(key)[:-10] for key in "shitzl"]
+        items = b"\1a", b"\xf2", b"\xfe\5", b"\xc0\1\2", b"\xf0\1\2\3", b"\xd0\1\2\3\4", b"\xe0" + bytes(8), b"\x40\1b"
+        bodies += [bytes([kind]) + rdb.ziplist(*items) for kind in (10, 13)]
+        bodies += [b"\x09" + rdb.string(b"\1\1a\1\0b\xff"), b"\0" + rdb.repeated(b"ab", 2, 2, b"c")]
+        bodies += [bytes([kind, 1]) + rdb.strings(b"a", b"1")[: 2 if kind < 3 else 4] for kind in (1, 2, 3, 4)]
+        for body in bodies:
+            yield steps("d", body), b"+OK\r\n+OK"
 
     def _command_seeds(self) -> Iterator[Seed]:
         table = read_table(self._admin.typed("COMMAND"), self._admin.typed("COMMAND DOCS"))
@@ -187,8 +244,7 @@ class Kv(Target):
                 requests = [each for _ in range(3) for case in cases.generate(spec) for each in case.requests]
             else:
                 requests = sessions.session(spec)
-            letter = "s" if spec.group == "cluster" else "c"
-            yield steps(letter, re.sub(rb"(.)\1{999,}", b"$FILL", commands(requests))), b"+OK"
+            yield steps("c", re.sub(rb"(.)\1{999,}", b"$FILL", commands(requests))), b"+OK"
 
     def _peer_seeds(self) -> Iterator[Seed]:
         yield steps("h", peer_hello("00" * 16), bytes(PROOF_BYTES), action=SPLIT), b"fcraft"

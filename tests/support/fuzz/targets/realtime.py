@@ -35,6 +35,7 @@ channels: {{{ALLOWED}, presence: true, join_leave: true, history_size: 5, histor
   allowed_delta_types: [fossil], allow_tags_filter: true, allow_user_limited_channels: true}}
 namespaces:
   latest: {{{ALLOWED}, history_size: 1, history_ttl: 1m, force_recovery: true, force_recovery_mode: cache, slow: latest}}
+  recover: {{{ALLOWED}, history_size: 50, history_ttl: 1m, force_recovery: true, slow: recover}}
   hook: {{subscribe_webhook: true, publish_webhook: true}}
 """
 DEFLATE = "Sec-WebSocket-Extensions: permessage-deflate; client_max_window_bits=15; server_no_context_takeover"
@@ -153,6 +154,16 @@ class Realtime(Target):
         for channel in ("a", "latest:a"):
             flood = steps("W", login) + steps("W", command("publish", channel=channel, data="$FILL" * 3), action=REPEAT)
             yield steps("w", login, command("subscribe", channel=channel), action=STALL) + flood + steps("w"), b"xxxx"
+        for channel in ("a", "latest:a", "recover:a"):  # Subscribers of each kind fall behind by more than the ring.
+            joined = steps("w", login, command("subscribe", channel=channel), action=STALL)
+            joined += steps("z", login, command("subscribe", channel=channel), action=STALL)
+            joined += steps(
+                "p", BINARY + protobuf(4), BINARY + protobuf(5, f"\n{len(channel):c}{channel}"), action=STALL
+            )
+            flood = (
+                steps("W", login) + steps("W", command("publish", channel=channel, data="$FILL" * 3), action=REPEAT) * 4
+            )
+            yield joined + flood + steps("w") + steps("z") + steps("p"), b"xxxx"
         for name, answer in (
             ("subscribe", {"result": {"data": "hooked", "info": {}, "override": {"presence": {"value": True}}}}),
             ("publish", {"error": {"code": 400, "message": "hooked", "temporary": True}}),
