@@ -1,4 +1,4 @@
-"""The benchmarks that `make bench` runs, in the order of the report."""
+"""All benchmarks, in the order of the report, and the suite that `make bench` runs."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -60,7 +60,7 @@ BENCHMARKS = {
     ),
     "tasks-python": Benchmark(
         "perf.load.tasks.end_to_end", "Task queue, Python workers and clients", "--seconds 0.5 --pairs 1",
-        "fastcore syncs to disk before it replies. Redis has no persistence, unless the row or the command states it.",
+        "fastcore syncs to disk before it replies. Redis does so only with --synced-peers.",
     ),
     "tasks-enqueue": Benchmark(
         "perf.load.tasks.durable_enqueue", "Task queue, sequential durable enqueue", "--seconds 0.5 --pairs 1",
@@ -158,6 +158,30 @@ BENCHMARKS = {
     ),
 }
 # fmt: on
+
+SUITE = {
+    "control": "--seconds 2",
+    "gateway": "--seconds 1 --only small,10k-logged,p99,connect,nginx,haproxy",
+    "tls": "--seconds 1",
+    "static": "--seconds 1",
+    "features": "--seconds 1 --only jwt,jwt-rs256,forged,forward-auth,window,json,tracing,cached,h2-h1,h2-h2,grpc",
+    "worker": "--seconds 1",
+    "tasks": "--seconds 1 --only one,many,pickup",
+    "tasks-python": "--seconds 0.5 --only enqueue,done --synced-peers",
+    "tasks-postgres": "--seconds 1 --only sequential,done",
+    "realtime": "--seconds 1 --only fanout,bursts",
+    "kv": "--requests 50000 --slower-ms 0,1",
+    "kv-commands": "--seconds 0.2",
+    "kv-jobs": "--jobs 500",
+    "kv-cache": "--megabytes 16",
+    "kv-cluster": "--seconds 1",
+    "lsm": "--only put,get",
+    "cache": "",
+    "limiter": "",
+    "skiplist": "",
+    "parser": "",
+}
+"""The options of each benchmark in a complete run, which must take less than 90 minutes on two cores."""
 
 
 def group_results(results: Iterable[Result]) -> dict[Benchmark, list[Result]]:

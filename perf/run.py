@@ -1,5 +1,7 @@
 """Run benchmarks and write the report: `make bench`, or `python -m perf.run [NAME ...] [-- OPTIONS]`.
 
+Without names, this runs the standard suite, which takes about an hour. A named benchmark runs all of its scenarios.
+
 Each benchmark is a separate program that saves its results in build/benchmarks. The report shows all results there, so
 a run adds to it, and replaces only the earlier results of the same benchmark. OPTIONS are passed to the benchmarks. If
 one fails, the others still run, the report shows the failure, and the exit status is 1.
@@ -10,16 +12,18 @@ import os
 import shlex
 import subprocess
 import sys
+import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from perf.catalog import BENCHMARKS, group_results
-from perf.report import page, tables
+from perf.catalog import BENCHMARKS, SUITE, group_results
+from perf.report import headlines, page, tables
 from perf.support import results
 from perf.support.loadlib import ROOT, SOURCES
 from perf.support.results import Result
 
 RESULTS_PAGE = ROOT / "docs/benchmarks.md"
+CHART = ROOT / "docs/images/benchmarks.svg"
 PUBLISHED_RESULTS = ROOT / "perf/results"
 
 
@@ -45,18 +49,32 @@ def _modification_times(directory: Path) -> dict[Path, int]:
 
 
 def publish(saved: Sequence[Result]) -> None:
-    """Replace these benchmarks' sections in the documentation, and copy their results to a tracked directory."""
-    text = RESULTS_PAGE.read_text()
-    for benchmark, each in group_results(result for result in saved if not result.failed).items():
-        text = tables.replace_section(text, benchmark.title, "\n\n".join(map(tables.markdown, each)))
+    """Copy the results to a tracked directory. Those of the suite also replace the documentation's tables and chart.
+
+    Raises:
+        SystemExit: The results include only a part of the suite, so the documentation would mix several runs.
+    """
+    groups = group_results(result for result in saved if not result.failed)
+    suite = {benchmark: groups.get(benchmark) for benchmark in map(BENCHMARKS.__getitem__, SUITE)}
+    if any(suite.values()):
+        if missing := [name for name in SUITE if not suite[BENCHMARKS[name]]]:
+            raise SystemExit(f"--docs needs the results of the whole suite, but these are missing: {' '.join(missing)}")
+        CHART.write_text(headlines.plot(saved))
+        RESULTS_PAGE.write_text(tables.replace_results(RESULTS_PAGE.read_text(), suite))
+    replaced = {benchmark.module for benchmark in groups}
+    for result in results.load(PUBLISHED_RESULTS):
+        if result.module in replaced:
+            results.path_of(result.name, PUBLISHED_RESULTS).unlink()
+    for each in groups.values():
         for result in each:
             results.save(result, PUBLISHED_RESULTS)
-    RESULTS_PAGE.write_text(text)
 
 
 def main(argv: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"benchmarks (default: all): {' '.join(BENCHMARKS)}")
+    parser.add_argument(
+        "names", nargs="*", metavar="NAME", help=f"benchmarks (default: the suite): {' '.join(BENCHMARKS)}"
+    )
     parser.add_argument("--report-only", action="store_true", help="run nothing, and report the saved results")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--docs", action="store_true", help="also copy the report to docs/benchmarks.md and perf/results")
@@ -72,10 +90,12 @@ def main(argv: Sequence[str]) -> int:
     directory = results.QUICK_DIRECTORY if args.quick else results.DEFAULT_DIRECTORY
     directory.mkdir(parents=True, exist_ok=True)
     failed = []
-    for name in [] if args.report_only else args.names or BENCHMARKS:
-        quick = BENCHMARKS[name].quick.split() if args.quick else []
-        if not run(name, [*quick, *options], directory):
+    began = time.monotonic()
+    for name in [] if args.report_only else args.names or (BENCHMARKS if args.quick else SUITE):
+        preset = BENCHMARKS[name].quick if args.quick else "" if args.names else SUITE[name]
+        if not run(name, [*preset.split(), *options], directory):
             failed.append(name)
+        print(f"{(time.monotonic() - began) / 60:.1f} minutes so far", flush=True)
     saved = results.load(directory)
     (directory / "index.html").write_text(page.render(saved, quick=args.quick), encoding="utf-8")
     print(f"report: {directory / 'index.html'}")

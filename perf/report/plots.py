@@ -31,9 +31,9 @@ def _clip(ratio: float) -> float:
     return min(max(ratio, RATIO_LIMITS[0]), RATIO_LIMITS[1])
 
 
-def plot_ratios(rows: Sequence[Row]) -> str:
+def plot_ratios(rows: Sequence[Row], width: float = 11, row_height: float = 0.34) -> str:
     """Plot each pair's ratio and the median. The axis is logarithmic, so that 0.5 is as far from 1 as 2 is."""
-    figure = _figure(11, 0.7 + 0.34 * len(rows))
+    figure = _figure(width, 0.7 + row_height * len(rows))
     axes = figure.subplots()
     low, high = 0.8, 1.25
     for y, row in enumerate(rows):
@@ -48,7 +48,7 @@ def plot_ratios(rows: Sequence[Row]) -> str:
     ticks = [tick for tick in ticks if low / 1.1 <= tick <= high * 1.1]
     axes.set_xticks(ticks, [f"{tick:g}" for tick in ticks], fontsize=9)
     axes.minorticks_off()
-    axes.set_yticks(range(len(rows)), [textwrap.fill(row.label, 75) for row in rows], fontsize=8.5, parse_math=False)
+    axes.set_yticks(range(len(rows)), [textwrap.fill(row.label, 85) for row in rows], fontsize=8.5, parse_math=False)
     axes.set_xlabel("ratio (above 1 is better)", fontsize=9)
     axes.grid(axis="x", alpha=0.25)
     return _to_svg(figure)

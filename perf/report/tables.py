@@ -2,8 +2,10 @@
 
 import re
 import statistics
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
 
+from perf.catalog import Benchmark
 from perf.support.results import Curve, Result, Row, format_number
 
 COLUMNS = ("what", "ours", "peer", "ratio", "range of the pairs", "pairs", "result")
@@ -31,27 +33,37 @@ def curve_cells(curve: Curve) -> list[list[str]]:
     ]
 
 
-def _markdown_table(heading: Sequence[str], *lines: Sequence[str]) -> str:
-    return "\n".join(f"| {' | '.join(line)} |" for line in (heading, ["---"] * len(heading), *lines))
+def against_strongest_peers(rows: Iterable[Row]) -> list[Row]:
+    """Of the rows that differ only in their peer, keep the one with the lowest ratio."""
+    kept: dict[str, Row] = {}
+    for row in rows:
+        workload = re.sub(r" \(peer: [^)]*\)", "", row.label)
+        if workload not in kept or (row.ratio or 0) < (kept[workload].ratio or 0):
+            kept[workload] = row
+    return list(kept.values())
 
 
-def markdown(result: Result) -> str:
-    versions = "; ".join(f"{name}: {text}" for name, text in result.versions.items() if text != "not installed")
-    parts = [f"`{result.command}`, {result.at[:10]}, on {result.machine}. Versions: {versions}.", *result.notes]
-    if result.rows:
-        parts.append(_markdown_table(COLUMNS, *map(row_cells, result.rows)))
-    for curve in result.curves:
-        parts += [f"{curve.what}:", _markdown_table(*curve_cells(curve))]
-    return "\n\n".join(parts)
+def _markdown_line(row: Row) -> str:
+    label, ours, peer, ratio, spread, *_ = row_cells(row)
+    ratio = f"**{ratio}**" if row.verdict == "loss" else ratio
+    return f"|{label}|{ours}|{peer}|{ratio}|{spread}|"
 
 
-def replace_section(page: str, title: str, text: str) -> str:
-    """Return `page` with this section between the `MARKS` replaced or appended. Raise ValueError without the marks."""
+def _markdown_section(benchmark: Benchmark, results: Sequence[Result]) -> str:
+    rows = against_strongest_peers(row for result in results for row in result.rows)
+    table = "\n".join(["|what|ours|peer|ratio|range|", "|---|--:|--:|--:|--:|", *map(_markdown_line, rows)])
+    notes = dict.fromkeys(f"Note: {note}" for result in results for note in result.notes)
+    return "\n\n".join([f"### {benchmark.title}", f"`{results[0].command}`. {benchmark.guarantees}", *notes, table])
+
+
+def replace_results(page: str, suite: Mapping[Benchmark, Any]) -> str:
+    """Return `page` with each benchmark's list of results between the `MARKS`. Raise ValueError without the marks."""
     before, begin, rest = page.partition(MARKS[0])
-    body, end, after = rest.partition(MARKS[1])
+    _, end, after = rest.partition(MARKS[1])
     if not end:
         raise ValueError(f"the page must contain the marks {MARKS[0]} and {MARKS[1]}")
-    section = f"### {title}\n\n{text}\n\n"
-    pattern = re.compile(rf"^### {re.escape(title)}\n.*?(?=^### |\Z)", re.DOTALL | re.MULTILINE)
-    body, count = pattern.subn(lambda _: section, body)
-    return f"{before}{begin}{body}{'' if count else section}{end}{after}"
+    results = [result for each in suite.values() for result in each]
+    origin = ", ".join(sorted({f"{result.at[:10]} at {result.commit} on {result.machine}" for result in results}))
+    versions = {name: text for result in results for name, text in result.versions.items() if text != "not installed"}
+    heading = f"Measured on {origin}. Versions: {'; '.join(map(' '.join, sorted(versions.items())))}."
+    return "\n\n".join([before + begin, heading, *(_markdown_section(*each) for each in suite.items()), end + after])

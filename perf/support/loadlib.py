@@ -80,15 +80,16 @@ def tree(pid: int) -> list[int]:
 
 
 def cpu_seconds(pid: int) -> float:
-    """Return the user and system time of a process tree, including exited children. The resolution is 10 ms."""
-    ticks = 0
+    """Return the user and system time of a process tree, including exited children."""
+    seconds = 0.0
     for member in tree(pid):
         try:
             fields = Path(f"/proc/{member}/stat").read_text().rpartition(")")[2].split()
+            # /proc counts in steps of 10 ms, which is too coarse for short runs. This is clock_getcpuclockid(3).
+            seconds += time.clock_gettime(~member << 3 | 2) + sum(map(int, fields[13:15])) / TICKS
         except OSError:
             continue
-        ticks += sum(map(int, fields[11:15]))
-    return ticks / TICKS
+    return seconds
 
 
 def memory_bytes(pid: int) -> int:

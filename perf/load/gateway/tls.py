@@ -6,7 +6,7 @@ usage: python -m perf.load.gateway.tls [--seconds S] [--pairs N] [--only NAMES] 
               nginx has its own OpenSSL, so the system's nginx, which links the same one as the gateway, also runs.
   10k         10 KB bodies over HTTP/1.1, on 64 connections.
   10k-http2   10 KB bodies over HTTP/2, on 8 connections of 16 streams.
-  1m          1 MB bodies over HTTP/1.1, on 16 connections.
+  1m          1 MB bodies over HTTP/1.1, on 16 connections. Encryption dominates, so the system's nginx runs too.
 
 All servers have the same certificate and session ticket setting. The client, h2load, never resumes a session. A run
 fails unless it negotiates TLS 1.3, TLS_AES_128_GCM_SHA256, X25519 and the intended HTTP version. Each proxy has one
@@ -103,7 +103,7 @@ def main(argv: list[str] | None = None) -> None:
             if service.name == SYSTEM_NGINX:
                 versions[SYSTEM_NGINX] = loadlib.version(service.command[0], "-v")
         for name in args.only:
-            scenario, contenders = SCENARIOS[name], services if name == "handshakes" else services[:2]
+            scenario, contenders = SCENARIOS[name], services if name in ("handshakes", "1m") else services[:2]
             for service in contenders:
                 load(scenario, 1, service)  # Warm-up.
             bench = Bench(args.seconds, args.pairs, idle=0)

@@ -8,7 +8,7 @@ import pytest
 
 from perf import catalog, run
 from perf.load.gateway import soak
-from perf.report import page, plots, tables
+from perf.report import headlines, page, plots, tables
 from perf.support import programs, results
 from perf.support.loadlib import Load
 from perf.support.results import Curve, Result, Row, row
@@ -29,6 +29,7 @@ def report(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (tmp_path / "fake.py").write_text(BENCHMARK)
     monkeypatch.setattr(run, "SOURCES", {"PYTHONPATH": str(tmp_path)})
     monkeypatch.setattr(run, "RESULTS_PAGE", tmp_path / "benchmarks.md")
+    monkeypatch.setattr(run, "CHART", tmp_path / "chart.svg")
     monkeypatch.setattr(run, "PUBLISHED_RESULTS", tmp_path / "published")
     monkeypatch.setattr(results, "DEFAULT_DIRECTORY", tmp_path / "report")
     monkeypatch.setattr(plots, "plot_ratios", lambda rows: "<svg/>")
@@ -55,18 +56,27 @@ def test_failed_or_silent_benchmark_is_reported_until_it_succeeds(report: Path) 
     assert "failed" not in report.read_text()
 
 
-def test_docs_option_replaces_only_the_sections_that_have_results(report: Path) -> None:
+def test_docs_option_publishes_a_whole_suite_against_the_strongest_peers(
+    report: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     begin, end = tables.MARKS
-    run.RESULTS_PAGE.write_text(f"{begin}\n### Fake\n\nstale\n\n### Other\n\nkept\n\n{end}\n### Fake\n")
-    results.save(Result("one", "fake", rows=[Row("alone", "ms", 5)]), report.parent)
-    results.save(Result("Added", "unlisted"), report.parent)
+    run.RESULTS_PAGE.write_text(f"{begin}\n### Other\n\nstale\n\n{end}\n### Kept\n")
+    rows = [row(f"gets (peer: {name})", "ms", [2], [value]) for name, value in (("weak", 1), ("strong", 4))]
+    results.save(Result("one", "fake", rows=rows), report.parent)
+    results.save(Result("renamed", "fake"), run.PUBLISHED_RESULTS)
+    monkeypatch.setattr(headlines, "HEADLINES", {"KV": {"reads": "^gets"}})
+    monkeypatch.setattr(plots, "plot_ratios", lambda rows, **_: rows[0].label)
+    monkeypatch.setattr(run, "SUITE", {"fake": "", "control": ""})
+    with pytest.raises(SystemExit, match="missing: control"):
+        run.main(["--report-only", "--docs"])
+    del run.SUITE["control"]
     assert run.main(["--report-only", "--docs"]) == 0
     text = run.RESULTS_PAGE.read_text()
-    assert "stale" not in text
-    assert "| alone, ms | 5 | - | - | - | - | no peer |\n\n### Other\n\nkept\n\n### Added\n" in text
-    assert text.endswith(f"{end}\n### Fake\n")
-    assert len(list(run.PUBLISHED_RESULTS.glob("*.json"))) == 2
-    tables.replace_section((programs.ROOT / "docs/benchmarks.md").read_text(), "Title", "The page has the marks.")
+    assert "stale" not in text and "weak" not in text
+    assert text.endswith(f"|gets (peer: strong), ms|2|4|**0.50**|-|\n\n{end}\n### Kept\n")
+    assert run.CHART.read_text() == "KV: reads, against strong"
+    assert [file.name for file in run.PUBLISHED_RESULTS.iterdir()] == ["one.json"]
+    tables.replace_results((programs.ROOT / "docs/benchmarks.md").read_text(), {})
 
 
 def test_summary_lists_only_losses_against_peers(report: Path) -> None:
