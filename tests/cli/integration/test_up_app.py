@@ -188,7 +188,7 @@ def test_hup_loads_new_code_and_keeps_the_old_code_if_the_new_code_is_broken(up:
 
 def test_asgi_application_is_served_and_reloaded_and_no_process_survives_sigkill(tmp_path: Path) -> None:
     (tmp_path / "main.py").write_text(FASTAPI)
-    flags = "--app=main:app", "--app-workers=2", "--reload", f"--statsd=127.0.0.1:{free_ports(1)[0]}"
+    flags = "--app=main:app", "--app-workers=2", f"--statsd=127.0.0.1:{free_ports(1)[0]}"
     with running(tmp_path, *flags, FASTCORE_LOG_FORMAT="console") as up:
         for prefix in ("", "/instances/tasks", "/instances/realtime", "/instances/kv"):
             assert "_STATSD" in up.admin(f"{prefix}/config")[1], prefix
@@ -199,6 +199,7 @@ def test_asgi_application_is_served_and_reloaded_and_no_process_survives_sigkill
             assert socket.recv(SECONDS) == "hello"
         eventually(lambda: sum(line.startswith("app      | ") and "Booting" in line for line in up.lines) == 2)
         (tmp_path / "main.py").write_text(FASTAPI.replace("request.client.host", "'changed'"))
+        up.process.send_signal(signal.SIGHUP)
         eventually(lambda: get(up, "/client") == "changed", "the application has reloaded", 3 * SECONDS)
         up.process.kill()
         eventually(lambda: not processes_in(tmp_path), "all processes have ended")

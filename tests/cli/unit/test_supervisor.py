@@ -99,19 +99,6 @@ def test_child_that_keeps_crashing_is_restarted_with_a_growing_delay(
     ]
 
 
-def test_change_of_the_code_ends_the_delay_before_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(supervisor_module, "RESTART_SECONDS_MIN", 3600)
-    child = Child("broken", ["false"])
-
-    def edit() -> bool:
-        child.command = ["sh", "-c", "kill $PPID; exec sleep 600"]
-        return True
-
-    child.has_new_code = edit
-    run([child], started=lambda: None, start_seconds=20, stop_seconds=10)
-    assert child.process.returncode == -signal.SIGTERM
-
-
 def test_restart_that_cannot_spawn_is_tried_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(supervisor_module, "RESTART_SECONDS_MIN", 0.01)
     child = Child("failing", ["true"])

@@ -60,7 +60,7 @@ def probe(target: str = "site_main:create_app()", settings: str = "") -> AppInfo
 
 def start(info: AppInfo, worker: str | None = None) -> Stack:
     """Return a Stack that has created the children for `info`, without running them."""
-    arguments = argparse.Namespace(app="site_main:create_app()", worker=worker, no_worker=False, reload=False)
+    arguments = argparse.Namespace(app="site_main:create_app()", worker=worker, no_worker=False)
     arguments.app_workers = arguments.listen = arguments.control = arguments.workers = None
     with mock.patch.object(Stack, "_load_gateway", return_value=(mock.Mock(), "")):
         stack = Stack(arguments, "gateway.yaml", mock.Mock())

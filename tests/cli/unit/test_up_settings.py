@@ -304,7 +304,7 @@ def test_control_token_of_one_service_protects_all_and_different_tokens_are_refu
 @pytest.mark.parametrize(
     ("flags", "status", "message"),
     [
-        ("--reload", 2, "--reload requires --app"),
+        ("--app-workers 2", 2, "--app-workers requires --app"),
         ("--app a:b -c own.yaml --static /s=.", 2, "add routes to own.yaml"),
         ("--app a:b -c own.yaml", 78, "own.yaml has no upstream for the application"),
         ("--kv-config own.yaml", 78, "own.yaml:1"),

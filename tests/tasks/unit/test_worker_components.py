@@ -16,7 +16,6 @@ from fastcore._internal.cpus import available_cpus
 from fastcore_client import App
 from fastcore_client._internal import eventloop
 from fastcore_client._shared.exits import CommandError
-from fastcore_client._shared.file_watcher import FileWatcher
 from fastcore_client._worker import guardian, job_log, messages, process_tree
 from fastcore_client._worker.asyncio_pool import AsyncioPool
 from fastcore_client._worker.autoscaler import ScaleReply
@@ -24,6 +23,7 @@ from fastcore_client._worker.command import settings
 from fastcore_client._worker.cpus import usable_cpus
 from fastcore_client._worker.crash_report import Tail, describe_exit
 from fastcore_client._worker.escalation import Escalation, Shutdown, Step
+from fastcore_client._worker.file_watcher import FileWatcher
 from fastcore_client._worker.heartbeat import Heartbeat, Report
 from fastcore_client._worker.job_table import CAPACITY, END, FREE, QUEUED, RUNNING, JobPipe, JobTable
 from fastcore_client._worker.prefetch import WINDOW_SECONDS_MAX, WINDOW_SECONDS_MIN, Prefetch

@@ -23,7 +23,6 @@ from fastcore_services.cli.child_output import OutputRelay
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1)
 POLL_SECONDS = 0.05
-CODE_POLL_SECONDS = 0.5
 # The delay before a restart doubles with each crash. It is reset once the child has run for the maximum delay.
 RESTART_SECONDS_MIN, RESTART_SECONDS_MAX = 0.25, 30.0
 
@@ -47,8 +46,6 @@ class Child:
     """The child's working directory, if it differs from the supervisor's."""
     stop_seconds: float = 0
     """How long the child may take to exit after TERM, if it needs longer than the supervisor's default."""
-    has_new_code: Callable[[], bool] = lambda: False
-    """Whether the child's code has changed since the previous call. A change ends the delay before a restart."""
     row: process_table.Row = field(default_factory=process_table.Row)
     """The child's entry in the process table. The supervisor fills in its name and state."""
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
@@ -68,7 +65,6 @@ class _Run:
     started_at: float
     restart_delay: float
     restart_at: float | None = None
-    check_code_at: float = 0
 
     def kill(self) -> None:
         """Kill the child's whole process group. Workers that outlive their master would keep its ports and locks."""
@@ -233,11 +229,6 @@ class Supervisor:
         now = time.monotonic()
         for child, run in self._runs.items():
             if run.restart_at is not None:
-                if now >= run.check_code_at:
-                    run.check_code_at = now + CODE_POLL_SECONDS
-                    if child.has_new_code():
-                        log.info("a file has changed; restarting %s now", child.name)
-                        run.restart_at, run.restart_delay = now, RESTART_SECONDS_MIN
                 if now >= run.restart_at:
                     self._restart(child, run)
             elif (status := run.process.poll()) is not None:

@@ -13,10 +13,10 @@ from collections import Counter, deque
 
 from fastcore_client._internal.address import Address, describe
 from fastcore_client._shared.exits import CONFIG
-from fastcore_client._shared.file_watcher import FileWatcher
 from fastcore_client._worker import crash_report, messages
 from fastcore_client._worker.child_handle import ChildHandle, Isolation
 from fastcore_client._worker.escalation import Shutdown
+from fastcore_client._worker.file_watcher import FileWatcher
 from fastcore_client._worker.guardian import Guardian
 from fastcore_client._worker.heartbeat import Heartbeat
 from fastcore_client._worker.isolation import REQUEUE_SECONDS

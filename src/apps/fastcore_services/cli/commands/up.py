@@ -21,7 +21,7 @@ CHILD_TLS_VARIABLE = re.compile(r"FASTCORE_(TASKS|REALTIME|KV)_(CONTROL_)?TLS(_.
 EXAMPLES = """\
   fastcore up                                  the demos, with all four services and a task worker
   fastcore up --app mysite.wsgi:application    your WSGI or ASGI application instead of the demos
-  fastcore up --app main:app --worker jobs:app --static /assets/=dist --reload
+  fastcore up --app main:app --worker jobs:app --static /assets/=dist
   fastcore up --listen :8000                   let the gateway listen on all interfaces
   fastcore up -c gateway.yaml                  use your own gateway config, without the demos
 
@@ -57,7 +57,6 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         ("--media", "like --static, but for public uploads: browsers will not run scripts in them"),
     ):
         app.add_argument(flag, metavar="PREFIX=DIR", type=_mount, action="append", default=[], help=text)
-    app.add_argument("--reload", action="store_true", help="reload the application and the worker when code changes")
     add_service_flags(parser, CONFIG_VARIABLE)
     for name in LOADERS:
         text = f"YAML config file of `fastcore {name}` (or environment FASTCORE_{name.upper()}_CONFIG)"
@@ -76,7 +75,7 @@ def run(arguments: argparse.Namespace) -> int:
     if names := sorted(filter(CHILD_TLS_VARIABLE.fullmatch, os.environ)):
         raise CommandError(f"{', '.join(names)} must not be set: {TLS_UNSUPPORTED}", CONFIG)
     config = arguments.config or os.environ.get(CONFIG_VARIABLE) or None
-    for name in ("app_workers", "static", "media", "reload"):
+    for name in ("app_workers", "static", "media"):
         if getattr(arguments, name) and not arguments.app:
             raise CommandError(f"--{name.replace('_', '-')} requires --app", USAGE)
     if config and (arguments.static or arguments.media):

@@ -48,8 +48,6 @@ class AppServer(WSGIApplication):  # type: ignore[misc]
     def load_config(self) -> None:
         super().load_config()
         self.cfg.set("daemon", False)
-        if self.cfg.reload:  # The workers would inherit the old code from the master.
-            self.cfg.set("preload_app", False)
         # With several threads, gunicorn would replace the sync worker that the user has asked for.
         if self.cfg.settings["worker_class"].get() == "sync" and self.cfg.threads == THREADS:
             self.cfg.set("threads", 1)

@@ -54,7 +54,7 @@ class Application:
 
     def server(self, info: AppInfo, address: Address) -> Child:
         """Return gunicorn with the user's application."""
-        options = [f"--bind={address}", *self._reload_flag()]
+        options = [f"--bind={address}"]
         if self.arguments.app_workers:
             options.append(f"--workers={self.arguments.app_workers}")
         command = helper_command("fastcore_services.cli.up.app_server", info.interface, *options, self.arguments.app)
@@ -78,7 +78,7 @@ class Application:
 
     def worker(self, target: str, info: AppInfo, health: Address) -> Child:
         """Return the task worker for `target`, which is MODULE:APP with any options of `fastcore worker`."""
-        command = fastcore_command("worker", *shlex.split(target), *self._reload_flag())
+        command = fastcore_command("worker", *shlex.split(target))
         child = Child("worker", command, environment=self.worker_environment(info), directory=info.directory)
         child.row = Row(role="application", command=f"fastcore worker {target}")
         with contextlib.suppress(ValueError):  # The worker reports an invalid value itself.
@@ -107,9 +107,6 @@ class Application:
         traced = tracing.application_variables(self.arguments.app or self.arguments.worker or "demo", service_suffix)
         # Python would buffer what the application prints, because its output is a pipe.
         return {**self.variables, **traced, "PYTHONUNBUFFERED": "1"}
-
-    def _reload_flag(self) -> list[str]:
-        return ["--reload"] if self.arguments.reload else []
 
 
 def _worker_option(target: str, name: str) -> str | None:

@@ -15,7 +15,6 @@ import msgspec
 
 from fastcore._internal import logformat, logstream
 from fastcore_client._shared.exits import CONFIG, USAGE, CommandError
-from fastcore_client._shared.file_watcher import FileWatcher
 from fastcore_client._shared.units import Address, parse_address
 from fastcore_services.cli import process_table
 from fastcore_services.cli.child_output import OutputRelay
@@ -182,12 +181,9 @@ class Stack:
             rows["task worker"] = info.task_apps[0] if target == app_tasks.TARGET else target.split()[0]
         elif arguments.app and not arguments.no_worker:
             rows["task worker"] = f"NOT RUNNING: {explain_missing_worker(info)}"
-        if arguments.reload:  # A process that has exited on an import error no longer watches its own files.
-            for child in children:
-                child.has_new_code = FileWatcher([info.directory or "."]).has_changes
         self._supervisor.start(*children)
         self._reloadable += children
-        self._is_preloaded = info.is_preloaded and not arguments.reload
+        self._is_preloaded = info.is_preloaded
         return rows
 
     def _write_app_routes(self, info: AppInfo) -> None:
