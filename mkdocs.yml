@@ -57,6 +57,7 @@ nav:
       - installation.md
       - platforms.md
       - Tutorial: tutorial.md
+      - development.md
       - up.md
       - console.md
       - troubleshooting.md

@@ -124,15 +124,32 @@ class Installation:
 
     def link_source_tree(self) -> None:
         """Imitate `pip install .` without compiling or downloading: link the source tree and the core dependencies."""
-        targets = {ROOT / "src/fastcore", ROOT / "src/client/fastcore_client", ROOT / "src/apps/fastcore_services"}
-        for distribution in find_distributions(PYPROJECT["project"]["dependencies"]).values():
+        self.link(PYPROJECT["project"]["dependencies"], "fastcore", "client/fastcore_client", "apps/fastcore_services")
+        self._write_script("fastcore", PYPROJECT["project"]["scripts"]["fastcore"])
+
+    def link_client(self, *requirements: str) -> None:
+        """Imitate the installation of fastcore-client and `requirements`, as in a user's project."""
+        project = tomllib.loads((ROOT / "src/client/pyproject.toml").read_text())["project"]
+        self.link([*project["dependencies"], *requirements], "client/fastcore_client")
+        self._write_script("fastcore-client", project["scripts"]["fastcore-client"])
+
+    def link(self, requirements: Iterable[str], *sources: str) -> None:
+        """Link the distributions that `requirements` need, and the packages `sources` under src/."""
+        targets = {ROOT / "src" / source for source in sources}
+        for distribution in find_distributions(requirements).values():
             names = {file.parts[0] for file in distribution.files or []} - {"..", "__pycache__"}
             targets |= {Path(distribution.locate_file(name)) for name in names}
+            for script in distribution.entry_points.select(group="console_scripts"):
+                self._write_script(script.name, script.value)
         for target in targets:
             (self.site / target.name).symlink_to(target)
-        module, function = PYPROJECT["project"]["scripts"]["fastcore"].split(":")
-        self.command.write_text(f"#!{self.python}\nfrom {module} import {function}\nraise SystemExit({function}())\n")
-        self.command.chmod(0o755)
+
+    def _write_script(self, name: str, entry_point: str) -> None:
+        module, function = entry_point.split(":")
+        script = self.home / "bin" / name
+        main = f"if __name__ == '__main__':\n    raise SystemExit({function}())\n"
+        script.write_text(f"#!{self.python}\nfrom {module} import {function.partition('.')[0]}\n{main}")
+        script.chmod(0o755)
 
     def run(self, *arguments: str | Path, **options: Any) -> str:
         """Run the environment's Python, assert that it succeeds, and return its standard output."""

@@ -11,11 +11,13 @@ import termios
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
+from fastcore_services.cli.up.app_server import THREADS
 from tests.support.ports import free_ports
 from tests.support.processes import children, command_line
 from tests.support.up_command import DONE, Up, up_command
@@ -60,6 +62,16 @@ async def greet(socket: fastapi.WebSocket):
     await socket.accept()
     await socket.send_text(await socket.receive_text())
     await socket.close()
+"""
+STREAMS = """
+import time
+
+def app(environ, start_response):
+    start_response("200 OK", [])
+    yield b"event\\n"
+    while environ["PATH_INFO"] == "/stream":
+        time.sleep(0.5)
+        yield b"event\\n"
 """
 
 
@@ -168,7 +180,8 @@ def test_services_are_restarted_after_their_masters_are_killed(up: Up) -> None:
     assert len(children(up.process.pid)) == len(masters) == 6
     rows = json.loads((up.directory / "var/processes.json").read_text())["processes"]
     assert {row["pid"] for row in rows} == set(children(up.process.pid))
-    assert {(row["state"], row["restarts"], row["last_exit"]) for row in rows} == {("running", 1, "signal KILL")}
+    ends = {(row["state"], row["restarts"], row["last_exit"]) for row in rows if row["role"] == "service"}
+    assert ends == {("running", 1, "signal KILL")}
     assert [row["name"] for row in rows if row["role"] == "application"] == ["worker", "app"]
 
 
@@ -203,6 +216,28 @@ def test_asgi_application_is_served_and_reloaded_and_no_process_survives_sigkill
         eventually(lambda: get(up, "/client") == "changed", "the application has reloaded", 3 * SECONDS)
         up.process.kill()
         eventually(lambda: not processes_in(tmp_path), "all processes have ended")
+
+
+@pytest.mark.parametrize(
+    ("flags", "streams", "is_served"),
+    [([], THREADS - 1, True), ([], THREADS, False), (["--app-worker-class=gevent"], 2 * THREADS, True)],
+)
+def test_open_streams_leave_room_for_requests_or_cause_a_warning(
+    tmp_path: Path, flags: list[str], streams: int, is_served: bool
+) -> None:
+    (tmp_path / "main.py").write_text(STREAMS)
+    (tmp_path / "Procfile").write_text("web: exit 1\ntasks: echo other entry; exec sleep 600\n")
+    flags = ["--app=main:app", "--without=tasks,realtime,kv", "--procfile=Procfile", *flags]
+    environment = {"GUNICORN_CMD_ARGS": "--graceful-timeout=1", "FASTCORE_LOG_FORMAT": "json"}
+    with running(tmp_path, *flags, **environment) as up, contextlib.ExitStack() as stack:
+        eventually(lambda: '{"service":"tasks.1","message":"other entry"}' in up.lines)
+        for _ in range(streams):
+            stream = stack.enter_context(urlopen(f"{up.front}/stream", timeout=SECONDS))  # noqa: S310
+            assert stream.readline() == b"event\n"
+        if is_served:
+            assert up.curl(f"curl {up.front}/") == (200, "event\n")
+        else:
+            eventually(lambda: any(f"all {THREADS} threads are busy" in line for line in up.lines))
 
 
 def test_django_project_gets_admin_files_and_closing_the_terminal_stops_everything(tmp_path: Path) -> None:

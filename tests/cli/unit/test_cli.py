@@ -272,6 +272,7 @@ def test_cli_runs_as_a_module() -> None:
         (["--version"], set()),
         (["--help"], set()),
         (["worker", "--help"], set()),
+        (["status", "--help"], set()),
         *(([name, "--help"], {name}) for name in ("gateway", "tasks", "realtime", "kv")),
     ],
 )

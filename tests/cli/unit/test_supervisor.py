@@ -6,7 +6,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -15,7 +15,9 @@ from fastcore_client._shared.exits import CommandError
 from fastcore_client._shared.units import Address
 from fastcore_services.cli import supervisor as supervisor_module
 from fastcore_services.cli.child_output import LINE_BYTES_MAX, OutputRelay
-from fastcore_services.cli.supervisor import POLL_SECONDS, Child, Supervisor, passes_readyz
+from fastcore_services.cli.child_process import Child
+from fastcore_services.cli.readiness import passes_readyz
+from fastcore_services.cli.supervisor import POLL_SECONDS, Supervisor
 from fastcore_services.cli.up.files import Files
 
 LISTENER = """
@@ -40,22 +42,6 @@ while statuses:
 signal.pause()
 """
 STUBBORN = "import signal, socket, sys; signal.signal(signal.SIGTERM, signal.SIG_IGN); s = socket.socket(socket.AF_UNIX); s.bind(sys.argv[1]); s.listen(); exec('while True: signal.pause()')"
-
-
-@pytest.fixture(autouse=True)
-def forward_signals_to_main_thread() -> Iterator[None]:
-    """Pass on the signals that another thread of pytest receives, because the supervisor blocks them only in its own."""
-
-    def forward(number: int, _frame: object) -> None:
-        if number in signal.pthread_sigmask(signal.SIG_BLOCK, []):
-            signal.raise_signal(number)
-        else:
-            raise KeyboardInterrupt
-
-    previous = {number: signal.signal(number, forward) for number in (signal.SIGINT, signal.SIGTERM)}
-    yield
-    for number, handler in previous.items():
-        signal.signal(number, handler)
 
 
 def run(children: list[Child], *, started: Callable[[], object], **options: float) -> None:

@@ -13,7 +13,7 @@ from gunicorn.config import Chdir
 
 from fastcore_client import App
 from fastcore_client._shared.units import Address
-from fastcore_services.cli.up import app_probe, app_tasks, services
+from fastcore_services.cli.up import app_probe, app_tasks
 from fastcore_services.cli.up.app_probe import AppInfo
 from fastcore_services.cli.up.application import Application
 from fastcore_services.cli.up.stack import Stack
@@ -60,11 +60,11 @@ def probe(target: str = "site_main:create_app()", settings: str = "") -> AppInfo
 
 def start(info: AppInfo, worker: str | None = None) -> Stack:
     """Return a Stack that has created the children for `info`, without running them."""
-    arguments = argparse.Namespace(app="site_main:create_app()", worker=worker, no_worker=False)
-    arguments.app_workers = arguments.listen = arguments.control = arguments.workers = None
+    arguments = argparse.Namespace(app="site_main:create_app()", worker=worker, no_worker=False, command=[])
+    arguments.app_workers = arguments.app_worker_class = arguments.listen = arguments.control = arguments.workers = None
     with mock.patch.object(Stack, "_load_gateway", return_value=(mock.Mock(), "")):
-        stack = Stack(arguments, "gateway.yaml", mock.Mock())
-    stack._supervisor, stack._services = mock.Mock(), mock.Mock(services.Services)
+        stack = Stack(arguments, "gateway.yaml", mock.Mock(), {})
+    stack._supervisor, stack._services = mock.Mock(), mock.Mock()
     stack._application, stack._app_address = mock.Mock(wraps=Application(arguments, {})), ADDRESS
     stack._application.probe = lambda _: info
     stack._start_application()

@@ -12,6 +12,7 @@ from pydantic import SecretStr
 
 from fastcore_client._shared.exits import CommandError
 from fastcore_client._shared.units import Address
+from fastcore_services.cli import process_table
 from fastcore_services.cli.commands import up
 from fastcore_services.cli.main import main
 from fastcore_services.cli.up import stack
@@ -168,7 +169,7 @@ def start(monkeypatch: pytest.MonkeyPatch) -> Callable[..., stack.Stack]:
     monkeypatch.setattr(os, "environ", dict(os.environ))
     monkeypatch.setattr(stack, "_capture_output", lambda: None)
     monkeypatch.setattr(stack.Supervisor, "start", lambda *_: None)
-    monkeypatch.setattr(stack.Supervisor, "serve", lambda self: stacks.append(self._reload.__self__))
+    monkeypatch.setattr(stack.Supervisor, "serve", lambda self, _: stacks.append(self._reload.__self__))
 
     def run(*flags: str) -> stack.Stack:
         assert main(["up", *flags]) == 0
@@ -307,6 +308,10 @@ def test_control_token_of_one_service_protects_all_and_different_tokens_are_refu
         ("--app-workers 2", 2, "--app-workers requires --app"),
         ("--app a:b -c own.yaml --static /s=.", 2, "add routes to own.yaml"),
         ("--app a:b -c own.yaml", 78, "own.yaml has no upstream for the application"),
+        ("--app a:b -- true", 2, "either --app or a command"),
+        ("-- missing-program", 66, "missing-program: no such program"),
+        ("--worker a:b -- true", 2, "add the worker to a Procfile"),
+        ("--procfile missing", 66, "missing: No such file"),
         ("--kv-config own.yaml", 78, "own.yaml:1"),
         ("--tasks-config missing.yaml", 66, "missing.yaml"),
     ],
@@ -317,3 +322,61 @@ def test_options_that_cannot_take_effect_are_rejected(
     Path("own.yaml").write_text("routes: [{path: /, respond: hello}]\n")
     assert main(["up", *flags.split()]) == status
     assert message in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("# comment\n\nweb python app.py\n", "Procfile:3: a line must have the form NAME: COMMAND"),
+        ("web:\n", "Procfile:1: a line must have the form"),
+        ("web: a\r\nweb: b\r\n", "Procfile:2: an earlier line already has the name web"),
+        ("release: ./migrate\n", "Procfile: there is no process to run"),
+    ],
+)
+def test_invalid_procfile_is_rejected_with_its_line(
+    text: str, message: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    Path("Procfile").write_text(text)
+    assert main(["up"]) == 78
+    assert message in capsys.readouterr().err
+
+
+def test_services_leave_port_8000_to_the_web_process() -> None:
+    realtime = Services({"realtime": None}, Files(Path("var")), [], with_demo=False, with_web=True).realtime
+    assert (realtime.address.port, realtime.settings.control.port) == (18000, 18001)
+
+
+@pytest.mark.parametrize("without", ["tasks", "realtime", "kv", "tasks,realtime,kv"])
+@pytest.mark.parametrize("flags", [[], ["--procfile=entries"]], ids=["demos", "procfile"])
+def test_service_that_is_left_out_has_no_url_route_or_console_entry(
+    without: str, flags: list[str], start: Callable[..., stack.Stack]
+) -> None:
+    Path("entries").write_text("clock: sleep 600\n")
+    running, kept = start("--without", without, *flags), set(LOADERS) - set(without.split(","))
+    assert {name for name in LOADERS if f"FASTCORE_{name.upper()}_URL" in Path("var/env").read_text()} == kept
+    assert {instance.service for instance in running._gateway.console} == kept
+    assert set(checked("var/gateway.yaml").settings.upstreams) - {"demo"} <= kept
+    assert any(child.name == "worker" for child in running._reloadable) == ("tasks" in kept and not flags)
+
+
+def test_status_does_not_trust_the_table_of_a_killed_process(capsys: pytest.CaptureFixture[str]) -> None:
+    files = Files(Path("var"))
+    assert main(["status"]) == 69
+    with files.lock():
+        process_table.write(files.processes, [process_table.Row("clock", state="restarting", last_exit="signal KILL")])
+        assert main(["status"]) == 1
+        assert capsys.readouterr().out.split()[-9:] == [
+            "clock",
+            "restarting",
+            "no",
+            "-",
+            "-",
+            "-",
+            "0",
+            "signal",
+            "KILL",
+        ]
+    assert main(["status"]) == 69
+    with files.lock():
+        assert main(["status"]) == 69
+    assert "`fastcore up` is not running" in capsys.readouterr().err

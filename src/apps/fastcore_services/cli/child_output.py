@@ -6,7 +6,6 @@ import os
 import selectors
 import subprocess
 import sys
-import time
 from dataclasses import dataclass
 from typing import IO, TextIO
 
@@ -40,7 +39,7 @@ class OutputRelay(logging.Handler):
     def __init__(self, is_json: bool):
         super().__init__()
         self._is_json = is_json
-        self._selector = selectors.DefaultSelector()
+        self._selector = selectors.EpollSelector()
 
     def add(self, name: str, process: subprocess.Popen[bytes]) -> None:
         """Relay the standard output and standard error of `process`, which must be pipes, until they close."""
@@ -48,24 +47,24 @@ class OutputRelay(logging.Handler):
             assert source is not None
             self._selector.register(source, selectors.EVENT_READ, _Stream(name, source, target))
 
-    def copy(self, seconds: float) -> None:
-        """Relay output for this long."""
-        deadline = time.monotonic() + seconds
-        while (remaining := deadline - time.monotonic()) > 0:
-            for key, _ in self._selector.select(remaining):
-                self._read(key.data)
+    def fileno(self) -> int:
+        """Return a descriptor that is readable while `copy` has work."""
+        return self._selector.fileno()
 
-    def close(self) -> None:
+    def copy(self) -> None:
+        """Relay the output that has arrived."""
+        for key, _ in self._selector.select(0):
+            self._read(key.data)
+
+    def finish(self) -> None:
         """Relay the output that the stopped children have left, and close their pipes."""
         # A daemon that a child has started may keep a pipe open, so do not wait for the end of the file.
         if streams := self._selector.get_map():
-            for key, _ in self._selector.select(0):
-                self._read(key.data)
+            self.copy()
             for key in list(streams.values()):
                 self._finish(key.data)
         self._selector.close()
         logging.root.removeHandler(self)
-        super().close()
 
     def emit(self, record: logging.LogRecord) -> None:
         self._write(OWN_NAME, sys.stderr, logformat.FORMATTER.format(record).encode(errors="replace").split(b"\n"))

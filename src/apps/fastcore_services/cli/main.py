@@ -18,7 +18,9 @@ from fastcore_services.common.process.container_init import discard_signal, run_
 EPILOG = f"""\
 first steps:
   fastcore up                            run all services and a demo application
+  fastcore up -- COMMAND...              run all services and your development server
   fastcore up --app MODULE:APP           run all services and your WSGI or ASGI application
+  fastcore status                        show what `fastcore up` is running
   fastcore check -c gateway.yaml         validate a config file
   fastcore gateway -c gateway.yaml       run the API gateway
   fastcore tasks --data DIR              run the task queue

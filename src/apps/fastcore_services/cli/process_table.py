@@ -1,5 +1,6 @@
 """The file in which `fastcore up` describes its processes, for `fastcore status` and the console."""
 
+import fcntl
 import logging
 from collections.abc import Iterable
 from pathlib import Path
@@ -8,8 +9,9 @@ from typing import Literal
 import msgspec
 
 from fastcore._internal import durable
+from fastcore_client._shared.exits import NO_PERMISSION, CommandError
 
-FILE_NAME = "processes.json"
+FILE_NAME, LOCK_NAME = "processes.json", "up.lock"
 VARIABLE = "FASTCORE_UP_PROCESSES"
 """Gives the gateway the absolute path of the file."""
 State = Literal["starting", "running", "restarting", "exited"]
@@ -40,3 +42,21 @@ def write(path: Path, rows: Iterable[Row]) -> None:
         durable.write(path, msgspec.json.encode({"processes": list(rows)}), 0o666)
     except OSError as error:
         log.warning("cannot write %s: %s", path, error.strerror)
+
+
+def read(directory: Path) -> list[Row]:
+    """Return the processes of the `fastcore up` that uses `directory`. Raises CommandError if they cannot be read.
+
+    The file outlives a `fastcore up` that is killed, so it counts only while the directory is locked.
+    """
+    try:
+        with (directory / LOCK_NAME).open("rb") as lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return msgspec.json.decode((directory / FILE_NAME).read_bytes(), type=dict[str, list[Row]])["processes"]
+    except (FileNotFoundError, NotADirectoryError):
+        pass
+    except OSError as error:
+        raise CommandError(f"{error.filename}: {error.strerror}", NO_PERMISSION) from None
+    return []

@@ -7,6 +7,7 @@ from typing import Any
 
 from fastcore._internal import logstream
 from fastcore_client._shared.exits import CONFIG, OK, CommandError
+from fastcore_services.cli.child_process import Child
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.directory_owner import become_owner
 from fastcore_services.cli.kv.node_directory import (
@@ -19,7 +20,7 @@ from fastcore_services.cli.kv.node_directory import (
     write_secret,
 )
 from fastcore_services.cli.settings_errors import translate_settings_errors
-from fastcore_services.cli.supervisor import Child, Supervisor
+from fastcore_services.cli.supervisor import Supervisor
 from fastcore_services.common.config.references import file_reference
 from fastcore_services.common.process import listeners
 from fastcore_services.common.process.helper_process import helper_command

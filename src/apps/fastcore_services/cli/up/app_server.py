@@ -14,7 +14,7 @@ from fastcore_client._shared import trace_log
 from fastcore_client._shared.auto_instrumentation import instrument_if_requested
 from fastcore_services.cli.up.app_trace_log import with_trace_log
 
-THREADS = 8
+THREADS = 64  # Each open stream occupies one. They are created on demand.
 COMMON_DEFAULTS = {
     "control_socket_disable": True,
     # gunicorn also trusts two other headers by default, which the gateway passes on from clients.
@@ -51,6 +51,8 @@ class AppServer(WSGIApplication):  # type: ignore[misc]
         # With several threads, gunicorn would replace the sync worker that the user has asked for.
         if self.cfg.settings["worker_class"].get() == "sync" and self.cfg.threads == THREADS:
             self.cfg.set("threads", 1)
+        if self.cfg.settings["worker_class"].get() == "gthread":
+            self.cfg.set("worker_class", "fastcore_services.cli.up.wsgi_worker.WsgiWorker")
 
     def load(self) -> Any:
         instrument_if_requested()

@@ -1,4 +1,4 @@
-"""The children of `fastcore up` that run application code: the user's application or the demo, and a task worker."""
+"""The children of `fastcore up` that run application code: the user's, or the demo and its task worker."""
 
 import argparse
 import contextlib
@@ -15,8 +15,10 @@ from pathlib import Path
 from fastcore_client._shared import auto_instrumentation
 from fastcore_client._shared.exits import USAGE, CommandError
 from fastcore_client._shared.units import Address, parse_address, parse_duration
+from fastcore_services.cli.child_process import Child
 from fastcore_services.cli.process_table import Row
-from fastcore_services.cli.supervisor import Child, Supervisor, describe_exit, has_worker, passes_readyz
+from fastcore_services.cli.readiness import has_worker, passes_readyz
+from fastcore_services.cli.supervisor import Supervisor, describe_exit
 from fastcore_services.cli.up import app_tasks, tracing
 from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
 from fastcore_services.cli.up.services import fastcore_command
@@ -57,6 +59,10 @@ class Application:
         options = [f"--bind={address}"]
         if self.arguments.app_workers:
             options.append(f"--workers={self.arguments.app_workers}")
+        if worker_class := self.arguments.app_worker_class:
+            if info.interface == "asgi" and worker_class in ("gthread", "gevent", "sync"):
+                raise CommandError(f"--app-worker-class {worker_class} cannot run an ASGI application", USAGE)
+            options.append(f"--worker-class={worker_class}")
         command = helper_command("fastcore_services.cli.up.app_server", info.interface, *options, self.arguments.app)
         environment = self._environment()
         if info.has_otel_sdk:
@@ -95,6 +101,20 @@ class Application:
         if "--health-" not in target and not any(name.startswith(f"{HEALTH_VARIABLE}_") for name in os.environ):
             child.is_ready, child.row.health = functools.partial(passes_readyz, health), str(health)
         return child
+
+    def web(self, command: list[str] | str, address: Address) -> Child:
+        """Return the web process, which is offered the port of `address`. A string is run by the shell."""
+        child = self.user_command("web", command)
+        child.environment, child.is_main = {**self.variables, "PORT": str(address.port)}, True
+        return child
+
+    def user_command(self, name: str, command: list[str] | str) -> Child:
+        """Return a process that runs `command` in the user's own environment. A string is run by the shell."""
+        words, text = (
+            (["/bin/sh", "-c", command], command) if isinstance(command, str) else (command, shlex.join(command))
+        )
+        environment = {**self.variables, "PYTHONUNBUFFERED": "1"}
+        return Child(name, words, (), environment, is_user_command=True, row=Row(role="application", command=text))
 
     def worker_environment(self, info: AppInfo) -> dict[str, str]:
         """Return the task worker's variables, which include those that the application sets when it is imported."""

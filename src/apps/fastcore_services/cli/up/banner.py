@@ -11,6 +11,7 @@ from fastcore_services.cli.up.files import Files
 from fastcore_services.cli.up.services import Services, url
 from fastcore_services.gateway.config.model import Gateway
 
+TITLES = {"tasks": "task queue", "realtime": "real-time", "kv": "key-value"}
 BEARER = '--oauth2-bearer "$FASTCORE_CONTROL_TOKEN"'
 API_KEY = '-H "X-API-Key: $FASTCORE_REALTIME_API_KEY"'
 JOB = '{"jid":"mail-1","jobtype":"send_mail","args":["ann@example.com"],"custom":{"track":600}}'
@@ -30,14 +31,9 @@ class Banner:
         services = self.services
         table = [("gateway", url(each.address) or str(each.address)) for each in self.gateway.listen]
         table += [("gateway", url(each.address, tls=True) or str(each.address)) for each in self.gateway.tls.listen]
-        table += [
-            ("console", self._login()),
-            *rows.items(),
-            ("task queue", f"{services.tasks.address}   FASTCORE_TASKS_URL"),
-            ("real-time", f"{services.realtime.address}   FASTCORE_REALTIME_URL"),
-            ("key-value", f"{services.kv.address}   FASTCORE_KV_URL"),
-        ]
-        lines = ["", "fastcore is up.", "", *(f"  {name:13}{text}" for name, text in table), ""]
+        table += [("console", self._login()), *rows.items()]
+        table += [(TITLES[each.name], f"{each.address}   FASTCORE_{each.name.upper()}_URL") for each in services.all]
+        lines = ["", "fastcore is up.", "", *(f"  {name:12} {text}" for name, text in table), ""]
         lines += [f"To use these services in another terminal: source {shlex.quote(str(self.files.environment))}", ""]
         if with_demo:
             lines += self._demo_examples()
@@ -59,7 +55,7 @@ class Banner:
     def _demo_examples(self) -> list[str]:
         services, console = self.services, self._console()
         front = next((url(each.address) for each in self.gateway.listen if not each.address.path), "")
-        queue = url(services.tasks.settings.control)
+        queue = services.tasks and url(services.tasks.settings.control)
         examples = [f"source {shlex.quote(str(self.files.environment))}"]
         if front:
             examples += [f"curl -i {front}/", f"curl {front}/echo?hello=world"]
@@ -69,13 +65,15 @@ class Banner:
         if queue:
             jobs = f"{front}/tasks/jobs" if front and is_private(self.gateway) else f"{queue}/jobs"
             examples += [f"curl --json '{JOB}' {jobs} {BEARER}", f"curl {jobs}/mail-1 {BEARER}"]
-        examples.append(f"curl {API_KEY} --json '{MESSAGE}' {url(services.realtime.address)}/api/publish")
-        examples.append(f"redis-cli -p {services.kv.address.port} set greeting hello")
+        if services.realtime:
+            examples.append(f"curl {API_KEY} --json '{MESSAGE}' {url(services.realtime.address)}/api/publish")
+        if services.kv:
+            examples.append(f"redis-cli -p {services.kv.address.port} set greeting hello")
         if front:
             installed = shlex.quote(str(Path(sys.executable).with_name("fastcore")))
             examples.append(f"{'fastcore' if shutil.which('fastcore') else installed} bench {front}/")
         lines = ["Try:", *(f"  {line}" for line in examples), ""]
-        if front:
+        if front and services.realtime:
             lines += ["Open in two windows:"]
             lines += [f"  {front}/chat       chat rooms; send /top to use all four services"]
             lines += [f"  {front}/editor     collaborative editor"]

@@ -35,12 +35,13 @@ class Files:
 
         A running gateway reloads its config file, so a second `fastcore up` must not write to the same directory.
         """
-        path = self.directory / "up.lock"
+        path = self.directory / process_table.LOCK_NAME
         try:
             make_ignored_directory(self.directory, 0o777)
             file = path.open("ab")  # Not durable: a lock file has no contents, so it needs no fsync.
             try:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                durable.remove(self.processes)
             except OSError:
                 file.close()
                 raise

@@ -26,6 +26,15 @@ APP_REALTIME_ROUTES = """\
   - {name: emulation, exact: /emulation, methods: [POST, OPTIONS], upstream: realtime}
   - {name: collab, path: /collab/, headers: {Upgrade: websocket}, upstream: realtime}
 """
+WEB_SETTINGS = "log_level: warning\ntimeouts: {drain: 1s}\n"
+WEB_UPSTREAM = """\
+  # A development server closes its connections when it reloads, and a retry would run a view twice.
+  web: {targets: ["${FASTCORE_UP_APP_ADDRESS}"], keepalive: 0, retries: {attempts: 0}}
+"""
+WEB_ROUTE = """\
+  # A request may wait at a breakpoint for any time.
+  - {name: web, path: /, upstream: web, timeouts: {first_byte: 0, between_bytes: 0}}
+"""
 # An uploaded HTML or SVG file must not run scripts with the site's origin. Because of the sandbox, the gateway
 # treats the route as protected, and rejects paths such as /media/..%2F that reach the same files by another route.
 UPLOAD_HEADERS = {
@@ -34,25 +43,26 @@ UPLOAD_HEADERS = {
 }
 
 
-def demo_routes(demo: Address, realtime: Address, tasks: Address | None) -> str:
+def demo_routes(demo: Address, realtime: Address | None, tasks: Address | None) -> str:
     """Return the gateway's settings for the demos.
 
     Args:
         tasks: The HTTP address of the task queue, or None to omit the /tasks routes.
     """
-    return (
-        "upstreams:\n"
-        f'  demo: {{targets: ["{demo}"], balance: round_robin}}\n'
-        f'  realtime: {{targets: ["{realtime}"]}}\n'
-        + (f'  tasks: {{targets: ["{tasks}"]}}\n' if tasks else "")
-        + "routes:\n"
-        + (DEMO_TASK_ROUTES if tasks else "")
-        + DEMO_REALTIME_ROUTES
-        + "  - {name: demo, path: /, upstream: demo}\n"
-    )
+    routes = (DEMO_TASK_ROUTES if tasks else "") + (DEMO_REALTIME_ROUTES if realtime else "")
+    upstreams = _upstreams(demo=demo, realtime=realtime, tasks=tasks)
+    return _settings(upstreams, routes + "  - {name: demo, path: /, upstream: demo}\n")
 
 
-def app_routes(app: Address, realtime: Address, info: AppInfo) -> str:
+def web_routes(realtime: Address | None, *, with_web: bool) -> str:
+    """Return the gateway's settings for the user's own commands. Without `with_web`, none of them serves requests."""
+    upstreams, routes = _upstreams(realtime=realtime), APP_REALTIME_ROUTES if realtime else ""
+    if not with_web:
+        return _settings(upstreams, routes)
+    return WEB_SETTINGS + _settings(upstreams + WEB_UPSTREAM, routes + WEB_ROUTE)
+
+
+def app_routes(app: Address, realtime: Address | None, info: AppInfo) -> str:
     """Return the gateway's settings for the user's application. It also gets the requests for missing files."""
     routes: dict[str, dict[str, Any]] = {}
     for prefix, directory in info.static.items():
@@ -66,16 +76,21 @@ def app_routes(app: Address, realtime: Address, info: AppInfo) -> str:
         f"  - {json.dumps({'name': _route_name(prefix, number), 'path': prefix, **route}, ensure_ascii=False)}\n"
         for number, (prefix, route) in enumerate(routes.items())
     )
-    return (
-        "upstreams:\n"
-        f'  app: {{targets: ["{app}"]}}\n'
-        f'  realtime: {{targets: ["{realtime}"]}}\n'
-        "routes:\n"
-        + APP_REALTIME_ROUTES
+    return _settings(
+        _upstreams(app=app, realtime=realtime),
+        (APP_REALTIME_ROUTES if realtime else "")
         + "  # The application and its files.\n"
         + files.replace("${", "$${")
-        + ("" if "/" in routes else "  - {name: app, path: /, upstream: app}\n")
+        + ("" if "/" in routes else "  - {name: app, path: /, upstream: app}\n"),
     )
+
+
+def _upstreams(**targets: Address | None) -> str:
+    return "".join(f'  {name}: {{targets: ["{target}"]}}\n' for name, target in targets.items() if target)
+
+
+def _settings(upstreams: str, routes: str) -> str:
+    return "workers: 1\n" + (f"upstreams:\n{upstreams}routes:\n{routes}" if routes else "")
 
 
 def _route_name(prefix: str, number: int) -> str:

@@ -17,8 +17,9 @@ from pydantic import SecretStr
 
 from fastcore_client._shared.exits import CONFIG, CommandError
 from fastcore_client._shared.units import Address
+from fastcore_services.cli.child_process import Child
 from fastcore_services.cli.process_table import Row
-from fastcore_services.cli.supervisor import Child, passes_readyz
+from fastcore_services.cli.readiness import passes_readyz
 from fastcore_services.cli.up.files import Files
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
 from fastcore_services.common.process import listeners
@@ -45,6 +46,7 @@ TLS_UNSUPPORTED = (
     "`fastcore up` connects its services in cleartext on loopback and supports TLS only on the gateway. "
     "To use TLS on another service, start that service separately"
 )
+DEVELOPMENT_PORTS = range(8000, 8010)  # Development servers expect these to be free.
 DEMO_NAMESPACES = {
     # Only the application publishes to chat rooms, because it authenticates the sender.
     "chat": {
@@ -163,42 +165,54 @@ class Service:
 
 
 class Services:
-    """The three services behind the gateway.
+    """The services behind the gateway. `tasks`, `realtime` and `kv` are None if they are left out.
 
     Args:
-        config_files: The user's config file of each service, or None.
+        config_files: The user's config file of each service to run, or None.
         taken: The addresses of other children, which no service may take.
+        with_web: Whether the user's own web process runs. It has the first claim to the terminal and to port 8000.
     """
 
     def __init__(
-        self, config_files: Mapping[str, str | None], files: Files, taken: Iterable[Address], *, with_demo: bool
+        self,
+        config_files: Mapping[str, str | None],
+        files: Files,
+        taken: Iterable[Address],
+        *,
+        with_demo: bool,
+        with_web: bool = False,
     ):
-        self._taken = list(taken)
+        self._taken, self._with_web = list(taken), with_web
         self.warnings: list[str] = []
-        self.all = [Service(name, config_files[name], awaits_token=True) for name in LOADERS]
-        self.tasks, self.realtime, self.kv = self.all
+        self.all = [Service(name, config_files[name], awaits_token=True) for name in config_files]
+        self.tasks, self.realtime, self.kv = map({each.name: each for each in self.all}.get, LOADERS)
         # The demos issue tokens without a login, so an application must not share their secret.
         self._token_secret = files.ensure_secret("realtime-tokens" if with_demo else "realtime-app-tokens")
         self.generated_token = SecretStr(files.ensure_secret("control"))
-        for service in (self.tasks, self.kv):
-            service.add_defaults(password=files.ensure_secret(service.name))
         directory = files.directory.absolute()
-        self.tasks.add_defaults(data=directory / "tasks")
-        # A lower request size limits the log's preallocated files to 48 MB instead of 192 MB.
-        self.kv.add_defaults(data=directory / "kv", limits={"request": "4MB"})
-        self.realtime.add_defaults(
-            trusted_proxies=["127.0.0.1"],
-            api_key=files.ensure_secret("realtime-api"),
-            tokens={"keys": [{"alg": "HS256", "key": self._token_secret}]},
-            collab={"directory": str(directory / "collab"), "clients": "write" if with_demo else "none"},
-        )
-        if with_demo:
-            self.realtime.add_defaults(namespaces=DEMO_NAMESPACES)
+        for service in filter(None, (self.tasks, self.kv)):
+            service.add_defaults(password=files.ensure_secret(service.name), data=directory / service.name)
+        if self.kv:
+            # A lower request size limits the log's preallocated files to 48 MB instead of 192 MB.
+            self.kv.add_defaults(limits={"request": "4MB"}, data_api={"access": "token"})
+        if self.realtime:
+            self.realtime.add_defaults(
+                workers=1,
+                trusted_proxies=["127.0.0.1"],
+                api_key=files.ensure_secret("realtime-api"),
+                tokens={"keys": [{"alg": "HS256", "key": self._token_secret}]},
+                collab={"directory": str(directory / "collab"), "clients": "write" if with_demo else "none"},
+                **({"namespaces": DEMO_NAMESPACES} if with_demo else {}),
+            )
+        for service in self.all if with_web else ():
+            service.add_defaults(log_level="warning")
         self._assign_addresses()
 
     def allocate(self, name: str) -> Address:
         """Return the default of the ServiceAddresses field `name` if it is available, and otherwise a free port."""
         preferred: Address = getattr(ServiceAddresses(), name)
+        if self._with_web and preferred.port in DEVELOPMENT_PORTS:
+            preferred = Address(preferred.host, preferred.port + 10_000)
         address = preferred
         try:
             listeners.probe([*self._taken, preferred])
@@ -212,25 +226,27 @@ class Services:
 
     def client_variables(self) -> dict[str, str]:
         """Return the environment variables with which an application reaches the services."""
-        variables = {
-            "FASTCORE_TASKS_URL": f"tcp://{_credentials(self.tasks.settings.password)}{self.tasks.address}",
-            "FASTCORE_KV_URL": f"redis://default{_credentials(self.kv.settings.password)}{self.kv.address}",
-            "FASTCORE_REALTIME_URL": url(self.realtime.address),
-        }
-        if (api_key := self.realtime.settings.api_key) is not None:
-            variables["FASTCORE_REALTIME_API_KEY"] = api_key.get_secret_value()
-        if not self.realtime.is_set("tokens"):
-            variables["FASTCORE_REALTIME_TOKEN_SECRET"] = self._token_secret
+        variables = {}
+        if tasks := self.tasks:
+            variables["FASTCORE_TASKS_URL"] = f"tcp://{_credentials(tasks.settings.password)}{tasks.address}"
+        if kv := self.kv:
+            variables["FASTCORE_KV_URL"] = f"redis://default{_credentials(kv.settings.password)}{kv.address}"
+        if realtime := self.realtime:
+            variables["FASTCORE_REALTIME_URL"] = url(realtime.address)
+            if (api_key := realtime.settings.api_key) is not None:
+                variables["FASTCORE_REALTIME_API_KEY"] = api_key.get_secret_value()
+            if not realtime.is_set("tokens"):
+                variables["FASTCORE_REALTIME_TOKEN_SECRET"] = self._token_secret
         return variables
 
     def operator_variables(self) -> dict[str, str]:
         """Return the credentials for curl, redis-cli and the `fastcore` commands. The application does not get them."""
-        supplied = self.tasks.variables | self.kv.variables
-        return {
-            "FASTCORE_CONTROL_TOKEN": self.kv.settings.control_token.get_secret_value(),
-            "REDISCLI_AUTH": self.kv.settings.password.get_secret_value(),
-            **{name: value for name, value in supplied.items() if name.endswith("CONTROL_TOKEN")},
-        }
+        variables = {"FASTCORE_CONTROL_TOKEN": self._token.get_secret_value()}
+        if self.kv:
+            variables["REDISCLI_AUTH"] = self.kv.settings.password.get_secret_value()
+        for service in filter(None, (self.tasks, self.kv)):
+            variables |= {name: value for name, value in service.variables.items() if name.endswith("CONTROL_TOKEN")}
+        return variables
 
     def share_login(self, gateway_token: SecretStr | None) -> SecretStr:
         """Make all control planes accept one bearer token, because the console passes on that of its user.
@@ -244,8 +260,7 @@ class Services:
                 "set it for one service only, and `fastcore up` applies it to all",
                 CONFIG,
             )
-        token = next(iter(tokens), None) or self.generated_token
-        self.kv.add_defaults(data_api={"access": "token"})
+        self._token = token = next(iter(tokens), None) or self.generated_token
         for service in self.all:
             service.add_defaults(control_token=token.get_secret_value())
             service.validate()

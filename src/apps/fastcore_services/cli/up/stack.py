@@ -18,9 +18,11 @@ from fastcore_client._shared.exits import CONFIG, USAGE, CommandError
 from fastcore_client._shared.units import Address, parse_address
 from fastcore_services.cli import process_table
 from fastcore_services.cli.child_output import OutputRelay
+from fastcore_services.cli.child_process import Child
 from fastcore_services.cli.commands.common import flags
+from fastcore_services.cli.readiness import passes_readyz
 from fastcore_services.cli.settings_errors import translate_settings_errors
-from fastcore_services.cli.supervisor import Child, Supervisor, passes_readyz
+from fastcore_services.cli.supervisor import Supervisor
 from fastcore_services.cli.up import app_tasks, routes, tracing
 from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
 from fastcore_services.cli.up.application import DEMO_WORKER, Application, explain_missing_worker
@@ -34,6 +36,7 @@ from fastcore_services.cli.up.services import (
     load_awaiting_token,
     url,
 )
+from fastcore_services.cli.up.web_address import WebAddress
 from fastcore_services.common.config import up_environment
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.process import accepted_files, listeners
@@ -43,10 +46,12 @@ from fastcore_services.gateway.config.loader import PREFIX
 from fastcore_services.gateway.config.model import Gateway
 
 START_SECONDS = 60.0
+LISTEN_SECONDS = 10.0  # How long the start of the gateway waits for the web process to open its port.
 STOP_SECONDS_MIN = 35.0  # By default, gunicorn waits 30 s for requests, and a task worker waits 25 s for jobs.
 APP_VARIABLE, REALTIME_VARIABLE = "FASTCORE_UP_APP_ADDRESS", "FASTCORE_UP_REALTIME_ADDRESS"
 EXPORTED_VARIABLE = "FASTCORE_UP_EXPORTED"
 """Has a digest of each variable in var/env, so that the next start can tell them from the user's own settings."""
+NO_WORKER = "none; to run tasks, add a worker to a Procfile and pass --procfile (see `fastcore up --help`)"
 
 log = logging.getLogger("fastcore")
 
@@ -56,11 +61,15 @@ class Stack:
 
     Args:
         config: The user's own config file for the gateway, or None to generate one.
+        procfile: The shell commands of the Procfile, by name.
     """
 
-    def __init__(self, arguments: argparse.Namespace, config: str | None, files: Files):
+    def __init__(self, arguments: argparse.Namespace, config: str | None, files: Files, procfile: Mapping[str, str]):
         self._arguments, self._config, self._files = arguments, config, files
-        self._with_demo = config is None and arguments.app is None
+        self._with_demo = not (config or arguments.app or arguments.command or procfile)
+        self._other_commands = dict(procfile)
+        web = self._other_commands.pop("web", None)
+        self._web_command = None if arguments.app else arguments.command or web
         exported = os.environ.pop(EXPORTED_VARIABLE, "").split()
         for name, value in list(os.environ.items()):
             if _digest(name, value) in exported:
@@ -72,18 +81,23 @@ class Stack:
         self._user_token = self._gateway.control_token
         self._reloadable: list[Child] = []
 
-    def run(self, lock: int) -> None:
-        """Run everything until a stop signal arrives. `lock` is the descriptor that locks the directory."""
+    def run(self, lock: int) -> int:
+        """Run everything until it is stopped, and return the exit status. The descriptor `lock` locks the directory."""
         gateway = self._gateway
         front = [*(each.address for each in (*gateway.listen, *gateway.tls.listen)), gateway.control]
         front += [chosen] if (chosen := _chosen_app_address()) else []
         listeners.probe(front)
-        config_files = {name: getattr(self._arguments, f"{name}_config") for name in LOADERS}
-        self._services = Services(config_files, self._files, front, with_demo=self._with_demo)
+        names = [name for name in LOADERS if name not in self._arguments.without]
+        config_files = {name: getattr(self._arguments, f"{name}_config") for name in names}
+        with_web = bool(self._web_command)
+        self._services = Services(config_files, self._files, front, with_demo=self._with_demo, with_web=with_web)
+        self._realtime = self._services.realtime.address if self._services.realtime else None
         self._app_address = chosen or self._services.allocate("app")
         self._configure_gateway()
         if self._with_demo:
             self._write_demo_routes()
+        elif not (self._config or self._arguments.app):
+            self._files.write_gateway(routes.web_routes(self._realtime, with_web=with_web))
         self._supervisor = Supervisor(
             start_seconds=START_SECONDS,
             stop_seconds=max(STOP_SECONDS_MIN, gateway.timeouts.drain / 1000 + 5),
@@ -100,12 +114,17 @@ class Stack:
             for child in children:
                 self._prepare_service(child, lock)
             supervisor.start(*children)
-            rows = self._start_application()
-            children[self._start_gateway(lock)] = self._config
+            rows = self._start_application() | self._start_other_commands()
+            self._gateway_child = self._create_gateway(lock)
+            children[self._gateway_child] = self._config
+            if self._web_command:
+                rows = self._start_web(self._web_command, is_address_fixed=bool(chosen)) | rows
+            supervisor.start(self._gateway_child)
             self._reloadable += [child for child, file in children.items() if file]
             banner = Banner(self._gateway, self._services, self._files)
             print(banner.format(rows, with_demo=self._with_demo), flush=True)
-            supervisor.serve()
+            supervisor.serve(self._follow_web if with_web else None)
+        return self._supervisor.status
 
     def _load_gateway(self, variables: Mapping[str, str]) -> tuple[Gateway, str]:
         """Return the gateway's settings, and the `token_source` of its config file."""
@@ -122,7 +141,9 @@ class Stack:
 
     def _configure_gateway(self) -> None:
         variables, services = self._gateway_variables, self._services
-        variables |= {APP_VARIABLE: str(self._app_address), REALTIME_VARIABLE: str(services.realtime.address)}
+        variables[APP_VARIABLE] = str(self._app_address)
+        if self._realtime:
+            variables[REALTIME_VARIABLE] = str(self._realtime)
         token = services.share_login(self._gateway.control_token)
         controls = {service.name: service.settings.control for service in services.all}
         supplied = up_environment.SuppliedSettings(
@@ -155,9 +176,9 @@ class Stack:
         return for_clients
 
     def _write_demo_routes(self) -> None:
-        tasks = self._services.tasks.settings
-        jobs = tasks.control if is_private(self._gateway) else None
-        self._files.write_gateway(routes.demo_routes(self._app_address, self._services.realtime.address, jobs))
+        tasks = self._services.tasks
+        jobs = tasks.settings.control if tasks and is_private(self._gateway) else None
+        self._files.write_gateway(routes.demo_routes(self._app_address, self._realtime, jobs))
 
     def _start_application(self) -> dict[str, str]:
         """Start the application and its worker, and return their descriptions for the banner."""
@@ -176,15 +197,47 @@ class Stack:
             rows["application"] = f"{arguments.app} ({info.interface.upper()})"
             if not target and len(info.task_apps) == 1:
                 target = info.task_apps[0] if info.task_apps[0].startswith(DJANGO_TASKS) else app_tasks.TARGET
-        if target and not arguments.no_worker:
+        wants_worker = not arguments.no_worker and (self._services.tasks or arguments.worker)
+        if target and wants_worker:
             children.insert(0, application.worker(target, info, self._services.allocate("worker_health")))
             rows["task worker"] = info.task_apps[0] if target == app_tasks.TARGET else target.split()[0]
-        elif arguments.app and not arguments.no_worker:
+        elif arguments.app and wants_worker:
             rows["task worker"] = f"NOT RUNNING: {explain_missing_worker(info)}"
         self._supervisor.start(*children)
         self._reloadable += children
         self._is_preloaded = info.is_preloaded
         return rows
+
+    def _start_other_commands(self) -> dict[str, str]:
+        """Start the Procfile's entries other than `web`, and return their descriptions for the banner."""
+        taken = {"up", "gateway", *LOADERS, *(child.name for child in self._reloadable)}
+        rows = {f"{name}.1" if name in taken else name: command for name, command in self._other_commands.items()}
+        self._supervisor.start(*(self._application.user_command(name, command) for name, command in rows.items()))
+        if self._web_command and self._services.tasks and not rows:
+            return {"task worker": NO_WORKER}
+        return rows
+
+    def _start_web(self, command: list[str] | str, *, is_address_fixed: bool) -> dict[str, str]:
+        """Start the web process, wait briefly for its port, and return its description for the banner."""
+        self._web = web = self._application.web(command, self._app_address)
+        self._web_address = WebAddress(self._app_address, is_fixed=is_address_fixed)
+        self._supervisor.start(web)
+        self._supervisor.wait_for(self._follow_web, LISTEN_SECONDS)
+        return {"web": f"{web.row.command}   ({web.row.address or 'not listening yet'}, behind the gateway)"}
+
+    def _follow_web(self) -> bool:
+        """Point the gateway at the address where the web process listens, and return whether that is known."""
+        web, gateway = self._web, self._gateway_child
+        assert web.process is not None
+        if (found := self._web_address.update(web.process.pid)) and (address := str(found)) != web.row.address:
+            web.row.address = address
+            self._supervisor.record(web, "running")
+            if gateway.environment[APP_VARIABLE] != address:
+                gateway.environment = {**gateway.environment, APP_VARIABLE: address}
+                if gateway.process is not None:
+                    self._supervisor.start(gateway)
+                    log.info("the gateway now forwards to %s", address)
+        return found is not None
 
     def _write_app_routes(self, info: AppInfo) -> None:
         info.static |= dict(self._arguments.static)
@@ -198,9 +251,9 @@ class Stack:
         for prefix, uploads in info.media.items():
             if uploads is None and not any(other.startswith(prefix) and info.media[other] for other in info.media):
                 log.info("the application handles %s; if all uploads are public, pass --media %s=DIR", prefix, prefix)
-        self._files.write_gateway(routes.app_routes(self._app_address, self._services.realtime.address, info))
+        self._files.write_gateway(routes.app_routes(self._app_address, self._realtime, info))
 
-    def _start_gateway(self, lock: int) -> Child:
+    def _create_gateway(self, lock: int) -> Child:
         gateway = self._gateway
         command = fastcore_command("gateway", "-c", self._config or str(self._files.directory / "gateway.yaml"))
         for (name,), (flag, value) in flags(self._arguments).items():
@@ -217,7 +270,6 @@ class Stack:
         # not support TLS.
         if self._config is None and gateway.control_tls is None:
             child.is_ready, child.row.health = functools.partial(passes_readyz, gateway.control), str(gateway.control)
-        self._supervisor.start(child)
         return child
 
     def _prepare_service(self, child: Child, lock: int) -> None:

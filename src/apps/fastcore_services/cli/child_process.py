@@ -1,0 +1,125 @@
+"""Describes a supervised child, and starts and kills one execution of it.
+
+Each child leads its own process group, so Ctrl-C does not reach it unless it owns the terminal.
+"""
+
+import contextlib
+import fcntl
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from fastcore_client._shared.exits import UNAVAILABLE, CommandError
+from fastcore_client._shared.units import Address
+from fastcore_services.cli import terminal
+from fastcore_services.cli.child_output import OutputRelay
+from fastcore_services.cli.process_table import Row
+from fastcore_services.common.process.process_directory import is_alive
+
+
+@dataclass(slots=True, eq=False)
+class Child:
+    """A supervised process: its name, its command, and the addresses that it will listen on."""
+
+    name: str
+    command: Sequence[str]
+    addresses: Sequence[Address] = ()
+    environment: Mapping[str, str | None] = field(default_factory=dict)
+    """Changes to the supervisor's own environment. None removes a variable."""
+    is_ready: Callable[[], bool] = lambda: True
+    """The readiness probe. An open port is not enough, because gunicorn listens before its workers have started."""
+    pass_fds: Sequence[int] = ()
+    """File descriptors that the child inherits."""
+    directory: str | None = None
+    """The child's working directory, if it differs from the supervisor's."""
+    stop_seconds: float = 0
+    """How long the child may take to exit after TERM, if it needs longer than the supervisor's default."""
+    is_user_command: bool = False
+    """A user's command may be a shell, so its whole group gets TERM. It is restarted only if it fails."""
+    is_main: bool = False
+    """The main child inherits the standard streams and owns the terminal. Its exit stops the supervisor."""
+    row: Row = field(default_factory=Row)
+    """The child's entry in the process table. The supervisor fills in its name and state."""
+    process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
+
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the child's main process, if it is running."""
+        if self.process is not None:
+            self.process.send_signal(number)
+
+
+class Run:
+    """One execution of `child`, which starts with the signal mask `mask`. Raises CommandError if it cannot start."""
+
+    def __init__(self, child: Child, relay: OutputRelay | None, mask: Iterable[int]):
+        # Only this process keeps the write end of the pipe. When that closes, even by SIGKILL, the kernel sends the
+        # read end's I/O signal to the child's process group.
+        self._kill_pipe: tuple[int, ...] = os.pipe()
+        reader = self._kill_pipe[0]
+        environment = {name: value for name, value in {**os.environ, **child.environment}.items() if value is not None}
+
+        def prepare() -> None:
+            fcntl.fcntl(reader, fcntl.F_SETOWN, -os.getpid())
+            fcntl.fcntl(reader, fcntl.F_SETSIG, signal.SIGKILL)
+            fcntl.fcntl(reader, fcntl.F_SETFL, os.O_ASYNC)
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+        owns_terminal = child.is_main and terminal.is_controlling()
+        output = None if relay is None or child.is_main else subprocess.PIPE
+        # File watchers such as esbuild's exit at the end of their input, so a user's command gets a silent pipe.
+        source = subprocess.PIPE if child.is_user_command else subprocess.DEVNULL
+        try:
+            self.process = child.process = subprocess.Popen(
+                child.command,
+                cwd=child.directory,
+                env=environment,
+                stdin=None if child.is_main else source,
+                stdout=output,
+                stderr=output,
+                start_new_session=not owns_terminal,
+                process_group=0 if owns_terminal else None,
+                pass_fds=[*child.pass_fds, reader],
+                preexec_fn=prepare,
+            )
+        except OSError as error:
+            for fd in self._kill_pipe:
+                os.close(fd)
+            raise CommandError(f"cannot start {child.name}: {error}", UNAVAILABLE) from None
+        self.started_at = time.monotonic()
+        self.restart_at: float | None = None
+        self.loan = terminal.TerminalLoan(self.process.pid) if owns_terminal else None
+        if self.loan is not None:
+            self.loan.update()
+        if relay is not None and output:
+            relay.add(child.name, self.process)
+
+    def signal_group(self, number: int) -> None:
+        """Send a signal to the child's whole process group."""
+        if self._kill_pipe:  # After `kill`, another process may have the group's ID.
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.killpg(self.process.pid, number)
+
+    def kill(self) -> None:
+        """Kill the child's whole process group. Workers that outlive their master would keep its ports and locks."""
+        self.signal_group(signal.SIGKILL)
+        for fd in self._kill_pipe:
+            os.close(fd)
+        self._kill_pipe = ()
+        self.process.wait()
+        if self.process.stdin is not None:
+            self.process.stdin.close()
+        if self.loan is not None:
+            self.loan.end()
+
+
+def group_members(group: int) -> list[int]:
+    """Return the IDs of the live processes in a process group."""
+    members = []
+    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):  # noqa: PTH208
+        with contextlib.suppress(OSError):
+            if os.getpgid(pid) == group and is_alive(pid):
+                members.append(pid)
+    return members

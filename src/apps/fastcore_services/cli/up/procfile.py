@@ -1,0 +1,29 @@
+"""Reads a Procfile, which has a line `NAME: COMMAND` for each process."""
+
+import re
+from pathlib import Path
+
+from fastcore_client._shared.exits import CONFIG, NO_INPUT, CommandError
+
+ENTRY = re.compile(r"([\w-]+):\s*(.+)", re.ASCII)
+
+
+def read_procfile(file: str) -> dict[str, str]:
+    """Return the shell commands by name, without the deployment step `release`. Raises CommandError."""
+    try:
+        text = Path(file).read_text(encoding="utf-8-sig", errors="surrogateescape")
+    except OSError as error:
+        raise CommandError(f"{file}: {error.strerror}", NO_INPUT) from None
+    commands: dict[str, str] = {}
+    for number, line in enumerate(map(str.strip, text.split("\n")), 1):
+        if not line or line.startswith("#"):
+            continue
+        if "\0" in line or not (entry := ENTRY.fullmatch(line)):
+            raise CommandError(f"{file}:{number}: a line must have the form NAME: COMMAND, not {line!r}", CONFIG)
+        if entry[1] in commands:
+            raise CommandError(f"{file}:{number}: an earlier line already has the name {entry[1]}", CONFIG)
+        commands[entry[1]] = entry[2]
+    commands.pop("release", None)
+    if not commands:
+        raise CommandError(f"{file}: there is no process to run; add a line such as `web: COMMAND`", CONFIG)
+    return commands

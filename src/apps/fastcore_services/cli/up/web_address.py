@@ -1,0 +1,74 @@
+"""Finds the address at which the web process listens, because most development servers ignore PORT."""
+
+import contextlib
+import ipaddress
+import os
+import struct
+import time
+from collections.abc import Collection, Iterator
+from pathlib import Path
+
+from fastcore_client._shared.units import Address
+from fastcore_services.cli.child_process import group_members
+
+LISTENING = "0A"  # The state TCP_LISTEN in /proc/net/tcp.
+USUAL_PORTS = 8000, 5000, 3000
+SETTLE_SECONDS = 30.0  # An unusual port may be a debugger's, so the search goes on for this long.
+
+
+class WebAddress:
+    """Chooses among the listening sockets of a process group, which may include those of a debugger or a bundler.
+
+    It prefers the port of `offered`, then the usual ports of development servers, and then the lowest. With
+    `is_fixed`, the user has chosen `offered`, which may belong to a container.
+    """
+
+    def __init__(self, offered: Address, *, is_fixed: bool = False):
+        self._offered, self._is_fixed = offered, is_fixed
+        self._link = self._target = ""
+        """The descriptor in /proc of the chosen socket, and what it points to."""
+        self._settled_at = time.monotonic() + SETTLE_SECONDS
+        self._passed_over: set[int] = set()
+        """These ports remain open while the server reloads, and must not be chosen then."""
+        self.found: Address | None = None
+
+    def update(self, group: int) -> Address | None:
+        """Return the best address at which the process group `group` now listens, or else the previous result."""
+        if self._is_fixed:
+            return self._offered
+        with contextlib.suppress(OSError):
+            if time.monotonic() > self._settled_at and os.readlink(self._link) == self._target:  # noqa: PTH115
+                return self.found
+        links = dict(_open_sockets(group))
+        if listening := {each: name for each, name in _listening(links) if each.port not in self._passed_over}:
+            self.found = best = min(listening, key=self._rank)
+            self._link, self._target = links[listening[best]], listening[best]
+            self._passed_over |= {each.port for each in listening} - {best.port}
+            if best.port in (self._offered.port, *USUAL_PORTS):
+                self._settled_at = 0
+        return self.found
+
+    def _rank(self, address: Address) -> tuple[object, ...]:
+        return address.port != self._offered.port, address.port not in USUAL_PORTS, address.port, ":" in address.host
+
+
+def _open_sockets(group: int) -> Iterator[tuple[str, str]]:
+    """Yield the name, such as "socket:[1234]", and the path in /proc of each socket in a process group."""
+    for pid in group_members(group):
+        with contextlib.suppress(OSError):
+            for name in os.listdir(f"/proc/{pid}/fd"):  # noqa: PTH208
+                with contextlib.suppress(OSError):
+                    if (target := os.readlink(link := f"/proc/{pid}/fd/{name}")).startswith("socket:"):  # noqa: PTH115
+                        yield target, link
+
+
+def _listening(sockets: Collection[str]) -> Iterator[tuple[Address, str]]:
+    """Yield each of `sockets` that listens, after the address at which a local client reaches it (proc_net(5))."""
+    for table, loopback in (("tcp", "127.0.0.1"), ("tcp6", "::1")):
+        with contextlib.suppress(OSError):  # IPv6 may be disabled.
+            for row in map(str.split, Path("/proc/net", table).read_text().splitlines()):
+                if row[3] == LISTENING and (name := f"socket:[{row[9]}]") in sockets:
+                    host, port = row[1].split(":")
+                    words = struct.iter_unpack(">I", bytes.fromhex(host))
+                    address = ipaddress.ip_address(b"".join(struct.pack("=I", word) for (word,) in words))
+                    yield Address(loopback if address.is_unspecified else str(address), int(port, 16)), name

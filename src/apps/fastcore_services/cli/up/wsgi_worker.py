@@ -1,0 +1,27 @@
+"""gunicorn's threaded worker, with a warning when requests have to wait for a thread."""
+
+import time
+
+from gunicorn.workers.gthread import ThreadWorker
+
+BUSY_SECONDS = 3.0
+REPEAT_SECONDS = 60.0
+
+
+class WsgiWorker(ThreadWorker):  # type: ignore[misc]
+    """Logs a warning once all threads have been busy for BUSY_SECONDS."""
+
+    _warn_at = float("inf")
+
+    def notify(self) -> None:
+        super().notify()
+        now = time.monotonic()
+        if self.nr_conns - len(self.keepalived_conns) - len(self.pending_conns) < self.cfg.threads:
+            self._warn_at = now + BUSY_SECONDS
+        elif now >= self._warn_at:
+            self._warn_at = now + REPEAT_SECONDS
+            self.log.warning(
+                "all %d threads are busy, so further requests wait; for many streams or slow requests, "
+                "use `--app-worker-class gevent` or more --app-workers",
+                self.cfg.threads,
+            )
