@@ -129,9 +129,11 @@ static void reset_after_fork(void)
 
 void fc_logstream_init(uint64_t *dropped)
 {
+    if (!dropped_lines) {
+        pthread_atfork(lock_outputs, unlock_outputs, reset_after_fork);
+        atexit(fc_logstream_drain);
+    }
     dropped_lines = dropped;
-    pthread_atfork(lock_outputs, unlock_outputs, reset_after_fork);
-    atexit(fc_logstream_drain);
 }
 
 static void on_abort(int number)

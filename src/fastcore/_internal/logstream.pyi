@@ -20,6 +20,7 @@ __all__ = [
     "BUFFER_BYTES",
     "HELPER_VARIABLE",
     "LineWriter",
+    "detach",
     "drain",
     "install",
     "publish_drops",
@@ -44,6 +45,7 @@ def install(*, helper: bool = False, burst_wait: float | None = None) -> None:
             a whole buffer within this many seconds. None keeps the current value, which is initially 0.1.
     """
 
+def detach() -> None: ...
 def reserve_capacity() -> None:
     """Make log writes leave free space in the kernel buffer of an output pipe or socket.
 

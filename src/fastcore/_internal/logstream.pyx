@@ -68,8 +68,8 @@ cdef extern from "Python.h":
     void Py_IncRef(object)
 
 __all__ = [
-    "BUFFER_BYTES", "HELPER_VARIABLE", "LineWriter", "drain", "install", "publish_drops", "reserve_capacity",
-    "use_json",
+    "BUFFER_BYTES", "HELPER_VARIABLE", "LineWriter", "detach", "drain", "install", "publish_drops",
+    "reserve_capacity", "use_json",
 ]
 
 BUFFER_BYTES = FC_LOGSTREAM_BUFFER_BYTES
@@ -142,6 +142,13 @@ def install(*, bint helper=False, burst_wait=None):
         writer = getattr(getattr(reference(), "__dict__", {}).get("stream"), "buffer", None)
         if isinstance(writer, LineWriter) and not writer.closed:
             fc_logstream_write(writer.fileno(), "", 0)
+
+
+def detach():
+    """In a fork that becomes another program, count dropped lines separately, unless HELPER_VARIABLE is set."""
+    if dropped is not NULL and not os.environ.pop(HELPER_VARIABLE, ""):
+        map_counter(False)
+        fc_logstream_init(dropped)
 
 
 def reserve_capacity():

@@ -19,7 +19,7 @@ def crash(up: Up, *names: str) -> None:
     """Kill the masters of the named services, and wait until the supervisor has noticed."""
     seen = len(up.lines)
     for pid in children(up.process.pid):
-        if any(f"fastcore_services.cli.main {name} " in command_line(pid) for name in names):
+        if command_line(pid) in [f"fastcore {name}" for name in names]:
             os.kill(pid, signal.SIGKILL)
     eventually(lambda: sum("restarting it" in line for line in up.lines[seen:]) == len(names), "the crashes")
 

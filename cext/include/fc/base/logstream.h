@@ -16,8 +16,8 @@
 
 #define FC_LOGSTREAM_BUFFER_BYTES (2u << 20)
 
-/* Initialize the log streams, and arrange for their buffers to be written at exit. Call this once, before the other
- * functions. The number of dropped lines is added to `*dropped`. */
+/* Initialize the log streams, and arrange for their buffers to be written at exit. Call this before the other
+ * functions. The number of dropped lines is added to `*dropped`. A later call only changes that address. */
 void fc_logstream_init(uint64_t *dropped);
 /* Install a SIGABRT handler that writes the buffered log lines and then runs the previous handler. Call this again
  * whenever other code installs its own SIGABRT handler. */

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from fastcore_client._shared.exits import UNAVAILABLE, CommandError
 from fastcore_client._shared.units import Address
-from fastcore_services.cli import terminal
+from fastcore_services.cli import forked_command, terminal
 from fastcore_services.cli.child_output import OutputRelay
 from fastcore_services.cli.process_table import Row
 from fastcore_services.common.process.process_directory import is_alive
@@ -37,6 +37,8 @@ class Child:
     """The child's working directory, if it differs from the supervisor's."""
     stop_seconds: float = 0
     """How long the child may take to exit after TERM, if it needs longer than the supervisor's default."""
+    is_forked: bool = False
+    """Whether `command` is `fastcore ...`, to be run in a fork of the supervisor, without exec."""
     is_user_command: bool = False
     """A user's command may be a shell, so its whole group gets TERM. It is restarted only if it fails."""
     is_main: bool = False
@@ -66,6 +68,8 @@ class Run:
             fcntl.fcntl(reader, fcntl.F_SETSIG, signal.SIGKILL)
             fcntl.fcntl(reader, fcntl.F_SETFL, os.O_ASYNC)
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+            if child.is_forked:  # This never returns. Popen takes the closing of the descriptors for a successful exec.
+                forked_command.run(child.command[1:], environment, [*child.pass_fds, reader])
 
         owns_terminal = child.is_main and terminal.is_controlling()
         output = None if relay is None or child.is_main else subprocess.PIPE
@@ -82,6 +86,7 @@ class Run:
                 start_new_session=not owns_terminal,
                 process_group=0 if owns_terminal else None,
                 pass_fds=[*child.pass_fds, reader],
+                restore_signals=not child.is_forked,
                 preexec_fn=prepare,
             )
         except OSError as error:

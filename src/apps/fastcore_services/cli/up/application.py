@@ -21,7 +21,6 @@ from fastcore_services.cli.readiness import has_worker, passes_readyz
 from fastcore_services.cli.supervisor import Supervisor, describe_exit
 from fastcore_services.cli.up import app_tasks, tracing
 from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
-from fastcore_services.cli.up.services import fastcore_command
 from fastcore_services.common.process.helper_process import helper_command
 
 IMPORT_SECONDS = 120.0
@@ -78,13 +77,14 @@ class Application:
 
     def demo(self, address: Address) -> Child:
         """Return the demo application."""
-        command = fastcore_command("demo", "--listen", str(address))
+        command = ["fastcore", "demo", "--listen", str(address)]
         row = Row(role="application", command="fastcore demo", address=str(address))
-        return Child("demo", command, [address], self._environment(), functools.partial(has_worker, address), row=row)
+        is_ready = functools.partial(has_worker, address)
+        return Child("demo", command, [address], self._environment(), is_ready, is_forked=True, row=row)
 
     def worker(self, target: str, info: AppInfo, health: Address) -> Child:
         """Return the task worker for `target`, which is MODULE:APP with any options of `fastcore worker`."""
-        command = fastcore_command("worker", *shlex.split(target))
+        command = helper_command("fastcore_services.cli.main", "worker", *shlex.split(target))
         child = Child("worker", command, environment=self.worker_environment(info), directory=info.directory)
         child.row = Row(role="application", command=f"fastcore worker {target}")
         with contextlib.suppress(ValueError):  # The worker reports an invalid value itself.

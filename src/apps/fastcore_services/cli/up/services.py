@@ -23,7 +23,6 @@ from fastcore_services.cli.readiness import passes_readyz
 from fastcore_services.cli.up.files import Files
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
 from fastcore_services.common.process import listeners
-from fastcore_services.common.process.helper_process import helper_command
 from fastcore_services.kv import config as kv_config
 from fastcore_services.realtime.config import settings as realtime_config
 from fastcore_services.tasks import config as tasks_config
@@ -148,7 +147,7 @@ class Service:
 
     def child(self) -> Child:
         """Return the process of the service."""
-        command = fastcore_command(self.name, *(["-c", self.file] if self.file else []))
+        command = ["fastcore", self.name, *(["-c", self.file] if self.file else [])]
         # The user's OTEL_SERVICE_NAME names the application.
         environment = {
             **dict.fromkeys(CLIENT_VARIABLES),
@@ -157,7 +156,8 @@ class Service:
         }
         control = self.settings.control
         row = Row(command=f"fastcore {self.name}", address=str(self.address), health=str(control))
-        return Child(self.name, command, [control], environment, functools.partial(passes_readyz, control), row=row)
+        is_ready = functools.partial(passes_readyz, control)
+        return Child(self.name, command, [control], environment, is_ready, is_forked=True, row=row)
 
     def _load(self) -> Loaded[Any]:
         load, environ = functools.partial(LOADERS[self.name], self.file), {**os.environ, **self.variables}
@@ -288,11 +288,6 @@ def load_awaiting_token(load: Callable[..., Loaded[Any]], prefix: str, environ: 
         if loaded.settings is not None:
             loaded.settings = loaded.settings.model_copy(update={"control_token": None})
     return loaded
-
-
-def fastcore_command(*arguments: str) -> list[str]:
-    """Return the command line that runs `fastcore` with this Python."""
-    return helper_command("fastcore_services.cli.main", *arguments)
 
 
 def reachable(address: Address) -> Address:

@@ -4,6 +4,7 @@ import argparse
 import contextlib
 import functools
 import hashlib
+import importlib
 import logging
 import os
 import shutil
@@ -32,7 +33,6 @@ from fastcore_services.cli.up.services import (
     LOADERS,
     ServiceAddresses,
     Services,
-    fastcore_command,
     load_awaiting_token,
     url,
 )
@@ -98,6 +98,8 @@ class Stack:
             self._write_demo_routes()
         elif not (self._config or self._arguments.app):
             self._files.write_gateway(routes.web_routes(self._realtime, with_web=with_web))
+        for name in ("gateway", *names):  # The services are forks of this process, and share what it has imported.
+            importlib.import_module(f"fastcore_services.cli.commands.{name}")
         self._supervisor = Supervisor(
             start_seconds=START_SECONDS,
             stop_seconds=max(STOP_SECONDS_MIN, gateway.timeouts.drain / 1000 + 5),
@@ -255,7 +257,7 @@ class Stack:
 
     def _create_gateway(self, lock: int) -> Child:
         gateway = self._gateway
-        command = fastcore_command("gateway", "-c", self._config or str(self._files.directory / "gateway.yaml"))
+        command = ["fastcore", "gateway", "-c", self._config or str(self._files.directory / "gateway.yaml")]
         for (name,), (flag, value) in flags(self._arguments).items():
             command += [f"{flag}={item}" for item in (value if name == "listen" else [value])]
         # The `fastcore up` process has no metrics endpoint. Setting HELPER_VARIABLE makes the gateway's metrics include
@@ -263,7 +265,7 @@ class Stack:
         environment = {**self._gateway_variables, logstream.HELPER_VARIABLE: "1"}
         environment[process_table.VARIABLE] = str(self._files.processes)
         addresses = [*(each.address for each in gateway.listen), gateway.control]
-        child = Child("gateway", command, addresses, environment)
+        child = Child("gateway", command, addresses, environment, is_forked=True)
         child.row = process_table.Row(command="fastcore gateway", address=str(gateway.addresses()[0]))
         self._prepare_service(child, lock)
         # Wait for /readyz only with the generated config, because a user's upstreams may not be running. The probe does
