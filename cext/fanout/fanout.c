@@ -7,6 +7,7 @@
 #include <sys/epoll.h>
 #include <sys/socket.h>
 
+#include "fc/base/clock.h"
 #include "fc/base/array.h"
 
 #define WATCH_MS 1000u
@@ -72,7 +73,7 @@ static void on_timer(fc_timer *timer, void *ctx)
 static void on_watch(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
-    fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + WATCH_MS);
+    fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + fc_ms_until_full_second());
     poll_ring(FC_CONTAINER_OF(timer, fc_fanout, watch));
 }
 

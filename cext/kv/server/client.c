@@ -221,6 +221,8 @@ int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
         fc_conn_deadline(&c->conn, c->info.connected_ms + first_ms);
     kvs_client_update_limits(c);
     c->prev = s->connections.last;
+    if (s->is_dozing && fc_timer_armed(&s->housekeeping))
+        fc_loop_timer(s->loop, &s->housekeeping, fc_loop_now_ms(s->loop));
     *(s->connections.last ? &s->connections.last->next : &s->connections.first) = c;
     s->connections.last = c;
     s->stats.clients++;

@@ -463,7 +463,10 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
     if (s->out.capacity > OUT_RETAINED_BYTES)
         fc_resp_out_free(&s->out);
     start_next_snapshot(s);
-    fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + HOUSEKEEPING_MS);
+    /* A standalone node without clients has no urgent work. */
+    s->is_dozing = !s->host && !s->connections.first && !s->rates.commands_per_second && !s->snapshots.writer;
+    uint64_t delay_ms = s->is_dozing ? fc_ms_until_full_second() : HOUSEKEEPING_MS;
+    fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + delay_ms);
 }
 
 /* --- shutdown ----------------------------------------------------------------------------------------------------- */

@@ -184,6 +184,7 @@ struct fc_kvserver {
     uint64_t rng;
 
     fc_timer housekeeping;
+    bool is_dozing; /* Whether `housekeeping` has been put off, because there are no clients. */
     fc_timer checksum_timer;
     traffic_rates rates;
     fc_keyspace_stats keyspace_at_reset; /* The counters at the last CONFIG RESETSTAT. */

@@ -26,16 +26,24 @@ def report_uncaught_exceptions(report: Callable[[Any, Any, Any], None]) -> None:
     _find("hub", "Hub").print_exception = lambda hub, context, *exc_info: report(*exc_info)
 
 
+@functools.cache
+def scan_plugins() -> Any:
+    """Return the entry points of the installed packages. Call it before forking to share the result."""
+    from importlib import metadata  # It is slow to import.
+
+    return metadata.entry_points()
+
+
 @contextlib.contextmanager
 def scanning_plugins_once() -> Iterator[None]:
     """Make gevent's monkey patching within the `with` block search the installed packages once instead of 25 times.
 
     With 170 packages, those searches delay each worker's start by 0.4 s.
     """
-    from importlib import metadata  # It is slow to import.
+    from importlib import metadata
 
     original = metadata.entry_points
-    metadata.entry_points = functools.cache(original().select)  # type: ignore[assignment]
+    metadata.entry_points = functools.cache(scan_plugins().select)  # type: ignore[assignment]
     try:
         yield
     finally:

@@ -1,6 +1,6 @@
 """The implementation of `fastcore.metrics`. Import these names from that package."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Final, Literal, NamedTuple, final
 
 from typing_extensions import disjoint_base
@@ -153,8 +153,8 @@ class Metrics:
         """
     def resign(self) -> None:
         """Leave the leadership to any process that has not resigned. Call this in a worker that begins to stop."""
-    def collect(self) -> list[Family]:
-        """Return a snapshot of all metrics, summed over all processes, in definition order.
+    def collect(self, names: Container[str] | None = None) -> list[Family]:
+        """Return a snapshot of all metrics or of those in `names`, summed over all processes, in definition order.
 
         A metric's `{overflow="true"}` series, which collects label combinations beyond `series_max`, is included only
         once it has a value.

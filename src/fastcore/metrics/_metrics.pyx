@@ -349,8 +349,8 @@ cdef class Metrics:
         """Leave the leadership to any process that has not resigned. Call this in a worker that begins to stop."""
         fc_metrics_resign(&self.m)
 
-    def collect(self) -> list[Family]:
-        """Return a snapshot of all metrics, summed over all processes, in definition order.
+    def collect(self, names=None) -> list[Family]:
+        """Return a snapshot of all metrics or of those in `names`, summed over all processes, in definition order.
 
         A metric's `{overflow="true"}` series, which collects label combinations beyond `series_max`, is included only
         once it has a value.
@@ -361,13 +361,16 @@ cdef class Metrics:
         families = []
         for i in range(fc_metrics_family_count(&self.m)):
             fc_metrics_family_get(&self.m, i, &f)
+            name = f.name.p[:f.name.n].decode()
+            if names is not None and name not in names:
+                continue
             samples = []
             s.id = 0
             while fc_metrics_series_next(&self.m, i, &s):
                 samples.append(Sample(parse_labels(s.labels), read(&self.m, &f, s.cell)))
             if fc_metrics_sum(&self.m, f.overflow) != 0:
                 samples.append(Sample({"overflow": "true"}, read(&self.m, &f, f.overflow)))
-            name, unit, help = f.name.p[:f.name.n].decode(), f.unit.p[:f.unit.n].decode(), f.help.p[:f.help.n].decode()
+            unit, help = f.unit.p[:f.unit.n].decode(), f.help.p[:f.help.n].decode()
             families.append(Family(name, TYPES[f.type], unit, help, samples))
         return families
 

@@ -323,7 +323,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             self.notify()
             rejections.report()
             logstream.publish_drops(self.metrics)
-            self._stopping.wait(1.0)
+            self._stopping.wait(1 - time.time() % 1)  # A service's periodic work shares this wake-up.
 
     def _announce_start(self) -> None:
         self._started[0] = 1

@@ -34,4 +34,8 @@ static inline struct timespec fc_deadline_after(uint64_t ns)
     return (struct timespec){(time_t)(at / FC_NS_PER_S), (long)(at % FC_NS_PER_S)};
 }
 
+/* Returns the delay for a periodic timer that is to share its wake-up with the Python code's, on the full second. The
+ * extra millisecond covers the rounding of the loop's clock. */
+static inline uint64_t fc_ms_until_full_second(void) { return 1001 - fc_wall_ns() / FC_NS_PER_MS % 1000; }
+
 #endif

@@ -5,14 +5,12 @@ import logging
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 
-import gevent
-
 from fastcore._internal.kvserver import set_fatal_log, take_events, take_failed_logins
+from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.failed_logins import failed_logins
 
 log = logging.getLogger("fastcore.kv")
 
-POLL_SECONDS = 0.5
 LINES_MAX = 50
 """Maximum number of lines below the ERROR level that are logged per batch. Further lines are only counted."""
 
@@ -21,10 +19,10 @@ Event = tuple[int, int | None, str]
 
 
 def forward_events() -> None:
-    """Copy the C server's queued events to the Python log every POLL_SECONDS. Runs forever."""
+    """Copy the C server's queued events to the Python log every second. Runs forever."""
     while True:
         flush_events()
-        gevent.sleep(POLL_SECONDS)
+        background.wait_for_tick()
 
 
 def flush_events() -> None:

@@ -5,13 +5,11 @@ import logging
 import os
 from collections.abc import Mapping
 
-import gevent
-
 from fastcore._internal.kvserver import Node
+from fastcore_services.common.runtime import background
 
 log = logging.getLogger("fastcore.kv")
 
-POLL_SECONDS = 0.5
 MESSAGES = {
     "error": (logging.CRITICAL, "the store is read-only until the node is restarted"),
     "leaderless_error": (logging.CRITICAL, "the leaderless keys are read-only until the node is restarted"),
@@ -36,4 +34,4 @@ def log_storage_errors(node: Node, directory: str) -> None:
                 reason = os.strerror(code) if code in errno.errorcode else f"storage error {code}"
                 log.log(level, "data: %s: %s: %s", directory, message, reason)
             logged[key] = code
-        gevent.sleep(POLL_SECONDS)
+        background.wait_for_tick()

@@ -1,22 +1,31 @@
 """gunicorn's threaded worker, with a warning when requests have to wait for a thread."""
 
+import math
 import time
 
 from gunicorn.workers.gthread import ThreadWorker
 
 BUSY_SECONDS = 3.0
 REPEAT_SECONDS = 60.0
+IDLE_SECONDS = 5.0
 
 
 class WsgiWorker(ThreadWorker):  # type: ignore[misc]
     """Logs a warning once all threads have been busy for BUSY_SECONDS."""
 
-    _warn_at = float("inf")
+    _warn_at = math.inf
+
+    def wait_for_and_dispatch_events(self, timeout: float) -> None:
+        # Without connections, only the heartbeat needs a timer. A signal ends the wait.
+        is_idle = self.alive and not self.nr_conns
+        super().wait_for_and_dispatch_events(min(self.timeout or IDLE_SECONDS, IDLE_SECONDS) if is_idle else timeout)
 
     def notify(self) -> None:
         super().notify()
         now = time.monotonic()
         if self.nr_conns - len(self.keepalived_conns) - len(self.pending_conns) < self.cfg.threads:
+            self._warn_at = math.inf
+        elif self._warn_at == math.inf:
             self._warn_at = now + BUSY_SECONDS
         elif now >= self._warn_at:
             self._warn_at = now + REPEAT_SECONDS

@@ -59,7 +59,8 @@ class History(Recorder[Sample]):
         """Read the metrics and add them to each time series."""
         self._publish()
         prefix, levels, rates, latency = self._columns
-        families = {family.name.removeprefix(f"{prefix}_"): family.samples for family in self._metrics.collect()}
+        found = self._metrics.collect({f"{prefix}_{name}" for name in (*levels, *rates, latency)})
+        families = {family.name.removeprefix(f"{prefix}_"): family.samples for family in found}
         sums = {
             name: sum(item.value for item in families.get(name, ()) if isinstance(item.value, int))
             for name in (*levels, *rates)

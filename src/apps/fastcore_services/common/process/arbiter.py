@@ -7,6 +7,7 @@ reload is committed when all of them serve, and rolled back if one of them exits
 
 import contextlib
 import logging
+import os
 import signal
 import sys
 from collections.abc import Iterator
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 
 BOOT_ERROR_SUFFIX = f"exited with code {Arbiter.WORKER_BOOT_ERROR}."
 RELOAD_POLL_SECONDS = 0.02
+IDLE_POLL_SECONDS = 5.0  # Enough to notice a hung worker. Everything else arrives as a signal.
 
 log = logging.getLogger("fastcore")
 
@@ -146,6 +148,9 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             return [signal.SIGTERM]
         if self._pending is None and self.app.plan.needs_reload():
             self.SIG_QUEUE.put_nowait(signal.SIGHUP)
+        # Workers of another user cannot signal the master, and a new master polls for the exit of the old one.
+        if self.cfg.uid == os.geteuid() and not self.master_pid:
+            timeout = IDLE_POLL_SECONDS
         return super().wait_for_signals(timeout if self._pending is None else RELOAD_POLL_SECONDS)
 
     def reload(self) -> None:

@@ -1,24 +1,25 @@
 """Lets a service's single worker apply reloaded settings itself, so that it need not be replaced.
 
-The master writes the update to shared memory, and the worker polls it. The master reads back only the state, because
+The master writes the update to shared memory, and wakes the worker. The master reads back only the state, because
 the worker may have fewer privileges. Under stock gunicorn, the master does not take part.
 """
 
+import contextlib
 import enum
 import logging
 import mmap
+import os
 import pickle
 from collections.abc import Callable
 from typing import Any
 
-import gevent
+from gevent.socket import wait_read
 
 from fastcore._internal import logformat
 from fastcore.worker import FastcoreWorker
 from fastcore_services.common.process.plan import Plan
 
 BYTES_MAX = 16 << 20  # Pages use memory only once they are written.
-POLL_SECONDS = 0.1
 
 log = logging.getLogger("fastcore")
 
@@ -33,12 +34,13 @@ class Update(enum.IntEnum):
 
 _shared: mmap.mmap | None = None
 """The state, followed by the pickled update."""
+_doorbell = -1
 
 
 def share_with_workers() -> None:
     """Allow requests to the workers that this master forks from now on."""
-    global _shared
-    _shared = mmap.mmap(-1, BYTES_MAX)
+    global _shared, _doorbell
+    _shared, _doorbell = mmap.mmap(-1, BYTES_MAX), os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
 
 
 def state() -> Update:
@@ -52,12 +54,15 @@ def request(plan: Plan | None) -> None:
         _shared.seek(1)
         _shared.write(pickle.dumps((plan.update, plan.log_settings)))
     _shared[0] = Update.NONE if plan is None else Update.REQUESTED
+    os.eventfd_write(_doorbell, 1)
 
 
 def serve(worker: FastcoreWorker) -> None:
     """Apply the master's updates to the worker's application. If one is declined or fails, the worker is replaced."""
     while _shared is not None:
-        gevent.sleep(POLL_SECONDS)
+        wait_read(_doorbell)
+        with contextlib.suppress(BlockingIOError):
+            os.eventfd_read(_doorbell)
         if state() is not Update.REQUESTED:
             continue
         outcome = Update.NONE

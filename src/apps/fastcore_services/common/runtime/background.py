@@ -41,6 +41,11 @@ def spawn_critical(loop: Callable[..., object], *args: Any) -> "gevent.Greenlet[
     return gevent.spawn(run_critical, loop, *args)
 
 
+def wait_for_tick(seconds: float = 1.0) -> None:
+    """Sleep until the next multiple of `seconds` on the clock, so that all periodic work shares one wake-up."""
+    gevent.sleep(seconds - time.time() % seconds)
+
+
 def run_restarting(loop: Callable[..., object], *args: Any) -> None:
     """Call `loop(*args)`, and call it again after each exception until it returns normally.
 

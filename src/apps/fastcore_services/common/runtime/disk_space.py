@@ -5,11 +5,11 @@ import logging
 import shutil
 from collections.abc import Callable
 
-import gevent
+from fastcore_services.common.runtime import background
 
 log = logging.getLogger("fastcore")
 
-POLL_SECONDS = 0.5
+POLL_SECONDS = 2.0
 FULL_BELOW = 1 << 20  # The disk counts as full with fewer free bytes than this.
 # Free bytes at which the disk stops counting as full. The gap to FULL_BELOW keeps the state from flapping.
 RECOVERED_FROM = 4 << 20
@@ -32,4 +32,4 @@ def log_disk_space(directory: str, is_store_full: Callable[[], bool] = lambda: F
         elif was_full and not full:
             log.warning("data directory %s: the disk is no longer full", directory)
         was_full = full
-        gevent.sleep(POLL_SECONDS)
+        background.wait_for_tick(POLL_SECONDS)

@@ -10,8 +10,6 @@ import time
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-import gevent
-
 from fastcore._internal.proxy import CachePeers
 from fastcore.metrics import Metrics
 from fastcore.reactor import Reactor
@@ -405,12 +403,12 @@ class DataPlane:
 
     def _save_quotas_forever(self) -> None:
         while True:
-            gevent.sleep(PUBLISH_SECONDS / 2)
+            background.wait_for_tick(PUBLISH_SECONDS / (2 if self._limits.has_quotas else 1))
             self._limits.save_quotas(periodic=True)
 
     def _publish_forever(self) -> None:
         while True:
-            gevent.sleep(PUBLISH_SECONDS)
+            background.wait_for_tick(PUBLISH_SECONDS)
             self._limits.reclaim()
             self._upstreams.touch()
             self._upstreams.report()

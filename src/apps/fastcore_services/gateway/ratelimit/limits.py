@@ -113,6 +113,11 @@ class RouteLimits:
         """Whether any limit is shared through Redis."""
         return self.engine is not None and any(limit.shared for limit in self._settings.rate_limits.values())
 
+    @property
+    def has_quotas(self) -> bool:
+        """Whether `save_quotas` has anything to write."""
+        return self.engine is not None and self.engine.has_quotas
+
     def save_quotas(self, *, periodic: bool) -> None:
         """Write the usage to disk if there are quotas. A periodic snapshot is written by the first worker that asks."""
         if self.engine is None or not self.engine.has_quotas:

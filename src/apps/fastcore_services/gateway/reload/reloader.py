@@ -386,7 +386,7 @@ class Reloader:
     def _watch_htpasswd(self) -> None:
         writers = WriterCheck()
         while True:
-            gevent.sleep(HTPASSWD_POLL_SECONDS)
+            background.wait_for_tick(HTPASSWD_POLL_SECONDS)
             with self._applying:
                 files = set(find_changed_files(self._plane.settings).values())
                 files -= writers.find_incomplete(files)
@@ -417,7 +417,7 @@ class Reloader:
                 gevent.sleep(seconds)
             else:
                 with contextlib.suppress(TimeoutError):
-                    wait_read(watch.fileno(), timeout=seconds)
+                    wait_read(watch.fileno(), timeout=seconds - time.time() % seconds)
 
     def _is_edited(self) -> bool:
         versions = self._history.last_versions()
@@ -493,7 +493,7 @@ class Reloader:
             # Wait for a new configuration, but wake up periodically to update the `config_number` metric. Only one
             # worker (the leader) reports it, and this worker may have become the leader.
             with contextlib.suppress(TimeoutError):
-                wait_read(watch.fileno(), timeout=POLL_SECONDS)
+                wait_read(watch.fileno(), timeout=POLL_SECONDS - time.time() % POLL_SECONDS)
             # Stop watching if the config history directory has been deleted, which happens during shutdown.
             if watch.read() is None:
                 return

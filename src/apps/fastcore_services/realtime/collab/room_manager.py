@@ -169,7 +169,7 @@ class RoomManager:
                     for room, stored in zip(batch, positions, strict=True):
                         if room.position != stored:
                             room.catch_up()
-            gevent.sleep(POLL_SECONDS)
+            background.wait_for_tick(POLL_SECONDS if rooms else MAINTENANCE_SECONDS)
 
     def remove(self, name: str) -> None:
         """Delete a room's document.
@@ -233,7 +233,7 @@ class RoomManager:
 
     def _run_maintenance(self) -> None:
         while True:
-            gevent.sleep(MAINTENANCE_SECONDS)
+            background.wait_for_tick(MAINTENANCE_SECONDS)
             now, editors = time.time(), self.editors()
             self._node.metrics.editors.set(len(editors))
             self._node.metrics.rooms.set(len(self._rooms))

@@ -228,8 +228,8 @@ class Node:
         while True:
             # Deadlines are compared with the scheduled end of the sleep. If the worker stalls, it then reads the
             # `connect` commands that arrived meanwhile before it closes their connections.
-            now = time.monotonic() + 1
-            gevent.sleep(1)
+            now = time.monotonic() + 1 - time.time() % 1
+            background.wait_for_tick()
             self.metrics.flush(self.fanout)
             self.refusals.flush_if_due()
             self.engine.presence.remove_orphans()  # A worker that dies is not always replaced.
