@@ -7,8 +7,8 @@
 #include <sys/epoll.h>
 #include <sys/socket.h>
 
-#include "fc/base/clock.h"
 #include "fc/base/array.h"
+#include "fc/base/clock.h"
 
 #define WATCH_MS 1000u
 

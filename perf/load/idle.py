@@ -2,8 +2,8 @@
 
 usage: python -m perf.load.idle [--seconds S] [--runs N] [--modes app,command,demos] [FASTCORE ...]
 
-Each FASTCORE is the `fastcore` command of a build; the default is that of this environment. Their runs alternate. Memory
-is the sum of PSS over the process tree, which includes the trivial application. CPU time comes from the scheduler.
+Each FASTCORE is the `fastcore` command of a build; the default is that of this environment. Their runs alternate.
+Memory is the sum of PSS over the process tree, which includes the trivial application.
 """
 
 import argparse

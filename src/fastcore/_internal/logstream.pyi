@@ -45,7 +45,9 @@ def install(*, helper: bool = False, burst_wait: float | None = None) -> None:
             a whole buffer within this many seconds. None keeps the current value, which is initially 0.1.
     """
 
-def detach() -> None: ...
+def detach() -> None:
+    """In a fork that becomes another program, count dropped lines separately, unless HELPER_VARIABLE is set."""
+
 def reserve_capacity() -> None:
     """Make log writes leave free space in the kernel buffer of an output pipe or socket.
 
