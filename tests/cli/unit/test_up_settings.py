@@ -312,6 +312,7 @@ def test_control_token_of_one_service_protects_all_and_different_tokens_are_refu
         ("-- missing-program", 66, "missing-program: no such program"),
         ("--worker a:b -- true", 2, "add the worker to a Procfile"),
         ("--procfile missing", 66, "missing: No such file"),
+        ("--without kv --kv-config own.yaml", 2, "--kv-config has no effect"),
         ("--kv-config own.yaml", 78, "own.yaml:1"),
         ("--tasks-config missing.yaml", 66, "missing.yaml"),
     ],

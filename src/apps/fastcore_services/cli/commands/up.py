@@ -106,6 +106,9 @@ def run(arguments: argparse.Namespace) -> int:
     for name in ("app_workers", "app_worker_class", "static", "media"):
         if getattr(arguments, name) and not arguments.app:
             raise CommandError(f"--{name.replace('_', '-')} requires --app", USAGE)
+    for name in arguments.without:
+        if getattr(arguments, f"{name}_config"):
+            raise CommandError(f"--{name}-config has no effect with --without {name}", USAGE)
     procfile = _read_commands(arguments)
     if config and (arguments.static or arguments.media):
         raise CommandError(f"--static and --media apply only to the generated config; add routes to {config}", USAGE)
