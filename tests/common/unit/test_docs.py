@@ -120,4 +120,4 @@ def test_every_dependency_is_documented() -> None:
 def test_make_help_explains_every_target() -> None:
     text = (ROOT / "Makefile").read_text()
     phony = set(re.search(r"^\.PHONY: (.*)$", text, re.MULTILINE)[1].split())
-    assert phony == set(re.findall(r"^([a-z-]+):.*## ", text, re.MULTILINE))
+    assert phony == set(re.findall(r"^([a-z0-9-]+):.*## ", text, re.MULTILINE))
