@@ -6,6 +6,7 @@ The children of one server share Python's hash seed, and /proc shows the server'
 """
 
 import contextlib
+import ctypes
 import gc
 import importlib
 import json
@@ -25,6 +26,7 @@ from pathlib import Path
 
 MAIN = "fastcore_services.cli.main"
 FASTCORE = (sys.executable, "-m", MAIN)
+SYS_PIDFD_OPEN = 434  # Builds of Python for an old glibc, such as conda-forge's, lack os.pidfd_open.
 MAX_REQUEST_BYTES = 128 * 1024
 READ_AFTER_IMPORTS = "FASTCORE_", "PYTEST_", "STATE_DIRECTORY"
 """Any other variable might affect the interpreter or a library, so each of its values costs another fork server."""
@@ -141,7 +143,7 @@ def _serve() -> None:
             output, status = descriptors
             if pid := os.fork():
                 os.close(output)
-                statuses[os.pidfd_open(pid)] = pid, status
+                statuses[ctypes.CDLL(None).syscall(SYS_PIDFD_OPEN, pid, 0)] = pid, status
                 continue
             os.setsid()
             _report(status, os.getpid())  # From now on, the test may signal the process group.

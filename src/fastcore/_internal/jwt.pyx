@@ -25,6 +25,9 @@ cdef extern from "fc/proto/jws.h":
     void fc_jws_key_free(fc_jws_key *key)
     bint fc_jws_verify(fc_jws_key *key, fc_slice input, fc_slice signature)
 
+cdef extern from "fc/proto/json.h":
+    bint fc_json_parses_in_javascript(fc_slice text)
+
 cdef extern from "<openssl/evp.h>":
     void *EVP_MD_CTX_new()
     const void *EVP_sha256()
@@ -93,6 +96,9 @@ cdef object _scan = json.JSONDecoder(object_pairs_hook=_unique_members, parse_co
 
 cpdef dict json_object(bytes data):
     """Parse a UTF-8 JSON object. Raises CredentialError for invalid JSON, duplicate members, NaN or Infinity."""
+    # The depth at which Python's parser gives up depends on its version. This check allows 1,000 levels.
+    if len(data) > 2000 and not fc_json_parses_in_javascript(slice_of(data)):
+        raise CredentialError("malformed", "JSON")
     try:
         text = data.decode("utf-8").strip(" \t\n\r")
         value, end = _scan(text, 0)

@@ -83,7 +83,7 @@ def base64url(part: bytes) -> bytes:
         CredentialError: The input has padding, whitespace, characters of another alphabet or non-zero trailing bits.
     """
     try:
-        data = base64.urlsafe_b64decode(part + b"=" * (-len(part) % 4))
+        data = base64.b64decode(part.replace(b"-", b"+").replace(b"_", b"/") + b"=" * (-len(part) % 4))
     except (binascii.Error, ValueError):
         raise CredentialError("malformed", "base64url") from None
     if base64.urlsafe_b64encode(data).rstrip(b"=") != part:

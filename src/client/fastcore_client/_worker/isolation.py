@@ -8,8 +8,9 @@ import socket
 
 import msgspec
 
+from fastcore_client._shared.memory_file import create_memory_file
 from fastcore_client._worker.inflight import InFlightJobs
-from fastcore_client._worker.job_table import ISOLATED, create_memory_file
+from fastcore_client._worker.job_table import ISOLATED
 from fastcore_client._worker.messages import Suspect
 from fastcore_client._worker.reporter import Reporter
 from fastcore_client.context import RESERVE_SECONDS

@@ -7,13 +7,13 @@ without a lock, which a dying process could leave held.
 """
 
 import array
-import ctypes
 import mmap
 import os
 import struct
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from fastcore_client._shared.memory_file import create_memory_file
 from fastcore_client.errors import JobCancelled, SoftTimeLimitError, WorkerShutdown
 
 CAPACITY = 4096
@@ -28,7 +28,6 @@ crashes. ENDED is any other outcome. An ISOLATED job runs in another process, an
 INTERRUPTED job was ended by a shutdown, and the supervisor requeues it once the child's subprocesses are gone.
 """
 
-_MFD_CLOEXEC = 1
 # Layout of a job table entry: the fencing token, the job id and the task name. Each string has up to 255 bytes.
 _ENTRY = struct.Struct("Q256p256p")
 _DEADLINES = 64
@@ -45,15 +44,6 @@ OVERDUE, FETCHED = range(2)
 
 END = 0xFFFF
 """Sentinel in the job pipe that makes the thread or pool that reads it stop taking jobs."""
-
-
-def create_memory_file(name: bytes) -> int:
-    """Create an anonymous file in memory, and return its file descriptor."""
-    # Call libc directly: CPython builds that target an old glibc, such as conda-forge's, lack os.memfd_create.
-    fd: int = ctypes.CDLL(None, use_errno=True).memfd_create(name, _MFD_CLOEXEC)
-    if fd < 0:
-        raise OSError(ctypes.get_errno(), f"memfd_create: {os.strerror(ctypes.get_errno())}")
-    return fd
 
 
 class Entry(NamedTuple):

@@ -7,10 +7,11 @@ import os
 import re
 import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from fastcore_client._shared.exits import FAILED, OK, CommandError
+from fastcore_client._shared.exits import FAILED, NO_INPUT, OK, CommandError
 from fastcore_services.cli.commands.common import command, flags
 from fastcore_services.cli.control_client import ControlClient, add_control_flags
 from fastcore_services.cli.settings_errors import translate_settings_errors
@@ -55,7 +56,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         if name == "list":
             parser.add_argument("search", nargs="?", default="", help="part of a name, or a plan or group")
         elif name == "load":
-            parser.add_argument("file", type=argparse.FileType("rb"), help="a JSON Lines file, or - for standard input")
+            parser.add_argument("file", help="a JSON Lines file, or - for standard input")
         else:
             parser.add_argument("name", help="the consumer's name")
         if name == "revoke-key":
@@ -89,8 +90,11 @@ def run(arguments: argparse.Namespace) -> int:
             _print(*page)
             after = page[-1]["name"]
     elif arguments.action == "load":
-        with arguments.file as file:
-            _load(call, file.readlines())
+        try:
+            data = sys.stdin.buffer.read() if arguments.file == "-" else Path(arguments.file).read_bytes()
+        except OSError as error:
+            raise CommandError(f"cannot read {arguments.file}: {error.strerror}", NO_INPUT) from None
+        _load(call, data.splitlines())
     else:
         _print(call(*_request(arguments)))
     return OK

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from fastcore._internal import logstream
+from fastcore_client._shared.memory_file import create_memory_file
 from fastcore_services.common.process.helper_process import helper_environment
 
 # Time limit for importing the hook modules. It is below the 30 s that gunicorn gives a worker to start.
@@ -77,7 +78,7 @@ def _run_helper(request: bytes) -> tuple[bytes, str]:
     Returns its output, and the error message to use if that output is incomplete.
     """
     # Collect the output in a memory file. A pipe would not reach EOF while a process forked by an import is running.
-    with os.fdopen(os.memfd_create("hook-imports"), "rb") as output:
+    with os.fdopen(create_memory_file(b"hook-imports"), "rb") as output:
         helper = subprocess.Popen(
             # Run this module with -c. With -m, Python would warn that its parent package has already imported it.
             [sys.executable, "-P", "-c", f"from {__name__} import main; main()"],
