@@ -4,6 +4,7 @@
 #include <pthread.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/syscall.h>
 
 #include "shm/window_table.h"
 #include "test/support/check.h"
@@ -133,7 +134,13 @@ static void test_requests_are_rejected_while_a_stopped_process_holds_the_mutex(v
     for (int i = 0; i < 1000; i++) /* Only the first request waits. */
         CHECK(!hit(&t, &w, 1, NOW));
     step_kill(child);
-    CHECK(t.full == 1000 && hit(&t, &w, 1, NOW));
+    CHECK(t.full == 1000);
+    void *list;
+    size_t list_bytes;
+    if (syscall(SYS_get_robust_list, 0, &list, &list_bytes) == 0) /* qemu-user never frees a dead owner's mutex. */
+        CHECK(hit(&t, &w, 1, NOW));
+    else
+        puts("test_window: robust mutexes are not supported; skipping the recovery from a kill");
     close_table(&t);
 }
 

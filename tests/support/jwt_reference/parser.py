@@ -13,6 +13,7 @@ import math
 from dataclasses import dataclass
 from typing import Any, NoReturn
 
+DEPTH_MAX = 1000
 KID_MAX = 256
 
 
@@ -98,6 +99,13 @@ def json_object(data: bytes) -> dict[str, Any]:
         value = json.loads(data.decode("utf-8"), object_pairs_hook=_unique_members, parse_constant=_reject_constant)
     except (ValueError, RecursionError):
         raise CredentialError("malformed", "JSON") from None
+    level = [value]
+    for _ in range(DEPTH_MAX):  # The parser of Python 3.11 gives up at about this depth, but later ones go on.
+        containers = [one.values() if isinstance(one, dict) else one for one in level if isinstance(one, dict | list)]
+        if not (level := [child for container in containers for child in container]):
+            break
+    if any(isinstance(one, dict | list) for one in level):
+        raise CredentialError("malformed", "JSON")
     if not isinstance(value, dict):
         raise CredentialError("malformed", "expected a JSON object")
     return value
