@@ -27,11 +27,18 @@ def report_uncaught_exceptions(report: Callable[[Any, Any, Any], None]) -> None:
 
 
 @functools.cache
-def scan_plugins() -> Any:
-    """Return the entry points of the installed packages. Call it before forking to share the result."""
+def _scan_plugins() -> Any:
+    """Return the entry points of the installed packages."""
     from importlib import metadata  # It is slow to import.
 
     return metadata.entry_points()
+
+
+def prepare_patching() -> None:
+    """Load what monkey patching needs, but patch nothing. Later forks then share that memory."""
+    _scan_plugins()
+    for name in ("events", "local", "selectors", "signal", "ssl", "thread", "time"):
+        importlib.import_module(f"gevent.{name}")
 
 
 @contextlib.contextmanager
@@ -43,7 +50,7 @@ def scanning_plugins_once() -> Iterator[None]:
     from importlib import metadata
 
     original = metadata.entry_points
-    metadata.entry_points = functools.cache(scan_plugins().select)  # type: ignore[assignment]
+    metadata.entry_points = functools.cache(_scan_plugins().select)  # type: ignore[assignment]
     try:
         yield
     finally:

@@ -319,11 +319,12 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         return names
 
     def _serve_until_stopped(self, rejections: RejectionReporter) -> None:
+        seconds = 2 if self.service is not None and self.timeout > 2 else 1
         while self.alive:
             self.notify()
             rejections.report()
             logstream.publish_drops(self.metrics)
-            self._stopping.wait(1 - time.time() % 1)  # A service's periodic work shares this wake-up.
+            self._stopping.wait(seconds - time.time() % seconds)  # A service's periodic work shares this wake-up.
 
     def _announce_start(self) -> None:
         self._started[0] = 1

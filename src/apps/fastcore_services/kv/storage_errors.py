@@ -10,6 +10,7 @@ from fastcore_services.common.runtime import background
 
 log = logging.getLogger("fastcore.kv")
 
+POLL_SECONDS = 2.0
 MESSAGES = {
     "error": (logging.CRITICAL, "the store is read-only until the node is restarted"),
     "leaderless_error": (logging.CRITICAL, "the leaderless keys are read-only until the node is restarted"),
@@ -34,4 +35,4 @@ def log_storage_errors(node: Node, directory: str) -> None:
                 reason = os.strerror(code) if code in errno.errorcode else f"storage error {code}"
                 log.log(level, "data: %s: %s: %s", directory, message, reason)
             logged[key] = code
-        background.wait_for_tick()
+        background.wait_for_tick(POLL_SECONDS)

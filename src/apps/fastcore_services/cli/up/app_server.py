@@ -8,11 +8,14 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+from gunicorn.app.base import BaseApplication
 from gunicorn.app.wsgiapp import WSGIApplication
+from gunicorn.arbiter import Arbiter
 
 from fastcore_client._shared import trace_log
 from fastcore_client._shared.auto_instrumentation import instrument_if_requested
 from fastcore_services.cli.up.app_trace_log import with_trace_log
+from fastcore_services.cli.up.wsgi_worker import IDLE_SECONDS
 
 THREADS = 64  # Each open stream occupies one. They are created on demand.
 COMMON_DEFAULTS = {
@@ -34,7 +37,17 @@ DEFAULTS: dict[str, dict[str, Any]] = {
 }
 
 
-class AppServer(WSGIApplication):  # type: ignore[misc]
+class _IdleMaster(Arbiter):  # type: ignore[misc]
+    def wait_for_signals(self, timeout: float = 1.0) -> Any:
+        return super().wait_for_signals(IDLE_SECONDS)  # The timer only detects hung workers.
+
+
+class _WithIdleMaster(BaseApplication):  # type: ignore[misc]
+    def run(self) -> None:
+        _IdleMaster(self).run()
+
+
+class AppServer(WSGIApplication, _WithIdleMaster):  # type: ignore[misc]
     """gunicorn's own command, with other defaults."""
 
     def __init__(self, interface: str):

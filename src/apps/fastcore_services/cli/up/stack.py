@@ -14,7 +14,7 @@ from pathlib import Path
 
 import msgspec
 
-from fastcore._compat.gevent import scan_plugins
+from fastcore._compat.gevent import prepare_patching
 from fastcore._internal import logformat, logstream
 from fastcore_client._shared.exits import CONFIG, USAGE, CommandError
 from fastcore_client._shared.units import Address, parse_address
@@ -101,7 +101,7 @@ class Stack:
             self._files.write_gateway(routes.web_routes(self._realtime, with_web=with_web))
         for name in ("gateway", *names):  # The services are forks of this process, and share what it has imported.
             importlib.import_module(f"fastcore_services.cli.commands.{name}")
-        scan_plugins()
+        prepare_patching()
         self._supervisor = Supervisor(
             start_seconds=START_SECONDS,
             stop_seconds=max(STOP_SECONDS_MIN, gateway.timeouts.drain / 1000 + 5),

@@ -4,14 +4,9 @@ import sys
 import time
 from typing import Self, TextIO
 
-from tqdm import tqdm
-
 BAR_DELAY_SECONDS = 0.1
 LINE_DELAY_SECONDS = 1.0
 UNITS = ("B", "KB", "MB", "GB", "TB")
-
-# Disable tqdm's monitor thread. It only tunes the redraw threshold `miniters`, which `Progress` sets to 0.
-tqdm.monitor_interval = 0
 
 
 def readable_bytes(n: float) -> str:
@@ -36,6 +31,9 @@ class Progress:
         self._tenths = 0
         self._bar = None
         if self._stream.isatty():
+            from tqdm import tqdm  # The services import this module, and would keep another megabyte.
+
+            tqdm.monitor_interval = 0  # The monitor thread only tunes `miniters`, which is 0.
             self._bar = tqdm(
                 desc=label,
                 file=self._stream,
