@@ -5,11 +5,12 @@ bytes. The caller is responsible for checking Origin and Host.
 """
 
 import os
-
+import re
+from binascii import b2a_base64
 from functools import partial
+from hashlib import sha1
 
 cimport cython
-from libc.stdlib cimport free, malloc
 
 from fastcore._internal.pickling import reduce_exception
 
@@ -23,6 +24,49 @@ __all__ = [
     "client_key",
     "server_handshake",
 ]
+
+# The constant that is hashed with the key to compute Sec-WebSocket-Accept (RFC 6455 1.3).
+cdef bytes GUID = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
+cdef bytes DEFLATE = b"permessage-deflate"
+
+cdef enum:
+    # These limit the time that a stranger's headers can take. Real offers are several times shorter.
+    PROTOCOLS_MAX = 64
+    EXTENSIONS_BYTES_MAX = 1024
+
+# The grammar of RFC 6455 4.1 and 9.1. It is unambiguous, so matching takes linear time.
+cdef bytes TCHAR = rb"[-!#$%&'*+.^_`|~0-9A-Za-z]"
+cdef bytes TOKEN = TCHAR + rb"+[ \t]*"
+cdef bytes PARAMETER = rb';[ \t]*%s(?:=[ \t]*(?:%s|"(?:\\?%s)+"[ \t]*))?' % (TOKEN, TOKEN, TCHAR)
+cdef bytes LIST = rb"[ \t,]*(?:%s(?:,[ \t,]*|\Z))*"
+cdef object is_token = re.compile(TCHAR + b"+").fullmatch
+cdef object is_key = re.compile(rb"[A-Za-z0-9+/]{22}==").fullmatch
+cdef object is_protocol_list = re.compile(LIST % TOKEN).fullmatch
+cdef object is_extension_list = re.compile(LIST % (b"%s(?:%s)*" % (TOKEN, PARAMETER))).fullmatch
+
+# The valid values of each permessage-deflate parameter (RFC 7692 7.1). b"" stands for no value.
+cdef set WINDOW_BITS = {b"%d" % bits for bits in range(8, 16)}
+cdef dict PARAMETER_VALUES = {
+    b"server_no_context_takeover": {b""},
+    b"client_no_context_takeover": {b""},
+    b"server_max_window_bits": WINDOW_BITS,
+    b"client_max_window_bits": WINDOW_BITS | {b""},
+}
+
+# The HTTP status and the message of each HandshakeError. The status is 502 for errors that only a response can have.
+cdef dict ERRORS = {
+    "not_get": (405, "the handshake method must be GET"),
+    "old_http": (400, "the handshake requires HTTP/1.1"),
+    "no_upgrade": (426, "the handshake requires Upgrade: websocket and Connection: upgrade"),
+    "bad_version": (426, "Sec-WebSocket-Version must be 13"),
+    "bad_key": (400, "Sec-WebSocket-Key must appear once and contain 16 bytes in base64"),
+    "bad_protocols": (400, "Sec-WebSocket-Protocol is malformed, too long or does not match the offer"),
+    "bad_extensions": (400, "Sec-WebSocket-Extensions is malformed, too long or does not match the offer"),
+    "bad_status": (502, "the handshake response status must be 101"),
+    "bad_accept": (502, "Sec-WebSocket-Accept does not match Sec-WebSocket-Key"),
+}
+cdef list UPGRADE = [(b"Upgrade", b"websocket"), (b"Connection", b"Upgrade")]
+cdef tuple VERSION = (b"Sec-WebSocket-Version", b"13")
 
 
 @cython.final
@@ -83,14 +127,6 @@ cdef class Deflate:
                 "client_max_window_bits={})".format(*self._values()))
 
 
-cdef Deflate negotiated_deflate(const fc_ws_handshake *h):
-    if not h.has_deflate:
-        return None
-    cdef Deflate deflate = Deflate.__new__(Deflate)
-    deflate.params = h.deflate
-    return deflate
-
-
 @cython.final
 cdef class Handshake:
     """The result of a successful opening handshake.
@@ -109,13 +145,13 @@ cdef class Handshake:
         raise TypeError("Handshake cannot be instantiated directly; use server_handshake or client_handshake")
 
     def __reduce__(self):
-        return _restore_handshake, (self.headers, self.protocol, self.deflate)
+        return _new_handshake, (self.headers, self.protocol, self.deflate)
 
     def __repr__(self):
         return f"<Handshake protocol={self.protocol!r} deflate={self.deflate!r}>"
 
 
-def _restore_handshake(headers, protocol, deflate):
+def _new_handshake(headers, protocol, deflate):
     cdef Handshake handshake = Handshake.__new__(Handshake)
     handshake.headers, handshake.protocol, handshake.deflate = headers, protocol, deflate
     return handshake
@@ -138,16 +174,14 @@ class HandshakeError(Exception):
     __reduce__ = reduce_exception
 
 
-cdef object handshake_error(fc_ws_handshake_error code):
-    headers = []
-    if code == FC_WS_NOT_GET:
-        headers.append((b"Allow", b"GET"))
-    elif code == FC_WS_NO_UPGRADE or code == FC_WS_BAD_VERSION:
-        # These errors are answered with status 426, which requires an Upgrade header (RFC 9110 15.5.22).
-        headers += [(b"Upgrade", b"websocket"), (b"Connection", b"Upgrade"), (b"Sec-WebSocket-Version", b"13")]
-    return HandshakeError(fc_ws_handshake_error_text(code).decode(), name=fc_ws_handshake_error_name(code).decode(),
-                          status=fc_ws_handshake_error_status(code), headers=headers)
+cdef object handshake_error(str name, bint has_response=True):
+    status, message = ERRORS[name]
+    # Status 405 requires an Allow header, and 426 an Upgrade header (RFC 9110 15.5.6 and 15.5.22).
+    headers = {405: [(b"Allow", b"GET")], 426: [*UPGRADE, VERSION]}.get(status, []) if has_response else []
+    return HandshakeError(message, name=name, status=status, headers=headers)
 
+
+# --- Headers ---
 
 cdef bytes header_bytes(object text):
     """Convert a header name or value to bytes. Only Latin-1 is allowed (RFC 9110 5.5)."""
@@ -158,66 +192,124 @@ cdef bytes header_bytes(object text):
     raise TypeError(f"header names and values must be bytes or str, not {type(text).__name__}")
 
 
-@cython.final
-cdef class ProtocolNames:
-    """Validated subprotocol names as a C array of fc_slice."""
-
-    cdef list names
-    cdef fc_slice *items
-    cdef size_t length
-
-    def __cinit__(self, names):
-        if isinstance(names, (str, bytes)):
-            raise TypeError("protocols must be a sequence of names, not a single string")
-        self.names = [header_bytes(name) for name in names]
-        for name in self.names:
-            if not fc_ws_token(<bytes>name, len(name)):
-                raise ValueError(f"subprotocol name must be an HTTP token, not {name.decode('latin-1')!r}")
-        self.length = len(self.names)
-        self.items = <fc_slice *>malloc((self.length or 1) * sizeof(fc_slice))
-        if self.items == NULL:
-            raise MemoryError
-        for i in range(self.length):
-            self.items[i].p = <bytes>self.names[i]
-            self.items[i].n = len(self.names[i])
-
-    def __dealloc__(self):
-        free(self.items)
-
-
-cdef list parse_headers(fc_ws_handshake *h, const fc_ws_handshake_options *options, object headers):
-    """Initialize the handshake state `h` from `headers`.
-
-    `h` points into the bytes objects in the returned list, so the caller must keep that list for as long as it uses
-    `h`.
-    """
-    cdef bytes name, value
-    keepalive = []
-    fc_ws_handshake_init(h, options)
+cdef dict read_fields(object headers):
+    """Return the values by lower-case name. Those of a repeated header are joined with commas (RFC 9110 5.3)."""
+    fields = {}
     for pair in headers:
-        name, value = header_bytes(pair[0]), header_bytes(pair[1])
-        keepalive.append((name, value))
-        fc_ws_handshake_field(h, name, len(name), value, len(value))
-    return keepalive
+        name, value = header_bytes(pair[0]).lower(), header_bytes(pair[1])
+        fields[name] = fields[name] + b"," + value if name in fields else value
+    return fields
 
 
-cdef Handshake new_handshake(const fc_ws_handshake *h, list headers):
-    cdef Handshake handshake = Handshake.__new__(Handshake)
-    handshake.headers = headers
-    handshake.protocol = h.protocol.p[:h.protocol.n].decode("ascii") if h.protocol.p != NULL else None
-    handshake.deflate = negotiated_deflate(h)
-    return handshake
+cdef bint has_upgrade(dict fields) except -1:
+    for name, token in ((b"upgrade", b"websocket"), (b"connection", b"upgrade")):
+        value = fields.get(name, b"").lower()
+        if value != token and not re.search(rb",[ \t]*%s[ \t]*," % token, b",%s," % value):
+            return False
+    return True
 
+
+cdef list split_list(bytes value):
+    """Return the items of a valid list, without whitespace and quoting. Only tokens can be quoted."""
+    return [item for item in value.translate(None, b' \t"\\').split(b",") if item]
+
+
+cdef list read_protocols(dict fields):
+    """Return the items of Sec-WebSocket-Protocol, or None if it is invalid.
+
+    An empty value is accepted, although it is invalid, because centrifuge-python before 0.7 sends one.
+    """
+    value = fields.get(b"sec-websocket-protocol")
+    if not value:
+        return []
+    return split_list(value) if value.count(b",") < PROTOCOLS_MAX and is_protocol_list(value) else None
+
+
+cdef list read_extensions(dict fields):
+    """Return the items of Sec-WebSocket-Extensions, or None if it is invalid."""
+    value = fields.get(b"sec-websocket-extensions")
+    if value is None:
+        return []
+    return (split_list(value) or None) if len(value) <= EXTENSIONS_BYTES_MAX and is_extension_list(value) else None
+
+
+cdef list checked_protocols(object protocols):
+    if isinstance(protocols, (str, bytes)):
+        raise TypeError("protocols must be a sequence of names, not a single string")
+    names = [header_bytes(name) for name in protocols]
+    for name in names:
+        if not is_token(name):
+            raise ValueError(f"subprotocol name must be an HTTP token, not {name.decode('latin-1')!r}")
+    return names
+
+
+cdef bytes checked_key(object key):
+    cdef bytes text = header_bytes(key)
+    if not is_key(text):
+        raise ValueError("Sec-WebSocket-Key must be 16 bytes in base64")
+    return text
+
+
+cdef bytes accept_value(bytes key):
+    return b2a_base64(sha1(key + GUID, usedforsecurity=False).digest(), newline=False)
+
+
+# --- permessage-deflate ---
+
+cdef dict read_parameters(bytes extension):
+    """Return the window bits or 0 for each parameter, or None unless `extension` is a valid permessage-deflate item."""
+    extension_name, *items = extension.split(b";")
+    parameters = {}
+    for item in items:
+        name, _, value = item.partition(b"=")
+        if name in parameters or value not in PARAMETER_VALUES.get(name, ()):
+            return None
+        parameters[name] = int(value) if value else 0
+    return parameters if extension_name == DEFLATE else None
+
+
+cdef bytes write_parameters(fc_deflate_params p, bint needs_server_bits):
+    text = DEFLATE
+    if p.server_no_context_takeover:
+        text += b"; server_no_context_takeover"
+    if p.client_no_context_takeover:
+        text += b"; client_no_context_takeover"
+    if needs_server_bits or p.server_max_window_bits < 15:
+        text += b"; server_max_window_bits=%d" % p.server_max_window_bits
+    if p.client_max_window_bits < 15:
+        text += b"; client_max_window_bits=%d" % p.client_max_window_bits
+    return text
+
+
+cdef Deflate combine(fc_deflate_params own, dict peer):
+    """Return the stricter of each of this side's and the peer's parameters."""
+    cdef Deflate agreed = Deflate.__new__(Deflate)
+    agreed.params = fc_deflate_params(
+        own.server_no_context_takeover or b"server_no_context_takeover" in peer,
+        own.client_no_context_takeover or b"client_no_context_takeover" in peer,
+        min(own.server_max_window_bits, peer.get(b"server_max_window_bits", 15)),
+        min(own.client_max_window_bits, peer.get(b"client_max_window_bits") or 15),
+    )
+    return agreed
+
+
+cdef bint satisfies(dict response, fc_deflate_params offer) except -1:
+    """Return whether a server's parameters are at least as strict as the offer, and give a value for each window."""
+    return (
+        (b"server_no_context_takeover" in response or not offer.server_no_context_takeover)
+        and response.get(b"server_max_window_bits", 15) <= offer.server_max_window_bits
+        and 0 < response.get(b"client_max_window_bits", offer.client_max_window_bits) <= offer.client_max_window_bits
+    )
+
+
+# --- The handshake ---
 
 def accept_key(key):
     """Return the Sec-WebSocket-Accept value for the client's Sec-WebSocket-Key.
 
     Raises ValueError unless `key` is the base64 encoding of 16 bytes.
     """
-    cdef bytes text = checked_key(key)
-    cdef char[FC_WS_ACCEPT_SIZE] out
-    fc_ws_accept(text, out)
-    return out[:FC_WS_ACCEPT_SIZE]
+    return accept_value(checked_key(key))
 
 
 def server_handshake(str method not None, headers, *, str http_version not None="1.1", protocols=(),
@@ -229,49 +321,49 @@ def server_handshake(str method not None, headers, *, str http_version not None=
     Args:
         headers: The request headers, as (name, value) pairs of bytes or str.
         protocols: Supported subprotocols. The client's first supported choice is selected; no match is not an error.
-        deflate: The server's compression limits, or None to disable compression.
+        deflate: The server's compression limits, or None to disable compression. The client's first valid offer is
+            accepted, and other extensions are ignored.
 
     Raises:
         HandshakeError: The request is invalid. The exception holds the status and headers to respond with.
     """
-    cdef ProtocolNames names = ProtocolNames(protocols)
-    cdef fc_ws_handshake_options options
-    cdef fc_ws_handshake h
-    cdef char[FC_WS_ACCEPT_SIZE] accept
-    cdef char[FC_WS_DEFLATE_TEXT_MAX] text
-    options.protocols, options.protocols_len = names.items, names.length
-    options.deflate = &deflate.params if deflate is not None else NULL
-    options.accept = NULL
-    options.any_client_bits = False
-    keepalive = parse_headers(&h, &options, headers)
+    cdef Deflate agreed = None
+    supported, fields = checked_protocols(protocols), read_fields(headers)
     if http_version not in ("1.0", "1.1"):
         raise ValueError(f"http_version must be '1.0' or '1.1', not {http_version!r}")
-    cdef fc_ws_handshake_error code = fc_ws_validate_request(&h, method == "GET", http_version == "1.1")
-    if code != FC_WS_HANDSHAKE_OK:
-        raise handshake_error(code)
-    fc_ws_accept(h.key.p, accept)
-    response = [(b"Upgrade", b"websocket"), (b"Connection", b"Upgrade"),
-              (b"Sec-WebSocket-Accept", accept[:FC_WS_ACCEPT_SIZE])]
-    if h.protocol.p != NULL:
-        response.append((b"Sec-WebSocket-Protocol", h.protocol.p[:h.protocol.n]))
-    if h.has_deflate:
-        response.append((b"Sec-WebSocket-Extensions", text[:fc_ws_deflate_response(&h, text)]))
-    return new_handshake(&h, response)
+    if method != "GET":
+        raise handshake_error("not_get")
+    if http_version != "1.1":
+        raise handshake_error("old_http")
+    if not has_upgrade(fields):
+        raise handshake_error("no_upgrade")
+    if fields.get(b"sec-websocket-version") != b"13":
+        raise handshake_error("bad_version")
+    if not is_key(key := fields.get(b"sec-websocket-key", b"")):
+        raise handshake_error("bad_key")
+    if (offered := read_protocols(fields)) is None:
+        raise handshake_error("bad_protocols")
+    if (extensions := read_extensions(fields)) is None:
+        raise handshake_error("bad_extensions")
+    response = [*UPGRADE, (b"Sec-WebSocket-Accept", accept_value(key))]
+    common = [name for name in offered if name in supported]
+    if common:
+        response.append((b"Sec-WebSocket-Protocol", common[0]))
+    for extension in extensions if deflate is not None else ():
+        if (offer := read_parameters(extension)) is not None:
+            agreed = combine(deflate.params, offer)
+            # The server may limit the client's window only if the offer allows it (RFC 7692 7.1.2.2).
+            if b"client_max_window_bits" not in offer:
+                agreed.params.client_max_window_bits = 15
+            text = write_parameters(agreed.params, b"server_max_window_bits" in offer)
+            response.append((b"Sec-WebSocket-Extensions", text))
+            break
+    return _new_handshake(response, common[0].decode() if common else None, agreed)
 
 
 def client_key():
     """Return a new Sec-WebSocket-Key: 16 random bytes in base64."""
-    cdef bytes nonce = os.urandom(16)
-    cdef char[FC_WS_KEY_SIZE] out
-    fc_ws_key_write(<const uint8_t *><const char *>nonce, out)
-    return out[:FC_WS_KEY_SIZE]
-
-
-cdef bytes checked_key(object key):
-    cdef bytes text = header_bytes(key)
-    if not fc_ws_key_valid(text, len(text)):
-        raise ValueError("Sec-WebSocket-Key must be 16 bytes in base64")
-    return text
+    return b2a_base64(os.urandom(16), newline=False)
 
 
 def client_headers(key, *, protocols=(), Deflate deflate=None):
@@ -282,16 +374,12 @@ def client_headers(key, *, protocols=(), Deflate deflate=None):
         protocols: Subprotocols to offer, in order of preference.
         deflate: Compression parameters to offer, or None. The offer always lets the server limit the client's window.
     """
-    cdef ProtocolNames names = ProtocolNames(protocols)
-    cdef fc_ws_handshake_options options
-    cdef char[FC_WS_DEFLATE_TEXT_MAX] text
-    fields = [(b"Upgrade", b"websocket"), (b"Connection", b"Upgrade"), (b"Sec-WebSocket-Key", checked_key(key)),
-              (b"Sec-WebSocket-Version", b"13")]
-    if names.names:
-        fields.append((b"Sec-WebSocket-Protocol", b", ".join(names.names)))
+    fields = [*UPGRADE, (b"Sec-WebSocket-Key", checked_key(key)), VERSION]
+    if names := checked_protocols(protocols):
+        fields.append((b"Sec-WebSocket-Protocol", b", ".join(names)))
     if deflate is not None:
-        options.deflate, options.any_client_bits = &deflate.params, True
-        fields.append((b"Sec-WebSocket-Extensions", text[:fc_ws_deflate_offer(&options, text)]))
+        any_window = b"; client_max_window_bits" if deflate.params.client_max_window_bits == 15 else b""
+        fields.append((b"Sec-WebSocket-Extensions", write_parameters(deflate.params, False) + any_window))
     return fields
 
 
@@ -303,18 +391,20 @@ def client_handshake(key, int status, headers, *, protocols=(), Deflate deflate=
     Raises:
         HandshakeError: The status is not 101, the accept key is wrong, or the server selected an option not offered.
     """
-    cdef ProtocolNames names = ProtocolNames(protocols)
-    cdef fc_ws_handshake_options options
-    cdef fc_ws_handshake h
-    cdef bytes accept = accept_key(key)
-    options.protocols, options.protocols_len = names.items, names.length
-    options.deflate = &deflate.params if deflate is not None else NULL
-    options.accept = accept
-    options.any_client_bits = True
-    keepalive = parse_headers(&h, &options, headers)
-    cdef fc_ws_handshake_error code = fc_ws_validate_response(&h, status if 0 <= status <= 999 else 0)
-    if code != FC_WS_HANDSHAKE_OK:
-        error = handshake_error(code)
-        error.headers = []
-        raise error
-    return new_handshake(&h, [])
+    offered, accept, fields = checked_protocols(protocols), accept_key(key), read_fields(headers)
+    if status != 101:
+        raise handshake_error("bad_status", False)
+    if not has_upgrade(fields):
+        raise handshake_error("no_upgrade", False)
+    if fields.get(b"sec-websocket-accept") != accept:
+        raise handshake_error("bad_accept", False)
+    protocol = fields.get(b"sec-websocket-protocol")
+    if protocol is not None and (protocol := protocol.strip(b" \t")) not in offered:
+        raise handshake_error("bad_protocols", False)
+    agreed = None
+    if (extensions := read_extensions(fields)) != []:
+        response = read_parameters(extensions[0]) if extensions and len(extensions) == 1 else None
+        if response is None or deflate is None or not satisfies(response, deflate.params):
+            raise handshake_error("bad_extensions", False)
+        agreed = combine(deflate.params, response)
+    return _new_handshake([], protocol and protocol.decode(), agreed)

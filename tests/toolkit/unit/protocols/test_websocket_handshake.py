@@ -1,5 +1,7 @@
 """The opening handshake: RFC 6455 section 4 and RFC 7692 section 7.1, both sides."""
 
+from contextlib import nullcontext
+
 import pytest
 from wsproto import ConnectionType, WSConnection
 from wsproto.events import AcceptConnection, Request
@@ -20,6 +22,10 @@ from fastcore.websocket import (
 KEY = b"dGhlIHNhbXBsZSBub25jZQ=="
 ACCEPT = b"s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
 EXTENSIONS = b"Sec-WebSocket-Extensions"
+PROTOCOL = b"Sec-WebSocket-Protocol"
+VERSION = b"Sec-WebSocket-Version"
+DEFLATE = "permessage-deflate"
+NO_TAKEOVER = "; server_no_context_takeover; client_no_context_takeover"
 
 
 def request(*more, without=None, **options):
@@ -45,7 +51,7 @@ def test_handshake_matches_rfc_example():
 def test_client_keys_are_unique_and_malformed_keys_are_rejected():
     keys = {client_key() for _ in range(100)}
     assert len(keys) == 100 and all(len(key) == 24 and accept_key(key) for key in keys)
-    for bad in (b"", b"x" * 24, KEY[:-1], KEY + b"="):
+    for bad in (b"", b"x" * 24, KEY[:-1], KEY + b"=", KEY + b"\n", KEY[:21] + b"===", KEY[:22] + b"x=", b"\0" + KEY[1:]):
         with pytest.raises(ValueError):
             accept_key(bad)
         with pytest.raises(ValueError):
@@ -69,6 +75,13 @@ def test_client_keys_are_unique_and_malformed_keys_are_rejected():
         ("GET", "1.1", request((b"Sec-WebSocket-Key", KEY)), "bad_key", 400),
         ("GET", "1.1", request((b"Sec-WebSocket-Protocol", b"a/b")), "bad_protocols", 400),
         ("GET", "1.1", request((EXTENSIONS, b"a; b=")), "bad_extensions", 400),
+        ("GET", "1.1", request((b"Upgrade", b"h2c, web socket"), without=b"Upgrade"), "no_upgrade", 426),
+        ("GET", "1.1", request((VERSION, b"8, 13"), without=VERSION), "bad_version", 426),
+        ("GET", "1.1", request((VERSION, b"13")), "bad_version", 426),
+        ("GET", "1.1", request((PROTOCOL, b"a b")), "bad_protocols", 400),
+        ("GET", "1.1", request((PROTOCOL, b"a" * 60_000 + b"/")), "bad_protocols", 400),
+        ("GET", "1.1", request(protocols=["a"] * 65), "bad_protocols", 400),
+        ("GET", "1.1", request((EXTENSIONS, b"a" * 1025)), "bad_extensions", 400),
     ],
 )
 def test_invalid_upgrade_request_fails_with_expected_status(method, version, fields, name, status):
@@ -109,6 +122,10 @@ def test_server_selects_first_supported_client_subprotocol():
     assert none.protocol is None and b"Sec-WebSocket-Protocol" not in response_headers(none)
     several = request((b"Sec-WebSocket-Protocol", b"a"), (b"Sec-WebSocket-Protocol", b"b, c"))
     assert server_handshake("GET", several, protocols=["c", "b"]).protocol == "b"
+    assert server_handshake("GET", request((PROTOCOL, b"mqtt, b ,c")), protocols=["c", "b"]).protocol == "b"
+    assert server_handshake("GET", request((PROTOCOL, b"")), protocols=["c"]).protocol is None
+    with pytest.raises(HandshakeError, match="Protocol"):
+        client_handshake(KEY, 101, [*none.headers, (PROTOCOL, b"a, b")], protocols=["a", "b"])
     with pytest.raises(TypeError):
         server_handshake("GET", fields, protocols="chat")
     for bad in (["a b"], [""], ["a,b"], ["é"]):
@@ -126,6 +143,9 @@ def test_server_selects_first_supported_client_subprotocol():
         (101, {b"Sec-WebSocket-Accept": b"x"}, "bad_accept"),
         (101, {EXTENSIONS: b"permessage-deflate"}, "bad_extensions"),
         (101, {b"Sec-WebSocket-Protocol": b"chat"}, "bad_protocols"),
+        (101, {PROTOCOL: b""}, "bad_protocols"),
+        (101, {b"Sec-WebSocket-Accept": ACCEPT.upper()}, "bad_accept"),
+        (101, {b"sec-websocket-accept": ACCEPT}, "bad_accept"),
     ],
 )
 def test_client_rejects_invalid_upgrade_response(status, change, name):
@@ -133,6 +153,102 @@ def test_client_rejects_invalid_upgrade_response(status, change, name):
     with pytest.raises(HandshakeError) as caught:
         client_handshake(KEY, status, headers.items())
     assert caught.value.name == name and caught.value.headers == []
+
+
+def test_upgrade_and_connection_headers_are_case_insensitive_lists():
+    fields = [("UPGRADE", "WebSocket"), ("connection", "keep-alive,\tUpgrade "), *request()[3:]]
+    assert response_headers(server_handshake("GET", fields))[b"Sec-WebSocket-Accept"] == ACCEPT
+
+
+def response_to(offer, **limits):
+    """Return the server's Sec-WebSocket-Extensions header, or "" if it declines the offer."""
+    handshake = server_handshake("GET", request((EXTENSIONS, offer)), deflate=Deflate(**limits))
+    return response_headers(handshake).get(EXTENSIONS, b"").decode()
+
+
+@pytest.mark.parametrize(
+    ("offer", "response"),
+    [
+        (DEFLATE, DEFLATE),
+        (f"{DEFLATE}; client_max_window_bits", DEFLATE),
+        (f"{DEFLATE}; client_max_window_bits=10", f"{DEFLATE}; client_max_window_bits=10"),
+        (f"{DEFLATE}; server_max_window_bits=15", f"{DEFLATE}; server_max_window_bits=15"),
+        (f" {DEFLATE} ;server_max_window_bits = 8", f"{DEFLATE}; server_max_window_bits=8"),
+        (f'{DEFLATE}; server_max_window_bits="12"', f"{DEFLATE}; server_max_window_bits=12"),
+        (rf'{DEFLATE}; server_max_window_bits="1\2"', f"{DEFLATE}; server_max_window_bits=12"),
+        (DEFLATE + NO_TAKEOVER, DEFLATE + NO_TAKEOVER),
+        (f"x-webkit-deflate-frame, {DEFLATE}", DEFLATE),
+        ('foo; a=b; c="d", bar', ""),
+        ("Permessage-Deflate", ""),
+    ],
+)
+def test_server_accepts_first_valid_deflate_offer(offer, response):
+    assert response_to(offer) == response
+
+
+def test_server_skips_offers_with_unknown_repeated_or_invalid_parameters():
+    valid = f"{DEFLATE}; server_max_window_bits=9"
+    for parameters in (
+        *(f"server_max_window_bits{value}" for value in ("", "=7", "=16", "=08", "=1", "=100")),
+        *("client_max_window_bits=7", "client_max_window_bits=16", "unknown", "unknown=10"),
+        *("server_no_context_takeover=1", "client_no_context_takeover=true"),
+        "server_no_context_takeover; server_no_context_takeover",
+        "client_max_window_bits; client_max_window_bits=10",
+    ):
+        assert response_to(f"{DEFLATE}; {parameters}") == "", parameters
+        assert response_to(f"{DEFLATE}; {parameters}, {valid}") == valid, parameters
+
+
+def test_server_rejects_malformed_extension_offers():
+    endings = (";", "; =", "; a=", '; a="', '; a=""', '; a="b c"', '; a="b\\', "; a=b c", "; a=b=c", "\n")
+    for offer in ("", ",", "a b", "a; b c", f'"{DEFLATE}"', "a=b", ";", "a; \x80", *(DEFLATE + end for end in endings)):
+        with pytest.raises(HandshakeError, match="Extensions"):
+            response_to(offer)
+
+
+@pytest.mark.parametrize(
+    ("offer", "windows"),
+    [
+        ("", "server_max_window_bits=12"),
+        ("; server_max_window_bits=10; client_max_window_bits", "server_max_window_bits=10; client_max_window_bits=9"),
+        ("; server_max_window_bits=15; client_max_window_bits=8", "server_max_window_bits=12; client_max_window_bits=8"),
+    ],
+)
+def test_response_respects_both_the_offer_and_the_limits_of_the_server(offer, windows):
+    limits = {"server_no_context_takeover": True, "client_no_context_takeover": True}
+    response = response_to(DEFLATE + offer, server_max_window_bits=12, client_max_window_bits=9, **limits)
+    assert response == f"{DEFLATE}{NO_TAKEOVER}; {windows}"
+
+
+STRICT = Deflate(server_no_context_takeover=True, server_max_window_bits=12, client_max_window_bits=10)
+
+
+@pytest.mark.parametrize(
+    ("offer", "parameters", "is_accepted"),
+    [
+        (Deflate(), "", True),
+        (Deflate(), "; client_max_window_bits=10; server_max_window_bits=9", True),
+        (Deflate(), NO_TAKEOVER, True),
+        (Deflate(), "; client_max_window_bits", False),
+        (Deflate(), "; server_max_window_bits", False),
+        (Deflate(), "; server_max_window_bits=16", False),
+        (Deflate(), "; unknown", False),
+        (Deflate(), f", {DEFLATE}", False),
+        (Deflate(), ", foo", False),
+        (Deflate(), "2", False),
+        (Deflate(), ";", False),
+        (STRICT, "; server_no_context_takeover; server_max_window_bits=12", True),
+        (STRICT, "; server_no_context_takeover; server_max_window_bits=8; client_max_window_bits=9", True),
+        (STRICT, "; server_max_window_bits=12", False),
+        (STRICT, "; server_no_context_takeover", False),
+        (STRICT, "; server_no_context_takeover; server_max_window_bits=13", False),
+        (STRICT, "; server_no_context_takeover; server_max_window_bits=12; client_max_window_bits=11", False),
+    ],
+)
+def test_client_accepts_only_parameters_that_its_offer_allows(offer, parameters, is_accepted):
+    headers = [*server_handshake("GET", request()).headers, (EXTENSIONS, DEFLATE + parameters)]
+    with nullcontext() if is_accepted else pytest.raises(HandshakeError, match="Extensions"):
+        assert client_handshake(KEY, 101, headers, deflate=offer).deflate is not None
 
 
 GRID = [
