@@ -8,7 +8,6 @@
 #include <unistd.h>
 
 #include "capacity.h"
-#include "fc/base/cgroup.h"
 #include "server.h"
 
 #define RATIO_PRIOR 65536.0 /* Keeps the ratio of logical size to memory use near 1 while there are few keys. */
@@ -38,10 +37,10 @@ static uint64_t resource_limit(int resource, uint64_t used)
     return limit.rlim_cur - smaller(used, limit.rlim_cur / 2);
 }
 
-uint64_t kvs_memory_capacity(void)
+uint64_t kvs_memory_capacity(uint64_t cgroup_bytes)
 {
     uint64_t page = (uint64_t)sysconf(_SC_PAGESIZE), mapped = mapped_pages() * page;
-    uint64_t bytes = smaller((uint64_t)sysconf(_SC_PHYS_PAGES) * page, fc_cgroup_memory_limit(""));
+    uint64_t bytes = smaller((uint64_t)sysconf(_SC_PHYS_PAGES) * page, cgroup_bytes ? cgroup_bytes : UINT64_MAX);
     bytes = smaller(bytes, smaller(resource_limit(RLIMIT_AS, mapped), resource_limit(RLIMIT_DATA, mapped)));
     return bytes / 4 * 3; /* Leave a quarter of the memory for buffers, snapshots and allocator overhead. */
 }

@@ -4,8 +4,8 @@
 
 #include "server.h"
 
-/* Return the bytes that keys may use, given the machine's memory, the cgroup and the resource limits. */
-uint64_t kvs_memory_capacity(void);
+/* Return the bytes that keys may use, given the machine's memory, the cgroup's limit (or 0) and the resource limits. */
+uint64_t kvs_memory_capacity(uint64_t cgroup_bytes);
 /* Return the memory limits to record in the shard's next log entry, given what the other shards use. */
 fc_memory_limits kvs_shard_memory_limits(const shard *sh);
 /* Return the limits inside a transaction or script that has been admitted. As in Redis, it may exceed limits.memory. */

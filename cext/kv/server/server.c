@@ -191,7 +191,7 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     /* Limit pending writes to a quarter of a log segment, so that they fit in the disk space that the log reserves. */
     if (s->batches.waiting_bytes_max > settings->segment_bytes / 4)
         s->batches.waiting_bytes_max = (uint32_t)(settings->segment_bytes / 4);
-    s->memory_capacity = kvs_memory_capacity();
+    s->memory_capacity = kvs_memory_capacity(settings->cgroup_bytes);
     if (s->settings.output_bytes > s->memory_capacity / 2) /* A reply is held twice while it is queued. */
         s->settings.output_bytes = s->memory_capacity / 2;
     s->connections.output_limits[CLASS_PUBSUB] = (output_limit){32 << 20, 8 << 20, 60}; /* The defaults of Redis. */

@@ -5,7 +5,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "fc/base/cgroup.h"
 #include "fc/base/thread.h"
 #include "kv/server/data_dir.h"
 #include "kv/server/server.h"
@@ -88,7 +87,7 @@ static void *load_next(void *arg)
 static void load_in_parallel(load_queue *all)
 {
     pthread_t threads[THREADS_MAX];
-    uint32_t cpus = fc_available_cpus("").count, started = 0;
+    uint32_t cpus = all->s->settings.cpus ? all->s->settings.cpus : UINT32_MAX, started = 0;
     while (started < THREADS_MAX && started + 1 < all->count && started + 1 < cpus &&
            fc_thread_start(&threads[started], load_next, all) == 0)
         started++;

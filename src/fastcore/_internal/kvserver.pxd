@@ -156,8 +156,8 @@ cdef extern from "fc/kv/kvserver.h" nogil:
     ctypedef struct fc_kv_settings:
         fc_kv_entry_id *progress
         fc_kv_write write
-        uint32_t clients_max, request_bytes
-        uint64_t output_bytes, memory_bytes
+        uint32_t clients_max, request_bytes, cpus
+        uint64_t output_bytes, memory_bytes, cgroup_bytes
         fc_eviction_options eviction
         uint32_t auth_ms, idle_ms
         uint64_t segment_bytes, snapshot_log_bytes

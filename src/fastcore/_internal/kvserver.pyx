@@ -31,6 +31,7 @@ from libc.string cimport memcpy, memset
 
 from fastcore._internal import directories
 from fastcore.disk import Disk as open_disk
+from fastcore_client._shared import cgroups
 
 cimport cython
 from fastcore.disk cimport Disk
@@ -260,6 +261,8 @@ cdef class Node:
         settings.request_bytes = request_bytes
         settings.output_bytes = output_bytes
         settings.memory_bytes = memory_bytes
+        settings.cgroup_bytes = cgroups.memory_limit()
+        settings.cpus = cgroups.available_cpus().usable
         settings.eviction.policy = <fc_eviction_policy><int>POLICIES.index(eviction)
         settings.eviction.samples = EVICTION_SAMPLES
         settings.eviction.lfu_log_factor = LFU_LOG_FACTOR

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
-from fastcore._internal.cpus import available_cpus
+from fastcore_client._shared.cgroups import available_cpus
 from tests.support.limited_service import LimitedService
 from tests.support.namespaces import UNSHARE, require_namespaces
 from tests.support.processes import children, kill_tree

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fastcore._internal.cpus import available_cpus
+from fastcore_client._shared.cgroups import available_cpus
 from fastcore_client import App
 from fastcore_client._internal import eventloop
 from fastcore_client._shared.exits import CommandError
@@ -20,7 +20,6 @@ from fastcore_client._worker import guardian, job_log, messages, process_tree
 from fastcore_client._worker.asyncio_pool import AsyncioPool
 from fastcore_client._worker.autoscaler import ScaleReply
 from fastcore_client._worker.command import settings
-from fastcore_client._worker.cpus import usable_cpus
 from fastcore_client._worker.crash_report import Tail, describe_exit
 from fastcore_client._worker.escalation import Escalation, Shutdown, Step
 from fastcore_client._worker.file_watcher import FileWatcher
@@ -128,7 +127,7 @@ def test_cpu_count_follows_the_lowest_cgroup_quota(
     for name, text in {"proc/self/cgroup": cgroup, **{f"sys/fs/cgroup/{name}": files[name] for name in files}}.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    assert usable_cpus(tmp_path) == expected
+    assert available_cpus(tmp_path).usable == expected
 
 
 class TestPrefetch:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore._internal.cpus import available_cpus
+from fastcore_client._shared.cgroups import available_cpus, memory_limit
 
 AFFINITY = len(os.sched_getaffinity(0))
 V2 = "30 20 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw\n"
@@ -61,3 +61,18 @@ def test_fractional_cpu_quota_is_rounded_up(tmp_path: Path, text: str, expected:
 @pytest.mark.parametrize("text", ["max 100000", "-1", "", "0 0", "1x 1", f"{'9' * 30} 1"])
 def test_cpu_count_follows_affinity_mask_unless_a_valid_quota_is_lower(tmp_path: Path, text: str) -> None:
     assert usable(tmp_path, "0::/\n", V2, {"sys/fs/cgroup/cpu.max": text}) == AFFINITY
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        ({"a/b/memory.max": "max", "a/memory.max": "4096", "memory.max": "8192"}, 4096),
+        ({"memory/a/memory.limit_in_bytes": "4096", "memory/memory.limit_in_bytes": "9223372036854771712"}, 4096),
+        ({"a/b/memory.max": "max", "other/memory.max": "4096"}, 0),
+    ],
+)
+def test_memory_limit_is_the_lowest_of_the_cgroup_and_its_ancestors(
+    tmp_path: Path, files: dict[str, str], expected: int
+) -> None:
+    usable(tmp_path, "4:memory:/a\n0::/a/b\n", V2, {f"sys/fs/cgroup/{name}": text for name, text in files.items()})
+    assert memory_limit(tmp_path) == expected

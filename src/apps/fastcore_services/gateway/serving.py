@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path as FilePath
 
-from fastcore._internal.cpus import available_cpus
+from fastcore_client._shared.cgroups import available_cpus
 from fastcore._internal.proxy.limits import window_table_size
 from fastcore.reactor import connection_limit
 from fastcore_services.common.config.loader import InvalidSettingsError

@@ -2,7 +2,7 @@
 
 import functools
 
-from fastcore._internal.cpus import available_cpus
+from fastcore_client._shared.cgroups import available_cpus
 from fastcore.reactor import connection_limit
 from fastcore_services.common.process.gunicorn_app import service_options
 from fastcore_services.common.process.plan import LogSettings, Plan

@@ -14,7 +14,7 @@ from fastcore_client._shared.arguments import parse_argument, positive
 from fastcore_client._shared.exits import CONFIG, EXIT_STATUSES, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_client._shared.logformat import LogFormat, LogLevel
 from fastcore_client._shared.units import parse_address, parse_duration, parse_size
-from fastcore_client._worker.cpus import usable_cpus
+from fastcore_client._shared.cgroups import available_cpus
 
 if TYPE_CHECKING:
     from fastcore_client._worker.settings import GroupConfig, Pool, Settings
@@ -299,7 +299,7 @@ def _group(
     if pool == "processes":
         if workers is not None:
             raise CommandError("--workers does not apply to the processes pool; use --concurrency N", USAGE)
-        slots, workers = 1, jobs or usable_cpus()
+        slots, workers = 1, jobs or available_cpus().usable
     else:
         slots, workers = jobs or SLOTS[pool], workers or 1
     if slots > SLOTS_MAX:

@@ -9,7 +9,7 @@ import threading
 from fastcore_client._shared import logformat
 from fastcore_client._worker import health, output, process_tree
 from fastcore_client._worker.autoscaler import Autoscaler
-from fastcore_client._worker.cpus import cpus_in_affinity_mask, usable_cpus
+from fastcore_client._shared.cgroups import available_cpus
 from fastcore_client._worker.settings import Settings
 from fastcore_client._worker.supervisor import Supervisor
 
@@ -41,11 +41,9 @@ def _fit_limits(settings: Settings) -> int:
             f"the limit of {files} open files allows only {fitting} worker processes, not {children}; "
             "raise it (ulimit -Hn, LimitNOFILE= in systemd, --ulimit nofile= in Docker) or run fewer processes"
         )
-    cpus, affinity = usable_cpus(), cpus_in_affinity_mask()
     log.info(
-        "worker limits: CPUs %d (%s), workers %d (concurrency %d), open-file limit %d (%s)",
-        cpus,
-        f"cgroup quota; the affinity mask has {affinity}" if cpus < affinity else "affinity mask",
+        "worker limits: CPUs %s, workers %d (concurrency %d), open-file limit %d (%s)",
+        available_cpus(),
         children,
         sum(group.max_children * group.slots for group in settings.groups),
         files,
