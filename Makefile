@@ -144,8 +144,8 @@ format: dev ## format Python and C, and update the stubs' docstrings and the gen
 	$(PY) tools/stub-docstrings
 	$(VENV)/bin/ruff format .
 	$(CLANG_FORMAT) -i
-	for page in docs/*/configuration.md; do $(PY) -m fastcore_services.cli.settings_reference $$page || exit; done
-	$(PY) -m fastcore_services.cli.kv.command_reference docs/kv/compatibility.md
+	for page in docs/*/configuration.md; do $(PY) -m tools.settings_reference $$page || exit; done
+	$(PY) -m tools.command_reference docs/kv/compatibility.md
 
 docs: dev $(VENV)/.installed-docs ## build the documentation site in build/site
 	PATH=$(VENV)/bin:$$PATH mkdocs build --strict

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from fastcore_services.cli.settings_reference import MODELS, reference, replaced
+from tools.settings_reference import MODELS, reference, replaced
 from tests.support.processes import ROOT
 
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("src/apps/fastcore_services/**/*.md")])
@@ -78,7 +78,7 @@ def test_the_settings_reference_is_current(service: str) -> None:
     path = f"docs/{service}/configuration.md"
     document = (ROOT / path).read_text()
     assert replaced(document, reference(MODELS[service])) == document, (
-        f"run: python -m fastcore_services.cli.settings_reference {path}"
+        f"run: python -m tools.settings_reference {path}"
     )
 
 

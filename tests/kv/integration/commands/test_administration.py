@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from fastcore_services.cli.kv import command_reference
+from tools import command_reference
 from tests.kv.support.command_generator import plain
 from tests.kv.support.process import KvProcess
 from tests.kv.support.redis_twin import Reply

@@ -16,6 +16,8 @@ from fastcore_services.common.config.loader import Loaded
 
 COUNTED = {"gateway": ("routes", "upstreams"), "tasks": (), "realtime": ("namespaces",), "kv": ()}
 """The settings whose item counts are printed for a valid file, by service."""
+MODELS = {"gateway": "config.model.Gateway", "tasks": "config.Tasks", "realtime": "config.Realtime", "kv": "config.Kv"}
+"""Where each service's package defines its settings model."""
 EXAMPLES = """\
   fastcore check -c gateway.yaml             print each error as FILE:LINE:COLUMN: KEY: MESSAGE
   fastcore check -c realtime.yaml --service realtime     check the file of another service
@@ -99,7 +101,7 @@ def _better_matches(gateway: Loaded[Any], file: str) -> dict[str, Loaded[Any]]:
 
 def schema(service: str) -> dict[str, object]:
     """Return the JSON Schema (2020-12) of a service's config file."""
-    from fastcore_services.cli.settings_reference import MODELS
-
-    described = MODELS[service].model_json_schema(mode="validation")
+    module, name = MODELS[service].rsplit(".", 1)
+    model = getattr(importlib.import_module(f"fastcore_services.{service}.{module}"), name)
+    described = model.model_json_schema(mode="validation")
     return {"$schema": "https://json-schema.org/draft/2020-12/schema", **described}

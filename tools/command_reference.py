@@ -1,6 +1,6 @@
 """Generates the list of commands in the compatibility page from the server's command table.
 
-`python -m fastcore_services.cli.kv.command_reference FILE` replaces the text between the two markers in FILE.
+`python -m tools.command_reference FILE` replaces the text between the two markers in FILE.
 """
 
 import sys
@@ -11,7 +11,7 @@ from typing import Any
 from fastcore._internal.kvserver import command_docs
 from fastcore.resp import Reader
 
-BEGIN = "<!-- written by `python -m fastcore_services.cli.kv.command_reference`: begin -->"
+BEGIN = "<!-- written by `python -m tools.command_reference`: begin -->"
 END = "<!-- end -->"
 UNSUPPORTED = " is not supported: "
 """Part of the summary of a command that only returns an error. The reason follows."""
@@ -48,5 +48,4 @@ def updated(text: str) -> str:
 
 if __name__ == "__main__":
     document = Path(sys.argv[1])
-    # Not durable: a developer can rerun this script after a crash, so the generated document needs no fsync.
     document.write_text(updated(document.read_text()))

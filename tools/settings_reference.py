@@ -1,6 +1,6 @@
 """Generates the settings reference in the documentation from the pydantic models.
 
-`python -m fastcore_services.cli.settings_reference FILE` replaces the text between the two markers in FILE.
+`python -m tools.settings_reference FILE` replaces the text between the two markers in FILE.
 """
 
 import json
@@ -16,7 +16,7 @@ from fastcore_services.kv.config import Kv
 from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.tasks.config import Tasks
 
-BEGIN = "<!-- written by `python -m fastcore_services.cli.settings_reference`: begin -->"
+BEGIN = "<!-- written by `python -m tools.settings_reference`: begin -->"
 END = "<!-- end -->"
 
 MODELS: dict[str, type[BaseModel]] = {"gateway": Gateway, "tasks": Tasks, "realtime": Realtime, "kv": Kv}
@@ -121,5 +121,4 @@ def replaced(text: str, table: str) -> str:
 
 if __name__ == "__main__":
     document = Path(sys.argv[1])
-    # Not durable: a developer can rerun this script after a crash, so the generated document needs no fsync.
     document.write_text(replaced(document.read_text(), reference(MODELS[document.resolve().parent.name])))
