@@ -72,7 +72,7 @@ CYTHON_CFLAGS += ['-DCYTHON_SMALL_CODE=__attribute__((cold, optimize("O0")))', "
 # configure the C library, and compile 30% faster at -O1. No request runs in the others, and -Og halves their time.
 OPTIMIZATION = {
     "-O1": "limits proxy",
-    "-Og": "disk filewatch integrity keyspace kvserver resilience router tls",
+    "-Og": "disk filewatch integrity kvserver resilience router tls",
 }
 
 

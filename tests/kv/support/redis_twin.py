@@ -3,7 +3,7 @@
 import socket
 from typing import Any, Self
 
-from fastcore._internal.keyspace import Keyspace
+from tests.kv.support.keyspace import Keyspace
 
 Word = bytes | str | int | float
 Reply = tuple[str, Any]

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fastcore._internal.keyspace import Keyspace
+from tests.kv.support.keyspace import Keyspace
 from fastcore_services.kv.cluster.checksums import Checksums
 from fastcore_services.kv.cluster.messages import LeaderStatus, NodeStatus, ReplicaStatus
 from fastcore_services.kv.cluster.metadata.state import Cluster, Group

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fastcore._internal.keyspace import Keyspace
+from tests.kv.support.keyspace import Keyspace
 
 INT64_MAX = 2**63 - 1
 

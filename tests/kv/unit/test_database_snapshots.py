@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from fastcore._internal.keyspace import Keyspace
+from tests.kv.support.keyspace import Keyspace
 from tests.support.seeds import SEED
 
 NOW = 1000

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from fastcore._internal.keyspace import Keyspace
+from tests.kv.support.keyspace import Keyspace
 from tests.kv.support.rdb import payload
 from tests.kv.support.redis_twin import Word, read_reply, words_of
 from tests.support.seeds import SEED

@@ -4,7 +4,7 @@ this.
 
 import random
 
-from fastcore._internal.keyspace import Keyspace
+from tests.kv.support.keyspace import Keyspace
 from tests.kv.support.collection_commands import CollectionCommands
 from tests.kv.support.key_commands import KeyCommands
 from tests.support.seeds import SEED

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import pytest
 
-from fastcore._internal.keyspace import Keyspace
+from tests.kv.support.keyspace import Keyspace
 from tests.kv.support.redis_twin import RedisTwin, Word, words_of
 from tests.support.redis_server import RedisServer
 from tests.support.seeds import SEED

@@ -1,8 +1,8 @@
-"""Tests for the Python API of fastcore._internal.keyspace. tests/kv/integration compares command behavior with Redis."""
+"""Tests for the Python API of tests.kv.support.keyspace. tests/kv/integration compares command behavior with Redis."""
 
 import pytest
 
-from fastcore._internal.keyspace import Keyspace
+from tests.kv.support.keyspace import Keyspace
 
 
 def test_running_a_command_converts_its_arguments_to_bytes_and_rejects_invalid_ones() -> None:

@@ -1,0 +1,38 @@
+"""Cython bindings that only tests need. They are compiled on first use, against the C library of `make build`."""
+
+import fcntl
+import importlib.util
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
+from types import ModuleType
+
+from tests.support.processes import ROOT
+
+HERE = Path(__file__).parent
+LIBRARY = ROOT / "build/cext/release/libfastcore.a"
+COMPILE = ["gcc", "-std=gnu11", "-D_GNU_SOURCE", "-fPIC", "-shared", f"-I{ROOT}/cext/include", f"-I{ROOT}/cext"]
+
+
+def load(name: str) -> ModuleType:
+    """Return the module of NAME.pyx. Compiling it takes a few seconds if a source or the library has changed."""
+    path = ROOT / "build/native" / f"{name}{sysconfig.get_config_var('EXT_SUFFIX')}"
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with (path.parent / f"{name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        newest = max(file.stat().st_mtime for file in (LIBRARY, *HERE.glob(f"{name}.*")))
+        if not path.exists() or path.stat().st_mtime < newest:
+            _compile(name, path)
+    spec = importlib.util.spec_from_file_location(name, path)
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+def _compile(name: str, path: Path) -> None:
+    source, staged = path.with_name(f"{name}.c"), path.with_name(f"{name}.staged")
+    cython = [sys.executable, "-m", "cython", "-3", f"-I{ROOT}/src", "--module-name", name]
+    subprocess.run([*cython, HERE / f"{name}.pyx", "-o", source], check=True)
+    subprocess.run([*COMPILE, f"-I{sysconfig.get_path('include')}", source, LIBRARY, "-lm", "-o", staged], check=True)
+    staged.replace(path)
