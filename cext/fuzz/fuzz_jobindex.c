@@ -1,6 +1,7 @@
 /* Fuzzes the job index against its reference model. */
 #include <stdlib.h>
 
+#include "test/ds/jobindex_check.h"
 #include "test/ds/jobindex_model.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
@@ -19,7 +20,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     for (size_t i = 2; i + 6 <= size && error == NULL; i += 6)
         error = model_step(&m, ix, data + i);
     if (error == NULL)
-        error = fc_jobindex_check(ix);
+        error = jobindex_check(ix);
     if (error != NULL) {
         fprintf(stderr, "%s\n", error);
         abort();

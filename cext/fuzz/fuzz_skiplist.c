@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "test/ds/skiplist_check.h"
 #include "fc/ds/skiplist.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
@@ -59,7 +60,7 @@ static void check_all(const fc_skiplist *l, const model_entry *model, const unsi
 {
     char buf[1024];
     fc_skiplist_cursor c;
-    expect(fc_skiplist_check(l) == NULL);
+    expect(skiplist_check(l) == NULL);
     int found = fc_skiplist_read(l, (fc_slice){0}, FC_SKIPLIST_FIRST, &c, buf, sizeof buf);
     uint64_t count = 0;
     for (unsigned i = 0; i < KEYS; i++) {

@@ -75,7 +75,6 @@ cdef extern from "fc/ds/jobindex.h" nogil:
     uint32_t fc_jobindex_queues(const fc_jobindex *ix)
     uint64_t fc_jobindex_bytes(const fc_jobindex *ix)
     const char *fc_jobindex_strerror(int64_t error)
-    const char *fc_jobindex_check(const fc_jobindex *ix)
 
 
 # Values of `fc_job_id.tag`, which records whether a job ID was bytes or str. As in a dict, "a" and b"a" are different

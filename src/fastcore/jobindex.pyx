@@ -622,9 +622,3 @@ cdef class JobIndex:
 
     def __repr__(self):
         return f"<JobIndex: {len(self)} jobs in {fc_jobindex_queues(self.index)} queues>"
-
-    def _check(self):
-        """Verify the index's invariants in O(n), for tests. Raises AssertionError on corruption."""
-        cdef const char *error = fc_jobindex_check(self.index)
-        if error != NULL:
-            raise AssertionError(error.decode())

@@ -198,6 +198,19 @@ uint32_t skip_keys_in(const skip_block *b);
 void skip_unlink(fc_skiplist *l, uint32_t ref);
 
 /* --- recover.c --- */
+
+/* Mark-and-sweep bitmap with one bit per 8-byte unit. */
+typedef struct skip_marks {
+    unsigned char *bits;
+    uint64_t units; /* Amount of memory that is marked as reachable, in 8-byte units. */
+} skip_marks;
+
+skip_probe skip_probe_of_entry(const fc_skiplist *l, uint32_t ref);
+/* Return the leftmost block of a level. */
+uint32_t skip_leftmost(const fc_skiplist *l, uint32_t level);
+/* These mark the reachable memory, and return false if two blocks or entries overlap. */
+bool skip_mark_leaves(const fc_skiplist *l, skip_marks *m, uint64_t *keys);
+bool skip_mark_inners(const fc_skiplist *l, skip_marks *m);
 int skip_recover(fc_skiplist *l);
 
 #endif

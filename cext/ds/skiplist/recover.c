@@ -1,18 +1,11 @@
 #include <stdlib.h>
 
-#include "fc/base/slice.h"
 #include "layout.h"
 
-/* Mark-and-sweep bitmap with one bit per 8-byte unit. */
-typedef struct marks {
-    unsigned char *bits;
-    uint64_t units; /* Amount of memory that is marked as reachable, in 8-byte units. */
-} marks;
-
-static bool marked(const marks *m, uint64_t unit) { return m->bits[unit / 8] >> unit % 8 & 1; }
+static bool marked(const skip_marks *m, uint64_t unit) { return m->bits[unit / 8] >> unit % 8 & 1; }
 
 /* Mark a range as reachable. Returns false if it overlaps a marked range. */
-static bool mark(marks *m, uint32_t ref, uint64_t units)
+static bool mark(skip_marks *m, uint32_t ref, uint64_t units)
 {
     for (uint64_t u = ref; u < ref + units; u++) {
         if (marked(m, u))
@@ -23,14 +16,13 @@ static bool mark(marks *m, uint32_t ref, uint64_t units)
     return true;
 }
 
-static skip_probe probe_of_entry(const fc_skiplist *l, uint32_t ref)
+skip_probe skip_probe_of_entry(const fc_skiplist *l, uint32_t ref)
 {
     const uint64_t *e = skip_at(l, ref);
     return skip_probe_of((fc_slice){(const char *)(e + 1), (uint32_t)*e});
 }
 
-/* Return the leftmost block of a level. */
-static uint32_t leftmost(const fc_skiplist *l, uint32_t level)
+uint32_t skip_leftmost(const fc_skiplist *l, uint32_t level)
 {
     uint32_t ref = skip_head_of(l)->root;
     for (const skip_block *b; (b = skip_block_at(l, ref))->level > level;)
@@ -51,12 +43,12 @@ static uint32_t next_nonempty(const fc_skiplist *l, const skip_block *b)
 static void repair_leaves(fc_skiplist *l)
 {
     uint32_t before = 0;
-    for (uint32_t ref = leftmost(l, 0); ref; before = ref, ref = skip_block_at(l, ref)->next) {
+    for (uint32_t ref = skip_leftmost(l, 0); ref; before = ref, ref = skip_block_at(l, ref)->next) {
         skip_block *b = skip_block_at(l, ref);
         uint32_t next = next_nonempty(l, b);
         if (next) {
             bool exact;
-            skip_probe first = probe_of_entry(l, skip_read_slot(skip_block_at(l, next), 0).ref);
+            skip_probe first = skip_probe_of_entry(l, skip_read_slot(skip_block_at(l, next), 0).ref);
             unsigned keep = skip_search(l, b, b->order, &first, &exact);
             if (keep < skip_count(b->order))
                 skip_keep_first(b, keep);
@@ -66,9 +58,9 @@ static void repair_leaves(fc_skiplist *l)
     }
 }
 
-static bool mark_leaves(const fc_skiplist *l, marks *m, uint64_t *keys)
+bool skip_mark_leaves(const fc_skiplist *l, skip_marks *m, uint64_t *keys)
 {
-    for (uint32_t ref = leftmost(l, 0); ref; ref = skip_block_at(l, ref)->next) {
+    for (uint32_t ref = skip_leftmost(l, 0); ref; ref = skip_block_at(l, ref)->next) {
         const skip_block *b = skip_block_at(l, ref);
         if (!mark(m, ref, SKIP_LEAF_UNITS))
             return false;
@@ -81,10 +73,10 @@ static bool mark_leaves(const fc_skiplist *l, marks *m, uint64_t *keys)
     return true;
 }
 
-static bool mark_inners(const fc_skiplist *l, marks *m)
+bool skip_mark_inners(const fc_skiplist *l, skip_marks *m)
 {
     for (uint32_t level = skip_block_at(l, skip_head_of(l)->root)->level; level > 0; level--)
-        for (uint32_t ref = leftmost(l, level); ref; ref = skip_block_at(l, ref)->next)
+        for (uint32_t ref = skip_leftmost(l, level); ref; ref = skip_block_at(l, ref)->next)
             if (!mark(m, ref, SKIP_INNER_UNITS))
                 return false;
     return true;
@@ -92,7 +84,7 @@ static bool mark_inners(const fc_skiplist *l, marks *m)
 
 /* Rebuild the free lists from all memory that `m` does not mark as reachable, merging adjacent free ranges. Concurrent
  * readers must no longer depend on that memory. */
-static void sweep(fc_skiplist *l, const marks *m)
+static void sweep(fc_skiplist *l, const skip_marks *m)
 {
     skip_head *h = skip_head_of(l);
     uint64_t unit = SKIP_HEAD_UNITS, end = h->top;
@@ -166,15 +158,15 @@ static uint32_t build(fc_skiplist *l, uint32_t leaves)
 int skip_recover(fc_skiplist *l)
 {
     skip_head *h = skip_head_of(l);
-    marks m = {.bits = calloc(1, h->top / 8 + 1)};
+    skip_marks m = {.bits = calloc(1, h->top / 8 + 1)};
     uint32_t heads[SKIP_LEVELS], height = skip_block_at(l, h->root)->level;
     uint64_t keys = 0;
     if (!m.bits)
         return FC_SKIPLIST_ENOMEM;
     for (uint32_t level = 0; level <= height; level++)
-        heads[level] = leftmost(l, level);
+        heads[level] = skip_leftmost(l, level);
     repair_leaves(l);
-    bool consistent = mark_leaves(l, &m, &keys) && mark_inners(l, &m);
+    bool consistent = skip_mark_leaves(l, &m, &keys) && skip_mark_inners(l, &m);
     if (consistent) {
         STORE(&h->generation, h->generation + 1);
         STORE(&h->count, keys);
@@ -205,7 +197,7 @@ int skip_recover(fc_skiplist *l)
 void fc_skiplist_clear(fc_skiplist *l)
 {
     skip_head *h = skip_head_of(l);
-    uint32_t ref = leftmost(l, 0), begin = SKIP_HEAD_UNITS;
+    uint32_t ref = skip_leftmost(l, 0), begin = SKIP_HEAD_UNITS;
     skip_block *b = skip_block_at(l, ref);
     STORE(&h->root, ref);
     STORE(&b->next, 0);
@@ -217,92 +209,4 @@ void fc_skiplist_clear(fc_skiplist *l)
         skip_release(l, begin, ref - begin);
     STORE(&h->top, ref + SKIP_LEAF_UNITS);
     h->used = ((uint64_t)begin + SKIP_LEAF_UNITS) * 8;
-}
-
-static const char *check_order(const fc_skiplist *l, const skip_block *b, uint32_t level)
-{
-    unsigned n = skip_count(b->order), slots = 0;
-    if (b->level != level)
-        return "a block is linked into the wrong level";
-    if (n > SKIP_SLOTS || (n == 0 && (level > 0 || skip_head_of(l)->count > 0)))
-        return "a block is empty or has too many keys";
-    for (unsigned i = 0; i < SKIP_SLOTS; i++)
-        slots |= 1u << skip_slot(b->order, i);
-    if (slots != (1u << SKIP_SLOTS) - 1)
-        return "a block's order word is not a permutation";
-    return NULL;
-}
-
-static const char *check_leaves(const fc_skiplist *l)
-{
-    uint32_t before = 0;
-    fc_slice last = {NULL, 0};
-    for (uint32_t ref = leftmost(l, 0); ref; before = ref, ref = skip_block_at(l, ref)->next) {
-        const skip_block *b = skip_block_at(l, ref);
-        const char *error = check_order(l, b, 0);
-        if (error)
-            return error;
-        if (b->prev != before)
-            return "a leaf's prev link is wrong";
-        for (unsigned i = 0; i < skip_count(b->order); i++) {
-            skip_slot_value v = skip_read_slot(b, i);
-            skip_probe k = probe_of_entry(l, v.ref);
-            if (k.first != v.first || k.second != v.second || k.length != v.length)
-                return "a slot's key prefix does not match its entry";
-            fc_slice key = {k.p, k.n};
-            if (last.p && fc_slice_compare(last, key) >= 0)
-                return "keys are out of order";
-            last = key;
-        }
-    }
-    return NULL;
-}
-
-/* Verify that a level's children are exactly the blocks of the level below, with correct key counts and separators. */
-static const char *check_level(const fc_skiplist *l, uint32_t level)
-{
-    uint32_t before = 0, child = leftmost(l, level - 1);
-    for (uint32_t ref = leftmost(l, level); ref; before = ref, ref = skip_block_at(l, ref)->next) {
-        const skip_block *b = skip_block_at(l, ref);
-        const char *error = check_order(l, b, level);
-        if (error)
-            return error;
-        if (b->prev != before)
-            return "an inner block's prev link is wrong";
-        for (unsigned i = 0; i < skip_count(b->order); i++) {
-            skip_slot_value v = skip_read_slot(b, i);
-            if (v.ref != child)
-                return "a child is not the next block of its level";
-            const skip_block *below = skip_block_at(l, child);
-            skip_slot_value first = skip_read_slot(below, 0);
-            if (v.count != skip_keys_in(below))
-                return "a subtree's key count is wrong";
-            if (i > 0 && (v.first > first.first || (v.first == first.first && v.second > first.second)))
-                return "a child's first key is less than its separator";
-            child = below->next;
-        }
-    }
-    return child ? "a block has no parent" : NULL;
-}
-
-const char *fc_skiplist_check(const fc_skiplist *l)
-{
-    const skip_head *h = skip_head_of(l);
-    const char *error = check_leaves(l);
-    for (uint32_t level = 1; !error && level <= skip_block_at(l, h->root)->level; level++)
-        error = check_level(l, level);
-    if (error)
-        return error;
-    marks m = {.bits = calloc(1, h->top / 8 + 1)};
-    uint64_t keys = 0, begin = SKIP_HEAD_UNITS;
-    if (!m.bits)
-        return "out of memory during the consistency check";
-    if (!mark_leaves(l, &m, &keys) || !mark_inners(l, &m))
-        error = "two blocks or entries overlap";
-    else if (keys != h->count)
-        error = "the header's key count does not match the leaves";
-    else if ((begin + m.units) * 8 != h->used)
-        error = "the header's used byte count does not match the reachable memory";
-    free(m.bits);
-    return error;
 }

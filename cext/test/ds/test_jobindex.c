@@ -1,5 +1,6 @@
 #include <stdlib.h>
 
+#include "jobindex_check.h"
 #include "fc/ds/jobindex.h"
 #include "jobindex_model.h"
 #include "test/support/check.h"
@@ -45,7 +46,7 @@ static void test_random_operations_match_model(uint64_t max_jobs, uint32_t oldes
         memcpy(s, &word, sizeof s);
         error = model_step(&m, ix, s);
         if (error == NULL && step % 8 == 0)
-            error = fc_jobindex_check(ix);
+            error = jobindex_check(ix);
         if (error != NULL)
             fprintf(stderr, "step %d (%d): %s\n", step, s[0] % 12, error);
     }
@@ -183,7 +184,7 @@ static void test_invalid_arguments_leave_index_unchanged(void)
     CHECK(fc_jobindex_move(ix, &job, 9, 0, 0) == FC_JOBINDEX_EABSENT);
     CHECK(fc_jobindex_move(ix, &job, q, 3, FC_JOB_RUN_AT_MAX) == 0);
     CHECK(fc_jobindex_depth(ix, q) == 2 && fc_jobindex_depth(ix, r) == 0);
-    CHECK(fc_jobindex_check(ix) == NULL);
+    CHECK(jobindex_check(ix) == NULL);
     fc_jobindex_free(ix);
     o.max_jobs = 1ull << 32;
     CHECK(fc_jobindex_new(&o) == NULL);
@@ -207,7 +208,7 @@ static void test_job_index_rejects_jobs_at_its_memory_limit_and_reuses_the_memor
             CHECK(fc_jobindex_bytes(ix) <= o.max_bytes);
         CHECK(result == FC_JOBINDEX_EBYTES);
         filled[round] = id;
-        CHECK(fc_jobindex_check(ix) == NULL);
+        CHECK(jobindex_check(ix) == NULL);
         CHECK(fc_jobindex_drop_queue(ix, q) == id - 1);
         CHECK(fc_jobindex_count(ix) == 0 && fc_jobindex_dropped(ix) == id - 1);
         if (round == 1)
@@ -241,9 +242,9 @@ static void test_dropped_queue_is_purged_incrementally(void)
     CHECK(add(ix, 2000, fresh, 3, 0) == 0);
     CHECK(fc_jobindex_dropped(ix) < left);
     CHECK(fc_jobindex_purge(ix, 10) < left - 10);
-    CHECK(fc_jobindex_check(ix) == NULL);
+    CHECK(jobindex_check(ix) == NULL);
     CHECK(fc_jobindex_purge(ix, UINT64_MAX) == 0);
-    CHECK(fc_jobindex_depth(ix, fresh) == 2 && fc_jobindex_check(ix) == NULL);
+    CHECK(fc_jobindex_depth(ix, fresh) == 2 && jobindex_check(ix) == NULL);
     CHECK(queue(ix, "another") == q);
     uint64_t bytes = 0;
     for (int round = 0; round < 20; round++) { /* Dropping a queue must not leak memory. */
@@ -266,7 +267,7 @@ static void test_index_stays_consistent_with_500k_jobs(void)
     for (uint64_t id = 1; id <= N; id++)
         if (add(ix, fc_hash_mix(id), queues[id % 3], id % 4, fc_hash_mix(id) % N) != 0)
             CHECK(!"added");
-    CHECK(fc_jobindex_count(ix) == N && fc_jobindex_check(ix) == NULL);
+    CHECK(fc_jobindex_count(ix) == N && jobindex_check(ix) == NULL);
     CHECK((fc_jobindex_bytes(ix) - (64 << 10)) / N < 120);
     uint64_t claimed = 0;
     for (uint64_t now = 0; now < N; now += N / 100)
@@ -274,7 +275,7 @@ static void test_index_stays_consistent_with_500k_jobs(void)
             claimed++;
     claimed += claim(ix, queues, 3, FC_JOB_FAIR, N) != 0;
     CHECK(claimed > N * 98ull / 100);
-    CHECK(fc_jobindex_count(ix) == N - claimed && fc_jobindex_check(ix) == NULL);
+    CHECK(fc_jobindex_count(ix) == N - claimed && jobindex_check(ix) == NULL);
     fc_jobindex_free(ix);
 }
 

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "skiplist_check.h"
 #include "fc/ds/skiplist.h"
 #include "test/support/check.h"
 
@@ -110,7 +111,7 @@ static void check_seeks(const fc_skiplist *l, fc_slice key)
 static void check_all(const fc_skiplist *l)
 {
     fc_skiplist_cursor c;
-    const char *error = fc_skiplist_check(l);
+    const char *error = skiplist_check(l);
     if (error)
         fprintf(stderr, "%s\n", error);
     CHECK(error == NULL);
@@ -197,18 +198,18 @@ static void test_bulk_insert_and_remove_keep_structure_valid(void)
             uint64_t word = __builtin_bswap64((i * 7919) % N);
             CHECK(fc_skiplist_put(&l, (fc_slice){(char *)&word, 8}, (fc_slice){(char *)&i, 8}) == 1);
         }
-        CHECK(fc_skiplist_count(&l) == N && fc_skiplist_check(&l) == NULL);
+        CHECK(fc_skiplist_count(&l) == N && skiplist_check(&l) == NULL);
         for (uint64_t i = 0; i < N; i++) {
             uint64_t word = __builtin_bswap64((i * 104729) % N);
             fc_slice key = {(char *)&word, 8};
             if (i % 100 != 0)
                 CHECK(fc_skiplist_remove(&l, key, NULL) == 1);
             if (i % (N / 20) == 0)
-                CHECK(fc_skiplist_check(&l) == NULL);
+                CHECK(skiplist_check(&l) == NULL);
         }
-        CHECK(fc_skiplist_count(&l) == N / 100 && fc_skiplist_check(&l) == NULL);
+        CHECK(fc_skiplist_count(&l) == N / 100 && skiplist_check(&l) == NULL);
         fc_skiplist_clear(&l);
-        CHECK(fc_skiplist_count(&l) == 0 && fc_skiplist_check(&l) == NULL);
+        CHECK(fc_skiplist_count(&l) == 0 && skiplist_check(&l) == NULL);
     }
     fc_skiplist_close(&l);
 }
@@ -231,7 +232,7 @@ static void test_prefetch_does_not_modify_list(void)
     }
     fc_skiplist_prefetch(&l, keys, 0);
     fc_skiplist_prefetch(&l, keys, 7);
-    CHECK(fc_skiplist_count(&l) == N && fc_skiplist_check(&l) == NULL);
+    CHECK(fc_skiplist_count(&l) == N && skiplist_check(&l) == NULL);
     fc_skiplist_close(&l);
 }
 
@@ -264,7 +265,7 @@ static void test_range_removal_and_reinsertion_keep_structure_valid(void)
             present[n] = true;
             count += (uint64_t)result;
         }
-        CHECK(errors == 0 && fc_skiplist_count(&l) == count && fc_skiplist_check(&l) == NULL);
+        CHECK(errors == 0 && fc_skiplist_count(&l) == count && skiplist_check(&l) == NULL);
     }
     fc_skiplist_close(&l);
 }
@@ -281,7 +282,7 @@ static void test_full_list_rejects_put_and_reuses_freed_memory(void)
         fc_slice key = {(char *)&word, 8};
         int result = fc_skiplist_put(&l, key, (fc_slice){value, random_word() % sizeof value});
         if (result != 1) {
-            CHECK(result == FC_SKIPLIST_EFULL && fc_skiplist_check(&l) == NULL && fc_skiplist_count(&l) == n);
+            CHECK(result == FC_SKIPLIST_EFULL && skiplist_check(&l) == NULL && fc_skiplist_count(&l) == n);
             break;
         }
     }
@@ -294,7 +295,7 @@ static void test_full_list_rejects_put_and_reuses_freed_memory(void)
         if (result == FC_SKIPLIST_EFULL)
             CHECK(fc_skiplist_pop(&l, false, NULL) == 1);
     }
-    CHECK(fc_skiplist_check(&l) == NULL && fc_skiplist_count(&l) > 400);
+    CHECK(skiplist_check(&l) == NULL && fc_skiplist_count(&l) > 400);
     fc_skiplist_close(&l);
 }
 
@@ -313,7 +314,7 @@ static void test_size_limits_are_enforced(void)
     fc_skiplist_cursor c;
     CHECK(fc_skiplist_seek(&l, text("\1"), FC_SKIPLIST_LT, &c) && c.item.key.n == FC_SKIPLIST_KEY_MAX);
     CHECK(fc_skiplist_prev(&l, &c) && c.item.key.n == 0 && memcmp(c.item.value.p, "empty", 5) == 0);
-    CHECK(fc_skiplist_check(&l) == NULL);
+    CHECK(skiplist_check(&l) == NULL);
     free(big);
     fc_skiplist_close(&l);
     for (int e = FC_SKIPLIST_ESPACE; e < 0; e++)

@@ -4,6 +4,7 @@
 #include <string.h>
 #include <sys/mman.h>
 
+#include "skiplist_check.h"
 #include "fc/ds/skiplist.h"
 #include "test/support/check.h"
 #include "test/support/single_step.h"
@@ -161,7 +162,7 @@ static void test_reader_threads_see_consistent_data_during_writes(bool long_keys
     for (int i = 0; i < 2; i++)
         pthread_join(threads[i], NULL);
     CHECK(s.errors == 0 && s.reads >= 1000);
-    CHECK(fc_skiplist_check(&s.l) == NULL);
+    CHECK(skiplist_check(&s.l) == NULL);
     munmap(memory, SIZE);
 }
 
@@ -326,7 +327,7 @@ static void test_list_recovers_from_crash_at_any_instruction(void)
     for (int operation = 0; operation < OPERATION_COUNT; operation++) {
         bool present[512] = {false};
         prepare(&l, operation);
-        CHECK(fc_skiplist_check(&l) == NULL);
+        CHECK(skiplist_check(&l) == NULL);
         for (uint64_t n = 0; n < 500; n++) {
             char key[48];
             fc_skiplist_cursor c;
@@ -354,7 +355,7 @@ static void test_list_recovers_from_crash_at_any_instruction(void)
             CHECK(operation == CLEAR || (forward + 1 >= count && forward <= count + 1));
             CHECK(forward == scan_count(&snapshot, true));
             CHECK(fc_skiplist_lock(&snapshot, 0) == 0);
-            const char *error = fc_skiplist_check(&snapshot);
+            const char *error = skiplist_check(&snapshot);
             if (error)
                 fprintf(stderr, "victim %d, step %lu: %s\n", operation, steps, error);
             CHECK(error == NULL);
@@ -402,7 +403,7 @@ static void test_reader_sees_consistent_data_while_writers_are_killed(void)
         close(ready[1]);
     }
     CHECK(fc_skiplist_lock(&s->l, 0) == 0);
-    CHECK(fc_skiplist_check(&s->l) == NULL);
+    CHECK(skiplist_check(&s->l) == NULL);
     CHECK(fc_skiplist_bytes_used(&s->l) < 300000);
     fc_skiplist_unlock(&s->l);
     __atomic_store_n(&s->stop, true, __ATOMIC_RELEASE);

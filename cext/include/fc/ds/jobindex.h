@@ -159,7 +159,5 @@ uint32_t fc_jobindex_queues(const fc_jobindex *ix);
 uint64_t fc_jobindex_dropped(const fc_jobindex *ix);
 uint64_t fc_jobindex_bytes(const fc_jobindex *ix); /* Return the memory usage that max_bytes limits. */
 const char *fc_jobindex_strerror(int64_t error);
-/* Verify the invariants in O(n), for tests. Returns NULL or a description of the violation. */
-const char *fc_jobindex_check(const fc_jobindex *ix);
 
 #endif

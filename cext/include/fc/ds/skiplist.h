@@ -158,10 +158,6 @@ uint64_t fc_skiplist_count(const fc_skiplist *l);
 uint64_t fc_skiplist_bytes(const fc_skiplist *l);
 uint64_t fc_skiplist_bytes_used(const fc_skiplist *l);
 
-/* Verify the structure in O(n), for tests. Returns NULL or a description of the violation. Only the writer may call
- * this. */
-const char *fc_skiplist_check(const fc_skiplist *l);
-
 /* Return a static message for an error code. */
 const char *fc_skiplist_strerror(int error);
 

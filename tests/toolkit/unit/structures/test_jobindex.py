@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from fastcore.jobindex import PRIORITY_MAX, RUN_AT_MAX, Depth, DuplicateJobError, Job, JobIndex, JobIndexFullError
+from tests.toolkit.support.job_index import check_invariants
 from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident_bytes
 
 
@@ -146,7 +147,7 @@ def test_invalid_job_attributes_leave_index_unchanged(index, arguments, error):
     assert "a" not in index
     assert index.get("there") == ("there", "q", 0, 0)
     assert index.queues() == ["q"]
-    index._check()
+    check_invariants(index)
 
 
 def test_objects_with_index_method_are_accepted_as_ints(index):
@@ -178,7 +179,7 @@ def test_add_many_is_atomic(index):
     with pytest.raises(KeyError, match="mine"):
         index.add_many(fails(), "q")
     assert "new1" not in index
-    index._check()
+    check_invariants(index)
 
 
 # Ordering
@@ -235,7 +236,7 @@ def test_insertion_order_still_breaks_ties_after_jobs_change_queue_priority_or_d
         index.move("nobody", priority=1)
     with pytest.raises(TypeError):
         index.move("a", queue=5)
-    index._check()
+    check_invariants(index)
 
 
 # Claiming
@@ -363,7 +364,7 @@ def test_finalizer_can_modify_index_during_claim():
             claimed += index.claim(["q", "none"], 0, n=20)
     finally:
         gc.set_threshold(*threshold)
-    index._check()
+    check_invariants(index)
     assert removed
     assert sorted([*ids(claimed), *removed]) == list(range(1000))
 
@@ -437,9 +438,9 @@ def test_drop_removes_queue_with_its_jobs_and_settings(index):
     assert (index.weight("q"), index.paused("q")) == (1, False)
     assert index.claim("q", 3, n=9) == [(5, "q", 0, 3)]
     while index.purge(100):
-        index._check()
+        check_invariants(index)
     assert index.nbytes < full / 2
-    index._check()
+    check_invariants(index)
 
 
 def test_clear_removes_all_jobs_and_frees_memory(index):
@@ -493,7 +494,7 @@ def test_memory_use_stays_within_max_bytes():
         index.remove(f"{k:024}")
     for k in range(0, i - 100, 2):
         index.add(f"{k:024}", "q1")
-    index._check()
+    check_invariants(index)
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from fastcore.jobindex import DuplicateJobError, JobIndex, JobIndexFullError
+from tests.toolkit.support.job_index import check_invariants
 from tests.support.models.jobindex import ModelIndex
 from tests.support.short_runs import runs
 
@@ -141,7 +142,7 @@ class JobIndexMachine(RuleBasedStateMachine):
         if hasattr(self, "index"):
             assert len(self.index) == len(self.model.jobs)
             assert sorted(self.index.queues()) == sorted(self.model.queues)
-            self.index._check()
+            check_invariants(self.index)
 
 
 TestJobIndexMatchesModel = JobIndexMachine.TestCase
