@@ -154,6 +154,25 @@ static bool parse_head(fc_http_conn *c)
     return true;
 }
 
+/* Makes room for more of a request's head. Returns false after refusing the request or closing the connection. */
+static inline bool reserve_input(fc_http_conn *c)
+{
+    size_t have = input_len(c);
+    if (have && c->in->refs == 1 && fc_buf_available(c->in) > 0)
+        return true;
+    if (c->req && !fc_conn_admits(&c->conn)) {
+        fc_http_server_over_share(c->server, c->peer);
+        refuse_partial(c, 503, OVER_SHARE);
+        return false;
+    }
+    /* Start with a small buffer. Partial headers move to a larger one only after they have filled the current one. */
+    size_t capacity = have == 0 ? FC_BUF_SMALL : have < FC_BUF_MEDIUM / 2 ? FC_BUF_MEDIUM - have : FC_BUF_LARGE - have;
+    if (fc_http_conn_input_reserve(c, capacity))
+        return true;
+    fc_http_conn_kill(c, FC_HTTP_NO_MEMORY);
+    return false;
+}
+
 void fc_http_conn_read_heads(fc_http_conn *c)
 {
     c->processing = true;
@@ -168,24 +187,8 @@ void fc_http_conn_read_heads(fc_http_conn *c)
             return;
         if (detected == 0 && input_len(c) > c->last_len && parse_head(c))
             continue;
-        if (c->conn.dead || !c->conn.readable)
+        if (c->conn.dead || !c->conn.readable || !reserve_input(c))
             break;
-        /* Start with a small buffer. Partial headers move to a larger one only after they have filled the current
-         * one. */
-        size_t have = input_len(c);
-        size_t capacity = have == 0                  ? FC_BUF_SMALL
-                          : have < FC_BUF_MEDIUM / 2 ? FC_BUF_MEDIUM - have
-                                                     : FC_BUF_LARGE - have;
-        bool fits = have && c->in->refs == 1 && fc_buf_available(c->in) > 0;
-        if (!fits && c->req && !fc_conn_admits(&c->conn)) {
-            fc_http_server_over_share(c->server, c->peer);
-            refuse_partial(c, 503, OVER_SHARE);
-            break;
-        }
-        if (!fits && !fc_http_conn_input_reserve(c, capacity)) {
-            fc_http_conn_kill(c, FC_HTTP_NO_MEMORY);
-            break;
-        }
         ssize_t n = fc_http_conn_input_read(c);
         if (n > 0)
             continue;

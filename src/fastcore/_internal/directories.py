@@ -44,6 +44,14 @@ NEUTRAL = re.compile(
     re.VERBOSE,
 )
 LOG_FILE = r"[0-9a-f]{16}\.wal|wal\.state"
+# The name and the first bytes of a file by which another program's data is recognized. The first match applies.
+FOREIGN_FILES = (
+    (Format.POSTGRESQL, "PG_VERSION", b""),
+    (Format.ROCKSDB, r"IDENTITY|OPTIONS-\d+", b""),
+    (Format.LEVELDB, "CURRENT", rb"MANIFEST-\d+\n"),
+    (Format.LEVELDB, r"\d{6,}\.(ldb|sst)", b""),
+    (Format.REDIS, r".*\.(rdb|aof)|appendonlydir", b""),
+)
 FIRST_SEGMENT = "0000000000000000.wal"
 FIRST_RECORD = slice(32, 48)  # The byte range of the first record's header in a write-ahead log segment.
 HEAD_BYTES = 64
@@ -81,14 +89,9 @@ def identify(path: AnyPath) -> Format | None:
         return Format.STORE if has("LOCK") else Format.LOG
     if has(r"collab\.(sqlite(-wal|-shm)?|lock)"):
         return Format.DOCUMENTS
-    if has("PG_VERSION"):
-        return Format.POSTGRESQL
-    if has(r"IDENTITY|OPTIONS-\d+"):
-        return Format.ROCKSDB
-    if has("CURRENT", rb"MANIFEST-\d+\n") or has(r"\d{6,}\.(ldb|sst)"):
-        return Format.LEVELDB
-    if has(r".*\.(rdb|aof)|appendonlydir"):
-        return Format.REDIS
+    for found, pattern, content in FOREIGN_FILES:
+        if has(pattern, content):
+            return found
     if has("tables") and (has("LOCK") or any(directory.glob("[1-9]*/backup.json"))):
         return Format.STORE_BACKUPS
     return None if all(NEUTRAL.fullmatch(name) for name in names) else Format.UNRELATED

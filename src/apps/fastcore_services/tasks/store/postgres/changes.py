@@ -234,22 +234,7 @@ class ChangeWriter:
         sections = [(name, getattr(change, name)) for name in used if name in SECTIONS[:-4]]
         if not sections and not change.workflows:
             return Outcome({}, [])
-        parameters: LiteralString = ", ".join([name + " => %s" for name, _ in sections])
-        statement: LiteralString = "SELECT c.* FROM fastcore.change(" + parameters + ") c"  # noqa: S608
-        values = [section for _, section in sections]
-        if change.workflows:
-            statement += ", fastcore.change_workflows(%s, %s, c.refused)"
-            values += [change.workflows, change.step_records]
-        if unguarded := _unguarded(change):
-            statement += ", fastcore.check_unguarded(%s, c.refused)"
-            values.append(unguarded)
-        # A workflow cannot reserve its id against a job of the same change, which would fail on every attempt.
-        if change.reserved_ids and (ids := set(change.reserved_ids).difference(push.jid for push in change.pushes)):
-            statement += ", fastcore.reserve_ids(%s, c.refused)"
-            values.append(ids)
-        if change.fairness_keys:
-            statement += ", fastcore.index_shares(%s, c.refused)"
-            values.append(change.fairness_keys)
+        statement, values = _build_statement(change, sections)
         [(refused, limits)] = self._db.run(statement, [_encode(value).decode() for value in values])
         return Outcome({entry["jid"]: _refusal(**entry) for entry in refused or ()}, limits or [])
 
@@ -259,6 +244,27 @@ class ChangeWriter:
         if self._db.run_binary("SELECT fastcore.insert_job($1, $2, $3, $4)", values) == b"\1":
             return Outcome({}, [])
         return Outcome({push.jid: _refusal(push.jid, ID_TAKEN, "")}, [])
+
+
+def _build_statement(change: Change, sections: list[tuple[LiteralString, Any]]) -> tuple[LiteralString, list[Any]]:
+    """Return the statement that applies `change`, and its values. `sections` are the arguments of fastcore.change."""
+    parameters: LiteralString = ", ".join([name + " => %s" for name, _ in sections])
+    statement: LiteralString = "SELECT c.* FROM fastcore.change(" + parameters + ") c"  # noqa: S608
+    values = [section for _, section in sections]
+    if change.workflows:
+        statement += ", fastcore.change_workflows(%s, %s, c.refused)"
+        values += [change.workflows, change.step_records]
+    if unguarded := _unguarded(change):
+        statement += ", fastcore.check_unguarded(%s, c.refused)"
+        values.append(unguarded)
+    # A workflow cannot reserve its id against a job of the same change, which would fail on every attempt.
+    if change.reserved_ids and (ids := set(change.reserved_ids).difference(push.jid for push in change.pushes)):
+        statement += ", fastcore.reserve_ids(%s, c.refused)"
+        values.append(ids)
+    if change.fairness_keys:
+        statement += ", fastcore.index_shares(%s, c.refused)"
+        values.append(change.fairness_keys)
+    return statement, values
 
 
 def _unguarded(change: Change) -> list[str]:
