@@ -8,16 +8,22 @@ import sysconfig
 from pathlib import Path
 from types import ModuleType
 
+from fastcore import hashing
 from tests.support.processes import ROOT
 
 HERE = Path(__file__).parent
-LIBRARY = ROOT / "build/cext/release/libfastcore.a"
 COMPILE = ["gcc", "-std=gnu11", "-D_GNU_SOURCE", "-fPIC", "-shared", f"-I{ROOT}/cext/include", f"-I{ROOT}/cext"]
+BUILD = ROOT / "build"
+LIBRARY = BUILD / "cext/release/libfastcore.a"
+if Path(hashing.__file__).is_relative_to(BUILD / "asan"):  # Under `make asan`, link as `make asan-build` does.
+    BUILD /= "asan"
+    [LIBRARY] = BUILD.glob(f"temp.*-{sys.implementation.cache_tag}/libfastcore.a")
+    COMPILE += ["-fsanitize=address,undefined", "--coverage", "-Wl,--wrap=__gcov_exit", f"{BUILD}/counters.o"]
 
 
 def load(name: str) -> ModuleType:
     """Return the module of NAME.pyx. Compiling it takes a few seconds if a source or the library has changed."""
-    path = ROOT / "build/native" / f"{name}{sysconfig.get_config_var('EXT_SUFFIX')}"
+    path = BUILD / "native" / f"{name}{sysconfig.get_config_var('EXT_SUFFIX')}"
     path.parent.mkdir(parents=True, exist_ok=True)
     with (path.parent / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
