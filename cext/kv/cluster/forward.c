@@ -44,11 +44,9 @@ bool kvs_forward_is_ready(const shard *sh)
 
 void kvs_forward_send(server *s, uint64_t to, const forward_message *m)
 {
-    const uint64_t *fields[] = FIELDS(*m);
-    char head[FC_ARRAY_LEN(fields) * FC_VARINT64_MAX], *p = head;
-    for (size_t i = 0; i < FC_ARRAY_LEN(fields); i++)
-        p = fc_put_varint(p, *fields[i]);
-    kvs_peers_send_parts(s, PEER_FORWARD, to, (fc_slice){head, (size_t)(p - head)}, m->payload);
+    forward_message copy = *m;
+    uint64_t *fields[] = FIELDS(copy);
+    kvs_peers_send_fields(s, PEER_FORWARD, to, fields, FC_ARRAY_LEN(fields), m->payload);
 }
 
 static void send_to_leader(shard *sh, forward_message m)
@@ -361,12 +359,9 @@ void kvs_forward_receive(server *s, uint64_t from, fc_slice text)
     shard *sh = s->shards[FC_KV_REPLICATED_GROUP];
     forward_message m = {0};
     uint64_t *fields[] = FIELDS(m);
-    const char *p = text.p, *end = p + text.n;
-    for (size_t i = 0; p && i < FC_ARRAY_LEN(fields); i++)
-        p = fc_get_varint(p, end, fields[i]);
-    if (!p || !sh || !is_replicated(sh) || !sh->replica.group || sh->error)
+    m.payload = kvs_peers_read_fields(text, fields, FC_ARRAY_LEN(fields));
+    if (!m.payload.p || !sh || !is_replicated(sh) || !sh->replica.group || sh->error)
         return;
-    m.payload = (fc_slice){p, (size_t)(end - p)};
     follow_term(sh);
     if (m.type <= FORWARD_POLL) {
         kvs_forward_serve(sh, from, &m);

@@ -236,6 +236,23 @@ void kvs_peers_send_parts(server *s, peer_message_type type, uint64_t to, fc_sli
     send_buffer(s, to);
 }
 
+void kvs_peers_send_fields(server *s, peer_message_type type, uint64_t to, uint64_t *const *fields, size_t n,
+                           fc_slice rest)
+{
+    char head[8 * FC_VARINT64_MAX], *p = head;
+    for (size_t i = 0; i < n; i++)
+        p = fc_put_varint(p, *fields[i]);
+    kvs_peers_send_parts(s, type, to, (fc_slice){head, (size_t)(p - head)}, rest);
+}
+
+fc_slice kvs_peers_read_fields(fc_slice text, uint64_t *const *fields, size_t n)
+{
+    const char *p = text.p, *end = p + text.n;
+    for (size_t i = 0; p && i < n; i++)
+        p = fc_get_varint(p, end, fields[i]);
+    return (fc_slice){p, p ? (size_t)(end - p) : 0};
+}
+
 void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice text)
 {
     kvs_peers_send_parts(s, type, to, text, (fc_slice){"", 0});

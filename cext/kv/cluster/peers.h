@@ -65,6 +65,11 @@ typedef enum peer_message_type {
 void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice text);
 /* Like kvs_peers_send, for a message in two parts. */
 void kvs_peers_send_parts(server *s, peer_message_type type, uint64_t to, fc_slice head, fc_slice rest);
+/* Like kvs_peers_send, for a message that has `n` fields as varints, at most 8, and then `rest`. */
+void kvs_peers_send_fields(server *s, peer_message_type type, uint64_t to, uint64_t *const *fields, size_t n,
+                           fc_slice rest);
+/* Reads the fields of such a message and returns its rest, or a NULL slice if it is truncated. */
+fc_slice kvs_peers_read_fields(fc_slice text, uint64_t *const *fields, size_t n);
 /* Returns the replication ID (GROUP_ID_DIGITS hex digits, not terminated) of a group in a sharded cluster. Each leader
  * passes it on to the other nodes. It is never stored, so it survives failovers and rolling restarts, but not a restore
  * of the data directories. */

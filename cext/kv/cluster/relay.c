@@ -32,11 +32,8 @@ typedef struct packet {
 
 static void send_packet(server *s, uint64_t to, packet p, fc_slice message)
 {
-    const uint64_t *fields[] = FIELDS(p);
-    char head[FC_ARRAY_LEN(fields) * FC_VARINT64_MAX], *end = head;
-    for (size_t i = 0; i < FC_ARRAY_LEN(fields); i++)
-        end = fc_put_varint(end, *fields[i]);
-    kvs_peers_send_parts(s, PEER_RELAY, to, (fc_slice){head, (size_t)(end - head)}, message);
+    uint64_t *fields[] = FIELDS(p);
+    kvs_peers_send_fields(s, PEER_RELAY, to, fields, FC_ARRAY_LEN(fields), message);
 }
 
 /* Adds room for a message of `n` bytes to a box, and returns it. */
@@ -220,14 +217,12 @@ void kvs_relay_receive(server *s, fc_slice text)
     shard *sh = s->shards[FC_KV_REPLICATED_GROUP];
     packet p = {0};
     uint64_t *fields[] = FIELDS(p);
-    const char *at = text.p, *end = at + text.n;
-    for (size_t i = 0; at && i < FC_ARRAY_LEN(fields); i++)
-        at = fc_get_varint(at, end, fields[i]);
-    if (!at || !p.origin || !sh || !is_replicated(sh) || !sh->replica.group)
+    fc_slice message = kvs_peers_read_fields(text, fields, FC_ARRAY_LEN(fields));
+    if (!message.p || !p.origin || !sh || !is_replicated(sh) || !sh->replica.group)
         return;
     peer_info *peer = p.type <= TO_FOLLOWERS ? kvs_peers_get(s, p.origin) : NULL;
     if (peer) {
-        on_packet(sh, &peer->relayed, p, (fc_slice){at, (size_t)(end - at)});
+        on_packet(sh, &peer->relayed, p, message);
     } else if (p.epoch == sh->replica.relay.sent.epoch && p.type == CONFIRM) {
         confirm(&sh->replica.relay, p.sequence);
         kvs_clients_release_held(s);

@@ -54,14 +54,11 @@ static void send_all(server *s, uint64_t to)
 void kvs_shared_registry_receive(server *s, uint64_t from, fc_slice text)
 {
     uint64_t type = 0, version = 0, kind = 0, value = 0, *fields[] = {&type, &version, &kind, &value};
-    const char *p = text.p, *end = p + text.n;
-    for (size_t i = 0; p && i < FC_ARRAY_LEN(fields); i++)
-        p = fc_get_varint(p, end, fields[i]);
-    peer_info *peer = p && kind <= BLOCKING_KEYS && s->settings.replicated ? kvs_peers_get(s, from) : NULL;
+    fc_slice name = kvs_peers_read_fields(text, fields, FC_ARRAY_LEN(fields));
+    peer_info *peer = name.p && kind <= BLOCKING_KEYS && s->settings.replicated ? kvs_peers_get(s, from) : NULL;
     if (!peer)
         return;
     uint64_t now_ms = fc_loop_now_ms(s->loop);
-    fc_slice name = {p, (size_t)(end - p)};
     peer->has_clients = true;
     if (type == REGISTRY_REQUEST) {
         send_all(s, from);
