@@ -13,7 +13,6 @@
 /* Time after which an application server stops accepting, so that its other connections and its host loop can run. */
 #define ACCEPT_BUDGET_NS 2000000
 /* Time to pause accepting after running out of file descriptors or memory. New clients wait in the listen backlog. */
-#define ACCEPT_BACKOFF_MS 100
 /* While the admin server has fewer connections than this, it may use spare file descriptors beyond those reserved for
  * it. The limit bounds its memory use and the time taken to search its connections for one to evict. */
 #define BORROW_MAX 4096
@@ -26,16 +25,6 @@ static const char REJECTION[] = "HTTP/1.1 503 Service Unavailable\r\nConnection:
                                 "Content-Type: text/plain\r\nContent-Length: 21\r\n\r\ntoo many connections\n";
 
 static const fc_http_listener_settings PLAINTEXT;
-
-typedef struct fc_http_listener {
-    fc_io io;
-    fc_http_server *server;
-    const fc_http_listener_settings *settings;
-    struct fc_http_listener *next;
-    fc_timer retry;
-    fc_task free_task;
-    bool watching;
-} fc_http_listener;
 
 fc_http_settings fc_http_settings_default(void)
 {
@@ -70,20 +59,6 @@ void fc_http_server_init(fc_http_server *server, fc_loop *loop, const fc_http_op
     server->settings.streams.linger_ms = server->settings.write_timeout_ms;
     if (server->settings.trailer_bytes_max > FC_BUF_LARGE - 1)
         server->settings.trailer_bytes_max = FC_BUF_LARGE - 1;
-}
-
-static void listener_watch(fc_http_listener *l, bool on)
-{
-    if (l->watching == on)
-        return;
-    l->watching = on;
-    fc_loop_rewatch(l->server->loop, &l->io, on ? EPOLLIN : 0);
-}
-
-static void on_retry(fc_timer *timer, void *ctx)
-{
-    (void)ctx;
-    listener_watch(FC_CONTAINER_OF(timer, fc_http_listener, retry), true);
 }
 
 /* Close one connection to free a descriptor, and return whether one was closed. Prefer the oldest idle connection, as
@@ -174,9 +149,10 @@ bool fc_http_server_admit(fc_http_conn *c)
 static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
 {
     (void)events;
-    fc_http_listener *l = FC_CONTAINER_OF(io, fc_http_listener, io);
-    fc_http_server *server = l->server;
-    const char *rejection = l->settings->securer ? NULL : REJECTION;
+    fc_listener *l = FC_CONTAINER_OF(io, fc_listener, io);
+    fc_http_server *server = l->owner;
+    const fc_http_listener_settings *settings = l->settings;
+    const char *rejection = settings->securer ? NULL : REJECTION;
     uint32_t clients_max = server->proxies ? fc_fd_clients_max(true) : UINT32_MAX;
     server->connections.total =
         clients_max < server->settings.connections_max ? clients_max : server->settings.connections_max;
@@ -185,7 +161,7 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
      * otherwise evict a health check before its request is read. */
     for (int i = 0; i < (server->admin ? 1 : ACCEPT_BATCH); i++) {
         if (!server->admin && server->stats.open >= server->settings.connections_max) {
-            listener_watch(l, false); /* Accepting resumes when a connection closes. */
+            fc_listener_watch(l, false); /* Accepting resumes when a connection closes. */
             return;
         }
         bool borrowed = false;
@@ -199,13 +175,12 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
         if (fd < 0) {
             server->accept_errno = -fd;
             server->stats.accept_errors++;
-            listener_watch(l, false);
-            fc_loop_timer(loop, &l->retry, fc_loop_now_ms(loop) + ACCEPT_BACKOFF_MS);
+            fc_listener_back_off(l);
             return;
         }
         server->accept_errno = 0;
         server->stats.accepted++;
-        if (full || fc_http_conn_start(server, fd, &peer, l->settings) < 0) {
+        if (full || fc_http_conn_start(server, fd, &peer, settings) < 0) {
             fc_reject(loop, fd, rejection);
             continue;
         }
@@ -230,21 +205,10 @@ int fc_http_server_adopt(fc_http_server *server, int fd, const fc_addr *peer, co
 
 int fc_http_server_listen(fc_http_server *server, int fd, const fc_http_listener_settings *settings)
 {
-    fc_http_listener *l = calloc(1, sizeof *l);
-    if (!l)
-        return -ENOMEM;
-    l->io = (fc_io){.fn = on_accept, .fd = fd};
-    l->server = server;
-    l->settings = settings ? settings : &PLAINTEXT;
-    l->retry.fn = on_retry;
-    l->watching = true;
-    int rc = fc_loop_watch(server->loop, &l->io, EPOLLIN);
-    if (rc < 0) {
-        free(l);
+    fc_io io = {.fn = on_accept, .fd = fd};
+    int rc = fc_listener_add(&server->listeners, server->loop, io, server, settings ? settings : &PLAINTEXT);
+    if (rc < 0)
         return rc;
-    }
-    l->next = server->listeners;
-    server->listeners = l;
     if (server->admin && !server->fd_pool.link) {
         server->fd_pool.close_one = return_borrowed;
         fc_fd_pool_add(server->loop, &server->fd_pool);
@@ -252,23 +216,10 @@ int fc_http_server_listen(fc_http_server *server, int fd, const fc_http_listener
     return 0;
 }
 
-static void free_listener(fc_loop *loop, fc_task *task)
-{
-    (void)loop;
-    free(FC_CONTAINER_OF(task, fc_http_listener, free_task));
-}
-
 static void stop_listening(fc_http_server *server)
 {
     fc_fd_pool_remove(&server->fd_pool);
-    while (server->listeners) {
-        fc_http_listener *l = server->listeners;
-        server->listeners = l->next;
-        fc_loop_timer_cancel(server->loop, &l->retry);
-        fc_loop_unwatch(server->loop, &l->io);
-        l->free_task.fn = free_listener;
-        fc_loop_later(server->loop, &l->free_task);
-    }
+    fc_listeners_close(&server->listeners);
 }
 
 static bool is_empty(const fc_http_server *server) { return server->stats.open == 0 && server->stats.streams == 0; }
@@ -276,9 +227,9 @@ static bool is_empty(const fc_http_server *server) { return server->stats.open =
 void fc_http_server_conn_closed(fc_http_server *server, bool stream)
 {
     if (!stream && server->stats.open + 1 == server->settings.connections_max)
-        for (fc_http_listener *l = server->listeners; l; l = l->next)
+        for (fc_listener *l = server->listeners; l; l = l->next)
             if (!fc_timer_armed(&l->retry))
-                listener_watch(l, true);
+                fc_listener_watch(l, true);
     if (server->draining && is_empty(server) && server->drained)
         server->drained(server);
 }

@@ -6,13 +6,16 @@
 #include <limits.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <stdlib.h>
 #include <string.h>
+#include <sys/epoll.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include "fc/ds/list.h"
 
+#define BACKOFF_MS 100
 #define SHARES 16
 #define SHARE_MAX 1024
 #define STARTUP_FILES 32 /* A worker has about this many open files before the first client connects. */
@@ -147,4 +150,47 @@ int fc_accept(fc_loop *loop, int listener, fc_fd_use use, const char *rejection,
         setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
     *peer = fc_addr_from((struct sockaddr *)&from);
     return fd;
+}
+
+void fc_listener_watch(fc_listener *l, bool on)
+{
+    if (l->is_watched != on)
+        fc_loop_rewatch(l->loop, &l->io, on ? EPOLLIN : 0);
+    l->is_watched = on;
+}
+
+static void on_retry(fc_timer *timer, void *ctx) { fc_listener_watch(FC_CONTAINER_OF(timer, fc_listener, retry), true); }
+
+void fc_listener_back_off(fc_listener *l)
+{
+    fc_listener_watch(l, false);
+    fc_loop_timer(l->loop, &l->retry, fc_loop_now_ms(l->loop) + BACKOFF_MS);
+}
+
+int fc_listener_add(fc_listener **list, fc_loop *loop, fc_io io, void *owner, const void *settings)
+{
+    fc_listener *l = malloc(sizeof *l);
+    if (!l)
+        return -ENOMEM;
+    *l = (fc_listener){*list, io, loop, owner, settings, .retry.fn = on_retry, .is_watched = true};
+    int error = fc_loop_watch(loop, &l->io, EPOLLIN);
+    if (error < 0)
+        free(l);
+    else
+        *list = l;
+    return error;
+}
+
+static void free_listener(fc_loop *loop, fc_task *task) { free(FC_CONTAINER_OF(task, fc_listener, free_task)); }
+
+void fc_listeners_close(fc_listener **list)
+{
+    while (*list) {
+        fc_listener *l = *list;
+        *list = l->next;
+        fc_loop_timer_cancel(l->loop, &l->retry);
+        fc_loop_unwatch(l->loop, &l->io);
+        l->free_task.fn = free_listener;
+        fc_loop_later(l->loop, &l->free_task);
+    }
 }

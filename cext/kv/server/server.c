@@ -5,7 +5,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/epoll.h>
 #include <sys/random.h>
 
 #include "capacity.h"
@@ -25,7 +24,6 @@
 #include "server.h"
 
 #define ACCEPT_BATCH 16
-#define ACCEPT_BACKOFF_MS 100 /* Pause after running out of descriptors. New clients wait in the listen backlog. */
 #define OUT_RETAINED_BYTES (1u << 20)
 #define KEEPALIVE_S 300 /* The same as the Redis default. */
 #define WAITING_BYTES_MAX (16u << 20)
@@ -280,17 +278,13 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
 
 /* --- clients ------------------------------------------------------------------------------------------------------ */
 
-static void on_retry(fc_timer *timer, void *ctx)
-{
-    fc_loop_rewatch(ctx, &FC_CONTAINER_OF(timer, listener, retry)->io, EPOLLIN);
-}
-
 static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
 {
     (void)events;
-    listener *l = FC_CONTAINER_OF(io, listener, io);
-    server *s = l->s;
-    const char *rejection = l->securer ? NULL : "-ERR max number of clients reached\r\n";
+    fc_listener *l = FC_CONTAINER_OF(io, fc_listener, io);
+    server *s = l->owner;
+    fc_securer *securer = (fc_securer *)l->settings; /* NULL for connections without TLS. */
+    const char *rejection = securer ? NULL : "-ERR max number of clients reached\r\n";
     uint64_t rejected = loop->stats.rejected;
     for (int i = 0; i < ACCEPT_BATCH; i++) {
         fc_addr peer;
@@ -298,14 +292,12 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
         if (fd == -ECONNABORTED)
             continue;
         if (fd < 0) {
-            if (fd != -EAGAIN) {
-                fc_loop_rewatch(loop, io, 0);
-                fc_loop_timer(loop, &l->retry, fc_loop_now_ms(loop) + ACCEPT_BACKOFF_MS);
-            }
+            if (fd != -EAGAIN)
+                fc_listener_back_off(l);
             break;
         }
         s->stats.connections++;
-        if (!kvs_client_admits(s, peer, l->securer != NULL) || kvs_client_open(s, fd, &peer, l->securer) < 0)
+        if (!kvs_client_admits(s, peer, securer != NULL) || kvs_client_open(s, fd, &peer, securer) < 0)
             fc_reject(loop, fd, rejection);
     }
     s->stats.refused += loop->stats.rejected - rejected;
@@ -323,21 +315,7 @@ int fc_kvserver_add_client(fc_kvserver *s, int fd)
 
 int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer)
 {
-    listener *l = calloc(1, sizeof *l);
-    if (!l)
-        return -ENOMEM;
-    *l = (listener){.next = s->connections.listeners,
-                    .io = {.fn = on_accept, .fd = fd},
-                    .s = s,
-                    .securer = securer,
-                    .retry.fn = on_retry};
-    int error = fc_loop_watch(s->loop, &l->io, EPOLLIN);
-    if (error < 0) {
-        free(l);
-        return error;
-    }
-    s->connections.listeners = l;
-    return 0;
+    return fc_listener_add(&s->connections.listeners, s->loop, (fc_io){.fn = on_accept, .fd = fd}, s, securer);
 }
 
 int fc_kvserver_listen_peers(fc_kvserver *s, int fd) { return s->host ? fc_raft_host_listen(s->host, fd) : -EINVAL; }
@@ -393,24 +371,6 @@ static void start_next_snapshot(server *s)
     }
 }
 
-static void free_listener(fc_loop *loop, fc_task *task)
-{
-    (void)loop;
-    free(FC_CONTAINER_OF(task, listener, free_task));
-}
-
-static void stop_accepting(server *s)
-{
-    while (s->connections.listeners) {
-        listener *l = s->connections.listeners;
-        s->connections.listeners = l->next;
-        fc_loop_timer_cancel(s->loop, &l->retry);
-        fc_loop_unwatch(s->loop, &l->io);
-        l->free_task.fn = free_listener;
-        fc_loop_later(s->loop, &l->free_task);
-    }
-}
-
 /* Returns a counter's increase per second since the previous housekeeping run, whose value is in *before. */
 static uint64_t sample_rate(uint64_t count, uint64_t *before)
 {
@@ -449,7 +409,7 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
         s->topology->tick(s);
     if (s->host) {
         if (s->draining_ms && fc_loop_now_ms(loop) >= s->draining_ms + s->settings.election_ms) {
-            stop_accepting(s);
+            fc_listeners_close(&s->connections.listeners);
             if (s->settings.replicated)
                 dismiss_clients(s);
         }
@@ -476,7 +436,7 @@ void fc_kvserver_drain(fc_kvserver *s)
     /* A cluster node accepts clients for one more election timeout, because other nodes redirect clients to it until
      * they learn of the new leaders. */
     if (!s->host)
-        stop_accepting(s);
+        fc_listeners_close(&s->connections.listeners);
     if (s->loop && !s->draining_ms) {
         s->draining_ms = fc_loop_now_ms(s->loop);
         if (s->host)
@@ -545,7 +505,7 @@ int fc_kvserver_stop(fc_kvserver *s)
     if (s->stopped)
         return s->standalone && !s->standalone->log ? close_logs(s) : 0;
     fc_kvserver_drain(s);
-    stop_accepting(s);
+    fc_listeners_close(&s->connections.listeners);
     fc_loop_timer_cancel(s->loop, &s->housekeeping);
     FOR_SHARDS (s, sh) {
         kvs_snapshot_cancel(sh);

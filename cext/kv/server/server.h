@@ -39,18 +39,9 @@ typedef struct output_limit {
 } output_limit;
 enum { CLASS_NORMAL, CLASS_REPLICA, CLASS_PUBSUB, CLIENT_CLASSES };
 
-typedef struct listener {
-    struct listener *next;
-    fc_io io;
-    server *s;
-    fc_securer *securer; /* NULL for connections without TLS. */
-    fc_timer retry;
-    fc_task free_task;
-} listener;
-
 /* The listeners and their clients (client.c). */
 typedef struct connection_list {
-    listener *listeners;
+    struct fc_listener *listeners;
     client *first, *last;
     client *held_first;
     uint64_t next_id;

@@ -3,7 +3,6 @@
 #include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/epoll.h>
 #include <sys/random.h>
 #include <unistd.h>
 
@@ -13,7 +12,6 @@
 #include "internal.h"
 
 #define ACCEPT_BATCH 16
-#define ACCEPT_BACKOFF_MS 100   /* Pause when out of file descriptors; connections wait in the listen backlog. */
 #define UNAUTHENTICATED_MAX 64u /* Maximum number of incoming connections that have not authenticated yet. */
 #define SCRATCH_RETAINED (1u << 20)
 
@@ -94,26 +92,19 @@ static void on_tick(fc_timer *timer, void *ctx)
 
 /* --- incoming connections ----------------------------------------------------------------------------------------- */
 
-static void on_retry(fc_timer *timer, void *ctx)
-{
-    fc_loop_rewatch(ctx, &FC_CONTAINER_OF(timer, listener, retry)->io, EPOLLIN);
-}
-
 static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
 {
     (void)events;
-    listener *l = FC_CONTAINER_OF(io, listener, io);
-    host *h = l->h;
+    fc_listener *l = FC_CONTAINER_OF(io, fc_listener, io);
+    host *h = l->owner;
     for (int i = 0; i < ACCEPT_BATCH; i++) {
         fc_addr peer;
         int fd = fc_accept(loop, io->fd, FC_FD_PEER, NULL, &peer);
         if (fd == -ECONNABORTED)
             continue;
         if (fd < 0) {
-            if (fd != -EAGAIN) {
-                fc_loop_rewatch(loop, io, 0);
-                fc_loop_timer(loop, &l->retry, now_of(h) + ACCEPT_BACKOFF_MS);
-            }
+            if (fd != -EAGAIN)
+                fc_listener_back_off(l);
             return;
         }
         if (h->unauthenticated >= UNAUTHENTICATED_MAX || h->unauthenticated >= fc_fd_share()) {
@@ -129,35 +120,7 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
 
 int fc_raft_host_listen(host *h, int fd)
 {
-    listener *l = calloc(1, sizeof *l);
-    if (!l)
-        return -ENOMEM;
-    *l = (listener){.next = h->listeners, .io = {.fn = on_accept, .fd = fd}, .h = h, .retry.fn = on_retry};
-    int error = fc_loop_watch(h->loop, &l->io, EPOLLIN);
-    if (error < 0) {
-        free(l);
-        return error;
-    }
-    h->listeners = l;
-    return 0;
-}
-
-static void free_listener(fc_loop *loop, fc_task *task)
-{
-    (void)loop;
-    free(FC_CONTAINER_OF(task, listener, free_task));
-}
-
-static void close_listeners(host *h)
-{
-    while (h->listeners) {
-        listener *l = h->listeners;
-        h->listeners = l->next;
-        fc_loop_timer_cancel(h->loop, &l->retry);
-        fc_loop_unwatch(h->loop, &l->io);
-        l->free_task.fn = free_listener;
-        fc_loop_later(h->loop, &l->free_task);
-    }
+    return fc_listener_add(&h->listeners, h->loop, (fc_io){.fn = on_accept, .fd = fd}, h, NULL);
 }
 
 /* Return a hash of the Linux boot ID, or 0 if it is unavailable. Without it, a power loss cannot be detected, so no log
@@ -268,7 +231,7 @@ int fc_raft_host_stop(host *h)
     process_scheduled(h);
     h->stopped = true;
     raft_busy_stop(h);
-    close_listeners(h);
+    fc_listeners_close(&h->listeners);
     fc_loop_timer_cancel(h->loop, &h->tick);
     while (h->links)
         raft_link_close(h->links);

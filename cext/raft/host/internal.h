@@ -388,14 +388,6 @@ void raft_peer_is_busy(peer *p);
 
 /* --- host.c ------------------------------------------------------------------------------------------------------- */
 
-typedef struct listener {
-    struct listener *next;
-    fc_io io;
-    host *h;
-    fc_timer retry;
-    fc_task free_task;
-} listener;
-
 struct fc_raft_host {
     fc_raft_host_options o;
     char cluster_id[FC_RAFT_CLUSTER_ID];
@@ -406,7 +398,7 @@ struct fc_raft_host {
     group *scheduled, **scheduled_end;
     fc_task process_task;
     fc_timer tick;
-    listener *listeners;
+    struct fc_listener *listeners;
     link_t *links;
     uint32_t unauthenticated;
     fc_grow scratch; /* Buffer for encoding one Raft message. */

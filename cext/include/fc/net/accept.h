@@ -57,4 +57,25 @@ int fc_accept(fc_loop *loop, int listener, fc_fd_use use, const char *rejection,
 /* Send `rejection` unless it is NULL, close the accepted socket, and count it in the loop's statistics. */
 void fc_reject(fc_loop *loop, int fd, const char *rejection);
 
+/* A listening socket that a loop watches. Its owner keeps a list of them, and calls fc_accept when one is readable. */
+typedef struct fc_listener {
+    struct fc_listener *next;
+    fc_io io;
+    fc_loop *loop;
+    void *owner;
+    const void *settings;
+    fc_timer retry; /* Armed during a back-off. */
+    fc_task free_task;
+    bool is_watched;
+} fc_listener;
+
+/* Watch the socket `io.fd`, which stays the caller's, and add its listener to `list`. Returns 0 or -errno. */
+int fc_listener_add(fc_listener **list, fc_loop *loop, fc_io io, void *owner, const void *settings);
+/* Resume or pause accepting. Meanwhile, new connections wait in the listen backlog. */
+void fc_listener_watch(fc_listener *l, bool on);
+/* Pause briefly, after fc_accept has failed with an error such as -EMFILE. */
+void fc_listener_back_off(fc_listener *l);
+/* Stop watching all sockets of `list`, and free their listeners at the end of the loop's iteration. */
+void fc_listeners_close(fc_listener **list);
+
 #endif

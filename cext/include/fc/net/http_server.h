@@ -128,7 +128,7 @@ struct fc_http_server {
     fc_http_settings settings;
     fc_http_stats stats;
     fc_http_conn *conns;
-    struct fc_http_listener *listeners;
+    struct fc_listener *listeners;
     bool draining;
     /* Whether this is an admin server, as used for health checks. Such a server ignores connections_max, uses reserved
      * file descriptors (fc/net/accept.h), and closes an idle or stalled connection if necessary to admit a new one.
