@@ -46,6 +46,7 @@ CFLAGS = [
     "-g1",
     "-Wall",
     "-Wextra",
+    "-Wno-unused-parameter",  # Callbacks and command handlers have fixed signatures.
     "-fno-omit-frame-pointer",
     "-fvisibility=hidden",
     "-pipe",
@@ -64,7 +65,7 @@ if COVERAGE:
     LDFLAGS += ["--coverage"]
 
 # The code that Cython generates is not free of these warnings. The last one appears with Python 3.15.
-CYTHON_CFLAGS = ["-Wno-unused-function", "-Wno-unused-parameter", "-Wno-missing-field-initializers"]
+CYTHON_CFLAGS = ["-Wno-unused-function", "-Wno-missing-field-initializers"]
 # Cython marks its module initialisation code with this macro. That code runs once, and optimising it takes about a
 # tenth of the compile time. clang ignores the attribute.
 CYTHON_CFLAGS += ['-DCYTHON_SMALL_CODE=__attribute__((cold, optimize("O0")))', "-Wno-attributes"]

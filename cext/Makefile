@@ -42,7 +42,7 @@ FLAGS_cover := -O0 --coverage
 FLAGS_unsafe := -O2 -DFC_TEST_UNSAFE
 FLAGS_fuzz := -O1 -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=all
 
-COMPILE = $(CC_$(VARIANT)) -std=gnu11 -D_GNU_SOURCE -g -fno-omit-frame-pointer -Iinclude -I. -Wall -Wextra -Werror $(FLAGS_$(VARIANT))
+COMPILE = $(CC_$(VARIANT)) -std=gnu11 -D_GNU_SOURCE -g -fno-omit-frame-pointer -Iinclude -I. -Wall -Wextra -Wno-unused-parameter -Werror $(FLAGS_$(VARIANT))
 
 ifeq ($(VARIANT),aarch64)
 SYSROOT := $(abspath ../build/arm64)

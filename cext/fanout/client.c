@@ -540,11 +540,7 @@ static void on_sent(fc_conn *conn)
     }
 }
 
-static void on_broken(fc_conn *conn, int err)
-{
-    (void)err;
-    fanout_stop_writing(client_of(conn));
-}
+static void on_broken(fc_conn *conn, int err) { fanout_stop_writing(client_of(conn)); }
 
 static void on_closed(fc_conn *conn)
 {

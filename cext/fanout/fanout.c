@@ -36,7 +36,6 @@ static void poll_ring(fc_fanout *f)
 
 static void on_again(fc_loop *loop, fc_task *task)
 {
-    (void)loop;
     fc_fanout *f = FC_CONTAINER_OF(task, fc_fanout, again);
     if (f->freed)
         free(f);
@@ -50,7 +49,6 @@ static void on_woken(fc_loop *loop, fc_io *io, uint32_t events)
 {
     fc_fanout *f = FC_CONTAINER_OF(io, fc_fanout, io);
     char discard[8];
-    (void)events;
     if (recv(io->fd, discard, sizeof discard, MSG_DONTWAIT) < 0 && errno != EAGAIN)
         return;
     uint32_t delay_ms = fc_channels_allowed_delay(f->channels);
@@ -64,11 +62,7 @@ static void on_woken(fc_loop *loop, fc_io *io, uint32_t events)
     poll_ring(f);
 }
 
-static void on_timer(fc_timer *timer, void *ctx)
-{
-    (void)ctx;
-    poll_ring(FC_CONTAINER_OF(timer, fc_fanout, timer));
-}
+static void on_timer(fc_timer *timer, void *ctx) { poll_ring(FC_CONTAINER_OF(timer, fc_fanout, timer)); }
 
 static void on_watch(fc_timer *timer, void *ctx)
 {
@@ -79,7 +73,6 @@ static void on_watch(fc_timer *timer, void *ctx)
 
 static void on_retry(fc_timer *timer, void *ctx)
 {
-    (void)ctx;
     fc_fanout *f = FC_CONTAINER_OF(timer, fc_fanout, retry);
     for (fc_client *c; (c = list_pop(&f->waiting));)
         list_append(&f->lagging, &c->link);

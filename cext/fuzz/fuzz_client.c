@@ -54,11 +54,7 @@ static void on_message(fc_client *c, int opcode, const char *p, size_t n)
     }
 }
 
-static void on_closed(fc_client *c, uint16_t code)
-{
-    (void)c, (void)code;
-    client.closed++;
-}
+static void on_closed(fc_client *c, uint16_t code) { client.closed++; }
 
 static void on_overrun(fc_client *c) { (void)c; }
 static void on_gap(void *owner, uint32_t slot) { (void)owner, (void)slot; }

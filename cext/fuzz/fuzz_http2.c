@@ -128,7 +128,6 @@ static void on_drain(fc_http_req *req) { (void)req; }
 
 static void on_failed(fc_http_req *req, fc_http_failure why)
 {
-    (void)why;
     unpark(req);
     if (random_below(2) && !req->ended)
         fc_http_end(req, false);

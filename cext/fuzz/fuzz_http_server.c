@@ -96,7 +96,6 @@ static void on_drain(fc_http_req *req)
 
 static void on_failed(fc_http_req *req, fc_http_failure why)
 {
-    (void)why;
     if (!*has_begun(req))
         abort();
     if (parked == req)

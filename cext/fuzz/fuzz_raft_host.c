@@ -45,17 +45,12 @@ static void *snapshot_open(void *self, fc_raft_snapshot_meta *snapshot)
 
 static int64_t snapshot_read(void *self, void *reader, uint64_t offset, char *p, size_t n)
 {
-    (void)self, (void)reader;
     n = offset >= 1000 ? 0 : n < 300 ? n : 300;
     memset(p, 'c', n);
     return (int64_t)n;
 }
 
-static void snapshot_close(void *self, void *reader)
-{
-    (void)self;
-    free(reader);
-}
+static void snapshot_close(void *self, void *reader) { free(reader); }
 
 static int receive_begin(void *self, const fc_raft_snapshot_meta *snapshot)
 {

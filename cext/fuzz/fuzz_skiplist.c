@@ -6,8 +6,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "test/ds/skiplist_check.h"
 #include "fc/ds/skiplist.h"
+#include "test/ds/skiplist_check.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -47,7 +47,6 @@ static int salvaged_entry(void *ctx, fc_slice user, uint64_t tag, fc_slice value
 
 static int salvaged_range(void *ctx, const fc_range *range)
 {
-    (void)ctx;
     must(range->begin.p && range->end.p);
     return 0;
 }

@@ -230,8 +230,6 @@ typedef struct scanned {
 
 static void scanned_damage(void *ctx, const char *name, uint64_t offset, const char *what)
 {
-    (void)ctx;
-    (void)offset;
     require(name[0] != 0 && what[0] != 0);
 }
 

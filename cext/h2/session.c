@@ -113,7 +113,6 @@ static int on_begin_headers(nghttp2_session *session, const nghttp2_frame *frame
 static int on_header(nghttp2_session *session, const nghttp2_frame *frame, nghttp2_rcbuf *name, nghttp2_rcbuf *value,
                      uint8_t flags, void *ctx)
 {
-    (void)session, (void)frame, (void)flags;
     return h2_block_field(ctx, name, value) < 0 ? NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE : 0;
 }
 
@@ -122,7 +121,6 @@ static int on_header(nghttp2_session *session, const nghttp2_frame *frame, nghtt
 static int on_invalid_header(nghttp2_session *session, const nghttp2_frame *frame, nghttp2_rcbuf *name,
                              nghttp2_rcbuf *value, uint8_t flags, void *ctx)
 {
-    (void)session, (void)frame, (void)name, (void)value, (void)flags, (void)ctx;
     return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE;
 }
 
@@ -211,7 +209,6 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
 
 static int on_data(nghttp2_session *session, uint8_t flags, int32_t id, const uint8_t *data, size_t n, void *ctx)
 {
-    (void)flags;
     fc_h2 *h2 = ctx;
     fc_h2_stream *s = nghttp2_session_get_stream_user_data(session, id);
     if (!s || !s->conn) { /* No connection object reads this stream, so discard the data. */
@@ -230,7 +227,6 @@ static int on_data(nghttp2_session *session, uint8_t flags, int32_t id, const ui
 
 static int on_stream_close(nghttp2_session *session, int32_t id, uint32_t code, void *ctx)
 {
-    (void)ctx;
     fc_h2_stream *s = nghttp2_session_get_stream_user_data(session, id);
     if (s)
         h2_stream_closed(s, code);
@@ -261,7 +257,6 @@ int h2_put(fc_h2 *h2, const char *p, size_t n)
 
 static ssize_t on_send(nghttp2_session *session, const uint8_t *data, size_t n, int flags, void *ctx)
 {
-    (void)session, (void)flags;
     fc_h2 *h2 = ctx;
     if ((h2->blocked = fc_conn_full(h2->conn)))
         return NGHTTP2_ERR_WOULDBLOCK;
@@ -271,7 +266,6 @@ static ssize_t on_send(nghttp2_session *session, const uint8_t *data, size_t n, 
 static int on_send_data(nghttp2_session *session, nghttp2_frame *frame, const uint8_t *head, size_t n,
                         nghttp2_data_source *source, void *ctx)
 {
-    (void)session, (void)frame;
     fc_h2 *h2 = ctx;
     if ((h2->blocked = fc_conn_full(h2->conn)))
         return NGHTTP2_ERR_WOULDBLOCK;
@@ -344,7 +338,6 @@ void fc_h2_write(fc_h2 *h2)
 
 static void on_task(fc_loop *loop, fc_task *task)
 {
-    (void)loop;
     fc_h2 *h2 = FC_CONTAINER_OF(task, fc_h2, task);
     if (h2->dead)
         free(h2);

@@ -355,7 +355,6 @@ static ssize_t stream_recv(fc_conn *c, void *p, size_t n)
 static ssize_t read_body(nghttp2_session *session, int32_t id, uint8_t *scratch, size_t n, uint32_t *flags,
                          nghttp2_data_source *source, void *ctx)
 {
-    (void)session, (void)id, (void)scratch, (void)ctx;
     fc_h2_stream *s = source->ptr;
     if (s->ready.bytes < n)
         n = s->ready.bytes;
@@ -448,11 +447,7 @@ static int stream_connect(fc_conn *c)
 }
 
 /* Do nothing, because the end of the message already sends END_STREAM. */
-static int stream_finish(fc_conn *c)
-{
-    (void)c;
-    return 0;
-}
+static int stream_finish(fc_conn *c) { return 0; }
 
 /* Detach the stream from its fc_conn, which is closing. If the outgoing message is complete, it is still sent;
  * otherwise the stream is reset. */
@@ -496,11 +491,7 @@ static fc_slice stream_certificate(fc_conn *c)
                                                    : (fc_slice){NULL, 0};
 }
 
-static fc_slice stream_protocol(fc_conn *c)
-{
-    (void)c;
-    return (fc_slice){"h2", 2};
-}
+static fc_slice stream_protocol(fc_conn *c) { return (fc_slice){"h2", 2}; }
 
 static uint64_t stream_progress(fc_conn *c) { return progress_ms(stream_of(c)); }
 

@@ -45,7 +45,6 @@ static void on_flush(fc_h2 *h2)
 
 static void on_failed(fc_h2 *h2, const char *why)
 {
-    (void)why;
     fc_http_conn *c = fc_h2_owner(h2);
     bool graceful = fc_h2_is_draining(h2);
     if (!graceful)

@@ -491,11 +491,7 @@ static void on_timeout(fc_conn *conn)
     }
 }
 
-static void on_broken(fc_conn *conn, int err)
-{
-    (void)err;
-    handle_reset(http_conn_of(conn));
-}
+static void on_broken(fc_conn *conn, int err) { handle_reset(http_conn_of(conn)); }
 
 static const fc_conn_ops conn_ops = {
     .read = on_read,

@@ -148,7 +148,6 @@ bool fc_http_server_admit(fc_http_conn *c)
 
 static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
 {
-    (void)events;
     fc_listener *l = FC_CONTAINER_OF(io, fc_listener, io);
     fc_http_server *server = l->owner;
     const fc_http_listener_settings *settings = l->settings;

@@ -159,7 +159,10 @@ void fc_listener_watch(fc_listener *l, bool on)
     l->is_watched = on;
 }
 
-static void on_retry(fc_timer *timer, void *ctx) { fc_listener_watch(FC_CONTAINER_OF(timer, fc_listener, retry), true); }
+static void on_retry(fc_timer *timer, void *ctx)
+{
+    fc_listener_watch(FC_CONTAINER_OF(timer, fc_listener, retry), true);
+}
 
 void fc_listener_back_off(fc_listener *l)
 {

@@ -132,7 +132,6 @@ void fc_conn_event(fc_conn *c, uint32_t events)
 
 static void on_events(fc_loop *loop, fc_io *io, uint32_t events)
 {
-    (void)loop;
     fc_conn_event(FC_CONTAINER_OF(io, fc_conn, io), events);
 }
 
@@ -256,7 +255,6 @@ void fc_conn_abort(fc_conn *c)
 
 static void on_task(fc_loop *loop, fc_task *task)
 {
-    (void)loop;
     fc_conn *c = FC_CONTAINER_OF(task, fc_conn, task);
     if (c->dead)
         c->ops->closed(c);

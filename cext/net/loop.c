@@ -22,14 +22,12 @@ static void drain_counter(int fd)
 
 static void on_timer(fc_loop *loop, fc_io *io, uint32_t events)
 {
-    (void)events;
     drain_counter(io->fd);
     loop->armed_ms = UINT64_MAX;
 }
 
 static void on_wake(fc_loop *loop, fc_io *io, uint32_t events)
 {
-    (void)events;
     drain_counter(io->fd);
     pthread_mutex_lock(&loop->jobs_lock);
     loop->wake_signalled = false;

@@ -41,7 +41,6 @@ static SSL_CTX *find_context(const fc_tls *tls, const char *name)
 
 static int on_server_name(SSL *ssl, int *alert, void *arg)
 {
-    (void)alert;
     const fc_tls *tls = arg;
     const char *requested = SSL_get_servername(ssl, TLSEXT_NAMETYPE_host_name);
     char name[NAME_MAX_TLS + 1];
@@ -62,7 +61,6 @@ static int on_server_name(SSL *ssl, int *alert, void *arg)
 static int on_alpn(SSL *ssl, const unsigned char **out, unsigned char *out_len, const unsigned char *in,
                    unsigned in_len, void *arg)
 {
-    (void)ssl;
     const fc_tls *tls = arg;
     unsigned char *chosen;
     if (SSL_select_next_proto(&chosen, out_len, tls->alpn, tls->options.alpn_len, in, in_len) != OPENSSL_NPN_NEGOTIATED)
@@ -322,7 +320,6 @@ static bool add_names(fc_tls *tls, SSL_CTX *ctx)
 
 static int no_password(char *buf, int size, int writing, void *arg)
 {
-    (void)buf, (void)size, (void)writing, (void)arg;
     return -1; /* Supply no password, so that loading an encrypted key fails instead of prompting on the terminal. */
 }
 

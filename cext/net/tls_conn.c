@@ -70,7 +70,6 @@ static int socket_write(BIO *bio, const char *p, int n)
 
 static long socket_ctrl(BIO *bio, int cmd, long number, void *p)
 {
-    (void)number, (void)p;
     tls_conn *t = BIO_get_data(bio);
     return cmd == BIO_CTRL_FLUSH ? 1 : cmd == BIO_CTRL_EOF && t ? t->eof : 0;
 }

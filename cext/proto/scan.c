@@ -186,8 +186,6 @@ static void scan_blocks(const char *p, size_t blocks, uint64_t *ctl, uint64_t *n
         blocks_sse(p, blocks, ctl, nontoken);
         return;
     }
-#else
-    (void)level;
 #endif
     for (size_t b = 0; b < blocks; b++)
         block_plain(p + b * 64, ctl + b, nontoken + b);
@@ -232,8 +230,6 @@ size_t fc_scan_target(const char *buf, size_t at, size_t len, uint8_t class, fc_
         at = target_avx(buf, at, len, members);
     else if (level == FC_SCAN_SSE42)
         at = target_sse(buf, at, len, members);
-#else
-    (void)level;
 #endif
     while (at < len && fc_byte_is(buf[at], class))
         at++;

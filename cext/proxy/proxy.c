@@ -11,11 +11,7 @@
 _Static_assert(sizeof(fc_http_req) + 100 * sizeof(fc_http1_field) + 15 + sizeof(fc_exchange) <= FC_BUF_SMALL,
                "a request and its exchange must fit in a small buffer");
 
-static void on_stalled(fc_http_server *server, const fc_addr *peer)
-{
-    (void)peer;
-    count(server->app, FC_CELL_WRITE_TIMEOUTS, 1);
-}
+static void on_stalled(fc_http_server *server, const fc_addr *peer) { count(server->app, FC_CELL_WRITE_TIMEOUTS, 1); }
 
 /* The peer of a Unix socket has no address. The permissions of the socket's path decide who may connect. */
 static bool trusts(fc_http_server *server, const fc_addr *peer)

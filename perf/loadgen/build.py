@@ -14,6 +14,7 @@ ROOT = HERE.parents[1]
 LIBRARY = ROOT / "build/cext/release/libfastcore.a"
 MODULE = ROOT / "build/loadgen" / f"generator{sysconfig.get_config_var('EXT_SUFFIX')}"
 COMPILE = ["gcc", "-std=gnu11", "-D_GNU_SOURCE", "-fPIC", f"-I{HERE}", f"-I{ROOT}/cext/include"]
+WARNINGS = ["-Wall", "-Wextra", "-Wno-unused-parameter", "-Werror"]
 
 
 @functools.cache
@@ -37,7 +38,7 @@ def _compile() -> None:
     for command in (
         [sys.executable, "-m", "cython", "-3", "--module-name", "generator", HERE / "generator.pyx", "-o", source],
         [*COMPILE, f"-I{sysconfig.get_path('include')}", "-c", source, "-o", binding],
-        [*COMPILE, "-O2", "-Wall", "-Wextra", "-Werror", "-shared", binding, *engine, LIBRARY, "-lm", "-o", staged],
+        [*COMPILE, "-O2", *WARNINGS, "-shared", binding, *engine, LIBRARY, "-lm", "-o", staged],
     ):
         subprocess.run(command, check=True)
     staged.replace(MODULE)

@@ -47,7 +47,6 @@ static void tick(leaderless_state *x)
 
 static void on_tick(fc_loop *loop, fc_task *task)
 {
-    (void)loop;
     leaderless_state *x = FC_CONTAINER_OF(task, leaderless_state, tick_task);
     if (x->store)
         tick(x);
@@ -55,7 +54,6 @@ static void on_tick(fc_loop *loop, fc_task *task)
 
 static void on_event(fc_loop *loop, fc_io *io, uint32_t events)
 {
-    (void)events;
     leaderless_state *x = FC_CONTAINER_OF(io, leaderless_state, io);
     uint64_t count;
     if (read(io->fd, &count, sizeof count) == sizeof count)

@@ -207,7 +207,6 @@ void kvs_peers_tick(server *s)
 
 void kvs_peers_on_announce(fc_loop *loop, fc_task *task)
 {
-    (void)loop;
     server *s = FC_CONTAINER_OF(task, server, cluster.announce);
     if (!s->stopped)
         send_leadership(s);

@@ -197,7 +197,6 @@ static void request_commit(kv_log *log, uint64_t position) { (void)log, (void)po
 
 static void compact(kv_log *log, uint64_t position)
 {
-    (void)position;
     shard *sh = shard_of_log(log);
     fc_raft_group_snapshot_saved(sh->replica.group, &sh->snapshot.raft);
 }

@@ -80,7 +80,6 @@ static bool run_server_command(client *c, const server_command *handler, const f
 /* The current client is closed after the error, so that it reconnects to another node. */
 static const char *redirect_error(server *s, uint32_t slot)
 {
-    (void)slot;
     if (s->current)
         kvs_client_close_after_reply(s->current);
     /* Clients that are unaware of clusters reconnect after LOADING, whereas CLUSTERDOWN stops a Celery worker. */

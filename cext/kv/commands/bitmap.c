@@ -11,7 +11,6 @@ static bool bit_at(fc_slice s, uint64_t offset) { return bitmap_read(s, offset, 
 
 static int getbit(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     uint64_t offset;
     if (!bitmap_parse_offset(args[2], 0, &offset))
         return ks_reply_error(out, BAD_BIT_OFFSET);
@@ -23,7 +22,6 @@ static int getbit(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 
 static int setbit(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     uint64_t offset;
     int64_t bit;
     if (!bitmap_parse_offset(args[2], 0, &offset))

@@ -20,7 +20,6 @@ bool ks_read_database(fc_slice text, uint8_t *db, fc_resp_out *out)
 
 static int dbsize(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)args, (void)argc, (void)call;
     fc_resp_put_integer(out, (int64_t)k->t->keys);
     return 0;
 }
@@ -47,7 +46,6 @@ static KS_VARIANT(flushdb, flush, false);
 
 static int swapdb(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc, (void)call;
     int64_t a, b;
     if (!ks_read_integer(args[1], &a) || a != (int32_t)a)
         return ks_reply_error(out, "ERR invalid first DB index");

@@ -12,7 +12,6 @@
 
 static int dump(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     const entry *e = ks_find(k, args[1], call);
     if (e == NULL) {
         fc_resp_put_null(out);

@@ -79,7 +79,6 @@ static KS_VARIANT(pexpireat, expire_by, "pexpireat", MILLISECONDS, false);
 
 static int persist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     entry *e = ks_find(k, args[1], call);
     bool had_ttl = e != NULL && entry_expires(e) != 0;
     if (had_ttl) {
@@ -94,7 +93,6 @@ static int persist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 /* `fastcore kv import --follow` applies writes later than their source did, so only the source may expire keys. */
 static int pauseexpiry(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     int64_t until;
     if (ks_read_expiry(args[1], MILLISECONDS, true, "pauseexpiry", call, &until, out)) {
         k->paused_until_ms = until > (int64_t)call->now_ms ? (uint64_t)until : 0;
@@ -109,7 +107,6 @@ static int pauseexpiry(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
 static int reply_time(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                       time_unit unit, bool from_now)
 {
-    (void)argc;
     entry *e = ks_find_at(k, args[1], call->now_ms);
     if (e == NULL || entry_expires(e) == 0) {
         fc_resp_put_integer(out, e == NULL ? -2 : -1);

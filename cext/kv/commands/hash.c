@@ -32,7 +32,6 @@ static KS_VARIANT(hmset, put_all, "ERR wrong number of arguments for 'hmset' com
 
 static int hsetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     edit x = edit_begin(k, args[1], KV_HASH, call, out);
     if (x.value == NULL)
         return 0;
@@ -48,7 +47,6 @@ static int hsetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 
 static int hincrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     int64_t by, v = 0;
     if (!ks_read_integer_or_reply(args[3], &by, out))
         return 0;
@@ -73,7 +71,6 @@ static int hincrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 
 static int hincrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     long double by, v = 0;
     if (!ks_read_long_double(args[3], &by))
         return ks_reply_not_float(out);
@@ -119,7 +116,6 @@ static void reply_value(const dict *d, fc_slice field, fc_resp_out *out)
 
 static int hget(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     const dict *d = read_hash(k, args[1], call, out, fc_resp_put_null);
     if (d)
         reply_value(d, args[2], out);
@@ -139,7 +135,6 @@ static int hmget(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 
 static int hstrlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     const dict *d = read_hash(k, args[1], call, out, ks_reply_zero);
     fc_slice value = {0};
     if (d) {
@@ -151,7 +146,6 @@ static int hstrlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 
 static int hexists(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     const dict *d = read_hash(k, args[1], call, out, ks_reply_zero);
     if (d)
         fc_resp_put_integer(out, dict_find(d, args[2], NULL));
@@ -177,19 +171,16 @@ static int reply_all(const dict *d, char type, bool names, bool values, fc_resp_
 
 static int hgetall(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     return reply_all(read_hash(k, args[1], call, out, reply_empty_map), FC_RESP_MAP, true, true, out);
 }
 
 static int hkeys(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     return reply_all(read_hash(k, args[1], call, out, ks_reply_empty_array), FC_RESP_ARRAY, true, false, out);
 }
 
 static int hvals(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     return reply_all(read_hash(k, args[1], call, out, ks_reply_empty_array), FC_RESP_ARRAY, false, true, out);
 }
 

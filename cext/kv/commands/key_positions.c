@@ -31,7 +31,6 @@ typedef struct index_collector {
 
 static void collect_index(fc_key_visitor *v, const fc_slice *key, uint16_t flags)
 {
-    (void)flags;
     index_collector *x = FC_CONTAINER_OF(v, index_collector, visitor);
     uint32_t index = (uint32_t)(key - x->args);
     if (index < x->argc && x->count < x->capacity) /* Routing may precede the check of the arity. */

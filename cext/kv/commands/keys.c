@@ -43,7 +43,6 @@ static int touch(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 
 static int type(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     entry *e = ks_find_at(k, args[1], call->now_ms);
     const char *name = e != NULL ? ks_type_name(e->type) : "none";
     fc_resp_put_simple(out, name, strlen(name));
@@ -64,7 +63,6 @@ static void signal_if_awaited(fc_keyspace *k, const entry *e)
 static int rename_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                      bool only_new)
 {
-    (void)argc;
     entry *e = ks_find(k, args[1], call);
     if (e == NULL)
         return ks_reply_error(out, "ERR no such key");
@@ -88,7 +86,6 @@ static KS_VARIANT(renamenx, rename_by, true);
 
 static int move(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     uint8_t db;
     if (!ks_read_database(args[2], &db, out))
         return 0;

@@ -28,7 +28,6 @@ static KS_VARIANT(rpushx, push, true, true);
 
 static int linsert(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     bool after = fc_arg_is(args[2], "after");
     if (!after && !fc_arg_is(args[2], "before"))
         return ks_reply_syntax(out);
@@ -71,7 +70,6 @@ static bool read_two(const fc_slice *args, int64_t *a, int64_t *b, fc_resp_out *
 
 static int lindex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     int64_t index;
     const entry *e = ks_find_typed(k, args[1], KV_LIST, call, out, fc_resp_put_null);
     if (e == NULL)
@@ -91,7 +89,6 @@ static void reply_no_key(fc_resp_out *out) { ks_reply_error(out, "ERR no such ke
 
 static int lset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     int64_t index;
     edit x = edit_existing(k, args[1], KV_LIST, call, out, reply_no_key);
     if (x.value == NULL)
@@ -110,7 +107,6 @@ static int lset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 static int lrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     int64_t start, stop;
     if (!read_two(args + 2, &start, &stop, out))
         return 0;
@@ -128,7 +124,6 @@ static int lrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 
 static int ltrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     int64_t start, stop;
     if (!read_two(args + 2, &start, &stop, out))
         return 0;
@@ -147,7 +142,6 @@ static int ltrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 
 static int lrem(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     int64_t count;
     if (!ks_read_integer_or_reply(args[2], &count, out))
         return 0;

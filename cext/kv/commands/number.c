@@ -26,26 +26,22 @@ static int add_to(fc_keyspace *k, const fc_slice *args, int64_t by, const fc_cal
 
 static int incr(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     return add_to(k, args, 1, call, out);
 }
 
 static int decr(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     return add_to(k, args, -1, call, out);
 }
 
 static int incrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     int64_t by;
     return ks_read_integer_or_reply(args[2], &by, out) ? add_to(k, args, by, call, out) : 0;
 }
 
 static int decrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     int64_t by;
     if (!ks_read_integer(args[2], &by))
         return ks_reply_not_integer(out);
@@ -56,7 +52,6 @@ static int decrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 
 static int incrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     entry *e = ks_find(k, args[1], call);
     long double v = 0, by;
     if (e != NULL && e->type != KV_STRING) {

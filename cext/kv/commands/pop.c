@@ -208,7 +208,6 @@ static bool read_sides(const fc_slice *args, bool *from_back, bool *to_back, fc_
 
 int ks_cmd_blmove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     bool from_back, to_back;
     if (!read_sides(args + 3, &from_back, &to_back, out) || !ks_check_timeout(args[5], out))
         return 0;
@@ -217,13 +216,11 @@ int ks_cmd_blmove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 
 int ks_cmd_brpoplpush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     return ks_check_timeout(args[3], out) ? move(k, args[1], args[2], true, false, call, out) : 0;
 }
 
 int ks_cmd_lmove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     bool from_back, to_back;
     if (read_sides(args + 3, &from_back, &to_back, out) &&
         move(k, args[1], args[2], from_back, to_back, call, out) == 1)
@@ -233,7 +230,6 @@ int ks_cmd_lmove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 
 int ks_cmd_rpoplpush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     if (move(k, args[1], args[2], true, false, call, out) == 1)
         fc_resp_put_null(out);
     return 0;

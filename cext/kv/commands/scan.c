@@ -108,7 +108,6 @@ static int scan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 static int keys(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     scan_options o = {.all = args[1].n == 1 && args[1].p[0] == '*', .pattern = args[1]};
     entry_array f = {0};
     uint64_t at = 0, now_ms = clock_of(k, call);
@@ -123,7 +122,6 @@ static int keys(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 static int randomkey(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)args, (void)argc;
     const scan_options any = {.all = true};
     entry_array f = {0};
     uint64_t at = fc_hash_mix(call->seed), now_ms = clock_of(k, call), left = k->t->buckets + 1;

@@ -19,7 +19,6 @@ static int sadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 static int smove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     entry *from = ks_find_typed(k, args[1], KV_SET, call, out, ks_reply_zero);
     if (from == NULL)
         return 0;
@@ -69,7 +68,6 @@ static int spop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 static int sismember(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     const entry *e = ks_find_typed(k, args[1], KV_SET, call, out, ks_reply_zero);
     if (e)
         fc_resp_put_integer(out, dict_find(entry_value(e), args[2], NULL));
@@ -89,7 +87,6 @@ static int smismember(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
 
 static int smembers(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     const entry *e = ks_find_typed(k, args[1], KV_SET, call, out, reply_empty_set);
     if (e == NULL)
         return 0;

@@ -328,7 +328,6 @@ static KS_VARIANT(xrevrange, range, true);
 
 static int xlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     const entry *e = ks_find_typed(k, args[1], KV_STREAM, call, out, ks_reply_zero);
     if (e)
         fc_resp_put_integer(out, (int64_t)stream_count(entry_value(e)));

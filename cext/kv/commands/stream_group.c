@@ -161,7 +161,6 @@ static int set_id(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 
 static int destroy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     stream_group g;
     entry *e = ks_find_typed(k, args[2], KV_STREAM, call, out, reply_key_required);
     if (e == NULL)
@@ -180,7 +179,6 @@ static int destroy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 
 static int create_consumer(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     stream_group g;
     stream_consumer c;
     entry *e = find_group(k, args, call, &g, out);
@@ -199,7 +197,6 @@ static int create_consumer(fc_keyspace *k, const fc_slice *args, uint32_t argc, 
 
 static int delete_consumer(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     stream_group g;
     stream_consumer c = {0};
     entry *e = find_group(k, args, call, &g, out);

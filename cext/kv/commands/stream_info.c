@@ -138,7 +138,6 @@ static void put_progress(const stream *s, const stream_group *g, fc_resp_out *ou
 
 static int info_groups(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     fc_slice name;
     stream_group g;
     const entry *e = ks_find_typed(k, args[2], KV_STREAM, call, out, ks_reply_no_such_key);
@@ -158,7 +157,6 @@ static int info_groups(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
 
 static int info_consumers(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     fc_slice name;
     stream_group g;
     stream_consumer c;

@@ -143,7 +143,6 @@ static int set(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
 
 static int setnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     bool absent = ks_find(k, args[1], call) == NULL;
     if (absent)
         put(k, args[1], NULL, args[2], false, call);
@@ -154,7 +153,6 @@ static int setnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 static int set_with_ttl(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                         const char *name, time_unit unit)
 {
-    (void)argc;
     const options o = {.given = TIMES, .time = args[2], .unit = unit, .from_now = true};
     int64_t at_ms;
     if (!read_time(&o, name, call, &at_ms, out))
@@ -169,7 +167,6 @@ static KS_VARIANT(psetex, set_with_ttl, "psetex", MILLISECONDS);
 
 static int getset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     entry *e = ks_find_source(k, args[1], call);
     if (!ks_check_type(e, KV_STRING, out))
         return 0;
@@ -183,7 +180,6 @@ static int getset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 
 static int getdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     entry *e = read_string(k, args[1], call, out);
     if (e != NULL) {
         ks_reply_text(out, string_of(e));
@@ -215,7 +211,6 @@ static int getex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 
 static int delifeq(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_zero);
     if (e == NULL)
         return 0;

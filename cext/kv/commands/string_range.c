@@ -21,7 +21,6 @@ static bool fits(uint64_t n, fc_resp_out *out)
 
 static int append(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     entry *e = ks_find(k, args[1], call);
     if (!ks_check_type(e, KV_STRING, out))
         return 0;
@@ -39,7 +38,6 @@ static int append(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 
 static int setrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     int64_t offset;
     if (!ks_read_integer_or_reply(args[2], &offset, out))
         return 0;
@@ -66,7 +64,6 @@ static void reply_empty(fc_resp_out *out) { fc_resp_put_blob(out, "", 0); }
 
 static int getrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     int64_t from, to;
     if (!ks_read_integer_or_reply(args[2], &from, out) || !ks_read_integer_or_reply(args[3], &to, out))
         return 0;

@@ -142,7 +142,6 @@ static void reply_score(const zset *z, fc_slice name, fc_resp_out *out)
 
 static int zscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     const entry *e = ks_find_typed(k, args[1], KV_ZSET, call, out, fc_resp_put_null);
     if (e)
         reply_score(entry_value(e), args[2], out);

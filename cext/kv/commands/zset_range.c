@@ -181,7 +181,6 @@ int ks_cmd_zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
 
 static int count(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, kind by)
 {
-    (void)argc;
     range r = {.kind = by, .limit = -1};
     const entry *e =
         read_bounds(args + 2, &r, out) ? ks_find_typed(k, args[1], KV_ZSET, call, out, ks_reply_zero) : NULL;
@@ -199,7 +198,6 @@ KS_VARIANT(ks_cmd_zlexcount, count, NAMES);
 static int remove_range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                         kind by)
 {
-    (void)argc;
     range r = {.kind = by, .limit = -1};
     if (!read_bounds(args + 2, &r, out))
         return 0;

@@ -82,7 +82,6 @@ static uint64_t latest(fc_slice body)
 
 static bool delete(fc_slice body, fc_stamp stamp, fc_grow *delta)
 {
-    (void)body;
     return write_content((content){stamp.time, stamp.actor, DELETED, {0}}, delta);
 }
 

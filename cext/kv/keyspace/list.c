@@ -417,7 +417,6 @@ static void end_view(void *value)
 
 static void *read_list(const char *p, size_t n, const fc_hash_key *key)
 {
-    (void)key;
     const char *end = p + n;
     list *l = list_new();
     while (p < end) {
@@ -434,11 +433,7 @@ static void *read_list(const char *p, size_t n, const fc_hash_key *key)
     return NULL;
 }
 
-static const char *encoding_of_list(const void *value)
-{
-    (void)value;
-    return "quicklist";
-}
+static const char *encoding_of_list(const void *value) { return "quicklist"; }
 
 const collection_ops ks_list_ops = {
     .free = free_list,

@@ -327,11 +327,7 @@ const char *stream_read_counters(stream_counters *counters, const char *p, const
     return p + STREAM_COUNTERS_BYTES;
 }
 
-static const char *encoding_of_stream(const void *value)
-{
-    (void)value;
-    return "stream";
-}
+static const char *encoding_of_stream(const void *value) { return "stream"; }
 
 const collection_ops ks_stream_ops = {
     .free = free_stream,

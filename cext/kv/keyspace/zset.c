@@ -309,7 +309,6 @@ static void zset_track(void *value)
 /* Writes one member of a large sorted set to a snapshot: its 8-byte score and its length-prefixed name. */
 static bool write_ranked(const void *z, const member *m, fc_grow *out)
 {
-    (void)z;
     double score = ((const rank_node *)m)->score;
     return fc_grow_add(out, (char *)&score, sizeof score) && write_text(out, member_name(m));
 }

@@ -80,7 +80,6 @@ void leaderless_on_forward(leaderless *a, uint64_t from, fc_slice text)
 
 void leaderless_on_forward_reply(leaderless *a, uint64_t from, fc_slice text)
 {
-    (void)from;
     command *c = leaderless_find_command(a, leaderless_get_varint(&text));
     fc_slice reply = leaderless_get_bytes(&text);
     if (!c || c->phase != PHASE_FORWARDED || !fully_consumed(&text))

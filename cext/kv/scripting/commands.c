@@ -24,11 +24,7 @@ static bool is_not_kill(const fc_slice *args) { return !arg_is(args[1], "kill");
 
 /* Placeholder for fc_command.run of EVAL and its variants. It is never called, because effects.c runs each script and
  * replaces it with its write commands. */
-static int eval(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)k, (void)args, (void)argc, (void)call, (void)out;
-    abort();
-}
+static int eval(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out) { abort(); }
 
 /* Redis does not report that a script may write, because that depends on the script. */
 #define EVAL(words, command_flags, first, text, version)                                                    \

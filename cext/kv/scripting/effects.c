@@ -470,7 +470,6 @@ static void suspend_trial(scripts *x)
 
 static void continue_trial(fc_loop *loop, fc_task *task)
 {
-    (void)loop;
     scripts *x = FC_CONTAINER_OF(task, scripts, resume);
     shard *sh = x->s->scripting;
     if (!sh)

@@ -29,7 +29,6 @@ scripts *kvs_script_context(lua_State *L)
 /* LuaJIT has one hook for all coroutines. */
 static void on_hook(lua_State *L, lua_Debug *where)
 {
-    (void)where;
     scripts *x = kvs_script_context(L);
     if (x->on_fiber && !x->stop && kvs_fiber_stack_used(x->fiber) > C_STACK_MAX)
         x->stop = STACK_FULL;

@@ -291,7 +291,6 @@ static void remove_requests(shard *sh, batch *b, request_filter *removes, size_t
 
 static bool is_abandoned(shard *sh, const batch *b, const item *request)
 {
-    (void)sh, (void)b;
     const client *c = request->client;
     return !c->call && (c->conn.dead || c->conn.peer_closed);
 }

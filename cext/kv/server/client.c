@@ -33,11 +33,7 @@
 
 static void on_read(fc_conn *conn);
 static void on_drain(fc_conn *conn) { kvs_client_release(FC_CONTAINER_OF(conn, client, conn), HELD_OUTPUT); }
-static void on_broken(fc_conn *conn, int error)
-{
-    (void)error;
-    kvs_client_close(FC_CONTAINER_OF(conn, client, conn));
-}
+static void on_broken(fc_conn *conn, int error) { kvs_client_close(FC_CONTAINER_OF(conn, client, conn)); }
 
 static void on_sent(fc_conn *conn)
 {
@@ -526,7 +522,6 @@ static void close_gracefully(client *c)
 /* Flushes output and executes buffered requests. Runs when a paused client may continue or has new output. */
 static void on_resume(fc_loop *loop, fc_task *task)
 {
-    (void)loop;
     client *c = FC_CONTAINER_OF(task, client, resume);
     if (c->conn.dead) {
         free_if_unused(c);

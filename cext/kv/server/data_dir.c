@@ -100,11 +100,7 @@ int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_k
 
 /* --- leaderless keys ---------------------------------------------------------------------------------------------- */
 
-static int is_data_file(void *ctx, const char *name)
-{
-    (void)ctx;
-    return strcmp(name, FC_STORE_LOCK) != 0;
-}
+static int is_data_file(void *ctx, const char *name) { return strcmp(name, FC_STORE_LOCK) != 0; }
 
 int kvs_data_dir_check_leaderless(fc_disk *disk, fc_kv_diagnostic *diagnostic)
 {

@@ -55,7 +55,6 @@ static void format_flags(uint32_t bits, char *text)
 
 const char *kvs_notifications_check(const server *s, fc_slice text, char value[PARAMETER_TEXT_MAX])
 {
-    (void)s;
     uint32_t bits;
     if (!parse_flags(text, &bits))
         return "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";

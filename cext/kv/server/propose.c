@@ -226,7 +226,6 @@ void kvs_shard_start_scripts(shard *sh)
 
 void kvs_shard_on_propose(fc_loop *loop, fc_task *task)
 {
-    (void)loop;
     shard *sh = FC_CONTAINER_OF(task, shard, propose);
     kvs_reads_submit(sh);
     kvs_reads_run(sh, 0); /* A script may have delayed them. */

@@ -101,11 +101,7 @@ void kvs_reclaim_step(server *s)
         kvs_reclaim_soon(s);
 }
 
-static void on_timer(fc_timer *timer, void *loop)
-{
-    (void)loop;
-    kvs_reclaim_step(FC_CONTAINER_OF(timer, server, reclaimer.timer));
-}
+static void on_timer(fc_timer *timer, void *loop) { kvs_reclaim_step(FC_CONTAINER_OF(timer, server, reclaimer.timer)); }
 
 void kvs_reclaim_soon(server *s)
 {

@@ -25,7 +25,6 @@ const char *kvs_note_log_error(server *s, int error)
 /* The commands of scripts are checked when they run. */
 static bool adds_data(shard *sh, const batch *b, const item *request)
 {
-    (void)sh, (void)b;
     for (const item *it = request; it <= request + request->count; it++)
         if (it->logged && it->command && !it->script && (!it->command->run || (it->command->flags & FC_COMMAND_GROWS)))
             return true;

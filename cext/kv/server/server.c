@@ -280,7 +280,6 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
 
 static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
 {
-    (void)events;
     fc_listener *l = FC_CONTAINER_OF(io, fc_listener, io);
     server *s = l->owner;
     fc_securer *securer = (fc_securer *)l->settings; /* NULL for connections without TLS. */

@@ -105,11 +105,7 @@ shard *kvs_shard_get_or_create(server *s, uint32_t number)
     return sh;
 }
 
-static void on_free(fc_loop *loop, fc_task *task)
-{
-    (void)loop;
-    free(FC_CONTAINER_OF(task, shard, propose));
-}
+static void on_free(fc_loop *loop, fc_task *task) { free(FC_CONTAINER_OF(task, shard, propose)); }
 
 void kvs_shard_free(shard *sh)
 {

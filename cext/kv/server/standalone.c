@@ -34,11 +34,7 @@ static void after_request(server *s, const fc_command *command)
         kvs_shard_evict(sh, false);
 }
 
-static const char *rejection(server *s, const batch *b, const item *it, const char *reason)
-{
-    (void)s, (void)b, (void)it;
-    return reason;
-}
+static const char *rejection(server *s, const batch *b, const item *it, const char *reason) { return reason; }
 
 const topology kvs_standalone = {.run_keyed = run_keyed,
                                  .run_server_command = kvs_run_server_command,

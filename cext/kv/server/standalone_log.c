@@ -58,7 +58,6 @@ static void poll_commits(wal_log *l)
 
 static void on_event(fc_loop *loop, fc_io *io, uint32_t events)
 {
-    (void)loop, (void)events;
     wal_log *l = FC_CONTAINER_OF(io, wal_log, io);
     uint64_t count;
     if (read(io->fd, &count, sizeof count) == sizeof count)
@@ -67,7 +66,6 @@ static void on_event(fc_loop *loop, fc_io *io, uint32_t events)
 
 static void on_later(fc_loop *loop, fc_task *task)
 {
-    (void)loop;
     wal_log *l = FC_CONTAINER_OF(task, wal_log, later);
     if (l->io.fn)
         poll_commits(l);

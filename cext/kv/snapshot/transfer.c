@@ -35,7 +35,6 @@ void *kvs_snapshot_send_open(void *owner, fc_raft_snapshot_meta *meta)
 
 int64_t kvs_snapshot_send_read(void *owner, void *file, uint64_t offset, char *p, size_t n)
 {
-    (void)owner;
     int64_t left = fc_file_size(file) - (int64_t)offset;
     if (left <= 0)
         return left < 0 ? -EINVAL : 0;
@@ -44,11 +43,7 @@ int64_t kvs_snapshot_send_read(void *owner, void *file, uint64_t offset, char *p
     return error ? error : (int64_t)n;
 }
 
-void kvs_snapshot_send_close(void *owner, void *file)
-{
-    (void)owner;
-    fc_file_close(file);
-}
+void kvs_snapshot_send_close(void *owner, void *file) { fc_file_close(file); }
 
 /* --- receiving ---------------------------------------------------------------------------------------------------- */
 
@@ -77,7 +72,6 @@ bool kvs_snapshot_is_installing(const shard *sh) { return sh->replica.receiver &
 
 int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *meta)
 {
-    (void)meta;
     shard *sh = owner;
     fc_disk *disk = sh->s->disk;
     char name[SNAPSHOT_NAME_MAX];
@@ -121,7 +115,6 @@ static void *load(void *arg)
 
 static void on_loaded(fc_loop *loop, fc_job *job)
 {
-    (void)loop;
     snapshot_receiver *t = FC_CONTAINER_OF(job, snapshot_receiver, job);
     if (t->cancelled) {
         free_receiver(t);

@@ -112,8 +112,6 @@ void fc_mask(char *dst, const char *src, size_t n, uint32_t key, fc_mask_level l
         mask_sse2(dst, src, n, key);
         return;
     }
-#else
-    (void)level;
 #endif
     mask_scalar(dst, src, n, key);
 }

@@ -43,7 +43,6 @@ static const context_type call_type = {.end = end_call};
 
 static void end_check(fc_exchange *ex, exchange_context *context)
 {
-    (void)ex;
     service_check *check = (service_check *)context;
     if (check->subrequest) {
         ((service_call *)exchange_context_of(check->subrequest, &call_type))->client = NULL;
@@ -225,7 +224,6 @@ static bool is_kept(const service_check *check, const upstream_response *receive
 
 static int collect_body(fc_exchange *subrequest, body_filter *self, fc_buf *buf, const char *p, size_t n)
 {
-    (void)subrequest, (void)buf;
     fc_grow *body = &check_of(FC_CONTAINER_OF(self, service_call, filter)->client)->body;
     if (!fc_grow_add(body, p, n)) {
         fc_grow_reset(body, 0);
@@ -234,11 +232,7 @@ static int collect_body(fc_exchange *subrequest, body_filter *self, fc_buf *buf,
     return 0;
 }
 
-static int end_body(fc_exchange *subrequest, body_filter *self)
-{
-    (void)subrequest, (void)self;
-    return 0;
-}
+static int end_body(fc_exchange *subrequest, body_filter *self) { return 0; }
 
 static const body_filter_ops collect_ops = {.write = collect_body, .end = end_body};
 

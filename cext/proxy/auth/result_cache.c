@@ -212,7 +212,6 @@ bool fc_auth_complete(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES],
 static void notify_waiters(fc_loop *loop, fc_job *job)
 {
     static const fc_auth_result no_memory = {.reason = FC_AUTH_UNAVAILABLE};
-    (void)loop;
     fc_auth *auth = FC_CONTAINER_OF(job, fc_auth, job);
     auth->posted = false;
     fc_auth_pending *pending = auth->completed;

@@ -362,7 +362,6 @@ static bool lookup(fc_exchange *ex)
 
 static void on_timer(fc_timer *timer, void *ctx)
 {
-    (void)ctx;
     fc_exchange *ex = FC_CONTAINER_OF(timer, cached_context, timer)->exchange;
     if (ex->state == EX_LOCAL) {
         cached_drain(ex);

@@ -22,7 +22,6 @@ static void run_job(fc_pool_job *job)
 
 static void on_completions(fc_loop *loop, fc_io *event, uint32_t events)
 {
-    (void)events;
     struct proxy_file_io *io = FC_CONTAINER_OF(event, struct proxy_file_io, event);
     eventfd_t signals;
     eventfd_read(event->fd, &signals);

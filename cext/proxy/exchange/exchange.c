@@ -132,7 +132,6 @@ void exchange_fail_no_buffers(fc_exchange *ex)
 
 static void on_total(fc_timer *timer, void *ctx)
 {
-    (void)ctx;
     fc_exchange *ex = FC_CONTAINER_OF(timer, fc_exchange, total);
     if (ex->state == EX_SUSPENDED && ex->owner->type->timeout)
         ex->owner->type->timeout(ex);

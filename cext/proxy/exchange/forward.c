@@ -40,7 +40,6 @@ void exchange_flush_request(fc_exchange *ex)
 
 static void on_flush(fc_loop *loop, fc_task *task)
 {
-    (void)loop;
     fc_exchange *ex = FC_CONTAINER_OF(task, fc_exchange, upstream.flush);
     fc_buf *held = ex->upstream.req_mem;
     if (!ex->finished && ex->upstream.lease.conn && ex->state != EX_LEASE)

@@ -479,7 +479,6 @@ static void on_timeout(fc_lease *lease)
  * closes. Later reads report an ordinary EOF, so set `write_failed` to remember that the connection broke. */
 static void on_broken(fc_lease *lease, int err)
 {
-    (void)err;
     fc_exchange *ex = exchange_of_lease(lease);
     fc_conn *c = exchange_upstream(ex);
     ex->upstream.write_failed = true;

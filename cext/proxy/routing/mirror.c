@@ -76,7 +76,6 @@ static void end_body(fc_exchange *ex)
 
 static void end_source(fc_exchange *ex, exchange_context *context)
 {
-    (void)ex;
     fc_exchange *copy = ((mirror_source *)context)->copy;
     if (copy)
         exchange_cancel_subrequest(copy);

@@ -27,7 +27,6 @@ static void on_done(proxy_file_op *op)
 
 static void on_yield(fc_timer *timer, void *loop)
 {
-    (void)loop;
     static_drain(FC_CONTAINER_OF(timer, static_transfer, yield)->op.owner);
 }
 

@@ -42,7 +42,6 @@ static int encode(fc_exchange *ex, body_filter *self, const char *p, size_t n, f
 
 static int write_body(fc_exchange *ex, body_filter *self, fc_buf *buf, const char *p, size_t n)
 {
-    (void)buf;
     return encode(ex, self, p, n, FC_ENCODE_MORE);
 }
 

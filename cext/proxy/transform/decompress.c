@@ -158,7 +158,6 @@ static void resume_body(fc_exchange *ex)
 
 static void on_request_resume(fc_timer *timer, void *ctx)
 {
-    (void)ctx;
     resume_body(FC_CONTAINER_OF(timer, struct decompressor, resume_timer)->ex);
 }
 

@@ -231,7 +231,6 @@ static void on_request_hook_done(fc_hook_call *call)
 
 static void collect_request_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
 {
-    (void)buf;
     int rc = collect(ex, context_of(ex)->call, p, n);
     if (rc == -ENOMEM)
         exchange_fail_no_buffers(ex);
@@ -319,7 +318,6 @@ static void on_response_hook_done(fc_hook_call *call)
 
 static int collect_response_body(fc_exchange *ex, body_filter *self, fc_buf *buf, const char *p, size_t n)
 {
-    (void)buf;
     hook_context *c = FC_CONTAINER_OF(self, hook_context, filter);
     fc_grow *body = &c->call->body;
     if (n > body->max - body->len && ex->route->hooks->response_bodies == FC_HOOK_POSSIBLE_JSON) {

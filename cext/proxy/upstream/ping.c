@@ -62,7 +62,6 @@ static void on_read(fc_conn *conn)
 
 static void on_broken(fc_conn *conn, int err)
 {
-    (void)err;
     char byte; /* Try to read one byte, because a response may have arrived before the connection was reset. */
     finish(conn, ping_of(conn)->connected && fc_conn_recv(conn, &byte, 1) > 0);
 }

@@ -63,7 +63,6 @@ static void process_scheduled(host *h)
 
 static void on_process(fc_loop *loop, fc_task *task)
 {
-    (void)loop;
     host *h = FC_CONTAINER_OF(task, host, process_task);
     if (!h->stopped)
         process_scheduled(h);
@@ -71,7 +70,6 @@ static void on_process(fc_loop *loop, fc_task *task)
 
 static void on_tick(fc_timer *timer, void *ctx)
 {
-    (void)ctx;
     host *h = FC_CONTAINER_OF(timer, host, tick);
     uint64_t now = now_of(h);
     raft_busy_tick(h);
@@ -94,7 +92,6 @@ static void on_tick(fc_timer *timer, void *ctx)
 
 static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
 {
-    (void)events;
     fc_listener *l = FC_CONTAINER_OF(io, fc_listener, io);
     host *h = l->owner;
     for (int i = 0; i < ACCEPT_BATCH; i++) {

@@ -267,7 +267,6 @@ static void watch(host *h)
 
 static void on_event(fc_loop *loop, fc_io *io, uint32_t events)
 {
-    (void)loop, (void)events;
     host *h = FC_CONTAINER_OF(io, host, journal.io);
     uint64_t count;
     if (read(io->fd, &count, sizeof count) != sizeof count)
@@ -278,7 +277,6 @@ static void on_event(fc_loop *loop, fc_io *io, uint32_t events)
 
 static void on_poll(fc_loop *loop, fc_task *task)
 {
-    (void)loop;
     host *h = FC_CONTAINER_OF(task, host, journal.poll_task);
     if (h->stopped)
         return;

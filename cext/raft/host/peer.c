@@ -42,7 +42,6 @@ static void schedule_reconnect(peer *p)
 
 static void on_retry(fc_timer *timer, void *ctx)
 {
-    (void)ctx;
     peer *p = FC_CONTAINER_OF(timer, peer, retry);
     int error = p->link ? 0 : raft_link_connect(p);
     if (error < 0) {

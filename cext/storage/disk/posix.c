@@ -363,11 +363,7 @@ static int sync_parent(int dir)
     return error;
 }
 
-static int stop_at_first_name(void *ctx, const char *name)
-{
-    (void)ctx, (void)name;
-    return 1;
-}
+static int stop_at_first_name(void *ctx, const char *name) { return 1; }
 
 int fc_disk_open(const char *path, bool create, fc_disk **out)
 {

@@ -85,12 +85,7 @@ static const fc_disk_ops subdir_ops = {
     .close = subdir_close,
 };
 
-static int stop_listing(void *ctx, const char *name)
-{
-    (void)ctx;
-    (void)name;
-    return 1;
-}
+static int stop_listing(void *ctx, const char *name) { return 1; }
 
 int fc_disk_open_subdir(fc_disk *disk, const char *directory, fc_disk **out)
 {

@@ -328,7 +328,6 @@ int store_replay_log(fc_store *s, fc_damage *damage)
 
 static int is_data_file(void *ctx, const char *name)
 {
-    (void)ctx;
     uint64_t number;
     size_t n = strlen(name);
     return store_parse_table_name(name, &number) || (n > 4 && strcmp(name + n - 4, ".wal") == 0) ||

@@ -36,7 +36,6 @@ static int read_slot(fc_file *file, unsigned slot, wal_state *out)
 
 static int is_reserve(void *ctx, const char *name)
 {
-    (void)ctx;
     return strcmp(name, WAL_SPARE) == 0 || strcmp(name, WAL_BALLAST) == 0;
 }
 

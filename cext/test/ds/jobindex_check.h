@@ -4,7 +4,6 @@
 #include "ds/jobindex/internal.h"
 #include "skiplist_check.h"
 
-
 /* Verify a queue's priority bands against its jobs, and add the job count to `*walked`. */
 static const char *check_queue(const fc_jobindex *ix, const job_queue *q, uint64_t *walked)
 {

@@ -1,7 +1,7 @@
 #include <stdlib.h>
 
-#include "jobindex_check.h"
 #include "fc/ds/jobindex.h"
+#include "jobindex_check.h"
 #include "jobindex_model.h"
 #include "test/support/check.h"
 

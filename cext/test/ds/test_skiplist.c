@@ -2,8 +2,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "skiplist_check.h"
 #include "fc/ds/skiplist.h"
+#include "skiplist_check.h"
 #include "test/support/check.h"
 
 static uint64_t seed = 88172645463325252ull;

@@ -4,8 +4,8 @@
 #include <string.h>
 #include <sys/mman.h>
 
-#include "skiplist_check.h"
 #include "fc/ds/skiplist.h"
+#include "skiplist_check.h"
 #include "test/support/check.h"
 #include "test/support/single_step.h"
 

@@ -13,7 +13,6 @@ static peer *peer_of(fc_client *c) { return FC_CONTAINER_OF(c, peer, client); }
 
 static void count_message(peer *p, const char *text, size_t n)
 {
-    (void)p, (void)text;
     texts++;
     text_bytes += n;
 }
@@ -23,7 +22,6 @@ static void drop(peer *p, const char *text, size_t n) { (void)p, (void)text, (vo
 /* "pause" pauses the client. "big" sends 40 large replies, which the client reads as they arrive. */
 static void on_message(fc_client *c, int opcode, const char *p, size_t n)
 {
-    (void)opcode;
     messages++;
     if (n == 5 && memcmp(p, "pause", 5) == 0)
         fc_client_pause(c);

@@ -69,11 +69,7 @@ static bool encode(void *arg, fc_slice message, fc_slice previous, bool is_share
     return fc_grow_add(out, head, (size_t)n) && fc_grow_add(out, message.p, message.n);
 }
 
-static bool accepts(void *owner, void *filter, uint64_t position, fc_slice message)
-{
-    (void)owner, (void)filter, (void)position;
-    return number_of(message) % 3;
-}
+static bool accepts(void *owner, void *filter, uint64_t position, fc_slice message) { return number_of(message) % 3; }
 
 /* Advance the expected number past the publications that came from the history or that the filter rejects. */
 static void skip_unsent(model_client *g, uint32_t topic, uint32_t end)
@@ -216,7 +212,6 @@ static void on_overrun(fc_client *c)
 
 static void on_gap(void *owner, uint32_t slot)
 {
-    (void)owner;
     for (uint32_t t = 0; t < TOPICS; t++) {
         fc_channels_position where;
         CHECK(fc_channels_lookup(&x.outside, channel_of(t), 1, &where) == 0);

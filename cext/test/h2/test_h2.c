@@ -41,7 +41,6 @@ static void on_request(fc_http_req *req)
 
 static void on_refuse(fc_http_req *req, int status, const char *reason)
 {
-    (void)status, (void)reason;
     CHECK(!"refused");
     fc_http_end(req, false);
 }
@@ -79,11 +78,7 @@ static void on_body_end(fc_http_req *req, const char *base, const fc_http1_head 
 
 static void on_drain(fc_http_req *req) { fc_http_resume(req); }
 
-static void on_failed(fc_http_req *req, fc_http_failure why)
-{
-    (void)req, (void)why;
-    failed_requests++;
-}
+static void on_failed(fc_http_req *req, fc_http_failure why) { failed_requests++; }
 
 static const fc_http_ops http_ops = {on_request, on_refuse, on_body, on_body_end, on_drain, on_failed, NULL};
 
@@ -244,7 +239,6 @@ static void on_call_sent(fc_conn *conn) { produce(call_of(conn)); }
 
 static void on_call_broken(fc_conn *conn, int err)
 {
-    (void)err;
     call_of(conn)->broken = true;
     finish(call_of(conn));
 }
@@ -272,28 +266,15 @@ static void close_session(void)
 
 static void on_session_read(fc_conn *conn)
 {
-    (void)conn;
     if (fc_h2_read(session) < 0)
         close_session();
 }
 
-static void on_session_writable(fc_conn *conn)
-{
-    (void)conn;
-    fc_h2_write(session);
-}
+static void on_session_writable(fc_conn *conn) { fc_h2_write(session); }
 
-static void on_session_broken(fc_conn *conn, int err)
-{
-    (void)conn, (void)err;
-    close_session();
-}
+static void on_session_broken(fc_conn *conn, int err) { close_session(); }
 
-static void on_session_closed(fc_conn *conn)
-{
-    (void)conn;
-    session_closed = true;
-}
+static void on_session_closed(fc_conn *conn) { session_closed = true; }
 
 static const fc_conn_ops session_ops = {
     .read = on_session_read,
@@ -316,7 +297,6 @@ static void h2_flush(fc_h2 *h2)
 
 static void h2_failed(fc_h2 *h2, const char *why)
 {
-    (void)h2, (void)why;
     failed = true;
     close_session();
 }

@@ -92,7 +92,6 @@ static void on_refuse(fc_http_req *req, int status, const char *reason)
 
 static void on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
 {
-    (void)buf;
     for (size_t i = 0; i < n; i++)
         body_sum = body_sum * 31 + (unsigned char)p[i];
     body_bytes += n;
@@ -107,7 +106,6 @@ static void on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
 
 static void on_body_end(fc_http_req *req, const char *base, const fc_http1_head *trailers)
 {
-    (void)base;
     if (trailers)
         trailer_fields += trailers->fields_len;
     if (path_is(req, "/wait") || path_is(req, "/flood"))
@@ -148,11 +146,7 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
         respond(req, 408, "", 0, false);
 }
 
-static void on_drained(fc_http_server *s)
-{
-    (void)s;
-    drained++;
-}
+static void on_drained(fc_http_server *s) { drained++; }
 
 static const fc_http_ops ops = {on_request, on_refuse, on_body, on_body_end, on_drain, on_failed, NULL};
 

@@ -27,7 +27,6 @@ static void on_count(void *ctx, fc_slice reply)
 
 static void on_any_reply(void *ctx, fc_slice reply)
 {
-    (void)ctx;
     CHECK(reply.n > 2);
     waiting--;
 }

@@ -289,7 +289,6 @@ static uint64_t task_started_ns;
 
 static void slow_task(fc_loop *loop, fc_task *task)
 {
-    (void)task;
     task_started_ns = loop->now_ns;
     usleep(5000);
 }

@@ -168,7 +168,6 @@ static unsigned jobs_done;
 
 static void on_done(fc_loop *loop, fc_job *job)
 {
-    (void)loop;
     jobs_sum += FC_CONTAINER_OF(job, work, job)->value;
     jobs_done++;
 }

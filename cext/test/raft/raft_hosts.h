@@ -110,11 +110,7 @@ static void on_leader_changed(void *self, uint64_t leader)
     o->proposed = 0;
 }
 
-static void on_failed(void *self, int error)
-{
-    (void)error;
-    ((owner *)self)->failed++;
-}
+static void on_failed(void *self, int error) { ((owner *)self)->failed++; }
 
 static void *snapshot_open(void *self, fc_raft_snapshot_meta *snapshot)
 {
@@ -130,18 +126,13 @@ static void *snapshot_open(void *self, fc_raft_snapshot_meta *snapshot)
 
 static int64_t snapshot_read(void *self, void *reader, uint64_t offset, char *p, size_t n)
 {
-    (void)self;
     size_t left = sizeof(applied_state) - offset;
     n = n < left ? n : left;
     memcpy(p, (char *)reader + offset, n);
     return (int64_t)n;
 }
 
-static void snapshot_close(void *self, void *reader)
-{
-    (void)self;
-    free(reader);
-}
+static void snapshot_close(void *self, void *reader) { free(reader); }
 
 static int receive_begin(void *self, const fc_raft_snapshot_meta *snapshot)
 {

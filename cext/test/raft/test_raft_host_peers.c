@@ -372,7 +372,6 @@ static char received[64];
 
 static void on_message(void *owner, uint64_t from, fc_slice text)
 {
-    (void)owner;
     senders = senders * 10 + from;
     strncat(received, text.p, text.n);
 }

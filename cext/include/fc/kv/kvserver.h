@@ -99,8 +99,8 @@ typedef struct fc_kv_settings {
     uint64_t output_bytes;  /* Maximum output buffer per client. A client that exceeds it is disconnected. */
     /* Memory limit for keys and values, above which keys are evicted or writes are rejected. 0: no limit. */
     uint64_t memory_bytes;
-    uint64_t cgroup_bytes; /* The memory limit of the process's cgroup. 0: no limit. */
-    uint32_t cpus;         /* The number of CPUs that the process may use. 0: all. */
+    uint64_t cgroup_bytes;        /* The memory limit of the process's cgroup. 0: no limit. */
+    uint32_t cpus;                /* The number of CPUs that the process may use. 0: all. */
     fc_eviction_options eviction; /* The server chooses reports_reads and exempt_prefix. */
     uint32_t auth_ms;             /* Time within which a client must authenticate. 0: no limit. */
     uint32_t idle_ms;             /* Clients that are idle for this long are disconnected. 0: never. */

@@ -11,7 +11,6 @@
 
 static int reply_ok(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)k, (void)args, (void)argc, (void)call;
     PUT_OK(out);
     return 0;
 }

@@ -181,7 +181,6 @@ static void queue_retries(client *const *clients, size_t count)
 
 static int keep_blocking(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)k, (void)args, (void)argc, (void)call, (void)out;
     return 1;
 }
 
@@ -196,7 +195,6 @@ static const fc_command confirm_idle_group = {.name = "xreadgroup",
  * deposed without noticing, the new leader may have data, and a timeout reply would be wrong. */
 static void on_timeout(fc_timer *timer, void *ctx)
 {
-    (void)ctx;
     client *c = FC_CONTAINER_OF(timer, blocked_state, timer)->client;
     if (c->s->host)
         queue_retry_as(c, c->blocked->group.p ? &confirm_idle_group : c->blocked->command);

@@ -345,7 +345,6 @@ static void put_keys_in_slot(server *s, fc_slice slot, fc_slice limit)
 /* The subcommands that are declared but not implemented are those that change the topology of a Redis Cluster. */
 static void cluster(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)argc;
     server *s = c->s;
     if (arg_is(args[1], "info"))
         put_info(s);
@@ -382,17 +381,12 @@ static void cluster(client *c, const fc_slice *args, uint32_t argc)
 /* Implements READONLY and READWRITE. */
 static void set_readonly(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)argc;
     c->readonly = arg_is(args[0], "readonly");
     PUT_OK(&c->s->out);
 }
 
 /* ASKING does nothing, because a slot is never partly migrated. */
-static void asking(client *c, const fc_slice *args, uint32_t argc)
-{
-    (void)args, (void)argc;
-    PUT_OK(&c->s->out);
-}
+static void asking(client *c, const fc_slice *args, uint32_t argc) { PUT_OK(&c->s->out); }
 
 static const fc_command cluster_subcommands[] = {
     {SUBCOMMAND("cluster|addslots", -3, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},

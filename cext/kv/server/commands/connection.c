@@ -110,22 +110,16 @@ static void ping(client *c, const fc_slice *args, uint32_t argc)
     }
 }
 
-static void echo(client *c, const fc_slice *args, uint32_t argc)
-{
-    (void)argc;
-    fc_resp_put_blob(&c->s->out, args[1].p, args[1].n);
-}
+static void echo(client *c, const fc_slice *args, uint32_t argc) { fc_resp_put_blob(&c->s->out, args[1].p, args[1].n); }
 
 static void quit(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)args, (void)argc;
     PUT_OK(&c->s->out);
     kvs_client_close_after_reply(c);
 }
 
 static void reset(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)args, (void)argc;
     kvs_client_clear_state(c);
     c->protocol = c->s->out.protocol = 2;
     c->db = 0;

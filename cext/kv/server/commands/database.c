@@ -23,7 +23,6 @@ void kvs_select_database(const server *s, fc_slice number, uint8_t *db, fc_resp_
 
 static void select_database(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)argc;
     kvs_select_database(c->s, args[1], &c->db, &c->s->out);
 }
 

@@ -228,7 +228,6 @@ static void append_replication(server *s, info_buffer *t)
 
 static void append_cpu(server *s, info_buffer *t)
 {
-    (void)s;
     struct rusage used;
     getrusage(RUSAGE_SELF, &used);
     kvs_info_append(t, "used_cpu_sys:%ld.%06ld\r\nused_cpu_user:%ld.%06ld\r\n", (long)used.ru_stime.tv_sec,
@@ -292,7 +291,6 @@ static void info(client *c, const fc_slice *args, uint32_t argc)
 
 static void put_time(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)args, (void)argc;
     char digits[24];
     uint64_t now_us = kvs_clock_us(c->s);
     fc_resp_put_aggregate(&c->s->out, FC_RESP_ARRAY, 2);
@@ -338,7 +336,6 @@ static void put_replicas(server *s, const roles *r)
 
 static void role(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)args, (void)argc;
     server *s = c->s;
     fc_resp_out *out = &s->out;
     roles r = roles_of(s);

@@ -78,7 +78,6 @@ static const char *diagnose(server *s)
 static void memory(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
-    (void)argc;
     if (arg_is(args[1], "stats")) {
         put_stats(c->s);
     } else if (arg_is(args[1], "purge")) {
@@ -92,11 +91,7 @@ static void memory(client *c, const fc_slice *args, uint32_t argc)
     }
 }
 
-static void reject_subcommand(client *c, const fc_slice *args, uint32_t argc)
-{
-    (void)argc;
-    kvs_reply_subcommand_error(c, args);
-}
+static void reject_subcommand(client *c, const fc_slice *args, uint32_t argc) { kvs_reply_subcommand_error(c, args); }
 
 static const fc_command memory_subcommands[] = {
     {SUBCOMMAND("memory|doctor", 2, "", 0, 0), .tips = VARIES REQUEST("all_shards") RESPONSE("special")},

@@ -77,7 +77,6 @@ void kvs_monitor_end(client *c) { kvs_registry_remove_all(c, MONITORS); }
 
 static void monitor(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)args, (void)argc;
     int added = kvs_registry_add(c, MONITORS, ALL_COMMANDS);
     if (added < 0)
         PUT_ERROR(&c->s->out, "OOM not enough memory to start monitoring");

@@ -100,11 +100,7 @@ void kvs_once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call 
 
 /* Placeholder for fc_command.run, which must not be NULL for a write. It is never called: kvs_run_command executes ONCE
  * with kvs_once_run. */
-static int once(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
-{
-    (void)k, (void)args, (void)argc, (void)call, (void)out;
-    abort();
-}
+static int once(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out) { abort(); }
 
 const fc_command kvs_once_command = {.name = "once",
                                      .arity = -5,

@@ -183,7 +183,6 @@ uint32_t kvs_pubsub_count_receivers(server *s, bool sharded, fc_slice channel)
 /* In a sharded cluster, as in Redis Cluster, the reply counts only this node's subscribers. */
 static void publish(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)argc;
     bool sharded = arg_is(args[0], "spublish");
     uint32_t receivers = kvs_pubsub_publish(c->s, sharded, args[1], args[2]);
     /* As in Redis 7.0, a publisher receives its own message before the reply. */

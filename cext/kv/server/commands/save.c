@@ -12,7 +12,6 @@
 
 static void last_save(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)args, (void)argc;
     fc_resp_put_integer(&c->s->out, (int64_t)(c->s->stats.last_snapshot_ms / 1000));
 }
 
@@ -37,7 +36,6 @@ static void background_save(client *c, const fc_slice *args, uint32_t argc)
 static bool save_must_wait(client *c, const fc_slice *args)
 {
     server *s = c->s;
-    (void)args;
     FOR_SHARDS (s, sh)
         sh->snapshot_requested |= !c->saving;
     if (!c->saving) {
@@ -55,7 +53,6 @@ static bool save_must_wait(client *c, const fc_slice *args)
 
 static void save(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)args, (void)argc;
     if (c->s->stats.snapshot_error)
         PUT_ERROR(&c->s->out, SNAPSHOT_FAILED);
     else

@@ -60,7 +60,6 @@ void kvs_sentinel_tick(server *s)
 /* Holds the request during an election, because most clients fail at once if no Sentinel names a working master. */
 static bool is_electing(client *c, const fc_slice *args)
 {
-    (void)args;
     server *s = c->s;
     uint64_t since_ms = s->cluster.master.port ? s->cluster.master.seen_ms : s->started_ms;
     return s->settings.replicated && !replica_set_of(s).leader &&
@@ -127,17 +126,9 @@ static bool is_replica(const request *r, const node_view *n)
     return n->port && n->replica_count && n->id != r->master.id;
 }
 
-static bool is_other_sentinel(const request *r, const node_view *n)
-{
-    (void)r;
-    return n->port && !n->is_self;
-}
+static bool is_other_sentinel(const request *r, const node_view *n) { return n->port && !n->is_self; }
 
-static bool is_usable_voter(const request *r, const node_view *n)
-{
-    (void)r;
-    return n->up && n->replica_count;
-}
+static bool is_usable_voter(const request *r, const node_view *n) { return n->up && n->replica_count; }
 
 static uint32_t count_nodes(const request *r, bool (*matches)(const request *, const node_view *))
 {

@@ -65,7 +65,6 @@ void kvs_transaction_end(client *c)
 
 static void multi(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)args, (void)argc;
     fc_resp_out *out = &c->s->out;
     if (c->multi.commands) {
         PUT_ERROR(out, "ERR MULTI calls can not be nested");
@@ -114,7 +113,6 @@ bool kvs_transaction_queue(client *c, const fc_command *command, const fc_slice 
 
 static void discard(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)args, (void)argc;
     if (!c->multi.commands) {
         PUT_ERROR(&c->s->out, "ERR DISCARD without MULTI");
         return;
@@ -228,7 +226,6 @@ static bool would_overtake(client *c, const batch *b)
 /* EXEC also waits if too many writes are pending, or if CLIENT PAUSE delays any of its commands. */
 static bool exec_must_wait(client *c, const fc_slice *args)
 {
-    (void)args;
     const batch *b = c->multi.commands;
     if (b && (would_overtake(c, b) || (b->entry.len && c->s->batches.waiting_bytes > c->s->batches.waiting_bytes_max)))
         return true;
@@ -240,7 +237,6 @@ static bool exec_must_wait(client *c, const fc_slice *args)
 
 static void put_denial(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)argc;
     fc_resp_put_error(&c->s->out, args[0].p, args[0].n);
 }
 
@@ -298,7 +294,6 @@ static bool is_over_memory_limit(server *s, const batch *commands)
 
 static void exec(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)args, (void)argc;
     server *s = c->s;
     if (!c->multi.commands) {
         PUT_ERROR(&s->out, "ERR EXEC without MULTI");
@@ -383,7 +378,6 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
 
 static void unwatch(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)args, (void)argc;
     unwatch_all(c);
     PUT_OK(&c->s->out);
 }

@@ -11,7 +11,6 @@
 
 static void refuse(client *c, const fc_slice *args, uint32_t argc)
 {
-    (void)argc;
     const fc_command *command = kvs_command_find(args[0]);
     kvs_reply_error(&c->s->out, "ERR %s", command->summary);
 }

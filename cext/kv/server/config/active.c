@@ -21,7 +21,6 @@ static int64_t get_clients(const server *s) { return s->settings.clients_max; }
 
 static const char *check_clients(const server *s, fc_slice text, char value[PARAMETER_TEXT_MAX])
 {
-    (void)s, (void)text;
     return atoll(value) > fc_fd_clients_max(false) ? "argument must fit the limit on open files (ulimit -Hn)" : NULL;
 }
 

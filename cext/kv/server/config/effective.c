@@ -261,11 +261,7 @@ void kvs_config_on_snapshot(server *s)
 }
 
 /* A failure needs no handling, because the steps are submitted again until the overrides have changed. */
-static void on_adopted(fc_kv_call *call, fc_slice reply)
-{
-    (void)reply;
-    call->on_reply = NULL;
-}
+static void on_adopted(fc_kv_call *call, fc_slice reply) { call->on_reply = NULL; }
 
 void kvs_config_tick(server *s)
 {

@@ -234,12 +234,7 @@ static uint64_t slice_ns(void)
     return attributes[3];
 }
 
-static void record_slice(void *ctx, fc_wal_pos pos, int error)
-{
-    (void)pos;
-    (void)error;
-    *(uint64_t *)ctx = slice_ns();
-}
+static void record_slice(void *ctx, fc_wal_pos pos, int error) { *(uint64_t *)ctx = slice_ns(); }
 
 static void test_log_thread_requests_short_scheduler_time_slice(void)
 {

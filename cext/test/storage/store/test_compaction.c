@@ -27,11 +27,7 @@ typedef struct tree {
 
 static uint64_t number;
 
-static uint64_t new_number(void *ctx)
-{
-    (void)ctx;
-    return ++number;
-}
+static uint64_t new_number(void *ctx) { return ++number; }
 
 static void name_of(char out[FC_DISK_NAME_MAX + 1], uint64_t n)
 {

@@ -48,7 +48,6 @@ static bool has_value(fc_store *s, uint32_t keyspace, const char *key, const cha
 
 static int count(void *ctx, const char *name)
 {
-    (void)name;
     ++*(unsigned *)ctx;
     return 0;
 }

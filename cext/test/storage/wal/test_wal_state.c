@@ -50,7 +50,6 @@ static fc_disk *write_log(int records, uint64_t kept, bool clean, fc_wal_report 
 
 static void keep_first_name(void *ctx, const char *name, uint64_t offset, const char *what)
 {
-    (void)offset, (void)what;
     if (!*(char *)ctx)
         strcpy(ctx, name);
 }
