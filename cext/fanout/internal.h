@@ -1,6 +1,5 @@
 /* Internal types of the fan-out, which delivers published messages to subscribed WebSocket clients. */
-#ifndef FC_FANOUT_INTERNAL_H
-#define FC_FANOUT_INTERNAL_H
+#pragma once
 
 #include "fc/net/fanout.h"
 
@@ -227,5 +226,3 @@ void fanout_note_progress(fc_client *c);
 void fanout_stop_writing(fc_client *c);
 /* Queue the unsent remainder of a frame. Aborts the client if out of memory. */
 void fanout_queue_remainder(fc_client *c, const char *p, size_t n);
-
-#endif

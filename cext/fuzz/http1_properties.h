@@ -1,6 +1,5 @@
 /* Invariants of the HTTP head parsers, shared by the request and response fuzzers. */
-#ifndef FC_FUZZ_HTTP1_PROPERTIES_H
-#define FC_FUZZ_HTTP1_PROPERTIES_H
+#pragma once
 
 #include <stdlib.h>
 #include <string.h>
@@ -123,5 +122,3 @@ static void check_head(parse_fn *parse, const uint8_t *data, size_t size)
         }
     }
 }
-
-#endif

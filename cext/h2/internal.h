@@ -1,6 +1,5 @@
 /* Internal types of the HTTP/2 implementation. */
-#ifndef FC_H2_INTERNAL_H
-#define FC_H2_INTERNAL_H
+#pragma once
 
 #include <nghttp2/nghttp2.h>
 
@@ -168,5 +167,3 @@ int h2_write_trailers(fc_h2_stream *s);
 /* Move body bytes from the output queue of the stream's fc_conn to s->ready, from which DATA frames are built. Returns
  * 0 or -errno. */
 int h2_write_body(fc_h2_stream *s);
-
-#endif

@@ -1,6 +1,5 @@
 /* Internal interface of the HTTP server. */
-#ifndef FC_HTTP_CONN_INTERNAL_H
-#define FC_HTTP_CONN_INTERNAL_H
+#pragma once
 
 #include "fc/net/http_server.h"
 
@@ -101,5 +100,3 @@ void fc_http_session_drain(fc_http_conn *c);
 
 /* Resume accepting or finish draining, as needed, after a connection has closed. */
 void fc_http_server_conn_closed(fc_http_server *server, bool stream);
-
-#endif

@@ -1,6 +1,5 @@
 /* Internal types of the TLS transport. */
-#ifndef FC_TLS_INTERNAL_H
-#define FC_TLS_INTERNAL_H
+#pragma once
 
 #include <openssl/ssl.h>
 
@@ -69,5 +68,3 @@ bool tls_use_tickets(SSL_CTX *ctx);
 /* Create the OpenSSL BIO method for a tls_conn's socket. Returns NULL if out of memory. */
 BIO_METHOD *tls_socket_method(void);
 int tls_conn_new(fc_tls *tls, fc_conn *c, const char *name, uint64_t peer_key);
-
-#endif

@@ -1,6 +1,5 @@
 /* Case-insensitive comparison with known header names. Private to cext/proto. */
-#ifndef FC_NAMES_H
-#define FC_NAMES_H
+#pragma once
 
 #include <stdbool.h>
 #include <string.h>
@@ -47,5 +46,3 @@ static inline bool fc_name_same(const char *p, const char *name, size_t len)
         difference |= fc_name_differs((uint8_t)p[i], (uint8_t)name[i]);
     return difference == 0;
 }
-
-#endif

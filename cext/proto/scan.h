@@ -14,8 +14,7 @@
  *
  * The 512-byte window covers a browser request in two fills, yet wastes little on a short request in a full buffer. A
  * search outside the window moves it. */
-#ifndef FC_SCAN_H
-#define FC_SCAN_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -87,5 +86,3 @@ static inline bool fc_byte_is(char c, uint8_t classes) { return (fc_byte_class[(
 
 /* Returns the first offset in [at, len) whose byte is not in `class` (FC_BYTE_PATH or FC_BYTE_QUERY), or len. */
 size_t fc_scan_target(const char *buf, size_t at, size_t len, uint8_t class, fc_scan_level level);
-
-#endif

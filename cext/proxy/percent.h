@@ -1,6 +1,5 @@
 /* Percent-encoding helpers (RFC 3986 2.1). Private to cext/proxy. */
-#ifndef FC_PERCENT_H
-#define FC_PERCENT_H
+#pragma once
 
 #include "fc/base/slice.h"
 #include "fc/base/text.h"
@@ -36,5 +35,3 @@ static inline void percent_put_escape(fc_text *out, unsigned char c)
     static const char hex[] = "0123456789ABCDEF";
     fc_text_put(out, (const char[]){'%', hex[c >> 4], hex[c & 15]}, 3);
 }
-
-#endif

@@ -1,9 +1,6 @@
 /* The stages that every request passes. */
-#ifndef FC_PROXY_PIPELINE_H
-#define FC_PROXY_PIPELINE_H
+#pragma once
 
 #include "proxy/exchange/exchange.h"
 
 extern const struct fc_pipeline proxy_pipeline;
-
-#endif

@@ -2,8 +2,7 @@
  *
  * This uses inline assembly because GCC compiles a 16-byte __atomic_compare_exchange into a libatomic call, which may
  * use process-local locks. ThreadSanitizer's version is also not atomic with respect to 8-byte accesses. */
-#ifndef FC_SHM_CAS128_H
-#define FC_SHM_CAS128_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -43,5 +42,3 @@ static inline bool fc_pair_cas(fc_pair *p, fc_pair old, fc_pair new)
 #error "128-bit compare-and-swap is required; only x86-64 and aarch64 are supported"
 #endif
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* The layout of the metrics section. fc/shm/metrics.h states its invariants. */
-#ifndef FC_SHM_METRICS_LAYOUT_H
-#define FC_SHM_METRICS_LAYOUT_H
+#pragma once
 
 #include "fc/shm/metrics.h"
 #include "fc/shm/pidlock.h"
@@ -89,5 +88,3 @@ static inline void get_usage(const fc_metrics *m, uint32_t *cells, uint32_t *tex
         *text = s->text + s->text_max > *text ? s->text + s->text_max : *text;
     }
 }
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Keys and entries are numbered from 1, and 0 means none. All functions but window_lock require the mutex. Each leaves
  * the undo log empty, so a process can be killed between any two of them. */
-#ifndef FC_SHM_WINDOW_TABLE_H
-#define FC_SHM_WINDOW_TABLE_H
+#pragma once
 
 #include "fc/shm/window.h"
 
@@ -44,5 +43,3 @@ void window_collapse(fc_windows *t, window_key *k, uint64_t expiry);
 void window_append(fc_windows *t, window_key *k, uint64_t now_ns, window_entry added, bool merge, bool charged);
 /* Subtract up to `cost` from `*units`, which belongs to one of the key's entries. */
 void window_subtract(fc_windows *t, window_key *k, uint64_t *units, uint64_t cost);
-
-#endif

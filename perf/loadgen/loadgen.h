@@ -21,8 +21,7 @@
  *  1. requests = responses + failures + in flight, separately for the warm-up and the measurement.
  *  2. A request counts in the phase in which it started (closed loop) or was scheduled (open loop).
  *  3. Once fc_load_run returns true, no request is in flight and all connections are closed. */
-#ifndef FC_LOADGEN_LOADGEN_H
-#define FC_LOADGEN_LOADGEN_H
+#pragma once
 
 #include "fc/base/hist.h"
 #include "fc/proto/http1.h"
@@ -106,5 +105,3 @@ bool fc_load_run(fc_load *load, uint64_t slice_ns);
 /* Stop immediately and close all connections. Unfinished requests remain counted as in flight. */
 void fc_load_stop(fc_load *load);
 fc_load_status fc_load_status_now(const fc_load *load);
-
-#endif

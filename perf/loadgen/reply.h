@@ -1,6 +1,5 @@
 /* An incremental sans-IO parser for HTTP/1.1 responses that discards their bodies. */
-#ifndef FC_LOADGEN_HTTP_REPLY_H
-#define FC_LOADGEN_HTTP_REPLY_H
+#pragma once
 
 #include "fc/proto/chunked.h"
 #include "fc/proto/http1.h"
@@ -30,5 +29,3 @@ void fc_reply_init(fc_reply *r);
 fc_reply_event fc_reply_next(fc_reply *r, fc_http_method method, const char *p, size_t n, size_t *used);
 /* Return whether EOF completes the current response (RFC 9112 6.3, rule 8). */
 bool fc_reply_ends_by_close(const fc_reply *r);
-
-#endif

@@ -1,6 +1,5 @@
 /* Internal types of the HTTP load generator. A slot is one connection with its pending requests. */
-#ifndef FC_LOADGEN_HTTP_SLOT_H
-#define FC_LOADGEN_HTTP_SLOT_H
+#pragma once
 
 #include "fc/net/conn.h"
 #include "loadgen.h"
@@ -83,5 +82,3 @@ static inline bool load_in_window(const fc_load *load, uint64_t now_ns)
     return now_ns >= load->status.begin_ns && now_ns < load->status.end_ns;
 }
 static inline bool slot_has_capacity(const slot *s) { return s->len < s->load->options.pipeline; }
-
-#endif

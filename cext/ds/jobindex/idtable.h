@@ -5,8 +5,7 @@
  * avoids the 100 ms pause of rehashing ten million slots at once.
  *
  * Not thread-safe. */
-#ifndef FC_DS_JOBINDEX_IDTABLE_H
-#define FC_DS_JOBINDEX_IDTABLE_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -47,5 +46,3 @@ uint64_t idtable_growth(const idtable *t, uint64_t hash);
 void idtable_add(idtable *t, uint64_t hash, uint32_t ref);
 /* Remove a slot that a lookup with the same hash returned. */
 void idtable_remove(idtable *t, uint64_t hash, idtable_slot *slot);
-
-#endif

@@ -10,8 +10,7 @@
  *
  * If the last field is below 2^40, the key fits the 16 bytes that the skip list stores inline. The value is empty for a
  * numeric ID, and otherwise holds fc_job_id.tag and the ID. */
-#ifndef FC_DS_JOBINDEX_INTERNAL_H
-#define FC_DS_JOBINDEX_INTERNAL_H
+#pragma once
 
 #include <string.h>
 
@@ -113,5 +112,3 @@ void job_queue_add(fc_jobindex *ix, job_queue *q, const fc_job *job);
 /* Update the queue's per-priority job groups (bands) after the job with this key was removed from the skip list. */
 void job_queue_remove(fc_jobindex *ix, job_queue *q, uint8_t priority, uint32_t entry, fc_slice key);
 void job_free_queues(fc_jobindex *ix);
-
-#endif

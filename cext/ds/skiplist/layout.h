@@ -6,8 +6,7 @@
  * All data that readers can see is accessed word by word with acquire loads and release stores. These are plain moves
  * on x86, and they order the accesses between two version checks without fences, which ThreadSanitizer does not
  * support. */
-#ifndef FC_DS_SKIPLIST_LAYOUT_H
-#define FC_DS_SKIPLIST_LAYOUT_H
+#pragma once
 
 #include <string.h>
 
@@ -212,5 +211,3 @@ uint32_t skip_leftmost(const fc_skiplist *l, uint32_t level);
 bool skip_mark_leaves(const fc_skiplist *l, skip_marks *m, uint64_t *keys);
 bool skip_mark_inners(const fc_skiplist *l, skip_marks *m);
 int skip_recover(fc_skiplist *l);
-
-#endif

@@ -15,8 +15,7 @@
  * seen can never commit, so it submits them again.
  *
  * forward.c has the follower's side and failover, and forward_leader.c the leader's side. */
-#ifndef FC_KV_CLUSTER_FORWARD_H
-#define FC_KV_CLUSTER_FORWARD_H
+#pragma once
 
 #include "kv/server/log.h"
 
@@ -120,5 +119,3 @@ void kvs_encode_results(fc_grow *to, const batch *output);
 /* Returns the batch that the leader has made of `source`, and sets *next_item to the first item that has not run.
  * `entry` is that batch's log entry without the results, and may be empty. */
 batch *kvs_decode_results(server *s, const batch *source, fc_slice entry, fc_slice results, uint32_t *next_item);
-
-#endif

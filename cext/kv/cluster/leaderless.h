@@ -1,7 +1,6 @@
 /* Commands on keys that use leaderless replication (leaderless.c), and rejection of key prefixes whose settings differ
  * between nodes (prefix_policy.c). */
-#ifndef FC_KV_CLUSTER_LEADERLESS_H
-#define FC_KV_CLUSTER_LEADERLESS_H
+#pragma once
 
 #include "kv/server/server.h"
 
@@ -32,5 +31,3 @@ const char *kvs_find_prefix_error(const server *s, const fc_command *command, co
 
 /* The commands that exist only for leaderless keys, for access control. The leaderless store executes them. */
 extern const fc_command kvs_leaderless_commands[];
-
-#endif

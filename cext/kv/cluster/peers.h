@@ -1,6 +1,5 @@
 /* The other nodes of the cluster, and the messages exchanged with them outside the Raft log. */
-#ifndef FC_KV_CLUSTER_PEERS_H
-#define FC_KV_CLUSTER_PEERS_H
+#pragma once
 
 #include "kv/server/clock.h"
 #include "relay.h"
@@ -76,5 +75,3 @@ fc_slice kvs_peers_read_fields(fc_slice text, uint64_t *const *fields, size_t n)
 const char *kvs_group_replication_id(const server *s, uint32_t number);
 /* Sends a message directly to the connected nodes, in no particular order with the log. */
 void kvs_peers_send_publish(server *s, bool shard, fc_slice channel, fc_slice text);
-
-#endif

@@ -7,8 +7,7 @@
  * Each node numbers its messages, and keeps them until the leader confirms that it has passed them on. After a failover
  * or a broken connection, it sends them again, and the receivers ignore duplicates. A node that finds a gap in the
  * numbers closes its subscribers, which is how clients of Redis learn that they may have missed messages. */
-#ifndef FC_KV_CLUSTER_RELAY_H
-#define FC_KV_CLUSTER_RELAY_H
+#pragma once
 
 #include "kv/server/batch.h"
 
@@ -36,5 +35,3 @@ void kvs_relay_resend(shard *sh);
 void kvs_relay_deliver(shard *sh);
 void kvs_relay_receive(server *s, fc_slice text);
 void kvs_relay_tick(shard *sh);
-
-#endif

@@ -1,6 +1,5 @@
 /* The Raft replica of a shard (replica.c), and replica checksums (checksum.c). */
-#ifndef FC_KV_CLUSTER_REPLICA_H
-#define FC_KV_CLUSTER_REPLICA_H
+#pragma once
 
 #include "forward.h"
 #include "kv/server/log.h"
@@ -42,5 +41,3 @@ typedef struct replica_checksum {
 
 /* Starts a checksum if the entry that was just applied requests one. */
 void kvs_checksum_if_requested(shard *sh, const fc_raft_committed_entry *e);
-
-#endif

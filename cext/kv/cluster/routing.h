@@ -1,6 +1,5 @@
 /* Routing of commands to one shard or node (routing.c), or to all local shards (cross_shard.c). */
-#ifndef FC_KV_CLUSTER_ROUTING_H
-#define FC_KV_CLUSTER_ROUTING_H
+#pragma once
 
 #include "kv/server/server.h"
 
@@ -54,5 +53,3 @@ bool kvs_run_cross_shard(client *c, const fc_command *command, const fc_slice *a
  * of server.out. While other shards have yet to reply, discards it and returns false. Otherwise returns true, and
  * leaves the reply to the whole command in server.out. */
 bool kvs_cross_shard_part_done(client *c, size_t from);
-
-#endif

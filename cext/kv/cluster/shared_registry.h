@@ -2,8 +2,7 @@
  * that PUBLISH and PUBSUB count all subscribers, and blocked clients are served in order of arrival across nodes.
  *
  * The information is advisory. The delivery of messages and elements does not depend on it. */
-#ifndef FC_KV_CLUSTER_SHARED_REGISTRY_H
-#define FC_KV_CLUSTER_SHARED_REGISTRY_H
+#pragma once
 
 #include "kv/server/registry.h"
 
@@ -12,5 +11,3 @@ void kvs_shared_registry_update(server *s, registry_kind kind, const registry_en
 void kvs_shared_registry_receive(server *s, uint64_t from, fc_slice text);
 /* Forgets the clients of disconnected nodes, and lets the others detect lost updates. Called periodically. */
 void kvs_shared_registry_tick(server *s);
-
-#endif

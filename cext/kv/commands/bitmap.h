@@ -1,6 +1,5 @@
 /* Access to the bits of a string, shared by the bitmap commands and BITFIELD. It is implemented in bitfield.c. */
-#ifndef FC_KV_COMMANDS_BITMAP_H
-#define FC_KV_COMMANDS_BITMAP_H
+#pragma once
 
 #include "commands.h"
 
@@ -30,5 +29,3 @@ void bitmap_edit_end(const bitmap_edit *x);
 /* Returns the length in bytes to which the BITFIELD command in `args` extends its string. */
 uint64_t ks_bitfield_length(const fc_slice *args, uint32_t argc);
 command_run ks_cmd_bitfield, ks_cmd_bitfield_ro;
-
-#endif

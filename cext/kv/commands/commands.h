@@ -1,7 +1,6 @@
 /* Declarations shared by the collection commands: handlers that are defined apart from their command table, and
  * argument parsers. */
-#ifndef FC_KV_COMMANDS_COMMANDS_H
-#define FC_KV_COMMANDS_COMMANDS_H
+#pragma once
 
 #include "kv/keyspace/internal.h"
 
@@ -64,5 +63,3 @@ void ks_reply_scored_head(uint64_t n, bool scores, fc_resp_out *out);
 void ks_reply_scored(fc_slice name, double score, bool scores, fc_resp_out *out);
 
 static inline void ks_reply_text(fc_resp_out *out, fc_slice text) { fc_resp_put_blob(out, text.p, text.n); }
-
-#endif

@@ -1,6 +1,5 @@
 /* Parsing of expiry arguments. */
-#ifndef FC_KV_COMMANDS_EXPIRE_H
-#define FC_KV_COMMANDS_EXPIRE_H
+#pragma once
 
 #include <stdio.h>
 
@@ -29,5 +28,3 @@ static inline bool ks_meets_conditions(unsigned conditions, int64_t current, int
                ? !(conditions & (XX | GT))
                : !(conditions & NX) && !(conditions & GT && at <= current) && !(conditions & LT && at >= current);
 }
-
-#endif

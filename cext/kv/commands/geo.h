@@ -1,6 +1,5 @@
 /* Argument parsers and replies that geo.c shares with geo_search.c. The parsers return false after an error reply. */
-#ifndef FC_KV_COMMANDS_GEO_H
-#define FC_KV_COMMANDS_GEO_H
+#pragma once
 
 #include "commands.h"
 #include "geometry.h"
@@ -14,5 +13,3 @@ void geo_reply_distance(double distance, fc_resp_out *out);
 
 command_run ks_cmd_georadius, ks_cmd_georadius_ro, ks_cmd_georadiusbymember, ks_cmd_georadiusbymember_ro,
     ks_cmd_geosearch, ks_cmd_geosearchstore;
-
-#endif

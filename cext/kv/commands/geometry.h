@@ -2,8 +2,7 @@
  *
  * A position is stored as a sorted set score. As in Redis, the score interleaves the 26-bit indexes of a grid cell:
  * latitude in the even bits, longitude in the odd bits. Every aligned square of cells is thus one range of scores. */
-#ifndef FC_KV_COMMANDS_GEOMETRY_H
-#define FC_KV_COMMANDS_GEOMETRY_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -40,5 +39,3 @@ double geo_distance(geo_point a, geo_point b);
 bool geo_contains(const geo_area *area, geo_point p, double *metres);
 /* Stores disjoint, ascending ranges that include the scores of all points in the area, and returns their number. */
 uint32_t geo_cover(const geo_area *area, geo_score_range ranges[GEO_RANGES_MAX]);
-
-#endif

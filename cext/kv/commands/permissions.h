@@ -1,6 +1,5 @@
 /* The bits of fc_command.categories and fc_key_spec.flags, on which access control is based. */
-#ifndef FC_KV_COMMANDS_PERMISSIONS_H
-#define FC_KV_COMMANDS_PERMISSIONS_H
+#pragma once
 
 enum { /* ACL categories, in the order of kvs_category_names. */
        CAT_KEYSPACE = 1 << 0,
@@ -39,5 +38,3 @@ enum { /* How a command uses a key, in the order of kvs_key_flag_names. */
        KEY_INCOMPLETE = 1 << 9,
        KEY_VARIABLE = 1 << 10,
 };
-
-#endif

@@ -1,6 +1,5 @@
 /* The vocabulary of the command tables. A test compares the rows with the commands of a real Redis. */
-#ifndef FC_KV_COMMANDS_ROWS_H
-#define FC_KV_COMMANDS_ROWS_H
+#pragma once
 
 #include "fc/kv/keyspace.h"
 #include "permissions.h"
@@ -62,5 +61,3 @@ key_finder ks_find_set_keys, ks_find_bitfield_keys, ks_find_sort_keys, ks_find_g
 #define RESPONSE(policy) "response_policy:" policy " "
 #define VARIES "nondeterministic_output "
 #define UNORDERED "nondeterministic_output_order "
-
-#endif

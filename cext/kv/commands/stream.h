@@ -1,6 +1,5 @@
 /* Argument parsers and replies that the stream commands share. The parsers return false after an error reply. */
-#ifndef FC_KV_COMMANDS_STREAM_H
-#define FC_KV_COMMANDS_STREAM_H
+#pragma once
 
 #include "commands.h"
 #include "kv/keyspace/stream_group.h"
@@ -45,5 +44,3 @@ static inline bool is_symbol(fc_slice text, char symbol) { return text.n == 1 &&
 command_run ks_cmd_xread, ks_cmd_xreadgroup;                              /* stream_read.c */
 command_run ks_cmd_xgroup, ks_cmd_xack, ks_cmd_xclaim, ks_cmd_xautoclaim; /* stream_group.c */
 command_run ks_cmd_xinfo, ks_cmd_xpending;                                /* stream_info.c */
-
-#endif

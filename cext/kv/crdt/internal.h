@@ -1,7 +1,6 @@
 /* Helpers shared by the CRDT kinds. A state is one kind byte followed by a body. The encoding is canonical: varints are
  * minimal and all lists are sorted. */
-#ifndef FC_KV_CRDT_INTERNAL_H
-#define FC_KV_CRDT_INTERNAL_H
+#pragma once
 
 #include "fc/base/slice.h"
 #include "fc/kv/crdt.h"
@@ -58,5 +57,3 @@ bool crdt_context_contains(const context *c, fc_stamp dot);
 uint64_t crdt_context_latest_of(const context *c, uint64_t actor);
 uint64_t crdt_context_latest(const context *c);
 bool crdt_context_write(const context *c, fc_grow *out);
-
-#endif

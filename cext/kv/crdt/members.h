@@ -3,8 +3,7 @@
  * and kept otherwise. A sibling write adds one member and removes those that the writer has read.
  *
  * Encoding: the context, then for each member in order: length, bytes, sorted dots, 0. */
-#ifndef FC_KV_CRDT_MEMBERS_H
-#define FC_KV_CRDT_MEMBERS_H
+#pragma once
 
 #include "internal.h"
 
@@ -26,5 +25,3 @@ fc_slice crdt_split_context(fc_slice *body);
 /* Record the new update `stamp` in the causal context `seen`. The recorded time range starts at the same writer's
  * previous update in the state `body`. This leaves no gaps between a writer's ranges, so they can be stored as one. */
 void crdt_add_own_range(context *seen, fc_slice body, fc_stamp stamp);
-
-#endif

@@ -3,8 +3,7 @@
  *
  * entry.accessed holds a time in 1/256 seconds, which wraps after 194 days. If entry.counted is set, a logarithmic
  * access counter (Morris 1978) takes the place of the fraction of a second. */
-#ifndef FC_KV_KEYSPACE_ACCESS_H
-#define FC_KV_KEYSPACE_ACCESS_H
+#pragma once
 
 #include "entry.h"
 
@@ -33,5 +32,3 @@ uint8_t ks_frequency(const fc_keyspace *k, const entry *e);
 /* These functions overwrite a key's access data, for RESTORE. */
 void ks_set_idle_seconds(const fc_keyspace *k, entry *e, uint64_t seconds);
 void ks_set_frequency(const fc_keyspace *k, entry *e, uint8_t frequency);
-
-#endif

@@ -10,8 +10,7 @@
  * small dict are part of the log format. A large hash with short strings stays in a pack up to DICT_PACK_FIELDS, to
  * save memory. It behaves exactly like a hash table, so replicas need not agree on that. Large sets always use a hash
  * table, because set operations do one lookup per member. */
-#ifndef FC_KV_KEYSPACE_DICT_H
-#define FC_KV_KEYSPACE_DICT_H
+#pragma once
 
 #include <string.h>
 
@@ -94,5 +93,3 @@ static inline bool dict_has_mark(const char *p, size_t n) { return n > DICT_MARK
 /* Snapshot serialization. dict_write returns -1 if `out` cannot grow, and dict_read NULL if the data is corrupt. */
 int dict_write(const void *d, fc_grow *out);
 dict *dict_read(const char *p, size_t n, bool has_values, const fc_hash_key *key);
-
-#endif

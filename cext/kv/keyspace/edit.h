@@ -5,8 +5,7 @@
  *         return;                  WRONGTYPE has been written to out
  *     ... modify x.value ...
  *     edit_end_with_event(&x, modified, "sadd");      deletes the key if the collection is empty */
-#ifndef FC_KV_KEYSPACE_EDIT_H
-#define FC_KV_KEYSPACE_EDIT_H
+#pragma once
 
 #include "internal.h"
 
@@ -41,5 +40,3 @@ uint64_t ks_store_collection(fc_keyspace *k, fc_slice key, kv_type type, void *v
                              const fc_call *call);
 
 uint64_t ks_collection_count(kv_type type, const void *value);
-
-#endif

@@ -1,6 +1,5 @@
 /* The keyspace struct and low-level entry operations. Collection code needs only internal.h. */
-#ifndef FC_KV_KEYSPACE_ENTRY_H
-#define FC_KV_KEYSPACE_ENTRY_H
+#pragma once
 
 #include "dict.h"
 #include "table.h"
@@ -322,5 +321,3 @@ static inline void entry_array_add(entry_array *f, entry *e)
     }
     f->at[f->n++] = e;
 }
-
-#endif

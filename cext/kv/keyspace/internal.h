@@ -1,7 +1,6 @@
 /* Declarations shared by the keyspace and the commands in kv/commands. table.c finds entries, entry.c modifies them,
  * and keyspace.c executes commands. */
-#ifndef FC_KV_KEYSPACE_INTERNAL_H
-#define FC_KV_KEYSPACE_INTERNAL_H
+#pragma once
 
 #include "fc/base/hash.h"
 #include "fc/kv/args.h"
@@ -164,5 +163,3 @@ extern const fc_command ks_string_commands[], ks_string_range_commands[], ks_num
     ks_key_commands[], ks_expire_commands[], ks_scan_commands[], ks_sort_commands[], ks_dump_commands[],
     ks_hash_commands[], ks_hash_expire_commands[], ks_list_commands[], ks_set_commands[], ks_zset_commands[],
     ks_stream_commands[], ks_bitmap_commands[], ks_hyperloglog_commands[], ks_geo_commands[], ks_database_commands[];
-
-#endif

@@ -1,7 +1,6 @@
 /* A small set of integers: a sorted array of 2, 4 or 8 bytes per number, as in Redis. It uses the allocation and the
  * `count` of a pack, but not its entry format. */
-#ifndef FC_KV_KEYSPACE_INTSET_H
-#define FC_KV_KEYSPACE_INTSET_H
+#pragma once
 
 #include <string.h>
 
@@ -46,5 +45,3 @@ static inline void intset_insert(pack **p, uint8_t width, uint32_t index, int64_
     memcpy((*p)->bytes + at, bytes, width);
     (*p)->count++;
 }
-
-#endif

@@ -4,8 +4,7 @@
  * The array has spare capacity at both ends, so pushes and pops are cheap. Access by index sums the nodes' item counts
  * and then scans one node. Linked nodes (Redis' quicklist) were slower: their cache misses are serial, while those of
  * an array overlap. */
-#ifndef FC_KV_KEYSPACE_LIST_H
-#define FC_KV_KEYSPACE_LIST_H
+#pragma once
 
 #include "pack.h"
 
@@ -52,5 +51,3 @@ void list_insert(list *l, list_pos where, fc_slice text);
 void list_set(list *l, list_pos where, fc_slice text);
 /* Removes an item and returns the new position of its successor. */
 list_pos list_remove(list *l, list_pos where);
-
-#endif

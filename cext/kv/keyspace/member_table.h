@@ -10,8 +10,7 @@
  * lower indexes.
  *
  * The caller allocates members. Each starts with a `member` and contains its name. The maximum count is UINT32_MAX. */
-#ifndef FC_KV_KEYSPACE_MEMBER_TABLE_H
-#define FC_KV_KEYSPACE_MEMBER_TABLE_H
+#pragma once
 
 #include "fc/base/grow.h"
 #include "fc/base/hash.h"
@@ -92,5 +91,3 @@ void members_save_for_view(members *t, uint32_t at);
 /* Frees a table incrementally: up to `items` members per call, and then the table itself. Returns false if members
  * remain or a snapshot is still reading the table. A partly freed table may only be passed to this function. */
 bool members_free(members *t, uint32_t items);
-
-#endif

@@ -3,8 +3,7 @@
  * An entry is a varint length, the bytes, and a trailer with the size of both, which allows backward traversal. Free
  * space at either end makes pushes cheap. Positions are byte offsets, valid until the next modification. Lookups are
  * linear, so callers must keep packs small. */
-#ifndef FC_KV_KEYSPACE_PACK_H
-#define FC_KV_KEYSPACE_PACK_H
+#pragma once
 
 #include "fc/base/grow.h"
 #include "fc/base/varint.h"
@@ -92,5 +91,3 @@ static inline bool write_text(fc_grow *out, fc_slice text)
     out->len = (size_t)(fc_put_varint(out->p + out->len, text.n) - out->p);
     return fc_grow_add(out, text.p, text.n);
 }
-
-#endif

@@ -2,8 +2,7 @@
  *
  * fc/ds/skiplist.h does not fit here: it needs a memory mapping per list and limits the key length. A keyspace has many
  * sorted sets, whose nodes also belong to a member table. */
-#ifndef FC_KV_KEYSPACE_RANK_LIST_H
-#define FC_KV_KEYSPACE_RANK_LIST_H
+#pragma once
 
 #include "member_table.h"
 
@@ -50,5 +49,3 @@ void ranks_remove(ranks *r, rank_node *m);
 /* Returns the number of members before the bound. */
 uint32_t ranks_below(const ranks *r, const zset_bound *e);
 rank_node *ranks_at(const ranks *r, uint32_t rank);
-
-#endif

@@ -9,8 +9,7 @@
  * Numbers are varints, except for the 8-byte lengths, which are filled in after the data is written. If a key has the
  * flag SNAPSHOT_IN_PARTS, its value is the concatenation of all 'P' records since the previous key with that flag.
  * Checksums are left to the storage or transport layer. */
-#ifndef FC_KV_KEYSPACE_SNAPSHOT_H
-#define FC_KV_KEYSPACE_SNAPSHOT_H
+#pragma once
 
 #include "entry.h"
 #include "fc/base/varint.h"
@@ -44,5 +43,3 @@ void ks_end_first_view(fc_keyspace *k);
  * are called before a key changes and when the table scan ends. */
 void ks_checksum_before_change(fc_keyspace *k, const entry *e);
 void ks_checksum_end(fc_keyspace *k);
-
-#endif

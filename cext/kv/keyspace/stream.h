@@ -2,8 +2,7 @@
  *
  * The entries are stored in a list (list.h) whose first item holds the last assigned ID, so that IDs are never reused.
  * As in Redis, a stream without entries still exists. */
-#ifndef FC_KV_KEYSPACE_STREAM_H
-#define FC_KV_KEYSPACE_STREAM_H
+#pragma once
 
 #include "internal.h"
 #include "list.h"
@@ -82,5 +81,3 @@ const char *stream_read_counters(stream_counters *counters, const char *p, const
 /* Returns the position of the first item after the header for which `is_before` is false, or the end of the list. */
 list_pos stream_search(const list *l, bool (*is_before)(fc_slice item, const void *bound), const void *bound);
 bool stream_list_ends_at(const list *l, list_pos where);
-
-#endif

@@ -6,8 +6,7 @@
  *
  * To build a stream: stream_new, stream_add for each entry, stream_set_last, and set `counters`. Then for each group:
  * stream_group_create, stream_consumer_create and stream_pending_put as needed, and finally stream_group_save. */
-#ifndef FC_KV_KEYSPACE_STREAM_GROUP_H
-#define FC_KV_KEYSPACE_STREAM_GROUP_H
+#pragma once
 
 #include "stream.h"
 
@@ -94,5 +93,3 @@ uint64_t stream_pending_growth(const stream *s, const stream_group *g, fc_slice 
 
 /* Returns whether s->groups, which was loaded from a snapshot, is well-formed and consistent. */
 bool stream_groups_are_valid(const stream *s);
-
-#endif

@@ -7,8 +7,7 @@
  * A key's position is its bit-reversed hash. At any table size, a bucket covers an interval of positions, and a split
  * halves it. A scan (SCAN or a snapshot) therefore needs only a position as its cursor. It visits each key that exists
  * throughout exactly once, or possibly twice if the table shrinks. */
-#ifndef FC_KV_KEYSPACE_TABLE_H
-#define FC_KV_KEYSPACE_TABLE_H
+#pragma once
 
 #include <string.h>
 
@@ -110,5 +109,3 @@ static inline uint64_t reversed(uint64_t v)
 /* Returns the bucket for the scan cursor `position`, which starts at 0. *next receives the cursor of the next bucket,
  * or 0 after the last. */
 bucket *table_bucket_at(const table *t, uint64_t position, uint64_t *next);
-
-#endif

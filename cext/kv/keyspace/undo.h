@@ -7,8 +7,7 @@
  *
  * A rollback is exact, including the order of members and the boundaries of list nodes, because later commands depend
  * on both. */
-#ifndef FC_KV_KEYSPACE_UNDO_H
-#define FC_KV_KEYSPACE_UNDO_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -22,5 +21,3 @@ typedef struct undo_record {
  * bytes that the record keeps allocated. A collection may call this only after collection_ops.track has enabled undo
  * logging for it. */
 void undo_add(undo_record record, size_t retained);
-
-#endif

@@ -3,8 +3,7 @@
  * A small set is stored in order in one buffer (pack.h, like a Redis listpack), with an 8-byte score and the name in
  * each entry. A large set uses a hash table and a skip list that share their nodes. Range operations take ranks;
  * zset_below converts a score or name bound to a rank. */
-#ifndef FC_KV_KEYSPACE_ZSET_H
-#define FC_KV_KEYSPACE_ZSET_H
+#pragma once
 
 #include "pack.h"
 #include "rank_list.h"
@@ -59,5 +58,3 @@ bool zset_next(zset_iter *w, zset_item *item);
 /* Returns a member by storage index, for sampling and scanning. The index equals the member's rank only in the compact
  * encoding of small sets. */
 zset_item zset_member(const zset *z, uint32_t index);
-
-#endif

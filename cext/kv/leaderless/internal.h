@@ -13,8 +13,7 @@
  * hinted_handoff.c      delivery of missed writes
  * anti_entropy.c        Merkle tree synchronization
  * scan.c                key listing */
-#ifndef FC_KV_LEADERLESS_INTERNAL_H
-#define FC_KV_LEADERLESS_INTERNAL_H
+#pragma once
 
 #include <errno.h>
 
@@ -396,5 +395,3 @@ struct fc_leaderless {
 
 node *leaderless_find_node(const leaderless *a, uint64_t id);
 static inline fc_slice slice_of(const fc_grow *g) { return (fc_slice){g->p, g->len}; }
-
-#endif

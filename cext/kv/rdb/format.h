@@ -1,8 +1,7 @@
 /* The primitives of Redis's RDB format: lengths, strings, and the framing of the payloads of DUMP and FUNCTION DUMP.
  *
  * A payload is a body, followed by the RDB version (2 bytes) and a CRC-64 of everything before it (8 bytes). */
-#ifndef FC_KV_RDB_FORMAT_H
-#define FC_KV_RDB_FORMAT_H
+#pragma once
 
 #include "fc/base/grow.h"
 #include "fc/base/slice.h"
@@ -76,5 +75,3 @@ void rdb_write_length(rdb_writer *w, uint64_t n);
 void rdb_write_string(rdb_writer *w, fc_slice text);
 /* Turns the output into a payload by appending the version and the checksum. */
 void rdb_write_footer(rdb_writer *w);
-
-#endif

@@ -5,8 +5,7 @@
  *     for (rdb_item item; rdb_items_next(&it, &item);)
  *         ...
  *     rdb_items_close(&it);      errors are in `r` */
-#ifndef FC_KV_RDB_ITEMS_H
-#define FC_KV_RDB_ITEMS_H
+#pragma once
 
 #include "format.h"
 
@@ -59,5 +58,3 @@ void rdb_items_close(rdb_items *it);
 /* Encodes the size of a listpack entry, which follows the entry so that the listpack can be read backwards. Returns the
  * number of bytes. */
 size_t rdb_put_back_length(char out[RDB_BACK_LENGTH_MAX], uint64_t size);
-
-#endif

@@ -1,6 +1,5 @@
 /* Converts between the values of the keyspace and their RDB form, for DUMP, RESTORE and the import of RDB files. */
-#ifndef FC_KV_RDB_VALUE_H
-#define FC_KV_RDB_VALUE_H
+#pragma once
 
 #include "format.h"
 #include "kv/keyspace/internal.h"
@@ -63,5 +62,3 @@ void rdb_write_stream(rdb_writer *w, const void *value);
 
 /* The flags of an entry in a stream node. */
 enum { RDB_ENTRY_DELETED = 1, RDB_ENTRY_SAME_FIELDS = 2 };
-
-#endif

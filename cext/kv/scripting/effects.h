@@ -1,6 +1,5 @@
 /* The state of scripting, and the trial that turns scripts into their effects. None of it needs Lua. */
-#ifndef FC_KV_SCRIPTING_EFFECTS_H
-#define FC_KV_SCRIPTING_EFFECTS_H
+#pragma once
 
 #include <string.h>
 
@@ -117,5 +116,3 @@ void kvs_script_command(client *c, const fc_slice *args, uint32_t argc);
 void kvs_function_stats(server *s);
 /* Frees the interpreter and with it all compiled code. */
 void kvs_script_close_interpreter(scripts *x);
-
-#endif

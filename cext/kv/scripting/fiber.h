@@ -1,8 +1,7 @@
 /* A fiber is a function with a stack of its own, which can return to the event loop at any depth and continue later.
  *
  * Code on a fiber must not call Python: greenlets assume the thread's own stack. */
-#ifndef FC_KV_SCRIPTING_FIBER_H
-#define FC_KV_SCRIPTING_FIBER_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -19,5 +18,3 @@ bool kvs_fiber_run(fiber *f);
 void kvs_fiber_yield(fiber *f);
 /* Returns the bytes of its stack that are in use. REQUIRES: the caller runs on the fiber. */
 size_t kvs_fiber_stack_used(const fiber *f);
-
-#endif

@@ -8,8 +8,7 @@
  * values.c      conversions between replies and Lua values
  * sandbox.*     the standard library that scripts see
  * lib_*.c       the libraries cjson, cmsgpack and struct */
-#ifndef FC_KV_SCRIPTING_INTERPRETER_H
-#define FC_KV_SCRIPTING_INTERPRETER_H
+#pragma once
 
 #include <lauxlib.h>
 
@@ -92,5 +91,3 @@ const char *kvs_script_push_reply(lua_State *L, const char *p);
 void kvs_script_put_value(lua_State *L, fc_resp_out *out, int depth);
 /* Gets a string field of the table on top of the stack, ignoring metamethods. Returns false if there is none. */
 bool kvs_script_string_field(lua_State *L, const char *name, fc_slice *value);
-
-#endif

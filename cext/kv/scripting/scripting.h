@@ -1,6 +1,5 @@
 /* The interface of Lua scripting to the rest of the server. */
-#ifndef FC_KV_SCRIPTING_SCRIPTING_H
-#define FC_KV_SCRIPTING_SCRIPTING_H
+#pragma once
 
 #include "kv/server/server.h"
 
@@ -25,5 +24,3 @@ void kvs_script_stop(server *s);
 /* If a script is executing, records a `keymiss` event among its messages and returns true. `x` may be NULL. */
 bool kvs_script_defer_miss(scripts *x, uint8_t db, fc_slice key);
 void kvs_scripts_free(scripts *x);
-
-#endif

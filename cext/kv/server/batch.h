@@ -1,6 +1,5 @@
 /* Batches of client commands that share one log entry and are executed when it is committed. */
-#ifndef FC_KV_SERVER_BATCH_H
-#define FC_KV_SERVER_BATCH_H
+#pragma once
 
 #include "fc/base/grow.h"
 #include "fc/base/hash.h"
@@ -211,5 +210,3 @@ void kvs_batch_reject(shard *sh, batch *b, const char *reason);
     "UNKNOWN The write-ahead log failed before the write was synced. The write may or may not have been applied"
 #define KV_UNKNOWN_LEADER \
     "UNKNOWN The leader changed before the write was committed. The write may or may not have been applied"
-
-#endif

@@ -1,6 +1,5 @@
 /* Limits on how much memory write commands may allocate. */
-#ifndef FC_KV_SERVER_CAPACITY_H
-#define FC_KV_SERVER_CAPACITY_H
+#pragma once
 
 #include "server.h"
 
@@ -17,5 +16,3 @@ bool kvs_has_memory_for(server *s, uint64_t bytes, uint64_t arguments);
 bool kvs_may_exhaust_memory(server *s, uint64_t commands);
 
 #define KV_NO_MEMORY "OOM command not allowed because it would not fit in the server's memory"
-
-#endif

@@ -1,6 +1,5 @@
 /* The state of a client connection. */
-#ifndef FC_KV_SERVER_CLIENT_H
-#define FC_KV_SERVER_CLIENT_H
+#pragma once
 
 #include "batch.h"
 #include "fc/base/addr.h"
@@ -231,5 +230,3 @@ void kvs_client_update_limits(client *c);
 void kvs_client_clear_state(client *c);
 /* Closes the connection once its queued output has been sent. */
 void kvs_client_close_after_reply(client *c);
-
-#endif

@@ -1,6 +1,5 @@
 /* The node's clock (clock.c), and how its time is recorded in the log to expire keys (expiry.c). */
-#ifndef FC_KV_SERVER_CLOCK_H
-#define FC_KV_SERVER_CLOCK_H
+#pragma once
 
 #include "shard.h"
 
@@ -52,5 +51,3 @@ bool kvs_has_overdue_key(shard *sh, uint8_t db, const fc_command *command, const
 /* Append a log entry with the current time if keys are due to expire or the clock has moved back. Called
  * periodically. */
 void kvs_shard_log_time(shard *sh);
-
-#endif

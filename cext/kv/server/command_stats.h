@@ -1,6 +1,5 @@
 /* Call counts per command and error counts per error code. */
-#ifndef FC_KV_SERVER_COMMAND_STATS_H
-#define FC_KV_SERVER_COMMAND_STATS_H
+#pragma once
 
 #include "fc/kv/keyspace.h"
 
@@ -37,5 +36,3 @@ static inline command_count *count_of(counts *n, const fc_command *c)
 }
 
 void kvs_counts_clear(counts *n);
-
-#endif

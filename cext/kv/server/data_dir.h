@@ -1,6 +1,5 @@
 /* The small files of the data directory, and its checks at startup. */
-#ifndef FC_KV_SERVER_DATA_DIR_H
-#define FC_KV_SERVER_DATA_DIR_H
+#pragma once
 
 #include "fc/kv/kvserver.h"
 
@@ -24,5 +23,3 @@ int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_k
 /* Fail if this node has stored leaderless keys before, but their directory is now missing or empty. */
 int kvs_data_dir_check_leaderless(fc_disk *disk, fc_kv_diagnostic *diagnostic);
 void kvs_data_dir_expect_leaderless(fc_disk *disk);
-
-#endif

@@ -1,6 +1,5 @@
 /* Command tables, command lookup and dispatch. */
-#ifndef FC_KV_SERVER_DISPATCH_H
-#define FC_KV_SERVER_DISPATCH_H
+#pragma once
 
 #include "kv/server/config/overrides.h"
 #include "server.h"
@@ -121,5 +120,3 @@ fc_slice *kvs_reserve_args(server *s, uint32_t argc);
 /* Runs a command as fc_keyspace_run does, but also supports ONCE, the wrapper that makes a command idempotent. Appends
  * the reply to server.out. */
 int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call);
-
-#endif

@@ -1,6 +1,5 @@
 /* Keeps the keys within the memory limit (maxmemory), by rejecting writes or by evicting keys. */
-#ifndef FC_KV_SERVER_EVICTION_H
-#define FC_KV_SERVER_EVICTION_H
+#pragma once
 
 #include "batch.h"
 
@@ -51,5 +50,3 @@ void kvs_eviction_on_proposed(shard *sh, const batch *b);
 /* Sends the keys that were read on this node's followers to their leaders. */
 void kvs_eviction_send_reads(server *s);
 void kvs_eviction_receive_reads(server *s, fc_slice message);
-
-#endif

@@ -1,6 +1,5 @@
 /* The interface between a shard and its log, which is either a local write-ahead log or a Raft group. */
-#ifndef FC_KV_SERVER_LOG_H
-#define FC_KV_SERVER_LOG_H
+#pragma once
 
 #include "batch.h"
 #include "fc/raft/raft_host.h"
@@ -45,5 +44,3 @@ struct kv_log {
 fc_wal_options kvs_wal_options(const server *s, fc_wal_report *recovery);
 /* Creates a log whose entries are committed once `wal` has synced them. Returns NULL on failure. */
 kv_log *kvs_standalone_log_new(shard *sh, fc_wal *wal);
-
-#endif

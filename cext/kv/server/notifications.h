@@ -5,8 +5,7 @@
  *
  * A node that replays its log publishes nothing twice: in replicated mode, SUBSCRIBE waits until the node has caught
  * up, and subscribers are disconnected when a snapshot replaces the keyspace. */
-#ifndef FC_KV_SERVER_NOTIFICATIONS_H
-#define FC_KV_SERVER_NOTIFICATIONS_H
+#pragma once
 
 #include "kv/server/config/parameter.h"
 
@@ -22,5 +21,3 @@ void kvs_update_observed_events(server *s);
 /* Callbacks for fc_keyspace_ops. `owner` is the shard. */
 void kvs_on_key_event(void *owner, uint8_t db, const char *event, fc_slice key);
 void kvs_on_key_missed(void *owner, uint8_t db, fc_slice key);
-
-#endif

@@ -1,6 +1,5 @@
 /* CPU cache prefetching of the keys of upcoming commands. */
-#ifndef FC_KV_SERVER_PREFETCH_H
-#define FC_KV_SERVER_PREFETCH_H
+#pragma once
 
 #include "server.h"
 
@@ -8,5 +7,3 @@
 size_t kvs_prefetch_requests(const server *s, uint8_t db, const char *p, size_t n);
 /* Prefetches the keys of the first few log entry commands at `p`. Returns the end of those commands. */
 const char *kvs_prefetch_entry(const shard *sh, const char *p, const char *end);
-
-#endif

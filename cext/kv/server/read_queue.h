@@ -3,8 +3,7 @@
  * Such a read needs only the entries that were committed when it arrived (Raft thesis, section 6.4). It therefore has
  * a queue of its own, in which it waits for a ReadIndex round but never for a disk. A read that follows a write of its
  * own connection stays in that write's queue instead. */
-#ifndef FC_KV_SERVER_READ_QUEUE_H
-#define FC_KV_SERVER_READ_QUEUE_H
+#pragma once
 
 #include "batch.h"
 
@@ -22,5 +21,3 @@ void kvs_reads_run(shard *sh, uint64_t position);
 void kvs_reads_restart(shard *sh);
 /* Fails all reads. See kvs_batch_reject for `reason`. */
 void kvs_reads_reject(shard *sh, const char *reason);
-
-#endif

@@ -1,6 +1,5 @@
 /* Background work that frees memory: expiry, lazy freeing, eviction, and returning free pages to the system. */
-#ifndef FC_KV_SERVER_RECLAIM_H
-#define FC_KV_SERVER_RECLAIM_H
+#pragma once
 
 #include "batch.h"
 
@@ -20,5 +19,3 @@ void kvs_reclaim_soon(server *s);
 /* Starts returning the heap's free pages to the system, however few they are. */
 void kvs_reclaim_purge(server *s);
 void kvs_reclaim_stop(server *s);
-
-#endif

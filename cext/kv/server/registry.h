@@ -1,7 +1,6 @@
 /* Maps names to clients: channels to their subscribers, and keys to the clients that are blocked on them or track them.
  */
-#ifndef FC_KV_SERVER_REGISTRY_H
-#define FC_KV_SERVER_REGISTRY_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -81,5 +80,3 @@ static inline uint32_t registry_entry_subscribers(const registry_entry *p)
     return count;
 }
 static inline fc_slice registry_entry_name(const registry_entry *p) { return (fc_slice){p->name, p->n}; }
-
-#endif

@@ -1,6 +1,5 @@
 /* Helpers with which commands parse arguments and write replies. */
-#ifndef FC_KV_SERVER_REPLY_H
-#define FC_KV_SERVER_REPLY_H
+#pragma once
 
 #include "fc/kv/args.h"
 #include "server.h"
@@ -41,5 +40,3 @@ static inline void count_if_error(server *s, const fc_command *command, size_t f
     if (s->out.n > from && FC_UNLIKELY(s->out.p[from] == FC_RESP_ERROR))
         kvs_count_error(s, command, from, false);
 }
-
-#endif

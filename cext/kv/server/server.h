@@ -9,8 +9,7 @@
  *
  * commands/ has the commands that need more than a keyspace. kv/cluster, kv/snapshot and kv/scripting have replication
  * and routing, snapshots, and Lua scripting. */
-#ifndef FC_KV_SERVER_SERVER_H
-#define FC_KV_SERVER_SERVER_H
+#pragma once
 
 #include <pthread.h>
 #include <time.h>
@@ -227,5 +226,3 @@ static inline bool is_disk_full(const server *s)
 static inline bool may_be_paused(const server *s) { return s->pause.until_ms || s->pause.writes_held; }
 
 void kvs_reset_stats(server *s); /* Resets the counters for CONFIG RESETSTAT. */
-
-#endif

@@ -2,8 +2,7 @@
  *
  * A standalone node has one shard. A cluster node has one for each Raft group that it is a member of: group 0 stores
  * the cluster metadata, and every other group stores a range of hash slots. */
-#ifndef FC_KV_SERVER_SHARD_H
-#define FC_KV_SERVER_SHARD_H
+#pragma once
 
 #include "batch.h"
 #include "eviction.h"
@@ -126,5 +125,3 @@ static inline uint64_t shard_visible_index(const shard *sh)
 {
     return shard_is_committed(sh) ? sh->committed : sh->speculative;
 }
-
-#endif

@@ -1,7 +1,6 @@
 /* What differs between a standalone node (standalone.c), a node in replicated mode (kv/cluster/replicated.c) and a node
  * of a sharded cluster (kv/cluster/sharded.c). A server chooses its topology when it is created. */
-#ifndef FC_KV_SERVER_TOPOLOGY_H
-#define FC_KV_SERVER_TOPOLOGY_H
+#pragma once
 
 #include "batch.h"
 
@@ -46,5 +45,3 @@ typedef struct topology {
 } topology;
 
 extern const topology kvs_standalone, kvs_replicated, kvs_sharded;
-
-#endif

@@ -1,6 +1,5 @@
 /* The lists through which a shard's batches pass (shard.h), for propose.c, refusal.c and commit.c. */
-#ifndef FC_KV_SERVER_WRITE_QUEUE_H
-#define FC_KV_SERVER_WRITE_QUEUE_H
+#pragma once
 
 #include "server.h"
 
@@ -84,5 +83,3 @@ const char *kvs_note_log_error(server *s, int error);
 void kvs_fail_refused(shard *sh, batch *b, int error, bool may_retry);
 /* Checks the requests again if the users have changed since they were admitted. */
 void kvs_check_permissions(shard *sh, batch *b);
-
-#endif

@@ -5,8 +5,7 @@
  *
  * The rest of the file is blocks for fc_keyspace_load. Each starts with a 4-byte length and a 4-byte CRC-32C that
  * continues from the previous block. An empty block ends the file. */
-#ifndef FC_KV_SNAPSHOT_FORMAT_H
-#define FC_KV_SNAPSHOT_FORMAT_H
+#pragma once
 
 #include "fc/base/grow.h"
 #include "fc/raft/raft.h"
@@ -40,5 +39,3 @@ int kvs_snapshot_reader_open(snapshot_reader *r, fc_disk *disk, const char *name
 /* Reads the next block into r->block. Returns 1, 0 at the end of the snapshot, or a negative error code. */
 int kvs_snapshot_reader_next(snapshot_reader *r);
 void kvs_snapshot_reader_close(snapshot_reader *r);
-
-#endif

@@ -1,6 +1,5 @@
 /* Saving, loading and transferring the snapshots of shards. */
-#ifndef FC_KV_SNAPSHOT_SNAPSHOT_H
-#define FC_KV_SNAPSHOT_SNAPSHOT_H
+#pragma once
 
 #include "kv/server/shard.h"
 
@@ -41,5 +40,3 @@ int kvs_snapshot_receive_chunk(void *owner, uint64_t offset, const char *p, size
 void kvs_snapshot_receive_cancel(shard *sh);
 /* Returns whether a thread is syncing, loading and renaming a snapshot that the shard has received. */
 bool kvs_snapshot_is_installing(const shard *sh);
-
-#endif

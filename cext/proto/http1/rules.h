@@ -2,8 +2,7 @@
  *
  * The parser calls fc_http1_rules_apply as each special header completes, and runs the final checks after the last one.
  * Errors are detected in byte order, so they do not depend on how the input is split. */
-#ifndef FC_PROTO_HTTP1_RULES_H
-#define FC_PROTO_HTTP1_RULES_H
+#pragma once
 
 #include "fc/proto/http1.h"
 
@@ -47,5 +46,3 @@ int fc_http1_target_split(const char *buf, uint32_t query_at, fc_http1_head *hea
 /* Validates host[:port]. Returns FC_AUTHORITY_OK or the offset of the error. The host must not be empty (RFC 9110
  * 4.2.1), and `connect` requires a nonzero port (9.3.6). */
 size_t fc_http1_authority_check(const char *p, size_t n, bool connect);
-
-#endif

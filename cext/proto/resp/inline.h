@@ -1,6 +1,5 @@
 /* Parsing of inline (telnet-style) Redis commands. Private to cext/proto. */
-#ifndef FC_PROTO_RESP_INLINE_H
-#define FC_PROTO_RESP_INLINE_H
+#pragma once
 
 #include "fc/proto/resp.h"
 
@@ -9,5 +8,3 @@ bool fc_resp_request_push(fc_resp_request *request, size_t off, size_t len);
 
 /* Split the line p[0..n), which has no line end, into request->args and set request->base. */
 bool fc_resp_split_line(fc_resp_request *request, const char *p, size_t n);
-
-#endif

@@ -1,6 +1,5 @@
 /* Parsing of RESP numbers. Private to cext/proto. */
-#ifndef FC_PROTO_RESP_NUMBER_H
-#define FC_PROTO_RESP_NUMBER_H
+#pragma once
 
 #include <string.h>
 
@@ -84,5 +83,3 @@ static inline fc_resp_step fc_resp_integer(const char *p, size_t n, size_t *at, 
 /* Parses a double, which must be followed by CR. Returns false if it is malformed or overflows. */
 bool fc_resp_double(const char *p, size_t n, double *out);
 bool fc_resp_big_number(const char *p, size_t n);
-
-#endif

@@ -1,6 +1,5 @@
 /* Access control: address filters and authentication. */
-#ifndef FC_PROXY_AUTH_AUTH_H
-#define FC_PROXY_AUTH_AUTH_H
+#pragma once
 
 #include "proxy/exchange/exchange.h"
 
@@ -15,5 +14,3 @@ request_filter auth_withhold_cookies;
 request_filter auth_add_identity;
 /* Add the cookies that a forward auth service set. They bypass the cache. */
 response_filter auth_add_cookies;
-
-#endif

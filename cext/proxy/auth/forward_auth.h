@@ -1,6 +1,5 @@
 /* Forward auth: an HTTP service admits or denies each request. */
-#ifndef FC_PROXY_AUTH_FORWARD_AUTH_H
-#define FC_PROXY_AUTH_FORWARD_AUTH_H
+#pragma once
 
 #include "proxy/exchange/exchange.h"
 
@@ -14,5 +13,3 @@ void forward_auth_begin(fc_exchange *ex, const fc_forward_auth *service, forward
                         uint32_t token);
 /* Send the service's denial to the client, and end the exchange. */
 void forward_auth_relay_denial(fc_exchange *ex);
-
-#endif

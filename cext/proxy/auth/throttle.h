@@ -3,8 +3,7 @@
  * Each refusal is charged to the address. While the address is in debt, its requests wait in arrival order, and are
  * then served in short slices. It refuses none, because valid users may share the address. Like a fair queue, the
  * throttle does not keep a worker idle: a refusal is free while the worker has nobody else to serve. */
-#ifndef FC_PROXY_AUTH_THROTTLE_H
-#define FC_PROXY_AUTH_THROTTLE_H
+#pragma once
 
 #include "fc/proxy/auth.h"
 
@@ -24,5 +23,3 @@ bool throttle_is_active(const fc_auth_debt *debt, const fc_loop *loop);
 void throttle_join(fc_auth_debt *debt, fc_loop *loop, fc_auth_turn *turn);
 /* Stop waiting. Does nothing unless `turn` has joined. */
 void throttle_leave(fc_loop *loop, fc_auth_turn *turn);
-
-#endif

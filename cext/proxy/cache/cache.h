@@ -1,6 +1,5 @@
 /* The response cache. internal.h describes its design. */
-#ifndef FC_PROXY_CACHE_CACHE_H
-#define FC_PROXY_CACHE_CACHE_H
+#pragma once
 
 #include "proxy/exchange/exchange.h"
 
@@ -16,5 +15,3 @@ response_filter cached_add_headers;
 /* Note that the request may change a cached resource, and invalidate the affected URLs after it (RFC 9111 4.4). */
 request_phase cached_watch_write;
 upstream_phase cached_complete_write;
-
-#endif

@@ -19,8 +19,7 @@
  *     in its Vary.
  *  3. A worker that dies during a fetch blocks other requests for at most the route's wait_ms.
  *  4. A response is stored with all of its tags or not at all. */
-#ifndef FC_PROXY_CACHE_INTERNAL_H
-#define FC_PROXY_CACHE_INTERNAL_H
+#pragma once
 
 #include "cache.h"
 #include "fc/proxy/freshness.h"
@@ -196,5 +195,3 @@ cached_body *cached_body_open(fc_exchange *ex, fc_cache_item *item, uint64_t at,
  * `at`. */
 fc_buf *cached_body_piece(const cached_body *body, uint64_t at, fc_slice *bytes);
 void cached_body_close(cached_body *body);
-
-#endif

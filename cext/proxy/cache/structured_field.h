@@ -1,6 +1,5 @@
 /* Parsing of dictionaries in Structured Field Values (RFC 9651). */
-#ifndef FC_PROXY_CACHE_STRUCTURED_FIELD_H
-#define FC_PROXY_CACHE_STRUCTURED_FIELD_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -18,5 +17,3 @@ typedef struct sf_member {
  * values are returned; other values and all parameters are validated and skipped. Returns false if `text` is empty or
  * malformed, in which case the whole header is invalid. */
 bool proxy_sf_dictionary_next(fc_slice *text, sf_member *member);
-
-#endif

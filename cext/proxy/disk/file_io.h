@@ -5,8 +5,7 @@
  * still runs, and then only releases those resources.
  *
  * The queue is bounded by the number of requests, as long as each has a fixed number of operations in progress. */
-#ifndef FC_PROXY_FILE_IO_H
-#define FC_PROXY_FILE_IO_H
+#pragma once
 
 #include "fc/base/pool.h"
 #include "fc/proxy/proxy.h"
@@ -26,5 +25,3 @@ struct proxy_file_op {
 int proxy_file_submit(fc_proxy *proxy, proxy_file_op *op);
 /* Wait for all operations, run their `done` callbacks, and stop the threads. */
 void proxy_file_io_stop(fc_proxy *proxy);
-
-#endif

@@ -6,8 +6,7 @@
  *  3. At most one file operation is in progress, on a thread. Each reader's `wake` callback runs after it, and never
  *     inside one of the functions below.
  *  4. Memory, disk space and files are charged to the client's account (fc/base/budget.h). */
-#ifndef FC_PROXY_SPOOL_H
-#define FC_PROXY_SPOOL_H
+#pragma once
 
 #include "fc/proxy/proxy.h"
 
@@ -50,5 +49,3 @@ uint64_t spool_unread(const spool_reader *reader);
 /* Write and flush bytes until `to` is full or none are available. Returns 0, -EPIPE if the connection is broken, or
  * another -errno if the spool cannot be read. */
 int spool_send(spool_reader *reader, fc_conn *to);
-
-#endif

@@ -1,7 +1,6 @@
 /* The credentials that must not reach an upstream. An internal redirect keeps the client's request, so these are the
  * credentials of every route that the request has passed. */
-#ifndef FC_PROXY_EXCHANGE_CREDENTIALS_H
-#define FC_PROXY_EXCHANGE_CREDENTIALS_H
+#pragma once
 
 #include "exchange.h"
 
@@ -20,5 +19,3 @@ void exchange_put_query(fc_text *out, const fc_exchange *ex);
 /* Like exchange_put_query, but omit even forwarded credentials, as redirects must. `route` replaces the current one,
  * and may be NULL. */
 void exchange_put_public_query(fc_text *out, const fc_exchange *ex, const fc_route *route);
-
-#endif

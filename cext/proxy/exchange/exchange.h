@@ -6,8 +6,7 @@
  *
  * An exchange is freed when it ends. A function that has sent a complete response or an error has ended it, and so
  * has any stage that returns false. The caller must not use the exchange afterwards. */
-#ifndef FC_PROXY_EXCHANGE_EXCHANGE_H
-#define FC_PROXY_EXCHANGE_EXCHANGE_H
+#pragma once
 
 #include "fc/proxy/proxy.h"
 #include "message.h"
@@ -348,5 +347,3 @@ void exchange_fail_no_buffers(fc_exchange *ex);
 void exchange_abort(fc_exchange *ex);
 /* End an exchange whose request body has exceeded the route's limit, even if the response has started. */
 void exchange_fail_body_limit(fc_exchange *ex);
-
-#endif

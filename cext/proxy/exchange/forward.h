@@ -1,6 +1,5 @@
 /* Sends an exchange's request to the upstream, and relays the response. */
-#ifndef FC_PROXY_EXCHANGE_FORWARD_H
-#define FC_PROXY_EXCHANGE_FORWARD_H
+#pragma once
 
 #include "exchange.h"
 
@@ -192,5 +191,3 @@ void exchange_drop_input(fc_exchange *ex);
 void exchange_hold_response(fc_exchange *ex, exchange_context *owner);
 /* Pass the body of a held response to the body filters. */
 void exchange_relay_body(fc_exchange *ex);
-
-#endif

@@ -1,6 +1,5 @@
 /* Reads and writes the lines of an HTTP/1.1 message head. */
-#ifndef FC_PROXY_EXCHANGE_HEADER_TEXT_H
-#define FC_PROXY_EXCHANGE_HEADER_TEXT_H
+#pragma once
 
 #include "fc/base/slice.h"
 #include "fc/base/text.h"
@@ -62,5 +61,3 @@ static inline void put_content_range(fc_text *out, uint64_t from, uint64_t len, 
     FC_TEXT_LIT(out, "/");
     fc_text_u64(out, size);
 }
-
-#endif

@@ -1,7 +1,6 @@
 /* An HTTP message head as a parsed list of headers, which filters edit. It has no framing headers: head.framing and
  * head.content_length describe the body, and the sender writes them for its own protocol. */
-#ifndef FC_PROXY_EXCHANGE_MESSAGE_H
-#define FC_PROXY_EXCHANGE_MESSAGE_H
+#pragma once
 
 #include "fc/base/slice.h"
 #include "fc/proto/http1.h"
@@ -103,5 +102,3 @@ void message_put_headers(fc_text *out, const message *m);
 /* Write Transfer-Encoding or Content-Length, and Expect, which take at most MESSAGE_FRAMING_MAX bytes. */
 void message_put_framing(fc_text *out, const fc_http1_head *head);
 #define MESSAGE_FRAMING_MAX 64
-
-#endif

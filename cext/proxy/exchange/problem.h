@@ -1,6 +1,5 @@
 /* Errors that the gateway generates. The gateway's PROTOCOL.md lists the status, problem type and log code of each. */
-#ifndef FC_PROXY_EXCHANGE_PROBLEM_H
-#define FC_PROXY_EXCHANGE_PROBLEM_H
+#pragma once
 
 enum problem {
     PROBLEM_BAD_REQUEST,
@@ -44,5 +43,3 @@ enum problem {
 /* Return the PROBLEM_* error code for an HTTP error status, or PROBLEM_BAD_REQUEST if the status has none. */
 enum problem problem_for_status(int status);
 uint16_t problem_status(enum problem problem);
-
-#endif

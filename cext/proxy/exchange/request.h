@@ -1,6 +1,5 @@
 /* What an exchange knows about the client's request. */
-#ifndef FC_PROXY_EXCHANGE_REQUEST_H
-#define FC_PROXY_EXCHANGE_REQUEST_H
+#pragma once
 
 #include "exchange.h"
 #include "fc/proxy/header_name.h"
@@ -106,5 +105,3 @@ bool exchange_trace_id(const fc_exchange *ex, char out[32]);
 
 /* Expand a value template. With `in_query`, the inserted values are percent-encoded. */
 void exchange_put_value(fc_text *out, const fc_exchange *ex, const fc_value *value, bool in_query);
-
-#endif

@@ -1,6 +1,5 @@
 /* Sends a response to the client: its head passes the response filters, and its body the body filters. */
-#ifndef FC_PROXY_EXCHANGE_RESPONSE_H
-#define FC_PROXY_EXCHANGE_RESPONSE_H
+#pragma once
 
 #include "exchange.h"
 
@@ -84,5 +83,3 @@ static inline bool exchange_has_backlog(const fc_exchange *ex)
 }
 /* Move spooled bytes to the client. Returns whether the producer may continue; if not, `ex` may have ended. */
 bool exchange_send_backlog(fc_exchange *ex);
-
-#endif

@@ -1,6 +1,5 @@
 /* Questions about a route's settings that several features ask. */
-#ifndef FC_PROXY_EXCHANGE_ROUTE_H
-#define FC_PROXY_EXCHANGE_ROUTE_H
+#pragma once
 
 #include "fc/proxy/proxy.h"
 
@@ -16,5 +15,3 @@ fc_edit_action route_request_header_action(const fc_route *route, fc_slice name)
 
 /* Return whether the route compresses this response for some clients. */
 bool route_compresses(const fc_route *route, const char *base, const fc_http1_head *head);
-
-#endif

@@ -1,6 +1,5 @@
 /* Splitting of URLs and header lists, and the URL that a client requested. Private to cext/proxy. */
-#ifndef FC_PROXY_EXCHANGE_URL_H
-#define FC_PROXY_EXCHANGE_URL_H
+#pragma once
 
 #include "request.h"
 
@@ -89,5 +88,3 @@ fc_slice exchange_forwarded_prefix(const fc_http_req *req);
 /* Write the public form of a URL from the upstream, with `prefix` before the gateway's own paths. Returns false, having
  * written nothing, if no rule applies. */
 bool exchange_put_public_url(fc_text *out, const fc_exchange *ex, fc_slice prefix, fc_slice url);
-
-#endif

@@ -1,6 +1,5 @@
 /* Rate and concurrency limits. */
-#ifndef FC_PROXY_LIMITS_LIMITS_H
-#define FC_PROXY_LIMITS_LIMITS_H
+#pragma once
 
 #include "proxy/exchange/exchange.h"
 
@@ -8,5 +7,3 @@
 request_phase limit_before_auth, limit_after_auth;
 /* Add the RateLimit headers. */
 response_filter limit_add_headers;
-
-#endif

@@ -1,6 +1,5 @@
 /* Internal representation of rules and of the builder, which rule.c fills and build.c compiles. */
-#ifndef FC_PROXY_ROUTER_BUILD_H
-#define FC_PROXY_ROUTER_BUILD_H
+#pragma once
 
 #include "table.h"
 
@@ -70,5 +69,3 @@ bool fc_router_spelled_alike(const rule *a, const rule *b);
 /* Return the length of the rule's exact path or path prefix, or of the fixed text at the start of its regex. Returns 0
  * for a path with parameters, such as /users/{id}. */
 size_t fc_router_literal_len(const rule *u);
-
-#endif

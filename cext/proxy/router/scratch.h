@@ -1,6 +1,5 @@
 /* Working memory of a route lookup. It is allocated in advance, so that only regexes allocate during a lookup. */
-#ifndef FC_PROXY_ROUTER_SCRATCH_H
-#define FC_PROXY_ROUTER_SCRATCH_H
+#pragma once
 
 #include "table.h"
 
@@ -21,5 +20,3 @@ struct fc_router_scratch {
     fc_slice captures[FC_REGEX_GROUPS_MAX];      /* Captures of the regex being tried. */
     fc_slice best_captures[FC_REGEX_GROUPS_MAX]; /* Captures of the best match so far. */
 };
-
-#endif

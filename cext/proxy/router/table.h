@@ -2,8 +2,7 @@
  *
  * With 10,000 routes, CPU cache misses dominate a lookup, so lookup data is packed separately from build data. A
  * child_slot or an entry takes one cache line to read, and the nodes of a route are adjacent. */
-#ifndef FC_PROXY_ROUTER_TABLE_H
-#define FC_PROXY_ROUTER_TABLE_H
+#pragma once
 
 #include <string.h>
 
@@ -162,5 +161,3 @@ static inline bool fc_slice_begins(fc_slice a, fc_slice prefix)
 {
     return a.n >= prefix.n && (prefix.n == 0 || memcmp(a.p, prefix.p, prefix.n) == 0);
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* Finds a request's route and upstream, and handles the requests that the gateway answers itself. */
-#ifndef FC_PROXY_ROUTING_ROUTING_H
-#define FC_PROXY_ROUTING_ROUTING_H
+#pragma once
 
 #include "proxy/exchange/exchange.h"
 
@@ -35,5 +34,3 @@ response_filter routing_restore_error_status;
 /* Prefer the endpoint that the upstream's sticky cookie names, and set the cookie if another has responded. */
 request_phase sticky_read_cookie;
 response_filter sticky_set_cookie;
-
-#endif

@@ -1,7 +1,6 @@
 /* Static files. resolve.c maps a request to a file, response.c writes the head, and body.c sends the body. disk.c makes
  * the system calls that may block, and file_cache.c keeps recently used files open. */
-#ifndef FC_PROXY_STATIC_INTERNAL_H
-#define FC_PROXY_STATIC_INTERNAL_H
+#pragma once
 
 #include <sys/stat.h>
 
@@ -116,5 +115,3 @@ void static_respond(fc_exchange *ex);
 
 /* Send more of the file. */
 void static_drain(fc_exchange *ex);
-
-#endif

@@ -1,6 +1,5 @@
 /* Static files. */
-#ifndef FC_PROXY_STATIC_STATIC_H
-#define FC_PROXY_STATIC_STATIC_H
+#pragma once
 
 #include "proxy/exchange/exchange.h"
 
@@ -8,5 +7,3 @@
 request_phase static_serve;
 /* Close all files. REQUIRES: all connections are closed. */
 void static_stop(fc_proxy *proxy);
-
-#endif

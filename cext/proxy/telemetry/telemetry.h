@@ -1,6 +1,5 @@
 /* Metrics, the access log and traces. */
-#ifndef FC_PROXY_TELEMETRY_TELEMETRY_H
-#define FC_PROXY_TELEMETRY_TELEMETRY_H
+#pragma once
 
 #include "proxy/exchange/exchange.h"
 
@@ -21,5 +20,3 @@ static inline uint64_t exchange_latency_us(const fc_exchange *ex)
     return ((ex->report.open_ended && head_ns ? head_ns : exchange_loop(ex)->now_ns) - ex->req->started_ns) /
            FC_NS_PER_US;
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* Changes to requests and responses on their way through the gateway. */
-#ifndef FC_PROXY_TRANSFORM_TRANSFORM_H
-#define FC_PROXY_TRANSFORM_TRANSFORM_H
+#pragma once
 
 #include "proxy/exchange/exchange.h"
 
@@ -29,5 +28,3 @@ bool coding_invalidates_header(fc_slice name);
 /* Call the route's Python hooks. */
 request_phase hook_request;
 response_filter hook_response;
-
-#endif

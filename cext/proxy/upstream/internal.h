@@ -1,6 +1,5 @@
 /* Internal interfaces of upstream connection pooling, endpoint selection and health tracking. */
-#ifndef FC_PROXY_UPSTREAM_INTERNAL_H
-#define FC_PROXY_UPSTREAM_INTERNAL_H
+#pragma once
 
 #include "fc/proxy/upstream.h"
 
@@ -80,5 +79,3 @@ static inline fc_probe_state fc_endpoint_check(const fc_endpoint *e)
 /* --- events.c ----------------------------------------------------------------------------------------------------- */
 
 void fc_upstream_log(fc_upstream *u, fc_upstream_event_kind kind, const char *label, const char *cause, int code);
-
-#endif

@@ -1,6 +1,5 @@
 /* Internal state and functions of the Raft core. Names follow Figure 2 of the Raft paper; see ../README.md. */
-#ifndef FC_RAFT_CORE_INTERNAL_H
-#define FC_RAFT_CORE_INTERNAL_H
+#pragma once
 
 #include "fc/raft/raft.h"
 
@@ -234,5 +233,3 @@ void raft_extend_lease(progress *p, const fc_raft_message *m);
 /* --- leadership_transfer.c ---------------------------------------------------------------------------------------- */
 /* Send TimeoutNow once the transfer target has caught up. Also starts a transfer if the leader has been removed. */
 void raft_advance_transfer(fc_raft *r);
-
-#endif

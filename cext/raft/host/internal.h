@@ -1,6 +1,5 @@
 /* Internal state and functions of the multi-Raft host. ../README.md lists the role of each file. */
-#ifndef FC_RAFT_HOST_INTERNAL_H
-#define FC_RAFT_HOST_INTERNAL_H
+#pragma once
 
 #include <inttypes.h>
 #include <sys/socket.h>
@@ -412,5 +411,3 @@ struct fc_raft_host {
 static inline uint64_t now_of(const host *h) { return fc_loop_now_ms(h->loop); }
 static inline uint32_t tick_ms(const host *h) { return h->o.heartbeat_ms / 2 ? h->o.heartbeat_ms / 2 : 1; }
 void raft_host_schedule(host *h); /* Process groups and flush peers at the end of this loop iteration. */
-
-#endif

@@ -1,6 +1,5 @@
 /* Memory layout and internal functions of the shared cache. See fc/shm/cache.h for the design. */
-#ifndef FC_SHM_CACHE_INTERNAL_H
-#define FC_SHM_CACHE_INTERNAL_H
+#pragma once
 
 #include <string.h>
 
@@ -248,5 +247,3 @@ bool cache_sweep_records(fc_cache *c, cache_shard *s);
 /* Make an entry invisible to readers by advancing its version from odd (readable) to even. Concurrent calls advance it
  * only once. */
 void cache_hide(cache_meta *meta, uint64_t version);
-
-#endif

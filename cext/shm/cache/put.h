@@ -1,6 +1,5 @@
 /* Helpers shared by fc_cache_set and streaming insertion. */
-#ifndef FC_SHM_CACHE_PUT_H
-#define FC_SHM_CACHE_PUT_H
+#pragma once
 
 #include "internal.h"
 
@@ -17,5 +16,3 @@ bool cache_fresh(const fc_cache *c, const cache_shard *s, uint64_t hash, fc_slic
  * key has a fresh entry. */
 int cache_put_begin(fc_cache *c, fc_cache_put *put, const fc_cache_new *n, bool absent_only, uint64_t now);
 int cache_put_commit(fc_cache *c, fc_cache_put *put, bool absent_only, uint64_t now);
-
-#endif

@@ -1,6 +1,5 @@
 /* Memory layout and internal functions of the shared-memory channels. */
-#ifndef FC_SHM_CHANNELS_INTERNAL_H
-#define FC_SHM_CHANNELS_INTERNAL_H
+#pragma once
 
 #include "fc/shm/channels.h"
 #include "fc/shm/pidlock.h"
@@ -93,5 +92,3 @@ channels_slot *channels_create(const fc_channels *c, const uint64_t id[2], uint6
 /* Fill *position with the ring buffer's write position and, unless `s` is NULL, with that channel's slot index, epoch
  * and latest message offset. */
 void channels_position(const fc_channels *c, const channels_slot *s, fc_channels_position *position);
-
-#endif

@@ -1,7 +1,6 @@
 /* State of the simulated disk. File contents and directory entries each have a cached and a durable copy. All functions
  * require the disk's lock. */
-#ifndef FC_STORAGE_DISK_SIM_STATE_H
-#define FC_STORAGE_DISK_SIM_STATE_H
+#pragma once
 
 #include <pthread.h>
 
@@ -95,5 +94,3 @@ void sim_sync_entries(sim_disk *d, const sim_inode *dir, bool lost);
 /* Persist a random subset of the unsynced changes and drop the cache. */
 int sim_crash_state(sim_disk *d);
 void sim_free_state(sim_disk *d);
-
-#endif

@@ -1,7 +1,6 @@
 /* Data blocks: sorted, prefix-compressed entries with restart points (see docs/storage/table.md). Readers bounds-check
  * every length, even if the checksum is valid. */
-#ifndef FC_STORAGE_LSM_BLOCK_H
-#define FC_STORAGE_LSM_BLOCK_H
+#pragma once
 
 #include "bytes.h"
 #include "fc/storage/ikey.h"
@@ -54,5 +53,3 @@ block_status block_seek(block_cursor *c, fc_slice user, uint64_t tag);
 /* Find the newest version of the key `user` whose tag (sequence number and type) is <= `tag`. Sets the cursor's tag and
  * value, but not its key. */
 block_status block_get(block_cursor *c, fc_slice user, uint64_t tag);
-
-#endif

@@ -5,8 +5,7 @@
  * The filter consists of 64-byte lines, followed by one byte with the number of bits to test per key (probes). The
  * upper half of a key's hash selects the line. The hash is then mixed again, and each probe uses nine of its bits as a
  * bit position in that line. */
-#ifndef FC_STORAGE_LSM_BLOOM_FILTER_H
-#define FC_STORAGE_LSM_BLOOM_FILTER_H
+#pragma once
 
 #include "fc/base/hash.h"
 
@@ -60,5 +59,3 @@ static inline bool filter_may_contain(const char *p, size_t n, uint64_t hash)
             return false;
     return true;
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* A growable byte buffer. */
-#ifndef FC_STORAGE_LSM_BYTES_H
-#define FC_STORAGE_LSM_BYTES_H
+#pragma once
 
 #include <stdlib.h>
 #include <string.h>
@@ -62,5 +61,3 @@ static inline void bytes_free(bytes *b)
 }
 
 static inline fc_slice bytes_slice(const bytes *b) { return (fc_slice){b->p ? b->p : "", b->n}; }
-
-#endif

@@ -1,6 +1,5 @@
 /* On-disk manifest encoding. See docs/storage/manifest.md. */
-#ifndef FC_STORAGE_LSM_MANIFEST_FORMAT_H
-#define FC_STORAGE_LSM_MANIFEST_FORMAT_H
+#pragma once
 
 #include "bytes.h"
 #include "fc/storage/manifest.h"
@@ -37,5 +36,3 @@ bool manifest_check(const char *p, uint64_t n, uint64_t number, uint64_t offset,
 /* Write the contents of the CURRENT file, which names the active manifest, to `out`. Returns their length. */
 size_t manifest_put_current(char out[MANIFEST_CURRENT_BYTES], uint64_t number);
 bool manifest_get_current(fc_slice in, uint64_t *number);
-
-#endif

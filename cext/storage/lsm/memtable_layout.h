@@ -1,6 +1,5 @@
 /* Internal memtable structures. */
-#ifndef FC_STORAGE_LSM_MEMTABLE_LAYOUT_H
-#define FC_STORAGE_LSM_MEMTABLE_LAYOUT_H
+#pragma once
 
 #include "fc/ds/skiplist.h"
 #include "fc/storage/memtable.h"
@@ -73,5 +72,3 @@ static inline uint32_t mem_version_of_depth(const fc_memtable *m, uint32_t ref, 
         ref = mem_at(m, v->jump)->depth >= depth ? v->jump : v->older;
     return ref;
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* On-disk table encoding (see docs/storage/table.md) and the state of an open table. */
-#ifndef FC_STORAGE_LSM_TABLE_FORMAT_H
-#define FC_STORAGE_LSM_TABLE_FORMAT_H
+#pragma once
 
 #include "bytes.h"
 #include "fc/storage/table.h"
@@ -95,5 +94,3 @@ static inline fc_slice table_separator(const table_index *x, uint32_t i)
 int table_report_corruption(fc_table *t, uint64_t offset, const char *what);
 /* Load data block `i`. The caller must release *out. */
 int table_load(fc_table *t, uint32_t i, bool memory_only, bool no_fill_cache, bool bypass_cache, fc_block **out);
-
-#endif

@@ -6,8 +6,7 @@
  *   3. `writers` protects WAL appends, the active memtables and last_seq. It is held during disk I/O only if a
  *      conditional write has repeatedly failed to find the key that it checks in the cache.
  *   4. `lock` protects versions, snapshots and the state of background work. It is held only briefly. */
-#ifndef FC_STORAGE_STORE_STORE_INTERNAL_H
-#define FC_STORAGE_STORE_STORE_INTERNAL_H
+#pragma once
 
 #include <pthread.h>
 
@@ -457,5 +456,3 @@ void store_schedule_compaction(fc_store *s);
 uint64_t *store_snapshots(fc_store *s, size_t *n);
 fc_table_options store_table_options(const fc_codecs *codecs, fc_hash_key hash_key, uint32_t keyspace,
                                      const fc_store_keyspace_options *o, uint64_t number);
-
-#endif

@@ -1,6 +1,5 @@
 /* Encoding of WAL segments and records. The layout is described in fc/storage/wal.h. */
-#ifndef FC_STORAGE_WAL_FORMAT_H
-#define FC_STORAGE_WAL_FORMAT_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -50,5 +49,3 @@ bool wal_check(const char *p, wal_extent e, uint64_t offset, wal_head *head);
  * ends there. Pass `terminated` as true if the end of this log is marked with zeros. Nonzero bytes without a valid
  * header then count as damage, and not as old contents of a recycled segment. */
 uint64_t wal_unreadable_bytes(const char *p, wal_extent e, uint64_t offset, bool terminated);
-
-#endif

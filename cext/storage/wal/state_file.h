@@ -7,8 +7,7 @@
  * free space. Each is synced before the other is written, so one is always valid. Reading an outdated slot is safe: its
  * synced position is merely lower, and the oldest segment that it requires is deleted only after both slots are
  * updated. */
-#ifndef FC_STORAGE_WAL_STATE_FILE_H
-#define FC_STORAGE_WAL_STATE_FILE_H
+#pragma once
 
 #include "format.h"
 
@@ -46,5 +45,3 @@ int wal_state_read(fc_disk *disk, wal_state_file *out);
  * is created. The file stays open until wal_state_close. */
 int wal_state_write(fc_disk *disk, wal_state_file *f, wal_state state);
 void wal_state_close(wal_state_file *f);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * A position is a segment's base plus a byte offset. Appenders may assign positions in segments that the log thread has
  * not created yet. */
-#ifndef FC_STORAGE_WAL_WAL_INTERNAL_H
-#define FC_STORAGE_WAL_WAL_INTERNAL_H
+#pragma once
 
 #include <pthread.h>
 
@@ -157,5 +156,3 @@ bool wal_still_lacks_space(fc_wal *w);
 
 /* Find the segments and the end of the log, and truncate a torn tail. Creates the first segment of a new log. */
 int wal_recover(fc_wal *w);
-
-#endif

@@ -1,7 +1,6 @@
 /* Reference model of the job index that uses linear search, and a driver that compares it with the real index. Used by
  * test_jobindex.c and fuzz_jobindex.c. */
-#ifndef FC_TEST_DS_JOBINDEX_MODEL_H
-#define FC_TEST_DS_JOBINDEX_MODEL_H
+#pragma once
 
 #include <stdio.h>
 #include <string.h>
@@ -276,5 +275,3 @@ static inline const char *model_step(model *m, fc_jobindex *ix, const uint8_t s[
     EXPECT(fc_jobindex_count(ix) == model_count(m, -1, UINT64_MAX));
     return NULL;
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* Fan-out test fixture: channels, an event loop, and WebSocket clients on socket pairs. */
-#ifndef FC_TEST_FANOUT_FANOUT_TEST_H
-#define FC_TEST_FANOUT_FANOUT_TEST_H
+#pragma once
 
 #include <errno.h>
 #include <stdlib.h>
@@ -142,5 +141,3 @@ static inline uint32_t subscribe(peer *p, fc_slice channel)
     fc_client_follow(&p->client, where.slot, where.ring, where.offset);
     return where.slot;
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* An HTTP server with a small test application, and scripted clients that connect to it over socket pairs. */
-#ifndef FC_TEST_HTTP_SERVER_FIXTURE_H
-#define FC_TEST_HTTP_SERVER_FIXTURE_H
+#pragma once
 
 #include <errno.h>
 #include <stdlib.h>
@@ -277,5 +276,3 @@ static void stop(void)
     CHECK(server.conns == NULL);
     CHECK(fc_bufpool_in_use(loop->bufs) == 0);
 }
-
-#endif

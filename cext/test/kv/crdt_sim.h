@@ -1,7 +1,6 @@
 /* Simulated CRDT replicas on a network that drops, duplicates, reorders and delays messages. A reference model tracks
  * the operations that each replica has observed. */
-#ifndef FC_TEST_KV_CRDT_SIM_H
-#define FC_TEST_KV_CRDT_SIM_H
+#pragma once
 
 #include "fc/base/hash.h"
 #include "fc/kv/crdt.h"
@@ -387,5 +386,3 @@ static void check_value(const value *v, uint32_t key, const op_set *all)
                 found |= 1u << w;
     CHECK(found == words);
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* Test helpers that run commands given as text: replies_with(&c, "set key value", "+OK\r\n"). */
-#ifndef FC_TEST_KV_KEYSPACE_CALLS_H
-#define FC_TEST_KV_KEYSPACE_CALLS_H
+#pragma once
 
 #include <stdlib.h>
 #include <string.h>
@@ -64,5 +63,3 @@ static inline bool replies_with(calls *c, const char *text, const char *reply)
         fprintf(stderr, "%s: %s", text, actual);
     return strcmp(actual, reply) == 0;
 }
-
-#endif

@@ -1,7 +1,6 @@
 /* Checks that a view, written incrementally while its collection changes, equals the collection's state at its
  * start. */
-#ifndef FC_TEST_KV_KEYSPACE_VIEW_CHECK_H
-#define FC_TEST_KV_KEYSPACE_VIEW_CHECK_H
+#pragma once
 
 #include "kv/keyspace/internal.h"
 #include "test/support/check.h"
@@ -31,5 +30,3 @@ static inline void view_advance(view_check *p, const collection_ops *ops, void *
     fc_grow_reset(&p->got, 0);
     fc_grow_reset(&p->wanted, 0);
 }
-
-#endif

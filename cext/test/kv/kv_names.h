@@ -1,6 +1,5 @@
 /* Deterministic member names of varying length for collection tests. */
-#ifndef FC_TEST_KV_KV_NAMES_H
-#define FC_TEST_KV_KV_NAMES_H
+#pragma once
 
 #include <stdio.h>
 
@@ -21,5 +20,3 @@ static inline fc_slice text_of(uint32_t number, uint32_t tail, char *space)
 }
 
 static inline bool same(fc_slice a, fc_slice b) { return a.n == b.n && memcmp(a.p, b.p, a.n) == 0; }
-
-#endif

@@ -1,7 +1,6 @@
 /* Deterministic simulation of a leaderless cluster in one process, with power losses, message loss, delays and network
  * partitions. */
-#ifndef FC_TEST_KV_LEADERLESS_SIM_H
-#define FC_TEST_KV_LEADERLESS_SIM_H
+#pragma once
 
 #include <stdio.h>
 
@@ -321,5 +320,3 @@ static uint64_t ms_until_equal(void)
 }
 
 static uint64_t keys_of(uint32_t node) { return fc_leaderless_stats_of(nodes[node].a).keys; }
-
-#endif

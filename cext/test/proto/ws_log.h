@@ -1,7 +1,6 @@
 /* Records a parsed WebSocket stream as text, so that tests and fuzzers can compare reading modes. Each input piece has
  * its own allocation. */
-#ifndef FC_TEST_PROTO_WS_LOG_H
-#define FC_TEST_PROTO_WS_LOG_H
+#pragma once
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -101,5 +100,3 @@ static inline bool ws_log_same(const ws_log *a, const ws_log *b)
     return a->result == b->result && a->error == b->error && a->error_at == b->error_at && a->text.len == b->text.len &&
            (a->text.len == 0 || memcmp(a->text.p, b->text.p, a->text.len) == 0);
 }
-
-#endif

@@ -1,7 +1,6 @@
 /* Test harness: several Raft hosts on one event loop, each with a simulated disk and its own port. Each group's state
  * machine keeps a checksum of the applied entries and supports snapshots. */
-#ifndef FC_TEST_RAFT_RAFT_HOSTS_H
-#define FC_TEST_RAFT_RAFT_HOSTS_H
+#pragma once
 
 #include <errno.h>
 #include <netinet/in.h>
@@ -328,5 +327,3 @@ static inline bool have_all(uint64_t number, uint64_t count)
     }
     return true;
 }
-
-#endif

@@ -6,8 +6,7 @@
  * - All members apply the same entry at each index.
  * - Acknowledged writes are never lost.
  * - A read sees every write that was acknowledged before it began. */
-#ifndef FC_TEST_RAFT_RAFT_SIM_H
-#define FC_TEST_RAFT_RAFT_SIM_H
+#pragma once
 
 #include "raft_sim_faults.h"
 
@@ -267,5 +266,3 @@ static bool find_violation(uint64_t seed, uint64_t chaos_ms, char description[25
     simulation_free(w);
     return violated;
 }
-
-#endif

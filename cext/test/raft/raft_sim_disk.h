@@ -1,6 +1,5 @@
 /* Disk model of the Raft simulation: page cache writes, fsync, and data loss in a crash. */
-#ifndef FC_TEST_RAFT_RAFT_SIM_DISK_H
-#define FC_TEST_RAFT_RAFT_SIM_DISK_H
+#pragma once
 
 #include "raft_sim_state.h"
 
@@ -101,5 +100,3 @@ static void end_writes(simulation *w, node *n, bool power)
     n->written_at = n->flushed_at = 0;
     n->boot += power;
 }
-
-#endif

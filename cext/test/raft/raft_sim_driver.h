@@ -1,6 +1,5 @@
 /* Drives each simulated Raft member (apply, save, send) and checks the results that clients observe. */
-#ifndef FC_TEST_RAFT_RAFT_SIM_DRIVER_H
-#define FC_TEST_RAFT_RAFT_SIM_DRIVER_H
+#pragma once
 
 #include "raft_sim_disk.h"
 
@@ -238,5 +237,3 @@ static void crash(simulation *w, uint32_t id, bool power)
         if (w->ops[i].node == id)
             w->ops[i].id = 0;
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* Client workload and fault injection for the Raft simulation. */
-#ifndef FC_TEST_RAFT_RAFT_SIM_FAULTS_H
-#define FC_TEST_RAFT_RAFT_SIM_FAULTS_H
+#pragma once
 
 #include "raft_sim_driver.h"
 
@@ -193,5 +192,3 @@ static void inject_fault(simulation *w)
         break;
     }
 }
-
-#endif

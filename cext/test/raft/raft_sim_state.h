@@ -1,6 +1,5 @@
 /* Data structures and event queue of the Raft simulation. */
-#ifndef FC_TEST_RAFT_RAFT_SIM_STATE_H
-#define FC_TEST_RAFT_RAFT_SIM_STATE_H
+#pragma once
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -187,5 +186,3 @@ static event *next_event(simulation *w)
         w->heap[at] = last;
     return first;
 }
-
-#endif

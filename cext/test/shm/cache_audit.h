@@ -1,7 +1,6 @@
 /* Consistency check for an unlocked shared cache. Each block must belong to exactly one entry, insertion or free list,
  * and the counters and eviction queues must match the index. */
-#ifndef FC_TEST_SHM_CACHE_AUDIT_H
-#define FC_TEST_SHM_CACHE_AUDIT_H
+#pragma once
 
 #include <stdlib.h>
 
@@ -67,5 +66,3 @@ static inline unsigned cache_faults(const fc_cache *c)
         faults += cache_shard_faults(c, cache_shard_of(c, no));
     return faults;
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* Helpers for shared cache tests: setup, simple operations and self-verifying values. */
-#ifndef FC_TEST_SHM_CACHE_TEST_H
-#define FC_TEST_SHM_CACHE_TEST_H
+#pragma once
 
 #include <stdlib.h>
 #include <string.h>
@@ -91,5 +90,3 @@ static inline int put_tagged(fc_cache *c, fc_slice key, fc_slice tag, fc_slice o
     fc_cache_new n = {.key = key, .value = S("v"), .fresh_until = 100, .stamp = &stamp};
     return fc_cache_set(c, &n, false, 1);
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* Generates keys and PEM certificates for TLS tests. */
-#ifndef FC_TEST_SUPPORT_CERTIFICATES_H
-#define FC_TEST_SUPPORT_CERTIFICATES_H
+#pragma once
 
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>
@@ -56,5 +55,3 @@ static inline void free_identity(identity *id)
     EVP_PKEY_free(id->key);
     X509_free(id->cert);
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* Minimal test framework. CHECK reports a failure with its source location and continues. */
-#ifndef FC_TEST_SUPPORT_CHECK_H
-#define FC_TEST_SUPPORT_CHECK_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdio.h>
@@ -32,5 +31,3 @@ static inline int check_done(const char *name)
     printf("%s: %lu checks, %lu failed\n", name, check_count, check_failed);
     return check_failed != 0;
 }
-
-#endif

@@ -1,7 +1,6 @@
 /* Instruments a simulated disk to count power losses by test phase, file kind and operation. Supports one disk and one
  * thread at a time. */
-#ifndef FC_TEST_SUPPORT_DISK_WATCH_H
-#define FC_TEST_SUPPORT_DISK_WATCH_H
+#pragma once
 
 #include <stdio.h>
 #include <string.h>
@@ -245,5 +244,3 @@ static inline void watch_print(void)
         printf("\n");
     }
 }
-
-#endif

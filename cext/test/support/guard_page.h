@@ -1,6 +1,5 @@
 /* Buffers followed by an inaccessible guard page, so that any overrun causes a fault. */
-#ifndef FC_TEST_SUPPORT_GUARD_PAGE_H
-#define FC_TEST_SUPPORT_GUARD_PAGE_H
+#pragma once
 
 #include <stdlib.h>
 #include <string.h>
@@ -32,5 +31,3 @@ static inline char *guard_put(const guard *g, const char *p, size_t n)
 }
 
 static inline void guard_free(guard *g) { munmap(g->base, g->capacity + (size_t)sysconf(_SC_PAGESIZE)); }
-
-#endif

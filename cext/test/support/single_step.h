@@ -1,8 +1,7 @@
 /* Single-steps a child process with ptrace, so that tests can simulate a crash at every instruction.
  *
  * Callers skip these checks if a sandbox forbids ptrace. */
-#ifndef FC_TEST_SUPPORT_SINGLE_STEP_H
-#define FC_TEST_SUPPORT_SINGLE_STEP_H
+#pragma once
 
 #include <signal.h>
 #include <stdbool.h>
@@ -42,5 +41,3 @@ static inline void step_kill(pid_t child)
     kill(child, SIGKILL);
     waitpid(child, NULL, 0);
 }
-
-#endif

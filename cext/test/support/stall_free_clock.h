@@ -5,8 +5,7 @@
  * any other way does not advance it.
  *
  * REQUIRES: the program has one thread, and one fc_loop at a time. */
-#ifndef FC_TEST_SUPPORT_STALL_FREE_CLOCK_H
-#define FC_TEST_SUPPORT_STALL_FREE_CLOCK_H
+#pragma once
 
 #include <poll.h>
 #include <sys/epoll.h>
@@ -79,5 +78,3 @@ int epoll_wait(int fd, struct epoll_event *events, int events_max, int timeout_m
     }
     return epoll_pwait(fd, events, events_max, 0, NULL);
 }
-
-#endif

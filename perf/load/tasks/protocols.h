@@ -1,8 +1,7 @@
 /* Request encoders and reply parsers for the brokers that load_client.c supports.
  *
  * Each job carries its due time in its arguments, so that the receiver can compute its lateness. */
-#ifndef FC_PERF_LOAD_TASKS_PROTOCOLS_H
-#define FC_PERF_LOAD_TASKS_PROTOCOLS_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -32,5 +31,3 @@ extern const protocol FAKTORY, BEANSTALKD;
 
 /* Returns the due time of the first job, in Unix microseconds. */
 uint64_t due_of(fc_slice jobs);
-
-#endif

@@ -20,8 +20,7 @@
  *   2. minimum <= limit <= maximum for any latencies.
  *
  * Not thread-safe. */
-#ifndef FC_BASE_ADAPTIVE_H
-#define FC_BASE_ADAPTIVE_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -76,5 +75,3 @@ bool fc_adaptive_acquire(fc_adaptive *a, uint64_t now_ns);
 void fc_adaptive_release(fc_adaptive *a, uint64_t now_ns, uint64_t latency_ns, bool dropped);
 /* Release a request without recording a sample, for example after the client disconnected. */
 void fc_adaptive_cancel(fc_adaptive *a);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * IPv4 is stored in IPv4-mapped form (::ffff:a.b.c.d), so one comparison handles both families. Unix socket peers have
  * no address and are formatted as "unix". No function performs DNS lookups. */
-#ifndef FC_BASE_ADDR_H
-#define FC_BASE_ADDR_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -35,5 +34,3 @@ typedef struct fc_net {
 bool fc_net_parse(const char *p, size_t n, fc_net *out);
 /* Return whether the network contains the address. */
 bool fc_net_has(const fc_net *net, const fc_addr *a);
-
-#endif

@@ -5,8 +5,7 @@
  * Invariants
  *   1. Every allocation is zeroed and aligned to 16 bytes.
  *   2. The arena requests at most `max` bytes from malloc. A failed allocation returns NULL and changes nothing. */
-#ifndef FC_BASE_ARENA_H
-#define FC_BASE_ARENA_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -27,5 +26,3 @@ void *fc_arena_array(fc_arena *a, size_t n, size_t size);
 char *fc_arena_copy(fc_arena *a, const char *p, size_t n);
 /* Free all allocations. The arena can then be reused. */
 void fc_arena_free(fc_arena *a);
-
-#endif

@@ -1,6 +1,5 @@
 /* Growth of dynamic arrays. */
-#ifndef FC_BASE_ARRAY_H
-#define FC_BASE_ARRAY_H
+#pragma once
 
 #include <stdlib.h>
 
@@ -16,5 +15,3 @@
         }                                                                                      \
         items_ != NULL;                                                                        \
     })
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The C layer is plain C11 and never includes Python.h. Errors are returned as negative values. Apart from logging
  * (event.h, logline.h, logstream.h), it has no global mutable state, so each extension module can link its own copy. */
-#ifndef FC_BASE_BASE_H
-#define FC_BASE_BASE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -26,5 +25,3 @@ typedef struct fc_span {
     uint32_t off;
     uint32_t len;
 } fc_span;
-
-#endif

@@ -3,8 +3,7 @@
  * A client may hold three quarters of what the other clients leave, so something remains for the next one (dynamic
  * thresholds, Choudhury and Hahne 1998). Nothing is preempted: callers decide before they start the work.
  * fastcore_services.common.runtime.budget applies the same rule in Python. */
-#ifndef FC_BASE_BUDGET_H
-#define FC_BASE_BUDGET_H
+#pragma once
 
 #include "fc/base/addr.h"
 #include "fc/base/hash.h"
@@ -55,5 +54,3 @@ static inline void fc_budget_release(fc_budget *budget, fc_account client, uint6
     budget->used -= n;
     budget->held[client] -= n;
 }
-
-#endif

@@ -10,8 +10,7 @@
  *   3. At most `bytes_max` bytes are mapped. At that limit, fc_buf_get returns NULL.
  *   4. A slab is unmapped once it stays unused between two fc_bufpool_trim calls. Unmapping empty slabs immediately
  *      cost one mmap per eight requests at a concurrency of 64. */
-#ifndef FC_BASE_BUF_H
-#define FC_BASE_BUF_H
+#pragma once
 
 #include "fc/base/budget.h"
 
@@ -92,5 +91,3 @@ static inline void fc_buf_clear(fc_buf **buf)
         fc_buf_unref(*buf);
     *buf = NULL;
 }
-
-#endif

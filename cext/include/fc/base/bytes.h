@@ -2,8 +2,7 @@
  *
  * Sorted structures use big-endian words because they compare like memcmp. Checksums and hashes use little-endian
  * words. */
-#ifndef FC_BASE_BYTES_H
-#define FC_BASE_BYTES_H
+#pragma once
 
 #include <endian.h>
 #include <string.h>
@@ -34,5 +33,3 @@ static inline void fc_store_be64(void *p, uint64_t value)
     value = fc_be64(value);
     memcpy(p, &value, 8);
 }
-
-#endif

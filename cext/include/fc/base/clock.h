@@ -2,8 +2,7 @@
  *
  * Only the event loop and the outermost callers read a clock; other code takes `now` as an argument. The shared-memory
  * structures rely on CLOCK_MONOTONIC being comparable between the processes of one host. */
-#ifndef FC_BASE_CLOCK_H
-#define FC_BASE_CLOCK_H
+#pragma once
 
 #include <stdint.h>
 #include <time.h>
@@ -37,5 +36,3 @@ static inline struct timespec fc_deadline_after(uint64_t ns)
 /* Returns the delay for a periodic timer that is to share its wake-up with the Python code's, on the full second. The
  * extra millisecond covers the rounding of the loop's clock. */
 static inline uint64_t fc_ms_until_full_second(void) { return 1001 - fc_wall_ns() / FC_NS_PER_MS % 1000; }
-
-#endif

@@ -3,8 +3,7 @@
  * A key's slot is CRC16(key) mod 16384 (Redis Cluster specification, "Key distribution model"). The variant is
  * CRC-16/XMODEM: polynomial 0x1021, initial value 0, not reflected; "123456789" gives 0x31C3. All functions are
  * pure. */
-#ifndef FC_BASE_CRC16_H
-#define FC_BASE_CRC16_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -22,5 +21,3 @@ static inline uint32_t fc_crc16_slot(const char *key, size_t n)
     fc_slice tag = fc_crc16_tag(key, n);
     return fc_crc16(0, tag.p, tag.n) % FC_CRC16_SLOTS;
 }
-
-#endif

@@ -7,8 +7,7 @@
  * Invariants
  *   1. fc_crc32c(fc_crc32c(0, a, m), b, n) is the checksum of a followed by b. Empty input has checksum 0.
  *   2. Both implementations give the same result on every machine. */
-#ifndef FC_BASE_CRC32C_H
-#define FC_BASE_CRC32C_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -27,5 +26,3 @@ static inline uint32_t fc_crc32c_unmask(uint32_t masked)
     uint32_t rotated = masked - 0xA282EAD8u;
     return (rotated >> 17) | (rotated << 15);
 }
-
-#endif

@@ -1,8 +1,7 @@
 /* Cached value of the HTTP Date header (IMF-fixdate, RFC 9110 section 5.6.7), formatted once per second.
  *
  * Zero-initialize an fc_date before use. Not thread-safe. */
-#ifndef FC_BASE_DATE_H
-#define FC_BASE_DATE_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -17,5 +16,3 @@ typedef struct fc_date {
 void fc_date_format(int64_t second, char out[FC_DATE_LEN]);
 /* Return the current date as FC_DATE_LEN bytes without a NUL terminator, valid until the next call. */
 const char *fc_date_now(fc_date *cache);
-
-#endif

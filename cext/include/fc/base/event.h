@@ -15,8 +15,7 @@
  *
  * Thread safety: all functions may be called from any thread.
  */
-#ifndef FC_BASE_EVENT_H
-#define FC_BASE_EVENT_H
+#pragma once
 
 #include <sys/types.h>
 
@@ -72,5 +71,3 @@ typedef void (*fc_fatal_writer)(int fd, const char *level, const char *message);
 /* Set the function that formats and writes each line of fc_fatal. The default function blocks if the process that reads
  * the log has stalled. */
 void fc_fatal_set_writer(fc_fatal_writer writer);
-
-#endif

@@ -4,12 +4,9 @@
  * byte. An unclosed class extends to the end of the pattern.
  *
  * Matching takes O(pattern length * text length), because it backtracks only to the last '*'. */
-#ifndef FC_BASE_GLOB_H
-#define FC_BASE_GLOB_H
+#pragma once
 
 #include "fc/base/base.h"
 
 /* Return whether all of `text` matches `pattern`. Case folding applies only to ASCII. */
 bool fc_glob(fc_slice pattern, fc_slice text, bool ignore_case);
-
-#endif

@@ -4,8 +4,7 @@
  * peer cannot force an allocation by merely declaring a large length.
  *
  * len <= cap <= max always holds, and a failed call changes nothing. Not thread-safe. */
-#ifndef FC_BASE_GROW_H
-#define FC_BASE_GROW_H
+#pragma once
 
 #include <stdlib.h>
 #include <string.h>
@@ -61,5 +60,3 @@ static inline void fc_grow_reset(fc_grow *g, size_t keep)
         g->cap = 0;
     }
 }
-
-#endif

@@ -5,8 +5,7 @@
  * but have been broken by chosen input, and would save only 20 ns on the 50 bytes that a request hashes.
  *
  * All functions are thread-safe, and results do not depend on the host's byte order. */
-#ifndef FC_BASE_HASH_H
-#define FC_BASE_HASH_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -32,5 +31,3 @@ static inline uint64_t fc_hash_mix(uint64_t x)
 
 /* Return the next value of a splitmix64 generator. Not cryptographically secure. */
 static inline uint64_t fc_hash_next(uint64_t *state) { return fc_hash_mix(*state += 0x9E3779B97F4A7C15ull); }
-
-#endif

@@ -13,8 +13,7 @@
  *   1. Each array has one writer. Accesses are relaxed atomics, which prevent tearing and need no lock prefix.
  *   2. Cells never decrease, but a reader may see a partial update. Sum the buckets for a consistent count.
  *   3. Recording is inline. With a constant layout it takes a clz, two shifts, an add, a min and three increments. */
-#ifndef FC_BASE_HIST_H
-#define FC_BASE_HIST_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -77,5 +76,3 @@ uint64_t fc_hist_floor(fc_hist_layout l, uint32_t i);
 /* Return quantile `q` (clamped to 0..1): the inclusive upper bound of the bucket that holds rank ceil(q * count).
  * Returns 0 if the histogram is empty, and 2^max_log2 for the overflow bucket. Safe during concurrent recording. */
 uint64_t fc_hist_quantile(fc_hist_layout l, const uint64_t *cells, double q);
-
-#endif

@@ -15,8 +15,7 @@
  *  3. The flags of an inherited open file description never change, because other processes share them.
  * Thread safety: any thread may write. A log does not survive fork; see fc_logfile_discard.
  */
-#ifndef FC_BASE_LOGFILE_H
-#define FC_BASE_LOGFILE_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -67,5 +66,3 @@ void fc_logfile_close(fc_logfile *log);
 void fc_logfile_release(fc_logfile *log);
 /* Free a log that was inherited through fork, without writing the parent's lines. */
 void fc_logfile_discard(fc_logfile *log);
-
-#endif

@@ -1,6 +1,5 @@
 /* Formats the few log lines that C code writes without Python, in the same way as fastcore._internal.logformat. */
-#ifndef FC_BASE_LOGLINE_H
-#define FC_BASE_LOGLINE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -14,5 +13,3 @@ void fc_logline_use_json(bool enabled);
 /* Write one line, including its newline, and return its length. `capacity` must be at least FC_LOGLINE_OVERHEAD; a
  * message that does not fit is truncated. `level` is a level name of Python's logging. Allocates no memory. */
 size_t fc_logline_format(char *line, size_t capacity, const char *level, const char *message);
-
-#endif

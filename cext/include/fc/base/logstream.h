@@ -7,8 +7,7 @@
  * The state is global. Only the logstream module links this file; other modules call it through that module.
  *
  * Thread safety: all functions may be called from any thread. A forked child starts with empty buffers. */
-#ifndef FC_BASE_LOGSTREAM_H
-#define FC_BASE_LOGSTREAM_H
+#pragma once
 
 #include <sys/types.h>
 
@@ -39,5 +38,3 @@ bool fc_logstream_is_idle(int fd);
 void fc_logstream_prune(void);
 /* Wait a limited time for the buffered lines of all outputs to be written (see fc_logfile_drain). Async-signal-safe. */
 void fc_logstream_drain(void);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Each part is stored or sent with its flags; a unit that needs only one part has none. The parts of a unit must be
  * consecutive. A unit whose first or last parts are missing is dropped. */
-#ifndef FC_BASE_PARTS_H
-#define FC_BASE_PARTS_H
+#pragma once
 
 #include "fc/base/grow.h"
 
@@ -37,5 +36,3 @@ static inline int fc_part_join(fc_grow *parts, uint8_t flags, fc_slice *data)
     *data = (fc_slice){parts->p, parts->len};
     return !(flags & FC_PART_MORE);
 }
-
-#endif

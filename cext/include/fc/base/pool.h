@@ -10,8 +10,7 @@
  *
  * Any thread may submit; only the owning loop may call fc_pool_take. Pool threads block all signals. A forked child
  * must not use the pool. */
-#ifndef FC_BASE_POOL_H
-#define FC_BASE_POOL_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -41,5 +40,3 @@ fc_pool_job *fc_pool_take(fc_pool_completion_queue *queue);
 /* Wait for eventfd notifications in progress. Call this after taking a completion queue's last job and before
  * destroying the queue. */
 void fc_pool_barrier(fc_pool *p);
-
-#endif

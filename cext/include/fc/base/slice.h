@@ -1,6 +1,5 @@
 /* Comparison of byte strings, and conversion of ASCII characters. */
-#ifndef FC_BASE_SLICE_H
-#define FC_BASE_SLICE_H
+#pragma once
 
 #include <string.h>
 
@@ -83,5 +82,3 @@ static inline fc_slice fc_slice_trim(fc_slice s)
         s.n--;
     return s;
 }
-
-#endif

@@ -1,8 +1,7 @@
 /* String builder over a fixed-size buffer.
  *
  * An append that does not fit is skipped and sets `overflow`, so the caller needs to check only once at the end. */
-#ifndef FC_BASE_TEXT_H
-#define FC_BASE_TEXT_H
+#pragma once
 
 #include <string.h>
 
@@ -56,5 +55,3 @@ static inline void fc_text_u64(fc_text *t, uint64_t v)
     } while (v);
     fc_text_put(t, digits + i, (size_t)(20 - i));
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* Helpers for background threads. */
-#ifndef FC_BASE_THREAD_H
-#define FC_BASE_THREAD_H
+#pragma once
 
 #include <pthread.h>
 #include <signal.h>
@@ -26,5 +25,3 @@ static inline void fc_cond_init_monotonic(pthread_cond_t *condition)
     pthread_cond_init(condition, &attributes);
     pthread_condattr_destroy(&attributes);
 }
-
-#endif

@@ -2,8 +2,7 @@
  *
  * FC_UNSAFE(step) is the constant 0 in normal builds. With -DFC_TEST_UNSAFE (`make -C cext check VARIANT=unsafe`), it
  * is true for the step that a test_unsafe_*.c program selects. */
-#ifndef FC_BASE_UNSAFE_H
-#define FC_BASE_UNSAFE_H
+#pragma once
 
 typedef enum fc_unsafe_step {
     FC_UNSAFE_NOTHING = 0,
@@ -80,6 +79,4 @@ extern fc_unsafe_step fc_unsafe_now; /* The safety step to omit. The test progra
 #define FC_UNSAFE(step) (fc_unsafe_now == (step))
 #else
 #define FC_UNSAFE(step) 0
-#endif
-
 #endif

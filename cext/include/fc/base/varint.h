@@ -1,6 +1,5 @@
 /* Integer encodings: fixed-width little-endian, and LEB128 varints. Varint decoders never read outside [p, end). */
-#ifndef FC_BASE_VARINT_H
-#define FC_BASE_VARINT_H
+#pragma once
 
 #include <string.h>
 
@@ -78,5 +77,3 @@ static inline const char *fc_get_slice(const char *p, const char *end, fc_slice 
     *out = (fc_slice){p, (size_t)n};
     return p + n;
 }
-
-#endif

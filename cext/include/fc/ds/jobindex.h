@@ -27,8 +27,7 @@
  * O(1). A claim also scans the listed queues (about 5 ns each) and the selected queue's bands.
  *
  * Not thread-safe. */
-#ifndef FC_DS_JOBINDEX_H
-#define FC_DS_JOBINDEX_H
+#pragma once
 
 #include "fc/base/base.h"
 #include "fc/base/hash.h"
@@ -159,5 +158,3 @@ uint32_t fc_jobindex_queues(const fc_jobindex *ix);
 uint64_t fc_jobindex_dropped(const fc_jobindex *ix);
 uint64_t fc_jobindex_bytes(const fc_jobindex *ix); /* Return the memory usage that max_bytes limits. */
 const char *fc_jobindex_strerror(int64_t error);
-
-#endif

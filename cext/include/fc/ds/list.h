@@ -2,8 +2,7 @@
  *
  * A list is a pointer to its first item. Each item has the members `T *next` and `T **link`; `link` is the address of
  * the pointer that points to the item. The macros' arguments must not have side effects. */
-#ifndef FC_DS_LIST_H
-#define FC_DS_LIST_H
+#pragma once
 
 #include <stddef.h>
 
@@ -25,5 +24,3 @@
             (item)->next->link = (item)->link; \
         (item)->link = NULL;                   \
     } while (0)
-
-#endif

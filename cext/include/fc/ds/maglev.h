@@ -9,8 +9,7 @@
  *   2. Every slot holds a node of non-zero weight, or FC_MAGLEV_NONE if there is no such node.
  *
  * All functions are thread-safe. */
-#ifndef FC_DS_MAGLEV_H
-#define FC_DS_MAGLEV_H
+#pragma once
 
 #include "fc/base/base.h"
 #include "fc/base/hash.h"
@@ -35,5 +34,3 @@ static inline uint32_t fc_maglev_slot(uint64_t key_hash, uint32_t size)
 {
     return (uint32_t)(fc_hash_mix(key_hash) % size);
 }
-
-#endif

@@ -11,8 +11,7 @@
  *      bit may differ between C libraries. That affects about one key in 10^15.
  *
  * All functions are thread-safe. */
-#ifndef FC_DS_RENDEZVOUS_H
-#define FC_DS_RENDEZVOUS_H
+#pragma once
 
 #include <math.h>
 
@@ -50,5 +49,3 @@ uint32_t fc_rendezvous_find(const fc_rendezvous_nodes *nodes, uint64_t key_hash)
  * pass nodes->n to skip none. */
 uint32_t fc_rendezvous_find_n(const fc_rendezvous_nodes *nodes, uint64_t key_hash, uint32_t excluded,
                               fc_rendezvous_pick *out, uint32_t max_count);
-
-#endif

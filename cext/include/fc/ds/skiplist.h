@@ -28,8 +28,7 @@
  * Thread and process safety: each function says whether it is for the writer only or also for concurrent readers.
  * Concurrent readers must use fc_skiplist_read*, unless entries are never removed or replaced, as in a memtable. A
  * growable list (bytes < max) can move in memory and must have a single user. */
-#ifndef FC_DS_SKIPLIST_H
-#define FC_DS_SKIPLIST_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -160,5 +159,3 @@ uint64_t fc_skiplist_bytes_used(const fc_skiplist *l);
 
 /* Return a static message for an error code. */
 const char *fc_skiplist_strerror(int error);
-
-#endif

@@ -12,8 +12,7 @@
  *   5. A callback may set or cancel any timer, including its own.
  *
  * Not thread-safe. */
-#ifndef FC_DS_WHEEL_H
-#define FC_DS_WHEEL_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -67,5 +66,3 @@ fc_timer *fc_wheel_any(const fc_wheel *w);
 int fc_wheel_each(const fc_wheel *w, int (*fn)(fc_timer *timer, void *ctx), void *ctx);
 
 static inline bool fc_timer_armed(const fc_timer *t) { return t->next != NULL; }
-
-#endif

@@ -1,6 +1,5 @@
 /* Parsing of Redis command arguments. All functions are thread-safe. */
-#ifndef FC_KV_ARGS_H
-#define FC_KV_ARGS_H
+#pragma once
 
 #include <errno.h>
 #include <stdlib.h>
@@ -30,5 +29,3 @@ static inline bool fc_arg_number(fc_slice text, int64_t *v)
     *v = strtoll(digits, &end, 10);
     return !errno && end == digits + text.n;
 }
-
-#endif

@@ -34,8 +34,7 @@
  * All functions are pure. Input states must come from these functions or have passed fc_crdt_check. An empty state
  * means that the key does not exist. Functions that produce a delta append it to `delta`, and return 0 or an FC_CRDT_E*
  * code. */
-#ifndef FC_KV_CRDT_H
-#define FC_KV_CRDT_H
+#pragma once
 
 #include "fc/base/grow.h"
 
@@ -134,5 +133,3 @@ int fc_set_remove(fc_slice local, fc_stamp stamp, const fc_slice *members, uint3
 int fc_counter_add(fc_slice local, fc_stamp stamp, int64_t by, fc_grow *delta);
 /* Return the counter's value, or 0 if it does not exist. Saturates if concurrent increments overflowed 64 bits. */
 int64_t fc_counter_read(fc_slice state);
-
-#endif

@@ -14,8 +14,7 @@
  * difference is missed, until the next update, with probability 2^-64.
  *
  * Not thread-safe. Uses 8 bytes per node, or 0.6 MB with 4 levels. */
-#ifndef FC_KV_HASHTREE_H
-#define FC_KV_HASHTREE_H
+#pragma once
 
 #include "fc/base/hash.h"
 
@@ -43,5 +42,3 @@ uint32_t fc_hash_tree_compare(const fc_hash_tree *t, uint32_t level, uint32_t no
                               const uint64_t remote[FC_HASH_TREE_CHILDREN]);
 /* Return the index of the leaf that `key` belongs to. */
 uint32_t fc_hash_tree_leaf(const fc_hash_tree *t, fc_slice key);
-
-#endif

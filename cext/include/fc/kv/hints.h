@@ -10,8 +10,7 @@
  * oldest hints are dropped and counted in `missed`.
  *
  * Not thread-safe. */
-#ifndef FC_KV_HINTS_H
-#define FC_KV_HINTS_H
+#pragma once
 
 #include "fc/base/hash.h"
 #include "fc/kv/crdt.h"
@@ -45,5 +44,3 @@ fc_hint *fc_hints_pop(fc_hints *h, uint64_t now_ms);
 void fc_hints_requeue(fc_hints *h, fc_hint *hint);
 void fc_hint_free(fc_hint *hint);
 fc_hints_stats fc_hints_stats_of(const fc_hints *h);
-
-#endif

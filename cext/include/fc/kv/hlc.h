@@ -8,8 +8,7 @@
  * wall clock, it still orders causally related events, but no longer orders concurrent ones by real time.
  *
  * Not thread-safe. */
-#ifndef FC_KV_HLC_H
-#define FC_KV_HLC_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -58,5 +57,3 @@ static inline int fc_hlc_observe(fc_hlc *c, uint64_t now_ms, uint64_t time)
     fc_hlc_advance(c, time);
     return 0;
 }
-
-#endif

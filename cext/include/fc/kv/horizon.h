@@ -22,8 +22,7 @@
  *  5. A replica never makes a change at or before a time t that it has reported, even after a restart.
  *
  * Not thread-safe. */
-#ifndef FC_KV_HORIZON_H
-#define FC_KV_HORIZON_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -54,5 +53,3 @@ uint64_t fc_horizon_low(const fc_horizon *h, uint64_t time);
 /* Recompute and return the stability horizon: the timestamp up to which all replicas have every update. It never
  * decreases. `time` is the local clock. */
 uint64_t fc_horizon_of(fc_horizon *h, uint64_t time);
-
-#endif

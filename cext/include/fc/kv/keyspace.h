@@ -33,8 +33,7 @@
  * command reaches it from another database: FLUSHALL, SWAPDB, key counts and events leave it out.
  *
  * A keyspace is not thread-safe. */
-#ifndef FC_KV_KEYSPACE_H
-#define FC_KV_KEYSPACE_H
+#pragma once
 
 #include "fc/base/grow.h"
 #include "fc/proto/resp.h"
@@ -377,5 +376,3 @@ int fc_keyspace_load(fc_keyspace *k, const char *p, size_t n, size_t *used);
 /* Call this between calls of fc_keyspace_load where damaged snapshot chunks were skipped. A large value that spans
  * several chunks is then left out if the gap may have removed part of it. */
 void fc_keyspace_load_gap(fc_keyspace *k);
-
-#endif

@@ -4,8 +4,7 @@
  * server crashes the caller too. Only fc_kv_replay_save writes to disk.
  *
  * Thread safety: an instance must be used by one thread at a time. */
-#ifndef FC_KV_KV_REPLAY_H
-#define FC_KV_KV_REPLAY_H
+#pragma once
 
 #include "fc/kv/kvserver.h"
 
@@ -39,5 +38,3 @@ fc_slice fc_kv_replay_metadata(fc_kv_replay *r);
  * node. Otherwise, the snapshot is for a Raft group whose only member is node `voter`, and `position` is a Raft log
  * index. Returns 0 or -errno. */
 int fc_kv_replay_save(fc_kv_replay *r, fc_disk *disk, uint64_t position, uint64_t voter);
-
-#endif

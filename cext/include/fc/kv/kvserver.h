@@ -32,8 +32,7 @@
  * requests, after which the log is compacted.
  *
  * Thread safety: a started server must be used only on its event loop's thread. */
-#ifndef FC_KV_KVSERVER_H
-#define FC_KV_KVSERVER_H
+#pragma once
 
 #include "fc/base/addr.h"
 #include "fc/kv/keyspace.h"
@@ -352,5 +351,3 @@ const uint64_t *fc_kvserver_request_times(const fc_kvserver *s);
 void fc_kvserver_command_docs(fc_resp_out *out);
 /* Returns the node ID as 40 hexadecimal digits. It is fixed for the life of the data directory. */
 const char *fc_kvserver_node_id(const fc_kvserver *s);
-
-#endif

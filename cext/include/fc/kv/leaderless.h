@@ -35,8 +35,7 @@
  *     error the key is unchanged.
  *
  * Not thread-safe. The caller supplies the time and transport. Reads of uncached values block on the disk. */
-#ifndef FC_KV_LEADERLESS_H
-#define FC_KV_LEADERLESS_H
+#pragma once
 
 #include "fc/base/hash.h"
 #include "fc/kv/quorum.h"
@@ -162,5 +161,3 @@ int fc_leaderless_list(fc_leaderless *a, const fc_leaderless_space *keyspace, ui
                        fc_resp_out *out);
 
 fc_leaderless_stats fc_leaderless_stats_of(const fc_leaderless *a);
-
-#endif

@@ -5,8 +5,7 @@
  * stale reads. The responses to a read also show which replicas need read repair.
  *
  * All functions are pure. */
-#ifndef FC_KV_QUORUM_H
-#define FC_KV_QUORUM_H
+#pragma once
 
 #include "fc/kv/crdt.h"
 
@@ -33,5 +32,3 @@ fc_quorum_status fc_quorum_tally(uint32_t n, uint32_t needed, uint32_t yes, uint
  * its replica needs read repair. May be called again when more responses arrive.
  * Returns 0, FC_CRDT_ENOMEM or FC_CRDT_EKIND. REQUIRES: 0 < count <= FC_QUORUM_REPLICAS. */
 int fc_quorum_read(const fc_crdt_side *responses, uint32_t count, fc_grow *merged, uint32_t *repair);
-
-#endif

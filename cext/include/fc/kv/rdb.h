@@ -2,8 +2,7 @@
  *
  * It performs no I/O, and keeps one value in memory at a time. The caller passes the part of the file that has not been
  * consumed yet, or as much of it as it has read. */
-#ifndef FC_KV_RDB_H
-#define FC_KV_RDB_H
+#pragma once
 
 #include "fc/base/slice.h"
 
@@ -36,5 +35,3 @@ fc_rdb_parser *fc_rdb_parser_new(uint64_t memory_max, const uint64_t seed[2]);
 void fc_rdb_parser_free(fc_rdb_parser *p);
 /* Parses the next record. Must not be called again after the end or an error. */
 fc_rdb_status fc_rdb_parse(fc_rdb_parser *p, fc_slice input, fc_rdb_record *record);
-
-#endif

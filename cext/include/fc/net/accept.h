@@ -11,8 +11,7 @@
  * An admin or peer listener must also keep at most one share of unauthenticated connections, so that it cannot take the
  * place of clients or upstream connections. It may borrow more if it returns them on demand, as an fc_fd_pool.
  */
-#ifndef FC_NET_ACCEPT_H
-#define FC_NET_ACCEPT_H
+#pragma once
 
 #include "fc/base/addr.h"
 #include "fc/net/loop.h"
@@ -77,5 +76,3 @@ void fc_listener_watch(fc_listener *l, bool on);
 void fc_listener_back_off(fc_listener *l);
 /* Stop watching all sockets of `list`, and free their listeners at the end of the loop's iteration. */
 void fc_listeners_close(fc_listener **list);
-
-#endif

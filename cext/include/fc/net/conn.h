@@ -23,8 +23,7 @@
  *     once, at the end of the event batch in which fc_conn_close was called.
  *  2. After fc_conn_close, no other callback runs and nothing more is sent.
  *  3. fc_conn_write* invokes no callback, and fc_conn_flush reports failure only through its return value. */
-#ifndef FC_NET_CONN_H
-#define FC_NET_CONN_H
+#pragma once
 
 #include "fc/net/loop.h"
 #include "fc/net/outq.h"
@@ -195,5 +194,3 @@ size_t fc_conn_backlog(const fc_conn *c);
 /* Schedule ops->timeout for the time `at_ms` on the clock of fc_loop_now_ms, replacing any previous deadline. 0 cancels
  * the timeout. */
 void fc_conn_deadline(fc_conn *c, uint64_t at_ms);
-
-#endif

@@ -26,8 +26,7 @@
  *  3. A long batch yields to the event loop after budget_ns.
  *  4. All calls must come from the loop's thread. Callbacks may close any client, subscribe and unsubscribe, except for
  *     ops->encode, ops->accepts and ops->close_message, which must not call the fan-out. */
-#ifndef FC_NET_FANOUT_H
-#define FC_NET_FANOUT_H
+#pragma once
 
 #include "fc/base/budget.h"
 #include "fc/base/hist.h"
@@ -225,5 +224,3 @@ void fc_fanout_unlisten(fc_fanout *f, uint32_t slot);
 void fc_fanout_each(fc_fanout *f, uint32_t slot, void (*fn)(fc_client *c, void *arg), void *arg);
 /* Return the number of this process's clients that subscribe to the channel in `slot`. */
 uint32_t fc_fanout_subscribers(const fc_fanout *f, uint32_t slot);
-
-#endif

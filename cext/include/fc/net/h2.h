@@ -25,8 +25,7 @@
  *  3. A malformed message (RFC 9113 8.1.1) resets its stream. fc/proto/http1.h validates each message again.
  *  4. Stream owners are called only from loop tasks, never from within nghttp2 or their own calls.
  *  5. A session must be used only on its loop's thread. */
-#ifndef FC_NET_H2_H
-#define FC_NET_H2_H
+#pragma once
 
 #include "fc/net/conn.h"
 #include "fc/proto/http1.h"
@@ -144,5 +143,3 @@ bool fc_h2_collateral(const fc_conn *c);
  * REFUSED_STREAM, or with GOAWAY ENHANCE_YOUR_CALM. Reset codes are not distinguished further, because gRPC servers use
  * INTERNAL_ERROR even for a request that is not a gRPC call. */
 bool fc_h2_rejected(const fc_conn *c);
-
-#endif

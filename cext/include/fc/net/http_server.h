@@ -31,8 +31,7 @@
  *     fc_http_full returns true.
  *  3. A request with ambiguous framing never reaches `ops->request`. It is refused and the connection is closed.
  *  4. A server must be used only on its loop's thread. */
-#ifndef FC_NET_HTTP_SERVER_H
-#define FC_NET_HTTP_SERVER_H
+#pragma once
 
 #include "fc/base/addr.h"
 #include "fc/base/grow.h"
@@ -310,5 +309,3 @@ int fc_http_release(fc_http_req *req, fc_grow *rest, fc_transport **transport);
 fc_http_req *fc_http_background(const fc_http_req *original, bool optional);
 /* Switch to tunnel mode after a 101 response. ops->body then delivers raw bytes, and ops->body_end the client's FIN. */
 void fc_http_tunnel(fc_http_req *req);
-
-#endif

@@ -18,8 +18,7 @@
  *     as Python code), or outside the loop, must call fc_loop_touch before it uses the loop again.
  *  5. Timers expire as of the last epoll_wait, so input that arrived during a slow callback is seen before they fire.
  *     */
-#ifndef FC_NET_LOOP_H
-#define FC_NET_LOOP_H
+#pragma once
 
 #include <pthread.h>
 
@@ -131,5 +130,3 @@ static inline void fc_loop_timer(fc_loop *loop, fc_timer *t, uint64_t at_ms)
         fc_loop_arm(loop);
 }
 static inline void fc_loop_timer_cancel(fc_loop *loop, fc_timer *t) { fc_wheel_cancel(&loop->wheel, t); }
-
-#endif

@@ -3,8 +3,7 @@
  * Appending takes a reference and copies nothing. The owner must limit the queue's size (see the watermarks in
  * fc/net/conn.h). One segment is stored inline. A longer queue allocates an array and frees it when empty, so an
  * idle connection holds no extra memory. Not thread-safe. */
-#ifndef FC_NET_OUTQ_H
-#define FC_NET_OUTQ_H
+#pragma once
 
 #include <sys/types.h>
 
@@ -68,5 +67,3 @@ static inline fc_slice fc_outq_front(const fc_outq *q)
 /* Move the first `n` bytes (at most from->bytes) to the end of `to`, by reference. Returns 0, or -errno if memory or
  * descriptors run out; a partial move is not undone. */
 int fc_outq_move(fc_outq *from, fc_outq *to, size_t n);
-
-#endif

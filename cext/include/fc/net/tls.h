@@ -16,8 +16,7 @@
  *  4. Renegotiation and compression are disabled.
  *
  * A context must be used only on its loop's thread. Different threads may use different contexts. */
-#ifndef FC_NET_TLS_H
-#define FC_NET_TLS_H
+#pragma once
 
 #include "fc/net/conn.h"
 
@@ -76,5 +75,3 @@ void fc_tls_slot_init(fc_tls_slot *slot);
 void fc_tls_slot_set(fc_tls_slot *slot, fc_tls *tls);
 /* Return the handshake counts, summed over the slot's current TLS context and all contexts that it replaced. */
 fc_tls_stats fc_tls_slot_stats(const fc_tls_slot *slot);
-
-#endif

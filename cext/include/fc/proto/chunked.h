@@ -3,8 +3,7 @@
  * Parsing is strict: sizes must be hex digits that fit in 63 bits, and lines must end in CRLF (errata 7633). Chunk
  * extensions are limited in length and discarded. After FC_CHUNK_LAST, pass the remaining bytes to
  * fc_http1_parse_trailers. */
-#ifndef FC_PROTO_CHUNKED_H
-#define FC_PROTO_CHUNKED_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -37,5 +36,3 @@ fc_chunk fc_chunked_next(fc_chunked *d, const char *p, size_t n, size_t *used, f
 #define FC_CHUNK_HEAD_MAX 18
 /* Writes the size line of an n-byte chunk and returns its length. `out` must hold FC_CHUNK_HEAD_MAX bytes. */
 size_t fc_chunk_head(char *out, uint64_t n);
-
-#endif

@@ -3,8 +3,7 @@
  *
  * The caller supplies the output buffer for each step, which bounds the effect of a decompression bomb. A gzip decoder
  * uses about 40 KB; a br decoder uses the sender's window size, up to 16 MB. Decoders are not thread-safe. */
-#ifndef FC_PROTO_DECODER_H
-#define FC_PROTO_DECODER_H
+#pragma once
 
 #include "fc/proto/encoder.h"
 
@@ -18,5 +17,3 @@ void fc_decoder_free(fc_decoder *d);
 int fc_decoder_step(fc_decoder *d, const char **p, size_t *n, char **out, size_t *capacity);
 /* Returns whether the end of the compressed stream has been reached. */
 bool fc_decoder_ended(const fc_decoder *d);
-
-#endif

@@ -20,8 +20,7 @@
  *  back-references fail or succeed depending on the history that zlib still has.
  *
  * Inflaters and deflaters are not thread-safe. */
-#ifndef FC_PROTO_DEFLATE_H
-#define FC_PROTO_DEFLATE_H
+#pragma once
 
 #include "fc/base/grow.h"
 
@@ -81,5 +80,3 @@ fc_deflate_result fc_deflater_run(fc_deflater *z, const char *p, size_t n, bool 
  * message that another deflater compressed, because the peer's window then differs. REQUIRES: no message is in
  * progress. */
 void fc_deflater_reset(fc_deflater *z);
-
-#endif

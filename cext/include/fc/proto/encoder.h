@@ -2,8 +2,7 @@
  *
  * The caller supplies the buffers. A gzip encoder uses about 270 KB, and a br (RFC 7932) encoder about 1 MB at quality
  * 4, so callers should limit their number. Encoders are not thread-safe. */
-#ifndef FC_PROTO_ENCODER_H
-#define FC_PROTO_ENCODER_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -40,5 +39,3 @@ void fc_accept_coding_find(fc_slice value, fc_slice name, int *weight);
 /* Returns the client's preferred coding among `allowed` (a mask of 1 << fc_coding); br wins a tie with gzip. Returns
  * identity if there was no header or no coding ranks above identity. */
 fc_coding fc_accept_coding_best(const fc_accept_coding *a, uint32_t allowed);
-
-#endif

@@ -6,8 +6,7 @@
  *
  * Parsing strictly follows RFC 9112 and RFC 9110: ambiguous input is rejected, never repaired. Each leniency is a flag
  * that is off by default. The parser never reads past buf + len. All functions are thread-safe. */
-#ifndef FC_PROTO_HTTP1_H
-#define FC_PROTO_HTTP1_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -230,5 +229,3 @@ int fc_http1_parse_trailers(const char *buf, size_t len, size_t last_len, const 
 
 /* Returns whether a comma-separated list contains `token`, ignoring case. */
 bool fc_http_list_has(const char *value, size_t len, const char *token, size_t token_len);
-
-#endif

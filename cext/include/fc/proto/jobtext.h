@@ -3,8 +3,7 @@
  * Most jobs have only a jid, a jobtype, args and a queue. Invalid jobs and those that use other features (scheduling,
  * uniqueness, limits, chains) are left to fastcore_services/tasks/core/job.py, which also reports errors. Both paths
  * must produce the same result for a simple job. All functions are thread-safe. */
-#ifndef FC_PROTO_JOBTEXT_H
-#define FC_PROTO_JOBTEXT_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -29,5 +28,3 @@ size_t fc_jobtext_packed_max(const fc_jobtext *job);
  * the field order of fastcore_services.tasks.core.job.Job, without the trailing fields that simple jobs do not use.
  * `now` is the enqueue time in Unix milliseconds. */
 size_t fc_jobtext_pack(const fc_jobtext *job, uint64_t now, char *out);
-
-#endif

@@ -6,8 +6,7 @@
  *
  * Each function skips leading whitespace and returns the end of the text that it consumed. It returns NULL if the input
  * is malformed, truncated or nested deeper than FC_JSON_DEPTH_MAX. All functions are thread-safe. */
-#ifndef FC_PROTO_JSON_H
-#define FC_PROTO_JSON_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -34,5 +33,3 @@ bool fc_json_parses_in_javascript(fc_slice text);
  * pointer. value->p is NULL once the closing brace has been consumed. *name excludes the quotes and is not unescaped.
  */
 const char *fc_json_member(const char *p, const char *end, bool first, fc_slice *name, fc_slice *value);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * A key is bound to one algorithm, and holds prepared OpenSSL contexts, so that a verification fetches no algorithm. A
  * key must therefore be used by one thread at a time. The other functions are thread-safe. */
-#ifndef FC_PROTO_JWS_H
-#define FC_PROTO_JWS_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -26,5 +25,3 @@ void fc_jws_key_free(fc_jws_key *key);
 
 /* Return whether the decoded `signature` is valid for `input`. Leaves the thread's OpenSSL error queue empty. */
 bool fc_jws_verify(fc_jws_key *key, fc_slice input, fc_slice signature);
-
-#endif

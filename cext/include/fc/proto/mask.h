@@ -12,8 +12,7 @@
  *  3. dst and src must be equal or must not overlap.
  *
  * All functions are thread-safe. */
-#ifndef FC_PROTO_MASK_H
-#define FC_PROTO_MASK_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -35,5 +34,3 @@ static inline uint32_t fc_mask_rotate(uint32_t key, uint64_t n)
     return key << bits | key >> (-bits & 31);
 #endif
 }
-
-#endif

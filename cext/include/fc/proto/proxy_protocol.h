@@ -1,6 +1,5 @@
 /* Parser for versions 1 and 2 of HAProxy's PROXY protocol, with which a load balancer reports the client's address. */
-#ifndef FC_PROTO_PROXY_PROTOCOL_H
-#define FC_PROTO_PROXY_PROTOCOL_H
+#pragma once
 
 #include "fc/base/addr.h"
 
@@ -10,5 +9,3 @@
  * result is never 0 for FC_PROXY_PROTOCOL_MAX bytes. Sets *source only for a complete header that has a TCP source
  * address; the header of a health check has none. Extensions are skipped. */
 int fc_proxy_protocol_parse(const char *p, size_t n, fc_addr *source);
-
-#endif

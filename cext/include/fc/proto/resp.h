@@ -17,8 +17,7 @@
  *  4. After an error, further calls return the same error.
  *
  * The objects are not thread-safe and must not be moved after initialization. */
-#ifndef FC_PROTO_RESP_H
-#define FC_PROTO_RESP_H
+#pragma once
 
 #include <string.h>
 
@@ -298,5 +297,3 @@ size_t fc_resp_format_integer(char *out, int64_t v);
 /* Formats `v` as Redis 7.2 does: integers up to 2^62 in full, and other numbers with the fewest significant digits that
  * parse back exactly. Returns the length. */
 size_t fc_resp_format_double(char *out, double v);
-
-#endif

@@ -5,8 +5,7 @@
  *
  * Parsing follows Trace Context section 3.2: hex digits must be lower case, version ff and all-zero IDs are invalid,
  * and extra fields of later versions are ignored. The functions are stateless and do not allocate. */
-#ifndef FC_PROTO_TRACE_H
-#define FC_PROTO_TRACE_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -48,5 +47,3 @@ typedef struct fc_trace_span {
     uint8_t grpc_status; /* The status of a gRPC call plus 1, or 0 for any other request. */
     char route[64], upstream[64], endpoint[64], host[64], client_address[46], path[130];
 } fc_trace_span;
-
-#endif

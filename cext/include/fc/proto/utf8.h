@@ -6,8 +6,7 @@
  *
  * The result does not depend on how the input is split. After an error, reset the state to 0. The caller owns all
  * state, so the functions are thread-safe. */
-#ifndef FC_PROTO_UTF8_H
-#define FC_PROTO_UTF8_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -24,5 +23,3 @@ size_t fc_utf8_ascii(const char *p, size_t n);
 
 /* Returns the length (0 to 3) of an incomplete character at the end of otherwise valid UTF-8. */
 size_t fc_utf8_incomplete_tail(const char *p, size_t n);
-
-#endif

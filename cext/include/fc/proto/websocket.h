@@ -25,8 +25,7 @@
  *  3. No byte outside p[0..n) is read, and only fc_ws_unmask writes payload data.
  *
  * A parser is not thread-safe. */
-#ifndef FC_PROTO_WEBSOCKET_H
-#define FC_PROTO_WEBSOCKET_H
+#pragma once
 
 #include "fc/base/base.h"
 #include "fc/proto/mask.h"
@@ -177,5 +176,3 @@ typedef struct fc_ws_keys {
 
 /* Takes the next masking key. Returns 0, or -errno if getrandom fails. */
 int fc_ws_key_next(fc_ws_keys *keys, uint32_t *key);
-
-#endif

@@ -15,8 +15,7 @@
  *  2. Between messages, the reader holds at most keep_max bytes, plus the inflater's window with context takeover.
  *
  * A reader is not thread-safe. */
-#ifndef FC_PROTO_WS_READER_H
-#define FC_PROTO_WS_READER_H
+#pragma once
 
 #include "fc/proto/deflate.h"
 #include "fc/proto/websocket.h"
@@ -52,5 +51,3 @@ fc_ws_result fc_ws_read(fc_ws_reader *r, char *p, size_t n, size_t *used, fc_ws_
  * the whole message. */
 bool fc_ws_gather(fc_ws_reader *r, const fc_ws_event *ev);
 void fc_ws_reader_clear(fc_ws_reader *r);
-
-#endif

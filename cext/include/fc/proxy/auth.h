@@ -23,8 +23,7 @@
  *  4. Expiry is also checked against the wall clock, because the tables' CLOCK_MONOTONIC stops during suspend.
  *
  * Thread safety: apart from the shared tables, an fc_auth must be used only from its event loop. */
-#ifndef FC_PROXY_AUTH_H
-#define FC_PROXY_AUTH_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -222,5 +221,3 @@ fc_slice fc_auth_credential(const fc_auth *auth, const unsigned char key[FC_AUTH
  * are notified in the next loop iteration. Returns false if no such credential was dequeued or the result is
  * malformed. */
 bool fc_auth_complete(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], const void *result, size_t n);
-
-#endif

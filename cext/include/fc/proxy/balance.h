@@ -28,8 +28,7 @@
  *   3. In-flight counts are local to the balancer and never negative.
  *
  * Not thread-safe. */
-#ifndef FC_PROXY_BALANCE_H
-#define FC_PROXY_BALANCE_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -86,5 +85,3 @@ void fc_balancer_finished(fc_balancer *b, uint32_t target, uint64_t now_ns, uint
 uint32_t fc_balancer_active(const fc_balancer *b, uint32_t target);
 /* Return the target's decayed latency estimate, or 0 if it has no sample. */
 double fc_balancer_latency_ns(const fc_balancer *b, uint32_t target, uint64_t now_ns);
-
-#endif

@@ -23,8 +23,7 @@
  * as empty and need no cleanup. Buckets that began before the breaker closed are ignored, or the same failures would
  * reopen it; this loses at most one interval. Each request costs one compare-and-swap. Per-worker windows would avoid
  * the shared cache line, but workers would then disagree on the state. */
-#ifndef FC_PROXY_BREAKER_H
-#define FC_PROXY_BREAKER_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -80,5 +79,3 @@ fc_window_sum fc_window_total(const uint64_t buckets[FC_WINDOW_BUCKETS], uint32_
 /* Return whether the rolling window's totals reach both the minimum request volume and the failure rate that open the
  * breaker. */
 bool fc_window_trips(const fc_breaker_settings *s, fc_window_sum sum);
-
-#endif

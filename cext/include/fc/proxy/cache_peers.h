@@ -2,8 +2,7 @@
  *
  * The proxy does no I/O for this. It records purges in an outbox, reports misses and new entries through callbacks, and
  * accepts entries from the caller. Except for the outbox, which all workers share, use it on the loop's thread only. */
-#ifndef FC_PROXY_CACHE_PEERS_H
-#define FC_PROXY_CACHE_PEERS_H
+#pragma once
 
 #include "fc/shm/cache.h"
 
@@ -71,5 +70,3 @@ struct fc_proxy;
 /* Store another machine's entry, unless the key has a fresh one. The entry's tags are added to `stamp`. Returns whether
  * the key now has a fresh entry, or -1 if `entry` is malformed. */
 int fc_cache_peers_load(struct fc_proxy *proxy, const fc_peer_entry *entry, fc_cache_stamp *stamp);
-
-#endif

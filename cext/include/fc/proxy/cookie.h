@@ -1,6 +1,5 @@
 /* Splits the value of a Cookie header (RFC 6265 4.2) as leniently as upstreams do. */
-#ifndef FC_PROXY_COOKIE_H
-#define FC_PROXY_COOKIE_H
+#pragma once
 
 #include "fc/base/slice.h"
 
@@ -20,5 +19,3 @@ bool fc_cookie_name_matches(fc_slice name, fc_slice pattern);
 /* Return whether an upstream could find a name that matches `pattern` in the pair. Some decode names, ignore their
  * case, or also split at whitespace or commas. */
 bool fc_cookie_may_be(const fc_cookie *cookie, fc_slice pattern);
-
-#endif

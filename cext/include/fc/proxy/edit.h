@@ -5,8 +5,7 @@
  *
  * A transform cannot be used to inject header lines. Constant text is validated at configuration time, and inserted
  * values come from parsed request lines and headers, which contain no CR, LF or NUL. */
-#ifndef FC_PROXY_EDIT_H
-#define FC_PROXY_EDIT_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -117,5 +116,3 @@ typedef struct fc_direct_response {
     /* Template for the Location header of a redirect. If the template is empty, the header is omitted. */
     fc_value location;
 } fc_direct_response;
-
-#endif

@@ -3,8 +3,7 @@
  * Timestamps are Unix times; ages and lifetimes are in seconds. A response with conflicting or invalid directives is
  * treated as stale (4.2.1). The gateway is a shared cache in front of an origin, so it honors CDN-Cache-Control (RFC
  * 9213). */
-#ifndef FC_PROXY_FRESHNESS_H
-#define FC_PROXY_FRESHNESS_H
+#pragma once
 
 #include "fc/proto/http1.h"
 #include "fc/proxy/status_set.h"
@@ -153,5 +152,3 @@ typedef enum fc_range_result { FC_RANGE_NONE, FC_RANGE_PART, FC_RANGE_UNSATISFIA
  * for multiple ranges, other units, invalid syntax or a failed If-Range (RFC 9110 14.2, 13.1.5). */
 fc_range_result fc_range_of(const fc_http1_head *request, const char *base, fc_slice etag, fc_slice last_modified,
                             uint64_t n, uint64_t *from, uint64_t *len);
-
-#endif

@@ -7,8 +7,7 @@
  *
  * Thread and process safety: pure functions.
  */
-#ifndef FC_PROXY_HEADER_NAME_H
-#define FC_PROXY_HEADER_NAME_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -25,5 +24,3 @@ bool fc_header_name_is_plain(fc_slice name);
 bool fc_header_name_overrides_method(fc_slice name);
 /* Return whether the name suggests a credential, as X-API-Key and Private-Token do. */
 bool fc_header_name_suggests_credential(fc_slice name);
-
-#endif

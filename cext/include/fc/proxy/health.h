@@ -14,8 +14,7 @@
  * Invariants
  *   1. All live users of a key share one cell, unless the table was full, in which case each has a private one.
  *   2. A new cell is zeroed, which means available with no history. */
-#ifndef FC_PROXY_HEALTH_H
-#define FC_PROXY_HEALTH_H
+#pragma once
 
 #include "fc/proxy/breaker.h"
 #include "fc/proxy/outlier.h"
@@ -97,5 +96,3 @@ fc_probe_state fc_health_record_probe(const fc_probe_settings *s, fc_health_cell
 bool fc_health_acquire_leader(fc_health_cell *cell, uint32_t pid, uint64_t now_ms);
 /* If process `pid` holds the lease to run active health checks, release it so that another process can take over. */
 void fc_health_resign(fc_health_cell *cell, uint32_t pid);
-
-#endif

@@ -11,8 +11,7 @@
  *  3. The completion callback runs in the next loop iteration, never inside fc_hooks_complete.
  *
  * Thread safety: use only from the owning event loop. */
-#ifndef FC_PROXY_HOOK_H
-#define FC_PROXY_HOOK_H
+#pragma once
 
 #include "fc/base/budget.h"
 #include "fc/base/grow.h"
@@ -91,5 +90,3 @@ void fc_hook_cancel(fc_hook_call *call);
 /* Report a hook's result, with the HTTP `head` and `body` that it returned; both are copied. The result becomes
  * FC_HOOK_FAILED if allocation fails. */
 void fc_hooks_complete(fc_hook_call *call, fc_hook_result result, fc_slice head, fc_slice body);
-
-#endif

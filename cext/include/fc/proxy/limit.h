@@ -24,8 +24,7 @@
  * each request, and refunds it if another limit rejects the request. `windows` holds a summary of the log in Redis.
  *
  * Thread and process safety: limits are immutable and process-local; their tables are shared. */
-#ifndef FC_PROXY_LIMIT_H
-#define FC_PROXY_LIMIT_H
+#pragma once
 
 #include "fc/base/addr.h"
 #include "fc/base/text.h"
@@ -136,5 +135,3 @@ uint64_t fc_limit_fingerprint(const fc_limit *limit, const uint64_t *hashes);
 void fc_limit_put_headers(fc_text *out, const fc_limit_use *uses, uint32_t n, bool all);
 /* Return the Retry-After value for a rejected request, in seconds and at least 1. */
 uint64_t fc_limit_retry_after(const fc_limit_use *uses, uint32_t n);
-
-#endif

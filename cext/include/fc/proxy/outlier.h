@@ -10,8 +10,7 @@
  *   bits  0..2   backoff, an fc_backoff
  *         3..21  consecutive failures
  *        22..63  time in ms: of the next trial or, in service, of the last recovery */
-#ifndef FC_PROXY_OUTLIER_H
-#define FC_PROXY_OUTLIER_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -47,5 +46,3 @@ uint64_t fc_outlier_begin_trial(const fc_outlier_settings *s, uint64_t word, uin
 /* Make the first trial of an ejected target due now. */
 uint64_t fc_outlier_expedite(uint64_t word, uint64_t now_ms);
 uint64_t fc_outlier_restore(uint64_t word, uint64_t now_ms);
-
-#endif

@@ -15,8 +15,7 @@
  *      no escaped unreserved character.
  *
  * Thread and process safety: pure functions. */
-#ifndef FC_PROXY_PATH_H
-#define FC_PROXY_PATH_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -47,5 +46,3 @@ bool fc_path_is_plain(const char *in, size_t n);
 
 /* Return a static message for a result code. Never returns NULL. */
 const char *fc_path_error_text(fc_path_result result);
-
-#endif

@@ -6,8 +6,7 @@
  *
  * Every function requires a path that starts with '/'. Thread and process safety: pure functions.
  */
-#ifndef FC_PROXY_PATH_VARIANT_H
-#define FC_PROXY_PATH_VARIANT_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -59,5 +58,3 @@ fc_span fc_path_variant_source(fc_slice path, uint32_t variant, fc_span span);
  * encoding, and its pointer is NULL if the path equals the prefix. If the prefix does not match, only the leading slash
  * is stripped. */
 fc_slice fc_path_after_prefix(fc_slice path, fc_slice prefix);
-
-#endif

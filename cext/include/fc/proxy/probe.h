@@ -11,8 +11,7 @@
  * also one word:
  *   bits  0..21  holder's PID
  *        22..63  expiry time in ms */
-#ifndef FC_PROXY_PROBE_H
-#define FC_PROXY_PROBE_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -37,5 +36,3 @@ static inline uint64_t fc_leader_until_ms(uint64_t word) { return word >> 22; }
  * PID and expiry time, and `dead` is whether that holder is known to have exited. Returns the new value for `word`, or
  * 0 if another process still holds the role. */
 uint64_t fc_leader_acquire(uint64_t word, uint32_t pid, uint64_t now_ms, uint32_t term_ms, bool dead);
-
-#endif

@@ -8,8 +8,7 @@
  * and reference-counted, so an exchange finishes on the table that it started with.
  *
  * Thread safety: use only from the owning event loop. */
-#ifndef FC_PROXY_PROXY_H
-#define FC_PROXY_PROXY_H
+#pragma once
 
 #include "fc/base/date.h"
 #include "fc/base/hist.h"
@@ -407,5 +406,3 @@ typedef enum fc_purge { FC_PURGE_URL, FC_PURGE_PREFIX, FC_PURGE_TAG, FC_PURGE_AL
  * `text` and `soft`. With `soft`, the responses are only marked stale. Returns false, having done nothing, if `text` is
  * malformed or too long. REQUIRES: the proxy has a cache. */
 bool fc_proxy_purge(fc_proxy *proxy, fc_purge kind, fc_slice text, bool soft);
-
-#endif

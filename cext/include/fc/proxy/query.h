@@ -5,8 +5,7 @@
  *
  * Thread and process safety: pure functions.
  */
-#ifndef FC_PROXY_QUERY_H
-#define FC_PROXY_QUERY_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -26,5 +25,3 @@ size_t fc_query_decode(fc_slice encoded, char *out, size_t cap);
  * byte, and many parsers read "name[]" as `name`. In a query, Express also reads "[name]x" as `name`. A final '*' in
  * `name` matches any text. */
 bool fc_query_may_assign(fc_slice text, size_t at, fc_slice name, bool in_query);
-
-#endif

@@ -16,8 +16,7 @@
  *   3. A waiter holds copies of its keys and quotas, so the request and its limits may be freed in the meantime.
  *
  * Thread safety: use only from the owning event loop. */
-#ifndef FC_PROXY_QUOTA_QUEUE_H
-#define FC_PROXY_QUOTA_QUEUE_H
+#pragma once
 
 #include "fc/base/grow.h"
 #include "fc/net/loop.h"
@@ -90,5 +89,3 @@ fc_quota_wait *fc_quota_dequeue_all(fc_quota_queue *queue);
 /* Resume a request that waited for quota from Redis. Its callback runs in the next loop iteration, and `wait` is then
  * freed. `wait` must already have been dequeued. */
 void fc_quota_complete(fc_quota_wait *wait);
-
-#endif

@@ -5,8 +5,7 @@
  * aborts if RE2 cannot allocate memory.
  *
  * Thread safety: a compiled pattern may be shared. */
-#ifndef FC_PROXY_REGEX_H
-#define FC_PROXY_REGEX_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -37,5 +36,3 @@ void fc_regex_free(fc_regex *re);
 /* Return whether `re` matches the whole text. If so, `captures` receives the text of each of re->groups groups, with a
  * NULL pointer for one that did not participate. Pass NULL to skip captures, which is faster. */
 bool fc_regex_matches(const fc_regex *re, fc_slice text, fc_slice *captures);
-
-#endif

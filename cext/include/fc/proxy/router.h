@@ -71,8 +71,7 @@
  *
  * Thread and process safety: a table and a scratch space each belong to one thread. A table built before fork is shared
  * copy-on-write, with a reference count per process. */
-#ifndef FC_PROXY_ROUTER_H
-#define FC_PROXY_ROUTER_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -267,5 +266,3 @@ bool fc_router_grants_access(const fc_router *r, const fc_router_request *q, uin
  * intended path ("/users/{id}") has. It is also unsafe if decoding could produce a "." or ".." segment. */
 bool fc_router_allows_rewrite(const fc_router *r, const fc_router_request *q, const fc_router_match *match,
                               fc_router_scratch *s);
-
-#endif

@@ -1,6 +1,5 @@
 /* The limits and usage of the memory and temporary files in which one proxy buffers message bodies. */
-#ifndef FC_PROXY_SPOOL_STORAGE_H
-#define FC_PROXY_SPOOL_STORAGE_H
+#pragma once
 
 #include "fc/base/budget.h"
 
@@ -13,5 +12,3 @@ typedef struct fc_spool_storage {
     fc_budget disk, files;
     uint32_t unread[FC_BUDGET_ACCOUNTS]; /* Each client's responses that have a file. */
 } fc_spool_storage;
-
-#endif

@@ -1,6 +1,5 @@
 /* A bitset of HTTP status codes from 100 to 599. Zeroed memory is the empty set. */
-#ifndef FC_PROXY_STATUS_SET_H
-#define FC_PROXY_STATUS_SET_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -28,5 +27,3 @@ static inline bool fc_status_has(const fc_status_set *set, uint32_t status)
     return status >= FC_STATUS_FIRST && status <= FC_STATUS_LAST &&
            (set->bits[(status - FC_STATUS_FIRST) / 64] >> ((status - FC_STATUS_FIRST) % 64) & 1);
 }
-
-#endif

@@ -14,8 +14,7 @@
  *  5. An endpoint that fails its health checks gets no request while another passes them.
  *
  * Thread safety: use only from the owning event loop. Each worker has its own pools. */
-#ifndef FC_PROXY_UPSTREAM_H
-#define FC_PROXY_UPSTREAM_H
+#pragma once
 
 #include <sys/socket.h>
 
@@ -282,5 +281,3 @@ void fc_upstream_count_request(fc_upstream *u);
 bool fc_lease_may_retry(fc_lease *lease, bool lost);
 
 static inline bool fc_upconn_reused(const fc_upconn *c) { return c->requests > 1; }
-
-#endif

@@ -35,8 +35,7 @@
  *  4. Uncommitted entries are bounded by uncommitted_max or one proposal, and queued messages by the size of the log.
  *
  * Not thread-safe. Entries stay in memory until they are compacted, or until the caller evicts them (fc_raft_evict). */
-#ifndef FC_RAFT_RAFT_H
-#define FC_RAFT_RAFT_H
+#pragma once
 
 #include "fc/base/parts.h"
 
@@ -339,5 +338,3 @@ int fc_raft_restore(fc_raft *r, uint64_t index, uint64_t term, const fc_raft_mem
 /* Report to the leader that a snapshot transfer to member `id` has ended. `index` is the snapshot's index, or 0 if the
  * transfer failed. */
 void fc_raft_snapshot_done(fc_raft *r, uint64_t id, uint64_t index);
-
-#endif

@@ -32,8 +32,7 @@
  * and Raft resends them.
  *
  * Thread safety: use a started host only on the event loop's thread. */
-#ifndef FC_RAFT_RAFT_HOST_H
-#define FC_RAFT_RAFT_HOST_H
+#pragma once
 
 #include "fc/base/addr.h"
 #include "fc/net/conn.h"
@@ -287,5 +286,3 @@ bool fc_raft_journal_has(const fc_raft_journal *j, uint64_t number);
 fc_raft_span fc_raft_journal_reconcile(fc_raft_journal *j, uint64_t number, uint64_t index, uint64_t term);
 /* Return a log entry of group `number`. REQUIRES: `index` is in the range from fc_raft_journal_reconcile. */
 fc_raft_entry fc_raft_journal_entry(const fc_raft_journal *j, uint64_t number, uint64_t index);
-
-#endif

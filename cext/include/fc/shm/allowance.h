@@ -10,8 +10,7 @@
  *   2. Every update is one compare-and-swap, so a killed process loses only the units that it had taken.
  *
  * All functions are thread-safe and process-safe. */
-#ifndef FC_SHM_ALLOWANCE_H
-#define FC_SHM_ALLOWANCE_H
+#pragma once
 
 #include "fc/shm/limiter.h"
 
@@ -38,5 +37,3 @@ bool fc_allowance_grant(fc_limiter *l, uint64_t fingerprint, uint64_t now_ns, ui
 /* Record that the central rate limiter (Redis) refuses to grant this key more quota until `until_ns`. Does nothing if
  * the key still has unexpired quota on this host. */
 void fc_allowance_refuse(fc_limiter *l, uint64_t fingerprint, uint64_t now_ns, uint64_t until_ns);
-
-#endif

@@ -39,8 +39,7 @@
  *      fc_cache_release is called or the new process exits.
  *
  * Callers pass all times in nanoseconds of a common clock (fc_monotonic_ns). */
-#ifndef FC_SHM_CACHE_H
-#define FC_SHM_CACHE_H
+#pragma once
 
 #include "fc/base/base.h"
 #include "fc/base/hash.h"
@@ -246,5 +245,3 @@ typedef struct fc_cache_stats {
 
 /* Sum the statistics of all shards without locking. */
 void fc_cache_stats_get(const fc_cache *c, fc_cache_stats *stats);
-
-#endif

@@ -32,8 +32,7 @@
  *   5. All processes share the PID and network namespaces.
  *
  * Any number of processes may use the channels, from one thread each. */
-#ifndef FC_SHM_CHANNELS_H
-#define FC_SHM_CHANNELS_H
+#pragma once
 
 #include "fc/base/grow.h"
 #include "fc/shm/cache.h"
@@ -176,5 +175,3 @@ uint64_t fc_channels_oldest_valid(const fc_channels *c);
 /* Return the record at `position`, which must be below fc_channels_written. Data copied from it is valid only if
  * fc_channels_oldest_valid is still at most `position` afterwards. */
 const fc_channels_record *fc_channels_at(const fc_channels *c, uint64_t position);
-
-#endif

@@ -14,8 +14,7 @@
  *   3. Nothing overflows: now < FC_GCRA_TIME_MAX and span <= FC_GCRA_TIME_MAX, so TAT < 2^63.
  *   4. A TAT more than span + back_ns ahead means that the clock stepped back. It is reset to a just-emptied bucket, so
  *      that the key is not blocked for the length of the step. back_ns tolerates slightly outdated clock readings. */
-#ifndef FC_SHM_GCRA_H
-#define FC_SHM_GCRA_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -118,5 +117,3 @@ static inline void fc_gcra_peek(const fc_gcra *q, uint64_t tat, uint64_t now_ns,
     result->allowed = charged.allowed;
     result->retry_ns = charged.retry_ns;
 }
-
-#endif

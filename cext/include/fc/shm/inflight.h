@@ -13,8 +13,7 @@
  *
  * Acquiring scans an 8 KB bucket twice, in about 0.5 us. Any number of processes may use the table, each with its own
  * handle. */
-#ifndef FC_SHM_INFLIGHT_H
-#define FC_SHM_INFLIGHT_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -53,5 +52,3 @@ void fc_inflight_release(const fc_inflight *f, int64_t permit, uint64_t fingerpr
 uint32_t fc_inflight_held(const fc_inflight *f);
 /* Free the permits of dead processes, and return their number. */
 uint32_t fc_inflight_reclaim(const fc_inflight *f);
-
-#endif

@@ -30,8 +30,7 @@
  * for a load factor of at most 0.5, at which fewer than one key in a million finds both buckets full.
  *
  * Once a handle is open, all functions are thread-safe and process-safe. */
-#ifndef FC_SHM_LIMITER_H
-#define FC_SHM_LIMITER_H
+#pragma once
 
 #include "fc/base/hash.h"
 #include "fc/shm/gcra.h"
@@ -125,5 +124,3 @@ bool fc_limiter_update(fc_limiter *l, uint64_t fingerprint, uint64_t now_ns, uin
 void fc_limiter_count(const fc_limiter *l, uint64_t now_ns, fc_limiter_counts *counts);
 /* Like fc_windows_export, for a table of token buckets. A record's expiry is the key's state, and its units are 0. */
 int fc_limiter_export(const fc_limiter *l, uint32_t *cursor, uint64_t after_ns, fc_usage_record *out);
-
-#endif

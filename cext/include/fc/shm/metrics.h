@@ -22,8 +22,7 @@
  *      writes the state and then reads the holds, so at least one of them sees the other.
  *
  * One thread per process may define metrics, claim a row and write to it. */
-#ifndef FC_SHM_METRICS_H
-#define FC_SHM_METRICS_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -189,5 +188,3 @@ size_t fc_metrics_scrape_write(const fc_metrics *m, const fc_metrics_scrape *scr
                                char *out);
 
 const char *fc_metrics_strerror(int64_t error);
-
-#endif

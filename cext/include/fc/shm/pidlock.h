@@ -11,8 +11,7 @@
  *      left by a dead process with that PID, and is taken over.
  *   3. Waiting always times out, because the owner may be stopped or its PID may have been reused.
  *   4. All processes share a PID namespace. */
-#ifndef FC_SHM_PIDLOCK_H
-#define FC_SHM_PIDLOCK_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -35,5 +34,3 @@ bool fc_pidlock_release_dead(fc_pidlock *lock, uint32_t pid);
 bool fc_pid_alive(uint32_t pid);
 /* Return the ID of the calling thread, like gettid, but usually without a system call. */
 uint32_t fc_thread_id(void);
-
-#endif

@@ -11,8 +11,7 @@
  *      last records may be read twice.
  *
  * Any thread may call fc_records_put. One thread per process may call fc_records_take. */
-#ifndef FC_SHM_RECORDS_H
-#define FC_SHM_RECORDS_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -51,5 +50,3 @@ void fc_records_publish(const fc_records *q, uint64_t ticket);
 uint32_t fc_records_take(fc_records *q, void *out, uint32_t max, uint64_t now_ns);
 /* Return the number of records that have been reserved and not yet taken. */
 uint32_t fc_records_count(const fc_records *q);
-
-#endif

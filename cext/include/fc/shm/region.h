@@ -17,8 +17,7 @@
  *   4. A section starts zeroed, and its creator may die before initializing it. Users must treat zeros as
  *      uninitialized, initialize under their own lock and publish last (see fc_metrics_open).
  *   5. The file size is sealed, so truncation cannot cause SIGBUS. */
-#ifndef FC_SHM_REGION_H
-#define FC_SHM_REGION_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -80,5 +79,3 @@ void fc_region_release_dead(fc_region *r, uint32_t pid);
 
 /* Return a static message for an error code. For FC_REGION_ESYS, errno has the details. */
 const char *fc_region_strerror(int64_t error);
-
-#endif

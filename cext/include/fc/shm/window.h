@@ -26,8 +26,7 @@
  *      further waiting, until the mutex is free again.
  *
  * Once a handle is open, all functions are thread-safe and process-safe. */
-#ifndef FC_SHM_WINDOW_H
-#define FC_SHM_WINDOW_H
+#pragma once
 
 #include "fc/base/hash.h"
 #include "fc/shm/gcra.h"
@@ -105,5 +104,3 @@ typedef struct fc_usage_record {
 int fc_windows_export(fc_windows *t, uint32_t *cursor, uint64_t after_ns, fc_usage_record *out);
 /* Restore the `n` exported entries of one key, unless the table has that key or is full. */
 void fc_windows_import(fc_windows *t, const fc_usage_record *records, size_t n, uint64_t now_ns);
-
-#endif

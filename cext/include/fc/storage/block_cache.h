@@ -17,8 +17,7 @@
  *   3. A closed file has no cached blocks.
  *
  * All functions except fc_block_cache_free are thread-safe. */
-#ifndef FC_STORAGE_BLOCK_CACHE_H
-#define FC_STORAGE_BLOCK_CACHE_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -71,5 +70,3 @@ fc_block *fc_block_cache_put(fc_block_cache *c, fc_cached_file *f, uint32_t i, f
 bool fc_block_cache_admits(fc_block_cache *c, const fc_cached_file *f, uint32_t i, uint32_t bytes);
 
 void fc_block_cache_get_stats(fc_block_cache *c, fc_block_cache_stats *out);
-
-#endif

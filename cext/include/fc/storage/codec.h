@@ -5,8 +5,7 @@
  * FC_CODEC_EMISSING.
  *
  * An open fc_codecs is immutable and thread-safe. */
-#ifndef FC_STORAGE_CODEC_H
-#define FC_STORAGE_CODEC_H
+#pragma once
 
 #include "fc/base/base.h"
 
@@ -41,5 +40,3 @@ bool fc_codecs_have(const fc_codecs *c, fc_codec codec);
 size_t fc_codec_compress(const fc_codecs *c, fc_codec codec, const char *src, size_t n, char *dst, size_t cap);
 /* Decompress `src` into exactly `out_n` bytes at `dst`. Returns 0 or an FC_CODEC_E* error. Safe on untrusted input. */
 int fc_codec_decompress(const fc_codecs *c, fc_codec codec, const char *src, size_t n, char *dst, size_t out_n);
-
-#endif

@@ -17,8 +17,7 @@
  *   5. A table picked for DELETIONS or EXPIRED either moves down or loses those entries, so picking terminates.
  *
  * The picking functions are pure. An fc_compaction is not thread-safe. */
-#ifndef FC_STORAGE_COMPACTION_H
-#define FC_STORAGE_COMPACTION_H
+#pragma once
 
 #include "fc/storage/manifest.h"
 #include "fc/storage/merge.h"
@@ -155,5 +154,3 @@ static inline size_t fc_first_snapshot_seeing(const uint64_t *snapshots, size_t 
     }
     return from;
 }
-
-#endif

@@ -16,8 +16,7 @@
  * concurrently with a writer.
  *
  * Errors are negative errno values, or FC_DISK_SHORT for a read past the end of a file. */
-#ifndef FC_STORAGE_DISK_H
-#define FC_STORAGE_DISK_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -156,5 +155,3 @@ static inline void fc_file_close(fc_file *f)
     if (f)
         f->disk->ops->close_file(f);
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* Operations specific to the POSIX disk (fc_disk_open). */
-#ifndef FC_STORAGE_DISK_POSIX_H
-#define FC_STORAGE_DISK_POSIX_H
+#pragma once
 
 #include "fc/storage/disk.h"
 
@@ -11,5 +10,3 @@
  * Other threads may still open, list, read and remove files; the call waits for those operations. REQUIRES: no thread
  * is in any other operation. */
 void fc_disk_close_descriptors(fc_disk *d);
-
-#endif

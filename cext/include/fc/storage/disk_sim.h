@@ -16,8 +16,7 @@
  *
  * The same seed and operations produce the same faults. One mutex protects the disk; it is released while a sync
  * sleeps. */
-#ifndef FC_STORAGE_DISK_SIM_H
-#define FC_STORAGE_DISK_SIM_H
+#pragma once
 
 #include "fc/storage/disk.h"
 
@@ -49,5 +48,3 @@ bool fc_disk_sim_off(const fc_disk *d);
 /* Flip one bit of a file, in both cached and durable data. Returns 0, -ENOENT, or -EINVAL past the end of the file. */
 int fc_disk_sim_flip(fc_disk *d, const char *name, uint64_t bit);
 void fc_disk_sim_get_stats(fc_disk *d, fc_disk_sim_stats *out);
-
-#endif

@@ -8,8 +8,7 @@
  *   2. Decoders reject unknown types, so future types cannot be misread.
  *
  * All functions are pure. */
-#ifndef FC_STORAGE_IKEY_H
-#define FC_STORAGE_IKEY_H
+#pragma once
 
 #include "fc/base/slice.h"
 #include "fc/base/varint.h"
@@ -60,5 +59,3 @@ static inline int fc_ikey_compare(fc_slice a, uint64_t a_tag, fc_slice b, uint64
     int c = fc_key_compare(a, b);
     return c ? c : (a_tag < b_tag) - (a_tag > b_tag);
 }
-
-#endif

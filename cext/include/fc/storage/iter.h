@@ -10,8 +10,7 @@
  *   4. A bounded iterator yields only keys in [lower, upper).
  *
  * An iterator is not thread-safe, but several may read one source concurrently. */
-#ifndef FC_STORAGE_ITER_H
-#define FC_STORAGE_ITER_H
+#pragma once
 
 #include "fc/base/hash.h"
 #include "fc/storage/ikey.h"
@@ -120,5 +119,3 @@ static inline void fc_iter_seek_before(fc_iter *it, fc_slice user, uint64_t tag)
     else if (it->error == 0)
         fc_iter_last(it);
 }
-
-#endif

@@ -18,8 +18,7 @@
  *   5. Unknown kinds fail with FC_MANIFEST_EFORMAT, except that kinds >= FC_EDIT_OPTIONAL are skipped.
  *
  * A manifest is not thread-safe. */
-#ifndef FC_STORAGE_MANIFEST_H
-#define FC_STORAGE_MANIFEST_H
+#pragma once
 
 #include "fc/storage/disk.h"
 #include "fc/storage/ikey.h"
@@ -129,5 +128,3 @@ int fc_manifest_read_number(fc_disk *disk, uint64_t number, fc_manifest_item_fn 
 int fc_manifest_salvage(fc_disk *disk, uint64_t number, void (*reset)(void *ctx), fc_manifest_item_fn fn, void *ctx);
 
 const char *fc_manifest_strerror(int error);
-
-#endif

@@ -19,8 +19,7 @@
  *
  * The writer's functions require external synchronization. All others may run concurrently with the writer. The
  * caller manages the memtable's lifetime. */
-#ifndef FC_STORAGE_MEMTABLE_H
-#define FC_STORAGE_MEMTABLE_H
+#pragma once
 
 #include "fc/storage/iter.h"
 #include "fc/storage/range_set.h"
@@ -80,5 +79,3 @@ size_t fc_memtable_ranges(const fc_memtable *m, fc_range *out, size_t max);
 
 uint64_t fc_memtable_bytes(const fc_memtable *m);
 void fc_memtable_get_stats(const fc_memtable *m, fc_memtable_stats *out);
-
-#endif

@@ -12,8 +12,7 @@
  *   5. After several keys under one range tombstone, sources with no newer data seek past the range.
  *
  * Iterators are not thread-safe. Sources must outlive them. */
-#ifndef FC_STORAGE_MERGE_H
-#define FC_STORAGE_MERGE_H
+#pragma once
 
 #include "fc/storage/memtable.h"
 #include "fc/storage/table.h"
@@ -97,5 +96,3 @@ void fc_view_seek_back(fc_view *v, fc_slice key); /* Move to the last key <= `ke
 /* Move to the next or previous key. REQUIRES: the view is valid, or failed with FC_EWOULDREAD or FC_VIEW_ESKIPPED. */
 void fc_view_next(fc_view *v);
 void fc_view_prev(fc_view *v);
-
-#endif

@@ -6,8 +6,7 @@
  * A lookup result is valid between two adjacent range boundaries, so scans can cache it (fc_range_cover_contains).
  *
  * Key bytes are borrowed and must outlive the set. Empty ranges (end <= begin) cover nothing. */
-#ifndef FC_STORAGE_RANGE_SET_H
-#define FC_STORAGE_RANGE_SET_H
+#pragma once
 
 #include "fc/storage/ikey.h"
 
@@ -51,5 +50,3 @@ static inline bool fc_range_cover_contains(const fc_range_cover *c, fc_slice key
     return c->known && (c->from_open || fc_key_compare(c->from, key) <= 0) &&
            (c->until_open || fc_key_compare(key, c->until) < 0);
 }
-
-#endif

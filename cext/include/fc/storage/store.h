@@ -26,8 +26,7 @@
  * All functions except fc_store_close are thread-safe, but each fc_batch, fc_read and fc_scan must be used by one
  * thread at a time. If options.threaded is false, call fc_store_step to run background work. A forked child must not
  * use the store. */
-#ifndef FC_STORAGE_STORE_H
-#define FC_STORAGE_STORE_H
+#pragma once
 
 #include "fc/storage/manifest.h"
 #include "fc/storage/merge.h"
@@ -277,5 +276,3 @@ uint64_t fc_store_bytes_between(fc_store *s, uint32_t keyspace, fc_slice begin, 
 
 /* Return the message for a storage error or a negative errno value. */
 const char *fc_store_strerror(int error);
-
-#endif

@@ -5,8 +5,7 @@
  * file.
  *
  * Neither object is thread-safe. */
-#ifndef FC_STORAGE_STORE_CHECK_H
-#define FC_STORAGE_STORE_CHECK_H
+#pragma once
 
 #include "fc/storage/store.h"
 
@@ -104,5 +103,3 @@ bool fc_store_repair_keyspace(const fc_store_repair *r, uint32_t id, fc_slice *n
 size_t fc_store_repair_moved(const fc_store_repair *r, const char *const **out);
 /* Free the repair and release the lock file. Deletes its output tables if it did not commit. */
 void fc_store_repair_close(fc_store_repair *r);
-
-#endif

@@ -21,8 +21,7 @@
  *   tombstones.
  *
  * An open table is thread-safe. Writers and iterators are not. */
-#ifndef FC_STORAGE_TABLE_H
-#define FC_STORAGE_TABLE_H
+#pragma once
 
 #include "fc/storage/block_cache.h"
 #include "fc/storage/codec.h"
@@ -144,5 +143,3 @@ int fc_table_verify(fc_table *t, fc_table_check *check);
 void fc_table_clear_damage(fc_table *t);
 
 const char *fc_table_strerror(int error);
-
-#endif

@@ -11,8 +11,7 @@
  *   3. The file is read into memory whole and is never modified.
  *
  * Not thread-safe. */
-#ifndef FC_STORAGE_TABLE_SALVAGE_H
-#define FC_STORAGE_TABLE_SALVAGE_H
+#pragma once
 
 #include "fc/storage/table.h"
 
@@ -44,5 +43,3 @@ int fc_table_salvage_step(fc_table_salvage *s, const fc_salvage_sink *sink);
 /* Get the table's keyspace ID. Returns false if the footer is corrupt. */
 bool fc_table_salvage_owner(const fc_table_salvage *s, uint32_t *owner);
 void fc_table_salvage_close(fc_table_salvage *s);
-
-#endif

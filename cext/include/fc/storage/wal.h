@@ -47,8 +47,7 @@
  * work. The log's threads block all signals.
  *
  * A forked child must not use or close the log. It inherits the lock file descriptor until it exits or calls exec. */
-#ifndef FC_STORAGE_WAL_H
-#define FC_STORAGE_WAL_H
+#pragma once
 
 #include "fc/base/hist.h"
 #include "fc/storage/disk.h"
@@ -240,5 +239,3 @@ int fc_wal_step(fc_wal *w);
 
 void fc_wal_get_report(fc_wal *w, fc_wal_report *out);
 const char *fc_wal_strerror(int error);
-
-#endif

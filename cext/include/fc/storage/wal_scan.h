@@ -9,8 +9,7 @@
  *   3. Only one segment is in memory at a time.
  *
  * Not thread-safe. */
-#ifndef FC_STORAGE_WAL_SCAN_H
-#define FC_STORAGE_WAL_SCAN_H
+#pragma once
 
 #include "fc/storage/wal.h"
 
@@ -43,5 +42,3 @@ void fc_wal_scan_close(fc_wal_scan *s);
 /* Start a new, empty log at `position`, which must be a multiple of 8: create and sync a segment there, and record it
  * as the first segment in the file "wal.state". The caller must then remove all other segments. */
 int fc_wal_begin_at(fc_disk *disk, fc_wal_pos position, uint32_t salt);
-
-#endif

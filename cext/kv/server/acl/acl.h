@@ -9,8 +9,7 @@
  *     command.c   the ACL command
  *
  * The definitions of users come from kv/server/config/effective.c. */
-#ifndef FC_KV_SERVER_ACL_ACL_H
-#define FC_KV_SERVER_ACL_ACL_H
+#pragma once
 
 #include "kv/server/config/overrides.h"
 #include "kv/server/server.h"
@@ -147,5 +146,3 @@ int kvs_acl_write_users(const server *s);
 
 /* Adds the step for ACL SETUSER to `ch`, or sets its error. */
 void kvs_acl_prepare_rules(server *s, fc_slice name, const fc_slice *rules, uint32_t count, change *ch);
-
-#endif

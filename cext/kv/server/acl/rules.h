@@ -2,8 +2,7 @@
  *
  * Rules are applied while a log entry is applied, so this is text processing only: the result does not depend on which
  * commands exist, or on their categories. kvs_rules_check_names validates command names before the entry is logged. */
-#ifndef FC_KV_SERVER_ACL_RULES_H
-#define FC_KV_SERVER_ACL_RULES_H
+#pragma once
 
 #include "fc/base/grow.h"
 
@@ -52,5 +51,3 @@ bool kvs_rules_check_names(fc_slice text, char error[RULE_ERROR_MAX]);
 bool kvs_next_rule(fc_slice *text, fc_slice *rule);
 /* Appends the definition: rules that turn a new user into `r`. */
 void kvs_rules_describe(const acl_rules *r, fc_grow *to);
-
-#endif

@@ -1,7 +1,6 @@
 /* Helper functions shared by the administrative commands INFO, MEMORY, COMMAND, ACL, CLIENT, BACKUP, MONITOR,
  * LATENCY and SLOWLOG. */
-#ifndef FC_KV_SERVER_COMMANDS_ADMIN_H
-#define FC_KV_SERVER_COMMANDS_ADMIN_H
+#pragma once
 
 #include "kv/server/server.h"
 
@@ -72,5 +71,3 @@ void kvs_slowlog_add(client *c, const fc_command *command, const fc_slice *args,
 void kvs_slowlog_clear(server *s);
 /* Changes the capacity, and keeps the newest entries. */
 void kvs_slowlog_resize(server *s, uint32_t max_len);
-
-#endif

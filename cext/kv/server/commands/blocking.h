@@ -1,7 +1,6 @@
 /* Support for blocking commands such as BLPOP: a client waits on keys, and its command is retried when they get
  * data. */
-#ifndef FC_KV_SERVER_COMMANDS_BLOCKING_H
-#define FC_KV_SERVER_COMMANDS_BLOCKING_H
+#pragma once
 
 #include "kv/server/server.h"
 
@@ -30,5 +29,3 @@ void kvs_retry_all_blocked(server *s);
 void kvs_on_remote_waiter_changed(server *s, fc_slice key);
 /* Serves the clients that have waited for settings.stall_ms for another node to serve its own. Called periodically. */
 void kvs_blocked_stop_yielding(server *s);
-
-#endif

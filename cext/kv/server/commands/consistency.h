@@ -1,6 +1,5 @@
 /* Selection of read consistency and write durability levels. */
-#ifndef FC_KV_SERVER_COMMANDS_CONSISTENCY_H
-#define FC_KV_SERVER_COMMANDS_CONSISTENCY_H
+#pragma once
 
 #include "kv/cluster/routing.h"
 #include "once.h"
@@ -32,5 +31,3 @@ static inline levels levels_of_command(client *c, const fc_command *command, con
     bool has_other_keys = FC_UNLIKELY(c->s->settings.rules_count) && !has_fixed_key(command);
     return has_other_keys ? kvs_strictest_levels(c, l, command, args, argc) : l;
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* SELECT, and the rule that a sharded cluster has only database 0. */
-#ifndef FC_KV_SERVER_COMMANDS_DATABASE_H
-#define FC_KV_SERVER_COMMANDS_DATABASE_H
+#pragma once
 
 #include "kv/server/dispatch.h"
 
@@ -10,5 +9,3 @@ void kvs_select_database(const server *s, fc_slice number, uint8_t *db, fc_resp_
 void kvs_predict_select(const server *s, const fc_command *command, const fc_slice *args, uint8_t *db);
 /* Returns the error for a keyspace command that needs a second database in a sharded cluster, or NULL. */
 const char *kvs_find_database_error(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
-
-#endif

@@ -1,6 +1,5 @@
 /* The ONCE command, which wraps a write to make it idempotent, and helpers that inspect the wrapped command. */
-#ifndef FC_KV_SERVER_COMMANDS_ONCE_H
-#define FC_KV_SERVER_COMMANDS_ONCE_H
+#pragma once
 
 #include "kv/server/dispatch.h"
 
@@ -39,5 +38,3 @@ static inline bool needs_interpreter(const fc_command *c, const fc_slice *args)
         c = kvs_command_find(args[ONCE_INNER]);
     return c && (c->flags & FC_COMMAND_SCRIPT);
 }
-
-#endif

@@ -1,6 +1,5 @@
 /* Pub/Sub subscriptions and local message delivery. */
-#ifndef FC_KV_SERVER_COMMANDS_PUBSUB_H
-#define FC_KV_SERVER_COMMANDS_PUBSUB_H
+#pragma once
 
 #include "kv/server/server.h"
 
@@ -11,5 +10,3 @@ uint32_t kvs_pubsub_publish(server *s, bool sharded, fc_slice channel, fc_slice 
  * sending one. */
 uint32_t kvs_pubsub_count_receivers(server *s, bool sharded, fc_slice channel);
 void kvs_unsubscribe_all(client *c);
-
-#endif

@@ -1,6 +1,5 @@
 /* The discovery commands of Redis Sentinel. */
-#ifndef FC_KV_SERVER_COMMANDS_SENTINEL_H
-#define FC_KV_SERVER_COMMANDS_SENTINEL_H
+#pragma once
 
 #include "kv/cluster/peers.h"
 
@@ -14,5 +13,3 @@ typedef struct known_master {
 
 /* Publishes +switch-master to this node's subscribers if the leader has changed. Called periodically. */
 void kvs_sentinel_tick(server *s);
-
-#endif

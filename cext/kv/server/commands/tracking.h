@@ -2,8 +2,7 @@
  *
  * Each node serves its own clients as it applies the log, so a client of a follower is also told about writes that were
  * sent to other nodes. */
-#ifndef FC_KV_SERVER_COMMANDS_TRACKING_H
-#define FC_KV_SERVER_COMMANDS_TRACKING_H
+#pragma once
 
 #include "kv/server/server.h"
 
@@ -57,5 +56,3 @@ static inline void track_reads(client *c, const fc_command *command, const fc_sl
 void kvs_on_key_changed(void *owner, fc_slice key, bool by_command);
 /* Tells the tracking clients to discard everything that they have cached. */
 void kvs_tracking_invalidate_all(server *s);
-
-#endif

@@ -1,6 +1,5 @@
 /* The MULTI and WATCH state of clients. */
-#ifndef FC_KV_SERVER_COMMANDS_TRANSACTION_H
-#define FC_KV_SERVER_COMMANDS_TRANSACTION_H
+#pragma once
 
 #include "kv/server/server.h"
 
@@ -17,5 +16,3 @@ void kvs_watch_on_snapshot(const shard *sh);
 /* Returns whether the watched keys encoded at *p still have their recorded versions. Advances *p, or sets it to NULL if
  * the data is malformed. */
 bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t now_ms);
-
-#endif

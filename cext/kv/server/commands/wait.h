@@ -1,6 +1,5 @@
 /* Tracking of replicated writes for WAIT. */
-#ifndef FC_KV_SERVER_COMMANDS_WAIT_H
-#define FC_KV_SERVER_COMMANDS_WAIT_H
+#pragma once
 
 #include "kv/server/server.h"
 
@@ -16,5 +15,3 @@ static inline uint64_t group_bit(const shard *sh) { return UINT64_C(1) << sh->nu
 /* Called when this node stops leading the shard. The next WAIT of each client that wrote to the shard fails, because
  * only a leader knows which replicas have those writes. */
 void kvs_wait_leadership_lost(const shard *sh);
-
-#endif

@@ -4,8 +4,7 @@
  * To tell which of the two changed later, the node keeps its configured settings in the file `configured` of its data
  * directory, each with the time of the start at which it first had its current value. The file is created once the
  * first override exists. */
-#ifndef FC_KV_SERVER_CONFIG_EFFECTIVE_H
-#define FC_KV_SERVER_CONFIG_EFFECTIVE_H
+#pragma once
 
 #include "kv/server/server.h"
 #include "overrides.h"
@@ -31,5 +30,3 @@ setting kvs_config_configured(const server *s, setting_kind kind, fc_slice name)
 /* Reads the ACL file again, without counting its differences as edits that replace overrides. Returns false after
  * writing the reason to `error`. */
 bool kvs_config_reload_users(server *s, fc_kv_diagnostic *error);
-
-#endif

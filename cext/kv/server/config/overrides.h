@@ -5,8 +5,7 @@
  *
  * Each node also has configured settings, from its configuration file and ACL file (effective.h). Where both exist, the
  * later change wins. */
-#ifndef FC_KV_SERVER_CONFIG_OVERRIDES_H
-#define FC_KV_SERVER_CONFIG_OVERRIDES_H
+#pragma once
 
 #include "fc/kv/keyspace.h"
 
@@ -69,5 +68,3 @@ void kvs_change_fail(change *ch, const char *format, ...) __attribute__((format(
 /* Its arguments are the steps, and the client's command and subcommand, whose permission it requires. It is in no
  * command table, so clients and scripts cannot call it. */
 extern const fc_command kvs_change_command;
-
-#endif

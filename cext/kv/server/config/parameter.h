@@ -3,8 +3,7 @@
  *     active.c    parameters that change the server's behaviour
  *     tuning.c    Redis tuning options that have no observable effect here; their values are only remembered
  *     fixed.c     parameters that can be set only to the value that describes what the server does */
-#ifndef FC_KV_SERVER_CONFIG_PARAMETER_H
-#define FC_KV_SERVER_CONFIG_PARAMETER_H
+#pragma once
 
 #include "kv/server/server.h"
 
@@ -50,5 +49,3 @@ void kvs_parameter_get(const server *s, uint32_t index, char value[PARAMETER_TEX
 void kvs_parameter_set(server *s, uint32_t index, const char *value);
 /* Parses a size such as "100mb". Returns false if it is invalid or exceeds INT64_MAX. */
 bool kvs_parse_memory(fc_slice text, int64_t *bytes);
-
-#endif

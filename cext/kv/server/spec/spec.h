@@ -1,6 +1,5 @@
 /* Lookup of the row that specifies a command or subcommand for COMMAND and for access control. */
-#ifndef FC_KV_SERVER_SPEC_SPEC_H
-#define FC_KV_SERVER_SPEC_SPEC_H
+#pragma once
 
 #include <string.h>
 
@@ -31,5 +30,3 @@ uint32_t kvs_spec_categories(const fc_command *spec);
 uint32_t kvs_category_find(fc_slice name);
 /* Visits the keys of a request as fc_command_visit_keys does, and also looks inside ONCE. */
 bool kvs_spec_keys(const fc_command *spec, const fc_slice *args, uint32_t argc, fc_key_visitor *v);
-
-#endif

@@ -1,6 +1,5 @@
 /* State shared by compaction.c (entry filtering), output.c (output tables) and range_tombstones.c (fragmentation). */
-#ifndef FC_STORAGE_STORE_COMPACTION_INTERNAL_H
-#define FC_STORAGE_STORE_COMPACTION_INTERNAL_H
+#pragma once
 
 #include "fc/storage/compaction.h"
 #include "storage/lsm/bytes.h"
@@ -54,5 +53,3 @@ int compact_write_end(fc_compaction *c);
 
 /* Return whether any level below the output level overlaps [from, to]. */
 bool compact_overlaps_below(const fc_compaction *c, fc_slice from, fc_slice to);
-
-#endif

@@ -1,6 +1,5 @@
 /* Compaction jobs and manual compaction requests. Included by store_internal.h after the types that it needs. */
-#ifndef FC_STORAGE_STORE_COMPACTION_JOB_H
-#define FC_STORAGE_STORE_COMPACTION_JOB_H
+#pragma once
 
 #include "fc/storage/compaction.h"
 
@@ -63,5 +62,3 @@ int store_manual_advance(store_manual_compaction *request, const fc_pick *pick, 
 /* Remove a manual compaction from the queue and wake the thread that waits for it. `error` is its result, 0 for
  * success. */
 void store_manual_finish(fc_store *s, store_manual_compaction *request, int error);
-
-#endif

@@ -1,6 +1,5 @@
 /* File listing and table verification shared by integrity checks and repair. */
-#ifndef FC_STORAGE_STORE_REPAIR_INSPECT_H
-#define FC_STORAGE_STORE_REPAIR_INSPECT_H
+#pragma once
 
 #include "fc/storage/store_check.h"
 #include "fc/storage/wal_scan.h"
@@ -53,5 +52,3 @@ int store_inspector_open(store_inspector *l, fc_disk *disk, const fc_codecs *cod
 /* Verify the next block. Returns 1 if more remain, 0 when done, or an error. */
 int store_inspector_step(store_inspector *l);
 void store_inspector_close(store_inspector *l);
-
-#endif

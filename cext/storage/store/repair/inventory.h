@@ -1,7 +1,6 @@
 /* The store state described by a manifest, loaded without opening the store. Inconsistent edits (duplicate tables,
  * unknown tables or keyspaces) are counted rather than rejected. */
-#ifndef FC_STORAGE_STORE_REPAIR_INVENTORY_H
-#define FC_STORAGE_STORE_REPAIR_INVENTORY_H
+#pragma once
 
 #include "inspect.h"
 
@@ -56,5 +55,3 @@ bool inventory_has_table(const inventory *v, uint64_t number);
 bool inventory_is_truncated(inventory *v, fc_disk *disk);
 /* Encode the inventory as the first edit of a manifest. */
 void inventory_edit(const inventory *v, fc_edit *e);
-
-#endif

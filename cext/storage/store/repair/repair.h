@@ -2,8 +2,7 @@
  *
  * Repair verifies and salvages each table, scans the WAL and replays it if needed, rebuilds unreliable levels, and
  * finally writes a new manifest. Before that last stage it only adds unreferenced files. */
-#ifndef FC_STORAGE_STORE_REPAIR_REPAIR_H
-#define FC_STORAGE_STORE_REPAIR_REPAIR_H
+#pragma once
 
 #include "fc/storage/table_salvage.h"
 #include "fc/storage/wal_scan.h"
@@ -93,5 +92,3 @@ int repair_step_replay(fc_store_repair *r);
 int repair_step_merge(fc_store_repair *r);
 void repair_merge_close(repair_merge *m);
 int repair_commit(fc_store_repair *r);
-
-#endif

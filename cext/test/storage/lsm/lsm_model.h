@@ -1,6 +1,5 @@
 /* Reference model: a history of operations and the expected read results at any snapshot. */
-#ifndef FC_TEST_STORAGE_LSM_LSM_MODEL_H
-#define FC_TEST_STORAGE_LSM_LSM_MODEL_H
+#pragma once
 
 #include <stdio.h>
 #include <string.h>
@@ -79,5 +78,3 @@ static inline void draw(uint64_t *rng, uint64_t seq, bool ranges)
         o->end = o->end < KEYS ? o->end : KEYS - 1;
     }
 }
-
-#endif

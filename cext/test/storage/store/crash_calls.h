@@ -1,7 +1,6 @@
 /* Random store operations whose results are checked against crash_model.h. An error explained by injected faults ends
  * the session (`dead`); any other error is a test failure. */
-#ifndef FC_TEST_STORAGE_STORE_CRASH_CALLS_H
-#define FC_TEST_STORAGE_STORE_CRASH_CALLS_H
+#pragma once
 
 #include <errno.h>
 
@@ -409,5 +408,3 @@ static inline void work_verify_checkpoints(workload *w)
     if (!w->dead)
         w->checkpoints_n = 0;
 }
-
-#endif

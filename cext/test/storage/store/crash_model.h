@@ -3,8 +3,7 @@
  *
  * After a crash, the store must equal a prefix of the batches that includes all acknowledged ones. Mismatches are
  * stored in `failure` instead of aborting, because test_unsafe_store.c expects them. */
-#ifndef FC_TEST_STORAGE_STORE_CRASH_MODEL_H
-#define FC_TEST_STORAGE_STORE_CRASH_MODEL_H
+#pragma once
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -400,5 +399,3 @@ static inline int model_recover(model *m, fc_store *s)
                 m->last_version = seen.cells[space][i].version;
     return 0;
 }
-
-#endif

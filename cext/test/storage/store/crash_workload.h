@@ -1,6 +1,5 @@
 /* A deterministic, seeded store workload on a simulated disk. A session lasts from open until a crash or close. */
-#ifndef FC_TEST_STORAGE_STORE_CRASH_WORKLOAD_H
-#define FC_TEST_STORAGE_STORE_CRASH_WORKLOAD_H
+#pragma once
 
 #include "crash_calls.h"
 
@@ -148,5 +147,3 @@ static inline void work_free(workload *w)
     model_free(&w->m);
     free(w);
 }
-
-#endif

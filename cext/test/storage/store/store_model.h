@@ -1,6 +1,5 @@
 /* Small test stores and a reference model of random operations on two keyspaces. */
-#ifndef FC_TEST_STORAGE_STORE_STORE_MODEL_H
-#define FC_TEST_STORAGE_STORE_STORE_MODEL_H
+#pragma once
 
 #include <stdlib.h>
 #include <string.h>
@@ -191,5 +190,3 @@ static inline bool model_same(fc_store *s, const model *m, const fc_snapshot *sn
     }
     return same;
 }
-
-#endif

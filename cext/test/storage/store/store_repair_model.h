@@ -1,6 +1,5 @@
 /* A store with a known history, for checking which values may be read after corruption and repair. */
-#ifndef FC_TEST_STORAGE_STORE_STORE_REPAIR_MODEL_H
-#define FC_TEST_STORAGE_STORE_STORE_REPAIR_MODEL_H
+#pragma once
 
 #include <errno.h>
 #include <stdio.h>
@@ -221,5 +220,3 @@ static inline int repair_store(fc_disk *disk, model *m, fc_store_repair_report *
     fc_store_repair_close(r);
     return status;
 }
-
-#endif
