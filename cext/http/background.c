@@ -4,15 +4,10 @@
 
 #include "conn_internal.h"
 
-static bool sink_pull(fc_conn *c)
-{
-    (void)c;
-    return false;
-}
+static bool sink_pull(fc_conn *c) { return false; }
 
 static ssize_t sink_recv(fc_conn *c, void *p, size_t n)
 {
-    (void)p, (void)n;
     c->readable = false;
     return -EAGAIN;
 }

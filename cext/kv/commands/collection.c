@@ -7,7 +7,6 @@
 static int count_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                          kv_type type)
 {
-    (void)argc;
     const entry *e = ks_find_typed(k, args[1], type, call, out, ks_reply_zero);
     if (e)
         fc_resp_put_integer(out, (int64_t)ks_collection_count(type, entry_value(e)));

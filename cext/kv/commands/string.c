@@ -6,7 +6,6 @@
 
 static int get(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, fc_resp_put_null);
     if (e != NULL)
         ks_reply_text(out, string_of(e));

@@ -5,7 +5,6 @@
 
 static int strlen_(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    (void)argc;
     entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_zero);
     if (e != NULL)
         fc_resp_put_integer(out, (int64_t)string_of(e).n);

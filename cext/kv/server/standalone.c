@@ -5,7 +5,6 @@
 
 static exec_mode choose_mode(const server *s, const shard *sh, bool writes, fc_kv_read read)
 {
-    (void)s, (void)read;
     return writes && sh->log ? EXEC_VIA_LOG : EXEC_LOCAL;
 }
 

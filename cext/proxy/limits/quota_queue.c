@@ -9,7 +9,6 @@ static void free_waiter(fc_quota_wait *wait)
 
 static void notify_owner(fc_loop *loop, fc_job *job)
 {
-    (void)loop;
     fc_quota_wait *wait = FC_CONTAINER_OF(job, fc_quota_wait, job);
     if (wait->owner)
         wait->on_complete(wait);

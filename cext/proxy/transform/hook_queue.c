@@ -13,7 +13,6 @@ static void free_call(fc_hook_call *call)
 
 static void notify_owner(fc_loop *loop, fc_job *job)
 {
-    (void)loop;
     fc_hook_call *call = FC_CONTAINER_OF(job, fc_hook_call, job);
     if (call->owner)
         call->on_complete(call);

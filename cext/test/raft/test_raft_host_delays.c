@@ -8,7 +8,6 @@ static size_t sizes[4], received;
 
 static void on_message(void *self, uint64_t from, fc_slice text)
 {
-    (void)self, (void)from;
     CHECK(received < 4 && (text.n < 251 || !memcmp(text.p, text.p + 251, text.n - 251)));
     sizes[received++ % 4] = text.n;
 }

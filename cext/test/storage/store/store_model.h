@@ -10,11 +10,7 @@
 
 static uint64_t test_now;
 
-static inline uint64_t clock_ms(void *ctx)
-{
-    (void)ctx;
-    return __atomic_load_n(&test_now, __ATOMIC_RELAXED);
-}
+static inline uint64_t clock_ms(void *ctx) { return __atomic_load_n(&test_now, __ATOMIC_RELAXED); }
 
 static inline fc_store_options small(uint64_t seed)
 {

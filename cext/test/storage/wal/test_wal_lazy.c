@@ -10,11 +10,7 @@
 
 static sem_t synced;
 
-static void on_durable(void *ctx, fc_wal_pos durable, int error)
-{
-    (void)ctx, (void)durable, (void)error;
-    sem_post(&synced);
-}
+static void on_durable(void *ctx, fc_wal_pos durable, int error) { sem_post(&synced); }
 
 static fc_wal *open_log(fc_disk *disk, uint32_t lazy_ms, bool threaded)
 {
