@@ -18,17 +18,12 @@ cdef extern from "fc/storage/disk.h" nogil:
     int fc_disk_open(const char *path, bint create, fc_disk **out)
     void fc_disk_close(fc_disk *d)
     int fc_disk_file(fc_disk *d, const char *name, int mode, fc_file **out)
-    int fc_disk_rename(fc_disk *d, const char *source, const char *to)
-    int fc_disk_link(fc_disk *d, const char *source, const char *to)
     int fc_disk_remove(fc_disk *d, const char *name)
-    int fc_disk_make_dir(fc_disk *d, const char *name)
     int fc_disk_list(fc_disk *d, const char *dir, int (*fn)(void *ctx, const char *name) noexcept, void *ctx)
     int fc_disk_sync_dir(fc_disk *d, const char *dir)
     int fc_disk_lock(fc_disk *d, const char *name, fc_file **out)
-    int64_t fc_disk_free_bytes(fc_disk *d)
     int fc_file_read(fc_file *f, void *buf, size_t n, uint64_t offset)
     int fc_file_write(fc_file *f, const void *buf, size_t n, uint64_t offset)
-    int fc_file_allocate(fc_file *f, uint64_t size)
     int fc_file_truncate(fc_file *f, uint64_t size)
     int fc_file_sync(fc_file *f)
     int64_t fc_file_size(fc_file *f)
@@ -53,6 +48,9 @@ cdef extern from "fc/storage/disk_sim.h" nogil:
     void fc_disk_sim_get_stats(fc_disk *d, fc_disk_sim_stats *out)
 
 
+ctypedef int (*NameCall)(fc_disk *d, const char *name) noexcept nogil
+
+
 cdef class Disk:
     cdef fc_disk *d
     cdef uint32_t pins
@@ -64,7 +62,7 @@ cdef class Disk:
     cdef void unpin(self) noexcept
     # Open the file `name`. `mode` is an FC_FILE_* constant, or -1 to open the file with an exclusive lock.
     cdef File file(self, bytes name, int mode)
-    cdef int name_call(self, int operation, object first, object second) except -1
+    cdef int name_call(self, NameCall call, bytes name) except -1
 
 
 cdef class SimDisk(Disk):
@@ -77,9 +75,4 @@ cdef class SimDisk(Disk):
 cdef class File:
     cdef Disk disk
     cdef fc_file *f
-    cdef uint32_t busy
-    cdef bint close_requested
     cdef readonly str name
-
-    cdef fc_file *enter(self) except NULL
-    cdef void leave(self) noexcept

@@ -46,13 +46,6 @@ class Disk:
     @property
     def closed(self) -> bool:
         """Whether the disk is closed."""
-    def open(self, name: str, mode: Literal["r", "w", "x"] = "r") -> File:
-        """Open a file and return a File.
-
-        Args:
-            mode: "r" to read, "w" to read and write an existing file without truncating it, or "x" to create a new
-                file.
-        """
     def lock(self, name: str) -> File:
         """Lock the file `name` exclusively, creating it if necessary. Closing the returned File releases the lock.
 
@@ -61,22 +54,14 @@ class Disk:
         """
     def read(self, name: str) -> bytes:
         """Return the entire contents of a file."""
-    def write(self, name: str, data: Buffer) -> None:
+    def write(self, name: str, data: Buffer, *, sync: bool = False) -> None:
         """Create or overwrite a file with `data`, without syncing it."""
     def list(self, directory: str = "") -> list[str]:
         """Return the sorted names in a directory, by default the root."""
-    def rename(self, old: str, new: str) -> None:
-        """Atomically rename `old` to `new`, replacing any existing file. Call `sync_dir` to make this durable."""
-    def link(self, old: str, new: str) -> None:
-        """Create `new` as a hard link to `old`."""
     def remove(self, name: str) -> None:
         """Unlink a file. Its data is freed when the last hard link is removed."""
-    def make_dir(self, name: str) -> None:
-        """Create a directory unless it exists."""
     def sync_dir(self, directory: str = "") -> None:
         """Make file creations, renames and removals in a directory (by default the root) durable."""
-    def free_bytes(self) -> int:
-        """Return the available disk space in bytes."""
     def close(self) -> None:
         """Close the disk. Files, logs and stores that are already open on it keep working until they are closed."""
     def __enter__(self) -> Self: ...
@@ -143,25 +128,6 @@ class File:
     def __init__(self, *args: object, **kwargs: object) -> None: ...
     @property
     def name(self) -> str: ...
-    @property
-    def closed(self) -> bool:
-        """Whether the file is closed."""
-    def read(self, size: int | None = None, offset: int = 0) -> bytes:
-        """Read up to `size` bytes at `offset`. If `size` is None, read to the end of the file."""
-    def write(self, data: Buffer, offset: int = 0) -> None:
-        """Write all of `data` at `offset`. After an error, the contents of that range are undefined."""
-    def allocate(self, size: int) -> None:
-        """Extend the file to at least `size` bytes by writing and syncing zeros."""
-    def truncate(self, size: int) -> None:
-        """Set the file's length to `size` bytes."""
-    def sync(self) -> None:
-        """Flush written data to disk with fdatasync.
-
-        Do not retry after an error. The kernel may have discarded the data, so a second call can succeed without
-        writing it.
-        """
-    def size(self) -> int:
-        """Return the file's length in bytes."""
     def close(self) -> None:
         """Close the file and release its lock, if any."""
     def __enter__(self) -> Self: ...

@@ -13,7 +13,6 @@ released and are intended for tests and tools. Logs and stores use their own I/O
 import os
 from collections import namedtuple
 
-from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.errno cimport EINVAL, ENOMEM
 
@@ -31,11 +30,6 @@ Attributes:
     steps: Operations since the last call to `faults()`.
     faults: Injected errors, excluding those caused by a simulated power loss.
 """
-
-MODES = {"r": FC_FILE_READ, "w": FC_FILE_WRITE, "x": FC_FILE_CREATE}
-
-cdef enum:  # Selects the file system operation that Disk.name_call() performs on a path.
-    RENAME, LINK, REMOVE, MAKE_DIR, SYNC_DIR
 
 
 cdef int64_t check(int64_t result, object name) except -1:
@@ -136,17 +130,6 @@ cdef class Disk:
         """Whether the disk is closed."""
         return self.d == NULL or self.close_requested
 
-    def open(self, name, mode="r"):
-        """Open a file and return a File.
-
-        Args:
-            mode: "r" to read, "w" to read and write an existing file without truncating it, or "x" to create a new
-                file.
-        """
-        if mode not in MODES:
-            raise ValueError(f"mode must be one of 'r', 'w', 'x', not {mode!r}")
-        return self.file(encode_name(name), MODES[mode])
-
     def lock(self, name):
         """Lock the file `name` exclusively, creating it if necessary. Closing the returned File releases the lock.
 
@@ -157,18 +140,32 @@ cdef class Disk:
 
     def read(self, name):
         """Return the entire contents of a file."""
-        with self.open(name) as file:
-            return file.read()
+        cdef File file = self.file(encode_name(name), FC_FILE_READ)
+        cdef size_t n = check(fc_file_size(file.f), name)
+        cdef bytes data = PyBytes_FromStringAndSize(NULL, n)
+        cdef char *p = data
+        with nogil:
+            error = fc_file_read(file.f, p, n, 0)
+        file.close()
+        check(error, name)
+        return data
 
-    def write(self, name, data):
-        """Create or overwrite a file with `data`, without syncing it."""
+    def write(self, name, data, *, bint sync=False):
+        """Create or overwrite a file with `data`. With `sync`, flush it to disk; a new file also needs `sync_dir`."""
+        cdef bytes content = bytes(memoryview(data))
+        cdef const char *p = content
+        cdef size_t n = len(content)
+        cdef File file
         try:
-            file = self.open(name, "x")
+            file = self.file(encode_name(name), FC_FILE_CREATE)
         except FileExistsError:
-            file = self.open(name, "w")
-        with file:
-            file.truncate(0)
-            file.write(data)
+            file = self.file(encode_name(name), FC_FILE_WRITE)
+        with nogil:
+            error = fc_file_truncate(file.f, 0) or fc_file_write(file.f, p, n, 0)
+            if sync and not error:
+                error = fc_file_sync(file.f)
+        file.close()
+        check(error, name)
 
     def list(self, directory=""):
         """Return the sorted names in a directory, by default the root."""
@@ -186,50 +183,22 @@ cdef class Disk:
         found.sort()
         return found
 
-    cdef int name_call(self, int operation, object first, object second) except -1:
+    cdef int name_call(self, NameCall call, bytes name) except -1:
         cdef fc_disk *d = self.handle()
-        cdef bytes one = encode_name(first, operation == SYNC_DIR), two = b"" if second is None else encode_name(second)
-        cdef const char *a = one
-        cdef const char *b = two
-        cdef int error
+        cdef const char *text = name
         self.pin()
         with nogil:
-            if operation == RENAME:
-                error = fc_disk_rename(d, a, b)
-            elif operation == LINK:
-                error = fc_disk_link(d, a, b)
-            elif operation == REMOVE:
-                error = fc_disk_remove(d, a)
-            elif operation == MAKE_DIR:
-                error = fc_disk_make_dir(d, a)
-            else:
-                error = fc_disk_sync_dir(d, a)
+            error = call(d, text)
         self.unpin()
-        return <int>check(error, first)
-
-    def rename(self, old, new):
-        """Atomically rename `old` to `new`, replacing any existing file. Call `sync_dir` to make this durable."""
-        self.name_call(RENAME, old, new)
-
-    def link(self, old, new):
-        """Create `new` as a hard link to `old`."""
-        self.name_call(LINK, old, new)
+        return <int>check(error, os.fsdecode(name))
 
     def remove(self, name):
         """Unlink a file. Its data is freed when the last hard link is removed."""
-        self.name_call(REMOVE, name, None)
-
-    def make_dir(self, name):
-        """Create a directory unless it exists."""
-        self.name_call(MAKE_DIR, name, None)
+        self.name_call(fc_disk_remove, encode_name(name))
 
     def sync_dir(self, directory=""):
         """Make file creations, renames and removals in a directory (by default the root) durable."""
-        self.name_call(SYNC_DIR, directory, None)
-
-    def free_bytes(self):
-        """Return the available disk space in bytes."""
-        return check(fc_disk_free_bytes(self.handle()), self.root)
+        self.name_call(fc_disk_sync_dir, encode_name(directory, True))
 
     def close(self):
         """Close the disk. Files, logs and stores that are already open on it keep working until they are closed."""
@@ -346,119 +315,22 @@ cdef class SimDisk(Disk):
 @cython.final
 @cython.no_gc_clear   # __dealloc__ calls self.disk.unpin(), so the garbage collector must not clear self.disk first.
 cdef class File:
-    """An open file, returned by `Disk.open` and `Disk.lock`. Reads and writes take explicit offsets, like pread(2)."""
+    """An open file, returned by `Disk.lock`."""
 
     def __init__(self, *args, **kwargs):
-        raise TypeError("File cannot be instantiated directly; use Disk.open or Disk.lock")
+        raise TypeError("File cannot be instantiated directly; use Disk.lock")
 
     def __dealloc__(self):
         if self.f != NULL:
             fc_file_close(self.f)
             self.disk.unpin()
 
-    # If one thread calls close() during another thread's I/O, closing is deferred until that I/O finishes.
-
-    cdef fc_file *enter(self) except NULL:
-        if self.f == NULL or self.close_requested:
-            raise ValueError("the file is closed")
-        self.busy += 1
-        return self.f
-
-    cdef void leave(self) noexcept:
-        self.busy -= 1
-        if self.busy == 0 and self.close_requested and self.f != NULL:
+    def close(self):
+        """Close the file and release its lock."""
+        if self.f != NULL:
             fc_file_close(self.f)
             self.f = NULL
             self.disk.unpin()
-
-    @property
-    def closed(self):
-        """Whether the file is closed."""
-        return self.f == NULL or self.close_requested
-
-    def read(self, size=None, offset=0):
-        """Read up to `size` bytes at `offset`. If `size` is None, read to the end of the file."""
-        cdef uint64_t at = checked_uint(offset, "offset"), want
-        cdef fc_file *f = self.enter()
-        cdef int64_t file_size
-        cdef bytes data
-        cdef char *p
-        cdef int error = 0
-        try:
-            file_size = check(fc_file_size(f), self.name)
-            want = max(file_size - <int64_t>at, 0)
-            if size is not None:
-                want = min(want, checked_uint(size, "size"))
-            data = PyBytes_FromStringAndSize(NULL, want)
-            p = data
-            with nogil:
-                error = fc_file_read(f, p, want, at)
-        finally:
-            self.leave()
-        check(error, self.name)
-        return data
-
-    def write(self, data, offset=0):
-        """Write all of `data` at `offset`. After an error, the contents of that range are undefined."""
-        cdef uint64_t at = checked_uint(offset, "offset")
-        cdef Py_buffer view
-        cdef int error
-        cdef fc_file *f
-        PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
-        try:
-            f = self.enter()
-            with nogil:
-                error = fc_file_write(f, view.buf, view.len, at)
-            self.leave()
-        finally:
-            PyBuffer_Release(&view)
-        check(error, self.name)
-
-    def allocate(self, size):
-        """Extend the file to at least `size` bytes by writing and syncing zeros."""
-        cdef uint64_t n = checked_uint(size, "size")
-        cdef fc_file *f = self.enter()
-        cdef int error
-        with nogil:
-            error = fc_file_allocate(f, n)
-        self.leave()
-        check(error, self.name)
-
-    def truncate(self, size):
-        """Set the file's length to `size` bytes."""
-        cdef uint64_t n = checked_uint(size, "size")
-        cdef fc_file *f = self.enter()
-        cdef int error
-        with nogil:
-            error = fc_file_truncate(f, n)
-        self.leave()
-        check(error, self.name)
-
-    def sync(self):
-        """Flush written data to disk with fdatasync.
-
-        Do not retry after an error. The kernel may have discarded the data, so a second call can succeed without
-        writing it.
-        """
-        cdef fc_file *f = self.enter()
-        cdef int error
-        with nogil:
-            error = fc_file_sync(f)
-        self.leave()
-        check(error, self.name)
-
-    def size(self):
-        """Return the file's length in bytes."""
-        cdef int64_t result = fc_file_size(self.enter())
-        self.leave()
-        return check(result, self.name)
-
-    def close(self):
-        """Close the file and release its lock, if any."""
-        if self.f != NULL and not self.close_requested:
-            self.close_requested = True
-            self.busy += 1
-            self.leave()
 
     def __enter__(self):
         return self
@@ -467,4 +339,4 @@ cdef class File:
         self.close()
 
     def __repr__(self):
-        return f"<fastcore.disk.File {self.name!r}{' closed' if self.closed else ''}>"
+        return f"<fastcore.disk.File {self.name!r}{' closed' if self.f == NULL else ''}>"

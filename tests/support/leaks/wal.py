@@ -69,10 +69,9 @@ def files() -> None:
         disk.write(name, b"x" * 100)
         disk.read(name)
         disk.list()
-        with disk.open(name) as file:
-            file.read(10, 5)
+        disk.lock(name).close()
         with suppress(OSError):
-            disk.open("none")
+            disk.read("none")
         disk.remove(name)
         disk.close()
 

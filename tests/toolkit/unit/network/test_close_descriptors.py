@@ -84,10 +84,9 @@ def test_disk_close_releases_descriptors(tmp_path: Path) -> None:
     with assert_no_descriptor_leak(), Disk(tmp_path) as disk:
         with lsm.Store(disk, segment_bytes=1 << 20) as store:
             fill(store)
-        with disk.open("file", "x") as file:
-            file.write(b"data")
+        disk.write("file", b"data")
         with pytest.raises(FileNotFoundError):
-            disk.open("missing")
+            disk.read("missing")
 
 
 @pytest.mark.parametrize("kind", [lsm.Store, wal.Log], ids=["store", "log"])

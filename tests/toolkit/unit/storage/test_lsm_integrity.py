@@ -99,9 +99,7 @@ def test_bit_flip_in_a_store_file_either_changes_no_data_or_is_detected_and_repa
         name for name in disk.list() if name.endswith((".tbl", ".wal")) or name.startswith(("MANIFEST", "CURRENT"))
     )
     name = names[seed % len(names)]
-    with disk.open(name) as file:
-        size = file.size()
-    disk.flip(name, rng.randrange(8 * size))
+    disk.flip(name, rng.randrange(8 * len(disk.read(name))))
     report = verify(disk)
     if not report.ok:
         assert any(problem.file == name for problem in report.problems) or name == "CURRENT"
