@@ -25,8 +25,6 @@ cdef extern from "fc/shm/gcra.h" nogil:
         bint allowed
         bint stepped
     bint fc_gcra_init(fc_gcra *q, uint64_t rate, uint64_t period_ns, uint64_t burst)
-    uint64_t fc_gcra_decide(const fc_gcra *q, uint64_t tat, uint64_t now_ns, uint64_t cost, fc_gcra_result *a)
-    void fc_gcra_peek(const fc_gcra *q, uint64_t tat, uint64_t now_ns, uint64_t cost, fc_gcra_result *a)
 
 
 cdef extern from "fc/shm/window.h" nogil:

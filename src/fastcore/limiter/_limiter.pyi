@@ -67,39 +67,6 @@ def result_from_ns(
     """Create a RateLimitResult from durations in nanoseconds. A `retry_ns` of 2**64 - 1 means never."""
 
 @final
-class Gcra:
-    """The generic cell rate algorithm (GCRA) for one Quota, for callers that store each key's state themselves."""
-    def __new__(cls, quota: Quota) -> Gcra: ...
-    @property
-    def quota(self) -> Quota: ...
-    @property
-    def span_ns(self) -> int:
-        """The nanoseconds that a fully exhausted quota needs to refill to its burst size."""
-    def decide(self, tat_ns: int, now_ns: int, cost: int = 1) -> tuple[int, RateLimitResult]:
-        """Decide on a request and return `(new_tat_ns, result)`.
-
-        Args:
-            tat_ns: The stored theoretical arrival time, at which the quota is fully replenished, or 0 for a new key.
-                Must be below 2**63. It is returned unchanged if no update is needed.
-            now_ns: The current time in nanoseconds, below 2**62.
-            cost: The number of units to charge.
-        """
-    def peek(self, tat_ns: int, now_ns: int, cost: int = 1) -> RateLimitResult:
-        """Return a RateLimitResult that says whether `cost` units would be allowed, without using any quota.
-
-        `tat_ns` is the key's stored GCRA state (theoretical arrival time), and `now_ns` is the current time.
-        """
-    def by_policy(self, allowed: bool, retry_after: float = 0.0) -> RateLimitResult:
-        """Return a RateLimitResult for a request that could not be checked, for example because Redis is down.
-
-        The result's `enforced` attribute is False.
-
-        Args:
-            allowed: Whether to allow the request. If true, the result reports the full quota as remaining.
-            retry_after: The wait in seconds to report for a rejected request.
-        """
-
-@final
 class RateLimiter:
     """A rate limiter that allows each key `rate` units per `period` seconds.
 

@@ -59,7 +59,7 @@ cdef class RateLimitResult:
     the reply of redis-cell.
 
     Attributes:
-        enforced: False if a fallback policy decided, because the table was full or Redis was unavailable.
+        enforced: False if a fallback policy decided, because the table was full.
     """
 
     def __init__(self):
@@ -185,77 +185,6 @@ cdef int init_gcra(fc_gcra *gcra, quota) except -1:
     if not fc_gcra_init(gcra, rate, period_ns, quota.limit):
         raise ValueError(too_long)
     return 0
-
-
-cdef int check_times(uint64_t tat_ns, uint64_t now_ns) except -1:
-    if now_ns >= FC_GCRA_TIME_MAX or tat_ns >= 2 * FC_GCRA_TIME_MAX:
-        raise ValueError(
-            f"time out of range: now_ns must be below 2**62 (got {now_ns}), and the theoretical arrival time tat_ns "
-            f"must be below 2**63 (got {tat_ns})"
-        )
-    return 0
-
-
-@cython.final
-cdef class Gcra:
-    """The generic cell rate algorithm (GCRA) for one Quota, for callers that store each key's state themselves."""
-
-    cdef fc_gcra gcra
-    cdef readonly object quota
-
-    def __cinit__(self, quota):
-        init_gcra(&self.gcra, quota)
-        self.quota = quota
-
-    def __reduce__(self):
-        return Gcra, (self.quota,)
-
-    @property
-    def span_ns(self):
-        """The nanoseconds that a fully exhausted quota needs to refill to its burst size."""
-        return self.gcra.span
-
-    def decide(self, uint64_t tat_ns, uint64_t now_ns, cost=1):
-        """Decide on a request and return `(new_tat_ns, result)`.
-
-        Args:
-            tat_ns: The stored theoretical arrival time, at which the quota is fully replenished, or 0 for a new key.
-                Must be below 2**63. It is returned unchanged if no update is needed.
-            now_ns: The current time in nanoseconds, below 2**62.
-            cost: The number of units to charge.
-        """
-        cdef fc_gcra_result a
-        check_times(tat_ns, now_ns)
-        cdef uint64_t tat = fc_gcra_decide(&self.gcra, tat_ns, now_ns, cost_of(cost), &a)
-        return tat, make_result(&a, True)
-
-    def peek(self, uint64_t tat_ns, uint64_t now_ns, cost=1):
-        """Return a RateLimitResult that says whether `cost` units would be allowed, without using any quota.
-
-        `tat_ns` is the key's stored GCRA state (theoretical arrival time), and `now_ns` is the current time.
-        """
-        cdef fc_gcra_result a
-        check_times(tat_ns, now_ns)
-        fc_gcra_peek(&self.gcra, tat_ns, now_ns, cost_of(cost), &a)
-        return make_result(&a, True)
-
-    def by_policy(self, bint allowed, double retry_after=0.0):
-        """Return a RateLimitResult for a request that could not be checked, for example because Redis is down.
-
-        The result's `enforced` attribute is False.
-
-        Args:
-            allowed: Whether to allow the request. If true, the result reports the full quota as remaining.
-            retry_after: The wait in seconds to report for a rejected request.
-        """
-        cdef fc_gcra_result a
-        if not 0 <= retry_after < 1e9:
-            raise ValueError(f"retry_after must be at least 0 and less than 1e9 seconds, not {retry_after}")
-        a.allowed = allowed
-        a.limit = self.gcra.burst
-        a.remaining = a.limit if allowed else 0
-        a.retry_ns = a.reset_ns = 0 if allowed else <uint64_t>(retry_after * NS)
-        return make_result(&a, False)
 
 
 cdef struct Part:

@@ -89,7 +89,7 @@ def make_values():
     quota = limiter.Quota(5, 60, 2)
     results = limiter.RateLimits.parse("1/s; 5/hour").hit("key")
     return [
-        *(quota, limiter.Gcra(quota), results, results[0]),
+        *(quota, results, results[0]),
         *(cache, LRUCache(2), index, histogram.value, Protocol(), Handles()),
         hashing.Rendezvous({"a": 0.5, "b": 2}, key=KEY),
         SkipList({(2, "b"): [1], (1, "a"): None}),

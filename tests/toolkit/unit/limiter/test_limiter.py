@@ -9,7 +9,7 @@ import threading
 
 import pytest
 
-from fastcore.limiter import CAPACITY, Counts, Gcra, Quota, RateLimiter, RateLimitResult, RateLimitResults, RateLimits
+from fastcore.limiter import CAPACITY, Counts, Quota, RateLimiter, RateLimitResult, RateLimitResults, RateLimits
 from fastcore.shm import Region, RegionError
 from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident_bytes
 
@@ -58,10 +58,10 @@ def test_combining_rate_limit_results_returns_the_most_restrictive_one() -> None
     def results(*found: RateLimitResult) -> RateLimitResults:
         return RateLimitResults(found)
 
-    gcra = Gcra(Quota(1, 1.0, 5))
-    _, most = gcra.decide(0, 0, 1)
-    _, least = gcra.decide(0, 0, 4)
-    soon, late, never = (gcra.peek(debt, 0, cost) for debt, cost in ((5 * 10**9, 1), (5 * 10**9, 4), (0, 6)))
+    limiter = RateLimiter(1, 1.0, 5)
+    most, least = limiter.hit("most", 1, now=0), limiter.hit("least", 4, now=0)
+    limiter.hit("empty", 5, now=0)
+    soon, late, never = (limiter.peek("empty", cost, now=0) for cost in (1, 4, 6))
     assert results(most, least).worst == least == results(least, most).worst
     assert results(most, soon, least).worst == soon and results(soon, late).worst == late
     assert results(never, late).worst == never == results(late, never, most).worst
@@ -277,29 +277,6 @@ def test_shared_memory_region_cannot_be_closed_while_a_limiter_uses_it() -> None
 
 
 # Other behaviour
-
-
-def test_gcra_computes_rate_limit_result_from_a_given_theoretical_arrival_time() -> None:
-    gcra = Gcra(Quota(10, 1.0, 2))
-    tat, result = gcra.decide(0, 5 * 10**9)
-    assert tat == 5_100_000_000 and result == (True, 2, 1, 0.0, 0.1)
-    assert gcra.span_ns == 200_000_000 and gcra.quota == Quota(10, 1.0, 2)
-    assert gcra.peek(tat, 5 * 10**9, 2) == (False, 2, 1, 0.1, 0.1)
-    assert gcra.by_policy(True) == (True, 2, 2, 0.0, 0.0) and not gcra.by_policy(True).enforced
-    assert gcra.by_policy(False, 1.5) == (False, 2, 0, 1.5, 1.5)
-    for bad in ((-1, 0), (0, -1), (2**64, 0)):
-        with pytest.raises(OverflowError):
-            gcra.decide(*bad)
-    for bad in ((2**63, 0), (0, 2**62)):
-        with pytest.raises(ValueError, match="out of range"):
-            gcra.decide(*bad)
-        with pytest.raises(ValueError, match="out of range"):
-            gcra.peek(*bad)
-    for bad in (-1, math.nan, math.inf):
-        with pytest.raises(ValueError, match="retry_after"):
-            gcra.by_policy(False, bad)
-    with pytest.raises(AttributeError):
-        Gcra("10/s")
 
 
 class RaisingStr(str):

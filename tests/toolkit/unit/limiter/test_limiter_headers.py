@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from fastcore.limiter import Gcra, Quota, RateLimiter
+from fastcore.limiter import Quota, RateLimiter
 from fastcore.limiter.headers import Policy, headers, ratelimit, ratelimit_policy, retry_after
 
 
@@ -76,9 +76,10 @@ def test_headers_report_remaining_quota_and_wait_time() -> None:
 
 
 def test_retry_after_is_the_longest_wait_and_is_omitted_if_the_request_is_allowed_now_or_never() -> None:
-    gcra = Gcra(Quota(1, 60, 2))
-    _, allowed = gcra.decide(0, 0)
-    soon, late, never = gcra.peek(60_000_000_001, 0, 1), gcra.peek(120 * 10**9, 0, 2), gcra.peek(0, 0, 3)
+    limiter = RateLimiter(1, 60, 2)
+    allowed = limiter.hit("empty", 2, now=0)
+    soon, late = limiter.peek("empty", 1, now=59.999999999), limiter.peek("empty", 2, now=0)
+    never = limiter.peek("full", 3, now=0)
     assert retry_after([allowed]) is None and retry_after([]) is None
     assert retry_after([soon]) == "1" and retry_after([soon, allowed, late]) == "120"
     assert retry_after([never]) is None and retry_after([late, never]) is None

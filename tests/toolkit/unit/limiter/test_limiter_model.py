@@ -4,10 +4,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore.limiter import Gcra, Quota, RateLimiter, RateLimits
+from fastcore.limiter import Quota, RateLimiter, RateLimits
 from fastcore.shm import Region
+from tests.support import native
 from tests.support.models.limiter import NS, Model, max_excess
 
+Gcra = native.load("gcra").Gcra
 BEGIN = 1000 * NS
 
 quotas = st.tuples(
@@ -84,29 +86,17 @@ def test_gcra_matches_model_for_extreme_values(
     rate: int, period_ns: int, burst: int, tat: int, now: int, cost: int
 ) -> None:
     model = Model(rate, period_ns, burst)
-    quota = _NanosecondQuota(rate, period_ns, burst)
     if model.span > 2**62:
-        with pytest.raises(ValueError, match="146 years"):
-            Gcra(quota)
+        with pytest.raises(ValueError, match="out of range"):
+            Gcra(rate, period_ns, burst)
         return
-    gcra = Gcra(quota)
+    gcra = Gcra(rate, period_ns, burst)
     assert gcra.span_ns == model.span
     model.tat_by_key["k"] = tat
     assert tuple(gcra.peek(tat, now, cost)) == model.hit("k", now, cost, charge=False)
     new, result = gcra.decide(tat, now, cost)
     assert tuple(result) == model.hit("k", now, cost)
     assert new == model.tat_by_key["k"] < 2**63
-
-
-class _NanosecondQuota:
-    """A quota given in whole nanoseconds, which no float could express."""
-
-    def __init__(self, rate: int, period_ns: int, burst: int) -> None:
-        self.limit = burst
-        self.as_ratio = lambda: (rate, period_ns)
-
-    def __str__(self) -> str:
-        return "a quota"
 
 
 @given(quotas=st.lists(quotas, min_size=2, max_size=4, unique=True), script=steps)

@@ -13,7 +13,6 @@ import limits
 import pytest
 
 from fastcore.limiter import (
-    Gcra,
     Quota,
     RateLimiter,
     RateLimits,
@@ -103,7 +102,6 @@ def test_values_can_be_pickled_and_copied() -> None:
         for value in values:
             assert clone(value) == value and type(clone(value)).__module__.startswith("fastcore.limiter")
         assert not clone(values[3]).enforced
-        assert clone(Gcra(Quota(1, 2, 3))).quota == Quota(1, 2, 3)
         for stateful in (limiter, RateLimits(limiter)):
             with pytest.raises(TypeError, match="cannot pickle or copy"):
                 clone(stateful)
