@@ -44,7 +44,7 @@ def check_no_pending_repair(path: Path) -> None:
     if (path / PENDING).exists():
         raise OSError(
             errno.EILSEQ,
-            "a conversion or a repair was interrupted and left a mixture of old and new files in the data directory",
+            "a repair was interrupted and left a mixture of old and new files in the data directory",
         )
 
 
@@ -113,13 +113,13 @@ def staging(path: Path) -> Iterator[Path]:
         shutil.rmtree(path / STAGING, ignore_errors=True)
 
 
-def commit(path: Path, replaced: Iterable[str], prefix: str = BACKUP) -> Path:
+def commit(path: Path, replaced: Iterable[str]) -> Path:
     """Install the repaired files from the staging directory into the data directory `path`.
 
     The old files named in `replaced` are moved to a new backup directory, whose name starts with `prefix` and whose
     path is returned.
     """
-    backup = next(name for number in itertools.count(1) if not (path / (name := f"{prefix}{number}")).exists())
+    backup = next(name for number in itertools.count(1) if not (path / (name := f"{BACKUP}{number}")).exists())
     for file in (path / STAGING).rglob("*"):
         durable.sync(file)
     durable.write(path / STAGING / MANIFEST, json.dumps({"backup": backup, "replaced": list(replaced)}).encode())
