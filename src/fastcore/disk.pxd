@@ -1,7 +1,6 @@
 # Declarations that let other Cython modules use a Disk. `disk.handle()` returns the pointer that the C functions of
 # fc/storage/disk.h take. Call `disk.pin()` before using the pointer and `disk.unpin()` afterwards. In between, a call
 # to `disk.close()` is deferred, so the pointer stays valid.
-from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 

@@ -5,7 +5,6 @@
 #
 # `find` returns len(rendezvous) if there is no node. Indexes are valid until the set of nodes changes. Call keyed() and
 # crc() instead of fc_hash and fc_crc32c to avoid linking the C library.
-from libc.stddef cimport size_t
 from libc.stdint cimport uint16_t, uint32_t, uint64_t
 
 from fastcore._internal.cbase cimport fc_hash, fc_hash_key

@@ -1,4 +1,3 @@
-from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from fastcore._internal.cbase cimport fc_hash_key, fc_slice

@@ -4,7 +4,6 @@
 #     log.wait_for(position, None)                # wait, with no timeout, until the record is on disk
 #
 # Under gevent, `wait_for` blocks only the calling greenlet. Otherwise, it blocks the thread.
-from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from fastcore.disk cimport Disk, fc_disk

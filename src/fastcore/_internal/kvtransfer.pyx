@@ -13,7 +13,6 @@ import errno
 import os
 from collections import namedtuple
 
-from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint64_t
 
 from fastcore.disk import Disk as open_disk

@@ -1,4 +1,3 @@
-from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from fastcore._internal.cnet cimport fc_conn, fc_securer

@@ -1,7 +1,6 @@
 # Declarations that let other Cython modules use a RateLimiter. Hash a key with `limiter.fingerprint_of(key)`, then pass
 # the hash to `limiter.check(...)` for each request.
 cimport cython
-from libc.stddef cimport size_t
 from libc.stdint cimport uint32_t, uint64_t
 
 from fastcore.shm cimport Region

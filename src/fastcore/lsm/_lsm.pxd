@@ -1,6 +1,5 @@
 # Declarations that let other Cython modules use the LSM store. `store.core.use()` returns the pointer that the C
 # functions of fc/storage/store.h take. `store.scheduler` lets a thread or greenlet wait for the store's disk I/O.
-from libc.stddef cimport size_t
 from libc.stdint cimport uint32_t, uint64_t
 
 from fastcore._internal.cbase cimport fc_grow

@@ -18,7 +18,6 @@ from fastcore import lsm
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.exc cimport PyErr_CheckSignals
-from libc.stddef cimport size_t
 from libc.stdint cimport uint32_t, uint64_t
 
 cimport cython

@@ -1,5 +1,4 @@
 # Cython declarations for the memtable and the key and iterator helpers that it shares with the store.
-from libc.stddef cimport size_t
 from libc.stdint cimport uint32_t, uint64_t
 
 from fastcore._internal.cbase cimport fc_hash_key, fc_slice

@@ -1,5 +1,4 @@
 from cpython.object cimport PyObject
-from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from fastcore._internal.cbase cimport fc_slice, fc_span

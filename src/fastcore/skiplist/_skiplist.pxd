@@ -1,7 +1,6 @@
 # Cython API: use SkipList's cdef methods, or link cext/ds/skiplist*.c and call the C functions.
 cimport cython
 from cpython.object cimport PyObject
-from libc.stddef cimport size_t
 from libc.stdint cimport uint32_t, uint64_t
 
 from fastcore.shm cimport Region

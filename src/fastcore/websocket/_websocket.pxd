@@ -3,7 +3,6 @@
 # A Cython subclass of FrameParser can override on_message and on_control and call feed_in_place with its own buffer.
 # This unmasks payloads in place and creates no Python objects.
 cimport cython
-from libc.stddef cimport size_t
 from libc.stdint cimport int8_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.websocket.handshake cimport Deflate as Negotiated, fc_deflate_params

@@ -10,44 +10,4 @@ Requests are forwarded entirely in C (cext/proxy). The gateway is this engine pl
     proxy.listen(sock)
 """
 
-from fastcore._internal.proxy._proxy import (
-    BALANCE,
-    CELLS,
-    HEALTH_SECTION,
-    REASONS,
-    VALUE_PARTS,
-    Adaptive,
-    Authenticator,
-    CachePeers,
-    Credential,
-    Endpoint,
-    HookCall,
-    Hooks,
-    Proxy,
-    RouteAuth,
-    RouteHooks,
-    SpoolLimits,
-    Upstream,
-    pack_auth_result,
-)
-
-__all__ = [
-    "BALANCE",
-    "CELLS",
-    "HEALTH_SECTION",
-    "REASONS",
-    "VALUE_PARTS",
-    "Adaptive",
-    "Authenticator",
-    "CachePeers",
-    "Credential",
-    "Endpoint",
-    "HookCall",
-    "Hooks",
-    "Proxy",
-    "RouteAuth",
-    "RouteHooks",
-    "SpoolLimits",
-    "Upstream",
-    "pack_auth_result",
-]
+from fastcore._internal.proxy._proxy import *  # noqa: F403

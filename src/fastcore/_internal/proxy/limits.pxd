@@ -1,7 +1,6 @@
 # C-level interface of the proxy's rate and concurrency limits, for other Cython modules.
 cimport cython
 from cpython.ref cimport PyObject
-from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from fastcore.limiter cimport fc_gcra, fc_hash_key, fc_limiter, fc_window, fc_windows

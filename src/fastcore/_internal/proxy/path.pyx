@@ -1,6 +1,5 @@
 """Request path normalization (cext/proxy/router/path.c)."""
 
-from libc.stddef cimport size_t
 from libc.stdint cimport uint32_t
 from libc.stdlib cimport free, malloc
 

@@ -5,7 +5,6 @@ fc/proto/jobtext.h defines which jobs qualify; nearly all do. A PUSHB of 1,000 j
 """
 
 cimport cython
-from libc.stddef cimport size_t
 from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, realloc
 from libc.string cimport memcmp, memset

@@ -1,6 +1,5 @@
 """The fast path for startup, which indexes simple stored jobs without creating Python objects for their fields."""
 
-from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memset
 
