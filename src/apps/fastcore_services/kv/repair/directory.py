@@ -116,8 +116,7 @@ def staging(path: Path) -> Iterator[Path]:
 def commit(path: Path, replaced: Iterable[str]) -> Path:
     """Install the repaired files from the staging directory into the data directory `path`.
 
-    The old files named in `replaced` are moved to a new backup directory, whose name starts with `prefix` and whose
-    path is returned.
+    The old files named in `replaced` are moved to a new backup directory, whose path is returned.
     """
     backup = next(name for number in itertools.count(1) if not (path / (name := f"{BACKUP}{number}")).exists())
     for file in (path / STAGING).rglob("*"):
