@@ -125,10 +125,8 @@ static int bitpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     if (bit != 0 && bit != 1)
         return ks_reply_error(out, "ERR The bit argument must be 1 or 0.");
     entry *e = ks_find(k, args[1], call);
-    if (e == NULL) {
-        fc_resp_put_integer(out, -bit);
-        return 0;
-    }
+    if (e == NULL)
+        return ks_reply_integer(out, -bit);
     if (!ks_check_type(e, KV_STRING, out))
         return 0;
     if (argc > 6)
@@ -140,8 +138,7 @@ static int bitpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     int64_t found = find_bit(string_of(e), r, bit);
     /* Unless the range has an explicit end, the string counts as padded with zeros. */
     bool in_padding = found < 0 && !bit && argc < 5 && r.first <= r.last;
-    fc_resp_put_integer(out, in_padding ? r.last + 1 : found);
-    return 0;
+    return ks_reply_integer(out, in_padding ? r.last + 1 : found);
 }
 
 /* --- BITOP -------------------------------------------------------------------------------------------------------- */
@@ -214,8 +211,7 @@ static int bitop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     } else if (old != NULL) {
         ks_delete_key(k, old);
     }
-    fc_resp_put_integer(out, (int64_t)longest);
-    return 0;
+    return ks_reply_integer(out, (int64_t)longest);
 }
 
 const fc_command ks_bitmap_commands[] = {

@@ -28,8 +28,7 @@ static int remove_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, c
     for (uint32_t i = 2; i < argc; i++)
         removed += type == KV_ZSET ? zset_remove(x.value, args[i]) : dict_remove(x.value, args[i]);
     edit_end_with_event(&x, removed > 0, type == KV_ZSET ? "zrem" : type == KV_SET ? "srem" : "hdel");
-    fc_resp_put_integer(out, removed);
-    return 0;
+    return ks_reply_integer(out, removed);
 }
 
 KS_VARIANT(ks_cmd_hdel, remove_members, KV_HASH);

@@ -20,8 +20,7 @@ bool ks_read_database(fc_slice text, uint8_t *db, fc_resp_out *out)
 
 static int dbsize(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    fc_resp_put_integer(out, (int64_t)k->t->keys);
-    return 0;
+    return ks_reply_integer(out, (int64_t)k->t->keys);
 }
 
 /* ASYNC and SYNC are equivalent: keys disappear immediately and their memory is freed lazily. */
@@ -37,8 +36,7 @@ static int flush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
         }
     if (all || call->db != FC_SYSTEM_DB)
         ks_notify_flushed(k);
-    ks_reply_ok(out);
-    return 0;
+    return ks_reply_ok(out);
 }
 
 static KS_VARIANT(flushall, flush, true);
@@ -62,8 +60,7 @@ static int swapdb(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         ks_signal_database_ready(k, (uint8_t)b);
         ks_notify_flushed(k);
     }
-    ks_reply_ok(out);
-    return 0;
+    return ks_reply_ok(out);
 }
 
 const fc_command ks_database_commands[] = {

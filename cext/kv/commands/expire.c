@@ -68,8 +68,7 @@ static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
         ks_after_change(ks_set_expiry(k, e, (uint64_t)at), call);
         ks_notify(k, FC_NOTIFY_GENERIC, "expire", args[1]);
     }
-    fc_resp_put_integer(out, !refused);
-    return 0;
+    return ks_reply_integer(out, !refused);
 }
 
 static KS_VARIANT(expire, expire_by, "expire", SECONDS, true);
@@ -86,8 +85,7 @@ static int persist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
         ks_after_change(ks_set_expiry(k, e, 0), call);
         ks_notify(k, FC_NOTIFY_GENERIC, "persist", args[1]);
     }
-    fc_resp_put_integer(out, had_ttl);
-    return 0;
+    return ks_reply_integer(out, had_ttl);
 }
 
 /* `fastcore kv import --follow` applies writes later than their source did, so only the source may expire keys. */
@@ -108,14 +106,11 @@ static int reply_time(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
                       time_unit unit, bool from_now)
 {
     entry *e = ks_find_at(k, args[1], call->now_ms);
-    if (e == NULL || entry_expires(e) == 0) {
-        fc_resp_put_integer(out, e == NULL ? -2 : -1);
-        return 0;
-    }
+    if (e == NULL || entry_expires(e) == 0)
+        return ks_reply_integer(out, e == NULL ? -2 : -1);
     uint64_t since = from_now ? ttl_clock_of(k, call) : 0;
     uint64_t ms = entry_expires(e) > since ? entry_expires(e) - since : 0;
-    fc_resp_put_integer(out, (int64_t)(unit == SECONDS ? (ms + 500) / 1000 : ms));
-    return 0;
+    return ks_reply_integer(out, (int64_t)(unit == SECONDS ? (ms + 500) / 1000 : ms));
 }
 
 static KS_VARIANT(ttl, reply_time, SECONDS, true);

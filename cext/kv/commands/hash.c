@@ -39,8 +39,7 @@ static int hsetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     if (!exists)
         dict_put(x.value, args[2], args[3]);
     edit_end_with_event(&x, !exists, "hset");
-    fc_resp_put_integer(out, !exists);
-    return 0;
+    return ks_reply_integer(out, !exists);
 }
 
 /* --- numbers ------------------------------------------------------------------------------------------------------ */

@@ -192,8 +192,7 @@ static int hsetex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
             change_field(x.value, r.fields[2 * i], &r, time_of(k, call->now_ms));
         edit_end_with_event(&x, true, r.at_ms <= (int64_t)time_of(k, call->now_ms) ? "hdel" : "hexpire");
     }
-    fc_resp_put_integer(out, sets);
-    return 0;
+    return ks_reply_integer(out, sets);
 }
 
 static int reply_times(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,

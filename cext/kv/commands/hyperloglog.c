@@ -253,10 +253,8 @@ static int pfadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     entry *e = ks_find(k, args[1], call);
     if (!check_sketch(e, out))
         return 0;
-    if (e != NULL && string_of(e).p[ENCODING_AT] == DENSE) {
-        fc_resp_put_integer(out, add_to_dense(k, e, args, argc, call));
-        return 0;
-    }
+    if (e != NULL && string_of(e).p[ENCODING_AT] == DENSE)
+        return ks_reply_integer(out, add_to_dense(k, e, args, argc, call));
     sketch s = {0};
     bool changed = e == NULL;
     if (e != NULL && !merge(&s, string_of(e)))
@@ -268,8 +266,7 @@ static int pfadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     }
     if (changed)
         store(k, args[1], e, &s, call);
-    fc_resp_put_integer(out, changed);
-    return 0;
+    return ks_reply_integer(out, changed);
 }
 
 static int pfcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -286,8 +283,7 @@ static int pfmerge(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     if (!merge_keys(&s, k, args + 1, argc - 1, call, out))
         return 0;
     store(k, args[1], ks_find(k, args[1], call), &s, call);
-    ks_reply_ok(out);
-    return 0;
+    return ks_reply_ok(out);
 }
 
 const fc_command ks_hyperloglog_commands[] = {

@@ -15,8 +15,7 @@ static int del(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
             n++;
         }
     }
-    fc_resp_put_integer(out, n);
-    return 0;
+    return ks_reply_integer(out, n);
 }
 
 static int exists(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -24,8 +23,7 @@ static int exists(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     int64_t n = 0;
     for (uint32_t i = 1; i < argc; i++)
         n += ks_find_at(k, args[i], call->now_ms) != NULL;
-    fc_resp_put_integer(out, n);
-    return 0;
+    return ks_reply_integer(out, n);
 }
 
 static int touch(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -37,8 +35,7 @@ static int touch(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
             record_access(k, e);
         n += e != NULL;
     }
-    fc_resp_put_integer(out, n);
-    return 0;
+    return ks_reply_integer(out, n);
 }
 
 static int type(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -102,8 +99,7 @@ static int move(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         ks_select(k, db);
         ks_notify(k, FC_NOTIFY_GENERIC, "move_to", args[1]);
     }
-    fc_resp_put_integer(out, can_move);
-    return 0;
+    return ks_reply_integer(out, can_move);
 }
 
 static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -132,8 +128,7 @@ static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         signal_if_awaited(k, ks_copy_entry(k, e, args[2], call));
         ks_notify(k, FC_NOTIFY_GENERIC, "copy_to", args[2]);
     }
-    fc_resp_put_integer(out, can_copy);
-    return 0;
+    return ks_reply_integer(out, can_copy);
 }
 
 /* --- OBJECT, MEMORY ----------------------------------------------------------------------------------------------- */

@@ -101,8 +101,7 @@ static int lset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         return ks_reply_error(out, "ERR index out of range");
     list_set(l, list_seek(l, (uint64_t)index), args[3]);
     edit_end_with_event(&x, true, "lset");
-    ks_reply_ok(out);
-    return 0;
+    return ks_reply_ok(out);
 }
 
 static int lrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -134,8 +133,7 @@ static int ltrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     range_in(start, stop, ((list *)x.value)->count, &from, &to);
     list_trim(x.value, from, to);
     edit_end_with_event(&x, true, "ltrim");
-    ks_reply_ok(out);
-    return 0;
+    return ks_reply_ok(out);
 }
 
 /* --- commands that search for a value ----------------------------------------------------------------------------- */

@@ -112,7 +112,11 @@ bool ks_reply_error(fc_resp_out *out, const char *text)
     return false;
 }
 
-void ks_reply_ok(fc_resp_out *out) { fc_resp_put_raw(out, "+OK\r\n", 5); }
+int ks_reply_ok(fc_resp_out *out)
+{
+    fc_resp_put_raw(out, "+OK\r\n", 5);
+    return 0;
+}
 bool ks_reply_wrong_type(fc_resp_out *out)
 {
     return ks_reply_error(out, "WRONGTYPE Operation against a key holding the wrong kind of value");

@@ -13,8 +13,7 @@ static int sadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     for (uint32_t i = 2; i < argc; i++)
         added += dict_put(x.value, args[i], (fc_slice){0});
     edit_end_with_event(&x, added > 0, "sadd");
-    fc_resp_put_integer(out, added);
-    return 0;
+    return ks_reply_integer(out, added);
 }
 
 static int smove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)

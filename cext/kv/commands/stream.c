@@ -273,8 +273,7 @@ static int xsetid(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         s->counters.max_deleted = max_deleted;
     edit_end(&x, true);
     ks_notify(k, FC_NOTIFY_STREAM, "xsetid", args[1]);
-    ks_reply_ok(out);
-    return 0;
+    return ks_reply_ok(out);
 }
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */

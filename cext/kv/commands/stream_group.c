@@ -130,8 +130,7 @@ static int create(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     stream_group_create(x.value, args[3], id, entries_read);
     edit_end(&x, true);
     ks_notify(k, FC_NOTIFY_STREAM, "xgroup-create", args[2]);
-    ks_reply_ok(out);
-    return 0;
+    return ks_reply_ok(out);
 }
 
 static int set_id(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -155,8 +154,7 @@ static int set_id(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     edit_end(&x, true);
     ks_notify(k, FC_NOTIFY_STREAM, "xgroup-setid", args[2]);
     ks_signal_ready(k, args[2]);
-    ks_reply_ok(out);
-    return 0;
+    return ks_reply_ok(out);
 }
 
 static int destroy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -173,8 +171,7 @@ static int destroy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
         ks_notify(k, FC_NOTIFY_STREAM, "xgroup-destroy", args[2]);
         ks_signal_ready(k, args[2]);
     }
-    fc_resp_put_integer(out, exists);
-    return 0;
+    return ks_reply_integer(out, exists);
 }
 
 static int create_consumer(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -191,8 +188,7 @@ static int create_consumer(fc_keyspace *k, const fc_slice *args, uint32_t argc, 
         edit_end(&x, true);
         ks_notify(k, FC_NOTIFY_STREAM, "xgroup-createconsumer", args[2]);
     }
-    fc_resp_put_integer(out, is_new);
-    return 0;
+    return ks_reply_integer(out, is_new);
 }
 
 static int delete_consumer(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -209,8 +205,7 @@ static int delete_consumer(fc_keyspace *k, const fc_slice *args, uint32_t argc, 
         edit_end(&x, true);
         ks_notify(k, FC_NOTIFY_STREAM, "xgroup-delconsumer", args[2]);
     }
-    fc_resp_put_integer(out, (int64_t)c.pending);
-    return 0;
+    return ks_reply_integer(out, (int64_t)c.pending);
 }
 
 static const stream_subcommand XGROUP[] = {
@@ -248,8 +243,7 @@ int ks_cmd_xack(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if (removed > 0)
         stream_group_save(x.value, &g);
     edit_end(&x, removed > 0);
-    fc_resp_put_integer(out, removed);
-    return 0;
+    return ks_reply_integer(out, removed);
 }
 
 /* --- XCLAIM and XAUTOCLAIM ---------------------------------------------------------------------------------------- */

@@ -145,8 +145,7 @@ static int setnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     bool absent = ks_find(k, args[1], call) == NULL;
     if (absent)
         put(k, args[1], NULL, args[2], false, call);
-    fc_resp_put_integer(out, absent);
-    return 0;
+    return ks_reply_integer(out, absent);
 }
 
 static int set_with_ttl(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
@@ -157,8 +156,7 @@ static int set_with_ttl(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
     if (!read_time(&o, name, call, &at_ms, out))
         return 0;
     expire_at(k, put(k, args[1], ks_find(k, args[1], call), args[3], false, call), at_ms, call);
-    ks_reply_ok(out);
-    return 0;
+    return ks_reply_ok(out);
 }
 
 static KS_VARIANT(setex, set_with_ttl, "setex", SECONDS);
@@ -216,8 +214,7 @@ static int delifeq(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     bool same = fc_slice_equal(string_of(e), args[2]);
     if (same)
         ks_delete_key(k, e);
-    fc_resp_put_integer(out, same);
-    return 0;
+    return ks_reply_integer(out, same);
 }
 
 /* --- multi-key commands ------------------------------------------------------------------------------------------- */
@@ -247,8 +244,7 @@ static int mset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if (argc % 2 == 0)
         return ks_reply_error(out, "ERR wrong number of arguments for 'mset' command");
     set_pairs(k, args, argc, call);
-    ks_reply_ok(out);
-    return 0;
+    return ks_reply_ok(out);
 }
 
 static int msetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -260,8 +256,7 @@ static int msetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         absent = ks_find(k, args[i], call) == NULL;
     if (absent)
         set_pairs(k, args, argc, call);
-    fc_resp_put_integer(out, absent);
-    return 0;
+    return ks_reply_integer(out, absent);
 }
 
 const fc_command ks_string_commands[] = {

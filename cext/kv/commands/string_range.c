@@ -31,8 +31,7 @@ static int append(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     else
         ks_overwrite_string(k, args[1], e, old_len, args[2], call);
     ks_notify(k, FC_NOTIFY_STRING, "append", args[1]);
-    fc_resp_put_integer(out, (int64_t)(old_len + args[2].n));
-    return 0;
+    return ks_reply_integer(out, (int64_t)(old_len + args[2].n));
 }
 
 static int setrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -46,17 +45,14 @@ static int setrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     if (!ks_check_type(e, KV_STRING, out))
         return 0;
     size_t old_len = e != NULL ? string_of(e).n : 0;
-    if (args[3].n == 0) {
-        fc_resp_put_integer(out, (int64_t)old_len);
-        return 0;
-    }
+    if (args[3].n == 0)
+        return ks_reply_integer(out, (int64_t)old_len);
     uint64_t end = (uint64_t)offset + args[3].n; /* The sum cannot overflow: both terms are below 2**63. */
     if (!fits(end, out) || (end > old_len && !ks_reserve_memory(k, end - old_len, call, out)))
         return 0;
     e = ks_overwrite_string(k, args[1], e, (size_t)offset, args[3], call);
     ks_notify(k, FC_NOTIFY_STRING, "setrange", args[1]);
-    fc_resp_put_integer(out, (int64_t)string_of(e).n);
-    return 0;
+    return ks_reply_integer(out, (int64_t)string_of(e).n);
 }
 
 static void reply_empty(fc_resp_out *out) { fc_resp_put_blob(out, "", 0); }

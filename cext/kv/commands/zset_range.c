@@ -173,8 +173,7 @@ int ks_cmd_zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
         for (zset_iter w = walk(entry_value(e), &r, from, to); zset_next(&w, &item);)
             zset_put(copy, item.name, item.score);
     }
-    fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, copy, "zrangestore", call));
-    return 0;
+    return ks_reply_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, copy, "zrangestore", call));
 }
 
 /* --- counting and removing ---------------------------------------------------------------------------------------- */
@@ -211,8 +210,7 @@ static int remove_range(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
                         by == RANKS    ? "zremrangebyrank"
                         : by == SCORES ? "zremrangebyscore"
                                        : "zremrangebylex");
-    fc_resp_put_integer(out, to - from);
-    return 0;
+    return ks_reply_integer(out, to - from);
 }
 
 KS_VARIANT(ks_cmd_zremrangebyrank, remove_range, RANKS);

@@ -120,7 +120,13 @@ bool ks_read_double(fc_slice text, double *v);
 /* Parses a double as leniently as Redis parses the bounds of a score range: unlike ks_read_double, it accepts an empty
  * string, leading spaces, overflow and underflow. */
 bool ks_read_lenient_double(fc_slice text, double *v);
-void ks_reply_ok(fc_resp_out *out);
+/* These two return 0, so that a command can end with one of them. */
+static inline int ks_reply_integer(fc_resp_out *out, int64_t value)
+{
+    fc_resp_put_integer(out, value);
+    return 0;
+}
+int ks_reply_ok(fc_resp_out *out);
 void ks_reply_zero(fc_resp_out *out);
 void ks_reply_empty_array(fc_resp_out *out);
 /* These functions write an error reply and always return false, so that an argument parser can fail, or a command
