@@ -12,7 +12,7 @@ released and are intended for tests and tools. Logs and stores use their own I/O
 
 from os import PathLike
 from types import TracebackType
-from typing import Literal, NamedTuple, Self, final
+from typing import NamedTuple, Self, final
 
 from typing_extensions import Buffer, disjoint_base
 

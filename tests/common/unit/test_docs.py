@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tools.settings_reference import MODELS, reference, replaced
 from tests.support.processes import ROOT
+from tools.settings_reference import MODELS, reference, replaced
 
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("src/apps/fastcore_services/**/*.md")])
 
@@ -77,9 +77,7 @@ def test_python_examples_print_the_documented_output(
 def test_the_settings_reference_is_current(service: str) -> None:
     path = f"docs/{service}/configuration.md"
     document = (ROOT / path).read_text()
-    assert replaced(document, reference(MODELS[service])) == document, (
-        f"run: python -m tools.settings_reference {path}"
-    )
+    assert replaced(document, reference(MODELS[service])) == document, f"run: python -m tools.settings_reference {path}"
 
 
 @pytest.mark.parametrize("service", MODELS)

@@ -6,12 +6,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.kv.support.keyspace import Keyspace
 from fastcore_services.kv.cluster.checksums import Checksums
 from fastcore_services.kv.cluster.messages import LeaderStatus, NodeStatus, ReplicaStatus
 from fastcore_services.kv.cluster.metadata.state import Cluster, Group
 from tests.kv.support.collection_commands import CollectionCommands
 from tests.kv.support.key_commands import KeyCommands
+from tests.kv.support.keyspace import Keyspace
 from tests.support.seeds import SEED
 
 NOW = 1_000_000_000_000

@@ -4,9 +4,9 @@ this.
 
 import random
 
-from tests.kv.support.keyspace import Keyspace
 from tests.kv.support.collection_commands import CollectionCommands
 from tests.kv.support.key_commands import KeyCommands
+from tests.kv.support.keyspace import Keyspace
 from tests.support.seeds import SEED
 
 COMMANDS = 20_000

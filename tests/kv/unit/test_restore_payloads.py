@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from tests.kv.support.keyspace import Keyspace
 from fastcore._internal.kvtransfer import Batch, Batcher, RdbError, RdbReader
 from fastcore.resp import Reader, ReplyError, pack
+from tests.kv.support.keyspace import Keyspace
 from tests.kv.support.rdb import length, listpack, payload, rdb_file, repeated, string, strings, ziplist
 
 

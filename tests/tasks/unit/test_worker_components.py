@@ -12,9 +12,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from fastcore_client._shared.cgroups import available_cpus
 from fastcore_client import App
 from fastcore_client._internal import eventloop
+from fastcore_client._shared.cgroups import available_cpus
 from fastcore_client._shared.exits import CommandError
 from fastcore_client._worker import guardian, job_log, messages, process_tree
 from fastcore_client._worker.asyncio_pool import AsyncioPool

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path as FilePath
 
-from fastcore_client._shared.cgroups import available_cpus
 from fastcore._internal.proxy.limits import window_table_size
 from fastcore.reactor import connection_limit
+from fastcore_client._shared.cgroups import available_cpus
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.referenced_files import describe_error, file_version
 from fastcore_services.common.config.settings_file import read_settings

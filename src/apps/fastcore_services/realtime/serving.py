@@ -3,9 +3,9 @@
 import functools
 
 from fastcore._internal import channels
-from fastcore_client._shared.cgroups import available_cpus
 from fastcore._internal.descriptors import raise_file_limit
 from fastcore.reactor import connection_limit, descriptor_share
+from fastcore_client._shared.cgroups import available_cpus
 from fastcore_services.common.process.gunicorn_app import service_options
 from fastcore_services.common.process.plan import LogSettings, Plan, values_of
 from fastcore_services.common.process.resource_limits import ResourceLimits

@@ -2,8 +2,8 @@
 
 import functools
 
-from fastcore_client._shared.cgroups import available_cpus
 from fastcore.reactor import connection_limit
+from fastcore_client._shared.cgroups import available_cpus
 from fastcore_services.common.process.gunicorn_app import service_options
 from fastcore_services.common.process.plan import LogSettings, Plan
 from fastcore_services.common.process.resource_limits import ResourceLimits

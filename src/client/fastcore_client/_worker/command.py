@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, get_args
 
 from fastcore_client._shared.arguments import parse_argument, positive
+from fastcore_client._shared.cgroups import available_cpus
 from fastcore_client._shared.exits import CONFIG, EXIT_STATUSES, OK, UNAVAILABLE, USAGE, CommandError
 from fastcore_client._shared.logformat import LogFormat, LogLevel
 from fastcore_client._shared.units import parse_address, parse_duration, parse_size
-from fastcore_client._shared.cgroups import available_cpus
 
 if TYPE_CHECKING:
     from fastcore_client._worker.settings import GroupConfig, Pool, Settings

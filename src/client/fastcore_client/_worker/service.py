@@ -7,9 +7,9 @@ import signal
 import threading
 
 from fastcore_client._shared import logformat
+from fastcore_client._shared.cgroups import available_cpus
 from fastcore_client._worker import health, output, process_tree
 from fastcore_client._worker.autoscaler import Autoscaler
-from fastcore_client._shared.cgroups import available_cpus
 from fastcore_client._worker.settings import Settings
 from fastcore_client._worker.supervisor import Supervisor
 

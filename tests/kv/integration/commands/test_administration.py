@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from tools import command_reference
 from tests.kv.support.command_generator import plain
 from tests.kv.support.process import KvProcess
 from tests.kv.support.redis_twin import Reply
 from tests.kv.support.server_cases import UNSUPPORTED
 from tests.kv.support.session import CLOSED, Session
 from tests.support.redis_server import RedisServer
+from tools import command_reference
 
 ROOT = Path(__file__).parents[4]
 TUNING_OPTIONS = re.findall(r'^    \{"([a-z-]+)"', (ROOT / "cext/kv/server/config/tuning.c").read_text(), re.MULTILINE)

@@ -7,8 +7,8 @@ from typing import Any, Literal
 
 import pytest
 
-from tests.kv.support.keyspace import Keyspace
 from tests.kv.support.collection_commands import CollectionCommands
+from tests.kv.support.keyspace import Keyspace
 from tests.kv.support.redis_twin import RedisTwin, Reply, Word, read_reply, words_of
 from tests.support.redis_server import RedisServer
 from tests.support.seeds import SEED

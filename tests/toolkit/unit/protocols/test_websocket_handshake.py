@@ -51,7 +51,16 @@ def test_handshake_matches_rfc_example():
 def test_client_keys_are_unique_and_malformed_keys_are_rejected():
     keys = {client_key() for _ in range(100)}
     assert len(keys) == 100 and all(len(key) == 24 and accept_key(key) for key in keys)
-    for bad in (b"", b"x" * 24, KEY[:-1], KEY + b"=", KEY + b"\n", KEY[:21] + b"===", KEY[:22] + b"x=", b"\0" + KEY[1:]):
+    for bad in (
+        b"",
+        b"x" * 24,
+        KEY[:-1],
+        KEY + b"=",
+        KEY + b"\n",
+        KEY[:21] + b"===",
+        KEY[:22] + b"x=",
+        b"\0" + KEY[1:],
+    ):
         with pytest.raises(ValueError):
             accept_key(bad)
         with pytest.raises(ValueError):
@@ -211,7 +220,10 @@ def test_server_rejects_malformed_extension_offers():
     [
         ("", "server_max_window_bits=12"),
         ("; server_max_window_bits=10; client_max_window_bits", "server_max_window_bits=10; client_max_window_bits=9"),
-        ("; server_max_window_bits=15; client_max_window_bits=8", "server_max_window_bits=12; client_max_window_bits=8"),
+        (
+            "; server_max_window_bits=15; client_max_window_bits=8",
+            "server_max_window_bits=12; client_max_window_bits=8",
+        ),
     ],
 )
 def test_response_respects_both_the_offer_and_the_limits_of_the_server(offer, windows):

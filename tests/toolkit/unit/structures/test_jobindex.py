@@ -6,8 +6,8 @@ import sys
 import pytest
 
 from fastcore.jobindex import PRIORITY_MAX, RUN_AT_MAX, Depth, DuplicateJobError, Job, JobIndex, JobIndexFullError
-from tests.toolkit.support.job_index import check_invariants
 from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident_bytes
+from tests.toolkit.support.job_index import check_invariants
 
 
 def ids(jobs):

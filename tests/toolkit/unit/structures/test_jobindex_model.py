@@ -6,9 +6,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from fastcore.jobindex import DuplicateJobError, JobIndex, JobIndexFullError
-from tests.toolkit.support.job_index import check_invariants
 from tests.support.models.jobindex import ModelIndex
 from tests.support.short_runs import runs
+from tests.toolkit.support.job_index import check_invariants
 
 queues = st.sampled_from(["default", "mail", "", "übergrößen", "critical"])
 queue_lists = st.lists(queues, max_size=6)

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 
 from pydantic import BaseModel
 
-from fastcore_client._shared.cgroups import Cpus
 from fastcore._internal.descriptors import HOW_TO_RAISE, describe_file_limit, raise_file_limit
+from fastcore_client._shared.cgroups import Cpus
 from fastcore_client._shared.exits import CONFIG, CommandError
 
 FILES_MIN = 64
