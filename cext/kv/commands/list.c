@@ -121,12 +121,14 @@ static int lrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     return 0;
 }
 
+static void reply_ok(fc_resp_out *out) { ks_reply_ok(out); }
+
 static int ltrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t start, stop;
     if (!read_two(args + 2, &start, &stop, out))
         return 0;
-    edit x = edit_existing(k, args[1], KV_LIST, call, out, ks_reply_ok);
+    edit x = edit_existing(k, args[1], KV_LIST, call, out, reply_ok);
     if (x.value == NULL)
         return 0;
     uint64_t from, to;
