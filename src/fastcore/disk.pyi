@@ -55,7 +55,7 @@ class Disk:
     def read(self, name: str) -> bytes:
         """Return the entire contents of a file."""
     def write(self, name: str, data: Buffer, *, sync: bool = False) -> None:
-        """Create or overwrite a file with `data`, without syncing it."""
+        """Create or overwrite a file with `data`. With `sync`, flush it to disk; a new file also needs `sync_dir`."""
     def list(self, directory: str = "") -> list[str]:
         """Return the sorted names in a directory, by default the root."""
     def remove(self, name: str) -> None:
@@ -124,12 +124,12 @@ class SimDisk(Disk):
 
 @final
 class File:
-    """An open file, returned by `Disk.open` and `Disk.lock`. Reads and writes take explicit offsets, like pread(2)."""
+    """An open file, returned by `Disk.lock`."""
     def __init__(self, *args: object, **kwargs: object) -> None: ...
     @property
     def name(self) -> str: ...
     def close(self) -> None:
-        """Close the file and release its lock, if any."""
+        """Close the file and release its lock."""
     def __enter__(self) -> Self: ...
     def __exit__(
         self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None, /

@@ -33,7 +33,7 @@ class RateLimitResult:
     the reply of redis-cell.
 
     Attributes:
-        enforced: False if a fallback policy decided, because the table was full or Redis was unavailable.
+        enforced: False if a fallback policy decided, because the table was full.
     """
     def __init__(self, *args: Never, **kwargs: Never) -> None: ...  # Only limiters create instances.
     @property

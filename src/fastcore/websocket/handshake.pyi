@@ -101,7 +101,8 @@ def server_handshake(
     Args:
         headers: The request headers, as (name, value) pairs of bytes or str.
         protocols: Supported subprotocols. The client's first supported choice is selected; no match is not an error.
-        deflate: The server's compression limits, or None to disable compression.
+        deflate: The server's compression limits, or None to disable compression. The client's first valid offer is
+            accepted, and other extensions are ignored.
 
     Raises:
         HandshakeError: The request is invalid. The exception holds the status and headers to respond with.
