@@ -36,9 +36,9 @@ cdef enum:
 
 # The grammar of RFC 6455 4.1 and 9.1. It is unambiguous, so matching takes linear time.
 cdef bytes TCHAR = rb"[-!#$%&'*+.^_`|~0-9A-Za-z]"
-cdef bytes TOKEN = TCHAR + rb"+[ \t]*"
+cdef bytes TOKEN = TCHAR + rb"++[ \t]*+"
 cdef bytes PARAMETER = rb';[ \t]*%s(?:=[ \t]*(?:%s|"(?:\\?%s)+"[ \t]*))?' % (TOKEN, TOKEN, TCHAR)
-cdef bytes LIST = rb"[ \t,]*(?:%s(?:,[ \t,]*|\Z))*"
+cdef bytes LIST = rb"[ \t,]*+(?:%s(?:,[ \t,]*+|\Z))*"
 cdef object is_token = re.compile(TCHAR + b"+").fullmatch
 cdef object is_key = re.compile(rb"[A-Za-z0-9+/]{22}==").fullmatch
 cdef object is_protocol_list = re.compile(LIST % TOKEN).fullmatch
