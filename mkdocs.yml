@@ -243,6 +243,7 @@ nav:
       - architecture.md
       - shared-memory.md
       - testing.md
+      - releasing.md
       - benchmarks.md
       - performance-limits.md
       - profiling.md
