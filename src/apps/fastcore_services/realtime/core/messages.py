@@ -210,6 +210,8 @@ _commands = msgspec.json.Decoder(Command)
 
 def read_commands(data: bytes | memoryview) -> list[Command]:
     """Parse the newline-delimited commands of a message. Raises ValueError if there is none or one is invalid."""
+    if len(data) > payloads.DEPTH_MAX:
+        payloads.check_nesting(bytes(data))
     try:
         commands = lenient_json.decode_lines(_commands, data, iter(LENIENT_OBJECTS))
     except RecursionError:

@@ -5,13 +5,16 @@ becomes a base64 string in `data`, with `"binary":true` beside it.
 """
 
 import base64
+import itertools
 
 import msgspec
 
-# Protobuf conversion and tag filters parse a stored publication again, inside other objects and at another depth of the
-# call stack. A payload is accepted only if it still parses with this many extra levels of nesting.
-NESTING_MARGIN = 100
+# Protobuf conversion and tag filters parse a stored publication again, inside other objects and on a deeper stack.
+# The parser gives up near 1,000 levels on Python 3.11, and at a depth that depends on the free stack on later versions.
+DEPTH_MAX = 800
 
+_STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # +1 and -1 as signed bytes
+_OTHER_BYTES = bytes(range(256)).translate(None, b'[{]}"')
 _skip = msgspec.json.Decoder(msgspec.Raw).decode
 _base64_string = msgspec.json.Decoder(bytes).decode
 
@@ -32,9 +35,9 @@ def to_bytes(data: bytes | msgspec.Raw, binary: bool) -> bytes:
 
 
 def check_nesting(data: bytes) -> None:
-    """Raise ValueError if the JSON text `data` is nested too deeply to be parsed again later."""
-    if data.count(b"[") + data.count(b"{") > 4 * NESTING_MARGIN:
-        try:
-            _skip(b"[" * NESTING_MARGIN + data + b"]" * NESTING_MARGIN)
-        except RecursionError:
-            raise ValueError("the publication's JSON is nested too deeply") from None
+    """Raise ValueError if the JSON text `data` is nested more than DEPTH_MAX levels deep."""
+    if data.count(b"[") + data.count(b"{") > DEPTH_MAX:
+        marks = data.replace(b"\\\\", b"").replace(b'\\"', b"").translate(_STEPS, _OTHER_BYTES).replace(b'""', b"")
+        steps = memoryview(b"".join(marks.split(b'"')[::2])).cast("b")  # Every other part is inside a string.
+        if max(itertools.accumulate(steps, initial=0)) > DEPTH_MAX:
+            raise ValueError(f"the JSON is nested too deeply; at most {DEPTH_MAX} levels are allowed")

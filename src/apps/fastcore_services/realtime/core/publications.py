@@ -8,7 +8,6 @@ import msgspec
 from fastcore_services.realtime.core import payloads
 from fastcore_services.realtime.core.messages import encode, one_line
 
-SHALLOW_BYTES = 800  # JSON of up to this length cannot be nested too deeply.
 PUSH_TAIL = 2
 USE_DELTA = b',"use_delta":true'
 """Marks a publication for which the publisher has requested delta compression."""
@@ -49,7 +48,7 @@ class Entry(msgspec.Struct, frozen=True):
     """Further members of the publication's JSON object, each with a leading comma."""
 
     def __post_init__(self) -> None:
-        if len(self.data) > SHALLOW_BYTES:
+        if len(self.data) > payloads.DEPTH_MAX:
             payloads.check_nesting(self.data)
 
 
