@@ -11,6 +11,7 @@
 #pragma once
 
 #include <lauxlib.h>
+#include <limits.h>
 
 #include "effects.h"
 

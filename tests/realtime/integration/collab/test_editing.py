@@ -655,7 +655,9 @@ def test_oversized_yjs_structure_disconnects_only_its_sender(default_server: Rea
 def test_invalid_stored_document_is_refused_until_it_is_replaced(server: RealtimeProcess) -> None:
     copy = base64.b64encode(Typist().write("hello")).decode()
     server.api("collab_write", room="damaged", update=copy)
-    with contextlib.closing(sqlite3.connect(server.file.parent / "documents/collab.sqlite", SECONDS)) as database:
+    with contextlib.closing(
+        sqlite3.connect(server.file.parent / "documents/collab.sqlite", timeout=SECONDS)
+    ) as database:
         with database:
             database.execute("INSERT INTO updates SELECT id, 2, x'01' FROM rooms WHERE name = 'damaged'")
             database.execute("UPDATE rooms SET last = 2 WHERE name = 'damaged'")
