@@ -87,27 +87,24 @@ class Binary(Message):
 
     __match_args__: ClassVar[tuple[str, ...]]
 
+@disjoint_base
+class _Control:
+    """The base class of Ping and Pong."""
+
+    __match_args__: ClassVar[tuple[str, ...]]
+    __hash__: ClassVar[None]  # type: ignore[assignment]
+    def __init__(self, data: bytes = b"") -> None: ...
+    @property
+    def data(self) -> bytes: ...
+    def __eq__(self, other: object, /) -> bool: ...
+
 @final
-class Ping:
+class Ping(_Control):
     """A Ping frame. The receiver should reply with a Pong that has the same `data`."""
 
-    __match_args__: ClassVar[tuple[str, ...]]
-    __hash__: ClassVar[None]  # type: ignore[assignment]
-    def __init__(self, data: bytes = b"") -> None: ...
-    @property
-    def data(self) -> bytes: ...
-    def __eq__(self, other: object, /) -> bool: ...
-
 @final
-class Pong:
+class Pong(_Control):
     """A Pong frame, either in reply to a Ping or unsolicited."""
-
-    __match_args__: ClassVar[tuple[str, ...]]
-    __hash__: ClassVar[None]  # type: ignore[assignment]
-    def __init__(self, data: bytes = b"") -> None: ...
-    @property
-    def data(self) -> bytes: ...
-    def __eq__(self, other: object, /) -> bool: ...
 
 @final
 class Close:

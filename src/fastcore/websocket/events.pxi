@@ -106,50 +106,36 @@ cdef class Binary(Message):
     __match_args__ = ("data",)
 
 
-@cython.final
 @cython.freelist(16)
-cdef class Ping:
+cdef class _Control:
+    """The base class of Ping and Pong."""
+
+    cdef readonly bytes data
+    __match_args__ = ("data",)
+
+    def __init__(self, bytes data not None=b""):
+        self.data = data
+
+    def __eq__(self, other):
+        return self.data == other.data if type(self) is type(other) else NotImplemented
+
+    __hash__ = None
+
+    def __reduce__(self):
+        return type(self), (self.data,)
+
+    def __repr__(self):
+        return f"{type(self).__name__}({self.data!r})"
+
+
+@cython.final
+cdef class Ping(_Control):
     """A Ping frame. The receiver should reply with a Pong that has the same `data`."""
 
-    cdef readonly bytes data
-    __match_args__ = ("data",)
-
-    def __init__(self, bytes data not None=b""):
-        self.data = data
-
-    def __eq__(self, other):
-        return self.data == other.data if isinstance(other, Ping) else NotImplemented
-
-    __hash__ = None
-
-    def __reduce__(self):
-        return Ping, (self.data,)
-
-    def __repr__(self):
-        return f"Ping({self.data!r})"
-
 
 @cython.final
-@cython.freelist(16)
-cdef class Pong:
+cdef class Pong(_Control):
     """A Pong frame, either in reply to a Ping or unsolicited."""
-
-    cdef readonly bytes data
-    __match_args__ = ("data",)
-
-    def __init__(self, bytes data not None=b""):
-        self.data = data
-
-    def __eq__(self, other):
-        return self.data == other.data if isinstance(other, Pong) else NotImplemented
-
-    __hash__ = None
-
-    def __reduce__(self):
-        return Pong, (self.data,)
-
-    def __repr__(self):
-        return f"Pong({self.data!r})"
 
 
 @cython.final
@@ -180,17 +166,11 @@ Event = Text | Binary | Ping | Pong | Close
 
 
 cdef object control_event(const fc_ws_event *ev):
-    cdef Ping ping
-    cdef Pong pong
-    if ev.opcode == FC_WS_PING:
-        ping = Ping.__new__(Ping)
-        ping.data = PyBytes_FromStringAndSize(ev.p, ev.n)
-        return ping
-    if ev.opcode == FC_WS_PONG:
-        pong = Pong.__new__(Pong)
-        pong.data = PyBytes_FromStringAndSize(ev.p, ev.n)
-        return pong
-    return Close(ev.code, PyUnicode_DecodeUTF8(ev.p, ev.n, NULL))
+    if ev.opcode == FC_WS_CLOSE:
+        return Close(ev.code, PyUnicode_DecodeUTF8(ev.p, ev.n, NULL))
+    cdef _Control event = <_Control>Ping.__new__(Ping) if ev.opcode == FC_WS_PING else <_Control>Pong.__new__(Pong)
+    event.data = PyBytes_FromStringAndSize(ev.p, ev.n)
+    return event
 
 
 cdef inline Message message_event(const fc_ws_event *ev, object payload):
