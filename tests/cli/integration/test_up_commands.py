@@ -3,8 +3,10 @@
 import contextlib
 import json
 import os
+import re
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 import termios
@@ -13,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -120,9 +122,9 @@ class Session(Shell):
     """A terminal with a `fastcore up` that listens on free ports."""
 
     def start(self, *flags: str) -> None:
-        front, control = free_ports(2)
+        front, self._control = free_ports(2)
         self.host = f"127.0.0.1:{front}"
-        self.type(shlex.join([*up_command(front, control), *flags]) + "\n")
+        self.type(shlex.join([*up_command(front, self._control), *flags]) + "\n")
 
     def get(self, path: str) -> str:
         """Return the body of the gateway's response, or "" if there is none."""
@@ -134,6 +136,11 @@ class Session(Shell):
                 return error.read().decode()
         except OSError:
             return ""
+
+    def failed_requests(self, project: Path) -> Any:
+        headers = {"Authorization": f"Bearer {(project / 'var/control.secret').read_text().strip()}"}
+        with urlopen(Request(f"http://127.0.0.1:{self._control}/requests/failed", headers=headers)) as response:
+            return json.load(response)
 
     def stop(self, keys: str, status: int) -> None:
         """Type `keys`, and check that everything ends with `status` and that the terminal echoes again."""
@@ -191,15 +198,44 @@ def test_gateway_follows_the_web_process_to_a_new_port_but_not_to_its_other_port
 
 
 @pytest.mark.full
+def test_gateway_does_not_forward_to_a_stranger_while_the_web_process_is_not_listening(
+    session: Session, tmp_path: Path
+) -> None:
+    [port] = free_ports(1)
+    (tmp_path / "server.py").write_text(SERVER.replace("server = serve(int(sys.argv[1]))", "print(os.environ['PORT'])"))
+    # As some file watchers do, this wrapper runs the server in a session of its own.
+    session.start(NO_SERVICES, "--", "setsid", "--fork", "--wait", sys.executable, "server.py")
+    session.expect(DONE)
+    offered = int(re.findall(r"(\d+)\s+prompt> ", session.output)[0])
+
+    def is_refused() -> bool:
+        return "connect-failed" in session.get("/") and processes(tmp_path)["web"]["state"] == "not listening"
+
+    with socket.create_server(("127.0.0.1", offered)):
+        assert is_refused()
+    session.type(f"server = serve({port})\n")
+    eventually(lambda: session.get("/") == f"{session.host} {port}")
+    assert processes(tmp_path)["web"]["state"] == "running"
+    session.type("server.shutdown(); server.server_close()\n")
+    eventually(is_refused)
+    with socket.create_server(("127.0.0.1", port)):
+        eventually(lambda: processes(tmp_path)["web"]["address"] is None)
+        eventually(is_refused)
+    session.stop("sys.exit(0)\n", 0)
+
+
+@pytest.mark.full
 def test_procfile_entries_are_labelled_restarted_and_stopped_gracefully(session: Session, tmp_path: Path) -> None:
     (tmp_path / "slow.sh").write_text("trap 'sleep 0.5; touch finished; exit' TERM; echo waiting; sleep 600 & wait")
     (tmp_path / "Procfile").write_text(
-        f"release: touch released\nweb: {sys.executable} server.py $PORT\nonce: echo $FASTCORE_KV_URL\n"
+        f"release: touch released\nweb: {sys.executable} server.py $PORT\n"
+        "api: echo $FASTCORE_KV_URL; echo $PORT $GREETING; exec cat\n"
         "flaky: test -e failed || { touch failed; exit 1; }; cat\nslow: sh slow.sh && true\n"
     )
+    (tmp_path / ".env").write_text("export GREETING='good day'\nFASTCORE_KV_URL=redis://elsewhere\n")
     session.start("--without=tasks,realtime")
     session.expect(DONE)
-    for line in ("redis://default:", "waiting", "flaky ended (exit status 1)"):
+    for line in ("redis://default:", "5100 good day", "waiting", "flaky ended (exit status 1)"):
         eventually(lambda line=line: line in session.output)
     eventually(lambda: processes(tmp_path)["flaky"]["restarts"])
     up = min(descendants(session.process.pid) - {session.process.pid}, key=lambda pid: -len(descendants(pid)))
@@ -207,10 +243,16 @@ def test_procfile_entries_are_labelled_restarted_and_stopped_gracefully(session:
     status = subprocess.check_output([sys.executable, "-m", "fastcore_services.cli.main", "status"], cwd=tmp_path)
     assert [b" ".join(line.split()[:3]).decode() for line in status.splitlines()[1:]] == [
         "kv running yes",
-        "once exited no",
-        *(f"{name} running yes" for name in ("flaky", "slow", "web", "gateway")),
+        *(f"{name} running yes" for name in ("api", "flaky", "slow", "web", "gateway")),
     ]
     assert session.get("/").startswith(session.host) and processes(tmp_path)["flaky"]["restarts"] == 1
+    os.kill(processes(tmp_path)["slow"]["pid"], signal.SIGTERM)
+    eventually(lambda: processes(tmp_path)["slow"]["restarts"])
+    before = processes(tmp_path)["api"]["pid"]
+    os.kill(up, signal.SIGHUP)
+    eventually(lambda: processes(tmp_path)["api"]["pid"] not in (before, None))
+    eventually(lambda: session.output.count("waiting") == 3)
+    (tmp_path / "finished").unlink()
     os.kill(up, signal.SIGTERM)
     session.stop("", 0)
     assert (tmp_path / "finished").exists() and not (tmp_path / "released").exists()
@@ -254,6 +296,7 @@ def test_edits_and_breakpoints_work_in_a_project_with_its_own_environment(
         for path, text in pages.items():
             eventually(lambda path=path, text=text: session.get(path) == f"first {text}", path)
         assert "ZeroDivisionError" in session.get("/fail")
+        assert eventually(lambda: session.failed_requests(project))[0]["trace_id"]
 
         def edit(name: str, path: str) -> None:
             def is_applied() -> bool:

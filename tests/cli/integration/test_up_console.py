@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import signal
 from contextlib import closing
 from pathlib import Path
@@ -33,7 +32,6 @@ def test_console_shows_the_restarts_and_failed_requests_of_the_application(tmp_p
         assert up.curl("curl", f"{up.front}/{MARKUP}?key=CANARY")[0] == 500
         logged = eventually(lambda: [line for line in up.lines if "failed with status 500" in line], "a log line")
         assert "CANARY" not in logged[0] and up.curl(f"curl {up.console}/requests/failed")[0] == 401
-        assert re.search('"trace_id": ?"[0-9a-f]{32}"', up.admin("/requests/failed")[1])
         with closing(Browser(tmp_path / "browser")) as browser:
             expect.set_options(timeout=SECONDS * 1000)
             browser.open(f"{up.console}/#token={up.token}")

@@ -40,7 +40,7 @@ class Child:
     is_forked: bool = False
     """Whether `command` is `fastcore ...`, to be run in a fork of the supervisor, without exec."""
     is_user_command: bool = False
-    """A user's command may be a shell, so its whole group gets TERM. It is restarted only if it fails."""
+    """A user's command may be a shell, so its whole group gets TERM. It is also restarted during start-up."""
     is_main: bool = False
     """The main child inherits the standard streams and owns the terminal. Its exit stops the supervisor."""
     row: Row = field(default_factory=Row)

@@ -14,7 +14,7 @@ from fastcore_client._shared.exits import NO_PERMISSION, CommandError
 FILE_NAME, LOCK_NAME = "processes.json", "up.lock"
 VARIABLE = "FASTCORE_UP_PROCESSES"
 """Gives the gateway the absolute path of the file."""
-State = Literal["starting", "running", "restarting", "exited"]
+State = Literal["starting", "running", "not listening", "restarting", "exited"]
 
 log = logging.getLogger("fastcore")
 

@@ -197,10 +197,7 @@ class Supervisor:
             log.info("%s", ended)
             raise _StopRequestedError
         run.kill()
-        if child.is_user_command and status == 0:
-            self.record(child, "exited")
-            log.info("%s", ended)
-        elif child.is_user_command or self._is_serving:
+        if child.is_user_command or self._is_serving:
             if time.monotonic() - run.started_at >= RESTART_SECONDS_MAX:
                 self._restart_delays[child] = RESTART_SECONDS_MIN
             run.restart_at = time.monotonic() + self._restart_delays[child]

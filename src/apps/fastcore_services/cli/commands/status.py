@@ -33,8 +33,7 @@ def run(arguments: argparse.Namespace) -> int:
         raise CommandError(f"`fastcore up` is not running in {directory}; start it, or pass its --var", UNAVAILABLE)
     table, status = [list(HEADINGS)], OK
     for row in rows:
-        is_ready = _is_ready(row)
-        if not is_ready and row.state != "exited":
+        if not (is_ready := _is_ready(row)):
             status = FAILED
         uptime = row.pid and str(datetime.timedelta(seconds=max(0, int(time.time() - row.started_at))))
         cells = row.name, row.state, "yes" if is_ready else "no", row.pid, row.address, uptime, row.restarts

@@ -9,7 +9,7 @@ import re
 import shlex
 import tempfile
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from fastcore_client._shared import auto_instrumentation
@@ -35,6 +35,8 @@ class Application:
 
     arguments: argparse.Namespace
     variables: Mapping[str, str]
+    dotenv: Mapping[str, str]
+    """Further variables for the user's own commands."""
 
     def probe(self, supervisor: Supervisor) -> AppInfo:
         """Import the application in a subprocess. Raises CommandError with the traceback if that fails."""
@@ -104,16 +106,14 @@ class Application:
 
     def web(self, command: list[str] | str, address: Address) -> Child:
         """Return the web process, which is offered the port of `address`. A string is run by the shell."""
-        child = self.user_command("web", command)
-        child.environment, child.is_main = {**self.variables, "PORT": str(address.port)}, True
-        return child
+        return replace(self.user_command("web", command, address.port), is_main=True)
 
-    def user_command(self, name: str, command: list[str] | str) -> Child:
+    def user_command(self, name: str, command: list[str] | str, port: int) -> Child:
         """Return a process that runs `command` in the user's own environment. A string is run by the shell."""
         words, text = (
             (["/bin/sh", "-c", command], command) if isinstance(command, str) else (command, shlex.join(command))
         )
-        environment = {**self.variables, "PYTHONUNBUFFERED": "1"}
+        environment = {"PYTHONUNBUFFERED": "1", **self.dotenv, **self.variables, "PORT": str(port)}
         return Child(name, words, (), environment, is_user_command=True, row=Row(role="application", command=text))
 
     def worker_environment(self, info: AppInfo) -> dict[str, str]:

@@ -1,7 +1,9 @@
-"""Reads a Procfile, which has a line `NAME: COMMAND` for each process."""
+"""Reads a Procfile, which has a line `NAME: COMMAND` for each process, and the variables in its .env file."""
 
 import re
 from pathlib import Path
+
+import dotenv
 
 from fastcore_client._shared.exits import CONFIG, NO_INPUT, CommandError
 
@@ -27,3 +29,12 @@ def read_procfile(file: str) -> dict[str, str]:
     if not commands:
         raise CommandError(f"{file}: there is no process to run; add a line such as `web: COMMAND`", CONFIG)
     return commands
+
+
+def read_dotenv() -> dict[str, str]:
+    """Return the variables in ./.env, if it exists. As in honcho, `$` has no special meaning. Raises CommandError."""
+    try:
+        values = dotenv.dotenv_values(".env", interpolate=False)
+    except (OSError, UnicodeError) as error:
+        raise CommandError(f".env: {error}", CONFIG) from None
+    return {name: value for name, value in values.items() if value is not None}

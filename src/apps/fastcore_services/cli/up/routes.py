@@ -5,6 +5,7 @@ import re
 from typing import Any
 
 from fastcore_client._shared.units import Address
+from fastcore_services.cli.up import tracing
 from fastcore_services.cli.up.app_probe import AppInfo
 
 DEMO_TASK_ROUTES = """\
@@ -29,11 +30,11 @@ APP_REALTIME_ROUTES = """\
 WEB_SETTINGS = "log_level: warning\ntimeouts: {drain: 1s}\n"
 WEB_UPSTREAM = """\
   # A development server closes its connections when it reloads, and a retry would run a view twice.
-  web: {targets: ["${FASTCORE_UP_APP_ADDRESS}"], keepalive: 0, retries: {attempts: 0}}
+  web: {targets: ["${FASTCORE_UP_APP_ADDRESS:-127.0.0.1:1}"], keepalive: 0, retries: {attempts: 0}}
 """
 WEB_ROUTE = """\
   # A request may wait at a breakpoint for any time.
-  - {name: web, path: /, upstream: web, timeouts: {first_byte: 0, between_bytes: 0}}
+  - {name: web, path: /, upstream: web, timeouts: {first_byte: 0, between_bytes: 0}, limits: {body_bytes: 0}}
 """
 # An uploaded HTML or SVG file must not run scripts with the site's origin. Because of the sandbox, the gateway
 # treats the route as protected, and rejects paths such as /media/..%2F that reach the same files by another route.
@@ -59,7 +60,9 @@ def web_routes(realtime: Address | None, *, with_web: bool) -> str:
     upstreams, routes = _upstreams(realtime=realtime), APP_REALTIME_ROUTES if realtime else ""
     if not with_web:
         return _settings(upstreams, routes)
-    return WEB_SETTINGS + _settings(upstreams + WEB_UPSTREAM, routes + WEB_ROUTE)
+    # The console lists requests with their trace IDs. The application follows the gateway's sampling decision.
+    traced = "" if tracing.is_enabled() else "tracing: {sample: 1}\n"
+    return WEB_SETTINGS + traced + _settings(upstreams + WEB_UPSTREAM, routes + WEB_ROUTE)
 
 
 def app_routes(app: Address, realtime: Address | None, info: AppInfo) -> str:

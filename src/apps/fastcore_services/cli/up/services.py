@@ -170,7 +170,7 @@ class Services:
     Args:
         config_files: The user's config file of each service to run, or None.
         taken: The addresses of other children, which no service may take.
-        with_web: Whether the user's own web process runs. It has the first claim to the terminal and to port 8000.
+        in_development: Whether the user's own commands run. They have the first claim to the terminal and to port 8000.
     """
 
     def __init__(
@@ -180,9 +180,9 @@ class Services:
         taken: Iterable[Address],
         *,
         with_demo: bool,
-        with_web: bool = False,
+        in_development: bool = False,
     ):
-        self._taken, self._with_web = list(taken), with_web
+        self._taken, self._in_development = list(taken), in_development
         self.warnings: list[str] = []
         self.all = [Service(name, config_files[name], awaits_token=True) for name in config_files]
         self.tasks, self.realtime, self.kv = map({each.name: each for each in self.all}.get, LOADERS)
@@ -204,14 +204,14 @@ class Services:
                 collab={"directory": str(directory / "collab"), "clients": "write" if with_demo else "none"},
                 **({"namespaces": DEMO_NAMESPACES} if with_demo else {}),
             )
-        for service in self.all if with_web else ():
+        for service in self.all if in_development else ():
             service.add_defaults(log_level="warning")
         self._assign_addresses()
 
     def allocate(self, name: str) -> Address:
         """Return the default of the ServiceAddresses field `name` if it is available, and otherwise a free port."""
         preferred: Address = getattr(ServiceAddresses(), name)
-        if self._with_web and preferred.port in DEVELOPMENT_PORTS:
+        if self._in_development and preferred.port in DEVELOPMENT_PORTS:
             preferred = Address(preferred.host, preferred.port + 10_000)
         address = preferred
         try:

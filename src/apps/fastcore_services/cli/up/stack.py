@@ -30,6 +30,7 @@ from fastcore_services.cli.up.app_probe import DJANGO_TASKS, AppInfo
 from fastcore_services.cli.up.application import DEMO_WORKER, Application, explain_missing_worker
 from fastcore_services.cli.up.banner import Banner, is_private
 from fastcore_services.cli.up.files import Files
+from fastcore_services.cli.up.procfile import read_dotenv
 from fastcore_services.cli.up.services import (
     LOADERS,
     ServiceAddresses,
@@ -52,6 +53,8 @@ STOP_SECONDS_MIN = 35.0  # By default, gunicorn waits 30 s for requests, and a t
 APP_VARIABLE, REALTIME_VARIABLE = "FASTCORE_UP_APP_ADDRESS", "FASTCORE_UP_REALTIME_ADDRESS"
 EXPORTED_VARIABLE = "FASTCORE_UP_EXPORTED"
 """Has a digest of each variable in var/env, so that the next start can tell them from the user's own settings."""
+NOWHERE = "127.0.0.1:1"  # A port that the web process has not opened may belong to another project.
+NO_WEB = "none, so the gateway has no site; in the Procfile, call your server `web`"
 NO_WORKER = "none; to run tasks, add a worker to a Procfile and pass --procfile (see `fastcore up --help`)"
 
 log = logging.getLogger("fastcore")
@@ -81,6 +84,7 @@ class Stack:
         self._gateway, self._token_source = self._load_gateway(self._gateway_variables)
         self._user_token = self._gateway.control_token
         self._reloadable: list[Child] = []
+        self._dotenv = read_dotenv() if procfile else {}
 
     def run(self, lock: int) -> int:
         """Run everything until it is stopped, and return the exit status. The descriptor `lock` locks the directory."""
@@ -91,7 +95,8 @@ class Stack:
         names = [name for name in LOADERS if name not in self._arguments.without]
         config_files = {name: getattr(self._arguments, f"{name}_config") for name in names}
         with_web = bool(self._web_command)
-        self._services = Services(config_files, self._files, front, with_demo=self._with_demo, with_web=with_web)
+        own = with_web or bool(self._other_commands and not self._arguments.app)
+        self._services = Services(config_files, self._files, front, with_demo=self._with_demo, in_development=own)
         self._realtime = self._services.realtime.address if self._services.realtime else None
         self._app_address = chosen or self._services.allocate("app")
         self._configure_gateway()
@@ -111,7 +116,7 @@ class Stack:
         )
         for warning in self._services.warnings:
             log.warning("%s", warning)
-        self._application = Application(self._arguments, self._export_variables())
+        self._application = Application(self._arguments, self._export_variables(), self._dotenv)
         with _private_directory() as self._accepted_directory, self._supervisor as supervisor:
             # The services start first, because an application may connect to them when it is imported.
             children = {service.child(): service.file for service in self._services.all}
@@ -216,7 +221,13 @@ class Stack:
         """Start the Procfile's entries other than `web`, and return their descriptions for the banner."""
         taken = {"up", "gateway", *LOADERS, *(child.name for child in self._reloadable)}
         rows = {f"{name}.1" if name in taken else name: command for name, command in self._other_commands.items()}
-        self._supervisor.start(*(self._application.user_command(name, command) for name, command in rows.items()))
+        self._others = [
+            self._application.user_command(name, command, 5000 + 100 * number)  # These are the ports of honcho.
+            for number, (name, command) in enumerate(rows.items(), 1)
+        ]
+        self._supervisor.start(*self._others)
+        if rows and not (self._web_command or self._arguments.app or self._config):
+            return {"web": NO_WEB} | rows
         if self._web_command and self._services.tasks and not rows:
             return {"task worker": NO_WORKER}
         return rows
@@ -230,18 +241,23 @@ class Stack:
         return {"web": f"{web.row.command}   ({web.row.address or 'not listening yet'}, behind the gateway)"}
 
     def _follow_web(self) -> bool:
-        """Point the gateway at the address where the web process listens, and return whether that is known."""
+        """Point the gateway at the address where the web process listens, and return whether it does."""
         web, gateway = self._web, self._gateway_child
         assert web.process is not None
-        if (found := self._web_address.update(web.process.pid)) and (address := str(found)) != web.row.address:
+        is_listening = self._web_address.update(web.process.pid)
+        state: process_table.State = "running" if is_listening else "not listening"
+        address = str(self._web_address.found) if self._web_address.found else None
+        if (state, address) != (web.row.state, web.row.address):
             web.row.address = address
-            self._supervisor.record(web, "running")
-            if gateway.environment[APP_VARIABLE] != address:
-                gateway.environment = {**gateway.environment, APP_VARIABLE: address}
-                if gateway.process is not None:
-                    self._supervisor.start(gateway)
-                    log.info("the gateway now forwards to %s", address)
-        return found is not None
+            self._supervisor.record(web, state)
+        if gateway.environment[APP_VARIABLE] != (address or NOWHERE):
+            gateway.environment = {**gateway.environment, APP_VARIABLE: address or NOWHERE}
+            if gateway.process is not None:
+                self._supervisor.start(gateway)
+                log.info(
+                    "the gateway now forwards to %s", address or "nothing, because another program took web's port"
+                )
+        return is_listening
 
     def _write_app_routes(self, info: AppInfo) -> None:
         info.static |= dict(self._arguments.static)
@@ -292,7 +308,7 @@ class Stack:
         except CommandError as error:
             log.error("the reload is cancelled, and the previous code keeps running: %s", error)
             return
-        log.info("reloading %s", ", ".join(child.name for child in self._reloadable) or "nothing")
+        log.info("reloading %s", ", ".join(child.name for child in (*self._reloadable, *self._others)) or "nothing")
         for child in self._reloadable:
             accepted = child.environment.get(accepted_files.VARIABLE)
             if accepted and child.process is not None and child.process.poll() is not None:
@@ -308,6 +324,7 @@ class Stack:
                 child.send_signal(signal.SIGTERM)
             else:
                 child.send_signal(signal.SIGHUP)
+        self._supervisor.start(*self._others)
 
     def _check_reloadable(self) -> None:
         """Raise CommandError if a config file has a change that only a restart of `fastcore up` can apply."""

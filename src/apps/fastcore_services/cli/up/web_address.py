@@ -5,7 +5,7 @@ import ipaddress
 import os
 import struct
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 from fastcore_client._shared.units import Address
@@ -17,7 +17,7 @@ SETTLE_SECONDS = 30.0  # An unusual port may be a debugger's, so the search goes
 
 
 class WebAddress:
-    """Chooses among the listening sockets of a process group, which may include those of a debugger or a bundler.
+    """Chooses among the listening sockets of a process tree, which may include those of a debugger or a bundler.
 
     It prefers the port of `offered`, then the usual ports of development servers, and then the lowest. With
     `is_fixed`, the user has chosen `offered`, which may belong to a container.
@@ -30,45 +30,53 @@ class WebAddress:
         self._settled_at = time.monotonic() + SETTLE_SECONDS
         self._passed_over: set[int] = set()
         """These ports remain open while the server reloads, and must not be chosen then."""
-        self.found: Address | None = None
+        self.found = offered if is_fixed else None
+        """The chosen address. It is kept while the server reloads, unless another program takes the port."""
 
-    def update(self, group: int) -> Address | None:
-        """Return the best address at which the process group `group` now listens, or else the previous result."""
+    def update(self, group: int) -> bool:
+        """Update `found` for the process group `group`, and return whether it is listening there."""
         if self._is_fixed:
-            return self._offered
+            return True
         with contextlib.suppress(OSError):
             if time.monotonic() > self._settled_at and os.readlink(self._link) == self._target:  # noqa: PTH115
-                return self.found
-        links = dict(_open_sockets(group))
-        if listening := {each: name for each, name in _listening(links) if each.port not in self._passed_over}:
+                return True
+        everyone, links = list(_listening()), dict(_open_sockets(group))
+        if listening := {each: name for each, name in everyone if name in links and each.port not in self._passed_over}:
             self.found = best = min(listening, key=self._rank)
             self._link, self._target = links[listening[best]], listening[best]
             self._passed_over |= {each.port for each in listening} - {best.port}
             if best.port in (self._offered.port, *USUAL_PORTS):
                 self._settled_at = 0
-        return self.found
+        elif self.found in dict(everyone):
+            self.found = None
+        return bool(listening)
 
     def _rank(self, address: Address) -> tuple[object, ...]:
         return address.port != self._offered.port, address.port not in USUAL_PORTS, address.port, ":" in address.host
 
 
 def _open_sockets(group: int) -> Iterator[tuple[str, str]]:
-    """Yield the name, such as "socket:[1234]", and the path in /proc of each socket in a process group."""
-    for pid in group_members(group):
+    """Yield the name, such as "socket:[1234]", and the path in /proc of each socket of a group or its descendants."""
+    for pid in (pids := group_members(group)):
         with contextlib.suppress(OSError):
+            for file in Path(f"/proc/{pid}/task").glob("*/children"):
+                pids.extend({*map(int, file.read_text().split())} - {*pids})
             for name in os.listdir(f"/proc/{pid}/fd"):  # noqa: PTH208
                 with contextlib.suppress(OSError):
                     if (target := os.readlink(link := f"/proc/{pid}/fd/{name}")).startswith("socket:"):  # noqa: PTH115
                         yield target, link
 
 
-def _listening(sockets: Collection[str]) -> Iterator[tuple[Address, str]]:
-    """Yield each of `sockets` that listens, after the address at which a local client reaches it (proc_net(5))."""
+def _listening() -> Iterator[tuple[Address, str]]:
+    """Yield the name of each listening socket, after the address at which a local client reaches it (proc_net(5))."""
     for table, loopback in (("tcp", "127.0.0.1"), ("tcp6", "::1")):
         with contextlib.suppress(OSError):  # IPv6 may be disabled.
             for row in map(str.split, Path("/proc/net", table).read_text().splitlines()):
-                if row[3] == LISTENING and (name := f"socket:[{row[9]}]") in sockets:
+                if row[3] == LISTENING:
                     host, port = row[1].split(":")
                     words = struct.iter_unpack(">I", bytes.fromhex(host))
                     address = ipaddress.ip_address(b"".join(struct.pack("=I", word) for (word,) in words))
-                    yield Address(loopback if address.is_unspecified else str(address), int(port, 16)), name
+                    yield (
+                        Address(loopback if address.is_unspecified else str(address), int(port, 16)),
+                        f"socket:[{row[9]}]",
+                    )

@@ -32,12 +32,9 @@ class SuppliedSettings(msgspec.Struct):
                 if instance["url"] not in urls:
                     paths.append(("console", len(console)))
                     console.append(instance)
-        # The console lists requests with their trace IDs. An application follows the gateway's sampling decision, so a
-        # rate below 1 would hide its own traces.
-        for name, value in ("access_log", self.access_log), ("tracing", {"sample": 1}):
-            if value is not None and name not in data:
-                data[name] = value
-                paths.append((name,))
+        if self.access_log is not None and "access_log" not in data:
+            data["access_log"] = self.access_log
+            paths.append(("access_log",))
         data["control_token"] = self.control_token
         return [*paths, ("control_token",)]
 

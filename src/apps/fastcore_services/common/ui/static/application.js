@@ -5,12 +5,12 @@ import { tiles } from "./elements.js";
 import { duration, number } from "./format.js";
 import { table } from "./table.js";
 
-const KINDS = { running: "good", starting: "warn", restarting: "bad", exited: "bad" };
+const KINDS = { exited: "bad", restarting: "bad", "not listening": "bad", starting: "warn", running: "good" }; // Worst first.
 
 /** Renders the processes in the /status response of the console's gateway, and links to its failed and slow requests. */
 export function applicationCard({ processes, totals }) {
   const own = processes.filter(({ role }) => role === "application");
-  const state = ["exited", "restarting", "starting", "running"].find((one) => own.some((process) => process.state === one));
+  const state = Object.keys(KINDS).find((one) => own.some((process) => process.state === one));
   if (!state) return null;
   return h(
     "section",

@@ -8,7 +8,7 @@ const RECENT_SECONDS = 300;
 
 /** Returns what is known about a target. The API's `health` is "up" for every target that the gateway would try. */
 export function targetState({ health, check, process, connect_failed_ago: failedAgo }) {
-  if (health === "down" || process === "restarting" || process === "exited") return "down";
+  if (health === "down" || ["restarting", "exited", "not listening"].includes(process)) return "down";
   if (check === "healthy") return "up";
   if ((failedAgo ?? Infinity) < RECENT_SECONDS) return "recently failed";
   return process === "running" ? "up" : "not checked";
