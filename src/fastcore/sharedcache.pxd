@@ -19,9 +19,7 @@ cdef extern from "fc/shm/cache.h" nogil:
         FC_CACHE_EVERSION
         FC_CACHE_EBUSY
         FC_CACHE_EBIG
-        FC_CACHE_EFULL
         FC_CACHE_ETAGS
-        FC_CACHE_ELOST
     uint64_t FC_CACHE_NEVER
 
     ctypedef struct fc_cache_options:
@@ -43,10 +41,8 @@ cdef extern from "fc/shm/cache.h" nogil:
         uint64_t *tags
 
     ctypedef enum fc_cache_state:
-        FC_CACHE_MISS
         FC_CACHE_FRESH
         FC_CACHE_STALE
-        FC_CACHE_PENDING
 
     ctypedef struct fc_cache_item:
         fc_cache_state state

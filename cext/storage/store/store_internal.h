@@ -250,7 +250,8 @@ bool store_options_get(fc_slice in, fc_store_keyspace_options *o);
 
 /* Batch decoding, defined in write_batch.c */
 
-/* Decode an operation like fc_batch_next, but keep the expiry prefix in the value. */
+/* Decode the operation at offset *at (initially 0) and advance *at. Returns 1, 0 at the end, or an error. The value
+ * keeps its expiry prefix. */
 int store_batch_next(fc_slice batch, size_t *at, fc_batch_item *item);
 /* Decode the next precondition of a conditional write: a key and the version that it must have. The field
  * item->expires_ms is reused to hold that version. */

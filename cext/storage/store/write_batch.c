@@ -159,14 +159,6 @@ int store_batch_next(fc_slice batch, size_t *at, fc_batch_item *item)
     return 1;
 }
 
-int fc_batch_next(fc_slice batch, size_t *at, fc_batch_item *item)
-{
-    int status = store_batch_next(batch, at, item);
-    if (status == 1 && item->type == FC_KEY_EXPIRING)
-        fc_value_split(fc_tag(0, FC_KEY_EXPIRING), item->value, &item->value, &item->expires_ms);
-    return status;
-}
-
 int store_expected_next(fc_slice expected, size_t *at, fc_batch_item *item)
 {
     const char *p = expected.p + *at, *end = expected.p + expected.n;

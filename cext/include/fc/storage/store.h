@@ -153,8 +153,6 @@ typedef struct fc_batch_item {
     fc_slice key, value; /* The user's key and value. For a range deletion, they are the begin and end keys. */
     uint64_t expires_ms;
 } fc_batch_item;
-/* Decode the operation at offset *at (initially 0) and advance *at. Returns 1, 0 at the end, or an error. */
-int fc_batch_next(fc_slice batch, size_t *at, fc_batch_item *item);
 
 typedef struct fc_write_result {
     fc_wal_pos pos;    /* WAL position to pass to fc_wal_wait for durability. */

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "fc/storage/store.h"
+#include "storage/store/store_internal.h"
 #include "store_model.h"
 #include "test/support/check.h"
 
@@ -184,17 +185,18 @@ static void test_batches_round_trip_and_invalid_batches_are_rejected(void)
     fc_batch_delete_range(&more, 1, text("c"), text(""));
     fc_batch_append(&b, &more);
     CHECK(b.operations == 3 && b.ranges == 1 && b.unbounded == 1 && b.multi_keyspace && b.error == 0);
-    CHECK(fc_batch_next((fc_slice){b.p, b.n}, &at, &item) == 1 && item.type == FC_KEY_EXPIRING);
+    CHECK(store_batch_next((fc_slice){b.p, b.n}, &at, &item) == 1 && item.type == FC_KEY_EXPIRING);
+    fc_value_split(fc_tag(0, FC_KEY_EXPIRING), item.value, &item.value, &item.expires_ms);
     CHECK(item.expires_ms == 77 && item.keyspace == 0);
     CHECK(fc_key_equal(item.key, text("a")) && fc_key_equal(item.value, text("1")));
-    CHECK(fc_batch_next((fc_slice){b.p, b.n}, &at, &item) == 1 && item.type == FC_KEY_DELETE && item.keyspace == 1);
-    CHECK(fc_batch_next((fc_slice){b.p, b.n}, &at, &item) == 1 && item.type == FC_KEY_RANGE_DELETE);
+    CHECK(store_batch_next((fc_slice){b.p, b.n}, &at, &item) == 1 && item.type == FC_KEY_DELETE && item.keyspace == 1);
+    CHECK(store_batch_next((fc_slice){b.p, b.n}, &at, &item) == 1 && item.type == FC_KEY_RANGE_DELETE);
     CHECK(item.value.n == 0);
-    CHECK(fc_batch_next((fc_slice){b.p, b.n}, &at, &item) == 0);
+    CHECK(store_batch_next((fc_slice){b.p, b.n}, &at, &item) == 0);
     for (size_t n = 0; n < b.n; n++) { /* A truncated batch yields complete operations or an error. */
         int status = 1;
         for (at = 0; status == 1;)
-            status = fc_batch_next((fc_slice){b.p, n}, &at, &item);
+            status = store_batch_next((fc_slice){b.p, n}, &at, &item);
         CHECK(status == 0 || status == FC_STORE_EFORMAT);
     }
     fc_batch_clear(&b);
