@@ -218,7 +218,7 @@ def test_gateway_does_not_forward_to_a_stranger_while_the_web_process_is_not_lis
     assert processes(tmp_path)["web"]["state"] == "running"
     session.type("server.shutdown(); server.server_close()\n")
     eventually(is_refused)
-    with socket.create_server(("127.0.0.1", port)):
+    with socket.create_server(("127.0.0.2", port)):  # A dual-stack socket is also listed with another host.
         eventually(lambda: processes(tmp_path)["web"]["address"] is None)
         eventually(is_refused)
     session.stop("sys.exit(0)\n", 0)

@@ -47,7 +47,7 @@ class WebAddress:
             self._passed_over |= {each.port for each in listening} - {best.port}
             if best.port in (self._offered.port, *USUAL_PORTS):
                 self._settled_at = 0
-        elif self.found in dict(everyone):
+        elif self.found and any(each.port == self.found.port for each, _ in everyone):
             self.found = None
         return bool(listening)
 
