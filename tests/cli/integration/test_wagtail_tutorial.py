@@ -145,6 +145,8 @@ def publish_page(browser: Browser, title: str) -> None:
     browser.page.locator("a[href$='/add_subpage/']").filter(visible=True).first.click()
     browser.page.wait_for_url("**/add/**")
     browser.page.fill("[name=title]", title)
+    browser.page.locator("[name=title]").blur()
+    eventually(lambda: browser.page.input_value("[name=slug]"), "the editor to derive the slug")
     browser.page.locator("footer").get_by_role("button", name="More actions").click()
     browser.page.click("[name=action-publish]")
     eventually(lambda: browser.sees("created and published"), "the publication", SLOW_SECONDS)
