@@ -65,7 +65,7 @@ def start(info: AppInfo, worker: str | None = None) -> Stack:
     with mock.patch.object(Stack, "_load_gateway", return_value=(mock.Mock(), "")):
         stack = Stack(arguments, "gateway.yaml", mock.Mock(), {})
     stack._supervisor, stack._services = mock.Mock(), mock.Mock()
-    stack._application, stack._app_address = mock.Mock(wraps=Application(arguments, {})), ADDRESS
+    stack._application, stack._app_address = mock.Mock(wraps=Application(arguments, {}, {})), ADDRESS
     stack._application.probe = lambda _: info
     stack._start_application()
     stack._check_reloadable = lambda: None

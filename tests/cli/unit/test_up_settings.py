@@ -343,7 +343,7 @@ def test_invalid_procfile_is_rejected_with_its_line(
 
 
 def test_services_leave_port_8000_to_the_web_process() -> None:
-    realtime = Services({"realtime": None}, Files(Path("var")), [], with_demo=False, with_web=True).realtime
+    realtime = Services({"realtime": None}, Files(Path("var")), [], with_demo=False, in_development=True).realtime
     assert (realtime.address.port, realtime.settings.control.port) == (18000, 18001)
 
 

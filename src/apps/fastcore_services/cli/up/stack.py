@@ -84,6 +84,7 @@ class Stack:
         self._gateway, self._token_source = self._load_gateway(self._gateway_variables)
         self._user_token = self._gateway.control_token
         self._reloadable: list[Child] = []
+        self._others: list[Child] = []
         self._dotenv = read_dotenv() if procfile else {}
 
     def run(self, lock: int) -> int:
