@@ -1,6 +1,6 @@
 """Run benchmarks and write the report: `make bench`, or `python -m perf.run [NAME ...] [-- OPTIONS]`.
 
-Without names, this runs the standard suite, which takes about an hour. A named benchmark runs all of its scenarios.
+Without names, this runs the standard suite. A named benchmark runs all of its scenarios.
 
 Each benchmark is a separate program that saves its results in build/benchmarks. The report shows all results there, so
 a run adds to it, and replaces only the earlier results of the same benchmark. OPTIONS are passed to the benchmarks. If
