@@ -32,6 +32,7 @@ from tests.deploy.support.compose import turnover
 from tests.deploy.support.compose.orders import OrderResult, Orders
 from tests.deploy.support.compose.project import install_compose
 from tests.deploy.support.compose.runner import Deployment
+from tests.support import node
 from tests.support.contracts.monitoring import SERVICES
 from tests.support.namespaces import UNSHARE
 from tests.support.processes import children
@@ -157,8 +158,8 @@ class Scenario:
         self.orders.wait_for_progress()
 
     def kv_leader(self) -> str:
-        with redis.Redis(self.services["kv-1"].address, 6380, password=self.deployment.secrets["KV_PASSWORD"]) as node:
-            host, _ = node.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
+        with redis.Redis(self.services["kv-1"].address, 6380, password=self.deployment.secrets["KV_PASSWORD"]) as kv:
+            host, _ = kv.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
         return str(host.decode())
 
     def inject_random_faults(self, until: float, spared: Iterable[str] = ()) -> None:
@@ -307,7 +308,9 @@ def run_high_availability(scenario: Scenario, seconds: float) -> None:
 
 def run(name: str, directory: Path, seed: int, seconds: float, earlier_build: str) -> Result:
     """Run the scenario of the project `name` in namespaces that no process outlives."""
-    install_compose()  # The namespace has no network.
+    # The namespace has no network, so the downloads come first.
+    install_compose()
+    node.environment()
     unshare = [*UNSHARE, "--pid", "--fork", "--kill-child", "--mount-proc"]
     command = [*unshare, sys.executable, "-m", __name__, name, str(directory), str(seed), str(seconds), earlier_build]
     return msgspec.json.decode(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout, type=Result)
