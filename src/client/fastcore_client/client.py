@@ -113,7 +113,7 @@ class Client(Commands):
             try:
                 reply: bytes | Exception | None = connection.request(request, wait, deadline)
             except (ConnectionLostError, UnavailableError) as error:
-                reply = error
+                reply = error.with_traceback(None)  # Its traceback would keep the connection alive in a cycle.
             except TimeoutError:
                 self._fail_over(connection)
                 raise

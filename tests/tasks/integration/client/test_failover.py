@@ -1,5 +1,7 @@
 """Failover between brokers, and retries while their database is down."""
 
+import gc
+import threading
 import time
 from collections.abc import Callable
 from typing import Any
@@ -95,6 +97,28 @@ def test_call_raises_unavailable_if_the_database_stays_down(
 ) -> None:
     with client_class(serve(lacks_database).url, timeout=0.5) as client, pytest.raises(UnavailableError):
         client.call("PUSH", b"a")
+
+
+def test_connection_that_was_given_up_closes_without_the_garbage_collector(serve: Callable[..., FakeBroker]) -> None:
+    """An idle worker's supervisor may not collect garbage for hours."""
+    closed = threading.Event()
+
+    def loses_database(connection: ServerConnection) -> None:
+        connection.greet()
+        connection.reply()
+        connection.reply(DATABASE_DOWN)
+        if not connection.line():
+            closed.set()
+
+    behaviours = iter([FAULTS["closes"], loses_database, echo])
+    with Client(serve(lambda connection: next(behaviours)(connection)).url, timeout=SECONDS) as client:
+        gc.disable()
+        try:
+            assert client.call("PUSH", b"a") == b"OK"
+            assert client.call("PUSH", b"b") == b"PUSH b"
+            assert closed.wait(SECONDS)
+        finally:
+            gc.enable()
 
 
 def test_fetch_that_was_sent_is_not_repeated_on_another_broker(serve: Callable[..., FakeBroker]) -> None:
