@@ -37,5 +37,5 @@ def test_no_acknowledged_order_is_lost_in_kills_and_restarts(name: str, tmp_path
     for service, (_, early, _, late) in result.usage.items():  # Caches and buffers fill during the first quarter.
         assert late.megabytes - early.megabytes <= MEGABYTES_GROWTH_MAX, service
         assert late.descriptors - early.descriptors <= DESCRIPTOR_GROWTH_MAX, service
-    for volume, (_, early_size, _, late_size) in result.disk.items():  # Vacuum and snapshots free space in steps.
-        assert late_size <= 1.1 * early_size + MEGABYTES_GROWTH_MAX, volume
+    for volume, sizes in result.disk.items():  # A log segment can take two quarters to be filled and freed.
+        assert sizes[3] <= 1.1 * max(sizes[:2]) + MEGABYTES_GROWTH_MAX, volume
