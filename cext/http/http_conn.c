@@ -396,8 +396,8 @@ static void read_input(fc_http_conn *c)
     if (c->close_after && c->state == FC_HTTP_RESPONSE)
         fc_http_conn_after_response(c);
     /* Parsing of pipelined requests stops while the output queue is full. If the flush above emptied the queue, no
-     * drain callback will follow, so resume parsing here. */
-    else if (c->state == FC_HTTP_HEAD && input_len(c) > c->last_len && !fc_conn_full(&c->conn))
+     * drain callback will follow, so resume parsing here. Before the first request, the input is a partial preface. */
+    else if (c->state == FC_HTTP_HEAD && c->requests && input_len(c) > c->last_len && !fc_conn_full(&c->conn))
         fc_conn_force_read(&c->conn);
 }
 

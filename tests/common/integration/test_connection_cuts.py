@@ -22,7 +22,7 @@ from tests.realtime.support.process import OPEN
 from tests.support.fragmenting import Pki, client_hello
 from tests.support.fuzz.conversation import RESET_ON_CLOSE, connect
 from tests.support.fuzz.encodings import UPGRADE
-from tests.support.fuzz.server import FAILURES
+from tests.support.fuzz.server import FAILURES, Activity
 from tests.support.fuzz.target import SECRET
 from tests.support.fuzz.targets.kv import PROOF_BYTES, connect_peer, encode_peer_frame, peer_hello
 from tests.support.http1 import get
@@ -30,6 +30,7 @@ from tests.support.limited_service import LimitedService
 from tests.support.ports import free_ports
 from tests.support.processes import descendants
 from tests.support.upstream import RawUpstream
+from tests.support.waiting import eventually
 from tests.toolkit.support.gunicorn_server import Client, Gunicorn, body_of
 
 CONCURRENT = 16
@@ -86,7 +87,7 @@ class Conversation(NamedTuple):
 
 class Server(NamedTuple):
     conversations: list[Conversation]
-    pids: Callable[[], object]
+    pids: Callable[[], set[int]]
     """Makes a request to the server, and returns the IDs of its processes."""
 
 
@@ -174,9 +175,9 @@ def kv_peer(directory: Path, short_timeouts: bool) -> Iterator[Server]:
 def wsgi(directory: Path, short_timeouts: bool) -> Iterator[Server]:
     with Gunicorn("tests.toolkit.support.wsgi_apps:app", "--graceful-timeout", "3") as server:
 
-        def worker_pid() -> int:
+        def worker_pid() -> set[int]:
             with Client(server.address) as client:
-                return int(body_of(client.get("/pid")))
+                return {int(body_of(client.get("/pid")))}
 
         yield Server(on_port(int(server.address[1]), HTTP1), worker_pid)
     assert server.close() == 0 and not FAILURES.search(server.log_text()), server.log_text()
@@ -238,10 +239,12 @@ def test_server_closes_clients_that_stall_at_any_byte(
 
 
 @pytest.mark.full
-def test_server_shuts_down_with_clients_at_any_byte(
+def test_server_sleeps_and_shuts_down_with_clients_at_any_byte(
     tmp_path: Path, start: Start, clients: contextlib.ExitStack
 ) -> None:
     with start(tmp_path, False) as server:
         for conversation in server.conversations:
             conversation.send(conversation.prefixes(), clients)
-            server.pids()
+            for pid in server.pids():  # A busy loop would end only with a client's timeout, which is longer.
+                with contextlib.closing(Activity(pid)) as activity:
+                    eventually(lambda: not activity.is_busy(), "the server to sleep", 5)
