@@ -6,8 +6,10 @@ import contextlib
 import hashlib
 import os
 import re
+import signal
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -21,6 +23,7 @@ from tests.support.sanitizers.environment import sanitized_environment, take_rep
 
 OUTPUT = ROOT / "build/fuzz/servers"
 PROBE_INTERVAL = 100
+PROGRESS_INTERVAL = 100 * PROBE_INTERVAL
 RESET_INTERVAL = 4
 """A reset can cost more than an input, so the fuzzer lets this many inputs share their stored data."""
 KEPT_INPUTS = 500
@@ -95,7 +98,9 @@ def dictionary(target: Target, seeds: Iterable[bytes]) -> set[bytes]:
 
 
 def fuzz(run: Run, seconds: float) -> str:
-    """Fuzz until the driver and the servers have used `seconds` of CPU time, and return a summary."""
+    """Fuzz until Ctrl-C, or until the driver and the servers have used `seconds` of CPU time. Return a summary."""
+    interrupted = threading.Event()
+    signal.signal(signal.SIGINT, lambda *_: interrupted.set())
     seeds = run.seeds()
     for data in seeds + read_inputs(CORPUS / f"{run.name}.xz"):
         (run.corpus / hashlib.sha1(data, usedforsecurity=False).hexdigest()).write_bytes(data)
@@ -104,8 +109,11 @@ def fuzz(run: Run, seconds: float) -> str:
         return time.process_time(), sum(server.cpu_seconds() for server in run.target.servers)
 
     start, inputs = cpu_seconds(), generate_inputs(run.counters, run.corpus, dictionary(run.target, seeds))
-    while run.count % PROBE_INTERVAL or sum(cpu_seconds()) - sum(start) < seconds:
-        run.play(next(inputs))
+    while (used := sum(cpu_seconds()) - sum(start)) < seconds and not interrupted.is_set():
+        if run.count % PROGRESS_INTERVAL == 0:
+            print(f"{run.name}: {run.count} inputs, {used:.0f} of {seconds:.0f} CPU-seconds", flush=True)
+        for _ in range(PROBE_INTERVAL):
+            run.play(next(inputs))
     driver, servers = (now - then for now, then in zip(cpu_seconds(), start, strict=True))
     return f" in {driver + servers:.0f} CPU-seconds (driver {driver:.0f}, servers {servers:.0f})"
 

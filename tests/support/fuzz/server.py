@@ -14,7 +14,8 @@ from pathlib import Path
 from tests.support.processes import children, descendants
 from tests.support.waiting import eventually
 
-HANG_CPU_SECONDS = 20
+HANG_CPU_SECONDS = 8
+"""This is below the servers' timeouts of 10 s, which would end a busy loop and hide it."""
 WAIT_SECONDS = 900
 """A fuzzer at a low priority may get almost no CPU time. Under pytest, the test's own timeout applies first."""
 FAILURES = re.compile(
