@@ -12,6 +12,7 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 from fastcore_client import App, current
+from fastcore_client._worker import process_tree
 from tests.tasks.support.worker_jobs import note
 
 app = App()
@@ -54,6 +55,18 @@ def keep_family(ignores_limit: bool = False) -> None:
         except Exception:
             if not ignores_limit:
                 raise
+
+
+@app.task(track=True, retry=0)
+def delay_process_lookups() -> None:
+    """Make this worker as slow to find a job's processes as it can be on a busy machine."""
+    find = process_tree.find
+
+    def find_late(pid: int) -> process_tree.Process | None:
+        time.sleep(0.5)
+        return find(pid)
+
+    process_tree.find = find_late
 
 
 @app.task(retry=0)

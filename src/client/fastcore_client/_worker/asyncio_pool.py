@@ -98,7 +98,7 @@ class AsyncioPool(Pool):
                 outcome = await fail_async(self._app, context, error)
         del self._running[index]
         self._interrupted.discard(index)
-        self._on_outcome(index, outcome, time.monotonic() - started)
+        self._on_outcome(index, outcome, started)
 
     async def _in_thread(self, index: int, job: ReceivedJob) -> Outcome:
         slot = self._in_threads[index] = ThreadSlot(self._app, self._inflight, self._on_outcome)

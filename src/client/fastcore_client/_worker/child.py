@@ -7,6 +7,7 @@ import mmap
 import os
 import socket
 import sys
+import time
 
 from msgspec.structs import replace
 
@@ -151,23 +152,23 @@ class Child:
         self._pool.run()
         self._runner.reporter.finish()
 
-    def _on_outcome(self, index: int, outcome: Outcome, seconds: float) -> None:
+    def _on_outcome(self, index: int, outcome: Outcome, started: float) -> None:
         if slots.is_fork:  # Middleware has forked.
             exit_process(None)
-        runner, table = self._runner, self._inflight.table
+        runner, table, seconds = self._runner, self._inflight.table, time.monotonic() - started
         if Context.stopping and isinstance(outcome, Released) and outcome.interrupted:
             table.states[index] = INTERRUPTED
             return
         if table.interruption(index) or outcome.jid in runner.cancellations.marked:
-            self._kill_subprocesses(seconds)
+            self._kill_subprocesses(started)
         if self._memory_file is not None:
             memory = int(os.pread(self._memory_file, 100, 0).split()[1]) * mmap.PAGESIZE
             if memory > (self._config.settings.max_memory or 0):
                 self._retire(Retiring(f"exceeded --max-memory with {memory >> 20} MB", is_over_memory=True))
         runner.report(index, outcome, seconds)
 
-    def _kill_subprocesses(self, seconds: float) -> None:
-        """Kill the subprocesses of the job that this thread has run for `seconds`, as far as they can be identified.
+    def _kill_subprocesses(self, started: float) -> None:
+        """Kill the subprocesses of the job that this thread began at `started`, as far as they can be identified.
 
         If there were any, make way for a new process, because later jobs may need them.
         """
@@ -176,7 +177,7 @@ class Child:
         if self._inflight.slots == 1:
             roots, tag = [own] if process_tree.has_subprocesses(own, self._tag) else [], self._tag
         elif self._config.group.pool == "threads":
-            roots, tag = process_tree.children_of_thread(seconds), None
+            roots, tag = process_tree.children_of_thread(started), None
         else:
             return
         if roots:

@@ -96,5 +96,5 @@ class GreenletPool(Pool):
             outcome = fail_job(self._app, job, error)
         del self._running[index]
         self._interrupted.discard(index)
-        self._on_outcome(index, outcome, time.monotonic() - started)
+        self._on_outcome(index, outcome, started)
         self._free.release()  # The callback may yield, and `run` must not return before it has.

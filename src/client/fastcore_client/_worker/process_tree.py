@@ -70,10 +70,10 @@ def _started_since(ticks: float) -> list[_Status]:
     return [status for status in statuses if status and status.process.started >= ticks]
 
 
-def children_of_thread(seconds: float) -> list[Process]:
-    """Return the live processes that the calling thread has started within the last `seconds`."""
-    found = []
-    for status in _started_since((time.clock_gettime(time.CLOCK_BOOTTIME) - seconds) * os.sysconf("SC_CLK_TCK") - 1):
+def children_of_thread(since: float) -> list[Process]:
+    """Return the live processes that the calling thread has started since a monotonic time."""
+    found, suspended = [], time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
+    for status in _started_since((since + suspended) * os.sysconf("SC_CLK_TCK") - 1):
         with contextlib.suppress(OSError):  # The process is not a child of this thread.
             if not os.waitid(os.P_PID, status.process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT | WNOTHREAD):
                 found.append(status.process)

@@ -15,7 +15,7 @@ from fastcore_client.outcome import Outcome
 from fastcore_client.received_job import ReceivedJob
 
 OutcomeCallback = Callable[[int, Outcome, float], None]
-"""Receives a job's table index, outcome and run time in seconds."""
+"""Receives a job's table index, outcome and monotonic start time."""
 
 is_fork = False
 """Whether this process was forked from one that runs jobs. It must exit instead of going on as a second worker."""
@@ -41,7 +41,7 @@ class Slot:
         while (index := inflight.next()) != END:
             started = time.monotonic()
             outcome = self.run_job(index, inflight.begin(index, started))
-            self._on_outcome(index, outcome, time.monotonic() - started)
+            self._on_outcome(index, outcome, started)
 
     def run_job(self, index: int, job: ReceivedJob) -> Outcome:
         try:

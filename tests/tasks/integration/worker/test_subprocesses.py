@@ -86,6 +86,7 @@ def test_subprocesses_of_a_cancelled_job_in_a_shared_process_end_with_the_proces
 
 def test_cancelled_job_in_the_threads_pool_loses_the_processes_that_its_thread_has_started(start: Start) -> None:
     worker = start("--pool", "threads", "--concurrency", "2", app=APP)
+    jobs.delay_process_lookups.enqueue().get(30)
     cancelled = jobs.keep_family.options(track=True).enqueue()
     ended, kept = family(worker, cancelled.id), family(worker, jobs.keep_family.enqueue().id)
     orphans = [*ended[1:3], ended[-1]]  # Nothing connects these to the thread.
