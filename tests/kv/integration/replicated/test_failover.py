@@ -213,7 +213,7 @@ def test_follower_that_needs_a_snapshot_closes_only_the_clients_that_missed_some
         client.rpush("jobs", "job")
         client.set("large", "x" * (2 << 20))  # More than the log retains for followers.
         client.save()
-    leader.wait_for_line("group 1: compacted the Raft log")
+    leader.wait_for_line("(group 1|groups 0-1): compacted the Raft log")
     network.break_connections()
     network.heal()
     assert worker.read_response() == ["jobs", "job"]

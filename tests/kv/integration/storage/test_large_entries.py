@@ -75,7 +75,7 @@ def test_large_value_is_forwarded_and_survives_restarts_and_snapshot_transfer(tm
         with follower.client(decode_responses=False) as client:
             assert client.append("large", value) == len(value)
         assert follower.count_leader_changes() == changes
-        leader.wait_for_line("group 1.*compacted the Raft log")
+        leader.wait_for_line("(group 1|groups 0-1): compacted the Raft log")
         absent.start()
         absent.wait_for_line("installed a snapshot")
         with absent.client(decode_responses=False) as client:
