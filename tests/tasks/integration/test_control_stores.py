@@ -74,6 +74,7 @@ def test_http_api_manages_jobs_queues_and_schedules_end_to_end(broker: BrokerPro
         assert broker.counts() == {}
 
 
+@pytest.mark.usefixtures("flushed")
 def test_discarding_ready_jobs_spares_held_back_jobs(broker: BrokerProcess) -> None:
     job = {"jobtype": "t", "args": [], "queue": "limited", "custom": {"limit": {"key": "bulk", "concurrency": 60}}}
     broker.post("/jobs", [job] * 200)
@@ -91,7 +92,6 @@ def test_discarding_ready_jobs_spares_held_back_jobs(broker: BrokerProcess) -> N
     held_back = listed("held_back")
     assert broker.post("/bulk/discard", {"state": "ready", "queue": "limited"})["changed"] == 60
     eventually(lambda: listed("ready") | listed("held_back") == held_back, "the held-back jobs to remain")
-    broker.request("DELETE", "/queues/limited")
 
 
 def test_http_api_reports_a_workflow_and_its_later_steps_as_pending(broker: BrokerProcess) -> None:

@@ -1,6 +1,7 @@
 """Periodic maintenance of the PostgreSQL job store. Only the broker that is elected leader runs it."""
 
 import logging
+from collections.abc import Callable
 from functools import partial
 
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules
@@ -46,11 +47,11 @@ class Maintenance:
         purges: Purges,
         membership: Membership,
         rules: StoreRules,
-        now: int,
+        clock: Callable[[], int],
     ):
-        self._db, self._committer, self._inbox, self._rules = db, committer, inbox, rules
+        self._db, self._committer, self._inbox, self._rules, self._clock = db, committer, inbox, rules, clock
         self._leases, self._schedules, self._purges, self._membership = leases, schedules, purges, membership
-        self._inbox_at = self._sweep_at = self._audit_at = self._expire_at = self._purge_at = self._clean_at = now
+        self._inbox_at = self._sweep_at = self._audit_at = self._expire_at = self._purge_at = self._clean_at = clock()
         self._limit_cursor = ""
         """Name of the last rate or concurrency limit that `_sweep_limits` checked. The next sweep starts after it."""
         self._turn_cursor = ""
@@ -83,7 +84,7 @@ class Maintenance:
         if self._sweep_at <= now:
             self._sweep_at = now + SWEEP_MS
             self._schedules.refresh()
-            self._sweep_limits(now)
+            self._sweep_limits()
             if self._leases.expire_reservations(now) | self._maintain_workflows(now):
                 self._sweep_at = now
         if self._schedules.next_tick is not None and self._schedules.next_tick <= now:
@@ -97,19 +98,16 @@ class Maintenance:
             if self._purge(now) | self._prune_turns() | self._committer.ids.prune(now):
                 self._purge_at = now
 
-    def _sweep_limits(self, now: int) -> None:
+    def _sweep_limits(self) -> None:
         """Requeue jobs that were blocked by a rate or concurrency limit that now has capacity.
 
         This is a fallback for when a broker crashes after completing a job but before unblocking the next ones.
         """
-        names = [
-            name
-            for (name,) in self._db.run(
-                "SELECT fastcore.limits_with_parked_jobs(%s, %s)", (self._limit_cursor, CHUNK_SIZE)
-            )
-        ]
+        rows = self._db.run("SELECT fastcore.limits_with_parked_jobs(%s, %s)", (self._limit_cursor, CHUNK_SIZE))
+        names = [name for (name,) in rows]
         self._limit_cursor = names[-1] if len(names) == CHUNK_SIZE else ""
-        self._committer.reopen(names, now)
+        # With the tick's earlier time, a bulk action that has started since would take these jobs for ones it selected.
+        self._committer.reopen(names, self._clock())
 
     def _maintain_workflows(self, now: int) -> bool:
         """Continue with interrupted backlogs, and delete expired workflows. Return whether more may remain."""

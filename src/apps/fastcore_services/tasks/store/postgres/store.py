@@ -115,7 +115,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self._schedules = Schedules(db, self._committer, self._membership)
         self._inbox = Inbox(db, self._committer, self._purges, membership)
         parts = self._leases, self._inbox, self._schedules, self._purges
-        self._maintenance = Maintenance(db, self._committer, *parts, membership, self._rules, clock())
+        self._maintenance = Maintenance(db, self._committer, *parts, membership, self._rules, clock)
         self.on_change: Callable[[], None] = lambda: None
         self._awaited: dict[str, int] = {}
         """When a worker last waited on each queue."""

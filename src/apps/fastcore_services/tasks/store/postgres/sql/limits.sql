@@ -49,7 +49,8 @@ BEGIN
         END IF;
         SELECT capacity - count(*) INTO wanted FROM (
             SELECT FROM fastcore.jobs
-            WHERE limited = name AND state = 'w' AND lane = ANY (ARRAY[a_lane, paired]) AND run_at <= at
+            WHERE limited = name AND state = 'w' AND lane = ANY (ARRAY[a_lane, paired]) AND run_at <= at + 1000
+                AND (run_at <= at OR run_at = unparked_at)  -- A call with a later time may have overtaken this one.
             LIMIT capacity + 1
         ) w;
         -- A backlog is parked gradually. The other shares must not wait for the part that is still in its queue.
