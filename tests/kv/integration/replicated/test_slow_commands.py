@@ -35,7 +35,7 @@ def count_leader_changes(nodes: list[KvProcess]) -> list[int]:
 
 def make_slow_command(node: KvProcess, name: str) -> list[object]:
     """Return a command that takes about SLOW_SECONDS, and store the sorted set that it may combine with itself."""
-    with node.client(socket_timeout=90) as client:  # The trial run can take over 20 s under the sanitizers.
+    with node.client() as client:
         if name == "EVAL":  # One call of a library function, which takes quadratic time and cannot be interrupted.
             client.config_set("busy-reply-threshold", 0)
             script = "return {('('):rep(ARGV[1]):find('%b()') or 'none'}"
