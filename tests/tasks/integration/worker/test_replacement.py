@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.sanitizers.environment import ASAN
 from tests.support.waiting import eventually
 from tests.tasks.support import worker_jobs as jobs
 from tests.tasks.support.broker_process import BrokerProcess
@@ -142,6 +143,7 @@ def test_killed_template_is_replaced_without_disturbing_a_running_job(start: Sta
 
 
 @pytest.mark.sampled
+@pytest.mark.skipif(ASAN, reason="the sanitizer's own memory would count towards the limit")
 @pytest.mark.parametrize("pool", ["processes", "asyncio"])
 def test_child_over_its_memory_limit_takes_no_further_job_and_exits_before_it_is_replaced(
     pool: str, broker: BrokerProcess, start: Start
