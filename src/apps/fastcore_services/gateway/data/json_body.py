@@ -28,8 +28,9 @@ OTHER_DATA_TYPE = re.compile(r"(application|text)/(?!xhtml)([^;]*[+.-])?(xml|yam
 CONTAINER_START = re.compile(rb"[\s\x1e\xef\xbb\xbf\xfe\xff]*[\[{]")
 ANY_MEMBER = re.compile(rb'"\s*:')
 # Matches headers that a transform neither reads nor changes, even if punctuation in their names is ignored.
+# The group is atomic because Debian 12's Python 3.11.2 otherwise keeps the text that a failed lookahead has read.
 OTHER_HEADERS = (
-    rf"(?:(?!content[\W_]+(?:type|encoding)|(?:{'|'.join((*FRAMING, *DIGEST_HEADERS))}):)[a-z][^\r]*+\r\n)*+"
+    rf"(?>(?!content[\W_]+(?:type|encoding)|(?:{'|'.join((*FRAMING, *DIGEST_HEADERS))}):)[a-z][^\r]*+\r\n)*+"
 )
 # Matches a head that declares JSON in the usual way, and needs no other change than the length of the body. The group
 # is the head without its framing headers.
