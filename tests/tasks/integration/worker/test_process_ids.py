@@ -1,9 +1,13 @@
 """The clean-up after a job signals no unrelated process. Each test controls the ids in its own PID namespace."""
 
+import os
 import subprocess
 import sys
 
-NAMESPACE = ["unshare", "--map-root-user", "--pid", "--fork"]
+from tests.support.namespaces import require_namespaces
+
+# Root needs no user namespace, and cannot create one in a chroot.
+NAMESPACE = ["unshare", *(["--map-root-user"] if os.geteuid() else []), "--pid", "--fork"]
 
 PRELUDE = """
 import os, subprocess
@@ -29,4 +33,5 @@ def run_in_namespace(script: str, *wrapper: str) -> None:
 
 
 def test_proc_of_another_namespace_is_not_used() -> None:
+    require_namespaces()
     run_in_namespace(FOREIGN_PROC, *NAMESPACE)
