@@ -10,6 +10,7 @@ from perf.support.results import Result, Row
 HEADLINES = {
     "Gateway": {
         "plain proxy": r"^99 bytes, 64 connections",
+        "a connection per request": r"^99 bytes, 1,000 connections",
         "TLS handshakes": r"^TLS, full handshakes",
         "TLS, 10 KB over HTTP/2": r"^TLS, 10 KB, HTTP/2",
         "TLS, 1 MB": r"^TLS, 1 MB",

@@ -11,6 +11,7 @@ from perf.support.results import Curve, Result, Row, format_number
 COLUMNS = ("what", "ours", "peer", "ratio", "range of the pairs", "pairs", "result")
 MARKS = ("<!-- results: written by `python -m perf.run --docs` -->", "<!-- end of results -->")
 POINTS_MAX = 8
+VERSION = re.compile(r"\d+(\.\d+)+")
 KIND_LABELS = {"baseline": "no peer: own baseline", "control": "control"}
 
 
@@ -64,6 +65,7 @@ def replace_results(page: str, suite: Mapping[Benchmark, Any]) -> str:
         raise ValueError(f"the page must contain the marks {MARKS[0]} and {MARKS[1]}")
     results = [result for each in suite.values() for result in each]
     origin = ", ".join(sorted({f"{result.at[:10]} at {result.commit} on {result.machine}" for result in results}))
-    versions = {name: text for result in results for name, text in result.versions.items() if text != "not installed"}
-    heading = f"Measured on {origin}. Versions: {'; '.join(map(' '.join, sorted(versions.items())))}."
+    banners = {name: text for result in results for name, text in result.versions.items()}
+    versions = sorted(f"{name} {match[0]}" for name, text in banners.items() if (match := VERSION.search(text)))
+    heading = f"Measured on {origin}.\n\nVersions: {', '.join(versions)}."
     return "\n\n".join([before + begin, heading, *(_markdown_section(*each) for each in suite.items()), end + after])

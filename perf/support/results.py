@@ -27,6 +27,7 @@ HEADER = "what | ours | peer | ratio"
 Kind = Literal["peer", "baseline", "control"]
 """What a ratio compares: fastcore with a peer, one program with its own baseline, or two identical peers."""
 
+_ARGUMENTS = sys.argv[1:]  # A benchmark may remove the options that it has parsed.
 _notes: list[str] = []
 
 
@@ -127,7 +128,7 @@ def describe_machine() -> str:
     model = re.search(r"^model name\s*:\s*(.+)$", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
     gibibytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
     system = platform.freedesktop_os_release().get("PRETTY_NAME", "")
-    cpus = f"{model[1] if model else platform.machine()}, {len(os.sched_getaffinity(0))} CPUs"
+    cpus = f"{model[1] if model else platform.machine()}, {os.cpu_count()} CPUs"
     return f"{cpus}, {gibibytes:.0f} GiB, Linux {platform.release()}, {system}"
 
 
@@ -152,7 +153,7 @@ def write_results(
     result = Result(
         name,
         module,
-        command=shlex.join(["python", "-m", module, *sys.argv[1:]]),
+        command=shlex.join(["python", "-m", module, *_ARGUMENTS]),
         method=main.__doc__ or "",
         at=datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
         commit=_commit(),

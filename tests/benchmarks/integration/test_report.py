@@ -62,7 +62,7 @@ def test_docs_option_publishes_a_whole_suite_against_the_strongest_peers(
     begin, end = tables.MARKS
     run.RESULTS_PAGE.write_text(f"{begin}\n### Other\n\nstale\n\n{end}\n### Kept\n")
     rows = [row(f"gets (peer: {name})", "ms", [2], [value]) for name, value in (("weak", 1), ("strong", 4))]
-    results.save(Result("one", "fake", rows=rows), report.parent)
+    results.save(Result("one", "fake", rows=rows, versions={"strong": "Strong v=8.1.0 bits=64"}), report.parent)
     results.save(Result("renamed", "fake"), run.PUBLISHED_RESULTS)
     monkeypatch.setattr(headlines, "HEADLINES", {"KV": {"reads": "^gets"}})
     monkeypatch.setattr(plots, "plot_ratios", lambda rows, **_: rows[0].label)
@@ -72,7 +72,7 @@ def test_docs_option_publishes_a_whole_suite_against_the_strongest_peers(
     del run.SUITE["control"]
     assert run.main(["--report-only", "--docs"]) == 0
     text = run.RESULTS_PAGE.read_text()
-    assert "stale" not in text and "weak" not in text
+    assert "stale" not in text and "weak" not in text and "Versions: strong 8.1.0.\n" in text
     assert text.endswith(f"|gets (peer: strong), ms|2|4|**0.50**|-|\n\n{end}\n### Kept\n")
     assert run.CHART.read_text() == "KV: reads, against strong"
     assert [file.name for file in run.PUBLISHED_RESULTS.iterdir()] == ["one.json"]
