@@ -1,8 +1,8 @@
 """Reloads, binary upgrades and worker kills under constant load.
 
 Two `perf.loadgen` processes generate the load, one with keep-alive and one without. A connection that closes during a
-request is an error; one that closes between requests is not. FASTCORE_SIGNALS=full uses the counts reported in
-docs/benchmarks.md: 50 reloads, 5 upgrades and 20 kills.
+request is an error; one that closes between requests is not. FASTCORE_SIGNALS=full raises the counts to
+50 reloads, 5 upgrades and 20 kills.
 """
 
 import contextlib
