@@ -5,6 +5,7 @@ CPU-second, because machine noise and a slow generator affect it little.
 """
 
 import argparse
+import ctypes
 import json
 import os
 import re
@@ -33,6 +34,7 @@ from perf.support.results import note as note
 from perf.support.results import row as row
 from perf.support.results import write_results as write_results
 
+SYS_PIDFD_OPEN = 434  # Builds of Python for an old glibc, such as conda-forge's, lack os.pidfd_open.
 TICKS = os.sysconf("SC_CLK_TCK")
 CORES = sorted(os.sched_getaffinity(0))
 SERVER_CORE = CORES[0]
@@ -175,8 +177,9 @@ def kill(service: Service) -> None:
     assert service.process is not None
     handles = []
     for pid in tree(service.process.pid):
+        if (handle := ctypes.CDLL(None).syscall(SYS_PIDFD_OPEN, pid, 0)) >= 0:
+            handles.append(handle)
         with suppress(ProcessLookupError):
-            handles.append(os.pidfd_open(pid))
             os.kill(pid, 9)
     for handle in handles:
         with selectors.DefaultSelector() as selector:

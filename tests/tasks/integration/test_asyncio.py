@@ -35,7 +35,7 @@ from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import SECONDS
 from tests.tasks.support.broker_process import BrokerProcess
 
-pytestmark = pytest.mark.filterwarnings("error")
+pytestmark = pytest.mark.filterwarnings("error", "ignore:.*fork:DeprecationWarning")
 
 
 @pytest.fixture(scope="module", params=["embedded", "postgres"])

@@ -286,6 +286,8 @@ def test_huge_line_is_dropped_without_being_buffered(start: Start, output: Stall
 
 def test_forked_processes_neither_repeat_nor_interleave_log_lines(start: Start, output: StalledOutput) -> None:
     code = """
+        import warnings
+        warnings.filterwarnings("ignore", ".*fork", DeprecationWarning)
         lines(200)
         print("unfinished", end="")
         for first in (200, 400):

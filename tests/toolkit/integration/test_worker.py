@@ -16,7 +16,16 @@ from tests.support.ports import free_ports
 from tests.support.processes import children
 from tests.support.sanitizers.environment import ASAN
 from tests.support.waiting import eventually
-from tests.toolkit.support.gunicorn_server import FASTCORE, Client, Gunicorn, body_of, chunks, request, without_date
+from tests.toolkit.support.gunicorn_server import (
+    FASTCORE,
+    Client,
+    Gunicorn,
+    body_of,
+    chunks,
+    request,
+    with_crlf_before_error_page,
+    without_date,
+)
 from tests.toolkit.support.wsgi_apps import FILE_BYTES
 
 APP = "tests.toolkit.support.wsgi_apps:app"
@@ -129,7 +138,7 @@ def test_response_bytes_match_gunicorns_gevent_worker(
                 connection.send(request("GET", "/hello", "Connection: close"))
                 response += connection.rest()
             responses.append(without_date(response))
-    assert responses[0] == responses[1]
+    assert responses[0] == with_crlf_before_error_page(responses[1])
 
 
 ENVIRONS = {

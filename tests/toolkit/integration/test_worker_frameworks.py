@@ -14,7 +14,16 @@ from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import ClientConnection, connect
 
 from tests.support.seeds import SEED
-from tests.toolkit.support.gunicorn_server import FASTCORE, Client, Gunicorn, chunks, configured, request, without_date
+from tests.toolkit.support.gunicorn_server import (
+    FASTCORE,
+    Client,
+    Gunicorn,
+    chunks,
+    configured,
+    request,
+    with_crlf_before_error_page,
+    without_date,
+)
 
 APP = "tests.toolkit.support.framework_apps:app"
 SETTINGS = """
@@ -80,7 +89,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Gunicorn]
         yield started
 
 
-def observe(server: Gunicorn, framework: str, case: str) -> list[object]:
+def observe(server: Gunicorn, framework: str, case: str) -> tuple[bytes, bool, str, str]:
     """Return the response, whether the connection stays open, what the hooks saw, and the access log line."""
     method, path, headers, body = CASES[case]
     name = f"{framework}-{case.replace(' ', '-')}"
@@ -97,7 +106,7 @@ def observe(server: Gunicorn, framework: str, case: str) -> list[object]:
         access = access.rpartition(" ")[0]
     if case == "hook fails":  # gunicorn logs its own error pages without most of the environ.
         access = access.partition(" 500 ")[0]
-    return [without_date(response), is_open, hook, access]
+    return without_date(response), is_open, hook, access
 
 
 @pytest.mark.parametrize("case", CASES)
@@ -105,8 +114,8 @@ def observe(server: Gunicorn, framework: str, case: str) -> list[object]:
 def test_response_environ_hooks_and_access_log_match_the_gevent_worker(
     servers: list[Gunicorn], framework: str, case: str
 ) -> None:
-    ours, theirs = (observe(server, framework, case) for server in servers)
-    assert ours == theirs
+    ours, (response, *rest) = (observe(server, framework, case) for server in servers)
+    assert ours == (with_crlf_before_error_page(response), *rest)
 
 
 @pytest.mark.full

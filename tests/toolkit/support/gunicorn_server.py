@@ -99,6 +99,11 @@ def without_date(response: bytes) -> bytes:
     return re.sub(rb"(?m)^Date: [^\r]*\r\n", b"", response)
 
 
+def with_crlf_before_error_page(response: bytes) -> bytes:
+    """From Python 3.14, textwrap.dedent removes the CR from the empty line of gunicorn's error responses. Restore it."""
+    return response.replace(b"\r\n\n<html>", b"\r\n\r\n<html>")
+
+
 class Client:
     """An HTTP/1 client that sends and returns raw bytes."""
 

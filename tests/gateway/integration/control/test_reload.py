@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
@@ -116,7 +117,7 @@ def test_sighup_discards_a_config_that_was_applied_through_the_api_without_savin
 def test_invalid_config_is_rejected_and_changes_nothing(gateway: Gateway, settings: str, problem: str) -> None:
     before = gateway.file.read_text()
     status, result = put(gateway, settings)
-    assert (status, result["title"]) == (422, "Unprocessable Entity")
+    assert (status, result["title"]) == (422, HTTPStatus(422).phrase)
     assert problem.format(port=gateway.port) in result["detail"]
     assert gateway.file.read_text() == before
     assert active_version(gateway) == 1
