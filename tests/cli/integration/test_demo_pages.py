@@ -215,8 +215,8 @@ def test_analytics_chart_updates_and_is_restored_after_reload(demo: DemoProcess,
     for browser in people:
         browser.wait_for("/sale")
     points = "document.querySelector('.chart .line-plain path:last-child').getAttribute('d').split('L').length"
+    eventually(lambda: ann.run(points) > 2, "a third window")
     known = ann.run(points)
-    assert known > 2
     ann.reload()
     eventually(
         lambda: ann.run("!!document.querySelector('.chart')") and ann.run(points) >= known,

@@ -3,6 +3,7 @@
 import json
 import re
 import sys
+import threading
 
 import falcon.testing
 import pytest
@@ -60,3 +61,10 @@ def test_demo_endpoint_that_lacks_a_required_setting_or_package_names_it_in_the_
         "the chat must not need datasketches"
     )
     assert client.simulate_get("/echo").status_code == 200
+
+
+def test_demo_simulates_no_traffic_before_the_analytics_page_is_used() -> None:
+    threads = set(threading.enumerate())
+    client = falcon.testing.TestClient(create_app(Settings(api="http://127.0.0.1:1")))
+    assert client.simulate_get("/").status_code == 200
+    assert set(threading.enumerate()) <= threads

@@ -1,7 +1,6 @@
 """Streaming analytics demo: receives page views over HTTP and publishes each completed window to a channel."""
 
 import atexit
-import gc
 import logging
 import threading
 import time
@@ -73,13 +72,7 @@ class Analytics:
     def start(self) -> None:
         """Start a thread that publishes the page view statistics of each time window when it closes."""
         threading.Thread(target=background.run_restarting, args=[self._publish], name="windows", daemon=True).start()
-        atexit.register(self._free_sketches)
-
-    def _free_sketches(self) -> None:
-        """Free all sketches at exit. Otherwise datasketches prints a long list of leak warnings."""
-        self._windows.clear()
-        # The worker calls gc.freeze() at startup. Undo that, so that sketches created before then can be freed.
-        gc.unfreeze()
+        atexit.register(self._windows.clear)  # datasketches reports each sketch that remains at exit as a leak.
 
     def _publish(self) -> None:
         """Publish completed windows forever. Failed publications are retried, so a backend restart leaves no gap."""

@@ -13,7 +13,7 @@ from fastcore_services.demo.settings import Settings
 
 
 def create_app(settings: Settings) -> "falcon.App[Any, Any]":
-    """Return the demo application. If a backend is configured, also start the analytics threads."""
+    """Return the demo application."""
     app: falcon.App[Any, Any] = falcon.App()
     problems.install(app)
     app.add_route("/echo", Echo())
@@ -31,23 +31,25 @@ def create_app(settings: Settings) -> "falcon.App[Any, Any]":
     app.add_route("/people", chat.People(backend))
     app.add_route("/rooms", chat.Rooms(backend))
     app.add_route("/rooms/{room}/messages", chat.Messages(backend, settings.kv))
-    if importlib.util.find_spec("datasketches") is None:
-        app.add_sink(_analytics_unavailable, "/views")
-    else:
-        _add_analytics(app, backend, settings)
+    app.add_route("/views", Views(backend, settings))
     return app
 
 
-def _add_analytics(app: "falcon.App[Any, Any]", backend: Backend, settings: Settings) -> None:
-    from fastcore_services.demo import visitors
-    from fastcore_services.demo.analytics import Analytics
+class Views:
+    """Starts the analytics demo at its first request, because it loads NumPy and simulates traffic without pause."""
 
-    analytics = Analytics(backend)
-    app.add_route("/views", analytics)
-    if settings.api:
-        analytics.start()
-        visitors.start(analytics.record)
+    def __init__(self, backend: Backend, settings: Settings):
+        self._backend, self._settings = backend, settings
+        self._analytics: Any = None
 
+    def on_post(self, req: falcon.Request, resp: falcon.Response) -> None:
+        if importlib.util.find_spec("datasketches") is None:
+            raise falcon.HTTPServiceUnavailable(description="this demo needs a package: pip install datasketches")
+        from fastcore_services.demo import analytics, visitors
 
-def _analytics_unavailable(req: falcon.Request, resp: falcon.Response, **_: str) -> None:
-    raise falcon.HTTPServiceUnavailable(description="the analytics demo needs a package: pip install datasketches")
+        if self._analytics is None:
+            self._analytics = analytics.Analytics(self._backend)
+            if self._settings.api:
+                self._analytics.start()
+                visitors.start(self._analytics.record)
+        self._analytics.on_post(req, resp)

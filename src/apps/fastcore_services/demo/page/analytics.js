@@ -3,7 +3,7 @@
 import { post } from "./api.js";
 import { connect } from "./channels.js";
 import { chart, logarithmic } from "./chart.js";
-import { act } from "./dialog.js";
+import { act, showToast } from "./dialog.js";
 import { h, show } from "./dom.js";
 import { buttons, empty, head, tiles } from "./elements.js";
 import { duration, number, short } from "./format.js";
@@ -18,6 +18,8 @@ const windows = new Map(); // Keyed by end time.
 const channel = connect(token).newSubscription("stats:shop");
 channel.on("publication", ({ data }) => addWindows([data]));
 channel.on("subscribed", async () => {
+  // The first request starts the simulated shop.
+  post(["views"], []).catch((error) => showToast(error.message, true));
   const { publications } = await channel.history({ limit: HISTORY_LIMIT, reverse: true }).catch(() => ({ publications: [] }));
   addWindows(publications.map(({ data }) => data));
 });
