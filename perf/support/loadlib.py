@@ -177,8 +177,10 @@ def kill(service: Service) -> None:
     assert service.process is not None
     handles = []
     for pid in tree(service.process.pid):
-        if (handle := ctypes.CDLL(None).syscall(SYS_PIDFD_OPEN, pid, 0)) >= 0:
+        if (handle := ctypes.CDLL(None, use_errno=True).syscall(SYS_PIDFD_OPEN, pid, 0)) >= 0:
             handles.append(handle)
+        elif Path(f"/proc/{pid}").exists():
+            raise OSError(ctypes.get_errno(), f"cannot wait for process {pid}")
         with suppress(ProcessLookupError):
             os.kill(pid, 9)
     for handle in handles:
