@@ -71,6 +71,9 @@ int fc_skiplist_open(fc_skiplist *l, uint64_t bytes, uint64_t max)
     char *base = map(bytes);
     if (!base)
         return FC_SKIPLIST_ENOMEM;
+    /* A nearly empty list should not occupy a huge page. A growing list must stay one mapping, for mremap. */
+    if (bytes == max && bytes >= HUGE_PAGE)
+        madvise(base, HUGE_PAGE, MADV_NOHUGEPAGE);
     *l = (fc_skiplist){.base = base, .size = bytes, .max = max, .mapped = bytes};
     skip_init(l, 0);
     STORE(&skip_head_of(l)->magic, SKIP_MAGIC);

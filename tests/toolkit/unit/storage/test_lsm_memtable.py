@@ -11,8 +11,15 @@ from fastcore.lsm import (
     MemtableFullError,
     Store,
 )
+from tests.support.endurance import resident_bytes
 from tests.support.models.lsm import StoreModel
 from tests.toolkit.support.lsm_stores import SMALL
+
+
+def test_empty_memtable_occupies_no_huge_page() -> None:
+    before = resident_bytes()
+    tables = [Memtable(64 << 20) for _ in range(50)]
+    assert (resident_bytes() - before) / len(tables) < 256 << 10
 
 
 def test_memtable_reads_current_and_earlier_versions() -> None:
