@@ -9,6 +9,7 @@ import logging
 import os
 import shutil
 import signal
+import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -108,6 +109,8 @@ class Stack:
         for name in ("gateway", *names):  # The services are forks of this process, and share what it has imported.
             importlib.import_module(f"fastcore_services.cli.commands.{name}")
         prepare_patching()
+        # Each eviction from Python's method cache changes a name's reference count, and so copies a shared page.
+        os.register_at_fork(before=getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)
         self._supervisor = Supervisor(
             start_seconds=START_SECONDS,
             stop_seconds=max(STOP_SECONDS_MIN, gateway.timeouts.drain / 1000 + 5),
