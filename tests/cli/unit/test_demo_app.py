@@ -2,6 +2,7 @@
 
 import json
 import re
+import subprocess
 import sys
 import threading
 
@@ -68,3 +69,13 @@ def test_demo_simulates_no_traffic_before_the_analytics_page_is_used() -> None:
     client = falcon.testing.TestClient(create_app(Settings(api="http://127.0.0.1:1")))
     assert client.simulate_get("/").status_code == 200
     assert set(threading.enumerate()) <= threads
+
+
+def test_unused_demo_loads_no_large_package() -> None:
+    code = (
+        "import sys; from fastcore_services.demo import app, settings;"
+        "app.create_app(settings.Settings(api='http://127.0.0.1:1', kv='redis://127.0.0.1:1'));"
+        "print(*sys.modules)"
+    )
+    modules = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
+    assert not {"cryptography", "numpy", "redis"} & set(modules)

@@ -10,7 +10,6 @@ import urllib.request
 from typing import Any
 
 import falcon
-import jwt
 
 from fastcore_services.demo.settings import Settings
 
@@ -52,6 +51,8 @@ class Backend:
 
     def token(self, user: str, name: str) -> str:
         """Return a JWT that authenticates the user to the backend and to this application. Other users see `name`."""
+        import jwt  # It loads `cryptography`, which an unused demo and the task worker do not need.
+
         claims = {"sub": user, "info": {"name": name}, "exp": int(time.time()) + TOKEN_SECONDS}
         return jwt.encode(claims, self._secret(), "HS256")
 
@@ -60,6 +61,8 @@ class Backend:
 
         Raises falcon.HTTPUnauthorized if the token is missing or invalid.
         """
+        import jwt
+
         try:
             claims = jwt.decode((req.auth or "").removeprefix("Bearer "), self._secret(), ["HS256"])
             return claims["sub"], claims["info"]["name"]

@@ -17,7 +17,7 @@ from msgspec import Meta, Struct
 
 from fastcore.limiter import RateLimiter
 from fastcore_client import UnavailableError
-from fastcore_services.demo import tasks
+from fastcore_services.demo import ranking, tasks
 from fastcore_services.demo.backend import Backend
 from fastcore_services.demo.bodies import read
 
@@ -71,11 +71,8 @@ class Messages:
     """Publishes a user's message to a room, subject to a rate limit."""
 
     def __init__(self, backend: Backend, kv_url: str):
-        self._backend, self._ranking = backend, None
-        if kv_url and importlib.util.find_spec("redis"):
-            from fastcore_services.demo.ranking import Ranking
-
-            self._ranking = Ranking(kv_url)
+        self._backend = backend
+        self._kv_url = kv_url if importlib.util.find_spec("redis") else ""
 
     def on_post(self, req: falcon.Request, resp: falcon.Response, room: str) -> None:
         user, name = self._backend.authenticate(req)
@@ -88,7 +85,7 @@ class Messages:
                 description="too many messages; try again shortly", retry_after=int(result.retry_after) + 1
             )
         is_command = message.text.strip() == "/top"
-        if is_command and self._ranking is None:
+        if is_command and not self._kv_url:
             raise falcon.HTTPConflict(description="/top needs FASTCORE_KV_URL and a package: pip install redis")
         payload = {"id": message.id, "user": user, "name": name, "text": message.text, "at": int(time.time() * 1000)}
         key = f"{user}/{message.id}"
@@ -96,7 +93,7 @@ class Messages:
         try:
             if is_command:
                 tasks.announce_ranking.enqueue(room)
-            elif self._ranking is not None:
-                self._ranking.count_message(room, name)
+            elif self._kv_url:
+                ranking.count_message(self._kv_url, room, name)
         except (ConnectionError, UnavailableError) as error:
             log.warning("the message was published, but the ranking is unavailable: %s", error)

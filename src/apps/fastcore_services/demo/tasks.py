@@ -4,6 +4,7 @@ import os
 import time
 
 from fastcore_client import App, Retry, chord, current
+from fastcore_services.demo import ranking
 from fastcore_services.demo.backend import Backend
 from fastcore_services.demo.settings import from_environment
 
@@ -24,10 +25,8 @@ def send_mail(to: str) -> str:
 @app.task(retry=3, timeout=30, track=True)
 def announce_ranking(room: str) -> str:
     """Read a chat room's most active users from the key-value store, and publish them to the room."""
-    from fastcore_services.demo.ranking import Ranking  # The redis package is optional.
-
     settings, job_id = from_environment(os.environ), current().id
-    text = f"Most messages: {Ranking(settings.kv).top(room, 5)}"
+    text = f"Most messages: {ranking.top(settings.kv, room, 5)}"
     payload = {"id": job_id, "user": "worker", "name": "Task worker", "text": text, "at": int(time.time() * 1000)}
     Backend(settings).call("publish", channel=f"chat:{room}", data=payload, idempotency_key=job_id)
     return text
