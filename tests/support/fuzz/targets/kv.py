@@ -81,11 +81,20 @@ SESSIONS = [
 """Commands of two clients. In this table, spaces separate words, `;` separates commands, and `~` stands for a space."""
 HOST = "127.0.0.77"
 HELLO_BYTES, PROOF_BYTES = 72, 32
+COSTLY_OFFSETS = {b"SETRANGE": range(2**23, 2**29), b"SETBIT": range(2**26, 2**32), b"BITFIELD": range(2**26, 2**32)}
+"""These pad a string to between 8 and 512 MB. Greater offsets are errors, which cost nothing."""
+
+
+def reduce_offsets(words: list[bytes]) -> list[bytes]:
+    """Keep padding short. 200 MB take 0.24 s, as in Redis, so repeating such a command would count as a hang."""
+    if not (costly := COSTLY_OFFSETS.get(words[0].upper())):
+        return words
+    return [b"%d" % costly.start if re.fullmatch(rb"\d{7,10}", w) and int(w) in costly else w for w in words]
 
 
 def encode_commands(payload: bytes) -> bytes:
     """Encode commands that are separated by CR, and whose words are separated by tabs."""
-    return pack_many([line.split(b"\t") for line in payload.split(b"\r")])
+    return pack_many([reduce_offsets(line.split(b"\t")) for line in payload.split(b"\r")])
 
 
 def commands(requests: Sequence[Sequence[Any]]) -> bytes:
