@@ -108,7 +108,7 @@ class Admin(Contract):
         assert harness.jids("dead") == []
 
     def test_invalid_page_cursor_raises_value_error(self, harness: StoreHarness) -> None:
-        for after in ("5", "x", "[]", '["a"]', "[-9,1,1]", "[0,1]", '[0,"a",1]', "[0,{},1]"):
+        for after in ("5", "x", "[]", '["a"]', "[-9,1,1]", "[0]", "[0,1,1,1,1,1]", '[0,"a",1]', "[0,{},1]"):
             with pytest.raises(ValueError):
                 harness.store.jobs("dead", Filter(), harness.now, after)
 

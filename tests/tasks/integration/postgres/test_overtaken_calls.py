@@ -49,3 +49,14 @@ def test_job_that_a_delayed_sweep_admits_does_not_count_as_ready_earlier(
         harness.ack("a")
     harness.store.tick(started)
     assert (harness.store.jobs("ready", Filter(), started).jobs, harness.jids("ready")) == ([], ["c"])
+
+
+def test_later_pages_omit_a_job_that_an_overtaken_call_has_admitted_since_the_first(harness: StoreHarness) -> None:
+    harness.ack("a")
+    harness.ack("b")
+    started = harness.now + 5
+    first = harness.store.jobs("ready", Filter(), started, limit=1)
+    harness.store.discard("c", started - 1)  # This admits e with a time from before the listing.
+    rest = harness.store.jobs("ready", Filter(), started, first.after)
+    assert [job.jid for job in first.jobs + rest.jobs] == ["c", "d"]
+    assert [job.jid for job in harness.store.jobs("ready", Filter(), started).jobs] == ["d", "e"]

@@ -33,6 +33,11 @@ UNPARKED_EARLY = "limited IS NOT NULL AND state = 'w' AND run_at > %(now)s AND r
 """The two kinds of held-back jobs. The second is back in its queue, and due when its rate limit lets it start."""
 DELAYED = "run_at > %(now)s AND (state = 'p' OR run_at IS DISTINCT FROM unparked_at)"
 SCHEDULED = DELAYED + " AND NOT failed"
+READY = "run_at <= %(now)s AND (limited IS NULL OR token <= %(token)s)"
+"""Omits jobs that were unparked after the first page was read, which a bulk action must spare.
+
+Their time does not identify them, because a delayed call or another broker can unpark them with an earlier one.
+"""
 
 
 def plan_scans(state: State, job_filter: Filter, lanes: Lanes) -> list[IndexScan]:
@@ -48,7 +53,7 @@ def plan_scans(state: State, job_filter: Filter, lanes: Lanes) -> list[IndexScan
             return [IndexScan(UNPARKED_EARLY, "run_at, id"), IndexScan(PARKED, "limited, lane, run_at, id")]
     queues = lanes.names() if job_filter.queue is None else [job_filter.queue]
     lane_ids = [lane.id for queue in queues for lane in lanes.of_queue(queue)]
-    when = "run_at <= %(now)s" if state == "ready" else SCHEDULED
+    when = READY if state == "ready" else SCHEDULED
     scans = [IndexScan("state = 'w' AND lane = %(lane)s AND " + when, "run_at, id", lane) for lane in lane_ids]
     return scans if state == "ready" else [*scans, IndexScan("state = 'p' AND " + when, "limited, lane, run_at, id")]
 
@@ -75,11 +80,12 @@ def _scan(
 ) -> Iterator[tuple[Job, str]]:
     """Run `scans` in order, starting after the cursor `after`, and yield (job, pagination cursor) pairs.
 
-    A cursor holds a position in `scans` and the job's sort key. Jobs can be repeated or skipped if a new queue or
-    priority changes `scans` between pages.
+    A cursor holds a position in `scans`, the last token that was issued before the first page, and the job's sort key.
+    Jobs can be repeated or skipped if a new queue or priority changes `scans` between pages.
     """
-    number, *key = msgspec.json.decode(after, type=list[int | str]) if after else [0]
-    if not isinstance(number, int) or number < 0:
+    first_cursor: LiteralString = "SELECT 0, last_value FROM fastcore.tokens"
+    number, token, *key = msgspec.json.decode(after, type=list[int | str]) if after else db.run(first_cursor)[0]
+    if not isinstance(number, int) or not isinstance(token, int) or number < 0:
         raise ValueError(f"invalid pagination cursor {after!r}; pass the cursor from the previous page unchanged")
     while number < len(scans):
         scan = scans[number]
@@ -88,18 +94,16 @@ def _scan(
         order = scan.order.replace(", ", " DESC, ") + " DESC" if scan.backwards else scan.order
         if key:
             if list(map(type, key)) != [str if column == "limited" else int for column in scan.order.split(", ")]:
-                raise ValueError(
-                    f"pagination cursor {after!r} does not fit this job listing; start from the first page"
-                )
+                raise ValueError(f"pagination cursor {after!r} does not fit this listing; start from the first page")
             placeholders = ", ".join(f"%({name})s" for name in KEY[: len(key)])
             after_key = f" AND ({scan.order}) {operator} ({placeholders})"
         statement = "SELECT " + COLUMNS + ", " + scan.order + " FROM fastcore." + table  # noqa: S608
         rows = db.run(
             statement + " WHERE " + scan.where + after_key + " ORDER BY " + order + " LIMIT %(max_rows)s",
-            {"now": now, "lane": scan.lane, "max_rows": CHUNK_SIZE, **dict(zip(KEY, key, strict=False))},
+            dict(zip(KEY, key, strict=False), now=now, lane=scan.lane, token=token, max_rows=CHUNK_SIZE),
         )
         for row in rows:
             key = list(row[COLUMN_COUNT:])
-            yield decode_row(row[:COLUMN_COUNT]).job, msgspec.json.encode([number, *key]).decode()
+            yield decode_row(row[:COLUMN_COUNT]).job, msgspec.json.encode([number, token, *key]).decode()
         if len(rows) < CHUNK_SIZE:
             number, key = number + 1, []

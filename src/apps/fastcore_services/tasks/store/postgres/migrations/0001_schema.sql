@@ -77,7 +77,7 @@ CREATE FUNCTION fastcore.line_of(state "char", limited text) RETURNS text LANGUA
 CREATE TABLE fastcore.jobs (
     id bigint NOT NULL,               -- Increases in enqueue order.
     run_at bigint NOT NULL,           -- The due time or, for a dead job, the time of death.
-    token bigint NOT NULL DEFAULT 0,  -- The fencing token of the last lease. Parking a job draws a new one too.
+    token bigint NOT NULL DEFAULT 0,  -- The fencing token of the last lease. Parking and unparking draw new ones.
     lane integer NOT NULL,
     broker integer,                   -- The broker that granted the lease.
     -- w: waiting; p: parked by its limit; t: claimed, with limits not checked yet; l: leased; c: leased and cancelled;

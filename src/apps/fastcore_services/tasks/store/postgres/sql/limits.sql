@@ -77,7 +77,7 @@ BEGIN
                     ORDER BY run_at, id LIMIT wanted FOR UPDATE SKIP LOCKED);
             END IF;
             UPDATE fastcore.jobs
-            SET (state, run_at, unparked_at) = (
+            SET token = nextval('fastcore.tokens'), (state, run_at, unparked_at) = (
                 SELECT 'w'::"char", t, CASE WHEN NOT is_parking THEN t END
                 FROM greatest(run_at, at, fastcore.floor_of(lane)) t)
             WHERE jid = ANY (chosen);
