@@ -67,6 +67,7 @@ def test_buffer_accesses_per_job_do_not_grow_while_a_snapshot_is_held() -> None:
         for rounds in (5, 45):
             for _ in range(rounds):
                 workload.run(ROUND_JOBS, 0.3)
+            workload.application.execute("ANALYZE")  # Autovacuum may do this at any time, and it changes the plans.
             workload.buffers(workload.trickle)  # The history is still being written.
             costs.append((workload.buffers(lambda: workload.run(0, 1.5)), workload.buffers(workload.trickle)))
             assert workload.harness.counts() == {}

@@ -316,7 +316,9 @@ CREATE TABLE fastcore.inbox (
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 5000, autovacuum_vacuum_cost_delay = 0);
 CREATE INDEX ON fastcore.inbox USING gin (fastcore.workflow_jids(job)) WITH (fastupdate = off)
 WHERE strpos(job, '.workflow"') > 0;
-CREATE INDEX ON fastcore.inbox (share, id, xid);
+-- The predicate is always true, but hides the index from queries without `share`. If the statistics say that the table
+-- is empty, the planner would otherwise search for an `xid` by scanning this whole index.
+CREATE INDEX ON fastcore.inbox (share, id, xid) WHERE share IS NOT NULL;
 
 -- One row. Every update increments `version`, so the index leads to the live row without passing the dead ones.
 CREATE TABLE fastcore.inbox_seen (
