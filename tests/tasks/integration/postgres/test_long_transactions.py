@@ -53,6 +53,7 @@ class Workload:
 
 
 @pytest.mark.full
+@pytest.mark.timeout(600)
 def test_buffer_accesses_per_job_do_not_grow_while_a_snapshot_is_held() -> None:
     with contextlib.ExitStack() as stack:
         server = PostgresServer(shared_preload_libraries="pg_stat_statements")
