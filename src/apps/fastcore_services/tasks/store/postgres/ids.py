@@ -9,7 +9,7 @@ from fastcore_services.tasks.core.duplicates import IdHolder, Receipt, resolve_i
 from fastcore_services.tasks.core.job import Custom, Job, to_json
 from fastcore_services.tasks.core.workflow_records import Workflow
 from fastcore_services.tasks.store.interface import RejectedError
-from fastcore_services.tasks.store.postgres.job_counts import TIME_FRACTION_MAX
+from fastcore_services.tasks.store.postgres.job_counts import count_interval
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import JobLookup, JobRow, storable
 
@@ -40,12 +40,12 @@ class JobIds:
     def count_receipts(self, now: int) -> None:
         """Count the records that are kept to detect duplicate enqueue requests, and store the total in `receipts`.
 
-        Does nothing if the last count was too recent, so that counting uses at most TIME_FRACTION_MAX of the time.
+        Does nothing if the last count was too recent; see `count_interval`.
         """
         if now >= self._count_at:
             started = time.monotonic()
             [(self.receipts,)] = self._db.run(_COUNT, {"now": now, "cancellations": f"{CANCEL_RECEIPT_PREFIX}%"})
-            self._count_at = now + round((time.monotonic() - started) * 1000 / TIME_FRACTION_MAX)
+            self._count_at = now + round(count_interval(time.monotonic() - started, self.receipts) * 1000)
 
     def holders(self, jobs: Sequence[Job], now: int) -> dict[str, Holder]:
         """Return a dict that maps each id of `jobs` that is already in use to the record that uses it.

@@ -12,6 +12,12 @@ from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 FAST_COUNT_SECONDS = 0.2  # If the query that counts jobs takes at most this long, its result is not cached.
 # Maximum fraction of wall-clock time spent on slow row-counting queries. At 0.02, a 1 s query runs every 50 s.
 TIME_FRACTION_MAX = 0.02
+ROW_SECONDS_MAX = 2e-6  # A count that takes longer per row is assumed to have waited, as it does during an outage.
+
+
+def count_interval(seconds: float, rows: int) -> float:
+    """Return the seconds from the start of a count, which took `seconds` and found `rows`, until the next one."""
+    return seconds + min(seconds, FAST_COUNT_SECONDS + rows * ROW_SECONDS_MAX) / TIME_FRACTION_MAX
 
 
 class LaneCount(Struct):
@@ -28,23 +34,21 @@ class JobCounts:
     def __init__(self, db: ConnectionPool, clock: Callable[[], float]):
         self._db, self._clock = db, clock
         self._counts: dict[tuple[str, int], LaneCount] = {}
-        self._duration = self._next = 0.0
-        self._is_slow = False
+        self._previous_duration = self._duration = self._next = 0.0
         self.total = 0
         """Estimated number of waiting and leased jobs: the last count plus this broker's changes since then."""
 
     def get(self, now: int) -> dict[tuple[str, int], LaneCount]:
         """Return the job counts by (state, lane id), where a lane is a queue and priority. They may be cached."""
-        if self._is_slow:
-            self.refresh(now)
-        else:
+        # One slow query, such as the first on a new connection, must not make the counts stale for many seconds.
+        if min(self._previous_duration, self._duration) <= FAST_COUNT_SECONDS or self._clock() >= self._next:
             self._recount(now)
         return self._counts
 
     def refresh(self, now: int) -> None:
         """Recount the jobs in the database, to include other brokers' changes.
 
-        Does nothing if the last count was too recent, so that counting uses at most TIME_FRACTION_MAX of the time.
+        Does nothing if the last count was too recent; see `count_interval`.
         """
         if self._clock() >= self._next:
             self._recount(now)
@@ -54,10 +58,8 @@ class JobCounts:
         rows = self._db.run("SELECT * FROM fastcore.count_jobs(%s)", (now,))
         self._counts = {(state, lane): LaneCount(due, delayed, oldest) for state, lane, due, delayed, oldest in rows}
         self.total = sum(count.due + count.delayed for (state, _), count in self._counts.items() if state in "wpl")
-        previous, self._duration = self._duration, self._clock() - started
-        # One slow query, such as the first on a new connection, must not make the counts stale for many seconds.
-        self._is_slow = min(previous, self._duration) > FAST_COUNT_SECONDS
-        self._next = started + self._duration / TIME_FRACTION_MAX
+        self._previous_duration, self._duration = self._duration, self._clock() - started
+        self._next = started + count_interval(self._duration, sum(due + delayed for _, _, due, delayed, _ in rows))
 
     def has_capacity(self, jobs: int, maximum: int, now: int) -> bool:
         """Return whether adding `jobs` new jobs keeps the number of waiting and leased jobs within `maximum`."""
