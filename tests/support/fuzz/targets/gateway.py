@@ -263,14 +263,17 @@ class Gateway(Target):
         )
         for status, directive in (
             (304, "must-revalidate"),
-            (500, "stale-if-error=9"),
-            (200, "stale-while-revalidate=9"),
+            (500, "stale-if-error=999"),
+            (200, "stale-while-revalidate=999"),
         ):
-            stale = response(f"Cache-Control: max-age=0, {directive}", f"Expires: {DATE}", *validators)
+            # A background revalidation starts on a timer, after the client has been served. It needs a new connection
+            # here, so the seed waits for it. Otherwise the upstream of the next seed would receive it.
+            stale = response(
+                f"Cache-Control: max-age=0, {directive}", f"Expires: {DATE}", "Connection: close", *validators
+            )
             get = request(f"/cache/{status}")
-            # A background revalidation may start too late to receive its response.
-            expected = b"; hit" if status == 200 else b'atch: "a"'
-            yield exchange(get, stale) + exchange(get, response(*validators, status=status, body="")), expected
+            revalidation = steps("c", get) + steps("U", response(*validators, status=status, body=""))
+            yield exchange(get, stale) + revalidation, b'atch: "a"'
         yield steps("c", request("/cache/c", "Cache-Control: only-if-cached, max-stale=1, min-fresh=1")), b" 504 "
         yield (
             steps("c", request("/static/sub"), request("/static/.a"), request("/static/b", "Accept: text/html")),
