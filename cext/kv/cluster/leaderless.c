@@ -132,14 +132,10 @@ int kvs_leaderless_open(server *s, fc_kv_diagnostic *diagnostic)
         return -ENOMEM;
     x->s = s;
     options.owner = x;
-    int error = kvs_data_dir_check_leaderless(s->disk, diagnostic);
+    int error = kvs_data_dir_prepare_leaderless(s->disk, diagnostic);
     if (error)
         return error;
-    error = fc_disk_make_dir(s->disk, "available");
-    if (!error)
-        error = fc_disk_sync_dir(s->disk, "");
-    if (!error)
-        error = fc_disk_open_subdir(s->disk, "available", &x->directory);
+    error = fc_disk_open_subdir(s->disk, "available", &x->directory);
     if (!error)
         error = fc_leaderless_open(x->directory, &options, &reason, &x->store);
     snprintf(diagnostic->text, sizeof diagnostic->text, "%s", reason.text);

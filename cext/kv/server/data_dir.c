@@ -10,6 +10,7 @@
 
 #include "data_dir.h"
 #include "fc/base/event.h"
+#include "fc/storage/names.h"
 #include "fc/storage/store.h"
 #include "kv/snapshot/snapshot.h"
 
@@ -75,22 +76,31 @@ void kvs_data_dir_expect_snapshot(fc_disk *disk, uint32_t number)
     create_marker(disk, name);
 }
 
+bool kvs_data_dir_expects_snapshot(fc_disk *disk, uint32_t number)
+{
+    char name[SNAPSHOT_NAME_MAX];
+    snapshot_marker(name, number);
+    return kvs_data_dir_has(disk, name);
+}
+
 void kvs_data_dir_remove_snapshots(fc_disk *disk, uint32_t number)
 {
     char name[SNAPSHOT_NAME_MAX];
     snapshot_marker(name, number);
     int error = fc_disk_remove(disk, name);
-    if (error == -ENOENT || (!error && fc_disk_sync_dir(disk, "") == 0))
+    if (error == -ENOENT) /* The marker's earlier removal counts only if no sync has failed since. */
+        error = fc_names_error(disk);
+    else if (!error)
+        error = fc_names_sync(disk);
+    if (!error)
         kvs_snapshot_remove_others(disk, (snapshot_id){number, SNAPSHOT_NONE});
 }
 
 int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_diagnostic *diagnostic)
 {
-    char name[SNAPSHOT_NAME_MAX];
-    snapshot_marker(name, number);
     if (found) {
-        create_marker(disk, name);
-    } else if (kvs_data_dir_has(disk, name)) {
+        kvs_data_dir_expect_snapshot(disk, number);
+    } else if (kvs_data_dir_expects_snapshot(disk, number)) {
         snprintf(diagnostic->text, sizeof diagnostic->text,
                  "a snapshot is missing (%" PRIu32 "-*.copy); " REPAIR_ADVICE, number);
         return -EILSEQ;
@@ -102,10 +112,15 @@ int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_k
 
 static int is_data_file(void *ctx, const char *name) { return strcmp(name, FC_STORE_LOCK) != 0; }
 
-int kvs_data_dir_check_leaderless(fc_disk *disk, fc_kv_diagnostic *diagnostic)
+int kvs_data_dir_prepare_leaderless(fc_disk *disk, fc_kv_diagnostic *diagnostic)
 {
+    if (!kvs_data_dir_has(disk, AVAILABLE_MARKER)) {
+        /* An earlier start may have created the directory, and failed to sync its name. */
+        int error = fc_disk_make_dir(disk, "available");
+        return error ? error : fc_names_renew(disk, "available");
+    }
     int found = fc_disk_list(disk, "available", is_data_file, NULL);
-    if ((found != 0 && found != -ENOENT) || !kvs_data_dir_has(disk, AVAILABLE_MARKER))
+    if (found != 0 && found != -ENOENT)
         return 0;
     snprintf(diagnostic->text, sizeof diagnostic->text,
              "the store of leaderless keys (available/) is missing; put it back, or delete " AVAILABLE_MARKER
@@ -127,5 +142,5 @@ int kvs_data_dir_replace(fc_disk *disk, const char *name, const char *temporary,
     fc_file_close(file);
     if (!error)
         error = fc_disk_rename(disk, temporary, name);
-    return error ? error : fc_disk_sync_dir(disk, "");
+    return error ? error : fc_names_sync(disk);
 }

@@ -17,9 +17,11 @@ void kvs_data_dir_report_torn_tail(const char *directory, const fc_wal_report *r
 /* Create a marker file, so that startup notices if the snapshot of group `number` goes missing. REQUIRES: the
  * snapshot's directory entry is synced. */
 void kvs_data_dir_expect_snapshot(fc_disk *disk, uint32_t number);
+bool kvs_data_dir_expects_snapshot(fc_disk *disk, uint32_t number);
 void kvs_data_dir_remove_snapshots(fc_disk *disk, uint32_t number);
 /* Fail if Raft group `number` is known to have saved a snapshot, but `found` says that its file is missing. */
 int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_diagnostic *diagnostic);
-/* Fail if this node has stored leaderless keys before, but their directory is now missing or empty. */
-int kvs_data_dir_check_leaderless(fc_disk *disk, fc_kv_diagnostic *diagnostic);
+/* Create the directory of leaderless keys. Fail if this node has stored such keys before, but their directory is now
+ * missing or empty. */
+int kvs_data_dir_prepare_leaderless(fc_disk *disk, fc_kv_diagnostic *diagnostic);
 void kvs_data_dir_expect_leaderless(fc_disk *disk);

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "fc/base/thread.h"
+#include "fc/storage/names.h"
 #include "kv/server/data_dir.h"
 #include "kv/server/server.h"
 #include "snapshot.h"
@@ -39,18 +40,31 @@ int kvs_snapshot_load_file(fc_disk *disk, const char *name, fc_keyspace *k, snap
 
 typedef struct latest_snapshots {
     snapshot_id ids[FC_KV_GROUPS_MAX];
-    bool found[FC_KV_GROUPS_MAX];
+    uint32_t found[FC_KV_GROUPS_MAX]; /* Number of each shard's snapshot files. */
 } latest_snapshots;
 
 static int track_latest(void *ctx, const char *name)
 {
     latest_snapshots *n = ctx;
     snapshot_id id;
-    if (kvs_snapshot_parse_name(name, &id) && (!n->found[id.number] || id.position > n->ids[id.number].position)) {
+    if (!kvs_snapshot_parse_name(name, &id))
+        return 0;
+    if (!n->found[id.number] || id.position > n->ids[id.number].position)
         n->ids[id.number] = id;
-        n->found[id.number] = true;
-    }
+    n->found[id.number]++;
     return 0;
+}
+
+/* Makes the name of a shard's latest snapshot durable if its sync may have failed. After a successful sync, the marker
+ * is created and the older snapshots are removed. */
+static int renew_name(fc_disk *disk, const latest_snapshots *n, uint32_t number)
+{
+    bool was_synced = n->found[number] == 1 && kvs_data_dir_expects_snapshot(disk, number);
+    if (!n->found[number] || was_synced)
+        return 0;
+    char name[SNAPSHOT_NAME_MAX];
+    kvs_snapshot_name(name, n->ids[number]);
+    return fc_names_renew(disk, name);
 }
 
 typedef struct load_job {
@@ -125,6 +139,8 @@ int kvs_snapshot_load_all(server *s, fc_kv_diagnostic *diagnostic)
     latest_snapshots *n = calloc(1, sizeof *n);
     load_queue all = {.s = s, .all = calloc(FC_KV_GROUPS_MAX, sizeof *all.all)};
     int error = n && all.all ? fc_disk_list(s->disk, "", track_latest, n) : -ENOMEM;
+    for (uint32_t i = 0; !error && i < FC_KV_GROUPS_MAX; i++)
+        error = renew_name(s->disk, n, i);
     for (uint32_t i = 0; !error && i < FC_KV_GROUPS_MAX; i++)
         error = kvs_data_dir_check_snapshot(s->disk, i, n->found[i], diagnostic);
     if (!error)

@@ -15,6 +15,7 @@
 
 #include "fc/base/crc32c.h"
 #include "fc/base/thread.h"
+#include "fc/storage/names.h"
 #include "kv/server/data_dir.h"
 #include "kv/server/server.h"
 #include "snapshot.h"
@@ -76,7 +77,9 @@ static int begin_file(snapshot_writer *w)
     char header[SNAPSHOT_HEADER_BYTES];
     kvs_snapshot_encode_header(&w->header, header);
     fc_disk_remove(disk, TEMP_NAME);
-    int error = fc_disk_file(disk, TEMP_NAME, FC_FILE_CREATE, &w->file);
+    int error = fc_names_error(disk); /* Otherwise each retry would leave a complete file that it cannot sync. */
+    if (!error)
+        error = fc_disk_file(disk, TEMP_NAME, FC_FILE_CREATE, &w->file);
     if (error)
         return error;
     w->crc = fc_crc32c(0, header, sizeof header);
@@ -137,7 +140,7 @@ static int finalize_file(snapshot_writer *w)
     if (!error)
         error = fc_disk_rename(disk, TEMP_NAME, name);
     if (!error)
-        error = fc_disk_sync_dir(disk, "");
+        error = fc_names_sync(disk);
     if (!error) {
         kvs_data_dir_expect_snapshot(disk, id.number);
         kvs_snapshot_remove_others(disk, id);

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 
 #include "fc/base/thread.h"
+#include "fc/storage/names.h"
 #include "kv/cluster/replica.h"
 #include "kv/server/data_dir.h"
 #include "kv/server/server.h"
@@ -106,7 +107,7 @@ static void *load(void *arg)
     if (!t->error)
         t->error = fc_disk_rename(s->disk, temp, name);
     if (!t->error)
-        t->error = fc_disk_sync_dir(s->disk, "");
+        t->error = fc_names_sync(s->disk);
     if (!t->error)
         kvs_data_dir_expect_snapshot(s->disk, t->sh->number);
     fc_loop_post(s->loop, &t->job);

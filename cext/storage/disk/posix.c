@@ -367,7 +367,8 @@ static int stop_at_first_name(void *ctx, const char *name) { return 1; }
 
 int fc_disk_open(const char *path, bool create, fc_disk **out)
 {
-    if (create && mkdir(path, 0700) < 0 && errno != EEXIST)
+    bool created = create && mkdir(path, 0700) == 0;
+    if (create && !created && errno != EEXIST)
         return -errno;
     int dir = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (dir < 0)
@@ -377,13 +378,15 @@ int fc_disk_open(const char *path, bool create, fc_disk **out)
         close(dir);
         return -ENOMEM;
     }
-    *d = (posix_disk){.disk = {&posix_ops}, .dir = dir};
+    *d = (posix_disk){.disk.ops = &posix_ops, .dir = dir};
     pthread_mutex_init(&d->files_lock, NULL);
     /* An empty directory may be new, even if this call did not create it. Sync its parent, so that the directory
      * survives a power loss. */
     int error = create && posix_list(&d->disk, "", stop_at_first_name, NULL) <= 0 ? sync_parent(dir) : 0;
     if (error) {
         posix_close(&d->disk);
+        if (created) /* A second sync would skip the directory's name, so the next attempt must create it again. */
+            rmdir(path);
         return error;
     }
     *out = &d->disk;

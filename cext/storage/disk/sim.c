@@ -26,6 +26,16 @@ static bool inject_fault(sim_disk *d, uint32_t ppm)
     return true;
 }
 
+/* Count one sync, and return whether it fails. */
+static bool sync_fails(sim_disk *d)
+{
+    d->stats.sync_steps++;
+    if (d->stats.sync_steps != d->options.sync_fail_at)
+        return inject_fault(d, d->options.sync_fail_ppm);
+    d->stats.faults++;
+    return true;
+}
+
 /* Count one disk operation, and simulate a power loss when the count reaches options.crash_at. Returns false if the
  * power is off. */
 static bool step(sim_disk *d)
@@ -215,7 +225,7 @@ static int sim_sync_dir(fc_disk *disk, const char *directory)
     if (!step(d) || !sim_is_dir(d, directory, &dir))
         return unlock_disk(d, d->off ? -EIO : -ENOENT);
     d->stats.dir_syncs++;
-    bool lost = inject_fault(d, d->options.sync_fail_ppm);
+    bool lost = sync_fails(d);
     sim_sync_entries(d, dir, lost);
     return unlock_disk(d, lost ? -EIO : 0);
 }
@@ -324,7 +334,7 @@ static int sim_truncate(fc_file *f, uint64_t size)
 
 static int persist_or_fail(sim_disk *d, sim_inode *node)
 {
-    if (!inject_fault(d, d->options.sync_fail_ppm))
+    if (!sync_fails(d))
         return sim_persist_writes(node);
     sim_discard_writes(node);
     return -EIO;
@@ -420,6 +430,7 @@ void fc_disk_sim_set(fc_disk *disk, const fc_disk_sim_options *options)
     d->options = *options;
     d->rng = options->seed;
     d->stats.steps = 0;
+    d->stats.sync_steps = 0;
     unlock_disk(d, 0);
 }
 
@@ -427,6 +438,7 @@ int fc_disk_sim_crash(fc_disk *disk)
 {
     sim_disk *d = lock_disk(disk);
     int error = sim_crash_state(d);
+    d->disk.names_error = 0;
     d->epoch++;
     d->off = false;
     d->options.crash_at = 0;

@@ -2,6 +2,7 @@
 #include <stdio.h>
 
 #include "fc/base/unsafe.h"
+#include "fc/storage/names.h"
 #include "manifest_format.h"
 
 #define CURRENT_NEW "CURRENT.new"
@@ -71,7 +72,7 @@ static int set_current_file(fc_disk *disk, uint64_t number)
     fc_file_close(f);
     if (error == 0)
         error = fc_disk_rename(disk, CURRENT_NEW, MANIFEST_CURRENT);
-    return error == 0 && !FC_UNSAFE(FC_UNSAFE_CURRENT_DIR_NOT_SYNCED) ? fc_disk_sync_dir(disk, "") : error;
+    return error == 0 && !FC_UNSAFE(FC_UNSAFE_CURRENT_DIR_NOT_SYNCED) ? fc_names_sync(disk) : error;
 }
 
 static int begin(fc_manifest *m, fc_disk *disk, const fc_edit *state)
@@ -86,7 +87,7 @@ static int begin(fc_manifest *m, fc_disk *disk, const fc_edit *state)
     if (error == 0)
         error = fc_manifest_append(m, state);
     if (error == 0)
-        error = fc_disk_sync_dir(disk, "");
+        error = fc_names_sync(disk);
     return error == 0 ? set_current_file(disk, m->number) : error;
 }
 
@@ -242,6 +243,24 @@ int fc_manifest_read(fc_disk *disk, fc_manifest_item_fn fn, void *ctx, fc_manife
     error = fc_manifest_read_number(disk, number, fn, ctx, report);
     if (error == -ENOENT) /* Report corruption, because the caller would take -ENOENT to mean that the store is new. */
         return report_corruption(report, FC_MANIFEST_ECORRUPT, 0, "CURRENT refers to a missing manifest");
+    return error;
+}
+
+int fc_manifest_rewrite(fc_disk *disk, uint64_t number)
+{
+    char name[FC_MANIFEST_NAME_MAX];
+    bytes contents = {0};
+    fc_file *file = NULL;
+    fc_manifest_name(name, number);
+    int error = read_whole_file(disk, name, FC_MANIFEST_BYTES_MAX, &contents, &(fc_manifest_report){0});
+    if (error == 0)
+        error = fc_disk_file(disk, name, FC_FILE_WRITE, &file);
+    if (error == 0)
+        error = fc_file_write(file, contents.p, contents.n, 0);
+    if (error == 0)
+        error = fc_file_sync(file);
+    fc_file_close(file);
+    bytes_free(&contents);
     return error;
 }
 

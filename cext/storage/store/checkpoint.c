@@ -8,6 +8,7 @@
 #include <stdlib.h>
 
 #include "fc/base/unsafe.h"
+#include "fc/storage/names.h"
 #include "store_internal.h"
 
 #define DIRECTORY_NAME_MAX 200u
@@ -152,7 +153,7 @@ static int build(checkpoint *c)
             store_remove_directory(disk, c->unfinished);
         return error;
     }
-    error = FC_UNSAFE(FC_UNSAFE_CHECKPOINT_NOT_SYNCED) ? 0 : fc_disk_sync_dir(disk, "");
+    error = FC_UNSAFE(FC_UNSAFE_CHECKPOINT_NOT_SYNCED) ? 0 : fc_names_sync(disk);
     /* Make the store read-only, because a failed directory sync may also lose the entries of other files. */
     return error < 0 ? store_fail(c->s, error) : 0;
 }

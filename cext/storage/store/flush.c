@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "fc/base/unsafe.h"
+#include "fc/storage/names.h"
 #include "store_internal.h"
 
 /* Choosing the next memtable to flush */
@@ -173,7 +174,7 @@ static int step(fc_store *s)
         f->stage = FLUSH_SYNC_DIR;
         break;
     case FLUSH_SYNC_DIR:
-        error = f->empty || FC_UNSAFE(FC_UNSAFE_TABLE_DIR_NOT_SYNCED) ? 0 : fc_disk_sync_dir(s->disk, "");
+        error = f->empty || FC_UNSAFE(FC_UNSAFE_TABLE_DIR_NOT_SYNCED) ? 0 : fc_names_sync(s->disk);
         f->stage = FLUSH_LOG;
         break;
     case FLUSH_LOG:

@@ -5,6 +5,7 @@
 #include <sys/random.h>
 
 #include "fc/base/thread.h"
+#include "fc/storage/names.h"
 #include "store_internal.h"
 
 static fc_store *allocate_store(fc_disk *disk, const fc_store_options *options)
@@ -135,20 +136,21 @@ static int record_log(fc_store *s)
     return error;
 }
 
-/* Recover or create the store. A new store writes its manifest first, so a WAL without a manifest implies
- * corruption. */
+/* Recover or create the store. A store without a WAL writes its manifest first, so a WAL without a manifest implies
+ * corruption. It does so even if it finds a manifest, whose name may be only in the cache. */
 static int recover(fc_store *s, bool exists, fc_damage *damage)
 {
     int error = exists ? store_read_manifest(s, damage) : create(s);
+    bool had_log = s->log_begin > 0;
     if (error == 0) {
         STORE(&s->visible, s->last_seq);
         store_find(s, 0)->options = s->options.defaults;
-        error = exists ? 0 : store_begin_manifest(s);
+        error = had_log ? 0 : store_begin_manifest(s);
     }
     if (error == 0)
         error = open_log(s, damage);
     if (error == 0)
-        error = exists ? store_begin_manifest(s) : record_log(s);
+        error = had_log ? store_begin_manifest(s) : record_log(s);
     for (size_t i = 0; i < s->keyspaces_n && error == 0; i++)
         store_update_debt(s, s->keyspaces[i]);
     if (error == 0)
@@ -163,6 +165,9 @@ static int open_locked(fc_store *s, fc_damage *damage)
     int error = fc_disk_lock(s->disk, FC_STORE_LOCK, &s->lock_file);
     if (error < 0)
         return error == -EAGAIN ? FC_STORE_ELOCKED : error;
+    error = fc_names_recover(s->disk);
+    if (error < 0)
+        return error;
     int exists = find_store(s->disk, damage);
     if (exists < 0)
         return exists;

@@ -371,7 +371,7 @@ static int remove_obsolete_files(fc_store *s, const store_names *l)
  * ones.
  *
  * If the disk is full, an existing store keeps its old manifest until store_append_edit can replace it. In that case no
- * file is deleted, because the manifest edit that made it obsolete may not be durable. */
+ * file is deleted, because the manifest that made it obsolete may not be durable. */
 int store_begin_manifest(fc_store *s)
 {
     store_names l = {0};
@@ -394,7 +394,9 @@ int store_begin_manifest(fc_store *s)
     }
     if (error == -ENOSPC && s->manifest_number) {
         s->manifest_full = true;
-        error = 0;
+        error = fc_manifest_rewrite(s->disk, s->manifest_number);
+        if (error == -ENOSPC) /* A copy-on-write file system needs space even for that. */
+            error = 0;
     } else if (error == 0) {
         s->manifest_number = number;
         s->manifest_bytes = s->manifest_initial_bytes = fc_manifest_bytes(s->manifest);

@@ -5,8 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/base/array.h"
 #include "fc/base/varint.h"
+#include "listing.h"
 #include "state_file.h"
 
 /* The start position of a record's segment, the record's offset in that segment, and their sum. */
@@ -18,7 +18,7 @@ struct fc_wal_scan {
     fc_disk *disk;
     wal_extent *segments; /* Oldest first. `size` is 0 until the header is read. */
     uint64_t *file_bytes;
-    size_t n, capacity, next;
+    size_t n, next;
     wal_state_file state_file;
     bool state_damaged, finished;
     bool searching; /* Set while the scan searches for the next valid record after an invalid one. */
@@ -26,44 +26,23 @@ struct fc_wal_scan {
     fc_wal_scan_report report;
 };
 
-static int collect(void *ctx, const char *name)
+static int list_segments(fc_wal_scan *s)
 {
-    fc_wal_scan *s = ctx;
-    uint64_t base;
-    if (!wal_parse_name(name, &base) || base > WAL_POSITION_MAX)
-        return 0;
-    if (s->n == s->capacity && !FC_ARRAY_GROW(s->segments, s->capacity, 64))
-        return -ENOMEM;
-    s->segments[s->n++] = (wal_extent){.base = base};
-    return 0;
-}
-
-static int ascending(const void *a, const void *b)
-{
-    const wal_extent *x = a, *y = b;
-    return x->base < y->base ? -1 : x->base > y->base;
-}
-
-static int read_file_sizes(fc_wal_scan *s)
-{
-    s->file_bytes = calloc(s->n + 1, sizeof *s->file_bytes);
-    if (s->file_bytes == NULL)
-        return -ENOMEM;
-    for (size_t i = 0; i < s->n; i++) {
-        char name[WAL_NAME];
-        fc_file *file;
-        wal_name(name, s->segments[i].base);
-        int error = fc_disk_file(s->disk, name, FC_FILE_READ, &file);
-        if (error < 0)
-            return error;
-        int64_t size = fc_file_size(file);
-        fc_file_close(file);
-        if (size < 0)
-            return (int)size;
-        s->file_bytes[i] = (uint64_t)size;
-        s->report.bytes += (uint64_t)size;
+    wal_listing listing;
+    int error = wal_list(s->disk, s->state_file.state.first, &listing);
+    s->segments = calloc(listing.segments + 1, sizeof *s->segments);
+    s->file_bytes = calloc(listing.segments + 1, sizeof *s->file_bytes);
+    if (s->segments == NULL || s->file_bytes == NULL)
+        error = -ENOMEM;
+    for (; error == 0 && s->n < listing.segments; s->n++) {
+        wal_listed_file listed = listing.files[s->n];
+        s->segments[s->n].base = listed.base;
+        s->file_bytes[s->n] = listed.bytes;
+        s->report.bytes += listed.bytes;
     }
-    return 0;
+    s->state_file.log_existed |= listing.removed > 0;
+    free(listing.files);
+    return error;
 }
 
 int fc_wal_scan_open(fc_disk *disk, fc_wal_scan **out)
@@ -72,15 +51,10 @@ int fc_wal_scan_open(fc_disk *disk, fc_wal_scan **out)
     if (s == NULL)
         return -ENOMEM;
     s->disk = disk;
-    int error = fc_disk_list(disk, "", collect, s);
-    if (s->n)
-        qsort(s->segments, s->n, sizeof *s->segments, ascending);
-    if (error == 0)
-        error = read_file_sizes(s);
-    if (error == 0)
-        error = wal_state_read(disk, &s->state_file);
+    int error = wal_state_read(disk, &s->state_file);
     s->state_damaged = error == FC_WAL_ECORRUPT;
-    error = s->state_damaged ? 0 : error;
+    if (error == 0 || s->state_damaged)
+        error = list_segments(s);
     if (error < 0) {
         fc_wal_scan_close(s);
         return error;

@@ -4,34 +4,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/base/array.h"
 #include "fc/base/hash.h"
+#include "fc/storage/names.h"
+#include "listing.h"
 #include "wal_internal.h"
 
 #define WRITE_PIECE (64u << 10)
-
-typedef struct bases {
-    uint64_t *items;
-    size_t n, capacity;
-} bases;
-
-static int collect(void *ctx, const char *name)
-{
-    bases *b = ctx;
-    uint64_t base;
-    if (!wal_parse_name(name, &base))
-        return 0;
-    if (b->n == b->capacity && !FC_ARRAY_GROW(b->items, b->capacity, 64))
-        return -ENOMEM;
-    b->items[b->n++] = base;
-    return 0;
-}
-
-static int ascending(const void *a, const void *b)
-{
-    uint64_t x = *(const uint64_t *)a, y = *(const uint64_t *)b;
-    return x < y ? -1 : x > y;
-}
 
 static int corrupt_file(fc_wal *w, const char *name, uint64_t offset, const char *what)
 {
@@ -69,23 +47,19 @@ static int read_header(fc_wal *w, uint64_t base, wal_extent *e)
     return error;
 }
 
-/* List the segments, oldest first, and check that they are contiguous. */
-static int find_segments(fc_wal *w)
+/* Add the listed segments to the log, and check that they are contiguous. */
+static int find_segments(fc_wal *w, const wal_listing *listing)
 {
-    bases found = {0};
-    int error = fc_disk_list(w->disk, "", collect, &found);
-    if (found.n)
-        qsort(found.items, found.n, sizeof *found.items, ascending);
-    for (size_t i = 0; i < found.n && error == 0; i++) {
+    int error = 0;
+    for (size_t i = 0; i < listing->segments && error == 0; i++) {
         wal_extent e;
         const wal_extent *before = i > 0 ? &w->segments[i - 1].e : NULL;
-        error = read_header(w, found.items[i], &e);
+        error = read_header(w, listing->files[i].base, &e);
         if (error == 0 && before != NULL && before->base + before->size != e.base)
             error = corrupt(w, before->base + before->size, 0, WAL_MISSING_SEGMENT);
         if (error == 0)
             error = wal_segment_add(w, e);
     }
-    free(found.items);
     /* After corruption, end the log at the last good segment, so that it can still be read up to there. */
     if (error == FC_WAL_ECORRUPT && w->segments_len > 0)
         w->durable = w->next = w->segments[w->segments_len - 1].e.base + w->segments[w->segments_len - 1].e.size;
@@ -218,11 +192,25 @@ static int rewrite_range(fc_file *file, const wal_segment *s, uint64_t from, uin
     return error;
 }
 
+/* Make those names durable that a failed directory sync may have left only in the cache. The log stops at such a
+ * failure, so this concerns only files that were created after its last record. */
+static int renew_names(fc_wal *w, const log_end *end)
+{
+    char name[WAL_NAME];
+    int error = 0;
+    wal_name(name, w->e.base);
+    if (end->offset == WAL_HEADER && w->state_file.state.synced < end->position)
+        error = fc_names_renew(w->disk, name);
+    if (error == 0 && end->position == WAL_HEADER && w->state_file.present)
+        error = fc_names_renew(w->disk, WAL_STATE);
+    return error;
+}
+
 /* Sync the recovered log, which may be only in the page cache after a process crash. The last group commit is written
  * again first: if its fsync failed, Linux marked the pages clean, and another fsync alone would skip them. */
 static int sync_all(fc_wal *w, const log_end *end)
 {
-    int error = fc_disk_sync_dir(w->disk, "");
+    int error = fc_names_sync(w->disk);
     for (size_t i = 0; i < w->segments_len && error == 0; i++) {
         const wal_segment *s = &w->segments[i];
         char name[WAL_NAME];
@@ -240,6 +228,34 @@ static int sync_all(fc_wal *w, const log_end *end)
     return error;
 }
 
+/* Remove the segment at `base`. It is emptied first, so that it counts as removed even if its name returns. */
+static int remove_segment(fc_wal *w, uint64_t base)
+{
+    char name[WAL_NAME];
+    fc_file *file;
+    wal_name(name, base);
+    int error = fc_disk_file(w->disk, name, FC_FILE_WRITE, &file);
+    if (error < 0)
+        return error;
+    error = fc_file_truncate(file, 0);
+    if (error == 0)
+        error = fc_file_sync(file);
+    fc_file_close(file);
+    return error < 0 ? error : fc_disk_remove(w->disk, name);
+}
+
+/* Finish the removals that an earlier run began. The state file is written again first, because the version that no
+ * longer requires these segments may be only in the cache. */
+static int remove_leftovers(fc_wal *w, const wal_listing *listing)
+{
+    int error = 0;
+    if (listing->removed > 0 && w->state_file.present)
+        error = wal_state_write(w->disk, &w->state_file, w->state_file.state);
+    for (size_t i = 0; i < listing->removed && error == 0; i++)
+        error = remove_segment(w, listing->files[listing->segments + i].base);
+    return error;
+}
+
 /* Remove the incomplete write that a crash left after `b`, the end of the valid log. Delete all later segments, newest
  * first, and overwrite the leftover records in the last remaining segment with zeros. Otherwise they could be taken for
  * valid records once the log grows up to them. */
@@ -248,10 +264,7 @@ static int truncate_torn_tail(fc_wal *w, const log_end *b)
     char name[WAL_NAME];
     int error = 0;
     while (error == 0 && w->segments_len > b->segment + 1) {
-        wal_name(name, w->segments[w->segments_len - 1].e.base);
-        error = fc_disk_remove(w->disk, name);
-        if (error == 0)
-            error = fc_disk_sync_dir(w->disk, "");
+        error = remove_segment(w, w->segments[w->segments_len - 1].e.base);
         w->segments_len--;
     }
     const wal_segment *s = &w->segments[b->segment];
@@ -307,9 +320,9 @@ static int remove_spare_files(fc_wal *w)
 }
 
 /* Start a new log, or report corruption if one existed before. wal_recover creates the first segment. */
-static int begin(fc_wal *w)
+static int begin(fc_wal *w, const wal_listing *listing)
 {
-    if (w->options.must_exist || w->state_file.log_existed)
+    if (w->options.must_exist || w->state_file.log_existed || listing->removed > 0)
         return corrupt_file(w, WAL_ALL_SEGMENTS, 0, WAL_MISSING_LOG);
     w->e = (wal_extent){0, w->options.first_segment_bytes, (uint32_t)fc_hash_next(&w->salts)};
     w->claims = 1;
@@ -318,7 +331,7 @@ static int begin(fc_wal *w)
 }
 
 /* Find the end of an existing log and cut a torn tail off. Changes nothing if the log is damaged. */
-static int resume(fc_wal *w, bool state_damaged)
+static int resume(fc_wal *w, const wal_listing *listing, bool state_damaged)
 {
     log_end end = {0};
     bytes buffer = {0};
@@ -332,7 +345,11 @@ static int resume(fc_wal *w, bool state_damaged)
     w->report.torn_offset = end.offset;
     error = state_damaged ? corrupt_file(w, WAL_STATE, 0, WAL_DAMAGED_STATE) : check_state(w, &end);
     if (error == 0)
+        error = remove_leftovers(w, listing);
+    if (error == 0)
         error = truncate_torn_tail(w, &end);
+    if (error == 0)
+        error = renew_names(w, &end);
     return error == 0 ? sync_all(w, &end) : error;
 }
 
@@ -345,13 +362,29 @@ static void restore_reserve(fc_wal *w)
         ;
 }
 
+/* Read the state file and the segments, and resume or begin the log. */
+static int find_log(fc_wal *w)
+{
+    int error = wal_state_read(w->disk, &w->state_file);
+    bool state_damaged = error == FC_WAL_ECORRUPT;
+    if (error < 0 && !state_damaged)
+        return error;
+    wal_listing listing;
+    error = wal_list(w->disk, w->state_file.state.first, &listing);
+    if (error == 0)
+        error = find_segments(w, &listing);
+    if (error == 0)
+        error = w->segments_len > 0 ? resume(w, &listing, state_damaged) : begin(w, &listing);
+    free(listing.files);
+    return error;
+}
+
 int wal_recover(fc_wal *w)
 {
     fc_file *file;
-    int state_error = wal_state_read(w->disk, &w->state_file);
-    int error = state_error == 0 || state_error == FC_WAL_ECORRUPT ? find_segments(w) : state_error;
+    int error = fc_names_recover(w->disk);
     if (error == 0)
-        error = w->segments_len > 0 ? resume(w, state_error < 0) : begin(w);
+        error = find_log(w);
     if (error == 0)
         error = remove_spare_files(w);
     if (error == 0)

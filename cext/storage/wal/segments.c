@@ -5,6 +5,7 @@
 
 #include "fc/base/array.h"
 #include "fc/base/unsafe.h"
+#include "fc/storage/names.h"
 #include "wal_internal.h"
 
 #define DESCRIPTOR_RETRY_US 10000
@@ -36,7 +37,7 @@ static int sync_directory(fc_wal *w)
 {
     int error;
     do
-        error = fc_disk_sync_dir(w->disk, "");
+        error = fc_names_sync(w->disk);
     while (await_descriptor(w, error));
     return error;
 }

@@ -5,6 +5,7 @@
 
 #include "fc/base/crc32c.h"
 #include "fc/base/varint.h"
+#include "fc/storage/names.h"
 
 #define MAGIC "fcwalst1"
 #define STATE_NEW WAL_STATE ".new"
@@ -77,7 +78,7 @@ static int create(fc_disk *disk, wal_state_file *f, wal_state state)
     f->present = error == 0;
     if (error < 0)
         wal_state_close(f);
-    return error < 0 ? error : fc_disk_sync_dir(disk, "");
+    return error < 0 ? error : fc_names_sync(disk);
 }
 
 static int overwrite(fc_disk *disk, wal_state_file *f, wal_state state)

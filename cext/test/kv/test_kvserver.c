@@ -108,7 +108,19 @@ static void read_replies(counter *c)
     }
 }
 
-static void count_until_crash(fixture *w, int iterations)
+static void count_once(fixture *w)
+{
+    run_loop(w, 1);
+    for (int i = 0; i < CLIENTS; i++) {
+        counter *c = &w->counters[i];
+        read_replies(c);
+        if (!c->failed && c->sent - c->acked < 3 && fc_hash_next(&w->rng) % 2)
+            send_step(c, i);
+    }
+}
+
+/* Counts until the power fails as `faults` say. With `after_snapshot`, they begin once a snapshot has been written. */
+static void count_until_crash(fixture *w, fc_disk_sim_options faults, bool after_snapshot)
 {
     for (int i = 0; i < CLIENTS; i++) {
         counter *c = &w->counters[i];
@@ -116,19 +128,19 @@ static void count_until_crash(fixture *w, int iterations)
         c->lines = 0;
         c->failed = false;
     }
-    for (int iteration = 0; iteration < iterations && !fc_disk_sim_off(w->disk); iteration++) {
-        run_loop(w, 1);
-        for (int i = 0; i < CLIENTS; i++) {
-            counter *c = &w->counters[i];
-            read_replies(c);
-            if (!c->failed && c->sent - c->acked < 3 && fc_hash_next(&w->rng) % 2)
-                send_step(c, i);
-        }
-    }
+    int saver = connect_to(w);
+    if (after_snapshot)
+        CHECK(send(saver, "BGSAVE\r\n", 8, MSG_NOSIGNAL) == 8);
+    while (after_snapshot && fc_kvserver_stats(w->s).snapshots_created == 0)
+        count_once(w);
+    fc_disk_sim_set(w->disk, &faults);
+    for (int iteration = 0; iteration < 400 && !fc_disk_sim_off(w->disk); iteration++)
+        count_once(w);
     for (int i = 0; i < 5; i++)
         run_loop(w, 1);
     for (int i = 0; i < CLIENTS; i++)
         read_replies(&w->counters[i]);
+    close(saver);
 }
 
 static long query_integer(fixture *w, const char *format, int i)
@@ -173,11 +185,14 @@ static void test_acknowledged_writes_survive_power_loss(uint64_t seed, int resta
     w.loop = fc_loop_new(64 << 20);
     w.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
     for (int restart = 0; restart < restarts; restart++) {
-        uint64_t at = 1 + fc_hash_next(&w.rng) % 400;
-        CHECK(open_server(&w));
+        bool opened = open_server(&w);
+        CHECK(opened);
+        if (!opened)
+            break;
         check_recovered_counts(&w, seed);
-        fc_disk_sim_set(w.disk, &(fc_disk_sim_options){.seed = fc_hash_next(&w.rng), .crash_at = at});
-        count_until_crash(&w, 400);
+        fc_disk_sim_options faults = {.seed = fc_hash_next(&w.rng)};
+        faults.crash_at = 1 + fc_hash_next(&w.rng) % 400;
+        count_until_crash(&w, faults, restart % 2 == 0);
         close_server(&w);
         for (int i = 0; i < CLIENTS; i++)
             close(w.counters[i].fd);
@@ -198,6 +213,58 @@ static char request(fixture *w, int fd, const char *text, size_t n)
         got = recv(fd, reply, sizeof reply, MSG_DONTWAIT);
     }
     return got > 0 ? reply[0] : 0;
+}
+
+/* Increments the key `saved`, and optionally takes a snapshot. Returns whether the increment was acknowledged. */
+static bool increment_and_save(fixture *w, bool saves)
+{
+    int fd = connect_to(w);
+    bool acknowledged = request(w, fd, "INCR saved\r\n", 12) == ':';
+    if (acknowledged && saves)
+        request(w, fd, "SAVE\r\n", 6);
+    close(fd);
+    return acknowledged;
+}
+
+/* Applies `faults` to a snapshot, restarts the server, writes, and cuts the power. Returns whether a fault occurred. */
+static bool interrupt_snapshot(fc_disk_sim_options faults, bool is_first)
+{
+    fixture w = {.loop = fc_loop_new(64 << 20), .disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1})};
+    CHECK(open_server(&w));
+    long acknowledged = increment_and_save(&w, !is_first);
+    fc_disk_sim_set(w.disk, &faults);
+    acknowledged += increment_and_save(&w, true);
+    fc_disk_sim_stats stats;
+    fc_disk_sim_get_stats(w.disk, &stats);
+    bool crashed = fc_disk_sim_off(w.disk);
+    close_server(&w);
+    if (faults.crash_at)
+        CHECK(fc_disk_sim_crash(w.disk) == 0);
+
+    fc_disk_sim_set(w.disk, &(fc_disk_sim_options){.seed = faults.seed});
+    for (int restart = 0; restart < 2; restart++) {
+        bool opened = open_server(&w);
+        CHECK(opened);
+        if (!opened)
+            break;
+        CHECK(query_integer(&w, "GET saved\r\n", 0) >= acknowledged);
+        acknowledged += increment_and_save(&w, false);
+        /* The kernel writes changed names by itself, except those that a failed sync has marked as written. */
+        CHECK(fc_disk_sync_dir(w.disk, "") == 0);
+        close_server(&w);
+        CHECK(fc_disk_sim_crash(w.disk) == 0);
+    }
+    fc_loop_free(w.loop);
+    fc_disk_close(w.disk);
+    return crashed || stats.faults > 0;
+}
+
+static void test_acknowledged_writes_survive_a_fault_at_each_step_of_a_snapshot(bool is_first)
+{
+    for (uint64_t at = 1; interrupt_snapshot((fc_disk_sim_options){.seed = at, .crash_at = at}, is_first); at++)
+        ;
+    for (uint64_t at = 1; interrupt_snapshot((fc_disk_sim_options){.seed = at, .sync_fail_at = at}, is_first); at++)
+        ;
 }
 
 static void test_server_with_a_full_disk_accepts_deletes_and_later_recovers(void)
@@ -283,6 +350,8 @@ int main(void)
     const char *seeds = getenv("FASTCORE_SEEDS");
     for (uint64_t seed = 1; seed <= (seeds ? strtoull(seeds, NULL, 10) : 5); seed++)
         test_acknowledged_writes_survive_power_loss(seed, 4);
+    test_acknowledged_writes_survive_a_fault_at_each_step_of_a_snapshot(true);
+    test_acknowledged_writes_survive_a_fault_at_each_step_of_a_snapshot(false);
     test_server_with_a_full_disk_accepts_deletes_and_later_recovers();
     test_freeing_a_large_allocation_is_fast_after_freeing_many_small_ones();
     test_failed_log_replay_leaks_no_memory();

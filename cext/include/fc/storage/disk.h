@@ -10,7 +10,7 @@
  *   3. Anything else may be lost, reordered, or torn at 512-byte boundaries.
  *
  * Never retry a failed write or sync; switch to read-only mode instead. Linux marks the pages clean, so a second sync
- * succeeds although the data is lost (Rebello et al., ATC 2020).
+ * succeeds although the data is lost (Rebello et al., ATC 2020). fc/storage/names.h does the same for directories.
  *
  * A disk is thread-safe. A file must be used by one thread at a time, except that reads and fc_file_sync may run
  * concurrently with a writer.
@@ -18,6 +18,7 @@
  * Errors are negative errno values, or FC_DISK_SHORT for a read past the end of a file. */
 #pragma once
 
+#include <pthread.h>
 #include <stdbool.h>
 
 #include "fc/base/base.h"
@@ -66,6 +67,9 @@ typedef struct fc_disk_ops {
 /* Base type of a disk. Each implementation embeds it as the first member of its own struct. */
 struct fc_disk {
     const fc_disk_ops *ops;
+    /* The state of fc_names_sync. Both fields start as zeros. */
+    pthread_mutex_t names_lock;
+    int names_error;
 };
 struct fc_file {
     fc_disk *disk;

@@ -24,6 +24,7 @@ typedef struct fc_disk_sim_options {
     uint64_t seed;
     uint64_t capacity;       /* Disk size in bytes. 0 is unlimited. */
     uint64_t crash_at;       /* Number of the disk operation at which the power fails. 0 is never. */
+    uint64_t sync_fail_at;   /* Number of the sync that fails, as counted by `sync_steps`. 0 is none. */
     uint32_t write_fail_ppm; /* Failure probability per write, in parts per million. */
     uint32_t sync_fail_ppm;
     uint32_t sync_stall_ms;
@@ -33,12 +34,13 @@ typedef struct fc_disk_sim_options {
 typedef struct fc_disk_sim_stats {
     /* `steps` counts disk operations. A sync is counted when it starts, not when it completes. */
     uint64_t steps, writes, written_bytes, syncs, dir_syncs;
-    uint64_t faults; /* Injected errors, excluding power loss. */
+    uint64_t sync_steps; /* Completed syncs of any kind, including those of directories and of fc_file_allocate. */
+    uint64_t faults;     /* Injected errors, excluding power loss. */
 } fc_disk_sim_stats;
 
 /* Create an empty simulated disk, or return NULL if out of memory. Free it with fc_disk_close. */
 fc_disk *fc_disk_sim_new(const fc_disk_sim_options *options);
-/* Replace the fault options, reseed the RNG and reset the step count. */
+/* Replace the fault options, reseed the RNG and reset `steps` and `sync_steps`. */
 void fc_disk_sim_set(fc_disk *d, const fc_disk_sim_options *options);
 /* Simulate a power loss and reboot. Files and WALs that were open fail with -EIO and can only be closed. Returns 0 or
  * -ENOMEM. */

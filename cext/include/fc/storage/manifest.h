@@ -93,6 +93,9 @@ fc_table_meta fc_table_meta_of(const fc_table_properties *p);
 /* Create a manifest whose first record is `state`, and point CURRENT to it. After an error, CURRENT may refer to either
  * the old or the new manifest, so the store must stop writing. */
 int fc_manifest_create(fc_disk *disk, uint64_t number, const fc_edit *state, fc_manifest **out);
+/* Write the existing manifest `number` again in place, and sync it. This makes an edit durable that a failed sync has
+ * left only in the cache, and needs no disk space. */
+int fc_manifest_rewrite(fc_disk *disk, uint64_t number);
 /* Append and sync an edit. Returns 0 or an error. */
 int fc_manifest_append(fc_manifest *m, const fc_edit *edit);
 uint64_t fc_manifest_bytes(const fc_manifest *m);

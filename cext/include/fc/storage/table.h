@@ -15,7 +15,7 @@
  *   1. Entries must be added in strictly ascending internal key order (FC_TABLE_EORDER).
  *   2. Readers verify checksums and also bounds-check all decoded values. Corruption gives FC_TABLE_ECORRUPT (see
  *   fc_table_damage), never wrong data.
- *   3. The caller must call fc_table_writer_sync and fc_disk_sync_dir before referring to a finished table.
+ *   3. The caller must call fc_table_writer_sync and fc_names_sync before referring to a finished table.
  *   4. Writer errors are sticky. The caller must delete the file.
  *   5. A writer holds one block, FC_TABLE_WRITE_BYTES of output, the index, 8 bytes per user key and the range
  *   tombstones.

@@ -2,6 +2,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
+#include "fc/storage/names.h"
 #include "storage/store/store_internal.h"
 
 /* Limit on how much of the next deeper level one output table may overlap, in units of level_factor * table_bytes. */
@@ -205,7 +206,7 @@ static int step(fc_store *s, bool *tried)
         j->stage = status == 0 ? JOB_SYNC_DIR : JOB_MERGE;
         break;
     case JOB_SYNC_DIR:
-        status = fc_disk_sync_dir(s->disk, "");
+        status = fc_names_sync(s->disk);
         j->stage = JOB_INSTALL;
         break;
     case JOB_INSTALL:

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "fc/base/array.h"
+#include "fc/storage/names.h"
 
 /* --- files ------------------------------------------------------------------------------------------------------ */
 
@@ -79,7 +80,14 @@ static int lock_store(fc_disk *disk, fc_file **out)
         *out = NULL;
         return 0;
     }
-    return error == -EAGAIN ? FC_STORE_ELOCKED : error;
+    if (error < 0)
+        return error == -EAGAIN ? FC_STORE_ELOCKED : error;
+    error = fc_names_recover(disk);
+    if (error < 0) {
+        fc_file_close(*out);
+        *out = NULL;
+    }
+    return error;
 }
 
 int store_lock_and_list(fc_disk *disk, fc_file **lock, store_files *f)

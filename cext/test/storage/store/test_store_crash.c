@@ -54,11 +54,30 @@ static uint64_t run(uint64_t seed, uint64_t at)
     return steps;
 }
 
-/* Half of the runs crash one seed at each of its steps; the others each use a new seed. */
+static bool crashes_hit_every_kind_of_operation(void)
+{
+    return watch_count("wait", WATCH_LOG, WATCH_WRITE) + watch_count("step", WATCH_LOG, WATCH_WRITE) > 0 &&
+           watch_count(NULL, WATCH_LOG, WATCH_SYNC) > 0 && watch_count(NULL, WATCH_LOG, WATCH_RENAME) > 0 &&
+           watch_count("flush", WATCH_TABLE, WATCH_WRITE) > 0 && watch_count("flush", WATCH_TABLE, WATCH_SYNC) > 0 &&
+           watch_count("compact", WATCH_TABLE, WATCH_WRITE) > 0 &&
+           watch_count("compact", WATCH_TABLE, WATCH_SYNC) > 0 && watch_count(NULL, WATCH_TABLE, WATCH_REMOVE) > 0 &&
+           watch_count(NULL, WATCH_MANIFEST, WATCH_WRITE) > 0 && watch_count(NULL, WATCH_MANIFEST, WATCH_SYNC) > 0 &&
+           watch_count(NULL, WATCH_CURRENT, WATCH_RENAME) > 0 &&
+           watch_count(NULL, WATCH_DIRECTORY, WATCH_SYNC_DIR) > 0 &&
+           watch_count("checkpoint", WATCH_CHECKPOINT, WATCH_LINK) > 0 &&
+           watch_count("checkpoint", WATCH_CHECKPOINT, WATCH_SYNC_DIR) > 0 &&
+           watch_count("checkpoint", WATCH_CHECKPOINT, WATCH_RENAME) > 0 &&
+           watch_count("open", WATCH_KINDS, WATCH_WRITE) > 0;
+}
+
+/* Half of the runs crash one seed at each of its steps; the others each use a new seed. Further runs follow until
+ * the rare operations have been hit too. */
 static void test_acknowledged_writes_survive_repeated_crashes(unsigned long runs)
 {
     uint64_t seed = 0, steps = 0, at = 0, rng = 1;
-    for (unsigned long i = 0; i < runs && check_failed < 5; i++) {
+    for (unsigned long i = 0; i < runs + 10 * RUNS && check_failed < 5; i++) {
+        if (i >= runs && crashes_hit_every_kind_of_operation())
+            break;
         if (i % 2) {
             run(100000 + i, 1 + fc_hash_next(&rng) % 600);
             continue;
@@ -70,27 +89,8 @@ static void test_acknowledged_writes_survive_repeated_crashes(unsigned long runs
         at++;
         run(seed, 1 + at * 7919 % steps); /* A prime stride visits every step once and spreads out short runs. */
     }
-}
-
-static void test_simulated_crashes_hit_every_kind_of_disk_operation(void)
-{
     watch_print();
-    CHECK(watch_count("wait", WATCH_LOG, WATCH_WRITE) + watch_count("step", WATCH_LOG, WATCH_WRITE) > 0);
-    CHECK(watch_count(NULL, WATCH_LOG, WATCH_SYNC) > 0);
-    CHECK(watch_count(NULL, WATCH_LOG, WATCH_RENAME) > 0);
-    CHECK(watch_count("flush", WATCH_TABLE, WATCH_WRITE) > 0);
-    CHECK(watch_count("flush", WATCH_TABLE, WATCH_SYNC) > 0);
-    CHECK(watch_count("compact", WATCH_TABLE, WATCH_WRITE) > 0);
-    CHECK(watch_count("compact", WATCH_TABLE, WATCH_SYNC) > 0);
-    CHECK(watch_count(NULL, WATCH_TABLE, WATCH_REMOVE) > 0);
-    CHECK(watch_count(NULL, WATCH_MANIFEST, WATCH_WRITE) > 0);
-    CHECK(watch_count(NULL, WATCH_MANIFEST, WATCH_SYNC) > 0);
-    CHECK(watch_count(NULL, WATCH_CURRENT, WATCH_RENAME) > 0);
-    CHECK(watch_count(NULL, WATCH_DIRECTORY, WATCH_SYNC_DIR) > 0);
-    CHECK(watch_count("checkpoint", WATCH_CHECKPOINT, WATCH_LINK) > 0);
-    CHECK(watch_count("checkpoint", WATCH_CHECKPOINT, WATCH_SYNC_DIR) > 0);
-    CHECK(watch_count("checkpoint", WATCH_CHECKPOINT, WATCH_RENAME) > 0);
-    CHECK(watch_count("open", WATCH_KINDS, WATCH_WRITE) > 0);
+    CHECK(crashes_hit_every_kind_of_operation());
 }
 
 /* Disk errors */
@@ -141,6 +141,42 @@ static void test_io_error_blocks_writes_and_keeps_durable_data(uint64_t first, u
     CHECK(sticky > runs / 4 || runs == 1);
 }
 
+/* Run a session whose sync number `at` fails, then restart the process, write, and cut the power. Returns false if the
+ * session has fewer syncs. */
+static bool fail_sync_then_lose_power(uint64_t seed, uint64_t at, bool full_at_restart)
+{
+    workload *w = work_new(seed, &(fc_disk_sim_options){.seed = seed, .sync_fail_at = at});
+    w->faulty = true;
+    work_open(w);
+    work_rounds(w, ROUNDS);
+    work_close(w);
+    fc_disk_sim_stats stats;
+    fc_disk_sim_get_stats(w->disk, &stats);
+
+    /* On a full disk, the store keeps the manifest that it finds. */
+    fc_disk_sim_set(w->disk, &(fc_disk_sim_options){.seed = seed, .capacity = full_at_restart});
+    w->checkpoints_n = 0;
+    work_open(w);
+    work_rounds(w, at % 2 ? ROUNDS / 8 : ROUNDS);
+    work_crash(w, &(fc_disk_sim_options){.seed = seed + at});
+    w->faulty = false;
+    work_open(w);
+
+    CHECK(w->m.failure[0] == '\0');
+    if (w->m.failure[0])
+        fprintf(stderr, "%s\n  seed %lu, sync %lu, full %d\n", w->m.failure, (unsigned long)seed, (unsigned long)at,
+                full_at_restart);
+    work_free(w);
+    return stats.faults > 0;
+}
+
+static void test_acknowledged_writes_survive_any_failed_sync_a_restart_and_a_power_loss(unsigned long seeds)
+{
+    for (uint64_t seed = 1; seed <= seeds; seed++)
+        for (uint64_t at = 1; check_failed < 5 && fail_sync_then_lose_power(seed, at, seed % 2 == 0); at++)
+            ;
+}
+
 static void test_full_disk_rejects_writes_without_data_loss(uint64_t first, unsigned long runs)
 {
     unsigned long refused = 0;
@@ -188,9 +224,9 @@ int main(void)
         return check_done("store_crash");
     }
     test_acknowledged_writes_survive_repeated_crashes(runs);
-    test_simulated_crashes_hit_every_kind_of_disk_operation();
     test_io_error_blocks_writes_and_keeps_durable_data(1, runs / 5 + 1);
     test_full_disk_rejects_writes_without_data_loss(1, runs / 5 + 1);
+    test_acknowledged_writes_survive_any_failed_sync_a_restart_and_a_power_loss(runs / 125 + 1);
     printf("store_crash: %lu runs\n", runs);
     return check_done("store_crash");
 }

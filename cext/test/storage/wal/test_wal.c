@@ -154,6 +154,77 @@ static void test_durable_records_survive_crash_at_every_step(fc_wal_options opti
     }
 }
 
+/* Open the log, compare it with the model, write to it and close it. Opening may fail only by an injected fault. */
+static void run_session(fc_disk *disk, const fc_wal_options *options, model *m, uint64_t *rng, int rounds)
+{
+    fc_wal *w;
+    int error = fc_wal_open(disk, options, &w);
+    CHECK(error == 0 || error == -EIO);
+    if (error == 0) {
+        compare(w, m);
+        m->durable = fc_wal_durable(w);
+        work(w, m, rng, rounds);
+    }
+    if (error == 0 || error == FC_WAL_ECORRUPT)
+        fc_wal_close(w);
+}
+
+/* Cut the power while the log writes a batch that spans several segments. */
+static void tear_large_batch(fc_disk *disk, const fc_wal_options *options, model *m, uint64_t seed)
+{
+    fc_wal *w;
+    CHECK(fc_wal_open(disk, options, &w) == 0);
+    for (int i = 0; i < 10; i++)
+        CHECK(append(w, m, 1400) == 0);
+    fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = seed, .crash_at = 1 + seed % 45});
+    fc_wal_close(w);
+    CHECK(fc_disk_sim_crash(disk) == 0);
+}
+
+/* Run a session whose sync number `at` fails, then restart the process, write, and cut the power. Returns false if the
+ * session has fewer syncs. With `torn`, the session first has to recover from a power loss. */
+static bool fail_sync_then_lose_power(const fc_wal_options *options, uint64_t seed, uint64_t at, bool torn)
+{
+    fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
+    model m = {.oversize = seed % 3 == 0, .shrinks = seed % 2};
+    uint64_t rng = seed;
+    unsigned long failed_before = check_failed;
+    if (torn)
+        tear_large_batch(disk, options, &m, seed);
+    fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = seed, .sync_fail_at = at});
+    run_session(disk, options, &m, &rng, torn ? 0 : 150);
+    fc_disk_sim_stats stats;
+    fc_disk_sim_get_stats(disk, &stats);
+
+    /* A short session keeps the names that it found. A long one goes on to truncate the log. */
+    fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = seed + at});
+    int rounds[] = {0, 8, 200};
+    run_session(disk, options, &m, &rng, rounds[(seed + at) % FC_ARRAY_LEN(rounds)]);
+    CHECK(fc_disk_sim_crash(disk) == 0);
+
+    fc_wal *w;
+    int error = fc_wal_open(disk, options, &w);
+    CHECK(error == 0);
+    if (error == 0)
+        compare(w, &m);
+    if (error == 0 || error == FC_WAL_ECORRUPT)
+        fc_wal_close(w);
+    fc_disk_close(disk);
+    if (check_failed > failed_before)
+        fprintf(stderr, "seed %lu, sync %lu, torn %d\n", (unsigned long)seed, (unsigned long)at, torn);
+    return stats.faults > 0;
+}
+
+static void test_durable_records_survive_any_failed_sync_a_restart_and_a_power_loss(fc_wal_options options)
+{
+    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(24); seed++)
+        for (uint64_t at = 1; fail_sync_then_lose_power(&options, seed, at, false); at++)
+            ;
+    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(360); seed++)
+        for (uint64_t at = 1; fail_sync_then_lose_power(&options, seed, at, true); at++)
+            ;
+}
+
 static void test_bit_flip_in_durable_record_is_reported(void)
 {
     fc_wal_options options = small();
@@ -403,6 +474,8 @@ int main(void)
     test_concurrent_appends_share_syncs();
     test_durable_records_survive_crash_at_every_step(small(), 40);
     test_durable_records_survive_crash_at_every_step(growing(), 18);
+    test_durable_records_survive_any_failed_sync_a_restart_and_a_power_loss(small());
+    test_durable_records_survive_any_failed_sync_a_restart_and_a_power_loss(growing());
     test_growing_log_never_fails_when_the_disk_fills_up();
     return check_done("test_wal");
 }
