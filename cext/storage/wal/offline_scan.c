@@ -242,6 +242,19 @@ int fc_wal_scan_records(fc_wal_scan *s, size_t i, fc_wal_pos after, fc_wal_recor
     return status;
 }
 
+/* Create the file `name`, or open the empty one that an interrupted attempt has left. Scans do not list that. */
+static int create_segment_file(fc_disk *disk, const char *name, fc_file **out)
+{
+    int error = fc_disk_file(disk, name, FC_FILE_CREATE, out);
+    if (error != -EEXIST)
+        return error;
+    error = fc_disk_file(disk, name, FC_FILE_WRITE, out);
+    if (error < 0 || fc_file_size(*out) == 0)
+        return error;
+    fc_file_close(*out);
+    return -EEXIST;
+}
+
 int fc_wal_begin_at(fc_disk *disk, fc_wal_pos position, uint32_t salt)
 {
     char name[WAL_NAME], header[WAL_HEADER];
@@ -250,7 +263,7 @@ int fc_wal_begin_at(fc_disk *disk, fc_wal_pos position, uint32_t salt)
         return -EINVAL;
     wal_name(name, position);
     wal_encode_segment(header, (wal_extent){position, WAL_SEGMENT_MIN, salt});
-    int error = fc_disk_file(disk, name, FC_FILE_CREATE, &file);
+    int error = create_segment_file(disk, name, &file);
     if (error < 0)
         return error;
     error = fc_file_allocate(file, WAL_SEGMENT_MIN);
@@ -259,11 +272,13 @@ int fc_wal_begin_at(fc_disk *disk, fc_wal_pos position, uint32_t salt)
     if (error == 0)
         error = fc_file_sync(file);
     fc_file_close(file);
+    return error == 0 ? fc_disk_sync_dir(disk, "") : error;
+}
+
+int fc_wal_record_beginning(fc_disk *disk, fc_wal_pos position)
+{
     wal_state_file state_file = {0};
-    if (error == 0)
-        error = fc_disk_sync_dir(disk, "");
-    if (error == 0)
-        error = wal_state_write(disk, &state_file, (wal_state){.first = position, .synced = position + WAL_HEADER});
+    int error = wal_state_write(disk, &state_file, (wal_state){.first = position, .synced = position + WAL_HEADER});
     wal_state_close(&state_file);
     return error;
 }

@@ -251,8 +251,13 @@ static int remove_leftovers(fc_wal *w, const wal_listing *listing)
     int error = 0;
     if (listing->removed > 0 && w->state_file.present)
         error = wal_state_write(w->disk, &w->state_file, w->state_file.state);
-    for (size_t i = 0; i < listing->removed && error == 0; i++)
-        error = remove_segment(w, listing->files[listing->segments + i].base);
+    for (size_t i = 0; i < listing->removed && error == 0; i++) {
+        wal_listed_file leftover = listing->files[listing->segments + i];
+        char name[WAL_NAME];
+        wal_name(name, leftover.base);
+        /* An empty file is emptied again, in case that change is only in the cache too. */
+        error = leftover.bytes > 0 ? fc_disk_remove(w->disk, name) : remove_segment(w, leftover.base);
+    }
     return error;
 }
 

@@ -24,6 +24,7 @@ cdef extern from "fc/storage/wal_scan.h" nogil:
     const fc_wal_scan_report *fc_wal_scan_get_report(const fc_wal_scan *s)
     void fc_wal_scan_close(fc_wal_scan *s)
     int fc_wal_begin_at(fc_disk *disk, uint64_t position, uint32_t salt)
+    int fc_wal_record_beginning(fc_disk *disk, uint64_t position)
 
 
 cdef extern from "fc/raft/raft_host.h" nogil:
@@ -144,6 +145,7 @@ def create_log(path, uint64_t position):
     cdef Disk disk = open_disk(path, create=False)
     with disk:
         check_log(fc_wal_begin_at(disk.handle(), position, int.from_bytes(os.urandom(4), "little")))
+        check_log(fc_wal_record_beginning(disk.handle(), position))
     return LogScan(path).end
 
 

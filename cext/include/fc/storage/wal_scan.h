@@ -39,6 +39,8 @@ const fc_wal_scan_report *fc_wal_scan_get_report(const fc_wal_scan *s);
 void fc_wal_scan_name(const fc_wal_scan *s, size_t i, char out[24]);
 void fc_wal_scan_close(fc_wal_scan *s);
 
-/* Start a new, empty log at `position`, which must be a multiple of 8: create and sync a segment there, and record it
- * as the first segment in the file "wal.state". The caller must then remove all other segments. */
+/* Start a new, empty log at `position`, which must be a multiple of 8: create and sync a segment there. The caller must
+ * then remove all other segments, and call fc_wal_record_beginning. Until then, an older log does not open. */
 int fc_wal_begin_at(fc_disk *disk, fc_wal_pos position, uint32_t salt);
+/* Record in the file "wal.state" that the log begins with the segment at `position`. */
+int fc_wal_record_beginning(fc_disk *disk, fc_wal_pos position);

@@ -3,7 +3,8 @@
  *   2. Start a new WAL after the corrupt one. The gap between them prevents the store from opening until the old WAL is
  *   removed.
  *   3. Install the new manifest.
- *   4. Unlink the replaced files and intermediate tables. */
+ *   4. Unlink the replaced files and intermediate tables.
+ *   5. Record where the new WAL begins. From then on, older segments would count as removed. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -148,5 +149,9 @@ int repair_commit(fc_store_repair *r)
         r->committed = true;
         error = put_manifest(r);
     }
-    return error == 0 ? remove_old(r) : error;
+    if (error == 0)
+        error = remove_old(r);
+    if (error == 0 && r->log_damaged)
+        error = fc_wal_record_beginning(r->disk, r->inventory.log_begin);
+    return error;
 }

@@ -111,7 +111,7 @@ static void test_scan_and_recovery_agree_on_corruption_location(void)
 {
     fc_wal_pos ends[RECORDS];
     fc_wal_options o = small();
-    uint64_t rng = 3;
+    uint64_t rng = check_seed(3);
     for (uint64_t at = 0; at < 3 * SEGMENT; at += 5) {
         fc_disk *disk = write_log(ends);
         seen s;
@@ -167,6 +167,7 @@ static void test_wal_given_a_later_start_position_opens_only_after_its_old_segme
         int error = fc_disk_remove(disk, name);
         CHECK(error == 0 || error == -ENOENT);
     }
+    CHECK(fc_wal_record_beginning(disk, from) == 0);
     CHECK(fc_wal_open(disk, &o, &w) == 0 && fc_wal_end(w) == from + 32);
     char bytes[1400] = {0};
     for (int i = 0; i < 5; i++)
