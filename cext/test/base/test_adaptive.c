@@ -128,7 +128,7 @@ static void test_limiter_periodically_lowers_concurrency_to_the_minimum_to_measu
 static void test_concurrency_limit_stays_within_its_bounds_for_random_input(void)
 {
     fc_adaptive a = new_limiter(options());
-    uint64_t state = 1;
+    uint64_t state = check_seed(1);
     for (int i = 0; i < 200000; i++) {
         state = state * 6364136223846793005ull + 1442695040888963407ull;
         uint64_t time = state >> 62 ? state >> 20 : state;

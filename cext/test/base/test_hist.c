@@ -12,7 +12,7 @@ static const fc_hist_layout layouts[] = {
     {.sub = 3, .min_log2 = 10, .max_log2 = 11},
 };
 
-static uint64_t seed = 88172645463325252ull;
+static uint64_t seed;
 
 static uint64_t next_random(void)
 {
@@ -71,6 +71,7 @@ static void check_quantiles(fc_hist_layout l)
 
 int main(void)
 {
+    seed = check_seed(88172645463325252ull);
     for (size_t i = 0; i < FC_ARRAY_LEN(layouts); i++) {
         check_edges(layouts[i]);
         check_quantiles(layouts[i]);

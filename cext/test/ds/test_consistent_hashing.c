@@ -5,7 +5,7 @@
 /* Also checks that the equal-weight fast path gives the same order as the weighted path. */
 static void test_rendezvous_ranks_nodes_by_score(void)
 {
-    uint64_t ids[50], random = 5;
+    uint64_t ids[50], random = check_seed(5);
     double weights[50], same[50];
     for (uint32_t i = 0; i < 50; i++) {
         ids[i] = fc_hash_next(&random);

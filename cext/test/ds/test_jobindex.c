@@ -5,7 +5,7 @@
 #include "jobindex_model.h"
 #include "test/support/check.h"
 
-static uint64_t seed = 1;
+static uint64_t seed;
 
 static fc_jobindex *new_index(uint64_t max_jobs, uint32_t oldest_every)
 {
@@ -281,6 +281,7 @@ static void test_index_stays_consistent_with_500k_jobs(void)
 
 int main(void)
 {
+    seed = check_seed(1);
     test_random_operations_match_model(40, 16);
     test_random_operations_match_model(UINT32_MAX, 2);
     test_random_operations_match_model(UINT32_MAX, 0);

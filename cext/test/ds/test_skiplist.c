@@ -6,7 +6,7 @@
 #include "skiplist_check.h"
 #include "test/support/check.h"
 
-static uint64_t seed = 88172645463325252ull;
+static uint64_t seed;
 
 static uint64_t random_word(void)
 {
@@ -323,6 +323,7 @@ static void test_size_limits_are_enforced(void)
 
 int main(void)
 {
+    seed = check_seed(88172645463325252ull);
     test_random_operations_match_model();
     test_bulk_insert_and_remove_keep_structure_valid();
     test_prefetch_does_not_modify_list();

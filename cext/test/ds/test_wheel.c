@@ -15,7 +15,7 @@ typedef struct model_timer {
 } model_timer;
 
 static model_timer timers[TIMERS];
-static uint64_t seed = 1;
+static uint64_t seed;
 static uint64_t advancing_to, last_fired_at, last_fired_set, set_count;
 static fc_wheel *const no_wheel = NULL;
 
@@ -218,6 +218,7 @@ static void test_iteration_visits_every_timer_once(void)
 
 int main(void)
 {
+    seed = check_seed(1);
     test_random_operations_match_model(0, 5000);
     test_random_operations_match_model(123456789, 1 << 20);
     test_random_operations_match_model((1ull << 36) - 3000, 1 << 26);    /* The sixth level wraps around. */

@@ -400,18 +400,18 @@ static void run_seed(uint64_t number, uint64_t ring, uint64_t budget_ns)
 
 int main(void)
 {
-    const char *soak = getenv("FASTCORE_SOAK_SECONDS"), *only = getenv("FASTCORE_SEED");
+    const char *soak = getenv("FASTCORE_SOAK_SECONDS");
     uint64_t until = fc_monotonic_ns() + (uint64_t)((soak ? atof(soak) : 2) * 1e9);
-    uint64_t number = only ? strtoull(only, NULL, 10) : 1, first = number;
+    uint64_t number = check_seed(1), first = number;
     do {
         unsigned long before = check_failed;
         run_seed(number, number % 3 ? 64 << 20 : 64 << 10, number % 2 ? 1 : 2000000);
         if (check_failed > before) {
-            printf("test_fanout_model: reproduce with FASTCORE_SEED=%lu\n", (unsigned long)number);
+            printf("test_fanout_model: reproduce with FASTCORE_SEED=%lu\n", (unsigned long)number - 1);
             break;
         }
         number++;
-    } while (!only && fc_monotonic_ns() < until);
+    } while (fc_monotonic_ns() < until);
     printf("test_fanout_model: %lu seeds, %lu deltas\n", (unsigned long)(number - first),
            (unsigned long)deltas_received);
     return check_done("test_fanout_model");

@@ -5,7 +5,7 @@
 
 #include "fc/base/hash.h"
 
-static uint64_t rng = 1;
+static uint64_t rng;
 
 static inline uint32_t random_below(uint32_t n) { return (uint32_t)(fc_hash_next(&rng) % n); }
 

@@ -9,7 +9,7 @@
 #define LEAVES 4096u
 
 static const fc_hash_key SECRET = {3, 4};
-static uint64_t rng = 7;
+static uint64_t rng;
 
 typedef struct side {
     fc_hash_tree *tree;
@@ -63,6 +63,7 @@ static void check_found(const side *a, const side *b)
 
 int main(void)
 {
+    rng = check_seed(7);
     static side a, b;
     a.tree = fc_hash_tree_new(LEVELS, SECRET);
     b.tree = fc_hash_tree_new(LEVELS, SECRET);

@@ -7,7 +7,7 @@ static void test_random_set_get_del_match_model(void)
 {
     static int model[KEYS];
     calls c = calls_new(1);
-    uint64_t state = 7, key_count = 0;
+    uint64_t state = check_seed(7), key_count = 0;
     char text[256], reply[128];
     for (int step = 0; step < 400000; step++) {
         uint64_t r = fc_hash_next(&state);
@@ -44,7 +44,7 @@ static void test_string_contents_survive_resizing(void)
 {
     static char value[20000];
     calls c = calls_new(2);
-    uint64_t state = 3;
+    uint64_t state = check_seed(3);
     for (int step = 0; step < 20000; step++) {
         uint64_t r = fc_hash_next(&state);
         char key[8];

@@ -8,7 +8,7 @@
 #define RUN(c, ...) run(c, (snprintf(command_text, sizeof command_text, __VA_ARGS__), command_text))
 
 static char command_text[512];
-static uint64_t rng = 1;
+static uint64_t rng;
 
 static uint32_t below(uint32_t n) { return (uint32_t)(fc_hash_next(&rng) % n); }
 static entry *peek(calls *c, const char *key) { return ks_peek(c->k, (fc_slice){key, strlen(key)}, 0); }
@@ -297,6 +297,7 @@ static void test_frequency_decays_and_is_shared_through_reports(void)
 
 int main(void)
 {
+    rng = check_seed(1);
     test_compaction_changes_neither_replies_nor_logical_sizes();
     test_small_collections_take_one_allocation_and_emptied_ones_none();
     test_compaction_keeps_the_nodes_of_a_list();

@@ -31,7 +31,7 @@ static void change(calls *c, bool more, int *transient)
 /* `mode` is 0 for a constant table, 1 for growth, 2 for shrinking, and 3 for both in turn. */
 static void test_scan_finds_all_stable_keys_during_resize(int mode)
 {
-    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(19); seed++) {
+    FOR_SEEDS (seed, check_runs(19)) {
         calls c = calls_new(seed);
         int seen[STABLE_KEYS] = {0}, duplicates = 0, transient = 0;
         char text[64];

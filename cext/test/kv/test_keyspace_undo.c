@@ -10,7 +10,7 @@
 #define TRIAL_MAX 24u
 
 static const char TYPES[] = "slhezx";
-static uint64_t rng = 1;
+static uint64_t rng;
 
 /* "$x" is a key of the type x, "$*" any key, "#" a number, "%" a database, "@" a value and "~" a member. */
 static const char *const COMMANDS[] = {
@@ -247,6 +247,7 @@ static void test_undo_log_stays_small_for_changes_to_large_values(void)
 
 int main(void)
 {
+    rng = check_seed(1);
     calls tried = calls_new(1), plain = calls_new(2);
     fc_grow snapshots[2];
     fc_grow_init(&snapshots[0], SIZE_MAX);

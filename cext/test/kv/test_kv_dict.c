@@ -142,6 +142,7 @@ static void test_backward_scan_visits_every_unchanged_member_while_others_are_ad
 
 int main(void)
 {
+    rng = check_seed(1);
     test_random_dict_operations_match_model(false, 60, 0, 20000);
     test_random_dict_operations_match_model(true, 60, 40, 20000);
     test_random_dict_operations_match_model(true, 300, 0, 20000);

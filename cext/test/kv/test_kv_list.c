@@ -124,6 +124,7 @@ static void test_random_list_operations_match_model(uint32_t tail, uint32_t step
 
 int main(void)
 {
+    rng = check_seed(1);
     test_random_list_operations_match_model(0, 100000);
     test_random_list_operations_match_model(100, 50000);
     test_random_list_operations_match_model(TAIL, 20000);

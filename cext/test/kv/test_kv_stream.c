@@ -5,7 +5,7 @@
 
 #define ENTRIES 20000
 
-static uint64_t state = 7;
+static uint64_t state;
 
 static uint32_t random_below(uint32_t n) { return (uint32_t)(fc_hash_next(&state) % n); }
 
@@ -178,6 +178,7 @@ static void test_checksum_covers_the_counters_behind_the_lag(void)
 
 int main(void)
 {
+    state = check_seed(7);
     test_xrange_matches_model_after_deletes_and_trims();
     test_corrupt_stream_snapshot_does_not_crash();
     calls c = with_long_pending_list(1);

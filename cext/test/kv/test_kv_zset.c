@@ -133,6 +133,7 @@ static void test_random_zset_operations_match_model(uint32_t names, uint32_t sco
 
 int main(void)
 {
+    rng = check_seed(1);
     test_random_zset_operations_match_model(60, 20, check_runs(20000));
     test_random_zset_operations_match_model(60, 1, check_runs(20000));
     test_random_zset_operations_match_model(NAMES, 1, check_runs(20000));

@@ -347,8 +347,7 @@ static void test_failed_log_replay_leaks_no_memory(void)
 
 int main(void)
 {
-    const char *seeds = getenv("FASTCORE_SEEDS");
-    for (uint64_t seed = 1; seed <= (seeds ? strtoull(seeds, NULL, 10) : 5); seed++)
+    FOR_SEEDS (seed, 5)
         test_acknowledged_writes_survive_power_loss(seed, 4);
     test_acknowledged_writes_survive_a_fault_at_each_step_of_a_snapshot(true);
     test_acknowledged_writes_survive_a_fault_at_each_step_of_a_snapshot(false);

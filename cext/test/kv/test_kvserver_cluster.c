@@ -34,7 +34,7 @@ typedef struct node {
 static fc_loop *loop;
 static node nodes[NODES + 1];
 static uint8_t replicas = NODES;
-static uint64_t rng = 3;
+static uint64_t rng;
 static unsigned written, acked[KEYS]; /* acked holds the last acknowledged value of each key. */
 
 static endpoint listen_on_free_port(void)
@@ -324,6 +324,7 @@ static void test_flushall_waits_while_the_write_backlog_is_full_and_returns_an_e
 
 int main(void)
 {
+    rng = check_seed(3);
     loop = fc_loop_new(256 << 20);
     for (uint64_t id = 1; id <= NODES; id++) {
         nodes[id].disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = id});

@@ -155,7 +155,7 @@ int main(int argc, char **argv)
     if (argc > 1)
         run_seed(strtoull(argv[1], NULL, 10));
     else
-        for (uint64_t seed = 1; (seed <= (uint64_t)check_runs(6) || time(NULL) < until) && !check_failed; seed++)
-            run_seed(seed);
+        for (int run = 1; (run <= check_runs(6) || time(NULL) < until) && !check_failed; run++)
+            run_seed(check_seed(run));
     return check_done("leaderless_sim");
 }

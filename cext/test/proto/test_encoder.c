@@ -10,7 +10,7 @@
 #define SIZE 300000u
 
 static char input[SIZE], coded[2 * SIZE], output[SIZE + 1];
-static uint32_t rng = 1;
+static uint32_t rng;
 
 static uint32_t random_below(uint32_t n)
 {
@@ -138,6 +138,7 @@ static void test_accept_encoding_selects_preferred_coding(void)
 
 int main(void)
 {
+    rng = (uint32_t)check_seed(1);
     test_reference_decoders_restore_encoded_input(FC_CODING_GZIP, 1);
     test_reference_decoders_restore_encoded_input(FC_CODING_GZIP, 6);
     test_reference_decoders_restore_encoded_input(FC_CODING_BR, 0);

@@ -350,7 +350,7 @@ static void test_double_parsing_matches_strtod(void)
         CHECK(memcmp(&got, &want, sizeof got) == 0);
     }
     CHECK(isnan(read_double("nan")) && isnan(read_double("-nan")));
-    uint64_t state = 88172645463325252ull;
+    uint64_t state = check_seed(88172645463325252ull);
     char text[64], again[FC_RESP_DOUBLE_MAX + 1];
     for (int i = 0; i < 200000; i++) {
         state ^= state << 13, state ^= state >> 7, state ^= state << 17;

@@ -232,7 +232,7 @@ int main(void)
     test_breaker_opens_after_consecutive_failures_and_closes_after_a_successful_trial();
     test_one_client_cannot_hold_all_trials(true);
     test_one_client_cannot_hold_all_trials(false);
-    for (uint64_t seed = 1; seed <= 200; seed++)
+    FOR_SEEDS (seed, 200)
         test_breaker_matches_reference_model(seed);
     test_rolling_window_totals_match_event_log(7);
     return check_done("breaker");

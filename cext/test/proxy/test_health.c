@@ -140,7 +140,7 @@ static void test_health_state_recovers_after_workers_are_killed(void)
     fc_health_table t;
     *clock = 1000;
     CHECK(fc_health_open(&t, base, size, CELLS) == 0);
-    uint64_t seed = 3;
+    uint64_t seed = check_seed(3);
     for (int round = 0; round < 60; round++) {
         pid_t pids[2];
         for (int i = 0; i < 2; i++)

@@ -67,7 +67,7 @@ static void test_leader_lease_is_taken_over_only_after_expiry_or_holder_death(vo
 int main(void)
 {
     test_each_trial_postpones_the_next_with_exponential_backoff();
-    for (uint64_t seed = 1; seed <= 20; seed++)
+    FOR_SEEDS (seed, 20)
         test_health_check_state_matches_reference_model(seed);
     test_leader_lease_is_taken_over_only_after_expiry_or_holder_death();
     return check_done("outlier");

@@ -126,9 +126,9 @@ int main(int argc, char **argv)
 {
     const char *soak = getenv("FASTCORE_SOAK_SECONDS");
     uint64_t until = fc_monotonic_ns() + (soak ? strtoull(soak, NULL, 10) : 0) * FC_NS_PER_S;
-    uint64_t seed = argc > 1 ? strtoull(argv[1], NULL, 10) : 1;
+    uint64_t seed = argc > 1 ? strtoull(argv[1], NULL, 10) : check_seed(1);
     do
         run_seed(seed++);
-    while (!check_failed && (fc_monotonic_ns() < until || seed <= 2) && argc < 2);
+    while (!check_failed && (fc_monotonic_ns() < until || seed <= check_seed(2)) && argc < 2);
     return check_done("raft_host_chaos");
 }

@@ -213,7 +213,7 @@ static void malformed_frames_close_the_connection(void)
 {
     begin(1, 1);
     AWAIT(leader_of(1));
-    uint64_t rng = 7;
+    uint64_t rng = check_seed(7);
     for (int round = 0; round < 300; round++) {
         handshake shake;
         char proof[PROOF], content[64];

@@ -146,7 +146,7 @@ static void follower_that_loses_power_twice_is_not_recovered_until_it_regains_al
 int main(void)
 {
     follower_that_loses_power_twice_is_not_recovered_until_it_regains_all_entries_it_had_acknowledged();
-    for (uint64_t seed = 1; seed <= 50; seed++) {
+    FOR_SEEDS (seed, 50) {
         unflushed_entry_survives_the_leaders_power_loss(seed, 0);
         unflushed_entry_survives_the_leaders_power_loss(seed, 20 * SHORT_MS); /* The old leader has stopped waiting. */
         frequent_pre_votes_do_not_prevent_an_election_on_slow_disks(seed);

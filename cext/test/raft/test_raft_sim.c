@@ -4,7 +4,7 @@
 
 int main(void)
 {
-    unsigned long first = 1, last = (unsigned long)check_runs(400);
+    unsigned long first = check_seed(1), last = check_seed(check_runs(400));
     const char *range = getenv("FASTCORE_RAFT_SEEDS");
     if (range && sscanf(range, "%lu-%lu", &first, &last) == 1)
         last = first;

@@ -170,7 +170,7 @@ static void test_records_stay_intact_when_ring_wraps(void)
     fixture fx;
     open_fixture(&fx, &small_table);
     fc_channels_position position;
-    uint64_t frame_max = fc_channels_frame_max(&fx.c), seed = 1, first = 0;
+    uint64_t frame_max = fc_channels_frame_max(&fx.c), seed = check_seed(1), first = 0;
     char *payload = malloc(frame_max);
     CHECK(fc_channels_join(&fx.c) == 0 && fc_channels_subscribe(&fx.c, S("all"), NOW, &position) == 0);
     uint64_t at = position.ring;
@@ -562,7 +562,7 @@ static void test_records_stay_intact_while_publishers_are_killed(uint64_t ring)
 {
     const fc_channels_options o = {.ring = ring, .channels = 64};
     const char *soak = getenv("FASTCORE_SOAK_SECONDS");
-    uint64_t until = fc_monotonic_ns() + (uint64_t)((soak ? atof(soak) : 0.7) * 1e9), kills = 0, seed = 5;
+    uint64_t until = fc_monotonic_ns() + (uint64_t)((soak ? atof(soak) : 0.7) * 1e9), kills = 0, seed = check_seed(5);
     fixture fx;
     open_fixture(&fx, &o);
     fc_channels reader = fx.c;

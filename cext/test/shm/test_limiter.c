@@ -154,7 +154,7 @@ static void test_rate_limit_table_holds_the_configured_number_of_keys_and_reuses
     fc_limiter l = table(KEYS, FC_LIMITER_FULL_CLOSED);
     fc_gcra q = quota(1, S, 1);
     fc_gcra_result a;
-    uint64_t random = 7;
+    uint64_t random = check_seed(7);
     for (int round = 0; round < 4; round++)
         for (int i = 0; i < KEYS; i++)
             CHECK(fc_limiter_hit(&l, &q, fc_hash_next(&random), NOW + (uint64_t)round * 2 * S, 1, &a) && a.allowed);

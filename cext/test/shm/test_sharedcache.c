@@ -179,7 +179,7 @@ static void test_eviction_matches_reference_clock_algorithm(void)
     enum { CAPACITY = 24, KEYS = 60, STEPS = 4000 };
     fc_cache c = open_new(&small);
     int queue[CAPACITY], visited[KEYS] = {0}, length = 0; /* queue[0] is the oldest entry. */
-    uint64_t state = 11, evictions = 0;
+    uint64_t state = check_seed(11), evictions = 0;
     char name[16];
     for (int step = 0; step < STEPS; step++) {
         uint64_t random = fc_hash_next(&state);
@@ -223,7 +223,7 @@ static void test_new_working_set_replaces_entries_that_are_no_longer_read(void)
     o.capacity = 3 * KEYS * 256;
     fc_cache c = open_new(&o);
     char name[16], out[16];
-    uint64_t state = 5;
+    uint64_t state = check_seed(5);
     for (uint32_t set = 0; set < 10; set++) {
         uint32_t misses = 0;
         for (int i = 0; i < 6 * KEYS; i++) {
@@ -264,7 +264,7 @@ static void test_cache_insert_always_succeeds_when_small_and_large_values_are_mi
 {
     fc_cache c = open_new(&large);
     static char value[VALUE_MAX];
-    uint64_t state = 3;
+    uint64_t state = check_seed(3);
     char name[16];
     for (int i = 0; i < 3000; i++) {
         uint64_t random = fc_hash_next(&state);

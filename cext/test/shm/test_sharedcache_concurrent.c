@@ -162,7 +162,7 @@ static void test_rebuild_repairs_randomly_corrupted_shard(void)
     enum { ROUNDS = 300 };
     fc_cache c = open_new(&small);
     cache_shard *s = cache_shard_of(&c, 0);
-    uint64_t state = 17;
+    uint64_t state = check_seed(17);
     for (int round = 0; round < ROUNDS; round++) {
         fill(&c);
         for (int n = 0; n < 6; n++) {

@@ -51,7 +51,7 @@ static bool read_block(fc_block_cache *c, unsigned file, uint32_t number, unsign
 static void test_cache_never_exceeds_capacity(void)
 {
     unsigned long wrong = 0;
-    uint64_t rng = 1;
+    uint64_t rng = check_seed(1);
     for (unsigned shards = 1; shards <= 4; shards *= 2) {
         fc_block_cache *c = create_cache(1 << 20, shards, 3, 400);
         fc_block_cache_stats stats;

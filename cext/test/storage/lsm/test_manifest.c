@@ -65,7 +65,7 @@ static int run_session(fc_disk *disk, uint64_t number, uint64_t *acked, uint64_t
 
 static void test_acknowledged_edits_survive_crash_at_every_step(void)
 {
-    for (uint64_t seed = 1; seed <= 60; seed++)
+    FOR_SEEDS (seed, 60)
         for (uint64_t at = 1; at < 60; at++) {
             fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed, .crash_at = at});
             uint64_t acked = 0, tried = 0;

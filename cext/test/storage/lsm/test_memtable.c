@@ -91,7 +91,7 @@ static void check_iteration(const fc_memtable *m, uint64_t last, uint64_t *rng)
 
 static void test_lookups_and_iterators_match_model(void)
 {
-    for (uint64_t seed = 1; seed <= 30; seed++) {
+    FOR_SEEDS (seed, 30) {
         uint64_t rng = seed;
         fc_memtable *m = fc_memtable_new(1 << 20, &HASH);
         CHECK(m != NULL);
@@ -119,7 +119,7 @@ static void test_lookups_and_iterators_match_model(void)
 /* This also checks the key interval for which each result claims to be valid. */
 static void test_range_tombstone_lookup_matches_brute_force(void)
 {
-    uint64_t rng = 5;
+    uint64_t rng = check_seed(5);
     for (int round = 0; round < 200; round++) {
         fc_memtable *m = fc_memtable_new(1 << 20, &HASH);
         unsigned n = (unsigned)(fc_hash_next(&rng) % 20);

@@ -285,7 +285,7 @@ static void check_merge(const world *w, uint64_t last)
 
 static void test_merged_views_match_model_at_random_snapshots(void)
 {
-    for (uint64_t seed = 1; seed <= 300; seed++) {
+    FOR_SEEDS (seed, 300) {
         world w;
         uint64_t rng = seed * 77, last = seed % 5 ? 60 + seed % 60 : OPERATIONS;
         build(&w, seed, last);

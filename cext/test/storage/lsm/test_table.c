@@ -244,7 +244,7 @@ static void test_table_reads_match_model_across_options(const fc_codecs *codecs)
 {
     static const size_t sizes[] = {0, 1, 2, 17, 300, ENTRIES_MAX};
     static const uint32_t intervals[] = {1, 2, 16, 128}, bits[] = {0, 1, 10, 20};
-    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(48); seed++) {
+    FOR_SEEDS (seed, check_runs(48)) {
         draw_items(seed, sizes[seed % 6], seed % 4 != 0);
         fc_table_options o = FC_TABLE_OPTIONS;
         o.block_bytes = 512u << seed % 5;
@@ -418,7 +418,7 @@ static void test_shortened_index_separators_locate_all_keys(void)
     fc_table_options o = FC_TABLE_OPTIONS;
     fc_table_properties p;
     fc_table *t;
-    uint64_t rng = 1;
+    uint64_t rng = check_seed(1);
     range_n = 0;
     for (item_n = 0; item_n < 2000; item_n++) {
         items[item_n] = (item){.key_n = 24, .tag = fc_tag(item_n + 1, FC_KEY_VALUE), .value_n = 60};

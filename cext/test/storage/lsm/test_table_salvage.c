@@ -106,7 +106,7 @@ static found salvage(fc_disk *disk, const fc_codecs *codecs)
 static void test_single_corrupt_byte_loses_at_most_one_block(const fc_codecs *codecs, fc_codec codec)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
-    uint64_t bytes = write_table(disk, codecs, codec), rng = 5;
+    uint64_t bytes = write_table(disk, codecs, codec), rng = check_seed(5);
     unsigned untouched = 0, fewest = ENTRIES;
     for (uint64_t at = 0; at < bytes; at++) {
         uint64_t bit = 8 * at + fc_hash_next(&rng) % 8;
@@ -125,7 +125,7 @@ static void test_single_corrupt_byte_loses_at_most_one_block(const fc_codecs *co
 static void test_salvage_finds_intact_blocks_without_index(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
-    uint64_t bytes = write_table(disk, NULL, FC_CODEC_NONE), rng = 6;
+    uint64_t bytes = write_table(disk, NULL, FC_CODEC_NONE), rng = check_seed(6);
     fc_table *t;
     CHECK(fc_table_open(disk, NAME, NULL, NULL, NULL, &t) == 0);
     uint64_t data = fc_table_get_properties(t)->data_bytes;

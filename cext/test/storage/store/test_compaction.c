@@ -323,7 +323,7 @@ static void draw_history(uint64_t seed, uint64_t *rng)
 static void test_random_compactions_preserve_all_snapshots(void)
 {
     uint64_t moves = 0, merges = 0, reasons[5] = {0};
-    for (uint64_t seed = 1; seed <= 150; seed++) {
+    FOR_SEEDS (seed, 150) {
         static tree t;
         uint64_t rng = seed * 977;
         char a[48], b[48];
@@ -409,7 +409,7 @@ static void test_compaction_skips_range_deleted_keys_unless_a_snapshot_needs_the
     enum { N = 20000 };
     tree t = {.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1})};
     char a[16], b[16];
-    uint64_t numbers[8], rng = 1;
+    uint64_t numbers[8], rng = check_seed(1);
     fc_table *all = sorted_table(&t, 0, N, 5);
     for (int with = 0; with < 3; with++) {
         fc_compaction_options o = options_of(&t, LEVELS - 1);
@@ -443,7 +443,7 @@ static void test_compaction_keeps_range_deleted_entries_that_an_older_snapshot_c
 {
     tree t = {.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1})};
     char a[16], b[16];
-    uint64_t snapshot = 7, rng = 1, numbers[8];
+    uint64_t snapshot = 7, rng = check_seed(1), numbers[8];
     fc_table *newer = sorted_table(&t, 0, 100, 9), *older = sorted_table(&t, 50, 200, 5);
     fc_source sources[] = {fc_source_table(newer, NULL), fc_source_table(older, NULL)};
     fc_range range = {nth(0, a), nth(1000, b), 10};

@@ -207,7 +207,7 @@ static void empty(sim *s)
 static void simulate(const char *name, uint32_t keys, unsigned flushes, double speed, double max_write_amp)
 {
     static sim s;
-    uint64_t rng = 7;
+    uint64_t rng = check_seed(7);
     double credit = 0, live = 0;
     char *seen = calloc(1, keys);
     begin(&s);

@@ -166,7 +166,7 @@ static void test_durable_writes_survive_power_loss(void)
 {
     model *states = calloc(WRITES + 2, sizeof *states);
     unsigned steps = 0;
-    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(150); seed++) {
+    FOR_SEEDS (seed, check_runs(150)) {
         uint64_t rng = seed;
         fc_store_options o = tiny(seed);
         fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
@@ -199,7 +199,7 @@ static void test_batch_across_two_keyspaces_stays_atomic_if_only_one_is_flushed_
 {
     model states[2] = {0};
     model *m = &states[1];
-    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(400); seed++) {
+    FOR_SEEDS (seed, check_runs(400)) {
         fc_store_options o = tiny(seed);
         fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
         fc_store *s = opened(disk, &o);
@@ -223,7 +223,7 @@ static void test_batch_across_two_keyspaces_stays_atomic_if_only_one_is_flushed_
 int main(void)
 {
     test_batch_across_two_keyspaces_stays_atomic_if_only_one_is_flushed_before_a_crash();
-    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(12); seed++)
+    FOR_SEEDS (seed, check_runs(12))
         test_random_operations_match_model(seed);
     CHECK(compactions > 50);
     test_durable_writes_survive_power_loss();

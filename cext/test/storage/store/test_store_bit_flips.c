@@ -81,7 +81,7 @@ static int verify(fc_disk *disk, const char *name)
 static void flip(uint64_t number)
 {
     uint64_t rng = number;
-    workload *w = work_new(1 + number / 8, &(fc_disk_sim_options){.seed = 1});
+    workload *w = work_new(check_seed(1 + number / 8), &(fc_disk_sim_options){.seed = 1});
     work_open(w);
     work_rounds(w, 200);
     work_close(w);

@@ -78,7 +78,7 @@ static bool exists(fc_disk *disk, const char *name)
 static void test_checkpoint_is_complete_or_absent_after_power_loss(void)
 {
     unsigned complete = 0, absent = 0;
-    for (uint64_t seed = 1; seed <= 4; seed++)
+    FOR_SEEDS (seed, 4)
         for (uint64_t at = seed; at < 160; at += 2) {
             uint64_t rng = seed;
             model m = {0};
@@ -110,7 +110,7 @@ static void test_checkpoint_is_complete_or_absent_after_power_loss(void)
 
 static void test_checkpoint_on_full_disk_cleans_up_and_can_be_retried(void)
 {
-    uint64_t rng = 1;
+    uint64_t rng = check_seed(1);
     model m = {0};
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_store_options o = small(1);
@@ -128,7 +128,7 @@ static void test_checkpoint_on_full_disk_cleans_up_and_can_be_retried(void)
 
 int main(void)
 {
-    for (uint64_t seed = 1; seed <= 5; seed++)
+    FOR_SEEDS (seed, 5)
         test_checkpoint_is_unaffected_by_later_writes(seed);
     test_checkpoint_is_complete_or_absent_after_power_loss();
     test_checkpoint_on_full_disk_cleans_up_and_can_be_retried();

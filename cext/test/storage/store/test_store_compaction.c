@@ -205,7 +205,7 @@ static void test_compaction_preserves_open_snapshots_and_scans(uint64_t seed, bo
 static void test_dropping_keyspace_during_compaction_leaks_no_files(void)
 {
     uint64_t aborted = 0;
-    for (uint64_t seed = 1; seed <= 40; seed++) {
+    FOR_SEEDS (seed, 40) {
         fc_store_options o = tiny(seed, false);
         fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
         fc_batch b = {0};
@@ -331,7 +331,7 @@ static void test_compaction_aborts_on_full_disk_and_succeeds_later(void)
 static void test_compaction_io_error_makes_store_read_only_without_data_loss(void)
 {
     unsigned failed = 0;
-    for (uint64_t seed = 1; seed <= 60; seed++) {
+    FOR_SEEDS (seed, 60) {
         fc_store_options o = tiny(0, false);
         o.defaults.level0_tables = 4;
         fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
@@ -362,9 +362,9 @@ static void test_compaction_io_error_makes_store_read_only_without_data_loss(voi
 
 int main(void)
 {
-    for (uint64_t seed = 1; seed <= 6; seed++)
+    FOR_SEEDS (seed, 6)
         test_compaction_preserves_open_snapshots_and_scans(seed, false);
-    for (uint64_t seed = 1; seed <= 3; seed++)
+    FOR_SEEDS (seed, 3)
         test_compaction_preserves_open_snapshots_and_scans(seed, true);
     test_dropping_keyspace_during_compaction_leaks_no_files();
     test_compaction_drops_obsolete_entries_once_snapshots_are_released_or_ttls_expire();

@@ -74,12 +74,12 @@ static bool crashes_hit_every_kind_of_operation(void)
  * the rare operations have been hit too. */
 static void test_acknowledged_writes_survive_repeated_crashes(unsigned long runs)
 {
-    uint64_t seed = 0, steps = 0, at = 0, rng = 1;
+    uint64_t seed = check_seed(0), steps = 0, at = 0, rng = check_seed(1);
     for (unsigned long i = 0; i < runs + 10 * RUNS && check_failed < 5; i++) {
         if (i >= runs && crashes_hit_every_kind_of_operation())
             break;
         if (i % 2) {
-            run(100000 + i, 1 + fc_hash_next(&rng) % 600);
+            run(check_seed(100000 + i), 1 + fc_hash_next(&rng) % 600);
             continue;
         }
         if (at == steps) {
@@ -172,7 +172,7 @@ static bool fail_sync_then_lose_power(uint64_t seed, uint64_t at, bool full_at_r
 
 static void test_acknowledged_writes_survive_any_failed_sync_a_restart_and_a_power_loss(unsigned long seeds)
 {
-    for (uint64_t seed = 1; seed <= seeds; seed++)
+    FOR_SEEDS (seed, seeds)
         for (uint64_t at = 1; check_failed < 5 && fail_sync_then_lose_power(seed, at, seed % 2 == 0); at++)
             ;
 }
@@ -224,8 +224,8 @@ int main(void)
         return check_done("store_crash");
     }
     test_acknowledged_writes_survive_repeated_crashes(runs);
-    test_io_error_blocks_writes_and_keeps_durable_data(1, runs / 5 + 1);
-    test_full_disk_rejects_writes_without_data_loss(1, runs / 5 + 1);
+    test_io_error_blocks_writes_and_keeps_durable_data(check_seed(1), runs / 5 + 1);
+    test_full_disk_rejects_writes_without_data_loss(check_seed(1), runs / 5 + 1);
     test_acknowledged_writes_survive_any_failed_sync_a_restart_and_a_power_loss(runs / 125 + 1);
     printf("store_crash: %lu runs\n", runs);
     return check_done("store_crash");

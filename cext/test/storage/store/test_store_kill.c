@@ -154,7 +154,7 @@ int main(void)
     CHECK(mkdtemp(path) != NULL);
     report *r = mmap(NULL, sizeof *r, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     model m;
-    uint64_t done = 0, rng = 1, tried = 0, durable = 0;
+    uint64_t done = 0, rng = check_seed(1), tried = 0, durable = 0;
     model_init(&m);
     begin(path, &m);
     for (unsigned long i = 0; i < kills && check_failed == 0; i++) {

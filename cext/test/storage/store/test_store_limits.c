@@ -147,7 +147,7 @@ static void test_writes_resume_after_disk_space_is_freed(void)
 static void test_io_error_makes_store_read_only_until_reopened(void)
 {
     unsigned failed = 0;
-    for (uint64_t seed = 1; seed < 60; seed++) {
+    FOR_SEEDS (seed, 59) {
         fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
         fc_store_options o = small(seed);
         fc_store *s = opened(disk, &o);

@@ -269,7 +269,7 @@ int main(void)
     SET("threads, lz4, no filter", s->threaded = true, s->keyspace.codec = FC_CODEC_LZ4, s->keyspace.filter_bits = 0);
     SET("threads, two memtables, tiny tables", s->threaded = true, s->keyspace.memtables_max = 2,
         s->keyspace.table_bytes = 4096);
-    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(SEEDS); seed++) {
+    FOR_SEEDS (seed, check_runs(SEEDS)) {
         uint64_t first = 0;
         for (size_t i = 0; i < n; i++) {
             uint64_t trace = run(&sets[i], seed, seed * 100 + i);

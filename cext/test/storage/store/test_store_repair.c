@@ -71,7 +71,7 @@ static fc_store_repair_report repair_and_verify(fc_disk *disk, model *m, unsigne
 {
     fc_store_repair_report report, again;
     fc_store_check_report found = check_store(disk);
-    uint64_t rng = 99;
+    uint64_t rng = check_seed(99);
     CHECK(!is_intact(&found));
     CHECK(repair_store(disk, m, &report) == 0);
     CHECK(report.changed);
@@ -125,7 +125,7 @@ static void test_repair_leaves_intact_store_unchanged(void)
 static void test_repair_salvages_table_with_bit_flip(void)
 {
     uint64_t rebuilt = 0;
-    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(40); seed++) {
+    FOR_SEEDS (seed, check_runs(40)) {
         model m;
         uint64_t rng = seed;
         fc_disk *disk = create_store(&m, 4, 1 + seed % 3);
@@ -145,7 +145,7 @@ static void test_repair_salvages_table_with_bit_flip(void)
 
 static void test_repair_restores_corrupt_table_from_wal(void)
 {
-    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(8); seed++) {
+    FOR_SEEDS (seed, check_runs(8)) {
         model m;
         uint64_t rng = seed;
         segment_bytes = 1u << 20;
@@ -210,7 +210,7 @@ static uint64_t crash_at(uint64_t at, uint64_t seed, bool manifest)
 /* Crash at a sample of the early steps and at every step of the commit. */
 static void test_repair_can_be_rerun_after_power_loss(void)
 {
-    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(6); seed++) {
+    FOR_SEEDS (seed, check_runs(6)) {
         uint64_t steps = crash_at(0, seed, seed % 3 == 0);
         CHECK(steps > 50);
         for (uint64_t at = 1; at < steps; at += at + 60 < steps ? 1 + steps / 40 : 1)
@@ -328,7 +328,7 @@ static void test_repair_uses_newest_manifest_when_current_file_is_lost(void)
 
 static void test_repair_recovers_all_data_from_corrupt_manifest(void)
 {
-    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(30); seed++) {
+    FOR_SEEDS (seed, check_runs(30)) {
         model m;
         uint64_t rng = seed;
         fc_disk *disk = create_store(&m, 4, 1 + seed % 3);
@@ -367,7 +367,7 @@ static void test_repair_without_manifest_recovers_keyspaces_under_generated_name
 static void test_repair_replaces_wal_with_corrupt_or_missing_segments(void)
 {
     unsigned damaged = 0;
-    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(60); seed++) {
+    FOR_SEEDS (seed, check_runs(60)) {
         model m;
         uint64_t rng = seed;
         fc_disk *disk = create_store(&m, seed % 3, 1 + seed % 3);

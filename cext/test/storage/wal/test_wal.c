@@ -119,7 +119,7 @@ static void compare(fc_wal *w, model *m)
 
 static void test_durable_records_survive_crash_at_every_step(fc_wal_options options, uint64_t seeds)
 {
-    for (uint64_t seed = 1; seed <= seeds; seed++) {
+    FOR_SEEDS (seed, seeds) {
         for (uint64_t at = 1;; at++) {
             fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed, .crash_at = at});
             model m = {.oversize = seed % (options.first_segment_bytes ? 3 : 8) == 0, .shrinks = seed % 2};
@@ -217,10 +217,10 @@ static bool fail_sync_then_lose_power(const fc_wal_options *options, uint64_t se
 
 static void test_durable_records_survive_any_failed_sync_a_restart_and_a_power_loss(fc_wal_options options)
 {
-    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(24); seed++)
+    FOR_SEEDS (seed, check_runs(24))
         for (uint64_t at = 1; fail_sync_then_lose_power(&options, seed, at, false); at++)
             ;
-    for (uint64_t seed = 1; seed <= (uint64_t)check_runs(360); seed++)
+    FOR_SEEDS (seed, check_runs(360))
         for (uint64_t at = 1; fail_sync_then_lose_power(&options, seed, at, true); at++)
             ;
 }
@@ -229,7 +229,7 @@ static void test_bit_flip_in_durable_record_is_reported(void)
 {
     fc_wal_options options = small();
     unsigned reported = 0, tail = 0;
-    for (uint64_t seed = 1; seed <= 400; seed++) {
+    FOR_SEEDS (seed, 400) {
         fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
         model m = {0};
         uint64_t rng = seed;
@@ -291,7 +291,7 @@ static void test_sync_error_fails_all_later_appends(void)
 static void test_log_reopened_after_failed_sync_survives_power_loss(void)
 {
     fc_wal_options options = small();
-    for (uint64_t seed = 1; seed <= 50; seed++) {
+    FOR_SEEDS (seed, 50) {
         fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
         model m = {0};
         fc_wal *w;
@@ -356,7 +356,7 @@ static void test_growing_log_never_fails_when_the_disk_fills_up(void)
     fc_wal_options options = growing();
     options.segment_bytes = 1 << 20;
     unsigned rejected = 0;
-    for (uint64_t seed = 1; seed <= 300; seed++) {
+    FOR_SEEDS (seed, 300) {
         fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
         model m = {.oversize = true, .shrinks = seed % 2};
         uint64_t rng = seed;

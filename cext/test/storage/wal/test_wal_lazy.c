@@ -114,7 +114,7 @@ int main(void)
     sem_init(&synced, 0, 0);
     test_record_appended_with_deferred_sync_is_synced_after_a_timeout_or_on_close();
     test_records_appended_with_deferred_sync_become_durable_with_the_next_fsync();
-    for (uint64_t seed = 1; seed <= 300; seed++)
+    FOR_SEEDS (seed, 300)
         test_power_loss_with_lazy_records_is_not_corruption(seed);
     return check_done("wal_lazy");
 }

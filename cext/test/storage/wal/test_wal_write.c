@@ -87,7 +87,7 @@ static void run_until_power_loss(uint64_t seed, uint64_t crash_at)
 
 static void test_wal_keeps_durable_records_after_power_loss_when_writes_run_concurrently_with_fsync(void)
 {
-    for (uint64_t seed = 1; seed <= 15; seed++)
+    FOR_SEEDS (seed, 15)
         for (uint64_t crash_at = 1; crash_at <= 120; crash_at++)
             run_until_power_loss(seed, crash_at);
     CHECK(hook.overlapped > 1000);
