@@ -53,7 +53,8 @@ endif
 
 # setup.py finds the libraries itself, because it can leave some of them out.
 ifneq ($(VARIANT),python)
-LIBRARIES := $(shell awk '/^[a-z]/ { print $$1 }' libraries)
+# Only a test needs Brotli's decoder, with which it verifies the encoder's output.
+LIBRARIES := $(shell awk '/^[a-z]/ { print $$1 }' libraries) libbrotlidec
 # Only the include paths are taken, because some versions of RE2 also name a C++ standard.
 LIBRARY_FLAGS := $(shell $(PKG_CONFIG) --cflags-only-I $(LIBRARIES))
 LIBS := $(shell $(PKG_CONFIG) --libs $(LIBRARIES))

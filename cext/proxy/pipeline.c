@@ -54,7 +54,6 @@ static request_phase *const request_phases[] = {
 static request_filter *const request_filters[] = {
     transform_target,
     auth_withhold_cookies,
-    coding_decompress_request,
     transform_request_headers,
     forwarding_describe_client,
     auth_add_identity,

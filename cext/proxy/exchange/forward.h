@@ -91,7 +91,7 @@ static inline bool exchange_discards_body(const fc_exchange *ex)
 {
     return ex->state != EX_BUFFER && (!ex->upstream.lease.conn || ex->upstream.write_failed);
 }
-/* Continue reading or decompressing the request body, once its destination has space again. */
+/* Continue reading the request body, once its destination has space again. */
 void exchange_resume_body(fc_exchange *ex);
 /* Queue the part of a streamed body that an earlier attempt took from the client. Returns 0 or -errno. */
 int exchange_replay_body(fc_exchange *ex);

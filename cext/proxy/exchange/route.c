@@ -67,8 +67,7 @@ bool route_compresses(const fc_route *route, const char *base, const fc_http1_he
 {
     const fc_coding_policy *policy = route->coding;
     if (!policy || head->status < 200 || head->status == 204 || head->status == 206 || head->status == 304 ||
-        (head->has_length && head->content_length < policy->min_bytes) ||
-        (!policy->gzip_level && policy->br_quality < 0))
+        (head->has_length && head->content_length < policy->min_bytes))
         return false;
     bool listed = false;
     for (uint32_t i = 0; i < head->fields_len; i++) {

@@ -79,9 +79,9 @@ static fc_coding select_coding(const fc_exchange *ex)
     return ex->req->head.minor ? fc_accept_coding_best(&accepted, allowed) : FC_CODING_IDENTITY;
 }
 
-bool coding_invalidates_header(fc_slice name)
+static bool describes_exact_bytes(fc_slice name)
 {
-    /* These headers refer to the body's exact bytes, so they become wrong when it is compressed or decompressed. */
+    /* These headers refer to the body's exact bytes, so they become wrong when it is compressed. */
     return fc_slice_is_nocase(name, "Accept-Ranges") || fc_slice_is_nocase(name, "Content-Encoding") ||
            fc_slice_is_nocase(name, "Content-MD5") || fc_slice_is_nocase(name, "Content-Digest") ||
            fc_slice_is_nocase(name, "Digest");
@@ -113,7 +113,7 @@ static void begin(fc_exchange *ex, message *m)
     fc_budget_charge(exchange_memory(ex), fc_http_account(ex->req), c->memory = encoder_bytes(policy, coding));
     count(proxy_of(ex->req), FC_CELL_COMPRESSED, 1);
     exchange_add_body_filter(ex, &c->filter, &compress_ops);
-    message_remove_named(m, coding_invalidates_header);
+    message_remove_named(m, describes_exact_bytes);
     weaken_etag(m);
     message_add(m, SLICE("Content-Encoding"), slice_of(fc_coding_name(coding)));
     m->head.framing = FC_BODY_CHUNKED;

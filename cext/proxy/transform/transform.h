@@ -20,10 +20,7 @@ response_filter transform_cookies;
 request_phase cors_route_preflight, cors_answer_preflight;
 response_filter cors_remove_upstream_headers, cors_add_headers;
 
-request_filter coding_decompress_request;
 response_filter coding_compress_response;
-/* Return whether a header becomes invalid when the content encoding changes. */
-bool coding_invalidates_header(fc_slice name);
 
 /* Call the route's Python hooks. */
 request_phase hook_request;

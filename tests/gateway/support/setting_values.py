@@ -303,7 +303,6 @@ changes(
     min_bytes=1,
     gzip=1,
     br=1,
-    decompress_requests=True,
 )
 changes(
     "buffering",

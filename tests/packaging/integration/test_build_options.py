@@ -25,9 +25,9 @@ def fail_to_build(directory: Path, **variables: str) -> str:
 
 
 def test_build_error_lists_the_missing_libraries_and_the_packages_that_provide_them(tmp_path: Path) -> None:
-    hidden = hide_libraries(tmp_path, "libbrotlienc", "libbrotlidec", "libnghttp2", "luajit")
+    hidden = hide_libraries(tmp_path, "libbrotlienc", "libnghttp2", "luajit")
     error = fail_to_build(tmp_path, PKG_CONFIG=hidden)
-    assert "cannot find libnghttp2, libbrotlienc, libbrotlidec." in error
+    assert "cannot find libnghttp2, libbrotlienc." in error
     assert "apt-get install libnghttp2-dev libbrotli-dev\n" in error
     assert "dnf install libnghttp2-devel brotli-devel\n" in error
     assert "FASTCORE_BUILD=toolkit" in error

@@ -118,14 +118,13 @@ typedef struct fc_split {
     uint32_t total; /* Sum of the weights; must be positive. */
 } fc_split;
 
-/* A route's compression and decompression settings. */
+/* A route's compression settings. */
 typedef struct fc_coding_policy {
     const fc_slice *types; /* Media types to compress, such as "text/html", or prefixes such as "text/". */
     uint32_t types_len;
-    uint64_t min_bytes;       /* Responses with a smaller Content-Length are not compressed. */
-    uint8_t gzip_level;       /* 0 disables gzip. */
-    int8_t br_quality;        /* -1 disables Brotli. */
-    bool decompress_requests; /* Decompress gzip and Brotli request bodies. */
+    uint64_t min_bytes; /* Responses with a smaller Content-Length are not compressed. */
+    uint8_t gzip_level; /* 0 disables gzip. */
+    int8_t br_quality;  /* -1 disables Brotli. */
 } fc_coding_policy;
 
 #define FC_EXTENSION_MAX 32
@@ -200,7 +199,7 @@ struct fc_route {
     /* The route's request and response hooks, or NULL. They need fc_proxy.hooks to be set. A route with a response hook
      * cannot use `cache`, because cache hits would bypass the hook. */
     const fc_route_hooks *hooks;
-    const fc_coding_policy *coding; /* NULL disables compression and decompression. */
+    const fc_coding_policy *coding; /* NULL disables compression. */
     const fc_path_part *parts;      /* Path rewrite template, or NULL to keep the path. */
     uint32_t parts_len;
     fc_host_mode host_mode;
@@ -295,8 +294,7 @@ typedef enum fc_proxy_cell {
     FC_CELL_MIRRORS_FAILED,    /* Mirrored requests that failed at the upstream. */
     FC_CELL_MIRRORS_DROPPED,   /* Mirrored requests dropped on overload, backpressure or client disconnect. */
     FC_CELL_COMPRESSED,        /* Responses compressed. */
-    FC_CELL_DECOMPRESSED_REQUESTS,
-    FC_CELL_HOOKS, /* Counts calls of user-defined request and response hooks. */
+    FC_CELL_HOOKS,             /* Counts calls of user-defined request and response hooks. */
     FC_CELL_COUNT
 } fc_proxy_cell;
 

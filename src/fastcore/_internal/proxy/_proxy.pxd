@@ -354,7 +354,6 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint64_t min_bytes
         uint8_t gzip_level
         signed char br_quality
-        bint decompress_requests
     ctypedef struct fc_media_type:
         fc_slice extension, type
     ctypedef struct fc_static_files:

@@ -31,6 +31,5 @@ CELLS = (
     ("mirrored_failed", "Mirrored requests that failed because of the mirror upstream"),
     ("mirrored_dropped", "Mirrored requests dropped because of the concurrency limit, a slow mirror or a client abort"),
     ("compressed_responses", "Responses compressed by the gateway"),
-    ("decompressed_requests", "Request bodies decompressed for the upstream"),
     ("hook_calls", "Calls of Python hooks and JSON transforms"),
 )

@@ -105,7 +105,6 @@ cdef const fc_coding_policy *_coding(_Memory memory, object spec) except NULL:
     coding.min_bytes = spec.min_bytes
     coding.gzip_level = spec.gzip
     coding.br_quality = spec.br
-    coding.decompress_requests = spec.decompress_requests
     return coding
 
 

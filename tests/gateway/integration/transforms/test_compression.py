@@ -375,7 +375,8 @@ def test_response_is_sent_uncompressed_at_compression_concurrency_limit(
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("defaults: {compress: {gzip: 0, br: -1}}", "gzip, br and decompression are all disabled"),
+        ("defaults: {compress: {gzip: 0, br: -1}}", "gzip and br are both disabled"),
+        ("defaults: {compress: {decompress_requests: true}}", "decompress_requests: this setting has been removed"),
         ("defaults: {compress: {gzip: 10}}", "compress.gzip"),
         ("defaults: {compress: {types: [html]}}", "invalid media type"),
         ("defaults: {compress: {types: ['text/html; charset=utf-8']}}", "invalid media type"),

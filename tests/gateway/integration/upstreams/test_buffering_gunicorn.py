@@ -1,7 +1,6 @@
 """Buffering in front of Django on gunicorn with two sync workers."""
 
 import contextlib
-import gzip
 import hashlib
 import http.client
 import os
@@ -39,7 +38,7 @@ def site() -> Iterator[str]:
         server.spawn(command, cwd=ROOT, pass_fds=[listener.fileno()])
         yield (
             f"upstreams: {{u: {{targets: ['127.0.0.1:{listener.getsockname()[1]}']}}}}\n"
-            "routes: [{path: /, upstream: u, compress: {decompress_requests: true}}]\n"
+            "routes: [{path: /, upstream: u}]\n"
             "timeouts: {header: 10m, body: 10m, write: 10m}\n"
         )
     server.kill()
@@ -68,11 +67,9 @@ def accepted(body: bytes) -> tuple[int, bytes]:
 
 @pytest.mark.parametrize("size", [5, 16_385, 262_144, 262_145, 3 * MB])
 def test_django_receives_bodies_without_declared_length(gateway: Gateway, size: int) -> None:
-    """G17: chunked, decompressed and HTTP/2 bodies."""
+    """The bodies are chunked, or arrive over HTTP/2."""
     body = os.urandom(size)
     assert post(gateway, (body[at : at + 7001] for at in range(0, size, 7001))) == accepted(body)
-    for plain in (body, bytes(size)):
-        assert post(gateway, gzip.compress(plain, 1), {"Content-Encoding": "gzip"}) == accepted(plain)
     for content_type in ("text/plain", "application/grpc"):
         with Client(gateway.connect()) as client:
             stream = client.send_request(request("/", ("content-type", content_type), method="POST"), ends=False)

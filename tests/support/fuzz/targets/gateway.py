@@ -218,12 +218,8 @@ class Gateway(Target):
         for coding in ("gzip", "br"):
             accept = request("/compress", f"Accept-Encoding: {coding};q=0.9, *;q=0")
             yield exchange(accept, response(TEXT, CHUNKED, 'ETag: "a"', body=None) + CHUNKS), f": {coding}\r".encode()
-        for coding, body in (("gzip", GZIPPED), ("br", "\x8b\3\x80inflated\3")):
-            encoded = f"Content-Encoding: {coding}"
-            yield (
-                exchange(request("/compress", encoded, body=body), response(TEXT, encoded, body=body)),
-                encoded.encode(),
-            )
+        encoded = "Content-Encoding: gzip"
+        yield exchange(request("/compress"), response(TEXT, encoded, body=GZIPPED)), encoded.encode()
         origin, asks = (
             "Origin: https://b.a.test",
             ("Access-Control-Request-Method: GET", "Access-Control-Request-Headers: x-a"),

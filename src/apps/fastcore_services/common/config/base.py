@@ -8,7 +8,7 @@ import itertools
 import re
 import textwrap
 from collections.abc import Iterable, Iterator
-from typing import Annotated, Any
+from typing import Annotated, Any, ClassVar
 from urllib.parse import SplitResult, urlsplit
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, GetJsonSchemaHandler
@@ -30,6 +30,9 @@ class Section(MaskableModel):
     """A mapping in a config file. It rejects unknown keys and is immutable."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
+
+    # The keys of earlier releases, each with the advice that its error gives.
+    REMOVED_KEYS: ClassVar[dict[str, str]] = {}
 
     @classmethod
     def __get_pydantic_json_schema__(cls, core_schema: Any, handler: GetJsonSchemaHandler) -> dict[str, Any]:

@@ -352,6 +352,8 @@ def describe_invalid(model: type[BaseModel], entry: Mapping[str, Any]) -> tuple[
 
 
 def _unknown_key(key: str, known: type[BaseModel] | None) -> str:
+    if advice := getattr(known, "REMOVED_KEYS", {}).get(key):
+        return f"this setting has been removed; {advice}"
     names = [field.alias or name for name, field in known.model_fields.items()] if known else []
     for suffix, reference in (("_file", "${file:PATH}"), ("_env", "${NAME}")):
         if (setting := key.removesuffix(suffix)) in names and setting != key:

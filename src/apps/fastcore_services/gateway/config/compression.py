@@ -1,7 +1,7 @@
-"""Settings for compressing responses and decompressing requests."""
+"""Settings for compressing responses."""
 
 from collections.abc import Iterator
-from typing import Annotated, Literal
+from typing import Annotated, ClassVar, Literal
 
 from pydantic import AfterValidator, Field
 
@@ -48,14 +48,13 @@ class Compress(Section):
     br: Annotated[int, Field(ge=-1, le=11), Whole] = 4
     """Brotli quality, from 0 (fastest) to 11 (smallest, but too slow for dynamic responses). -1 disables Brotli."""
 
-    decompress_requests: bool = False
-    """Decompress gzip and br request bodies for the upstream. `body_bytes` limits the decompressed size."""
+    REMOVED_KEYS: ClassVar[dict[str, str]] = {"decompress_requests": "let the upstream decompress request bodies"}
 
 
 CompressOrSwitch = Annotated[Compress | Literal[False], OrFalse, TrueAsDefaults]
 
 
 def check_compress(at: Path, compress: CompressOrSwitch | None) -> Iterator[Finding]:
-    """Yield an error if `compress` is enabled although gzip, Brotli and decompression are all turned off."""
-    if compress and not (compress.gzip or compress.decompress_requests) and compress.br < 0:
-        yield at, "gzip, br and decompression are all disabled; use `compress: false` instead"
+    """Yield an error if `compress` is enabled although gzip and Brotli are both turned off."""
+    if compress and not compress.gzip and compress.br < 0:
+        yield at, "gzip and br are both disabled; use `compress: false` instead"
