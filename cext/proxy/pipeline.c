@@ -30,11 +30,12 @@ static request_phase *const request_phases[] = {
     limit_before_auth,
     auth_verify,
     limit_after_auth,
-    /* Respond without the upstream, if possible. The request hook precedes the cache, because it may deny access. */
-    routing_respond_directly,
+    /* Respond without the upstream, if possible. The request hook may deny access, so it precedes every response. A
+     * route with files cannot have one. */
     static_serve,
     routing_split_traffic,
     hook_request,
+    routing_respond_directly,
     cached_lookup,
     /* Forward the request. The client is checked again after its upload, which may take long. */
     exchange_prepare,

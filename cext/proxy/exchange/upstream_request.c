@@ -115,7 +115,8 @@ bool exchange_prepare(fc_exchange *ex)
     m->head.fields_len = kept;
     if (!proxy_of(req)->pipeline->request_filters(ex, m))
         return false;
-    if (ex->route->upstream->settings.balance == FC_BALANCE_HASH)
+    /* A route without an upstream builds the request only for its hook. */
+    if (ex->route->upstream && ex->route->upstream->settings.balance == FC_BALANCE_HASH)
         ex->upstream.hash = affinity_hash(ex);
     return exchange_set_request(ex, m);
 }

@@ -30,7 +30,7 @@ typedef struct rule {
     uint32_t guards_len, access_guards_len;
     cond *overwritten;
     uint32_t overwritten_len, backend;
-    bool responds, strips_prefix;
+    bool responds, only_checks, strips_prefix;
     /* Set only in the copies that fc_router_lenient_rule makes: whether the original path or regex ends with a slash.
      */
     bool ends_with_slash;

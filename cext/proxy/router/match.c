@@ -523,7 +523,7 @@ static bool any_variant_bypasses(search *f, uint32_t flags, bool *routed)
         use_variant(f, variant);
         f->bypassed = NONE;
         bool found = look_up(f, NONE);
-        *routed |= found;
+        *routed |= found && !f->r->rules[f->best]->only_checks;
         if ((f->bypassed != NONE && f->bypassed <= f->best) || bypasses_leniently(f, f->selected))
             return true;
         if ((flags & FC_VARIANT_RESOLVE_DOTS) && (!found || f->r->entries[f->best].index != f->selected->index))
@@ -581,7 +581,7 @@ static bool is_ambiguous(const search *primary, uint32_t rank, uint32_t flags)
     overridden.method_id = fc_http_method_id(method, (size_t) override);
     f.q = &overridden;
     routed = false;
-    return any_variant_bypasses(&f, flags, &routed) || !routed;
+    return any_variant_bypasses(&f, flags, &routed) || (!routed && !r->rules[rank]->only_checks);
 }
 
 fc_router_result fc_router_find(const fc_router *r, const fc_router_request *q, fc_router_match *out,

@@ -351,6 +351,7 @@ int fc_router_builder_add(fc_router_builder *b, const fc_router_rule *in, fc_rou
     u->priority = in->priority;
     u->kind = in->kind;
     u->responds = in->responds;
+    u->only_checks = in->only_checks;
     u->strips_prefix = in->strips_prefix;
     u->backend = in->backend;
     int bad = u->kind == FC_ROUTER_REGEX ? add_path_regex(b, u, in, error) : add_path(b, u, in, error);

@@ -35,9 +35,11 @@ static void add_location(const fc_exchange *ex, message *m, const fc_value *loca
 
 bool routing_respond_directly(fc_exchange *ex)
 {
+    if (ex->route->upstream)
+        return true;
     const fc_direct_response *fixed = ex->route->fixed;
     if (!fixed)
-        return true;
+        return routing_reject_unmatched(ex);
     response *r = exchange_new_response(ex, FROM_GATEWAY, fixed->status);
     if (fixed->location.parts_len)
         add_location(ex, &r->message, &fixed->location);

@@ -118,6 +118,13 @@ static void reject_unrouted(fc_exchange *ex, fc_router_result result, const fc_r
             NULL);
 }
 
+bool routing_reject_unmatched(fc_exchange *ex)
+{
+    bool other_method_matches = ex->match.allowed || ex->match.other_methods_len;
+    reject_unrouted(ex, other_method_matches ? FC_ROUTER_METHOD : FC_ROUTER_NONE, &ex->match);
+    return false;
+}
+
 bool routing_find_route(fc_exchange *ex)
 {
     if (ex->route)

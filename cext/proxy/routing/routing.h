@@ -34,3 +34,6 @@ response_filter routing_restore_error_status;
 /* Prefer the endpoint that the upstream's sticky cookie names, and set the cookie if another has responded. */
 request_phase sticky_read_cookie;
 response_filter sticky_set_cookie;
+
+/* Respond as to a request without a route, because its route only checks access. Returns false. */
+bool routing_reject_unmatched(fc_exchange *ex);

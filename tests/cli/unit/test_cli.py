@@ -66,7 +66,10 @@ def test_invalid_usage_exits_with_status_2(args: list[str]) -> None:
 def test_check_accepts_a_valid_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = settings_file(tmp_path, GOOD)
     assert main(["check", "-c", file]) == 0
-    assert capsys.readouterr().out == f"{file}: ok (1 routes, 1 upstreams)\n"
+    assert (
+        capsys.readouterr().out
+        == f"{file}: ok (1 routes, 1 upstreams)\nreachable without credentials:\n  #0 (path /)\n"
+    )
 
 
 def test_check_prints_every_error_with_its_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -37,6 +37,11 @@ def refuse(request: Request) -> DirectResponse | None:
     return DirectResponse(204) if request.path == "/empty" else None
 
 
+def require_pass(request: Request) -> DirectResponse | None:
+    has_pass = "X-Pass" in request.headers or "X-Forged-Pass" in request.headers
+    return None if has_pass else DirectResponse(403, "no pass\n")
+
+
 def uppercase_body(request: Request) -> None:
     request.body = request.body.upper()
 

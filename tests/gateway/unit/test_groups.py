@@ -154,6 +154,62 @@ def test_error_is_reported_once_where_it_is_written(text: str, error: str) -> No
     assert error in found
 
 
+@pytest.mark.parametrize(
+    ("others", "group", "remainder"),
+    [
+        ("{path: /, upstream: u}", "", {"upstream": "u"}),
+        ("{path: /, upstream: u, compress: '${OFF}', timeouts: {total: 1s}}", "", {"upstream": "u"}),
+        ("", "", {}),
+        ("{path: /, upstream: v}", "", {}),
+        ("{path: /, upstream: u, methods: GET}", "", {}),
+        ("{path: /, upstream: u, auth: b}", "", {}),
+        ("{path: /, upstream: u, rate_limits: slow}", "", {}),
+        ("{path: /, upstream: u}, {path: /, methods: PUT, respond: {status: 403}}", "", {}),
+        ("{path: /, upstream: u}", "rewrite: {strip_prefix: /g}", {}),
+        ("{path: /, upstream: u}", "host: a.test", {"host": ["a.test"]}),
+        ("{path: /, upstream: v, auth: a}", "", None),
+        ("{path: /g, upstream: v, auth: a}", "", None),
+        ("{path: /g, respond: {status: 404}}", "", None),
+    ],
+)
+def test_rest_of_a_prefix_is_forwarded_only_if_that_exposes_nothing_new(
+    others: str, group: str, remainder: dict[str, Any] | None
+) -> None:
+    flat = routes(f"routes: [{{path: /g, auth: a, upstream: u, routes: [], {group}}}, {others}]")
+    added = flat[others.count("{path") :]
+    assert added == ([] if remainder is None else [{"path": "/g", "auth": {"providers": ["a"]}, **remainder}])
+
+
+@pytest.mark.parametrize(
+    ("entries", "remainders"),
+    [
+        ("{path: /g, auth: a, routes: [{path: /, auth: false}]}", []),
+        ("{path: /g, routes: [{path: /a, auth: a}]}", []),
+        ("{host: [a.test, b.test], auth: a, routes: [{host: A.test, path: /}]}", [{"host": ["b.test"], "path": "/"}]),
+        ("{path: /g, auth: a, routes: [{path: /a}]}, {path: /g, auth: b, routes: [{path: /b}]}", [{"path": "/g"}]),
+        ("{path: /g, auth: a, routes: [{template: '/{x}', priority: -1}]}", [{"path": "/g", "priority": -1}]),
+        ("{path: /g, auth: a, routes: [{regex: '.*', auth: false}]}", [{"path": "/g"}]),
+        ("{path: /g, auth: {scopes: w}, routes: [{path: /a, auth: a}]}, {path: /}", [{"path": "/g"}]),
+        ("{path: /g, auth: a, routes: []}, {exact: /g/health}", [{"path": "/g"}]),
+    ],
+)
+def test_rest_of_a_prefix_leaves_the_written_routes_reachable(entries: str, remainders: Any) -> None:
+    loaded = load(f"defaults: {{upstream: u}}\nroutes: [{entries}]")
+    assert not loaded.problems and not loaded.warnings
+    added = [loaded.settings.routes[index] for index in loaded.layout.remainders]
+    assert all(route.only_checks for route in added)
+    assert [route.model_dump(mode="json", exclude_defaults=True, exclude={"auth"}) for route in added] == remainders
+
+
+@pytest.mark.parametrize(
+    "other",
+    ["path: /g", "template: '/{rest*}'", "regex: '/.*\\.json'", "path: /, priority: 1", "path: /, host: a.test"],
+)
+def test_open_route_that_would_take_requests_from_a_protected_group_is_an_error(other: str) -> None:
+    (found,) = errors(f"routes: [{{path: /g, auth: a, upstream: u, routes: []}}, {{upstream: u, {other}}}]")
+    assert "4:10: routes[0]: " in found and "routes[1]" in found and "access checks" in found
+
+
 def test_inserted_values_stay_masked_when_they_are_inherited() -> None:
     loaded = load("""\
 routes:
@@ -183,7 +239,7 @@ def test_included_routes_inherit_from_the_entry_and_keep_their_origins(tmp_path:
     files = {"d/b.yaml": "x-a: 1\npath: /b\ninclude: ../c.yaml", "d/a.yaml": "- {path: /a}", "c.yaml": "- path: /c"}
     write(tmp_path, files | {"d/.hidden.yaml": "[", "d/a.yaml~": "["})
     text = "routes: [{name: all, include: d/*.yaml, upstream: u, auth: a}, {include: d/none-*.yaml}]"
-    assert routes(text, tmp_path / "g.yaml") == routes(
+    assert routes(text, tmp_path / "g.yaml")[:2] == routes(
         "routes: [{path: /a, upstream: u, auth: a}, {path: /b/c, upstream: u, auth: a}]"
     )
     origins = load(text, tmp_path / "g.yaml").layout.origins()[1]

@@ -189,8 +189,8 @@ typedef struct fc_error_page {
 struct fc_route {
     fc_slice name;
     fc_slice limit_key; /* Identifies the route in the keys of limits. */
-    /* The upstream to forward to. NULL if the route responds by itself (`fixed`) or uses several upstreams
-     * (`split`). */
+    /* The upstream to forward to. NULL if the route responds by itself (`fixed`, `files`), uses several upstreams
+     * (`split`), or only checks access before it rejects the request as unmatched. */
     fc_upstream *upstream;
     const fc_direct_response *fixed;
     const fc_static_files *files; /* Static files, which take precedence over any upstream, or NULL. */

@@ -130,6 +130,7 @@ typedef struct fc_router_rule {
     uint32_t overwritten_len;
     uint32_t backend;   /* Rules with different non-zero values forward to different servers. */
     bool responds;      /* The route responds directly instead of forwarding. */
+    bool only_checks;   /* The route only checks access, so it does not count as allowing an overridden method. */
     bool strips_prefix; /* The upstream never sees the slashes at the start of the path. */
 } fc_router_rule;
 

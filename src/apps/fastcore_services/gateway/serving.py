@@ -118,6 +118,7 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
         entry = history.current() if launch.is_reload else None
         if entry is None:
             entry = history.activate(compiled, source="start")
+            history.record_audited(entry.number)
             # Clear the draining state that POST /drain may have saved in an earlier run, which would make /readyz fail.
             history.drain(False)
         elif not drops_root:

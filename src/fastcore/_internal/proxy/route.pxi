@@ -35,6 +35,11 @@ cdef int _fill_route(_Memory memory, fc_route *r, object route, object source) e
         r.files = _static_files(memory, route.static, route.path)
     if route.redirect or route.respond:
         r.fixed = _direct_response(memory, route)
+    # A request hook sees the edited request, even on a route without an upstream.
+    _rewrite(memory, r, route.rewrite)
+    r.request_edits = _edits(memory, source.request_edits(route), FC_EDIT_REQUEST_HEADERS)
+    r.query_edits = _edits(memory, route.request_query.edits() if route.request_query else (), FC_EDIT_QUERY)
+    r.hooks = _hooks(memory, source.hooks(route))
     r.first_byte_ms = r.between_bytes_ms = 60_000
     r.tunnel_idle_ms = TUNNEL_IDLE_MS
     r.share_percent = IMPORTANCE_PERCENT[route.importance]
@@ -44,7 +49,6 @@ cdef int _fill_route(_Memory memory, fc_route *r, object route, object source) e
 
 cdef int _fill_forwarding(_Memory memory, fc_route *r, object route, object upstream, object source) except -1:
     """Fill in the settings of a route that forwards requests. `upstream` is the model of its upstream."""
-    _rewrite(memory, r, route.rewrite)
     if route.rewrite.location is not False:
         _location(memory, &r.location, route.rewrite, upstream.tls is not None)
     kind, _, name = (upstream.hash_on or "client_ip").partition(":")
@@ -66,11 +70,8 @@ cdef int _fill_forwarding(_Memory memory, fc_route *r, object route, object upst
         r.grpc.first_byte_ms = _timeout(source, route, "first_byte", True)
         r.grpc.between_bytes_ms = _timeout(source, route, "between_bytes", True)
         r.grpc.failures = upstream.grpc.failure_mask()
-    r.request_edits = _edits(memory, source.request_edits(route), FC_EDIT_REQUEST_HEADERS)
-    r.query_edits = _edits(memory, route.request_query.edits() if route.request_query else (), FC_EDIT_QUERY)
     if route.cache and source.has_cache:
         r.cache = _cache(memory, route.cache, source.cache_id(route))
-    r.hooks = _hooks(memory, source.hooks(route))
     return 0
 
 

@@ -72,7 +72,7 @@ cdef extern from "fc/proxy/router.h" nogil:
         uint32_t access_guards_len
         const fc_router_cond *overwritten
         uint32_t overwritten_len, backend
-        bint responds, strips_prefix
+        bint responds, only_checks, strips_prefix
     ctypedef struct fc_router_limits:
         uint32_t path_max
         uint32_t segments_max

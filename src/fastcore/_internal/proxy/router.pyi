@@ -69,6 +69,7 @@ class RouterBuilder:
         overwritten_query: Iterable[str] = (),
         backend: int = 0,
         forwards: bool = True,
+        only_checks: bool = False,
         strips_prefix: bool = False,
         name: str | None = None,
     ) -> None:
@@ -90,6 +91,7 @@ class RouterBuilder:
                 in lower case. Each is a guard for the requests that have it.
             backend: Routes with different non-zero values forward to different servers.
             forwards: False if the route's requests never reach an upstream.
+            only_checks: The route only checks access, so it does not count as allowing an overridden method.
             strips_prefix: The upstream never sees the slashes at the start of the path.
             name: Name for error messages. Defaults to the index.
 

@@ -187,6 +187,7 @@ cdef class RouterBuilder:
         overwritten_query=(),
         uint32_t backend=0,
         bint forwards=True,
+        bint only_checks=False,
         bint strips_prefix=False,
         str name=None,
     ):
@@ -208,6 +209,7 @@ cdef class RouterBuilder:
                 in lower case. Each is a guard for the requests that have it.
             backend: Routes with different non-zero values forward to different servers.
             forwards: False if the route's requests never reach an upstream.
+            only_checks: The route only checks access, so it does not count as allowing an overridden method.
             strips_prefix: The upstream never sees the slashes at the start of the path.
             name: Name for error messages. Defaults to the index.
 
@@ -277,6 +279,7 @@ cdef class RouterBuilder:
             overwritten_len=overwritten.length,
             backend=backend,
             responds=not forwards,
+            only_checks=only_checks,
             strips_prefix=strips_prefix,
         )
         for spelling in spellings:

@@ -183,3 +183,17 @@ def test_body_of_an_error_is_shown_but_never_that_of_a_file(explain, tmp_path):
     found = explain("GET", "/private.txt", "-H", "X-Echo: application/problem+json", settings=settings)["Response"]
     assert found[0] == "HTTP/1.1 200 OK" and "CANARY" not in found
     assert '"status":404' in explain("GET", "/missing.txt", settings=settings)["Response"][-1]
+
+
+def test_request_under_the_prefix_of_a_group_is_explained_with_the_checks_of_the_group(explain):
+    settings = """
+upstreams: {app: {targets: ["127.0.0.1:PORT"]}}
+routes:
+  - {path: /admin, ip_filter: {allow: 10.0.0.0/8}, routes: [{path: /users, upstream: app}]}
+  - {path: /, upstream: app}
+"""
+    refused = explain("GET", "http://a.test/admin/export", "--client", "192.0.2.1", settings=settings)
+    assert refused["Response"][0] == "HTTP/1.1 403 Forbidden"
+    admitted = explain("GET", "http://a.test/admin/export", "--client", "10.0.0.1", settings=settings)
+    assert admitted["Response"][0] == "HTTP/1.1 404 Not Found"
+    assert "matches no member" in admitted["Notes"][0]

@@ -70,7 +70,19 @@ def run(arguments: argparse.Namespace) -> int:
         raise CommandError(f"{file} failed validation with {count} error{'s' if count != 1 else ''}{hint}", CONFIG)
     counts = ", ".join(f"{len(getattr(loaded.settings, name))} {name}" for name in COUNTED[service])
     print(f"{file}: ok{detected}" + (f" ({counts})" if counts else ""))
+    if service == "gateway":
+        _print_public_routes(loaded.settings)
     return OK
+
+
+def _print_public_routes(settings: Any) -> None:
+    # Imported lazily, because the other commands do not need the gateway's modules.
+    from fastcore_services.gateway.config.exposure import describe_public_routes
+
+    routes = describe_public_routes(settings)
+    print("reachable without credentials:" if routes else "reachable without credentials: nothing")
+    for route in routes:
+        print(f"  {route}")
 
 
 def _load(service: str, file: str) -> Loaded[Any]:

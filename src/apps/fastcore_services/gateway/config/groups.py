@@ -16,6 +16,7 @@ from fastcore_services.gateway.config.includes import DEPTH_MAX, Includes
 from fastcore_services.gateway.config.inheritance import Policies
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.patterns import respell_regex
+from fastcore_services.gateway.config.remainders import Group, OpenPrefixError, Remainders
 from fastcore_services.gateway.config.validation import MATCHERS
 
 CONDITIONS = ("host", "methods", "scheme", "listeners", "headers", "query")
@@ -28,7 +29,12 @@ Origins = list[dict[Path, str]]
 
 
 class RouteTree(Layout):
-    """The routes as they are written, and the origin of each value of the flat routes."""
+    """The routes as they are written, and the origin of each value of the flat routes.
+
+    Attributes:
+        remainders: The group of each flat route that stands for the rest of a group's prefix, by the route's index.
+            These routes come last, so that they change neither the indexes nor the precedence of the written ones.
+    """
 
     def __init__(self, loaded: Loaded[Gateway]):
         self._loaded = loaded
@@ -36,6 +42,8 @@ class RouteTree(Layout):
         self._places: list[tuple[Path, dict[Path, Path]]] = []  # Each flat route's written path and origins.
         self._groups: dict[Path, str] = {("defaults",): "defaults"}
         self._findings: list[Finding] = []
+        self._prefix_groups: list[Group] = []
+        self.remainders: dict[int, Group] = {}
         Includes(loaded).insert()
 
     def flatten(self) -> None:
@@ -50,6 +58,7 @@ class RouteTree(Layout):
             data["defaults"] = policies.values
         if isinstance(data.get("routes"), list):
             self._add(data["routes"], ("routes",), Policies(), policies)
+            self._add_remainders()
             data["routes"] = self._routes
         loaded.add_problems(loaded.written_problem(*finding) for finding in self._findings)
 
@@ -64,6 +73,8 @@ class RouteTree(Layout):
 
     def is_inherited(self, path: Path) -> bool:
         """Return whether the value at `path` of a flat route is written outside that route."""
+        if path[1:2] and path[1] in self.remainders:
+            return True
         at = self.written_path(path[:2])
         return self.written_path(path)[: len(at)] != at
 
@@ -98,12 +109,36 @@ class RouteTree(Layout):
             if "routes" in entry or "include" in entry:
                 if self._check_group(entry, here):
                     self._groups[here] = f"group {entry.get('name') or dotted(here)}"
+                    first = len(self._routes)
                     self._add(entry["routes"], (*here, "routes"), matching, own)
+                    # A group without a path or host of its own only shares policies, and claims no URLs.
+                    if entry.get("path") or entry.get("host"):
+                        self._prefix_groups.append(Group(here, matching, own, range(first, len(self._routes))))
                 continue
             own.drop_inapplicable(entry)
             name = {"name": entry["name"]} if "name" in entry else {}
             self._routes.append(name | matching.values | own.values)
             self._places.append((here, matching.origins | own.origins))
+
+    def _add_remainders(self) -> None:
+        if not self._prefix_groups or self._findings:
+            return
+        remainders = Remainders(self._routes)
+        for group in sorted(self._prefix_groups, key=lambda group: group.at):
+            try:
+                remainder = remainders.build(group)
+            except OpenPrefixError as error:
+                other = dotted(self._places[error.index][0])
+                message = (
+                    f"{other} takes the rest of this group's prefix without the group's access checks; "
+                    "move it into the group, where it can switch them off"
+                )
+                self._findings.append((group.at, message))
+                continue
+            if remainder is not None:
+                self.remainders[len(self._routes)] = group
+                self._routes.append(remainder.values)
+                self._places.append((group.at, remainder.origins))
 
     def _check_group(self, group: dict[str, Any], at: Path) -> bool:
         """Record the errors of a group, even in values that no member uses. Return whether it can be flattened."""

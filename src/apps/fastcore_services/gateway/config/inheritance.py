@@ -16,7 +16,7 @@ from fastcore_services.common.config.references import Expanded
 from fastcore_services.common.config.yaml_source import Path, plain_scalar
 from fastcore_services.gateway.config.model import Route
 from fastcore_services.gateway.config.transforms import Transforms
-from fastcore_services.gateway.config.validation import ACTIONS, UPSTREAM_ONLY_KEYS
+from fastcore_services.gateway.config.validation import ACTIONS, REQUEST_HOOK_KEYS, UPSTREAM_ONLY_KEYS
 
 # Lists that restrict or hide something. A nearer one extends the inherited one, unless it is empty.
 ACCUMULATED = ("scopes", "deny", "remove")
@@ -66,11 +66,21 @@ class Policies:
         if "static" in values and not hooks.get("on_request"):
             unused.add("hooks")
         if not values.keys() & {"upstream", "split"}:
-            # A request hook may control access, so a route with files has to switch it off explicitly.
-            unused |= set(UPSTREAM_ONLY_KEYS) - ({"compress", "hooks"} if "static" in values else set())
+            unused |= set(UPSTREAM_ONLY_KEYS)
+            if "static" in values:
+                # A request hook may control access, so a route with files has to switch it off explicitly.
+                unused -= {"compress", "hooks"} if hooks.get("on_request") else {"compress"}
+            elif hooks.get("on_request"):
+                unused -= set(REQUEST_HOOK_KEYS)
+                self._drop_response_hook(own)
         if "response_json" in values or hooks.get("on_response") or (cache.get("per_user") and "auth" not in values):
             unused.add("cache")
         self.drop(*unused - own.keys())
+
+    def _drop_response_hook(self, own: dict[str, Any]) -> None:
+        written = own["hooks"] if isinstance(own.get("hooks"), dict) else {}
+        inherited = {"on_response", "response_body"} - written.keys()
+        self.values["hooks"] = {key: value for key, value in self.values["hooks"].items() if key not in inherited}
 
     def _merge(self, outer: Any, inner: Any, path: Path, at: Path) -> Any:
         if isinstance(outer, dict) and isinstance(inner, dict):

@@ -29,6 +29,7 @@ from fastcore_services.gateway.config.limits import RateLimit, check_limit, chec
 from fastcore_services.gateway.config.listeners import check_listeners
 from fastcore_services.gateway.config.model import Gateway, Route, Upstream
 from fastcore_services.gateway.config.redis import check_redis
+from fastcore_services.gateway.config.remainders import Group
 from fastcore_services.gateway.config.route_claims import check_route_claims
 from fastcore_services.gateway.config.route_table import check_table
 from fastcore_services.gateway.config.static import check_static
@@ -47,6 +48,8 @@ def _located_findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> It
 
     def located(at: Path, text: str) -> str:
         if len(at) > 2 and at[0] == "routes" and tree.is_inherited(at) and not text.startswith("unknown"):
+            if at[1] in tree.remainders:
+                return f"{text} (it applies to the rest of the prefix of {tree.describe_route(int(at[1]))})"
             text += f" (inherited by routes[{at[1]}], which can switch it off with `{at[2]}: false`)"
         return re.sub(r"routes\[(\d+)\]", lambda found: tree.describe_route(int(found[1])), text)
 
@@ -54,7 +57,7 @@ def _located_findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> It
         loaded.warnings.append(str(loaded.problem(at, located(at, text))))
 
     reported = set()
-    for at, text in _findings(loaded, environ, warn):
+    for at, text in _findings(loaded, environ, tree.remainders, warn):
         is_ignored = isinstance(text, validation.Inapplicable) and tree.is_inherited(at)
         if not is_ignored and (written := (tree.written_path(at), text)) not in reported:
             reported.add(written)
@@ -67,7 +70,10 @@ def _located_findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> It
 
 
 def _findings(
-    loaded: Loaded[Gateway], environ: Mapping[str, str], warn: Callable[[Path, str], None]
+    loaded: Loaded[Gateway],
+    environ: Mapping[str, str],
+    remainders: Mapping[int, Group],
+    warn: Callable[[Path, str], None],
 ) -> Iterator[Finding]:
     """Yield (config path, message) for errors that involve several settings, such as a reference to an unknown
     upstream.
@@ -109,7 +115,7 @@ def _findings(
     for name, upstream in upstreams.items():
         yield from validation.check_upstream(name, upstream)
     for index, raw in enumerate(raw_routes):
-        if isinstance(raw, dict):
+        if isinstance(raw, dict) and index not in remainders:
             yield from validation.check_route_shape(index, raw)
     defined = set(raw_upstreams)
     for index, route in routes.items():
@@ -127,7 +133,7 @@ def _findings(
     yield from validation.check_names(routes)
     yield from _limit_findings(loaded, routes)
     yield from _auth_findings(providers, set(raw_providers), routes, environ, warn)
-    yield from check_table(routes, settings, warn)
+    yield from check_table(routes, remainders, settings, warn)
 
 
 def _auth_findings(

@@ -323,7 +323,8 @@ class Mirror(Section):
 
 class Route(Section):
     routes: "tuple[Route, ...]" = ()
-    """Makes this entry a [group](groups.md) of these routes. They inherit its conditions and policies."""
+    """Makes this entry a [group](groups.md) of these routes. They inherit its conditions and policies. Its access
+    checks apply to its whole `path` or `host`."""
     include: str | None = None
     """Makes this entry a [group](groups.md) of the routes in these files, such as `routes.d/*.yaml`."""
     name: Name | None = None
@@ -433,6 +434,11 @@ class Route(Section):
     """Let a complete request continue when its client disconnects or half-closes, like nginx's
     `proxy_ignore_client_abort`. By default, the upstream request is cancelled.
     """
+
+    @property
+    def only_checks(self) -> bool:
+        """Whether the route has no action. Only the remainder of a group can be such a route; see `remainders`."""
+        return not (self.upstream or self.split or self.redirect or self.respond or self.static)
 
     @classmethod
     def __get_pydantic_json_schema__(cls, core_schema: Any, handler: GetJsonSchemaHandler) -> dict[str, Any]:

@@ -51,7 +51,7 @@ def find_shadows(routes: Mapping[int, Route], router: Router, settings: Gateway 
         own = [pair for pair in pairs if _accepts(route, *pair)] or itertools.product(
             route.listeners or (None,), (route.scheme,) if route.scheme else ("http", "https")
         )
-        for winner in (found for pair in own for found in _match_samples(route, router, *pair)):
+        for winner in (found for pair in own for found in match_samples(route, router, *pair)):
             if winner is None or not _hides(routes[winner], route):
                 break
             winners.append(winner)
@@ -69,7 +69,7 @@ def find_fallbacks(routes: Mapping[int, Route], router: Router, settings: Gatewa
     pairs, redirects = sorted(schemes_by_listener(settings), key=str), https_redirect_of(settings) is not None
     for index, route in routes.items():
         for listener, scheme in (pair for pair in pairs if not _accepts(route, *pair)):
-            if (found := next(_match_samples(route, router, listener, scheme))) is None:
+            if (found := next(match_samples(route, router, listener, scheme))) is None:
                 continue
             other = routes[found]
             is_redirected = redirects and scheme == "http" and other.scheme != "http"
@@ -83,7 +83,7 @@ def _accepts(route: Route, listener: str | None, scheme: str) -> bool:
     return route.scheme in (None, scheme) and (not route.listeners or listener in route.listeners)
 
 
-def _match_samples(route: Route, router: Router, listener: str | None, scheme: str) -> Iterator[int | None]:
+def match_samples(route: Route, router: Router, listener: str | None, scheme: str) -> Iterator[int | None]:
     """Match sample requests that are meant for `route`, and yield for each the index of its route, or None."""
     headers, query = sample_values(route.headers), urlencode(sample_values(route.query))
     for host in route.host or (f"{_WORD}.invalid",):

@@ -3,7 +3,7 @@
 import hashlib
 from collections.abc import Callable, Hashable, Iterator, Mapping
 
-from fastcore._internal.proxy.router import RouterBuilder
+from fastcore._internal.proxy.router import Router, RouterBuilder
 from fastcore._internal.regex import Regex
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.guards import (
@@ -16,7 +16,8 @@ from fastcore_services.gateway.config.guards import (
 from fastcore_services.gateway.config.model import Condition, Gateway, Route
 from fastcore_services.gateway.config.overlaps import find_overlaps
 from fastcore_services.gateway.config.patterns import respell_path, respell_regex
-from fastcore_services.gateway.config.reachability import find_fallbacks, find_shadows
+from fastcore_services.gateway.config.reachability import Shadow, find_fallbacks, find_shadows
+from fastcore_services.gateway.config.remainders import Group
 
 MATCH_KEYS = {
     "host",
@@ -63,13 +64,16 @@ def router_of(settings: Gateway, maybe_yield: Callable[[], None]) -> RouterBuild
 
 
 def check_table(
-    routes: Mapping[int, Route], settings: Gateway | None, warn: Callable[[Path, str], None]
+    routes: Mapping[int, Route],
+    remainders: Mapping[int, Group],
+    settings: Gateway | None,
+    warn: Callable[[Path, str], None],
 ) -> Iterator[tuple[Path, str]]:
     """Validate the route table as a whole, and yield (key path, message) for each error.
 
     Errors are rules that the router rejects, duplicate routes, and routes that are shadowed by a route with fewer
     protections, such as authentication. Other shadowed routes are reported through `warn`. `settings` is None if
-    they are invalid.
+    they are invalid. `remainders` is that of `RouteTree`.
     """
     builder = RouterBuilder()
     added, protected = {}, set()
@@ -100,7 +104,11 @@ def check_table(
                 "to prevent that, add a route for the same path with `respond: {status: 404}`",
             )
     advice, reported = "give this route a higher priority", set()
-    for shadow in find_shadows(added, router, settings):
+    shadows = list(find_shadows(added, router, settings))
+    yield from _check_remainders(added, remainders, protected, shadows, router)
+    for shadow in shadows:
+        if shadow.index in remainders:
+            continue
         at, route = ("routes", shadow.index), routes[shadow.index]
         guards = protections_of(route)
         unprotected = any(not guards <= protections_of(routes[index]) for index in shadow.winners)
@@ -114,12 +122,49 @@ def check_table(
         elif unprotected:
             warn(at, f"requests for {route.path} itself go to {winners}, without this route's protection; {advice}")
     for index, other, example in find_overlaps(added, protected, router):
-        if index not in reported:
+        if index not in reported and index not in remainders:
             warn(
                 ("routes", index),
                 f"requests such as {example} reach the same upstream through routes[{other}], without this route's "
                 f"protection; {advice}",
             )
+
+
+def _check_remainders(
+    routes: Mapping[int, Route],
+    remainders: Mapping[int, Group],
+    protected: set[int],
+    shadows: list[Shadow],
+    router: Router,
+) -> Iterator[tuple[Path, str]]:
+    """Yield an error for each group that loses requests under its prefix to a route outside it, without its checks."""
+    losses: dict[int, tuple[str, int]] = {}
+    for shadow in shadows:
+        if shadow.index in remainders and shadow.complete:
+            checks = access_guards_of(routes[shadow.index])
+            for winner in shadow.winners - remainders.keys():
+                if winner not in remainders[shadow.index].members and not checks <= access_guards_of(routes[winner]):
+                    losses[shadow.index] = ("the requests that match no member", winner)
+    # A remainder may have no upstream, but it protects those of its group. Each gets a copy under an unused index.
+    probes: dict[int, Route] = {}
+    owners: dict[int, int] = {}
+    for index in remainders.keys() & protected:
+        group = remainders[index]
+        upstreams = {routes[member].upstream for member in group.members if member in routes}
+        upstreams.add(str(group.policies.values.get("upstream", "")))
+        for upstream in filter(None, upstreams):
+            probe = -1 - len(probes)
+            probes[probe] = routes[index].model_copy(update={"upstream": upstream})
+            owners[probe] = index
+    open_routes = {index: route for index, route in routes.items() if index not in protected}
+    for probe, other, example in find_overlaps(open_routes | probes, set(probes), router):
+        if other not in remainders[owners[probe]].members:
+            losses.setdefault(owners[probe], (f"requests such as {example}", other))
+    for index, (requests, other) in sorted(losses.items()):
+        yield (
+            ("routes", index),
+            f"{requests} go to routes[{other}], without this group's access checks; give the group a higher priority",
+        )
 
 
 def _find_misspelling(route: Route) -> str | None:
@@ -155,7 +200,8 @@ def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hasha
         priority=route.priority,
         guards=guards,
         access_guards=access_guards_of(route),
-        forwards=route.respond is None and route.redirect is None,
+        forwards=bool(route.upstream or route.split or route.static),
+        only_checks=route.only_checks,
         overwritten_headers=overwritten_names(route, "request_headers"),
         overwritten_query=overwritten_names(route, "request_query"),
         backend=backend,

@@ -43,6 +43,8 @@ UPSTREAM_ONLY_KEYS = (
     "compress",
     "hooks",
 )
+# Those of them that also apply to `redirect` and `respond`, if a request hook sees the request.
+REQUEST_HOOK_KEYS = ("hooks", "rewrite", "request_headers", "request_query")
 ACTIONS = ("upstream", "split", "redirect", "respond", "static")
 
 
@@ -120,15 +122,26 @@ def check_route_transforms(index: int, route: Route) -> Iterator[Finding]:
     if route.redirect is not None:
         yield from check_parts((*at, "redirect", "to"), parse_template(route.redirect.to), False, placeholder_error)
     if route.upstream is None and route.split is None:
-        for key in UPSTREAM_ONLY_KEYS:
-            if key in route.model_fields_set and not (key == "compress" and route.static):
-                yield (*at, key), f"{key} has no effect without an upstream"
+        yield from _check_without_upstream(at, route)
     elif route.static is not None:
         if route.static.fallback is not None:
             yield (*at, "static", "fallback"), "fallback cannot be combined with an upstream, which gets missing files"
         for key in ("hooks", "request_json", "response_json"):
             if getattr(route, key) is not None:
                 yield (*at, key), f"{key} cannot be combined with `static`, because files bypass it"
+
+
+def _check_without_upstream(at: Path, route: Route) -> Iterator[Finding]:
+    applicable: tuple[str, ...] = ()
+    if route.static:
+        applicable = ("compress",)
+    elif route.hooks and route.hooks.on_request:
+        applicable = REQUEST_HOOK_KEYS
+        if route.hooks.on_response:
+            yield (*at, "hooks", "on_response"), "on_response has no effect without an upstream"
+    for key in UPSTREAM_ONLY_KEYS:
+        if key in route.model_fields_set and key not in applicable:
+            yield (*at, key), f"{key} has no effect without an upstream"
 
 
 def check_route(index: int, route: Route, upstreams: set[str]) -> Iterator[Finding]:

@@ -27,14 +27,14 @@ STAGES = (
     "ip_filter",
     "rate_limits",
     "auth",
-    "redirect",
-    "respond",
     "static",
     "rewrite",
     "request_headers",
     "request_query",
     "request_json",
     "hooks",
+    "redirect",
+    "respond",
     "cache",
     "buffering",
     "mirror",
@@ -237,6 +237,8 @@ def _lines(data: bytes) -> list[str]:
 
 
 def _notes(settings: Gateway, route: Route, outcome: Outcome) -> Iterator[str]:
+    if route.only_checks:
+        yield "The request is under the prefix of a group, so it must pass the group's checks, but matches no member."
     if route.auth:
         yield "Authentication is assumed to succeed. Values in <> come from the user's identity."
     if route.rate_limits:

@@ -27,10 +27,12 @@ from fastcore_services.common.process.helper_process import (
     configure_helper_logging,
 )
 from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.config.exposure import find_exposures
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.explain.request import Request
 from fastcore_services.gateway.reload.compiled import PROTOCOL, Compiled, compile_text, no_yield
 from fastcore_services.gateway.reload.editable import hide_secrets, restore_secrets
+from fastcore_services.gateway.reload.history import History
 from fastcore_services.gateway.reload.idle_priority import StarvedError, idle_priority
 
 TIMEOUT_SECONDS = 60.0
@@ -71,6 +73,14 @@ class Compiler:
         """Return the settings that differ, with secrets masked. Raises the same errors as `compile`."""
         changes: dict[str, dict[str, Any]] = self._call(_compare, before, after)
         return changes
+
+    def find_exposures(self, history: History, before: int, after: int) -> list[str]:
+        """Return the routes that configuration `after` opens to clients without credentials, compared with `before`.
+
+        Raises OSError if the helper process died or timed out.
+        """
+        exposures: list[str] = self._call(_find_exposures, history, before, after)
+        return exposures
 
     def editable(self, compiled: Compiled) -> Any:
         """Return the data of the config file, with placeholders for secrets. Raises the same errors as `compile`."""
@@ -181,6 +191,15 @@ def _compare(launch: _Launch, before: Compiled, after: Compiled) -> dict[str, di
         path: {"from": old.get(path, absent)["value"], "to": new.get(path, absent)["value"]} for path in {**old, **new}
     }
     return {path: change for path, change in changes.items() if change["from"] != change["to"]}
+
+
+def _find_exposures(launch: _Launch, history: History, before: int, after: int) -> list[str]:
+    try:
+        old, routes = history.load(before).settings({}, no_yield)
+        new, _ = history.load(after).settings(routes, no_yield)
+    except KeyError:  # The history no longer has the configuration, or another version of fastcore wrote it.
+        return []
+    return find_exposures(old, new)
 
 
 def _editable(launch: _Launch, compiled: Compiled) -> Any:

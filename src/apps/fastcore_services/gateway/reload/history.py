@@ -5,6 +5,7 @@
     running-4711   The configuration number and start time of worker 4711.
     draining       Exists while the gateway is draining.
     seen           The versions of the config file and its includes when they were last read.
+    audited        The number of the last configuration whose newly public routes have been logged.
     refusal        The reason why the master refused the last reload.
     proposal       An edit of the config file that a root master has compiled, until a worker has handled it.
 
@@ -44,6 +45,7 @@ log = logging.getLogger("fastcore.gateway")
 INDEX = "index.json"
 SEEN = "seen"
 DRAINING = "draining"
+AUDITED = "audited"
 REFUSAL = "refusal"
 PROPOSAL = "proposal"
 RUNNING = "running-"
@@ -198,6 +200,25 @@ class History:
             return None
         return reason
 
+    # --- Audits of public routes ---
+
+    def lock_audit(self) -> IO[bytes] | None:
+        """Acquire the right to audit, or return None if another worker has it. Close the file to release it."""
+        try:
+            return self._lock("audit", fcntl.LOCK_NB)
+        except BlockingIOError:
+            return None
+
+    def record_audited(self, number: int) -> None:
+        self._write(AUDITED, b"%d" % number)
+
+    def last_audited(self) -> int:
+        """Return what `record_audited` has recorded, or 0."""
+        try:
+            return int((self.directory / AUDITED).read_bytes())
+        except (FileNotFoundError, ValueError):
+            return 0
+
     # --- Proposals ---
 
     def propose(self, compiled: Compiled) -> None:
@@ -255,11 +276,15 @@ class History:
 
     # --- Internals ---
 
-    def _lock(self, name: str) -> IO[bytes]:
+    def _lock(self, name: str, flags: int = 0) -> IO[bytes]:
         path = self.directory / f"{name}.lock"
         path.touch(0o600)  # Not durable: a lock file has no contents, so it needs no fsync.
         lock = path.open("wb")
-        fcntl.flock(lock, fcntl.LOCK_EX)
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | flags)
+        except OSError:
+            lock.close()
+            raise
         return lock
 
     def _write(self, name: str, data: bytes) -> None:

@@ -40,6 +40,7 @@ from fastcore_services.gateway.explain.request import Request
 from fastcore_services.gateway.reload.compiled import Compiled, verify_revocations_move
 from fastcore_services.gateway.reload.compiler import Compiler
 from fastcore_services.gateway.reload.editable import PLACEHOLDER
+from fastcore_services.gateway.reload.exposure_audit import ExposureAudit
 from fastcore_services.gateway.reload.history import ConfigConflictError, Entry, NeedsReloadError, TokenRequiredError
 from fastcore_services.gateway.reload.htpasswd import find_changed_files, refresh_users
 from fastcore_services.gateway.reload.saving import contents_to_save, read_if_exists, write_changed
@@ -88,6 +89,7 @@ class Reloader:
         self._on_control_change = on_control_change
         self._history = config_source.history
         self._compiler = Compiler(config_source.file, config_source.flags)
+        self._audit = ExposureAudit(self._history, self._compiler)
         self.number = config_source.entry.number
         self._last_attempted = self.number
         self._route_cache: dict[bytes, Route] = config_source.route_cache
@@ -109,7 +111,11 @@ class Reloader:
         self._history.record_running(self.number)
         _freeze_gc()
         self._is_following = True
-        self._greenlets = [background.spawn(self._watch_history, watch), background.spawn(self._watch_htpasswd)]
+        self._greenlets = [
+            background.spawn(self._watch_history, watch),
+            background.spawn(self._watch_htpasswd),
+            background.spawn(self._audit.run),
+        ]
         if (
             self._config_source.file is not None
             and self._plane.settings.reload.watch
@@ -552,6 +558,7 @@ class Reloader:
     def _record_applied(self, entry: Entry) -> None:
         self.number = self._last_attempted = entry.number
         self._changes.inc()
+        self._audit.request()
         if self._is_following:
             self._history.record_running(entry.number)
         log.info("settings: configuration %d is active (%s)", entry.number, entry.source)

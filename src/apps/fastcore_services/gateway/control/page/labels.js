@@ -27,7 +27,7 @@ export function matches(route) {
 
 export function destination(route) {
   if (route.split) return route.split.shares.map((share) => `${share.upstream} ${share.weight ?? 1}`).join(", ");
-  return route.upstream || (route.redirect ? "redirect" : route.respond ? "static response" : route.static ? "files" : "");
+  return route.upstream || (route.redirect ? "redirect" : route.respond ? "static response" : route.static ? "files" : "not found");
 }
 
 const FEATURES = { auth: "auth", rate_limits: "limits", cache: "cache", hooks: "hooks", request_json: "JSON", response_json: "JSON", mirror: "mirroring", compress: "compression", cors: "CORS" };

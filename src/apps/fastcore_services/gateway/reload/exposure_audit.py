@@ -1,0 +1,69 @@
+"""Logs a warning when a new configuration makes more routes reachable without credentials.
+
+Every kind of reload ends with an entry in the history, so the audit compares consecutive entries. One worker does
+that for all, and records its progress only after it has logged the result, because a reload may stop it at any time.
+"""
+
+import logging
+
+import gevent
+import gevent.event
+
+from fastcore_services.common.runtime.threads import in_thread
+from fastcore_services.gateway.reload.compiler import Compiler
+from fastcore_services.gateway.reload.history import History
+
+log = logging.getLogger("fastcore.gateway")
+
+SHOWN_MAX = 100
+BUSY_SECONDS = 0.5  # How often to check whether the worker that has the lock has finished.
+RETRY_SECONDS = 10.0
+
+
+class ExposureAudit:
+    """Audits the entries of `history`. `run` is the body of a greenlet."""
+
+    def __init__(self, history: History, compiler: Compiler):
+        self._history = history
+        self._compiler = compiler
+        self._wanted = gevent.event.Event()
+
+    def request(self) -> None:
+        """Audit the configurations that have been added since the last audit."""
+        self._wanted.set()
+
+    def run(self) -> None:
+        while True:
+            self._wanted.clear()
+            try:
+                while not self._audit():
+                    gevent.sleep(BUSY_SECONDS)
+            except OSError as error:
+                log.error("cannot compare the public routes with those before the reload: %s; retrying", error)
+                gevent.sleep(RETRY_SECONDS)
+            else:
+                self._wanted.wait()
+
+    def _audit(self) -> bool:
+        """Audit the pending entries. Return False if another worker is doing so."""
+        if not in_thread(self._pending):
+            return True
+        lock = in_thread(self._history.lock_audit)
+        if lock is None:
+            return False
+        with lock:
+            for number in in_thread(self._pending):
+                _report(number, self._compiler.find_exposures(self._history, number - 1, number))
+                in_thread(self._history.record_audited, number)
+        return True
+
+    def _pending(self) -> list[int]:
+        audited = self._history.last_audited()
+        return [entry.number for entry in self._history.entries() if entry.number > audited]
+
+
+def _report(number: int, routes: list[str]) -> None:
+    if routes:
+        more = f"; and {len(routes) - SHOWN_MAX} more" if len(routes) > SHOWN_MAX else ""
+        shown = "; ".join(routes[:SHOWN_MAX])
+        log.warning("settings: configuration %d makes more reachable without credentials: %s%s", number, shown, more)
