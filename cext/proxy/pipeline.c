@@ -54,7 +54,7 @@ static request_phase *const request_phases[] = {
 /* These turn the client's end-to-end headers into the upstream request, when exchange_prepare is first called. */
 static request_filter *const request_filters[] = {
     transform_target,
-    auth_withhold_cookies,
+    auth_withhold_credentials,
     transform_request_headers,
     forwarding_describe_client,
     auth_add_identity,

@@ -9,8 +9,8 @@ request_phase ip_filter_check_table, ip_filter_check_route;
 request_phase auth_verify;
 /* Pass the response of a forward auth service to the request that waits for it. */
 upstream_phase auth_read_service_response;
-/* Remove the token cookies and the bearer key that must not be forwarded. */
-request_filter auth_withhold_cookies;
+/* Remove the token cookies that must not be forwarded, and all credentials if a redirect has changed the upstream. */
+request_filter auth_withhold_credentials;
 request_filter auth_add_identity;
 /* Add the cookies that a forward auth service set. They bypass the cache. */
 response_filter auth_add_cookies;

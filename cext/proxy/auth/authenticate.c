@@ -1,6 +1,7 @@
 /* Request authentication: tries the route's providers in order until one accepts the credential. */
 #include "auth.h"
 #include "forward_auth.h"
+#include "proxy/exchange/credentials.h"
 #include "proxy/exchange/request.h"
 #include "proxy/exchange/response.h"
 #include "throttle.h"
@@ -164,6 +165,7 @@ static bool apply_result(fc_exchange *ex, auth_progress *progress)
         ex->identity.withholds_key |= !provider->forward;
     }
     if (reason == FC_AUTH_OK) {
+        ex->identity.withholds_key |= exchange_has_unverified_key(ex, provider);
         ex->identity.subject = subject;
         ex->identity.claims = (fc_slice){grants.p + grants.n, v->claims_len};
         ex->identity.fields = (fc_slice){grants.p + grants.n + v->claims_len, v->fields_len};

@@ -23,18 +23,25 @@ static bool withhold_cookies(const fc_exchange *ex, message *m, fc_span *value)
     return value->len;
 }
 
-bool auth_withhold_cookies(fc_exchange *ex, message *request)
+bool auth_withhold_credentials(fc_exchange *ex, message *request)
 {
+    if (!exchange_may_withhold(ex))
+        return true;
     fc_http1_field *fields = request->head.fields;
-    for (uint32_t i = exchange_may_withhold(ex) ? request->head.fields_len : 0; i-- > 0;)
-        if (fields[i].id == FC_FIELD_COOKIE && !withhold_cookies(ex, request, &fields[i].value))
+    bool is_other_upstream = exchange_changed_upstream(ex);
+    for (uint32_t i = request->head.fields_len; i-- > 0;) {
+        if (is_other_upstream && exchange_may_carry_credential(ex, fields[i].id, message_name(request, i)))
             message_remove(request, i);
+        else if (fields[i].id == FC_FIELD_COOKIE && !withhold_cookies(ex, request, &fields[i].value))
+            message_remove(request, i);
+    }
     return true;
 }
 
 bool auth_add_identity(fc_exchange *ex, message *request)
 {
-    if (ex->identity.fields.n)
+    /* The headers of an auth service can hold tokens, so another upstream gets only those of its own route's `auth`. */
+    if (ex->identity.fields.n && (ex->route->auth || !exchange_changed_upstream(ex)))
         message_add_lines(request, ex->identity.fields);
     return true;
 }

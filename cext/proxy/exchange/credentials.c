@@ -1,6 +1,9 @@
 #include "credentials.h"
+#include "fc/base/slice.h"
 #include "fc/proxy/header_name.h"
 #include "fc/proxy/query.h"
+
+#define GENERATED_KEY_PREFIX "fc_" /* The start of every API key that fastcore generates. */
 
 /* Return provider number `index` of `route` followed by the first `earlier` routes of the request, or NULL. */
 static const fc_auth_provider *provider_at(const fc_exchange *ex, const fc_route *route, uint32_t earlier,
@@ -18,6 +21,35 @@ static const fc_auth_provider *provider_at(const fc_exchange *ex, const fc_route
 static const fc_auth_provider *any_provider(const fc_exchange *ex, uint32_t index)
 {
     return provider_at(ex, ex->route, ex->redirects.count, index);
+}
+
+/* Return what follows the scheme of an Authorization header, or the whole value if it has none. */
+static fc_slice after_scheme(fc_slice value)
+{
+    size_t start = value.n;
+    while (start && value.p[start - 1] != ' ' && value.p[start - 1] != '\t')
+        start--;
+    return (fc_slice){value.p + start, value.n - start};
+}
+
+bool exchange_has_unverified_key(const fc_exchange *ex, const fc_auth_provider *admitting)
+{
+    /* Keys are tried before tokens, so for these sources a key in Authorization has already been recognized. */
+    if (admitting->source == FC_AUTH_BEARER_KEY || admitting->source == FC_AUTH_BEARER)
+        return false;
+    const fc_http1_head *head = &ex->req->head;
+    fc_slice admitted = {NULL, 0};
+    if (admitting->source == FC_AUTH_HEADER || admitting->source == FC_AUTH_QUERY)
+        fc_auth_find(admitting, head, ex->req->base, &admitted);
+    for (uint32_t i = 0; i < head->fields_len; i++) {
+        if (head->fields[i].id != FC_FIELD_AUTHORIZATION)
+            continue;
+        fc_slice value = after_scheme(fc_http_slice(ex->req, head->fields[i].value));
+        bool is_copy = admitted.n && fc_slice_equal(value, admitted);
+        if (is_copy ? !admitting->forward : fc_slice_starts_with_nocase(value, GENERATED_KEY_PREFIX))
+            return true;
+    }
+    return false;
 }
 
 bool exchange_withholds_header(const fc_exchange *ex, fc_http_field id, fc_slice name)
@@ -41,6 +73,17 @@ bool exchange_withholds_cookie(const fc_exchange *ex, fc_slice name)
     const fc_auth_provider *p;
     for (uint32_t i = 0; (p = any_provider(ex, i)); i++)
         if (!p->forward && p->cookie.n && fc_query_equals(name, p->cookie))
+            return true;
+    return false;
+}
+
+bool exchange_may_carry_credential(const fc_exchange *ex, fc_http_field id, fc_slice name)
+{
+    if (id == FC_FIELD_AUTHORIZATION || id == FC_FIELD_COOKIE || fc_slice_is_nocase(name, "Proxy-Authorization"))
+        return true;
+    const fc_auth_provider *p;
+    for (uint32_t i = 0; (p = any_provider(ex, i)); i++)
+        if (p->source == FC_AUTH_HEADER && fc_header_name_same(p->name, name))
             return true;
     return false;
 }
