@@ -166,6 +166,7 @@ static bool apply_result(fc_exchange *ex, auth_progress *progress)
     }
     if (reason == FC_AUTH_OK) {
         ex->identity.withholds_key |= exchange_has_unverified_key(ex, provider);
+        ex->identity.authority = v->plan ? SLICE("") : provider->authority;
         ex->identity.subject = subject;
         ex->identity.claims = (fc_slice){grants.p + grants.n, v->claims_len};
         ex->identity.fields = (fc_slice){grants.p + grants.n + v->claims_len, v->fields_len};

@@ -203,6 +203,7 @@ static void mix_credentials(fc_exchange *ex, uint64_t kind, fc_slice name)
     if (!fc_slice_equal_nocase(name, authorization) && !fc_slice_equal_nocase(name, cookie))
         return;
     mix_header(ex, kind, ex->req->base, &ex->req->head, authorization);
+    mix(proxy_of(ex->req), cached_of(ex)->key, 0, ex->identity.authority);
     mix(proxy_of(ex->req), cached_of(ex)->key, 1, ex->identity.subject);
     mix(proxy_of(ex->req), cached_of(ex)->key, 2, ex->identity.fields);
     mix(proxy_of(ex->req), cached_of(ex)->key, 3, ex->identity.claims);

@@ -118,6 +118,9 @@ enum exchange_state {
 typedef struct exchange_identity {
     /* The fc_auth_result of the last provider, followed by its text. NULL if the request had no credential. */
     fc_buf *result;
+    /* The name of the provider, within which the subject and the claims are unique. Every key that is derived from them
+     * must include it. It is empty for a consumer, who is the same user for all providers. */
+    fc_slice authority;
     fc_slice subject;
     fc_slice claims;    /* Read them with exchange_claim. */
     bool withholds_key; /* Authorization holds an API key that must not be forwarded. */

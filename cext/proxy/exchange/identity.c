@@ -34,3 +34,21 @@ fc_slice exchange_policy_header(const fc_exchange *ex, fc_slice name)
     return table_is_identity_header(ex->table, name) ? exchange_identity_header(ex, name)
                                                      : exchange_header(ex->req, name);
 }
+
+uint64_t exchange_hash_identity(const fc_exchange *ex, const fc_hash_key *key, fc_slice value)
+{
+    fc_slice authority = ex->identity.authority;
+    uint64_t hash = fc_hash(key, value.p, value.n);
+    if (!authority.n)
+        return hash;
+    uint64_t words[2] = {fc_hash(key, authority.p, authority.n), hash};
+    return fc_hash(key, words, sizeof words);
+}
+
+uint64_t exchange_hash_policy_header(const fc_exchange *ex, const fc_hash_key *key, fc_slice name)
+{
+    fc_slice value = exchange_policy_header(ex, name);
+    if (table_is_identity_header(ex->table, name))
+        return exchange_hash_identity(ex, key, value);
+    return fc_hash(key, value.p, value.n);
+}

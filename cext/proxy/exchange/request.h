@@ -90,6 +90,10 @@ fc_slice exchange_identity_header(const fc_exchange *ex, fc_slice name);
 /* Return the value of a header that the configuration names: the verified one for an identity header, and otherwise the
  * first that the client sent. */
 fc_slice exchange_policy_header(const fc_exchange *ex, fc_slice name);
+/* Hash the subject or a claim together with its authority. */
+uint64_t exchange_hash_identity(const fc_exchange *ex, const fc_hash_key *key, fc_slice value);
+/* Hash the value of exchange_policy_header, together with the authority if it is a verified one. */
+uint64_t exchange_hash_policy_header(const fc_exchange *ex, const fc_hash_key *key, fc_slice name);
 
 /* --- correlation.c ------------------------------------------------------------------------------------------------ */
 

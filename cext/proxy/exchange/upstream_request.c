@@ -83,8 +83,7 @@ static uint64_t affinity_hash(const fc_exchange *ex)
     case FC_HASH_PATH:
         break;
     case FC_HASH_HEADER:
-        key = exchange_policy_header(ex, route->hash_name);
-        break;
+        return exchange_hash_policy_header(ex, &proxy_of(req)->hash_key, route->hash_name);
     case FC_HASH_COOKIE:
         key = exchange_cookie(req, route->hash_name);
         break;

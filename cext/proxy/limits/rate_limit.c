@@ -1,10 +1,12 @@
 /* Enforces a route's rate and concurrency limits: key computation, charging, refunds and waiting for Redis.
  * fc/proxy/limit.h describes the semantics. */
+#include <sys/param.h>
+
 #include "limits.h"
 #include "proxy/exchange/request.h"
 #include "proxy/exchange/response.h"
 
-/* When a query parameter or cookie is part of a rate limit key, its decoded value is truncated to this many bytes. */
+/* When a query parameter, a cookie or a claim is part of a rate limit key, it is truncated to this many bytes. */
 #define DECODED_MAX 4096
 /* Maximum Redis round trips per request. Several are needed only at the limit, when Redis grants fewer units than the
  * waiting requests need. */
@@ -74,15 +76,29 @@ static fc_slice client_value(const fc_exchange *ex, const fc_limit *limit, struc
     return (fc_slice){(const char *)s->client.ip, sizeof s->client.ip};
 }
 
-/* Return `value`, or else the user, or else the client's address. A substitute starts with a control character, which
- * no claim contains, so it never shares a counter with a real value. */
+/* Return `value`, or else the user, or else the client's address. Control characters, which no claim contains, mark a
+ * substitute and end the authority, so different users never share a counter. The gateway's ratelimit/limits.py
+ * writes the same format. A consumer's value has no authority, and saved quotas depend on that. */
 static fc_slice identity_value(const fc_exchange *ex, const fc_limit *limit, fc_slice value, struct scratch *s)
 {
-    if (value.n)
+    const exchange_identity *identity = &ex->identity;
+    if (value.n && !identity->authority.n)
         return value;
     fc_text out = fc_text_at(s->decoded, sizeof s->decoded);
-    fc_text_put(&out, ex->identity.subject.n ? "\1" : "\2", 1);
-    fc_text_slice(&out, ex->identity.subject.n ? ex->identity.subject : client_value(ex, limit, s));
+    if (!value.n && !identity->subject.n) {
+        FC_TEXT_LIT(&out, "\2");
+        fc_text_slice(&out, client_value(ex, limit, s));
+        return (fc_slice){s->decoded, fc_text_len(&out)};
+    }
+    if (identity->authority.n) {
+        fc_text_slice(&out, identity->authority);
+        FC_TEXT_LIT(&out, "\3");
+    }
+    if (!value.n) {
+        FC_TEXT_LIT(&out, "\1");
+        value = identity->subject;
+    }
+    fc_text_put(&out, value.p, MIN(value.n, (size_t)(out.end - out.p)));
     return (fc_slice){s->decoded, fc_text_len(&out)};
 }
 

@@ -24,16 +24,28 @@ static fc_slice key_of(const fc_exchange *ex, const fc_split *split, fc_addr *cl
     return (fc_slice){NULL, 0};
 }
 
-bool routing_split_traffic(fc_exchange *ex)
+/* Return the number that selects the request's branch. */
+static uint64_t draw(const fc_exchange *ex, const fc_split *split)
 {
     /* Use a separate hash key, so that the split is independent of consistent hashing in the balancer. */
     static const fc_hash_key split_key = {0x73706c6974206279ull, 0x2077656967687473ull};
+    fc_addr client;
+    fc_slice key = key_of(ex, split, &client);
+    if (!key.n)
+        return fc_hash_next(&proxy_of(ex->req)->random);
+    if (split->on == FC_SPLIT_USER)
+        return exchange_hash_identity(ex, &split_key, key);
+    if (split->on == FC_SPLIT_HEADER)
+        return exchange_hash_policy_header(ex, &split_key, split->name);
+    return fc_hash(&split_key, key.p, key.n);
+}
+
+bool routing_split_traffic(fc_exchange *ex)
+{
     const fc_split *split = ex->route->split;
     if (!split)
         return true;
-    fc_addr client;
-    fc_slice key = key_of(ex, split, &client);
-    uint64_t number = key.n ? fc_hash(&split_key, key.p, key.n) : fc_hash_next(&proxy_of(ex->req)->random);
+    uint64_t number = draw(ex, split);
     /* Map the hash to [0, total) by multiply and shift instead of modulo. */
     uint32_t point = (uint32_t)(((number >> 32) * split->total) >> 32), i = 0;
     while (point >= split->shares[i].weight)

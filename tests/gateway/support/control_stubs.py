@@ -60,7 +60,7 @@ class ControlOnly:
     def limits(self) -> dict[str, Any]:
         return {"limits": describe_limits(self.settings), "table": None}
 
-    def reset_limit(self, name: str, key: Mapping[str, str]) -> bool:
+    def reset_limit(self, name: str, key: Mapping[str, str], provider: str | None) -> bool:
         return False
 
     def cache_statistics(self) -> dict[str, Any] | None:

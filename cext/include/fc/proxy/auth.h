@@ -68,7 +68,8 @@ typedef struct fc_forward_auth {
 
 /* An authentication provider: where its credential is found, and which verifier checks it. */
 typedef struct fc_auth_provider {
-    uint32_t id; /* Identifies the provider to the verifier. */
+    uint32_t id;        /* Identifies the provider to the verifier. */
+    fc_slice authority; /* The provider's name, within which its subjects and claims are unique. */
     unsigned char fingerprint[16];
     fc_auth_source source;
     fc_slice name;          /* Header or query parameter name, or the realm for FC_AUTH_BASIC. */

@@ -132,7 +132,7 @@ cdef extern from "fc/proxy/auth.h" nogil:
         uint32_t id
         unsigned char *fingerprint
         fc_auth_source source
-        fc_slice name, cookie, query
+        fc_slice authority, name, cookie, query
         fc_buf *(*verify)(void *verifier, fc_bufpool *pool, const unsigned char *key, fc_slice credential) noexcept
         void *verifier
         bint is_costly

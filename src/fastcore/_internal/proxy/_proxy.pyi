@@ -79,6 +79,7 @@ class Credential:
     headers: tuple[str, ...] = ()
     verify: object = None
     is_costly: bool = False
+    authority: str = ""
 
 @dataclass(frozen=True)
 class RouteAuth:

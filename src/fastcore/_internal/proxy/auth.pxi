@@ -33,6 +33,7 @@ class Credential:
         verify: Called on the reactor with the cache key and a credential that is not cached, and must not block. It
             returns a result from `pack_auth_result`, or None to queue the credential for `Authenticator.take`.
         is_costly: `verify` takes longer than a request, so an address that sends forged tokens waits before the call.
+        authority: The provider's name, which separates its users from those of other providers in limits and caches.
     """
 
     id: int
@@ -47,6 +48,7 @@ class Credential:
     headers: tuple[str, ...] = ()
     verify: object = None
     is_costly: bool = False
+    authority: str = ""
 
 
 @dataclass(frozen=True)
@@ -102,6 +104,7 @@ cdef const fc_auth_provider *_provider(_Memory memory, object credential, object
     memcpy(provider.fingerprint, PyBytes_AS_STRING(credential.fingerprint), 16)
     provider.source = <fc_auth_source><int>SOURCES[credential.source]
     provider.name = memory.bytes_of(credential.name.encode())
+    provider.authority = memory.slice(credential.authority)
     provider.cookie = memory.slice(credential.cookie)
     provider.query = memory.slice(credential.query)
     provider.forward = credential.forward

@@ -492,6 +492,10 @@ def credential(number: int, name: str, provider: Provider, demands: Demands) -> 
         "users": provider.basic._hashes if provider.basic else {},
     }
     fingerprint = hashlib.sha256(json.dumps(inputs, sort_keys=True).encode()).digest()[:16]
+    return replace(_locate_credential(number, fingerprint, name, provider), authority=name)
+
+
+def _locate_credential(number: int, fingerprint: bytes, name: str, provider: Provider) -> Credential:
     if provider.certificates is not None:
         return Credential(number, fingerprint, "certificate")
     if provider.basic is not None:

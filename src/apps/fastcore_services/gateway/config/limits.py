@@ -57,7 +57,8 @@ class RateLimit(Section):
     by: Annotated[tuple[Source, ...], Listed, Field(max_length=PARTS_MAX)] = ()
     """The rate limit key: one or more of `ip`, `user`, `claim:PATH`, `route`, `host`, `header:NAME`, `query:NAME` and
     `cookie:NAME`. If empty, all requests share one counter. Requests in which the value is missing or repeated share
-    one counter too, except that a missing claim is replaced by the user, and a missing user by the address.
+    one counter too, except that a missing claim is replaced by the user, and a missing user by the address. Users
+    and claims of different auth providers have separate counters, but a consumer has the same one everywhere.
     """
     ipv6_prefix: Annotated[int, Field(ge=0, le=128), Whole] = 64
     """Prefix length by which `ip` groups IPv6 addresses. One client usually controls a whole /64."""

@@ -28,10 +28,14 @@ from fastcore_services.gateway.control.statistics import StatisticsService, Stat
 
 
 class Reset(msgspec.Struct, forbid_unknown_fields=True):
-    """The name of a rate limit, and the value of each of its `by` components. Omitted components count as absent."""
+    """The name of a rate limit, and the value of each of its `by` components. Omitted components count as absent.
+
+    `provider` restricts a user or a claim to that of one auth provider.
+    """
 
     name: str
     key: dict[str, str] = {}
+    provider: str | None = None
 
 
 class Drain(msgspec.Struct, forbid_unknown_fields=True):
@@ -68,14 +72,14 @@ class Service(Plane, Revoker, CacheService, ConsumerService, StatisticsService, 
         """
         ...
 
-    def reset_limit(self, name: str, key: Mapping[str, str]) -> bool:
+    def reset_limit(self, name: str, key: Mapping[str, str], provider: str | None) -> bool:
         """Restore the full quota of `key`, such as {"ip": "192.0.2.7"}, under the rate limit `name`.
 
-        Returns whether any of that quota had been used.
+        Returns whether any of that quota had been used. A user's key is that of `provider`, or else of every provider.
 
         Raises:
             KeyError: The limit does not exist.
-            ValueError: `key` does not match the limit's `by` setting.
+            ValueError: `key` does not match the limit's `by` setting, or `provider` does not exist.
             OSError: Redis is unreachable, so the key was reset on this machine only.
         """
         ...
@@ -168,10 +172,12 @@ class _Control:
         resp.media = self._service.limits()
 
     def reset_limit(self, req: falcon.Request, resp: falcon.Response) -> None:
-        name, key = msgspec.structs.astuple(decode_body(req, Reset))
+        name, key, provider = msgspec.structs.astuple(decode_body(req, Reset))
         try:
             details(req).update(limit=name, key=key)
-            had_usage = self._service.reset_limit(name, key)
+            if provider is not None:
+                details(req).update(provider=provider)
+            had_usage = self._service.reset_limit(name, key, provider)
         except KeyError:
             raise falcon.HTTPNotFound(description=f"unknown rate limit {name!r}") from None
         except ValueError as error:

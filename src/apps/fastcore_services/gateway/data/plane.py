@@ -254,16 +254,21 @@ class DataPlane:
     def limits(self) -> dict[str, Any]:
         return {**self._limits.view(), **({"redis": self._quotas.view} if self._quotas else {})}
 
-    def reset_limit(self, name: str, key: Mapping[str, str]) -> bool:
+    def reset_limit(self, name: str, key: Mapping[str, str], provider: str | None) -> bool:
         """Reset the rate limit `name` for one `key`, such as a client IP, so that the key has its full quota again.
 
         Returns whether the key had used any of its quota. Raises OSError if the limit is shared through Redis and Redis
         is unreachable; the quota has then been reset on this machine only.
         """
-        had_usage, shared = self._limits.reset(name, key), self._limits.shared_key(name, key)
-        if shared is None or self._quotas is None:
-            return had_usage
-        return self._quotas.reset(*shared) or had_usage
+        keys = self._limits.expand_key(key, provider)
+        had_usage = False
+        for each in keys:
+            had_usage |= self._limits.reset(name, each)
+        for each in keys:
+            shared = self._limits.shared_key(name, each)
+            if shared is not None and self._quotas is not None:
+                had_usage |= self._quotas.reset(*shared)
+        return had_usage
 
     def cache_statistics(self) -> dict[str, Any] | None:
         return statistics(self.cache) if self.cache is not None else None

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from fastcore._internal.proxy.limits import OUTCOMES, Limits
+from fastcore.hooks import fold_header_name
 from fastcore.metrics import Metrics
 from fastcore.shm import Region
 from fastcore_services.common.config import masking
@@ -169,7 +170,7 @@ class RouteLimits:
         """
         if self.engine is None:
             raise KeyError(name)
-        return self.engine.reset(name, self._normalize_key(key))
+        return self.engine.reset(name, key)
 
     def shared_key(self, name: str, key: Mapping[str, str]) -> tuple[bytes, bytes, int, bool] | None:
         """Return the arguments for `QuotaClient.reset`, or None if rate limit `name` is not shared through Redis.
@@ -180,12 +181,36 @@ class RouteLimits:
         """
         if self.engine is None:
             raise KeyError(name)
-        found = self.engine.shared_key(name, self._normalize_key(key))
+        found = self.engine.shared_key(name, key)
         return None if found is None else (*found, not self._settings.rate_limits[name].burst)
 
-    def _normalize_key(self, key: Mapping[str, str]) -> dict[str, str]:
+    def expand_key(self, key: Mapping[str, str], provider: str | None) -> list[dict[str, str]]:
+        """Return the keys for `reset` and `shared_key` that an operator means by `key`.
+
+        A user or claim is unique only within its auth provider, so there is one key for `provider`, or else for each
+        provider. Raises ValueError if `provider` does not exist.
+        """
         values = {source.lower() if source[:7].lower() == "header:" else source: key[source] for source in key}
         for index, route in enumerate(self._settings.routes):
             if route_name(index, route) == key.get("route"):
                 values["route"] = route_limit_key(route)
-        return values
+        providers = self._settings.auth.providers
+        if provider is not None and provider not in providers:
+            raise ValueError(f"unknown auth provider {provider!r}")
+        verified = [source for source in values if self._is_verified(source)]
+        if not verified:
+            return [values]
+        names = list(providers) if provider is None else [provider]
+        # This is the format of identity_value in cext/proxy/limits/rate_limit.c. Consumers have no prefix.
+        prefixes = [f"{name}\3" for name in names]
+        if not names or any(providers[name].has_consumers for name in names):
+            prefixes.append("")
+        return [values | {source: prefix + values[source] for source in verified} for prefix in prefixes]
+
+    def _is_verified(self, source: str) -> bool:
+        """Return whether the value of a key's component comes from the user's identity."""
+        kind, _, name = source.partition(":")
+        if kind != "header":
+            return kind in ("user", "claim")
+        headers = (header for each in self._settings.auth.providers.values() for header in each.identity_headers)
+        return fold_header_name(name) in map(fold_header_name, headers)
