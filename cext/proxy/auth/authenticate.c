@@ -20,6 +20,7 @@ static const char *const reasons[FC_AUTH_REASON_COUNT] = {
     [FC_AUTH_EXPIRED] = "the token has expired",
     [FC_AUTH_EARLY] = "the token is not valid yet",
     [FC_AUTH_CLAIM] = "the token has a missing or unacceptable claim",
+    [FC_AUTH_KIND] = "the token is not an access token",
     [FC_AUTH_UNKNOWN] = "the API key is invalid",
     [FC_AUTH_INACTIVE] = "the token is not active",
     [FC_AUTH_REVOKED] = "the credential has been revoked",

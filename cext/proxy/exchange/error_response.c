@@ -59,6 +59,7 @@ static const struct {
     UNAUTHENTICATED(FC_AUTH_EXPIRED, "token_expired"),
     UNAUTHENTICATED(FC_AUTH_EARLY, "token_early"),
     UNAUTHENTICATED(FC_AUTH_CLAIM, "token_claim"),
+    UNAUTHENTICATED(FC_AUTH_KIND, "token_kind"),
     UNAUTHENTICATED(FC_AUTH_UNKNOWN, "api_key_unknown"),
     UNAUTHENTICATED(FC_AUTH_INACTIVE, "token_inactive"),
     UNAUTHENTICATED(FC_AUTH_REVOKED, "revoked"),

@@ -33,3 +33,7 @@ cpdef dict json_object(bytes data)
 cpdef object numeric_date(dict claims, str name)
 cpdef check_parties(dict claims, tuple issuers, tuple audiences, str section)
 cpdef check_expiry(dict claims, double now, double leeway)
+cpdef object get_claim(claims, str path)
+cdef bint claim_matches(value, tuple accepted) except -1
+cpdef check_required_claims(dict claims, dict required)
+cpdef check_kind(str typ, dict claims, dict required, bint is_typ_required=*)

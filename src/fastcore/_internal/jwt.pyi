@@ -103,3 +103,25 @@ def check_parties(claims: dict[str, Any], issuers: tuple[str, ...], audiences: t
 
 def check_expiry(claims: dict[str, Any], now: float, leeway: float) -> float | None:
     """Return the Unix time `exp` plus `leeway`, or None without `exp`. Raises CredentialError if it is not after `now`."""
+
+def get_claim(claims: Any, path: str) -> Any:
+    """Return the claim at a dotted path, or None. A name may itself contain dots; the longest one that fits is used."""
+
+def check_required_claims(claims: dict[str, Any], required: dict[str, tuple[str | int | bool, ...]]) -> None:
+    """Raise CredentialError unless each claim in `required` has one of its accepted values, or any value if none."""
+
+def check_kind(
+    typ: str | None,
+    claims: dict[str, Any],
+    required: dict[str, tuple[str | int | bool, ...]],
+    is_typ_required: bool = False,
+) -> None:
+    """Raise CredentialError if the issuer marks a token as something else than an access token.
+
+    The operator accepts another kind by requiring one of its marks, as with `{typ: ID}`.
+
+    Args:
+        typ: The token's `typ` header, or None.
+        required: As for `check_required_claims`, which the claims must have passed.
+        is_typ_required: Whether the settings demand exactly this `typ` header.
+    """

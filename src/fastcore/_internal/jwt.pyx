@@ -258,3 +258,106 @@ cpdef check_expiry(dict claims, double now, double leeway):
         subject = str(claims.get("sub", ""))[:200]
         raise CredentialError("expired", f"exp passed {now - expires:.0f} s ago; sub is {subject!r}")
     return <double>expires + leeway
+
+
+# --- Other claims ---
+
+cpdef object get_claim(claims, str path):
+    """Return the claim at a dotted path, or None. A name may itself contain dots; the longest one that fits is used."""
+    if not isinstance(claims, dict):
+        return None
+    if (value := (<dict>claims).get(path, claims)) is not claims:
+        return value
+    cdef Py_ssize_t end = len(path)
+    while (end := path.rfind(".", 0, end)) > 0:
+        if (value := get_claim((<dict>claims).get(path[:end]), path[end + 1:])) is not None:
+            return value
+    return None
+
+
+cdef bint claim_matches(value, tuple accepted) except -1:
+    """Return whether a claim's value is one of `accepted`. For a list, one matching element suffices.
+
+    An empty `accepted` only requires the claim to exist. Types must match too, so `true` does not equal 1.
+    """
+    if value is None:
+        return False
+    for item in value if isinstance(value, list) else (value,):
+        for wanted in accepted:
+            if type(item) is type(wanted) and item == wanted:
+                return True
+    return not accepted
+
+
+cpdef check_required_claims(dict claims, dict required):
+    """Raise CredentialError unless each claim in `required` has one of its accepted values, or any value if none."""
+    for name, accepted in required.items():
+        if not claim_matches(get_claim(claims, name), accepted):
+            raise CredentialError("claim", name)
+
+
+# --- Kinds of tokens (RFC 8725, sections 3.11 and 3.12) ---
+
+cdef str ACCESS = "access"
+
+# The claims in which issuers name a token's kind, such as Keycloak's `typ` and Amazon Cognito's `token_use`.
+cdef tuple KIND_CLAIMS = ("typ", "type", "token_type", "token_use", "token_usage", "tokenName")
+
+# Only known values count in those claims, because applications use the same names for other purposes.
+cdef dict KINDS = {
+    "access": ACCESS, "access_token": ACCESS, "bearer": ACCESS, "at+jwt": ACCESS,
+    "id": "ID", "id_token": "ID", "id+jwt": "ID", "id_token+jwt": "ID", "serialized-id": "ID",
+    "refresh": "refresh", "refresh_token": "refresh", "offline": "refresh",
+    "logout": "event", "logout_token": "event", "logout+jwt": "event", "secevent+jwt": "event",
+}
+
+
+cdef str _kind_of(value):
+    return KINDS.get((<str>value).lower()) if isinstance(value, str) else None
+
+
+cdef str _kind_of_header(str typ):
+    """Return the kind that a `typ` header states, or None for a general one such as JWT."""
+    if typ is None or typ == "JWT":
+        return None
+    name = typ.lower().removeprefix("application/")
+    return KINDS.get(name, name if name.endswith("+jwt") else None)
+
+
+cdef bint _has_events(dict claims) except -1:
+    """Return whether the claims are those of a security event, such as a logout. Events are named by URIs (RFC 8417)."""
+    events = claims.get("events")
+    if isinstance(events, dict):
+        for name in events:
+            if ":" in name:
+                return True
+    return False
+
+
+cpdef check_kind(str typ, dict claims, dict required, bint is_typ_required=False):
+    """Raise CredentialError if the issuer marks a token as something else than an access token.
+
+    The operator accepts another kind by requiring one of its marks, as with `{typ: ID}`.
+
+    Args:
+        typ: The token's `typ` header, or None.
+        required: As for `check_required_claims`, which the claims must have passed.
+        is_typ_required: Whether the settings demand exactly this `typ` header.
+    """
+    # Each mark is a kind, the name of the header or claim that states it, and whether the operator requires it.
+    cdef list marks = []
+    if (kind := _kind_of_header(typ)) is not None:
+        marks.append((kind, "the typ header", is_typ_required))
+    for name in KIND_CLAIMS:
+        if (kind := _kind_of(claims.get(name))) is not None:
+            marks.append((kind, name, bool(required.get(name))))
+    if _has_events(claims):
+        marks.append(("event", "events", "events" in required))
+    # Only ID tokens carry the hash of the access token or code that they accompany, but some issuers copy all claims.
+    for name in ("at_hash", "c_hash"):
+        if name in claims and ACCESS not in [mark[0] for mark in marks]:
+            marks.append(("ID", name, name in required))
+    accepted = [mark[0] for mark in marks if mark[2]]
+    for kind, name, _ in marks:
+        if kind != ACCESS and kind not in accepted:
+            raise CredentialError("kind", f"according to {name}, this is not an access token but of the kind {kind[:80]!r}")

@@ -82,7 +82,7 @@ def test_issuer_and_audience_are_checked_when_configured() -> None:
 @pytest.mark.parametrize("field", ["token_type", "token_use", "token_usage", "typ"])
 def test_response_that_describes_a_refresh_token_is_rejected(field: str) -> None:
     kinds = "refresh_token", "Refresh", "Offline", "access_token", "Bearer"
-    assert [reason({**GOOD, field: kind}) for kind in kinds] == ["inactive"] * 3 + ["ok"] * 2
+    assert [reason({**GOOD, field: kind}) for kind in kinds] == ["kind"] * 3 + ["ok"] * 2
 
 
 def test_required_claims_reject_a_refresh_token_without_a_type() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 from fastcore_services.gateway.auth.demands import Accepted, Demands
 from fastcore_services.gateway.config.auth import Jwt
 from tests.support.jwt_reference.keys import Key, KeySet
-from tests.support.jwt_reference.parser import CredentialError, Token, numeric_date, parse
+from tests.support.jwt_reference.parser import CredentialError, Token, numeric_date, parse, reject_other_type
 
 SUBJECT_BYTES_MAX = 256
 HEADER_BYTES_MAX = 16_384  # Maximum total size of the claim headers sent to the upstream.
@@ -42,7 +42,7 @@ class JwtVerifier:
         if expected is not None and _media_type(token.typ or "") != _media_type(expected):
             raise CredentialError("claim", "typ")
         self._verify_signature(token)
-        return self._validate_claims(token.claims(), now)
+        return self._validate_claims(token, now)
 
     def _verify_signature(self, token: Token) -> Key:
         candidates = self._keys.candidates(token.alg, token.kid)
@@ -51,8 +51,9 @@ class JwtVerifier:
                 return key
         raise CredentialError("signature")
 
-    def _validate_claims(self, claims: dict[str, Any], now: float) -> Identity:
+    def _validate_claims(self, token: Token, now: float) -> Identity:
         settings = self._settings
+        claims = token.claims()
         if settings.issuer and claims.get("iss") not in settings.issuer:
             raise CredentialError("issuer")
         if settings.audience and not audience_matches(claims.get("aud"), settings.audience):
@@ -68,6 +69,7 @@ class JwtVerifier:
         if not settings.allow_bound_tokens:
             reject_bound_token(claims)
         check_required_claims(claims, settings.required_claims)
+        reject_other_type(token)
         subject, jti = get_claim(claims, settings.subject), claims.get("jti")
         if isinstance(subject, int) and not isinstance(subject, bool):
             subject = str(subject)

@@ -140,3 +140,10 @@ def numeric_date(claims: dict[str, Any], name: str) -> float | None:
     if not math.isfinite(seconds):
         raise CredentialError("malformed", name)
     return seconds
+
+
+def reject_other_type(token: Token) -> None:
+    """Refuse an explicit `typ` other than that of an access token. test_token_kinds.py covers the marks in claims."""
+    name = (token.typ or "").lower().removeprefix("application/")
+    if name.endswith("+jwt") and name != "at+jwt":
+        raise CredentialError("kind")

@@ -6,7 +6,7 @@ from fastcore_services.realtime.config.settings import Tokens
 from fastcore_services.realtime.core.claims import check_not_expired
 from fastcore_services.realtime.core.codes import INTERNAL, CommandError
 from tests.support.jwt_reference.keys import KeySet
-from tests.support.jwt_reference.parser import CredentialError, numeric_date, parse
+from tests.support.jwt_reference.parser import CredentialError, numeric_date, parse, reject_other_type
 
 CLOCK_SKEW_SECONDS_MAX = 86_400
 
@@ -28,6 +28,7 @@ def verify(settings: Tokens, keys: KeySet, text: bytes, now: float) -> dict[str,
     audiences = audience if isinstance(audience, list) else [audience]
     if settings.audience and not any(name in settings.audience for name in audiences):
         raise CredentialError("audience")
+    reject_other_type(token)
     if claims.get("cnf"):
         raise CredentialError("claim")
     leeway, expires = settings.leeway / 1000, numeric_date(claims, "exp")

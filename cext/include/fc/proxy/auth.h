@@ -110,6 +110,7 @@ typedef enum fc_auth_reason {
     FC_AUTH_EXPIRED,
     FC_AUTH_EARLY,    /* The `nbf` or `iat` claim is in the future. */
     FC_AUTH_CLAIM,    /* A required token claim is missing or does not have the configured value. */
+    FC_AUTH_KIND,     /* The issuer marks the token as an ID, refresh or other token that does not grant access. */
     FC_AUTH_UNKNOWN,  /* no such API key */
     FC_AUTH_INACTIVE, /* Token introspection (RFC 7662) reported the token as inactive. */
     FC_AUTH_REVOKED,

@@ -11,7 +11,9 @@ from fastcore._internal.jwt import (
     KeySet,
     Token,
     check_expiry,
+    check_kind,
     check_parties,
+    check_required_claims,
     json_object,
     numeric_date,
 )
@@ -98,14 +100,17 @@ class TokenVerifier:
         return claims
 
     def _verified_claims(self, text: str) -> dict[str, Any]:
-        """Return the claims of a token whose signature, issuer and audience are valid. Raises as `claims` does."""
+        """Return the claims of a token whose signature, issuer, audience and kind are valid. Raises as `claims` does."""
         try:
             token = Token(text.encode())
         except UnicodeEncodeError:
             raise CredentialError("malformed", "the token is not valid Unicode") from None
         self._check_signature(token)
-        claims = lowercase_names(json_object(token.payload))
+        payload = json_object(token.payload)
+        claims = lowercase_names(payload)
         check_parties(claims, self._settings.issuer, self._settings.audience, self._name)
+        check_required_claims(payload, self._settings.required_claims)
+        check_kind(token.typ, payload, self._settings.required_claims)
         if claims.get("cnf"):
             raise CredentialError("claim", "a token with cnf requires a proof of possession, which is not supported")
         return claims

@@ -4,8 +4,8 @@
 # The possible results of authenticating a request, in the order of the C enum fc_auth_reason. They are also the values
 # of the `reason` label in metrics.
 REASONS = ("ok", "missing", "malformed", "algorithm", "unknown_key", "signature", "critical", "issuer", "audience",
-           "expired", "early", "claim", "unknown", "inactive", "revoked", "scope", "plan", "unavailable", "busy",
-           "too_large", "password", "login", "forbidden")
+           "expired", "early", "claim", "kind", "unknown", "inactive", "revoked", "scope", "plan", "unavailable",
+           "busy", "too_large", "password", "login", "forbidden")
 
 _HEADER_LINES = re.compile(rb"(?:[^\x00-\x1f\x7f]+\r\n)*")
 

@@ -4,9 +4,9 @@ Key material is read once, while the settings are loaded, so the workers need no
 """
 
 from collections.abc import Iterator
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, Field, PrivateAttr, SecretStr
+from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr, SecretStr
 
 from fastcore._internal.jwt import CredentialError, Key, base64url
 from fastcore_client._shared.units import parse_address
@@ -19,6 +19,16 @@ from fastcore_services.common.jwt import jwk
 
 # Maximum allowed clock skew in ms. RFC 7519, section 4.1.4, suggests "no more than a few minutes".
 LEEWAY_MAX = 300_000
+
+
+def _accepted_values(value: Any) -> Any:
+    """Convert a `required_claims` entry to a sequence of accepted values. None becomes (), meaning any value."""
+    return () if value is None else value if isinstance(value, list | tuple) else (value,)
+
+
+Claim = Annotated[str, Field(min_length=1, max_length=256, pattern=r"^[^\x00-\x1f]*$")]
+Accepted = Annotated[tuple[str | int | bool, ...], BeforeValidator(_accepted_values)]
+RequiredClaims = dict[Claim, Accepted]
 
 
 def issuer_url(value: str) -> str:

@@ -37,33 +37,6 @@ cdef class Identity:
         return frozenset([item for item in value if isinstance(item, str)] if isinstance(value, (list, frozenset)) else ())
 
 
-cpdef object get_claim(claims, str path):
-    """Return the claim at a dotted path, or None. A name may itself contain dots; the longest one that fits is used."""
-    if not isinstance(claims, dict):
-        return None
-    if (value := (<dict>claims).get(path, claims)) is not claims:
-        return value
-    cdef Py_ssize_t end = len(path)
-    while (end := path.rfind(".", 0, end)) > 0:
-        if (value := get_claim((<dict>claims).get(path[:end]), path[end + 1:])) is not None:
-            return value
-    return None
-
-
-cdef bint _claim_matches(value, tuple accepted) except -1:
-    """Return whether a claim's value is one of `accepted`. For a list, one matching element suffices.
-
-    An empty `accepted` only requires the claim to exist. Types must match too, so `true` does not equal 1.
-    """
-    if value is None:
-        return False
-    for item in value if isinstance(value, list) else (value,):
-        for wanted in accepted:
-            if type(item) is type(wanted) and item == wanted:
-                return True
-    return not accepted
-
-
 cpdef check_token_parties(dict claims, tuple issuers, tuple audiences):
     """Check `iss` and `aud` as `check_parties` does, but also refuse a list of audiences with other values than text."""
     check_parties(claims, issuers, audiences, "jwt")
@@ -82,9 +55,7 @@ cpdef check_token_claims(dict claims, dict required, bint allow_bound):
         kind = claims.get("token_type")
         if claims.get("cnf") or (isinstance(kind, str) and kind.lower() == "dpop"):
             raise CredentialError("claim", "cnf")
-    for name, accepted in required.items():
-        if not _claim_matches(get_claim(claims, name), accepted):
-            raise CredentialError("claim", name)
+    check_required_claims(claims, required)
 
 
 cpdef bytes header_lines(dict headers, dict claims, bytes separator=b": ", bytes end=b"\r\n"):

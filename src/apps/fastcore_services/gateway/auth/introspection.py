@@ -3,14 +3,9 @@
 import base64
 from urllib.parse import quote_plus, urlencode
 
-from fastcore._internal.jwt import CredentialError, json_object, numeric_date
+from fastcore._internal.jwt import CredentialError, check_kind, get_claim, json_object, numeric_date
 from fastcore_services.common.jwt.issuer_http import PostForm, form_poster
-from fastcore_services.gateway.auth.verification import (
-    Identity,
-    check_token_claims,
-    check_token_parties,
-    get_claim,
-)
+from fastcore_services.gateway.auth.verification import Identity, check_token_claims, check_token_parties
 from fastcore_services.gateway.config.auth import Introspection
 
 
@@ -41,7 +36,7 @@ class Introspector:
 
     def _validate_response(self, document: dict[str, object], now: float) -> Identity:
         settings = self._settings
-        if document.get("active") is not True or _is_refresh_token(document):
+        if document.get("active") is not True:
             raise CredentialError("inactive")
         check_token_parties(document, settings.issuer, settings.audience)
         expires, not_before = numeric_date(document, "exp"), numeric_date(document, "nbf")
@@ -50,6 +45,7 @@ class Introspector:
         if not_before is not None and not_before > now:
             raise CredentialError("early")
         check_token_claims(document, settings.required_claims, settings.allow_bound_tokens)
+        check_kind(None, document, settings.required_claims)  # RFC 7662 also reports refresh tokens as active.
         subject, jti = get_claim(document, settings.subject), document.get("jti")
         if not isinstance(subject, str) or not subject or not isinstance(jti, str | None):
             raise CredentialError("claim", settings.subject)
@@ -62,12 +58,6 @@ class Introspector:
             jti,
             numeric_date(document, "iat"),
         )
-
-
-def _is_refresh_token(document: dict[str, object]) -> bool:
-    """Return whether the response is marked as that for a refresh token, which RFC 7662 also reports as active."""
-    kinds = (str(document.get(field)).lower() for field in ("token_type", "token_use", "token_usage", "typ"))
-    return any(kind in ("refresh_token", "refresh", "offline") for kind in kinds)
 
 
 def _basic_auth(client: str, secret: str) -> str:

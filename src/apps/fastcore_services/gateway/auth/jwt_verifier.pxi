@@ -42,6 +42,7 @@ cdef class JwtVerifier:
         if max(<double>(not_before or 0.0), <double>(issued or 0.0)) > now + self.leeway:
             raise CredentialError("early")
         check_token_claims(claims, self.required, self.allow_bound)
+        check_kind(token.typ, claims, self.required, self.media_type is not None)
         subject, jti = get_claim(claims, self.subject), claims.get("jti")
         if type(subject) is int:
             subject = str(subject)

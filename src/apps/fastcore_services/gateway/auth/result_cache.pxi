@@ -110,7 +110,7 @@ cdef class CachingVerifier:
         if self.has_header_claims and self.rules:  # An auth service can only send a list as a header with commas.
             claims = {key: text if key == "sub" else [*map(str.strip, text.split(","))] for key, text in claims.items()}
         for bit, path, accepted in self.rules:
-            if _claim_matches(list(scopes) or None if path == self.scope_claim else get_claim(claims, path), accepted):
+            if claim_matches(list(scopes) or None if path == self.scope_claim else get_claim(claims, path), accepted):
                 bits.append(bit)
         for bit in bits:
             mask[bit // 8] |= 1 << bit % 8

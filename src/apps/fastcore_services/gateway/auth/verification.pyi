@@ -63,9 +63,6 @@ class Identity:
     @property
     def request_lines(self) -> bytes: ...
 
-def get_claim(claims: Any, path: str) -> Any:
-    """Return the claim at a dotted path, or None. A name may itself contain dots; the longest one that fits is used."""
-
 def check_token_parties(claims: dict[str, Any], issuers: tuple[str, ...], audiences: tuple[str, ...]) -> None:
     """Check `iss` and `aud` as `check_parties` does, but also refuse a list of audiences with other values than text."""
 

@@ -11,7 +11,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, SecretStr
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import FieldToken, Listed, Name, Section
 from fastcore_services.common.config.units import Size, Timeout
-from fastcore_services.common.jwt.config import KeySources, issuer_url
+from fastcore_services.common.jwt.config import Accepted, Claim, KeySources, RequiredClaims, issuer_url
 from fastcore_services.gateway.config.auth_names import ClaimHeader, Parameter
 from fastcore_services.gateway.config.basic_auth import BasicAuth
 from fastcore_services.gateway.config.forward_auth import ForwardAuth
@@ -35,11 +35,6 @@ def _digest(value: str) -> str:
     return value.lower()
 
 
-def _accepted_values(value: Any) -> Any:
-    """Convert a `required_claims` entry to a sequence of accepted values. None becomes (), meaning any value."""
-    return () if value is None else value if isinstance(value, list | tuple) else (value,)
-
-
 def _not_empty(value: Any) -> Any:
     if value in ([], ()):
         raise ValueError("a claim rule must list at least one value; null accepts any value")
@@ -47,9 +42,6 @@ def _not_empty(value: Any) -> Any:
 
 
 Scope = Annotated[str, AfterValidator(_scope)]
-Claim = Annotated[str, Field(min_length=1, max_length=256, pattern=r"^[^\x00-\x1f]*$")]
-Accepted = Annotated[tuple[str | int | bool, ...], BeforeValidator(_accepted_values)]
-RequiredClaims = dict[Claim, Accepted]
 
 
 class BearerTokens(Section):
@@ -75,7 +67,9 @@ class Jwt(BearerTokens, KeySources):
     type: str | None = None
     """Required value of the token's `typ` header, such as at+jwt (RFC 9068)."""
     required_claims: RequiredClaims = {}
-    """Claims that a token must have, each with its accepted values. null accepts any value."""
+    """Claims that a token must have, each with its accepted values. null accepts any value.
+    An ID, refresh or logout token is refused unless its mark is required here, as in `{typ: ID}`.
+    """
     subject: Claim = "sub"
     """The claim that identifies the client. Tokens without it are rejected."""
     scopes: Claim = "scope"
@@ -108,7 +102,9 @@ class Introspection(BearerTokens):
     audience: Annotated[tuple[str, ...], Listed] = ()
     """If set, the response's `aud` must contain one of these values."""
     required_claims: RequiredClaims = {}
-    """Fields that the response must have, each with its accepted values. null accepts any value."""
+    """Fields that the response must have, each with its accepted values. null accepts any value.
+    An ID, refresh or logout token is refused unless its mark is required here, as in `{typ: ID}`.
+    """
     subject: Claim = "sub"
     """The field of the introspection response that identifies the client. Tokens without it are rejected."""
 

@@ -16,7 +16,7 @@ from fastcore_services.common.config.tls import Tls, check_control_tls, check_tl
 from fastcore_services.common.config.tracing import ServiceName, SpanExport, check_tracing
 from fastcore_services.common.config.units import Duration, Size, SocketAddress, Timeout, Whole
 from fastcore_services.common.config.yaml_source import Path
-from fastcore_services.common.jwt.config import KeySources, check_sources
+from fastcore_services.common.jwt.config import KeySources, RequiredClaims, check_sources
 from fastcore_services.realtime.config.collab import Collab, check_collab
 from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.config.webhooks import Webhooks, check_webhooks
@@ -131,6 +131,10 @@ class Tokens(KeySources):
     """Accepted values of the `iss` claim. If empty, the claim is not checked."""
     audience: Annotated[tuple[str, ...], Listed] = ()
     """Accepted values of the `aud` claim; one must match. If empty, the claim is not checked."""
+    required_claims: RequiredClaims = {}
+    """Claims that a token must have, each with its accepted values. null accepts any value.
+    An ID, refresh or logout token is refused unless its mark is required here, as in `{typ: ID}`.
+    """
     allow_short_secrets: bool = False
     """Accept an HS secret that is shorter than its hash, while you migrate. Anyone who has a token can try to guess
     such a secret offline, and then forge tokens."""
