@@ -194,7 +194,7 @@ static bool is_known_token(const fc_exchange *ex, uint32_t index, const unsigned
         unsigned char other[FC_AUTH_KEY_BYTES];
         fc_cache_item item;
         memcpy(other, key, sizeof other);
-        memcpy(other + sizeof other - sizeof p->fingerprint, p->fingerprint, sizeof p->fingerprint);
+        fc_auth_rekey(p, other);
         if (p->source == FC_AUTH_BEARER &&
             fc_cache_find(proxy_of(ex->req)->auth->verified, (fc_slice){(const char *)other, sizeof other},
                           exchange_loop(ex)->now_ns, &item) == FC_CACHE_FRESH)

@@ -89,7 +89,15 @@ void fc_auth_key(const fc_auth *auth, const fc_auth_provider *provider, fc_slice
     uint64_t hash[2];
     fc_hash128(&auth->key, credential.p, credential.n, hash);
     memcpy(key, hash, sizeof hash);
-    memcpy(key + sizeof hash, provider->fingerprint, sizeof provider->fingerprint);
+    fc_auth_rekey(provider, key);
+}
+
+void fc_auth_rekey(const fc_auth_provider *provider, unsigned char key[FC_AUTH_KEY_BYTES])
+{
+    unsigned char *version = key + FC_AUTH_KEY_BYTES - sizeof provider->fingerprint;
+    memcpy(version, provider->fingerprint, sizeof provider->fingerprint);
+    for (size_t i = 0; provider->key_set && i < sizeof provider->fingerprint; i++)
+        version[i] ^= provider->key_set[i];
 }
 
 /* Return whether p[0..n) is a result with a valid reason and consistent lengths. */

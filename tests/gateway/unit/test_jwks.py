@@ -8,7 +8,6 @@ import gevent
 import gevent.event
 import pytest
 
-from fastcore._internal.jwt import Key
 from fastcore_services.common.jwt.issuer_http import BYTES_MAX, fetcher
 from fastcore_services.common.jwt.jwk import parse_set
 from fastcore_services.common.jwt.jwks import RemoteKeys
@@ -24,7 +23,6 @@ class Issuer:
         self.released = gevent.event.Event()
         self.released.set()
         self.now = 0.0
-        self.withdrawn: list[Key] = []
 
     def fetch(self) -> bytes:
         self.fetches += 1
@@ -40,7 +38,6 @@ class Issuer:
             parse_set,
             refresh=600,
             interval=10,
-            withdrawn=self.withdrawn.append,
             clock=lambda: self.now,
         )
 
@@ -71,27 +68,24 @@ def test_fetch_is_skipped_within_minimum_interval(issuer: Issuer) -> None:
     assert keys.fetch() and issuer.fetches == 2
 
 
-def test_fetch_reports_the_keys_that_the_issuer_removed_from_its_key_set(issuer: Issuer) -> None:
+@pytest.mark.parametrize("entries", [[], [{"kty": "oct", "k": "AAAA", "alg": "HS256"}]])
+def test_set_without_a_usable_key_withdraws_the_old_keys(issuer: Issuer, entries: list[dict[str, Any]]) -> None:
     keys = issuer.keys()
     keys.fetch()
-    issuer.now, issuer.result = 10.0, [jwk(rsa_key(0), kid="renamed"), jwk(rsa_key(1), kid="b")]
+    issuer.now = 10.0
+    issuer.result = entries
     keys.fetch()
-    assert kids(keys) == ["renamed", "b"] and issuer.withdrawn == []  # A new kid does not withdraw the key.
-    issuer.now, issuer.result = 20.0, [jwk(rsa_key(1), kid="b")]
-    keys.fetch()
-    assert [key.kid for key in issuer.withdrawn] == ["renamed"]
+    assert kids(keys) == [] and "no usable key" in keys.error
 
 
-@pytest.mark.parametrize(
-    "failure", [OSError("refused"), ValueError("odd"), [], [{"kty": "oct", "k": "AAAA", "alg": "HS256"}]]
-)
+@pytest.mark.parametrize("failure", [OSError("refused"), ValueError("odd"), None])
 def test_old_keys_stay_in_use_while_fetching_fails(issuer: Issuer, failure: Any) -> None:
     keys = issuer.keys()
     keys.fetch()
     for number in range(1, 4):
         issuer.now, issuer.result = number * 10.0, failure
         assert keys.fetch()
-        assert kids(keys) == ["a"] and keys.error and keys.failures == number and issuer.withdrawn == []
+        assert kids(keys) == ["a"] and keys.error and keys.failures == number
     issuer.now, issuer.result = 40.0, [jwk(private("ES256"), kid="b")]
     keys.fetch()
     assert kids(keys) == ["b"] and keys.error == ""

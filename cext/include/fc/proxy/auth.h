@@ -5,7 +5,7 @@
  * two shared-memory tables (fc/shm/cache.h), `verified` and `refused`. They are separate so that an attacker who sends
  * invalid credentials cannot evict valid ones.
  *
- *     key    16 bytes of fc_hash128(credential), then the provider's 16-byte fingerprint
+ *     key    16 bytes of fc_hash128(credential), then the provider's 16-byte fingerprint XOR its key_set
  *     value  fc_auth_result, then the subject, the grants, the claims, and header lines for the upstream
  *
  * Comparing hashes is safe because fc_hash128 is a keyed pseudo-random function (SipHash-2-4 with 128-bit output). Its
@@ -13,7 +13,7 @@
  * matches one of N cached entries with probability N / 2^128, about 2^-108 for a million tokens. SHA-256 would need no
  * secret, but costs ten times as much for a 1 KB token without hardware support. The fingerprint covers all settings
  * that affect the result, so a reload that changes a key, an audience or the routes' rules does not reuse old
- * results.
+ * results. Likewise, a worker finds only the results of the JWK Set that it has now.
  *
  * Invariants
  *  1. A cache hit costs two hashes, one lock-free read and one buffer. It does not enter the Python interpreter.
@@ -71,6 +71,8 @@ typedef struct fc_auth_provider {
     uint32_t id;        /* Identifies the provider to the verifier. */
     fc_slice authority; /* The provider's name, within which its subjects and claims are unique. */
     unsigned char fingerprint[16];
+    /* Optional: 16 bytes that identify the provider's current signing keys. Their owner changes them with the keys. */
+    const unsigned char *key_set;
     fc_auth_source source;
     fc_slice name;          /* Header or query parameter name, or the realm for FC_AUTH_BASIC. */
     fc_slice cookie, query; /* Optional further sources of an FC_AUTH_BEARER token. */
@@ -205,6 +207,8 @@ void fc_auth_close(fc_auth *auth);
 /* Compute the cache key for a provider's credential. */
 void fc_auth_key(const fc_auth *auth, const fc_auth_provider *provider, fc_slice credential,
                  unsigned char key[FC_AUTH_KEY_BYTES]);
+/* Turn the cache key of a credential into that of the same credential for `provider`. */
+void fc_auth_rekey(const fc_auth_provider *provider, unsigned char key[FC_AUTH_KEY_BYTES]);
 /* Return a new buffer with the cached result for `key`, or NULL if it is missing or expired, or if allocation fails. */
 fc_buf *fc_auth_lookup(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES]);
 /* Queue a credential for verification and register `wait` for the result. Returns 0, -ENOMEM, or -EBUSY if the client

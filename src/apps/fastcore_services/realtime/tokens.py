@@ -68,7 +68,9 @@ class TokenVerifier:
     @property
     def has_keys(self) -> bool:
         """Whether any token can be verified."""
-        return self._remote is None or self._remote.current is not None or bool(self._static_keys.keys)
+        if self._remote is None or self._static_keys.keys:
+            return True
+        return self._remote.current is not None and bool(self._remote.current.keys)
 
     @property
     def problem(self) -> str:
@@ -100,7 +102,7 @@ class TokenVerifier:
         return claims
 
     def _verified_claims(self, text: str) -> dict[str, Any]:
-        """Return the claims of a token whose signature, issuer, audience and kind are valid. Raises as `claims` does."""
+        """Return the claims of a token whose signature, parties and kind are valid. Raises as `claims` does."""
         try:
             token = Token(text.encode())
         except UnicodeEncodeError:

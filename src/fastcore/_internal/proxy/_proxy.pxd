@@ -131,6 +131,7 @@ cdef extern from "fc/proxy/auth.h" nogil:
         const fc_forward_auth *service
         uint32_t id
         unsigned char *fingerprint
+        const unsigned char *key_set
         fc_auth_source source
         fc_slice authority, name, cookie, query
         fc_buf *(*verify)(void *verifier, fc_bufpool *pool, const unsigned char *key, fc_slice credential) noexcept

@@ -65,6 +65,9 @@ class Credential:
         verify: Called on the reactor with the cache key and a credential that is not cached, and must not block. It
             returns a result from `pack_auth_result`, or None to queue the credential for `Authenticator.take`.
         is_costly: `verify` takes longer than a request, so an address that sends forged tokens waits before the call.
+        authority: The provider's name, which separates its users from those of other providers in limits and caches.
+        key_set: 16 bytes that identify the current signing keys. The engine reads them for each cache key, so changing
+            them in place hides the results of the previous keys.
     """
 
     id: int
@@ -80,6 +83,7 @@ class Credential:
     verify: object = None
     is_costly: bool = False
     authority: str = ""
+    key_set: bytearray | None = None
 
 @dataclass(frozen=True)
 class RouteAuth:

@@ -34,6 +34,8 @@ class Credential:
             returns a result from `pack_auth_result`, or None to queue the credential for `Authenticator.take`.
         is_costly: `verify` takes longer than a request, so an address that sends forged tokens waits before the call.
         authority: The provider's name, which separates its users from those of other providers in limits and caches.
+        key_set: 16 bytes that identify the current signing keys. The engine reads them for each cache key, so changing
+            them in place hides the results of the previous keys.
     """
 
     id: int
@@ -49,6 +51,7 @@ class Credential:
     verify: object = None
     is_costly: bool = False
     authority: str = ""
+    key_set: bytearray | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True)
@@ -102,6 +105,11 @@ cdef const fc_auth_provider *_provider(_Memory memory, object credential, object
     provider = <fc_auth_provider *>memory.allocate(sizeof(fc_auth_provider))
     provider.id = credential.id
     memcpy(provider.fingerprint, PyBytes_AS_STRING(credential.fingerprint), 16)
+    if credential.key_set is not None:
+        if len(credential.key_set) != 16:
+            raise ValueError(f"Credential.key_set must have 16 bytes, not {len(credential.key_set)}")
+        memory.references.append(memoryview(credential.key_set))  # The view keeps the bytes from moving.
+        provider.key_set = <bytearray?>credential.key_set
     provider.source = <fc_auth_source><int>SOURCES[credential.source]
     provider.name = memory.bytes_of(credential.name.encode())
     provider.authority = memory.slice(credential.authority)

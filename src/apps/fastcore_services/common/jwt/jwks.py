@@ -2,11 +2,12 @@
 
 Each worker has one instance per provider. Only one fetch runs at a time, and fetches are rate-limited regardless of the
 tokens received. After a failed fetch the last valid set stays in use, so an issuer outage does not lock users out.
+A valid set without a usable key is no outage: the issuer has withdrawn them all.
 """
 
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 import gevent
 
@@ -25,7 +26,8 @@ class RemoteKeys:
     Args:
         refresh: Seconds between periodic fetches.
         interval: Minimum number of seconds between any two fetches.
-        withdrawn: Called with each key that the issuer has removed from the set.
+        static: Keys from the settings, which become part of every set.
+        on_fetch: Called after each fetch with `current`, before any token is verified with it.
 
     Attributes:
         current: The last valid set, or None before the first successful fetch.
@@ -39,7 +41,8 @@ class RemoteKeys:
         *,
         refresh: float,
         interval: float,
-        withdrawn: Callable[[Key], None] = lambda key: None,
+        static: Iterable[Key] = (),
+        on_fetch: Callable[[KeySet | None], None] = lambda keys: None,
         clock: Callable[[], float] = time.monotonic,
     ):
         self.name = name
@@ -48,7 +51,11 @@ class RemoteKeys:
         self.fetches = self.failures = 0
         self.fetched: float | None = None
         """The time of the last successful fetch, according to `clock`."""
-        self._fetch, self._parse, self._withdrawn, self._clock = fetch, parse, withdrawn, clock
+        self._fetch = fetch
+        self._parse = parse
+        self._static = tuple(static)
+        self._on_fetch = on_fetch
+        self._clock = clock
         self._refresh, self._interval = refresh, interval
         self._last_attempt: float | None = None
         self._in_flight: gevent.Greenlet[[], None] | None = None
@@ -96,6 +103,7 @@ class RemoteKeys:
         self.fetches += 1
         try:
             keys, skipped = self._parse(self._fetch())
+            self.current = KeySet([*self._static, *keys])
             if not keys:
                 raise ValueError("the JWK Set has no usable key" + "".join(f"; {reason}" for reason in skipped[:3]))
         except Exception as error:
@@ -110,13 +118,10 @@ class RemoteKeys:
                 log.debug("auth provider %s: skipped %s", self.name, reason)
             self.error = ""
             self.fetched = self._clock()
-            previous, self.current = self.current, KeySet(keys)
-            thumbprints = {key.thumbprint for key in keys}
-            for key in previous.keys if previous is not None else ():
-                if key.thumbprint not in thumbprints:
-                    self._withdrawn(key)
         finally:
             self._in_flight = None
+        self._on_fetch(self.current)
 
     def _consequence(self) -> str:
-        return "the previous keys stay in use" if self.current is not None else "no keys are available yet"
+        has_keys = self.current is not None and len(self.current.keys) > len(self._static)
+        return "the previous keys stay in use" if has_keys else "none of the issuer's keys is available"

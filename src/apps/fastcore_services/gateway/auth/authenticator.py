@@ -19,7 +19,7 @@ import gevent
 import gevent.event
 
 from fastcore._internal import proxy as engine
-from fastcore._internal.jwt import CredentialError, Key, KeySet, Token, json_object, numeric_date
+from fastcore._internal.jwt import CredentialError, KeySet, Token, json_object, numeric_date
 from fastcore._internal.proxy import Authenticator, Credential, Proxy
 from fastcore.metrics import Metrics
 from fastcore.reactor import Reactor
@@ -39,6 +39,7 @@ from fastcore_services.gateway.auth.certificate_verifier import CertificateVerif
 from fastcore_services.gateway.auth.demands import Demands
 from fastcore_services.gateway.auth.forward_verifier import ForwardVerifier
 from fastcore_services.gateway.auth.introspection import Introspector
+from fastcore_services.gateway.auth.key_set_version import KeySetVersion
 from fastcore_services.gateway.auth.revocation_file import (
     DefaultRevocationFile,
     NotSavedError,
@@ -77,7 +78,7 @@ DEFAULT_REVOCATION_SECONDS = 86_400.0  # Default lifetime of a revocation by `jt
 RETRY_SECONDS = 1.0  # Delay between attempts to read the revocation file.
 MAX_REVOCATION_SECONDS = 366 * 86_400.0
 # Version of the format of cached auth results. It is hashed into the cache keys, so raising it invalidates old entries.
-FORMAT = 5
+FORMAT = 6
 
 
 class Verifier(Protocol):
@@ -106,6 +107,7 @@ class ProviderState:
     demands: Demands
     verifier: Verifier
     remote: RemoteKeys | None
+    key_set: KeySetVersion | None
     credential: Credential
     results: CachingVerifier
     permits: Permits
@@ -202,8 +204,12 @@ class AuthService:
             return old
         if old is not None and old.provider == provider:
             verifier, remote, permits = old.verifier, old.remote, old.permits
+            key_set = old.key_set
         else:
-            verifier, remote = self._create_verifier(name, provider)
+            key_set = None
+            if provider.jwt and provider.jwt.has_remote_keys:
+                key_set = KeySetVersion(self.verified, name + provider.model_dump_json())
+            verifier, remote = self._create_verifier(name, provider, key_set)
             if remote and self._started:
                 remote.start()
             total = INTROSPECTION_PERMITS if provider.introspection else PERMITS
@@ -226,8 +232,10 @@ class AuthService:
         source = credential(number, name, provider, demands)
         if jwt := provider.jwt:
             is_costly = bool(remote or jwt.jwks_file) or any(key.alg in jwk.PUBLIC for key in jwt.keys)
-            source = replace(source, verify=results.verify, is_costly=is_costly)
-        return ProviderState(number, name, provider, demands, verifier, remote, source, results, permits)
+            source = replace(
+                source, verify=results.verify, is_costly=is_costly, key_set=key_set.value if key_set else None
+            )
+        return ProviderState(number, name, provider, demands, verifier, remote, key_set, source, results, permits)
 
     # --- Route table ---
 
@@ -383,11 +391,17 @@ class AuthService:
             return None
         try:
             presented = self.authenticator.credential(key)
-            return None if presented is None else state.results.verify(key, presented, may_fetch=False)
+            if presented is None:
+                return None
+            if state.key_set:  # The keys may have been fetched since the credential was queued.
+                key = state.key_set.rekey(key, state.credential.fingerprint)
+            return state.results.verify(key, presented, may_fetch=False)
         finally:
             state.permits.release(client)
 
-    def _create_verifier(self, name: str, provider: Provider) -> tuple[Verifier, RemoteKeys | None]:
+    def _create_verifier(
+        self, name: str, provider: Provider, key_set: KeySetVersion | None
+    ) -> tuple[Verifier, RemoteKeys | None]:
         if provider.introspection is not None:
             return Introspector(provider.introspection), None
         if provider.certificates is not None:
@@ -404,30 +418,26 @@ class AuthService:
                 self.consumers = ConsumerStore(self.verified, self.refused, is_replica=self._has_redis)
                 self._greenlets.append(background.spawn(self.consumers.run))
             return ApiKeyVerifier(provider.api_keys, self.consumers.owner_of), None
-        keys = self._keys(name, provider.jwt)
-        return JwtVerifier(provider.jwt, keys), keys if isinstance(keys, RemoteKeys) else None
-
-    def _keys(self, name: str, jwt: Jwt) -> KeySet | RemoteKeys:
-        static = static_keys(jwt)
-        if jwt.jwks_url is not None:
-            fetch = fetcher(jwt.jwks_url, jwt.jwks_timeout / 1000, jwt.jwks_ca_file)
-        elif jwt.discovery:
-            fetch = discovering_fetcher(jwt.issuer[0], jwt.jwks_timeout / 1000, jwt.jwks_ca_file, jwt.allow_http)
-        else:
-            return KeySet(static)
-        return RemoteKeys(
-            name,
-            fetch,
-            lambda data: _with_static_keys(static, jwk.parse_set(data, jwt.algorithms)),
-            refresh=jwt.jwks_refresh / 1000,
-            interval=jwt.jwks_interval / 1000,
-            withdrawn=lambda key: self.verified.invalidate_tag(tag("key", name, key.thumbprint)),
-        )
+        if key_set is None:
+            return JwtVerifier(provider.jwt, KeySet(static_keys(provider.jwt))), None
+        remote = _remote_keys(name, provider.jwt, key_set)
+        return JwtVerifier(provider.jwt, remote), remote
 
 
-def _with_static_keys(static: list[Key], entries: tuple[list[Key], list[str]]) -> tuple[list[Key], list[str]]:
-    keys, skipped = entries
-    return ([*static, *keys] if keys else []), skipped
+def _remote_keys(name: str, jwt: Jwt, key_set: KeySetVersion) -> RemoteKeys:
+    if jwt.jwks_url is not None:
+        fetch = fetcher(jwt.jwks_url, jwt.jwks_timeout / 1000, jwt.jwks_ca_file)
+    else:
+        fetch = discovering_fetcher(jwt.issuer[0], jwt.jwks_timeout / 1000, jwt.jwks_ca_file, jwt.allow_http)
+    return RemoteKeys(
+        name,
+        fetch,
+        lambda data: jwk.parse_set(data, jwt.algorithms),
+        refresh=jwt.jwks_refresh / 1000,
+        interval=jwt.jwks_interval / 1000,
+        static=static_keys(jwt),
+        on_fetch=key_set.update,
+    )
 
 
 def _open_cache(region: Region, section: str, capacity: int, **options: int) -> SharedCache:

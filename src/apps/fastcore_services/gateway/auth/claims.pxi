@@ -14,21 +14,20 @@ cdef class Identity:
     `scopes` is a space-separated string, or a list or frozenset of strings. Other values name no scope.
 
     Attributes:
-        key: Thumbprint of the key that signed the token. If the issuer removes it, the token must be verified again.
         plan: The plan of a consumer.
         request_lines: Header lines for the upstream, in addition to those from claims.
     """
 
-    cdef readonly str subject, jti, key, plan
+    cdef readonly str subject, jti, plan
     cdef object scope_claim
     cdef readonly dict claims
     cdef readonly double expires
     cdef readonly object issued
     cdef readonly bytes request_lines
 
-    def __cinit__(self, subject, scopes, claims, expires, jti=None, issued=None, key="", plan=None, request_lines=b""):
+    def __cinit__(self, subject, scopes, claims, expires, jti=None, issued=None, plan=None, request_lines=b""):
         self.subject, self.scope_claim, self.claims, self.expires, self.jti = subject, scopes, claims, expires, jti
-        self.issued, self.key, self.plan, self.request_lines = issued, key, plan, request_lines
+        self.issued, self.plan, self.request_lines = issued, plan, request_lines
 
     @property
     def scopes(self):

@@ -31,8 +31,7 @@ cdef class JwtVerifier:
         cdef Token token = Token.__new__(Token, credential)
         if self.media_type is not None and _media_type(token.typ or "") != self.media_type:
             raise CredentialError("claim", "typ")
-        cdef Key key = self.find_signer(token)
-        if key is None:
+        if self.find_signer(token) is None:
             raise CredentialError("signature")
         cdef dict claims = json_object(token.payload)
         check_token_parties(claims, self.issuers, self.audiences)
@@ -48,8 +47,7 @@ cdef class JwtVerifier:
             subject = str(subject)
         if not isinstance(subject, str) or not subject or not (jti is None or isinstance(jti, str)):
             raise CredentialError("claim", self.subject)
-        return Identity.__new__(Identity, subject, get_claim(claims, self.scopes), claims, expires, jti, issued,
-                                key.thumbprint if self.is_remote else "")
+        return Identity.__new__(Identity, subject, get_claim(claims, self.scopes), claims, expires, jti, issued)
 
     cdef Key find_signer(self, Token token):
         cdef Key key

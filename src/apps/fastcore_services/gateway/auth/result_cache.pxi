@@ -95,8 +95,7 @@ cdef class CachingVerifier:
         if identity.jti is not None:
             marks += (tag("jti", self.name, identity.jti), tag("jti", ALL_PROVIDERS, identity.jti))
         cdef list subjects = [tag("sub", self.name, identity.subject), tag("sub", ALL_PROVIDERS, identity.subject)]
-        cdef list keys = [tag("key", self.name, identity.key)] if identity.key else []
-        stamp = self.verified.stamp(marks + subjects + keys)
+        stamp = self.verified.stamp(marks + subjects)
         if self.revocations.covers(marks, subjects, identity.issued):
             raise CredentialError("revoked")
         return stamp

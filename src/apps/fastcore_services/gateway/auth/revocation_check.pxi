@@ -4,12 +4,11 @@ ALL_PROVIDERS = ""  # Pass this to `tag` as the provider name for a revocation t
 
 
 cpdef bytes tag(str kind, str provider, value):
-    """Return the hash that identifies a token, token ID, subject or signing key for revocation.
+    """Return the hash that identifies a token, token ID or subject for revocation.
 
     Cached auth results are tagged with these hashes, so that revoking an item can purge the results that depend on it.
 
-    `kind` says what `value` is: "token" for a token, "jti" for a token ID, "sub" for a subject, or "key" for a signing
-    key.
+    `kind` says what `value` is: "token" for a token, "jti" for a token ID, or "sub" for a subject.
     """
     cdef bytes data = PyUnicode_AsEncodedString(value, "utf-8", "surrogatepass") if isinstance(value, str) else value
     cdef Py_ssize_t n

@@ -28,7 +28,6 @@ class Identity:
     `scopes` is a space-separated string, or a list or frozenset of strings. Other values name no scope.
 
     Attributes:
-        key: Thumbprint of the key that signed the token. If the issuer removes it, the token must be verified again.
         plan: The plan of a consumer.
         request_lines: Header lines for the upstream, in addition to those from claims.
     """
@@ -40,7 +39,6 @@ class Identity:
         expires: float,
         jti: str | None = None,
         issued: float | None = None,
-        key: str = "",
         plan: str | None = None,
         request_lines: bytes = b"",
     ) -> Identity: ...
@@ -56,8 +54,6 @@ class Identity:
     def jti(self) -> str | None: ...
     @property
     def issued(self) -> float | None: ...
-    @property
-    def key(self) -> str: ...
     @property
     def plan(self) -> str | None: ...
     @property
@@ -101,12 +97,11 @@ class JwtVerifier:
         """Return the token's identity at Unix time `now`. Raises CredentialError or KeysNeededError."""
 
 def tag(kind: str, provider: str, value: str | bytes) -> bytes:
-    """Return the hash that identifies a token, token ID, subject or signing key for revocation.
+    """Return the hash that identifies a token, token ID or subject for revocation.
 
     Cached auth results are tagged with these hashes, so that revoking an item can purge the results that depend on it.
 
-    `kind` says what `value` is: "token" for a token, "jti" for a token ID, "sub" for a subject, or "key" for a signing
-    key.
+    `kind` says what `value` is: "token" for a token, "jti" for a token ID, or "sub" for a subject.
     """
 
 def token_tag(credential: bytes) -> bytes:
