@@ -479,9 +479,27 @@ static void connect_failed(fc_upconn *c, int error)
     fc_upstream_serve_waiting(u); /* The failed connection no longer counts toward connections_max. */
 }
 
+/* Give the request another connection, because its endpoint was removed while this one was being opened. */
+static void replace_connection(fc_upconn *c)
+{
+    fc_lease *lease = c->lease;
+    fc_upstream *u = c->endpoint->upstream;
+    lease_detach(c, 0, false);
+    drop(c);
+    memset(lease->tried, 0, sizeof lease->tried); /* These are indexes into the old list of endpoints. */
+    lease->since_ms = fc_loop_now_ms(u->loop);
+    if (!try_lease(u, lease, false))
+        enqueue_lease(u, lease);
+}
+
 static void on_connected(fc_conn *conn)
 {
     fc_upconn *c = upconn_of(conn);
+    /* A connect to a vacant address is repeated for seconds, and succeeds when another service takes that address. */
+    if (c->endpoint->index < 0) {
+        replace_connection(c);
+        return;
+    }
     c->established = true;
     fc_endpoint_report_connected(c->endpoint);
     fc_conn_deadline(conn, 0);

@@ -94,7 +94,7 @@ def test_target_that_moves_to_a_new_address(
     (tmp_path / "address").write_text("127.0.0.1")
     gateway = start_gateway(
         f"hooks: {{directory: {tmp_path}}}\n"
-        f"upstreams: {{u: {{targets: ['localhost:{old.port}'], resolve_interval: 1h}}}}\n"
+        f"upstreams: {{u: {{targets: ['localhost:{old.port}']}}}}\n"
         "routes: [{path: /, upstream: u}, {path: /hook, upstream: u, hooks: {on_request: 'fake_dns:noop'}}]",
         workers=2,
     )

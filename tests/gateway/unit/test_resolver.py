@@ -1,25 +1,149 @@
-"""Host names of targets are looked up again on request."""
+"""The endpoints of an upstream follow the answers of the DNS, for as long as those are valid."""
 
+import contextlib
+import socket
+import threading
+from collections.abc import Callable, Iterator
+
+import dns.message
+import dns.name
+import dns.rcode
+import dns.resolver
+import dns.rrset
 import gevent.queue
 import pytest
 
 from fastcore._internal.proxy import Endpoint
+from fastcore_client._shared.units import Address
 from fastcore_services.gateway.config.model import Upstream
-from fastcore_services.gateway.upstreams import resolver
+from fastcore_services.gateway.upstreams import dns_ttl, resolver
 from tests.support.waiting import SECONDS
 
+NO_SUCH_NAME = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+NO_ANSWER = socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
 
-@pytest.mark.parametrize("interval", [0, "1h"])
-def test_refresh_finds_a_moved_target_before_the_interval_has_passed(
-    monkeypatch: pytest.MonkeyPatch, interval: object
+
+class Names:
+    """A resolver whose lookups of each host wait for the next item in that host's queue of `answers`."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, ttl: int, **settings: object):
+        model = Upstream.model_validate({"targets": ["api:80"], **settings})
+        self.answers: dict[str, gevent.queue.Queue[str | OSError]] = {
+            target.address.host: gevent.queue.Queue() for target in model.targets
+        }
+        self._applied: gevent.queue.Queue[list[Endpoint]] = gevent.queue.Queue()
+        monkeypatch.setattr(resolver, "resolve", self._resolve)
+        monkeypatch.setattr(resolver, "FIRST_RETRY_SECONDS", 0.001)
+        monkeypatch.setattr(resolver, "MIN_TTL_SECONDS", 0.001)
+        monkeypatch.setattr(dns_ttl.TtlReader, "read", lambda reader, addresses: ttl if addresses else 0)
+        self.resolver = resolver.Resolver("u", model, self._applied.put)
+        self.resolver.start()
+        assert self.next_change() == []
+
+    def _resolve(self, address: Address) -> list[tuple[str, int]]:
+        answer = self.answers[address.host].get()
+        if isinstance(answer, OSError):
+            raise answer
+        return [(answer, address.port)]
+
+    def answer(self, *answers: str | OSError) -> None:
+        for answer in answers:
+            self.answers["api"].put(answer)
+
+    def next_change(self) -> list[str]:
+        return [endpoint.address[0] for endpoint in self._applied.get(timeout=SECONDS)]
+
+
+@pytest.fixture
+def start(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Names]]:
+    with contextlib.ExitStack() as stack:
+
+        def start(ttl: int, **settings: object) -> Names:
+            names = Names(monkeypatch, ttl, **settings)
+            stack.callback(names.resolver.stop)
+            return names
+
+        yield start
+
+
+@pytest.mark.parametrize(("ttl", "interval"), [(0, "1h"), (3600, "10ms")])
+def test_name_is_resolved_again_after_its_ttl_or_the_interval(
+    start: Callable[..., Names], ttl: int, interval: str
 ) -> None:
-    answers = iter(["10.0.0.1", "10.0.0.2"])
-    monkeypatch.setattr(resolver, "resolve", lambda address: [(next(answers), address.port)])
-    applied: gevent.queue.Queue[list[Endpoint]] = gevent.queue.Queue()
-    model = Upstream.model_validate({"targets": ["api:80"], "resolve_interval": interval})
-    names = resolver.Resolver("u", model, applied.put, known={})
-    names.start()
-    assert applied.get(timeout=SECONDS)[0].address == ("10.0.0.1", 80)
-    names.refresh()
-    assert applied.get(timeout=SECONDS)[0].address == ("10.0.0.2", 80)
-    names.stop()
+    names = start(ttl, resolve_interval=interval)
+    names.answer("10.0.0.1", "10.0.0.2")
+    assert [names.next_change(), names.next_change()] == [["10.0.0.1"], ["10.0.0.2"]]
+
+
+def test_valid_answer_is_replaced_only_after_a_refresh(start: Callable[..., Names]) -> None:
+    names = start(3600, resolve_interval="1h")
+    names.answer("10.0.0.1", "10.0.0.2")
+    assert names.next_change() == ["10.0.0.1"]
+    gevent.sleep(0.05)
+    assert len(names.answers["api"]) == 1
+    names.resolver.refresh()
+    assert names.next_change() == ["10.0.0.2"]
+
+
+def test_name_that_no_longer_exists_loses_its_addresses(start: Callable[..., Names]) -> None:
+    names = start(0)
+    names.answer("10.0.0.1", NO_SUCH_NAME, "10.0.0.2")
+    assert [names.next_change() for _ in range(3)] == [["10.0.0.1"], [], ["10.0.0.2"]]
+
+
+def test_addresses_are_kept_while_the_dns_gives_no_answer(start: Callable[..., Names]) -> None:
+    names = start(0)
+    names.answer("10.0.0.1", NO_ANSWER, OSError(24, "Too many open files"), "10.0.0.2")
+    assert [names.next_change(), names.next_change()] == [["10.0.0.1"], ["10.0.0.2"]]
+
+
+def test_slow_lookup_does_not_delay_the_other_names_of_the_upstream(start: Callable[..., Names]) -> None:
+    names = start(0, targets=["slow:80", "api:80"])
+    names.answer("10.0.0.1", "10.0.0.2")
+    assert [names.next_change(), names.next_change()] == [["10.0.0.1"], ["10.0.0.2"]]
+
+
+@pytest.fixture
+def queries(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
+    """Run a DNS server that knows only api.test, an alias with a short TTL. Yield the names that it is asked for."""
+    asked: list[str] = []
+
+    def serve() -> None:
+        while (received := server.recvfrom(512))[0]:
+            query = dns.message.from_wire(received[0])
+            asked.append(query.question[0].name.to_text())
+            response = dns.message.make_response(query)
+            if asked[-1] == "api.test.":
+                response.answer.append(dns.rrset.from_text("api.test.", 3, "IN", "CNAME", "real.test."))
+                response.answer.append(dns.rrset.from_text("real.test.", 60, "IN", "A", "10.0.0.1"))
+            else:
+                response.set_rcode(dns.rcode.NXDOMAIN)
+            server.sendto(response.to_wire(), received[1])
+
+    def configure(client: dns.resolver.Resolver, filename: str) -> None:
+        client.nameservers = ["127.0.0.1"]
+        client.port = server.getsockname()[1]
+        client.search = [dns.name.from_text("test")]
+
+    with socket.socket(type=socket.SOCK_DGRAM) as server:
+        server.bind(("127.0.0.1", 0))
+        monkeypatch.setattr(dns.resolver.Resolver, "read_resolv_conf", configure)
+        monkeypatch.setattr(dns_ttl, "TIMEOUT_SECONDS", SECONDS)
+        thread = threading.Thread(target=serve, daemon=True)
+        thread.start()
+        yield asked
+        server.sendto(b"", server.getsockname())
+        thread.join(SECONDS)
+
+
+def test_ttl_is_the_shortest_in_the_chain_and_counts_only_for_the_same_addresses(queries: list[str]) -> None:
+    reader = dns_ttl.TtlReader("api")
+    assert reader.read(["10.0.0.1"]) == 3
+    assert reader.read(["10.0.0.2"]) == 0
+
+
+def test_name_that_the_dns_does_not_know_is_not_queried_every_time(queries: list[str]) -> None:
+    reader = dns_ttl.TtlReader("from-hosts-file")
+    assert reader.read(["10.0.0.1"]) == 0
+    queries.clear()
+    assert reader.read(["10.0.0.1"]) == 0 and not queries

@@ -204,9 +204,10 @@ class Upstream(Section):
     """Maximum connections per target and worker. 0 means no limit."""
     max_pending: Annotated[int, Field(ge=0), Whole] = 1024
     """Maximum requests per target that wait for a connection at `max_connections`. Further requests receive 503."""
-    resolve_interval: Duration = 30_000
-    """How often host names are resolved again, besides after failures; 0 means never. A failed lookup keeps the
-    previous addresses.
+    resolve_interval: Timeout = 5_000
+    """Longest time for which the addresses of a host name are used. The name is resolved sooner if its TTL is shorter,
+    down to 1s, and after failures. If it no longer exists, its addresses are removed. They are kept only while the DNS
+    server gives no answer.
     """
     connect_timeout: Timeout | None = None
     """Overrides `timeouts.connect`; with `tls` it covers the handshake."""

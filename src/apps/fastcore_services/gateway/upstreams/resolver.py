@@ -1,12 +1,14 @@
-"""Resolves the host names of targets periodically and after failures, in one greenlet per upstream.
+"""Keeps the addresses of targets current, with one greenlet per host name.
 
-A failed lookup keeps the previous addresses. Until the first lookup succeeds, the upstream has no endpoints and its
-routes respond with 503.
+An address that has left a name may already belong to another service. An answer is therefore used only for its TTL,
+and "no such name" removes all addresses. Only a lookup that gets no answer keeps the previous ones (RFC 8767). An
+upstream without addresses responds with 503.
 """
 
 import logging
 import random
 import socket
+import time
 from collections.abc import Callable, Mapping
 
 import gevent
@@ -14,13 +16,16 @@ import gevent.event
 
 from fastcore._internal.proxy import Endpoint
 from fastcore_client._shared.units import Address
+from fastcore_services.common.clients.host_addresses import is_unknown_name
 from fastcore_services.common.runtime import background
 from fastcore_services.gateway.config.model import Upstream
+from fastcore_services.gateway.upstreams.dns_ttl import TtlReader
 
 log = logging.getLogger("fastcore.gateway")
 
 FIRST_RETRY_SECONDS = 0.5
-MAX_RETRY_SECONDS = 10.0
+MAX_RETRY_SECONDS = 5.0
+MIN_TTL_SECONDS = 1.0  # This also applies if the TTL is unknown, as for a name in /etc/hosts.
 
 
 def is_numeric(address: Address) -> bool:
@@ -69,61 +74,73 @@ class Resolver:
         self.names: frozenset[str] | None = None
         """The names of the endpoints, or None before the first lookups have finished."""
         self._current: list[Endpoint] | None = None
-        self._wanted = gevent.event.Event()
-        self._greenlet: gevent.Greenlet[[], None] | None = None
+        self._wanted = {address: gevent.event.Event() for address in self._dns_addresses}
+        self._attempted: set[Address] = set()
+        self._greenlets: list[gevent.Greenlet[..., None]] = []
 
     def start(self) -> None:
         """Pass the already known endpoints to the `apply` callback, and start the DNS lookups in the background.
 
         If this resolver replaces another, the old endpoints stay in use until the new names have been looked up.
         """
-        if not self.unresolved:
-            self.settled.set()
-        if self.settled.is_set() or not self._replaces:
-            self._publish()
-        if self._dns_addresses:
-            self._greenlet = background.spawn(self._run)
+        self._attempted = {address for address in self._dns_addresses if address in self.known}
+        self._update()
+        self._greenlets = [background.spawn(self._follow, address) for address in self._dns_addresses]
 
     def stop(self) -> None:
-        if self._greenlet is not None:
-            self._greenlet.kill(block=False)
+        for greenlet in self._greenlets:
+            greenlet.kill(block=False)
 
     def refresh(self) -> None:
         """Look up the host names now, unless lookups are failing and already being retried."""
-        self._wanted.set()
+        for wanted in self._wanted.values():
+            wanted.set()
 
-    @property
-    def unresolved(self) -> list[str]:
-        """The targets whose host names have not yet been resolved successfully."""
-        return [str(address) for address in self._dns_addresses if address not in self.known]
-
-    def _run(self) -> None:
+    def _follow(self, address: Address) -> None:
+        wanted = self._wanted[address]
+        ttl_reader = TtlReader(address.host)
         retry = FIRST_RETRY_SECONDS
         while True:
-            self._wanted.clear()
-            if self._look_up():
-                retry = FIRST_RETRY_SECONDS
-                # Jitter keeps workers and upstreams from querying the DNS server simultaneously.
-                self._wanted.wait(self._upstream.resolve_interval / 1000 * random.uniform(0.9, 1.1) or None)  # noqa: S311
-            else:
+            wanted.clear()
+            started = time.monotonic()
+            if not self._look_up(address):
                 gevent.sleep(retry)
                 retry = min(retry * 2, MAX_RETRY_SECONDS)
+                continue
+            retry = FIRST_RETRY_SECONDS
+            seconds = self._upstream.resolve_interval / 1000
+            if seconds > MIN_TTL_SECONDS:
+                ttl = ttl_reader.read([ip for ip, _ in self.known[address]])
+                seconds = min(seconds, max(ttl, MIN_TTL_SECONDS))
+            # Jitter keeps workers and upstreams from querying the DNS server simultaneously.
+            due = started + seconds * random.uniform(0.9, 1.0)  # noqa: S311
+            wanted.wait(max(due - time.monotonic(), 0.0))
 
-    def _look_up(self) -> bool:
-        for address in self._dns_addresses:
-            name = str(address)
-            try:
-                self.known[address] = resolve(address)
-            except OSError as error:
-                reason = error.strerror or str(error)
-                if self.errors.get(name) != reason:
-                    log.warning("upstream %s: cannot resolve %s: %s", self.name, name, reason)
-                self.errors[name] = reason
-            else:
-                self.errors.pop(name, None)
-        self.settled.set()
-        self._publish()
-        return not self.errors
+    def _look_up(self, address: Address) -> bool:
+        """Update the addresses of one target. Return False if there was no answer, so that the old ones remain."""
+        name = str(address)
+        is_answered = True
+        try:
+            self.known[address] = resolve(address)
+        except OSError as error:
+            is_answered = is_unknown_name(error)
+            if is_answered:
+                self.known[address] = []
+            reason = error.strerror or str(error)
+            if self.errors.get(name) != reason:
+                log.warning("upstream %s: cannot resolve %s: %s", self.name, name, reason)
+            self.errors[name] = reason
+        else:
+            self.errors.pop(name, None)
+        self._attempted.add(address)
+        self._update()
+        return is_answered
+
+    def _update(self) -> None:
+        if len(self._attempted) == len(self._wanted):
+            self.settled.set()
+        if self.settled.is_set() or not self._replaces:
+            self._publish()
 
     def _publish(self) -> None:
         endpoints: dict[tuple[str, int] | str, Endpoint] = {}
