@@ -11,8 +11,11 @@ from pathlib import Path
 import pytest
 import trustme
 
+from fastcore_services.common.clients import host_addresses
 from fastcore_services.common.clients import http as http_client
 from fastcore_services.common.clients.http import ConnectionPool, tls_context
+from tests.support.ports import free_ports
+from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -125,3 +128,30 @@ def test_certificate_must_be_signed_by_a_trusted_ca(tmp_path: Path) -> None:
         with contextlib.closing(ConnectionPool(server.url, tls, is_idempotent=False)) as pool:
             assert post(pool) == post(pool) == b"ok"
     assert server.requests == [1, 1]
+
+
+def test_connection_is_reused_only_while_the_host_name_has_its_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    answer: str | OSError = "127.0.0.1"
+
+    def getaddrinfo(host: str, port: int, *arguments: object, **options: object) -> list[tuple[object, ...]]:
+        if isinstance(answer, OSError):
+            raise answer
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (answer, port))]
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    monkeypatch.setattr(host_addresses, "ADDRESS_SECONDS", 0)
+    monkeypatch.setattr(host_addresses, "LOOKUP_WAIT_SECONDS", SECONDS)
+    with (
+        contextlib.closing(RawUpstream(port=free_ports(1)[0]).serve()) as old,
+        contextlib.closing(RawUpstream("127.0.0.2", port=old.port).serve()) as new,
+        contextlib.closing(ConnectionPool(f"http://app.test:{old.port}/", None, is_idempotent=True)) as pool,
+    ):
+        assert post(pool) == post(pool) == b"ok"
+        answer = socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+        assert post(pool) == b"ok"
+        answer = "127.0.0.2"
+        assert post(pool) == b"ok"
+        assert (len(old.wires), old.received.count(b"POST"), new.received.count(b"POST")) == (1, 3, 1)
+        answer = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        with pytest.raises(socket.gaierror):
+            post(pool)

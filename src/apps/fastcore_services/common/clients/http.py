@@ -18,6 +18,7 @@ import gevent.monkey
 import h11
 
 from fastcore_client._shared.units import Address
+from fastcore_services.common.clients.host_addresses import HostAddresses
 
 HEAD_BYTES_MAX = 64 * 1024
 WIRE_BYTES_MAX = 4 << 20  # Limit for a response including its headers and framing.
@@ -78,6 +79,8 @@ class Connection(io.RawIOBase):
         self._parser, self._unread = h11.Connection(h11.CLIENT, HEAD_BYTES_MAX), memoryview(b"")
         self._is_tcp, self._received, self._wire_bytes_max = not address.path, 0, wire_bytes_max
         self._socket = _open_socket(address, timeout, tls, server_name)
+        self.peer: str = self._socket.getpeername()[0] if self._is_tcp else ""
+        """The server's IP address."""
 
     def request(self, method: str, target: str, headers: Iterable[tuple[str, str]], body: bytes = b"") -> Response:
         """Send a request, and return the response without its body. `headers` must include Host.
@@ -198,6 +201,7 @@ class ConnectionPool:
         assert tls is not None or parts.scheme == "http"
         self._tls = tls if parts.scheme == "https" else None
         self._address = Address(parts.hostname or "", parts.port or (443 if self._tls else 80))
+        self._current = HostAddresses(self._address)
         self._target = urlunsplit(("", "", parts.path or "/", parts.query, ""))
         self._authority, self._is_idempotent = parts.netloc, is_idempotent
         self._idle: deque[tuple[float, Connection]] = deque()
@@ -222,7 +226,9 @@ class ConnectionPool:
                 except (ConnectionError, ssl.SSLEOFError):
                     if not self._is_idempotent:
                         raise
-            return self._exchange(Connection(self._address, tls=self._tls), method, headers, body, bytes_max)
+            connection = Connection(self._address, tls=self._tls)
+            self._current.add(connection.peer)
+            return self._exchange(connection, method, headers, body, bytes_max)
         raise TimeoutError(f"the response was not complete after {timeout:.3g} s")
 
     def close(self) -> None:
@@ -230,11 +236,14 @@ class ConnectionPool:
             self._idle.pop()[1].close()
 
     def _take_idle(self) -> Connection | None:
+        if self._idle:
+            self._current.refresh()
         oldest = time.monotonic() - (IDLE_SECONDS if self._is_idempotent else SAFE_IDLE_SECONDS)
         while self._idle and self._idle[0][0] < oldest:
             self._idle.popleft()[1].close()
         while self._idle:
-            if (connection := self._idle.pop()[1]).is_reusable():
+            connection = self._idle.pop()[1]
+            if self._current.includes(connection.peer) and connection.is_reusable():
                 return connection
             connection.close()
         return None
