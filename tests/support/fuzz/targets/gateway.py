@@ -1,9 +1,13 @@
 """The gateway with the features of gateway.yaml, between hostile clients and hostile upstreams."""
 
 import base64
+import contextlib
 import gzip
 import hashlib
+import json
 import string
+import time
+import urllib.request
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -33,12 +37,19 @@ from tests.support.fuzz.encodings import (
     sign_tokens,
 )
 from tests.support.fuzz.target import SECRET, Seed, Target
+from tests.support.fuzz.targets.guarded_upstream import FORGED, GuardedUpstream
+from tests.support.issuers import Issuer, make_token
 from tests.support.ports import free_ports
+from tests.support.tokens import ISSUER
+from tests.support.waiting import SECONDS
 
 TEXT = "Content-Type: text/plain"
 DATE = "Sun, 06 Nov 1994 08:49:37 GMT"
 GZIPPED = gzip.compress(b"inflated", mtime=0).decode("latin-1")
 OK = response(TEXT)
+CONSUMER_KEY = "fc_key-of-a-consumer"
+RSA_TOKEN = "$RSA"
+"""Stands for a token of the provider with a JWK Set, whose key differs from run to run."""
 # A second gateway has the features that affect every route, and so little memory that one input can use up its share.
 EDGE_SETTINGS = """
 workers: 1
@@ -85,17 +96,25 @@ class Gateway(Target):
         plain, proxied, secure, closed = free_ports(4)
         (http1, accept_http1), (side, accept_side) = self.listen(), self.listen()
         http2, accept_http2 = self.listen(SETTINGS_FRAME)
+        self._guarded = self.resources.enter_context(contextlib.closing(GuardedUpstream()))
+        issuer = self.resources.enter_context(contextlib.closing(Issuer()))
+        rsa_token = make_token(exp=time.time() + 365 * 86_400).encode()
         settings = string.Template(Path(__file__).with_suffix(".yaml").read_text()).substitute(
             plain=plain, proxied=proxied, secure=secure, closed=closed, http1=http1, http2=http2, side=side,
             pem=pki.pem, ca=pki.ca_file, hooks=HOOKS_DIRECTORY, key_hash=hashlib.sha256(b"key").hexdigest(),
             password_hash=bcrypt.hashpw(b"password", bcrypt.gensalt(4)).decode(),
+            guarded=self._guarded.port, jwks_url=issuer.url, issuer=ISSUER,
         )  # fmt: skip
-        self.launch_service("gateway", settings)
+        self._add_consumer(self.launch_service("gateway", settings))
         edge, edge_tls = free_ports(2)
         values = {"edge": edge, "tls": edge_tls, "http1": http1, "closed": closed, "plain": plain, "secret": SECRET}
         control = self.launch_service("gateway", EDGE_SETTINGS % (values | {"redis": self.launch_redis()}))
+
+        def encode_with_tokens(payload: bytes) -> bytes:
+            return encode_http1(sign_tokens(payload).replace(RSA_TOKEN.encode(), rsa_token))
+
         self.endpoints = {
-            "c": Endpoint(partial(connect, plain), lambda payload: encode_http1(sign_tokens(payload))),
+            "c": Endpoint(partial(connect, plain), encode_with_tokens),
             "h": Endpoint(partial(connect, plain, first=h2.PREFACE + SETTINGS_FRAME), encode_http2),
             "t": Endpoint(partial(connect, secure, pki.client()), encode_http1),
             "s": Endpoint(partial(connect, secure, pki.client("h2"), h2.PREFACE + SETTINGS_FRAME), encode_http2),
@@ -109,10 +128,51 @@ class Gateway(Target):
             "m": Endpoint(partial(connect, control), encode_http1),
         }
 
+    def _add_consumer(self, control: int) -> None:
+        self.servers[-1].wait_until_ready()
+        body = json.dumps({"name": "consumer", "plan": "free", "keys": [{"key": CONSUMER_KEY}]}).encode()
+        fields = {"Content-Type": "application/json", "Authorization": f"Bearer {SECRET}"}
+        creation = urllib.request.Request(f"http://127.0.0.1:{control}/consumers", body, fields)
+        urllib.request.build_opener(urllib.request.ProxyHandler({})).open(creation, timeout=SECONDS).close()
+
+    def wait_until_idle(self) -> None:
+        super().wait_until_idle()
+        while self._guarded.serve_pending():
+            super().wait_until_idle()
+
+    def play(self, data: bytes, expected: bytes = b"") -> bytes:
+        output = super().play(data, expected)
+        self._guarded.check()
+        return output
+
     def seeds(self) -> Iterator[Seed]:
         for group in (self._http1, self._http2, self._upstreams, self._transforms, self._stored, self._policies):
             yield from group()
+        yield from self._guarded_paths()
         yield from self._edge()
+
+    def _guarded_paths(self) -> Iterator[Seed]:
+        def bearer(more: str = "") -> str:
+            return 'Authorization: Bearer <<{"iss":"i","aud":"a","sub":"user","exp":9999999999' + more + "}>>"
+
+        key = f"X-Key: {CONSUMER_KEY}"
+        forged = f"X-User: {FORGED}"
+        yield steps("c", request("/app/open", forged)), b"guarded"
+        for path in ("staff/users", "staff/export", "%73taff//keys/1", "open/../empty/a", "customers", "partners/a"):
+            yield steps("c", request(f"/app/{path}", forged)), b" 401 "
+        for path in ("STAFF/users", "open/..%2Fstaff", "staff;a/users"):
+            yield steps("c", request(f"/app/{path}")), b" 400 "
+        yield steps("c", request("/app/staff/users", method="DELETE")), b" 401 "
+        yield steps("h", request2("/app/staff/export")), b"requires authentication"
+        for path in ("staff/users", "staff/export", "empty"):
+            yield steps("c", request(f"/app/{path}", f"Authorization: Bearer {RSA_TOKEN}", forged)), b"guarded"
+        yield steps("c", request("/app/staff/keys/1", bearer(',"scope":"read"'))), b"guarded"
+        yield steps("c", request("/app/staff/report", bearer())), b" 302 "
+        for mark in (',"typ":"ID"', ',"at_hash":"a"', ',"events":{"a:b":{}}'):
+            yield steps("c", request("/app/staff/users", bearer(mark))), b"not an access token"
+        yield steps("c", request("/app/customers", key, f"Authorization: Bearer {CONSUMER_KEY}")), b"guarded"
+        yield steps("c", request("/app/partners/a", key)), b" 404 "
+        yield steps("c", request("/app/partners/orders", key, method="DELETE")), b" 405 "
 
     def _edge(self) -> Iterator[Seed]:
         yield steps("e", request("/a?b")), b" 308 "
@@ -297,7 +357,8 @@ class Gateway(Target):
         yield variants + steps("x", response(status=403)), b" 403 "
         accel = response("X-Accel-Redirect: /private/a?b c", "Set-Cookie: a=1; Domain=a; path=/a", "Content-Type: a/b")
         yield exchange(request("/pages"), accel), b"Secure; Path=/"
-        yield exchange(request("/pages"), response("Retry-After: 1", status=503)) + steps("x", OK), b" 503 "
+        session = request("/pages", "Cookie: a=b", "Authorization: Token a")
+        yield exchange(session, response("Retry-After: 1", status=503)) + steps("x", OK), b" 503 "
         yield steps("c", request("/pages", CHUNKED) + CHUNKS, request("/hosts/a", "Accept: text/html")), b" 413 "
         yield exchange(request("/json"), response("Content-Type: text/html", body="page " * 60)), b"page page"
         active = response(JSON, body='{"active":true,"sub":"user","scope":"read","exp":9999999999}')

@@ -1,6 +1,7 @@
 # The fuzzer plays the upstreams and the authentication server. Time limits are short where a failure would
 # otherwise affect the next input.
 workers: 1
+control_token: "$${SECRET}"
 listen: ["127.0.0.1:$plain", {address: "127.0.0.1:$proxied", proxy_protocol: true}]
 tls:
   listen: "127.0.0.1:$secure"
@@ -18,13 +19,17 @@ cache: {memory: 8MB}
 hooks: {directory: $hooks}
 rate_limits:
   rate: {rate: 2, period: 1h, by: [ip, route, "header:X-Key"], send_headers: always}
+  user: {rate: 1000000, by: [user, "claim:scope", "header:X-User"]}
   busy: {concurrent: 1, by: [route]}
+plans: {free: {rate_limits: [user]}}
 auth:
   providers:
     jwt:
       jwt: {keys: [{alg: HS256, key: "$${SECRET}"}], issuer: [i], audience: [a], cookie: token, query: token}
       headers: {X-User: sub}
     signed: {jwt: {keys: [{alg: ES256, key: "$${file:$ca}"}], issuer: [], audience: []}}
+    rsa: {jwt: {jwks_url: "$jwks_url", issuer: "$issuer", audience: api}, headers: {X-User: sub}}
+    consumers: {api_keys: {header: X-Key, consumers: true}, headers: {X-User: sub}}
     key: {api_keys: {header: X-Key, keys: [{subject: user, sha256: "$key_hash"}]}}
     query: {api_keys: {query: key, keys: [{subject: user, sha256: "$key_hash"}]}}
     basic: {basic: {users: {user: "$password_hash"}}}
@@ -34,6 +39,7 @@ auth:
       introspection: {url: "http://127.0.0.1:$side/", allow_http: true, client_id: c, client_secret: "$${SECRET}"}
 upstreams:
   http1: {targets: ["127.0.0.1:$http1"]}
+  guarded: {targets: ["127.0.0.1:$guarded"], keepalive: 0}
   http2: {targets: ["127.0.0.1:$http2"], http2: true}
   grpc: {targets: ["127.0.0.1:$http2"], http2: true, grpc: true, retries: {on: [reset, unavailable]}}
   side: {targets: ["127.0.0.1:$side"], max_connections: 1, max_pending: 1}
@@ -96,3 +102,15 @@ routes:
     response_cookies: {"*": {Secure: true, Path: /}, a*: {Domain: false}}
   - {path: /hosts, static: "site/{host}"}
   - {path: /introspect, upstream: http1, auth: {providers: [introspect], scopes: [read]}}
+  # guarded_upstream.py verifies that each request under these prefixes has an identity.
+  - path: /app/staff
+    upstream: guarded
+    auth: [jwt, rsa]
+    routes:
+      - {path: /users, methods: [GET], rate_limits: [user]}
+      - {template: "/keys/{id}", auth: {scopes: [read]}}
+      - {exact: /report, redirect: /app/staff/users, hooks: {on_request: "hook_functions:noop", timeout: 1m}}
+  - {path: /app/customers, upstream: guarded, auth: [consumers, jwt]}
+  - {path: /app/partners, auth: consumers, routes: [{exact: /orders, methods: [GET], upstream: guarded}]}
+  - {path: /app/empty, upstream: guarded, auth: rsa, routes: []}
+  - {path: /app, upstream: guarded}
