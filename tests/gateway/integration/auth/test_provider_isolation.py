@@ -18,9 +18,12 @@ SUBJECTS = [str(number) for number in range(40)]
 LIMITS = {"user": "user", "claim": "claim:sub", "absent": "claim:scope", "header": "header:X-User"}
 
 
+def keys_of(name: str) -> list[dict[str, str]]:
+    return [{"sha256": hashlib.sha256(f"{name}-{sub}".encode()).hexdigest(), "subject": sub} for sub in SUBJECTS]
+
+
 def provider(name: str) -> str:
-    keys = [{"sha256": hashlib.sha256(f"{name}-{sub}".encode()).hexdigest(), "subject": sub} for sub in SUBJECTS]
-    return json.dumps({"api_keys": {"query": name, "keys": keys}, "headers": {"X-User": "sub"}})
+    return json.dumps({"api_keys": {"query": name, "keys": keys_of(name)}, "headers": {"X-User": "sub"}})
 
 
 def respond(wire: Wire) -> None:
@@ -117,3 +120,22 @@ def test_equal_subjects_of_two_providers_are_assigned_independently(gateway: Gat
     """Correct code fails once in 2^40 runs."""
     shop, staff = ([send(gateway, path, name, subject).body for subject in SUBJECTS] for name in ("shop", "staff"))
     assert shop != staff
+
+
+def test_equal_subjects_of_two_providers_get_separate_variants_from_the_cache(
+    start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream]
+) -> None:
+    def respond_publicly(wire: Wire) -> None:
+        while True:
+            wire.read_request()
+            wire.send(build_response(b"ok", "Cache-Control: public, max-age=600", "Vary: Authorization"))
+
+    upstream = make_upstream().serve(respond_publicly)
+    providers = {name: {"api_keys": {"keys": keys_of(name)}} for name in ("staff", "shop")}
+    gateway = start_gateway(
+        f"auth: {json.dumps({'providers': providers})}\nupstreams: {{u: {{targets: '{upstream.address}'}}}}\n"
+        "routes: [{path: /, upstream: u, auth: [staff, shop], cache: true}]"
+    )
+    for name in ("shop", "shop", "staff", "staff"):
+        assert gateway.request(get("/", f"X-API-Key: {name}-1")).status == 200
+    assert upstream.received.count(b"GET / ") == 2
