@@ -225,7 +225,8 @@ def main() -> None:
     requests, responses = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # Redirect stdout to the log, so that printed text cannot corrupt the pickled responses.
     configure_helper_logging()
-    with contextlib.suppress(EOFError, KeyboardInterrupt):
+    # Either pipe ends if the worker is killed.
+    with contextlib.suppress(EOFError, BrokenPipeError, KeyboardInterrupt), responses:
         while True:
             # The data comes from the parent worker, so it is safe to unpickle.
             files, (operation, *arguments) = pickle.load(requests)  # noqa: S301
