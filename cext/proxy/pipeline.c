@@ -30,11 +30,12 @@ static request_phase *const request_phases[] = {
     limit_before_auth,
     auth_verify,
     limit_after_auth,
-    /* Respond without the upstream, if possible. The request hook precedes the cache, because it may deny access. */
-    routing_respond_directly,
+    /* Respond without the upstream, if possible. The request hook may deny access, so it precedes every response. A
+     * route with files cannot have one. */
     static_serve,
     routing_split_traffic,
     hook_request,
+    routing_respond_directly,
     cached_lookup,
     /* Forward the request. The client is checked again after its upload, which may take long. */
     exchange_prepare,
@@ -53,8 +54,7 @@ static request_phase *const request_phases[] = {
 /* These turn the client's end-to-end headers into the upstream request, when exchange_prepare is first called. */
 static request_filter *const request_filters[] = {
     transform_target,
-    auth_withhold_cookies,
-    coding_decompress_request,
+    auth_withhold_credentials,
     transform_request_headers,
     forwarding_describe_client,
     auth_add_identity,

@@ -1,6 +1,7 @@
 /* Request authentication: tries the route's providers in order until one accepts the credential. */
 #include "auth.h"
 #include "forward_auth.h"
+#include "proxy/exchange/credentials.h"
 #include "proxy/exchange/request.h"
 #include "proxy/exchange/response.h"
 #include "throttle.h"
@@ -19,6 +20,7 @@ static const char *const reasons[FC_AUTH_REASON_COUNT] = {
     [FC_AUTH_EXPIRED] = "the token has expired",
     [FC_AUTH_EARLY] = "the token is not valid yet",
     [FC_AUTH_CLAIM] = "the token has a missing or unacceptable claim",
+    [FC_AUTH_KIND] = "the token is not an access token",
     [FC_AUTH_UNKNOWN] = "the API key is invalid",
     [FC_AUTH_INACTIVE] = "the token is not active",
     [FC_AUTH_REVOKED] = "the credential has been revoked",
@@ -164,6 +166,8 @@ static bool apply_result(fc_exchange *ex, auth_progress *progress)
         ex->identity.withholds_key |= !provider->forward;
     }
     if (reason == FC_AUTH_OK) {
+        ex->identity.withholds_key |= exchange_has_unverified_key(ex, provider);
+        ex->identity.authority = v->plan ? SLICE("") : provider->authority;
         ex->identity.subject = subject;
         ex->identity.claims = (fc_slice){grants.p + grants.n, v->claims_len};
         ex->identity.fields = (fc_slice){grants.p + grants.n + v->claims_len, v->fields_len};
@@ -190,7 +194,7 @@ static bool is_known_token(const fc_exchange *ex, uint32_t index, const unsigned
         unsigned char other[FC_AUTH_KEY_BYTES];
         fc_cache_item item;
         memcpy(other, key, sizeof other);
-        memcpy(other + sizeof other - sizeof p->fingerprint, p->fingerprint, sizeof p->fingerprint);
+        fc_auth_rekey(p, other);
         if (p->source == FC_AUTH_BEARER &&
             fc_cache_find(proxy_of(ex->req)->auth->verified, (fc_slice){(const char *)other, sizeof other},
                           exchange_loop(ex)->now_ns, &item) == FC_CACHE_FRESH)

@@ -83,8 +83,7 @@ static uint64_t affinity_hash(const fc_exchange *ex)
     case FC_HASH_PATH:
         break;
     case FC_HASH_HEADER:
-        key = exchange_policy_header(ex, route->hash_name);
-        break;
+        return exchange_hash_policy_header(ex, &proxy_of(req)->hash_key, route->hash_name);
     case FC_HASH_COOKIE:
         key = exchange_cookie(req, route->hash_name);
         break;
@@ -115,7 +114,8 @@ bool exchange_prepare(fc_exchange *ex)
     m->head.fields_len = kept;
     if (!proxy_of(req)->pipeline->request_filters(ex, m))
         return false;
-    if (ex->route->upstream->settings.balance == FC_BALANCE_HASH)
+    /* A route without an upstream builds the request only for its hook. */
+    if (ex->route->upstream && ex->route->upstream->settings.balance == FC_BALANCE_HASH)
         ex->upstream.hash = affinity_hash(ex);
     return exchange_set_request(ex, m);
 }

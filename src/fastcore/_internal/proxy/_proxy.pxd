@@ -131,8 +131,9 @@ cdef extern from "fc/proxy/auth.h" nogil:
         const fc_forward_auth *service
         uint32_t id
         unsigned char *fingerprint
+        const unsigned char *key_set
         fc_auth_source source
-        fc_slice name, cookie, query
+        fc_slice authority, name, cookie, query
         fc_buf *(*verify)(void *verifier, fc_bufpool *pool, const unsigned char *key, fc_slice credential) noexcept
         void *verifier
         bint is_costly
@@ -354,7 +355,6 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint64_t min_bytes
         uint8_t gzip_level
         signed char br_quality
-        bint decompress_requests
     ctypedef struct fc_media_type:
         fc_slice extension, type
     ctypedef struct fc_static_files:

@@ -95,8 +95,7 @@ cdef class CachingVerifier:
         if identity.jti is not None:
             marks += (tag("jti", self.name, identity.jti), tag("jti", ALL_PROVIDERS, identity.jti))
         cdef list subjects = [tag("sub", self.name, identity.subject), tag("sub", ALL_PROVIDERS, identity.subject)]
-        cdef list keys = [tag("key", self.name, identity.key)] if identity.key else []
-        stamp = self.verified.stamp(marks + subjects + keys)
+        stamp = self.verified.stamp(marks + subjects)
         if self.revocations.covers(marks, subjects, identity.issued):
             raise CredentialError("revoked")
         return stamp
@@ -110,7 +109,7 @@ cdef class CachingVerifier:
         if self.has_header_claims and self.rules:  # An auth service can only send a list as a header with commas.
             claims = {key: text if key == "sub" else [*map(str.strip, text.split(","))] for key, text in claims.items()}
         for bit, path, accepted in self.rules:
-            if _claim_matches(list(scopes) or None if path == self.scope_claim else get_claim(claims, path), accepted):
+            if claim_matches(list(scopes) or None if path == self.scope_claim else get_claim(claims, path), accepted):
                 bits.append(bit)
         for bit in bits:
             mask[bit // 8] |= 1 << bit % 8

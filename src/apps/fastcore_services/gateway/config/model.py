@@ -204,9 +204,10 @@ class Upstream(Section):
     """Maximum connections per target and worker. 0 means no limit."""
     max_pending: Annotated[int, Field(ge=0), Whole] = 1024
     """Maximum requests per target that wait for a connection at `max_connections`. Further requests receive 503."""
-    resolve_interval: Duration = 30_000
-    """How often host names are resolved again, besides after failures; 0 means never. A failed lookup keeps the
-    previous addresses.
+    resolve_interval: Timeout = 5_000
+    """Longest time for which the addresses of a host name are used. The name is resolved sooner if its TTL is shorter,
+    down to 1s, and after failures. If it no longer exists, its addresses are removed. They are kept only while the DNS
+    server gives no answer.
     """
     connect_timeout: Timeout | None = None
     """Overrides `timeouts.connect`; with `tls` it covers the handshake."""
@@ -323,7 +324,8 @@ class Mirror(Section):
 
 class Route(Section):
     routes: "tuple[Route, ...]" = ()
-    """Makes this entry a [group](groups.md) of these routes. They inherit its conditions and policies."""
+    """Makes this entry a [group](groups.md) of these routes. They inherit its conditions and policies. Its access
+    checks apply to its whole `path` or `host`."""
     include: str | None = None
     """Makes this entry a [group](groups.md) of the routes in these files, such as `routes.d/*.yaml`."""
     name: Name | None = None
@@ -433,6 +435,11 @@ class Route(Section):
     """Let a complete request continue when its client disconnects or half-closes, like nginx's
     `proxy_ignore_client_abort`. By default, the upstream request is cancelled.
     """
+
+    @property
+    def only_checks(self) -> bool:
+        """Whether the route has no action. Only the remainder of a group can be such a route; see `remainders`."""
+        return not (self.upstream or self.split or self.redirect or self.respond or self.static)
 
     @classmethod
     def __get_pydantic_json_schema__(cls, core_schema: Any, handler: GetJsonSchemaHandler) -> dict[str, Any]:
