@@ -11,7 +11,7 @@ RUN python tools/requirements build >build.txt && pip install --no-cache-dir -c 
 RUN python -m venv /opt/fastcore && /opt/fastcore/bin/pip install --no-cache-dir -c constraints.txt "$(ls dist/*.whl)[all]"
 
 FROM python:${PYTHON}-slim-bookworm
-RUN apt-get update && apt-get install -y --no-install-recommends zlib1g libssl3 libnghttp2-14 libbrotli1 libre2-9 libluajit-5.1-2 \
+RUN apt-get update && apt-get install -y --no-install-recommends zlib1g libssl3 libnghttp2-14 libbrotli1 libre2-9 liblua5.1-0 lua-bitop \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --system --create-home --home-dir /var/lib/fastcore fastcore
 COPY --from=build /opt/fastcore /opt/fastcore

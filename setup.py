@@ -89,7 +89,8 @@ class SystemLibrary(NamedTuple):
 
 ROWS = [line.split() for line in Path("cext/libraries").read_text().splitlines() if not line.startswith("#")]
 SYSTEM_LIBRARIES = [SystemLibrary(*row[:4], frozenset(row[4:])) for row in ROWS]
-LUAJIT = next(library for library in SYSTEM_LIBRARIES if library.name == "luajit")
+# These are optional: unless both are installed, the key-value server is built without scripting.
+LUA = [library for library in SYSTEM_LIBRARIES if library.name.startswith("lua")]
 PKG_CONFIG = shlex.split(os.environ.get("PKG_CONFIG") or "pkg-config")
 
 # The Cython modules by short name. The main module of a package, such as cache/_cache.pyx, has the package's name.
@@ -177,11 +178,13 @@ def query_flags(option: str, libraries: list[SystemLibrary]) -> list[str]:
 
 def describe_missing(missing: list[SystemLibrary]) -> str:
     """Return the names of `missing`, and the commands that install them."""
-    return (
-        f"{', '.join(library.name for library in missing)}.\n"
-        f"    Debian, Ubuntu: sudo apt-get install {' '.join(dict.fromkeys(library.debian for library in missing))}\n"
-        f"    Fedora:         sudo dnf install {' '.join(dict.fromkeys(library.fedora for library in missing))}"
-    )
+    debian = dict.fromkeys(library.debian for library in missing)
+    fedora = dict.fromkeys(library.fedora for library in missing)
+    text = f"{', '.join(library.name for library in missing)}.\n"
+    text += f"    Debian, Ubuntu: sudo apt-get install {' '.join(debian)}"
+    if "-" not in fedora:
+        text += f"\n    Fedora:         sudo dnf install {' '.join(fedora)}"
+    return text
 
 
 def check_requirements(compiler: CCompiler, required: list[SystemLibrary]) -> list[SystemLibrary]:
@@ -264,8 +267,11 @@ def compile_objects(
     sources = omit_sources(C_SOURCES, absent)
     print(f"Compiling the modules and the C library ({len(sources)} files)", flush=True)
     present = [library for library in SYSTEM_LIBRARIES if library not in absent]
-    library_flags = [*query_flags("--cflags-only-I", present), *(["-DFC_WITHOUT_LUA"] if LUAJIT in absent else [])]
-    includes = query_flags("--cflags-only-I", [library for library in present if library != LUAJIT])
+    library_flags = [
+        *query_flags("--cflags-only-I", present),
+        *(["-DFC_WITHOUT_LUA"] if set(LUA) & set(absent) else []),
+    ]
+    includes = query_flags("--cflags-only-I", [library for library in present if library not in LUA])
     includes += [f"-I{Path(include).absolute()}" for include in compiler.include_dirs]
     # The longest module starts first, so that no CPU is idle at the end.
     generated = sorted((Path(ext.sources[0]) for ext in extensions), key=lambda file: -file.stat().st_size)
@@ -317,9 +323,12 @@ class BuildExt(build_ext):
         self.replaces_in_place = self.inplace  # setuptools clears `inplace` while it builds.
 
     def build_extensions(self) -> None:
-        absent = check_requirements(self.compiler, [library for library in LIBRARIES if library != LUAJIT])
-        if LUAJIT in absent and LUAJIT in LIBRARIES:
-            print(f"warning: building without Lua scripting, which needs {describe_missing([LUAJIT])}", file=sys.stderr)
+        absent = check_requirements(self.compiler, [library for library in LIBRARIES if library not in LUA])
+        missing_lua = [library for library in LUA if library in absent]
+        if missing_lua:
+            absent += LUA
+        if missing_lua and "kvserver" in MODULES:
+            print(f"warning: building without scripting, which needs {describe_missing(missing_lua)}", file=sys.stderr)
         links = query_flags("--libs", [library for library in LIBRARIES if library not in absent])
         # pkg-config omits the standard directories, and the dynamic linker would not search the others.
         links += [f"-Wl,-rpath,{flag[2:]}" for flag in links if flag.startswith("-L")]

@@ -92,7 +92,7 @@ def test_wheel_has_a_manylinux_tag_and_the_licence_of_each_bundled_library(wheel
     libraries = {BUNDLED.search(name)[1] for name in names if re.search(r"\.libs/.", name)}
     assert libraries == {"ssl", "crypto", "nghttp2", "brotli", "re2", "lua"}
     licences = " ".join(name for name in names if "/licenses/bundled/" in name)
-    for expected in ("libssl[^/]*/Apache-2.0", "nghttp2", "brotli", "libre2", "libluajit"):
+    for expected in ("libssl[^/]*/Apache-2.0", "nghttp2", "brotli", "libre2", "liblua5", "lua-bitop"):
         assert re.search(expected, licences), licences
 
 

@@ -89,11 +89,11 @@ def test_library_only_build_has_working_modules_and_refuses_to_start_services(so
 
 
 def test_server_built_without_lua_refuses_scripts_and_runs_transactions(source: Path, tmp_path: Path) -> None:
-    hidden = hide_libraries(tmp_path, "luajit")
+    hidden = hide_libraries(tmp_path, "lua5.1-bitop")
     environ = build_environ(CC=str(source / "cc"), PKG_CONFIG=hidden, FASTCORE_MODULES="kvserver")
     run_build(sys.executable, "setup.py", "build_ext", "-b", tmp_path, "-t", tmp_path, cwd=source, env=environ)
     (module,) = tmp_path.glob("fastcore/_internal/kvserver.*.so")
-    assert b"libluajit" not in module.read_bytes()
+    assert b"liblua" not in module.read_bytes()
 
     class WithoutLua(KvProcess):
         def command_line(self) -> list[str]:
@@ -105,7 +105,7 @@ def test_server_built_without_lua_refuses_scripts_and_runs_transactions(source: 
     try:
         with node.client() as client:
             for command in ("EVAL x 0", "FCALL f 0", "SCRIPT LOAD x", "FUNCTION LOAD x", "FUNCTION STATS"):
-                with pytest.raises(redis.ResponseError, match="built without LuaJIT"):
+                with pytest.raises(redis.ResponseError, match="built without Lua"):
                     client.execute_command(*command.split())
             transaction = client.pipeline()
             for number in range(1000):  # These could exhaust the memory, so they run in a trial, as scripts do.

@@ -9,7 +9,7 @@
 #ifdef FC_WITHOUT_LUA
 static bool refuse(server *s)
 {
-    PUT_ERROR(&s->out, "ERR Scripting is not available, because this server was built without LuaJIT");
+    PUT_ERROR(&s->out, "ERR Scripting is not available, because this server was built without Lua");
     return false;
 }
 

@@ -1,6 +1,7 @@
 /* The state of scripting, and the trial that turns scripts into their effects. None of it needs Lua. */
 #pragma once
 
+#include <setjmp.h>
 #include <string.h>
 
 #include "fiber.h"
@@ -32,10 +33,9 @@ struct scripts {
 
     /* The Lua interpreter, or NULL until first use. Its registry caches compiled scripts and libraries. */
     struct lua_State *L;
-    void *(*allocate)(void *heap, void *p, size_t before, size_t n); /* LuaJIT's own allocator, and its state. */
-    void *heap;
-    size_t used, limit;   /* Size of the Lua heap in bytes, and its limit. */
-    bool must_close;      /* The interpreter has run out of memory or has loaded the FFI. */
+    size_t used, limit;   /* Size of the Lua heap in bytes, and its limit. That is SIZE_MAX between requests. */
+    uint32_t allocations; /* Counts the calls of the allocator, which yields at intervals. */
+    jmp_buf panic;        /* Where an error continues that no Lua handler can catch. */
     bool json_configured; /* A script may have changed the settings of cjson. */
 
     /* State of the batch of scripts that is currently running. server.scripting points to its shard. */

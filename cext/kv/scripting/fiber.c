@@ -5,7 +5,9 @@
 #include <sys/mman.h>
 #include <ucontext.h>
 
-#define STACK_BYTES (16u << 20) /* Only the pages that are used take memory. */
+/* The stack must fit Lua's 200 nested C calls, some with an 8 KB buffer, and below them the recursion of a pattern or
+ * of a JSON document. Only the pages that are used take memory. */
+#define STACK_BYTES (16u << 20)
 #define GUARD_BYTES (256u << 10)
 
 #if defined(__has_feature)
@@ -89,9 +91,4 @@ void kvs_fiber_yield(fiber *f)
     __sanitizer_start_switch_fiber(&saved, f->caller_stack, f->caller_bytes);
     swapcontext(&f->own, &f->caller);
     __sanitizer_finish_switch_fiber(saved, &f->caller_stack, &f->caller_bytes);
-}
-
-size_t kvs_fiber_stack_used(const fiber *f)
-{
-    return (size_t)(f->mapping + GUARD_BYTES + STACK_BYTES - (char *)__builtin_frame_address(0));
 }

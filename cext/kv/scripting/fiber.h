@@ -4,7 +4,6 @@
 #pragma once
 
 #include <stdbool.h>
-#include <stddef.h>
 
 typedef struct fiber fiber;
 
@@ -16,5 +15,3 @@ void kvs_fiber_free(fiber *f);
 bool kvs_fiber_run(fiber *f);
 /* Suspends the function until the next kvs_fiber_run. */
 void kvs_fiber_yield(fiber *f);
-/* Returns the bytes of its stack that are in use. REQUIRES: the caller runs on the fiber. */
-size_t kvs_fiber_stack_used(const fiber *f);

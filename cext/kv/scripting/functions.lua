@@ -56,7 +56,7 @@ function server.compile_script(source)
             end
         end
     end
-    local script, problem = server.compile(source, '@user_script')
+    local script, problem = loadstring(source, '@user_script')
     return check(script, 'Error compiling script (new function): %s', problem), flags
 end
 
@@ -129,7 +129,7 @@ local function run_library(body, is_timed)
         functions[key] = f
     end
     local environment, meta = server.read_only({redis = server.read_only(api, true)}, true)
-    local code, problem = server.compile(body, '@user_function')
+    local code, problem = loadstring(body, '@user_function')
     problem = server.run_library(setfenv(check(code, 'Error compiling function: %s', problem), environment), is_timed)
     check(not problem, 'Error registering functions: %s', problem)
     check(next(functions), 'No functions registered')

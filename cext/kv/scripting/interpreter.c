@@ -1,7 +1,7 @@
-/* The LuaJIT interpreter: its limits on memory and time, and the execution of a script or function. */
-#include <luajit.h>
+/* The Lua 5.1 interpreter: its limits on memory and time, and the execution of a script or function. */
 #include <openssl/sha.h>
 #include <stdarg.h>
+#include <stdlib.h>
 
 #include "interpreter.h"
 #include "kv/server/dispatch.h"
@@ -10,12 +10,13 @@
 /* Compiled code is discarded above this many bytes. Clients resend their scripts after NOSCRIPT, and libraries are
  * compiled again from the keyspace. */
 #define CACHE_MAX (32u << 20)
-#define HOOK_INSTRUCTIONS 1000 /* Between checks. They can take 5 MB of the C stack, through string.gsub. */
-#define C_STACK_MAX (2u << 20) /* LuaJIT itself does not limit the nesting of coroutines and callbacks. */
+#define HOOK_INSTRUCTIONS 1000 /* Between two checks whether the script must yield or stop. */
+#define ALLOCATIONS_PER_YIELD 64
+#define LARGE_ALLOCATION_BYTES 4096
+#define PANICKED (-1) /* A status beside those of lua_cpcall. */
 
 static const char NO_MEMORY[] = "OOM No memory for the Lua interpreter";
 static const char HEAP_FULL[] = "OOM The script's Lua values do not fit in the server's memory." NO_EFFECT;
-static const char STACK_FULL[] = "ERR C stack overflow." NO_EFFECT;
 
 /* --- interruption ------------------------------------------------------------------------------------------------- */
 
@@ -26,42 +27,50 @@ scripts *kvs_script_context(lua_State *L)
     return x;
 }
 
-/* LuaJIT has one hook for all coroutines. */
-static void on_hook(lua_State *L, lua_Debug *where)
-{
-    scripts *x = kvs_script_context(L);
-    if (x->on_fiber && !x->stop && kvs_fiber_stack_used(x->fiber) > C_STACK_MAX)
-        x->stop = STACK_FULL;
-    kvs_script_check(L);
-}
+/* Each coroutine has a hook of its own, which it inherits from its creator. */
+static void on_hook(lua_State *L, lua_Debug *where) { kvs_script_check(L); }
+
+bool kvs_script_must_stop(const scripts *x) { return x->stop || x->slices > x->last_slice; }
 
 void kvs_script_check(lua_State *L)
 {
     scripts *x = kvs_script_context(L);
     kvs_script_yield_if_due(x);
-    if (!x->stop && x->slices <= x->last_slice)
+    if (!kvs_script_must_stop(x))
         return;
     lua_sethook(L, on_hook, LUA_MASKCOUNT, 1); /* Raise again at the next instruction if pcall catches this. */
     lua_pushstring(L, x->stop ? NULL : "FUNCTION LOAD timeout");
     lua_error(L);
 }
 
-/* Enforces the memory limit. It wraps LuaJIT's allocator, because malloc may return addresses that LuaJIT cannot
- * represent. It also yields to the event loop, so that C functions that build large values do not block the server. */
+/* An aborted script gets no more memory. That ends work which never reaches the hook, such as a tree of coroutines that
+ * each run only a few instructions. */
+static bool may_grow(const scripts *x, size_t bytes)
+{
+    if (x->limit == SIZE_MAX)
+        return true;
+    return !x->stop && bytes <= x->limit - x->used;
+}
+
+/* Implements lua_Alloc, and enforces the memory limit. It also yields to the event loop, so that garbage collection and
+ * C functions that build large values do not block the server. */
 static void *allocate(void *ctx, void *p, size_t before, size_t n)
 {
     scripts *x = ctx;
-    if (n >= 4096)
+    x->allocations++;
+    if (n >= LARGE_ALLOCATION_BYTES || x->allocations % ALLOCATIONS_PER_YIELD == 0)
         kvs_script_yield_if_due(x);
-    void *resized = n <= before || x->used + (n - before) <= x->limit ? x->allocate(x->heap, p, before, n) : NULL;
-    if (resized || !n) {
-        x->used += n - before;
-        return resized;
+    if (!n) {
+        free(p);
+        x->used -= before;
+        return NULL;
     }
-    x->must_close = true;
-    if (x->on_fiber && !x->stop) /* Abort the script even if it catches the error. */
+    void *resized = n <= before || may_grow(x, n - before) ? realloc(p, n) : NULL;
+    if (resized)
+        x->used += n - before;
+    else if (x->on_fiber && !x->stop) /* Abort the script even if it catches the error. */
         x->stop = HEAP_FULL;
-    return NULL;
+    return resized;
 }
 
 /* --- the interpreter ---------------------------------------------------------------------------------------------- */
@@ -72,30 +81,38 @@ static int open_libraries(lua_State *L)
     return kvs_script_flush_cache(L);
 }
 
+/* Lua calls this for an error in a coroutine that is not running, and exits the process if it returns. That happens
+ * when there is no memory for the arguments of coroutine.resume. */
+static int on_panic(lua_State *L) { longjmp(kvs_script_context(L)->panic, 1); }
+
+/* Works like lua_cpcall, but returns PANICKED if an error bypassed Lua's handlers. The interpreter is then unusable. */
+static int call_protected(scripts *x, lua_CFunction function, void *arg)
+{
+    if (setjmp(x->panic))
+        return PANICKED;
+    return lua_cpcall(x->L, function, arg);
+}
+
 static bool open_interpreter(scripts *x)
 {
-    if (x->L || !(x->L = luaL_newstate()))
-        return x->L != NULL;
+    if (x->L)
+        return true;
     x->limit = SIZE_MAX;
     x->last_slice = UINT64_MAX;
-    x->used = (size_t)lua_gc(x->L, LUA_GCCOUNT, 0) * 1024 + (size_t)lua_gc(x->L, LUA_GCCOUNTB, 0);
-    x->allocate = lua_getallocf(x->L, &x->heap);
-    lua_setallocf(x->L, allocate, x);
-    luaJIT_setmode(x->L, 0, LUAJIT_MODE_ENGINE | LUAJIT_MODE_OFF);
-    if (lua_cpcall(x->L, open_libraries, NULL))
+    x->L = lua_newstate(allocate, x);
+    if (!x->L)
+        return false;
+    lua_atpanic(x->L, on_panic);
+    if (call_protected(x, open_libraries, NULL))
         kvs_script_close_interpreter(x);
     return x->L != NULL;
 }
 
 void kvs_script_close_interpreter(scripts *x)
 {
-    if (!x->L)
-        return;
-    lua_setallocf(x->L, x->allocate, x->heap); /* Otherwise LuaJIT would not unmap its heap. */
-    lua_close(x->L);
+    if (x->L)
+        lua_close(x->L);
     x->L = NULL;
-    x->used = 0;
-    x->must_close = false;
 }
 
 void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES])
@@ -126,12 +143,13 @@ int kvs_script_flush_cache(lua_State *L)
 
 static void trim_caches(scripts *x)
 {
-    /* LuaJIT only halves its buffer for building strings in each collection. */
-    for (size_t before = SIZE_MAX; x->used > CACHE_MAX && x->used < before && !x->must_close;) {
+    /* Each collection only halves Lua's buffer for building strings. */
+    for (size_t before = SIZE_MAX; x->used > CACHE_MAX && x->used < before;) {
         before = x->used;
         lua_cpcall(x->L, collect_garbage, NULL);
+        lua_settop(x->L, 0);
     }
-    if (x->used > CACHE_MAX || x->must_close)
+    if (x->used > CACHE_MAX)
         kvs_script_close_interpreter(x);
 }
 
@@ -147,14 +165,18 @@ bool kvs_script_protect(server *s, lua_CFunction function, void *arg)
     /* The other half is for the replies that the values are made from, and for the script's writes. */
     x->limit = x->used + (size_t)(x->on_fiber ? x->room : kvs_script_room(s)) / 2;
     lua_sethook(x->L, on_hook, LUA_MASKCOUNT, HOOK_INSTRUCTIONS);
-    int status = lua_cpcall(x->L, function, arg);
+    int status = call_protected(x, function, arg);
     x->limit = SIZE_MAX;
     x->last_slice = UINT64_MAX;
     if (status) {
+        bool has_text = status != PANICKED && lua_type(x->L, -1) == LUA_TSTRING;
         s->out.n = from;
         s->out.failed = false;
-        kvs_reply_error(&s->out, "ERR %s",
-                        lua_type(x->L, -1) == LUA_TSTRING ? lua_tostring(x->L, -1) : "unknown error");
+        kvs_reply_error(&s->out, "ERR %s", has_text ? lua_tostring(x->L, -1) : "unknown error");
+    }
+    if (status == PANICKED) {
+        kvs_script_close_interpreter(x);
+        return false;
     }
     lua_settop(x->L, 0);
     trim_caches(x);
@@ -247,11 +269,8 @@ void kvs_script_invoke(lua_State *L, script_call *call)
         fc_resp_put_error(&x->s->out, error, strlen(error));
         return;
     }
-    if (x->json_configured) { /* The settings of one script must not affect the next. */
-        lua_getfield(L, LUA_REGISTRYINDEX, "reset_json");
-        lua_call(L, 0, 0);
-        x->json_configured = false;
-    }
+    if (x->json_configured) /* The settings of one script must not affect the next. */
+        kvs_script_reset_cjson(L);
     int handler = lua_gettop(L);
     lua_pushliteral(L, "");
     lua_pushcclosure(L, record_position, 1);

@@ -1,12 +1,15 @@
-/* The parts of scripting that use LuaJIT. A build without that library omits every file that includes this header.
+/* The parts of scripting that use Lua 5.1. A build without that library omits every file that includes this header.
  *
  * interpreter.c the interpreter, its limits, and the execution of a script
- * compiler.c    compiles Lua 5.1 source text
+ * compiler.c    compiles source text
  * eval.c        the script cache, and the commands EVAL and SCRIPT
  * functions.*   the stored libraries, the commands FUNCTION and FCALL, and the "#!lua" line
  * redis_api.c   the `redis` table
  * values.c      conversions between replies and Lua values
  * sandbox.*     the standard library that scripts see
+ * read_only.c   read-only views of tables
+ * wrappers.c    the functions of the standard library that are wrapped or replaced
+ * patterns.c    string patterns that can be interrupted
  * lib_*.c       the libraries cjson, cmsgpack and struct */
 #pragma once
 
@@ -42,6 +45,8 @@ bool kvs_script_is_over_memory(const scripts *x);
 /* Empties the script cache. Libraries keep their state. */
 int kvs_script_flush_cache(lua_State *L);
 scripts *kvs_script_context(lua_State *L);
+/* Returns whether the running script has been aborted, or is a library that has used up its time. */
+bool kvs_script_must_stop(const scripts *x);
 /* Yields to the event loop if the time slice is used up, and raises a Lua error if the script was aborted. */
 void kvs_script_check(lua_State *L);
 /* Pushes an array of the strings. */
@@ -63,11 +68,39 @@ void kvs_script_open_sandbox(lua_State *L);
 /* Pops two values, and makes them the globals KEYS and ARGV. */
 void kvs_script_set_arguments(lua_State *L);
 
+/* --- read_only.c, wrappers.c, patterns.c ------------------------------------------------------------------------- */
+
+/* read_only(table, strict) returns a view of the table, and the view's hidden metatable. With `strict`, reading a
+ * missing field is an error. */
+int kvs_script_new_view(lua_State *L);
+/* If the value at the positive `index` is a view, replaces it with the real table, which the script must not get. */
+void kvs_script_unwrap_view(lua_State *L, int index);
+/* Raises an error unless the argument at `index` is a table and not a view. */
+void kvs_script_check_writable(lua_State *L, int index);
+/* Replaces functions in the standard libraries and in `bit`, which must be open. */
+int kvs_script_install_wrappers(lua_State *L);
+extern const luaL_Reg kvs_script_pattern_functions[];
+
 /* --- lib_*.c. Each kvs_script_open function creates the global table of its library. ------------------------------ */
 
+int kvs_script_open_cjson(lua_State *L);
 int kvs_script_open_cmsgpack(lua_State *L);
 int kvs_script_open_struct(lua_State *L);
-/* These take the settings of cjson, in the order of lib_cjson.c and lib_cjson_decode.c, and then a value or a text. */
+
+enum { JSON_OFF, JSON_ON, JSON_NULL };
+
+/* The settings of one instance of cjson. The manual of lua-cjson describes them. */
+typedef struct json_settings {
+    int sparse_convert, sparse_ratio, sparse_safe;
+    int encode_max_depth, encode_invalid_numbers, precision;
+    int keep_buffer; /* Has no effect. */
+    int decode_max_depth, decode_invalid_numbers;
+} json_settings;
+
+/* Returns the settings of the instance whose function is running. */
+static inline json_settings *json_settings_of(lua_State *L) { return lua_touserdata(L, lua_upvalueindex(1)); }
+/* Restores the default settings of the global instance. */
+void kvs_script_reset_cjson(lua_State *L);
 int kvs_script_encode_json(lua_State *L);
 int kvs_script_decode_json(lua_State *L);
 
@@ -80,9 +113,6 @@ typedef struct packer {
 } packer;
 
 void kvs_pack_bytes(packer *w, const void *p, size_t n);
-/* Encodes the `count` pairs of the table on top of the stack. `pack_pair` pops a value, and leaves the key below it.
- * The output is sorted, because LuaJIT's order is random, and scripts rely on equal tables having equal encodings. */
-void kvs_pack_pairs(packer *w, size_t count, void (*pack_pair)(packer *w, int depth), int depth);
 
 /* --- values.c ----------------------------------------------------------------------------------------------------- */
 

@@ -1,125 +1,137 @@
-/* The encoder of `cjson`. We do not link lua-cjson: few distributions package it for LuaJIT, it allocates outside the
- * memory limit, overflows at 2 GB (CVE-2022-24834), and would write keys in a random order. */
-#include <math.h>
-#include <stdio.h>
-
+/* The `cjson` table and its settings, with the interface of lua-cjson 2.1.0. We do not link that library: it allocates
+ * outside the memory limit, cannot be interrupted, and overflows at 2 GB (CVE-2022-24834).
+ *
+ * Each instance keeps its settings in a userdata, which is the first upvalue of its functions. */
 #include "interpreter.h"
 
-/* The stack indexes of the encoder's arguments and of its output. */
-enum { SPARSE_CONVERT = 1, SPARSE_RATIO, SPARSE_SAFE, MAX_DEPTH, PRECISION, INVALID_NUMBERS, VALUE, OUTPUT };
+#define GLOBAL_SETTINGS "json_settings" /* The registry's key for the settings of the global instance. */
 
-static void put_text(packer *w, const char *text) { kvs_pack_bytes(w, text, strlen(text)); }
+static const json_settings DEFAULTS = {.sparse_ratio = 2,
+                                       .sparse_safe = 10,
+                                       .encode_max_depth = 1000,
+                                       .precision = 14,
+                                       .keep_buffer = JSON_ON,
+                                       .decode_max_depth = 1000,
+                                       .decode_invalid_numbers = JSON_ON};
 
-static void refuse(lua_State *L, int index, const char *reason)
+/* These are in the order of JSON_OFF, JSON_ON and JSON_NULL. */
+static const char *const SWITCH[] = {"off", "on", NULL};
+static const char *const SWITCH_OR_NULL[] = {"off", "on", "null", NULL};
+
+/* Returns the settings for a function that takes `count` optional arguments. */
+static json_settings *begin_change(lua_State *L, int count)
 {
-    luaL_error(L, "Cannot serialise %s: %s", luaL_typename(L, index), reason);
+    luaL_argcheck(L, lua_gettop(L) <= count, count + 1, "found too many arguments");
+    lua_settop(L, count);
+    kvs_script_context(L)->json_configured = true;
+    return json_settings_of(L);
 }
 
-static void encode_string(packer *w, int index)
+/* Stores the argument at `index` unless it is nil, and pushes the setting's value. */
+static int update_integer(lua_State *L, int index, int *setting, int min, int max)
 {
-    static const char SPECIAL[] = "\"\\/\b\f\n\r\t", LETTERS[] = "\"\\/bfnrt";
-    size_t n, plain = 0;
-    const unsigned char *p = (const unsigned char *)lua_tolstring(w->L, index, &n);
-    put_text(w, "\"");
-    for (size_t i = 0; i < n; i++) {
-        if (p[i] >= ' ' && p[i] != 0x7f && p[i] != '"' && p[i] != '\\' && p[i] != '/')
-            continue;
-        const char *special = memchr(SPECIAL, p[i], sizeof SPECIAL - 1);
-        char escape[8] = {'\\', special ? LETTERS[special - SPECIAL] : 0};
-        if (!special)
-            snprintf(escape, sizeof escape, "\\u%04x", p[i]);
-        kvs_pack_bytes(w, p + plain, i - plain);
-        put_text(w, escape);
-        plain = i + 1;
+    if (!lua_isnil(L, index)) {
+        lua_Integer value = luaL_checkinteger(L, index);
+        if (value < min || value > max)
+            luaL_argerror(L, index, lua_pushfstring(L, "expected integer between %d and %d", min, max));
+        *setting = (int)value;
     }
-    kvs_pack_bytes(w, p + plain, n - plain);
-    put_text(w, "\"");
-}
-
-static void encode_number(packer *w, int index)
-{
-    char text[40];
-    double v = lua_tonumber(w->L, index);
-    if (!isfinite(v) && !lua_toboolean(w->L, INVALID_NUMBERS))
-        refuse(w->L, index, "must not be NaN or Inf");
-    snprintf(text, sizeof text, "%.*g", (int)lua_tointeger(w->L, PRECISION), isnan(v) ? NAN : v);
-    put_text(w, !isfinite(v) && lua_isstring(w->L, INVALID_NUMBERS) ? "null" : text);
-}
-
-static void encode_value(packer *w, int depth);
-
-static void encode_pair(packer *w, int depth)
-{
-    if (lua_type(w->L, -2) == LUA_TSTRING) {
-        encode_string(w, -2);
-    } else if (lua_type(w->L, -2) == LUA_TNUMBER) {
-        put_text(w, "\"");
-        encode_number(w, -2);
-        put_text(w, "\"");
-    } else {
-        refuse(w->L, -2, "table key must be a number or string");
-    }
-    put_text(w, ":");
-    encode_value(w, depth);
-}
-
-/* A table is an array if it has keys, all of them are positive integers, and it is not too sparse. */
-static void encode_table(packer *w, int depth)
-{
-    lua_State *L = w->L;
-    lua_Number highest = 0, count = 0, ratio = lua_tonumber(L, SPARSE_RATIO);
-    kvs_script_check(L);
-    if (depth > lua_tointeger(L, MAX_DEPTH) || !lua_checkstack(L, 6))
-        luaL_error(L, "Cannot serialise, excessive nesting (%d)", depth);
-    for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1), count++) {
-        lua_Number key = lua_type(L, -2) == LUA_TNUMBER ? lua_tonumber(L, -2) : 0;
-        highest = fmax(highest, key >= 1 && key <= INT_MAX && key == floor(key) ? key : HUGE_VAL);
-    }
-    bool is_array = count && highest <= INT_MAX;
-    if (is_array && ratio && highest > count * ratio && highest > lua_tonumber(L, SPARSE_SAFE)) {
-        if (!lua_toboolean(L, SPARSE_CONVERT))
-            refuse(L, -1, "excessively sparse array");
-        is_array = false;
-    }
-    put_text(w, is_array ? "[" : "{");
-    for (int i = 0; is_array && i < highest; i++) {
-        lua_rawgeti(L, -1, i + 1);
-        encode_value(w, depth);
-    }
-    if (!is_array)
-        kvs_pack_pairs(w, (size_t)count, encode_pair, depth);
-    w->n -= w->p[w->n - 1] == ',';
-    put_text(w, is_array ? "]" : "}");
-}
-
-/* Pops a value, and writes it followed by a comma. */
-static void encode_value(packer *w, int depth)
-{
-    int type = lua_type(w->L, -1);
-    if (type == LUA_TSTRING)
-        encode_string(w, -1);
-    else if (type == LUA_TNUMBER)
-        encode_number(w, -1);
-    else if (type == LUA_TTABLE)
-        encode_table(w, depth + 1);
-    else if (type == LUA_TBOOLEAN)
-        put_text(w, lua_toboolean(w->L, -1) ? "true" : "false");
-    else if (type == LUA_TNIL || type == LUA_TLIGHTUSERDATA) /* The only light userdata is cjson.null. */
-        put_text(w, "null");
-    else
-        refuse(w->L, -1, "type not supported");
-    put_text(w, ",");
-    lua_pop(w->L, 1);
-}
-
-int kvs_script_encode_json(lua_State *L)
-{
-    char first[512];
-    packer w = {.L = L, .slot = OUTPUT, .p = first, .capacity = sizeof first};
-    luaL_argcheck(L, lua_gettop(L) == VALUE, 1, "expected 1 argument");
-    lua_pushnil(L);
-    lua_pushvalue(L, VALUE);
-    encode_value(&w, 0);
-    lua_pushlstring(L, w.p, w.n - 1);
+    lua_pushinteger(L, *setting);
     return 1;
+}
+
+/* Works like update_integer, for an argument that is a boolean or one of `choices`. */
+static int update_choice(lua_State *L, int index, int *setting, const char *const *choices)
+{
+    if (lua_isboolean(L, index))
+        *setting = lua_toboolean(L, index) ? JSON_ON : JSON_OFF;
+    else if (!lua_isnil(L, index))
+        *setting = luaL_checkoption(L, index, NULL, choices);
+    if (*setting == JSON_NULL)
+        lua_pushstring(L, choices[JSON_NULL]);
+    else
+        lua_pushboolean(L, *setting == JSON_ON);
+    return 1;
+}
+
+static int encode_sparse_array(lua_State *L)
+{
+    json_settings *settings = begin_change(L, 3);
+    update_choice(L, 1, &settings->sparse_convert, SWITCH);
+    update_integer(L, 2, &settings->sparse_ratio, 0, INT_MAX);
+    update_integer(L, 3, &settings->sparse_safe, 0, INT_MAX);
+    return 3;
+}
+
+static int encode_max_depth(lua_State *L)
+{
+    return update_integer(L, 1, &begin_change(L, 1)->encode_max_depth, 1, INT_MAX);
+}
+
+static int encode_number_precision(lua_State *L) { return update_integer(L, 1, &begin_change(L, 1)->precision, 1, 14); }
+
+static int encode_keep_buffer(lua_State *L) { return update_choice(L, 1, &begin_change(L, 1)->keep_buffer, SWITCH); }
+
+static int encode_invalid_numbers(lua_State *L)
+{
+    return update_choice(L, 1, &begin_change(L, 1)->encode_invalid_numbers, SWITCH_OR_NULL);
+}
+
+static int decode_max_depth(lua_State *L)
+{
+    return update_integer(L, 1, &begin_change(L, 1)->decode_max_depth, 1, INT_MAX);
+}
+
+static int decode_invalid_numbers(lua_State *L)
+{
+    return update_choice(L, 1, &begin_change(L, 1)->decode_invalid_numbers, SWITCH);
+}
+
+/* Pushes the settings of a new instance, and then the instance. */
+static int new_instance(lua_State *L)
+{
+    static const luaL_Reg FUNCTIONS[] = {
+        {"encode", kvs_script_encode_json},
+        {"decode", kvs_script_decode_json},
+        {"encode_sparse_array", encode_sparse_array},
+        {"encode_max_depth", encode_max_depth},
+        {"decode_max_depth", decode_max_depth},
+        {"encode_number_precision", encode_number_precision},
+        {"encode_keep_buffer", encode_keep_buffer},
+        {"encode_invalid_numbers", encode_invalid_numbers},
+        {"decode_invalid_numbers", decode_invalid_numbers},
+        {"new", new_instance},
+    };
+    json_settings *settings = lua_newuserdata(L, sizeof *settings);
+    *settings = DEFAULTS;
+    lua_newtable(L);
+    for (size_t i = 0; i < FC_ARRAY_LEN(FUNCTIONS); i++) {
+        lua_pushvalue(L, -2);
+        lua_pushcclosure(L, FUNCTIONS[i].func, 1);
+        lua_setfield(L, -2, FUNCTIONS[i].name);
+    }
+    lua_pushlightuserdata(L, NULL);
+    lua_setfield(L, -2, "null");
+    lua_pushliteral(L, "cjson");
+    lua_setfield(L, -2, "_NAME");
+    lua_pushliteral(L, "2.1.0");
+    lua_setfield(L, -2, "_VERSION");
+    return 1;
+}
+
+int kvs_script_open_cjson(lua_State *L)
+{
+    new_instance(L);
+    lua_setglobal(L, "cjson");
+    lua_setfield(L, LUA_REGISTRYINDEX, GLOBAL_SETTINGS);
+    return 0;
+}
+
+void kvs_script_reset_cjson(lua_State *L)
+{
+    lua_getfield(L, LUA_REGISTRYINDEX, GLOBAL_SETTINGS);
+    json_settings *settings = lua_touserdata(L, -1);
+    *settings = DEFAULTS;
+    lua_pop(L, 1);
+    kvs_script_context(L)->json_configured = false;
 }

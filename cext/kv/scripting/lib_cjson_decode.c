@@ -1,12 +1,11 @@
 /* The decoder of `cjson`. It accepts the same texts as that of Redis, and raises the same messages. A NUL byte ends the
  * text, and Lua ends every string with one, so no read needs another bounds check. */
-#include <math.h>
 #include <stdlib.h>
 
 #include "interpreter.h"
 
-/* The stack indexes of the decoder's arguments and of its buffer. */
-enum { MAX_DEPTH = 1, INVALID_NUMBERS, TEXT, BUFFER };
+/* The stack indexes of the decoder's argument and of its buffer. */
+enum { TEXT = 1, BUFFER };
 
 /* A token is one of these characters. The last five stand for the end, a string, a number, a boolean and null. */
 static const char TOKENS[] = "{}[]:,$snb0";
@@ -75,11 +74,12 @@ static const char *push_number(decoder *d, const char *p)
     lua_Number number = strtod(p, &end);
     bool is_invalid =
         *p == '+' || (end > p && *digits > '9') || (*digits == '0' && digits[1] && strchr("0123456789xX", digits[1]));
-    if (!is_plain && !(is_invalid && lua_toboolean(d->string.L, INVALID_NUMBERS)))
+    bool allows_invalid = json_settings_of(d->string.L)->decode_invalid_numbers == JSON_ON;
+    if (!is_plain && !(is_invalid && allows_invalid))
         fail(d, p, "invalid token");
-    if (end == p || (is_invalid && !lua_toboolean(d->string.L, INVALID_NUMBERS)))
+    if (end == p || (is_invalid && !allows_invalid))
         fail(d, p, "invalid number");
-    lua_pushnumber(d->string.L, isnan(number) ? NAN : number); /* LuaJIT stores its other types as NaN payloads. */
+    lua_pushnumber(d->string.L, number);
     return end;
 }
 
@@ -111,11 +111,11 @@ static char read_token(decoder *d, const char *allowed, const char *expected)
 static bool push_value(decoder *d, const char *allowed, int depth)
 {
     lua_State *L = d->string.L;
+    kvs_script_check(L);
     char token = read_token(d, allowed, "value");
     if (token != '{' && token != '[')
         return token != ']';
-    kvs_script_check(L);
-    if (depth > lua_tointeger(L, MAX_DEPTH) || !lua_checkstack(L, 4))
+    if (depth > json_settings_of(L)->decode_max_depth || !lua_checkstack(L, 4))
         luaL_error(L, "Found too many nested data structures (%d) at character %d", depth, (int)(d->p - d->text));
     lua_newtable(L);
     for (int i = 1; token == '[' && push_value(d, i == 1 ? "]{[snb0" : "{[snb0", depth + 1); i++) {
@@ -138,9 +138,7 @@ int kvs_script_decode_json(lua_State *L)
     char first[512];
     size_t n;
     luaL_argcheck(L, lua_gettop(L) == TEXT, 1, "expected 1 argument");
-    if (!lua_isstring(L, TEXT))
-        luaL_argerror(L, 1, lua_pushfstring(L, "string expected, got %s", luaL_typename(L, TEXT)));
-    const char *text = lua_tolstring(L, TEXT, &n);
+    const char *text = luaL_checklstring(L, TEXT, &n);
     if (n >= 2 && (!text[0] || !text[1]))
         luaL_error(L, "JSON parser does not support UTF-16 or UTF-32");
     decoder d = {{.L = L, .slot = BUFFER, .p = first, .capacity = sizeof first}, text, text, NULL};

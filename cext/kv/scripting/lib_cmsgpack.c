@@ -1,9 +1,7 @@
 /* The `cmsgpack` library: MessagePack (https://msgpack.org) without the binary and extension types, as in Redis. */
 #include <float.h>
 #include <math.h>
-#include <stdlib.h>
 
-#include "fc/base/slice.h"
 #include "interpreter.h"
 
 #define PACK_DEPTH_MAX 16 /* As in Redis, more deeply nested tables are packed as nil, which also ends cycles. */
@@ -42,30 +40,6 @@ void kvs_pack_bytes(packer *w, const void *p, size_t n)
     }
     memcpy(w->p + w->n, p, n);
     w->n += n;
-}
-
-static int compare_slices(const void *a, const void *b)
-{
-    return fc_slice_compare(*(const fc_slice *)a, *(const fc_slice *)b);
-}
-
-void kvs_pack_pairs(packer *w, size_t count, void (*pack_pair)(packer *w, int depth), int depth)
-{
-    size_t start = w->n, found = 0;
-    fc_slice *pairs = lua_newuserdata(w->L, count * sizeof *pairs);
-    for (lua_pushnil(w->L); lua_next(w->L, -3); found++) { /* No Lua code runs, so the table cannot grow. */
-        size_t before = w->n;
-        pack_pair(w, depth);
-        pairs[found].n = w->n - before;
-    }
-    const char *copy = memcpy(lua_newuserdata(w->L, w->n - start), w->p + start, w->n - start);
-    for (size_t i = 0; i < found; copy += pairs[i++].n)
-        pairs[i].p = copy;
-    qsort(pairs, found, sizeof *pairs, compare_slices);
-    w->n = start;
-    for (size_t i = 0; i < found; i++)
-        kvs_pack_bytes(w, pairs[i].p, pairs[i].n);
-    lua_pop(w->L, 2);
 }
 
 /* Writes a type byte, followed by `value` as a big-endian integer of `width` bytes. */
@@ -111,13 +85,6 @@ static void pack_number(packer *w, double v)
 
 static void pack_value(packer *w, int depth);
 
-static void pack_pair(packer *w, int depth)
-{
-    lua_pushvalue(w->L, -2);
-    pack_value(w, depth);
-    pack_value(w, depth);
-}
-
 /* Packs the table on top of the stack: as an array if its keys are 1 to n, and otherwise as a map. */
 static void pack_table(packer *w, int depth)
 {
@@ -139,7 +106,11 @@ static void pack_table(packer *w, int depth)
         return;
     }
     put_size(w, (uint64_t)count, FIXMAP, 16, MAP16, 2);
-    kvs_pack_pairs(w, (size_t)count, pack_pair, depth + 1);
+    for (lua_pushnil(L); lua_next(L, -2);) {
+        lua_pushvalue(L, -2);
+        pack_value(w, depth + 1);
+        pack_value(w, depth + 1);
+    }
 }
 
 /* Pops a value and packs it. */
@@ -222,6 +193,7 @@ static void unpack_string(unpacker *r, uint64_t n) { lua_pushlstring(r->L, take(
 static void unpack_value(unpacker *r)
 {
     lua_State *L = r->L;
+    kvs_script_check(L);
     unsigned type = (unsigned)take_integer(r, 1);
     luaL_checkstack(L, 2, "too many return values at once; use unpack_one or unpack_limit instead.");
     if (type < FIXMAP || type >= NEGATIVE_FIXINT) {
@@ -286,5 +258,9 @@ int kvs_script_open_cmsgpack(lua_State *L)
                                          {"unpack_limit", msgpack_unpack_limit},
                                          {NULL, NULL}};
     luaL_register(L, "cmsgpack", functions);
+    lua_pushliteral(L, "cmsgpack");
+    lua_setfield(L, -2, "_NAME");
+    lua_pushliteral(L, "lua-cmsgpack 0.4.0");
+    lua_setfield(L, -2, "_VERSION");
     return 0;
 }

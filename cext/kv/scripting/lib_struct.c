@@ -4,11 +4,13 @@
 
 #define INTEGER_BYTES_MAX 32
 #define NATIVE_ALIGNMENT 8
+#define CHECK_OPTIONS 1024u
 
 /* A cursor over a format string, and the field at which it stands. */
 typedef struct format {
     lua_State *L;
     const char *p;
+    uint32_t options;
     bool big_endian;
     size_t alignment;
     char type;
@@ -39,6 +41,8 @@ static bool next_field(format *f)
     static const uint8_t SIZES[] = {0, 1, 1, 1, 2, 2, 4, 8, 8, 8, 8};
     while ((f->type = *f->p++)) {
         const char *fixed = strchr(TYPES, f->type);
+        if (++f->options % CHECK_OPTIONS == 0)
+            kvs_script_check(f->L);
         if (fixed || strchr("ciI", f->type)) {
             f->size = fixed ? SIZES[fixed - TYPES] : (size_t)read_count(f, f->type == 'c' ? 1 : 4);
             if (f->type != 'c' && f->size > INTEGER_BYTES_MAX)

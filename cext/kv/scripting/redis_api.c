@@ -33,12 +33,26 @@ static bool is_within_slot(const scripts *x, const fc_command *c, const fc_slice
            ((x->flags & SCRIPT_CROSS_SLOT) && kvs_shard_of_slot(x->s, slot) == x->s->scripting);
 }
 
+/* Replies to WAIT or WAITAOF. They cannot block, and no node has the script's writes before it ends. */
+static void reply_to_wait(scripts *x, const fc_command *c)
+{
+    if (!strcmp(c->name, "waitaof")) {
+        fc_resp_put_aggregate(&x->reply, FC_RESP_ARRAY, 2);
+        fc_resp_put_integer(&x->reply, 0);
+    }
+    fc_resp_put_integer(&x->reply, 0);
+}
+
 /* Runs a server command such as PING or PUBLISH for a script. As in Redis, TIME returns the current
  * time, although key expiry uses the script's start time. */
 static void run_server_command(scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
     if (!strcmp(c->name, "select")) {
         kvs_select_database(x->s, args[1], &x->db, &x->reply);
+        return;
+    }
+    if (!strcmp(c->name, "wait") || !strcmp(c->name, "waitaof")) {
+        reply_to_wait(x, c);
         return;
     }
     bool sharded = !strcmp(c->name, "spublish");
@@ -54,17 +68,6 @@ static void run_server_command(scripts *x, const fc_command *c, const fc_slice *
     x->reply = x->s->out;
     x->s->out = outer;
     x->client->readonly = readonly;
-}
-
-/* Returns whether XREAD or XREADGROUP has the BLOCK option. */
-static bool has_block_option(const fc_slice *args, uint32_t argc)
-{
-    for (uint32_t i = 1; i + 1 < argc && !arg_is(args[i], "streams");) {
-        if (arg_is(args[i], "block"))
-            return true;
-        i += arg_is(args[i], "group") ? 3 : arg_is(args[i], "count") ? 2 : 1;
-    }
-    return false;
 }
 
 /* As in Redis, a read-only script may not publish or call PFCOUNT either. */
@@ -100,9 +103,6 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
         if (has_monitors(x->s))
             kvs_monitor_feed(x->client, x->db, true, args, argc);
         run_server_command(x, c, args, argc);
-    } else if (reads_streams(c) && has_block_option(args, argc)) {
-        kvs_reply_error(out, "ERR %.*s command is not allowed with BLOCK option from scripts", (int)args[0].n,
-                        args[0].p);
     } else if ((refusal = kvs_find_database_error(x->s, c, args, argc))) {
         fc_resp_put_error(out, refusal, strlen(refusal));
     } else if (x->s->cluster.refused_count && (refusal = kvs_find_prefix_error(x->s, c, args, argc))) {
@@ -253,7 +253,7 @@ static int redis_log(lua_State *L)
         return fail(L, "ERR First argument must be a number (log level).", true);
     lua_Number level = trunc(lua_tonumber(L, 1));
     if (!(level >= 0 && level <= LOG_WARNING))
-        return fail(L, "ERR Invalid debug level.", true);
+        return fail(L, "ERR Invalid log level.", true);
     if (level < LOG_NOTICE || !may_log(kvs_script_context(L)))
         return 0;
     char text[FC_EVENT_TEXT_MAX] = "";

@@ -4,6 +4,7 @@
 
 #include "interpreter.h"
 
+#define ELEMENTS_PER_CHECK 64
 #define DEPTH_MAX 1000 /* Maximum nesting of tables in a script's result. */
 
 static void push_table_of(lua_State *L, const char *name, const char *p, size_t n)
@@ -24,8 +25,12 @@ static void wrap_in_table(lua_State *L, const char *name)
 static const char *push_aggregate(lua_State *L, char type, int count, const char *next)
 {
     bool is_array = type != FC_RESP_MAP && type != FC_RESP_SET;
-    lua_createtable(L, is_array ? count : 0, is_array ? 0 : count);
+    /* A map is not presized, because the order of its keys would then differ from that in Redis. */
+    lua_createtable(L, is_array ? count : 0, 0);
     for (int i = 1; i <= count; i++) {
+        /* Lua hashes only some bytes of a long string, so many similar strings take quadratic time. */
+        if (i % ELEMENTS_PER_CHECK == 0)
+            kvs_script_check(L);
         next = kvs_script_push_reply(L, next);
         if (type == FC_RESP_MAP)
             next = kvs_script_push_reply(L, next);

@@ -16,6 +16,8 @@ from tests.kv.support.server_cases import UNSUPPORTED
 PRIVATE_KEYS = (b"{a}scratch", b"fastcore:once:")
 """Prefixes of the keys that may differ from those in Redis."""
 
+BLOCKING_POPS = {"blmove", "blpop", "brpop", "brpoplpush", "bzpopmax", "bzpopmin"}
+
 SCRIPT = """
 local replies, at = {}, 1
 while at <= #ARGV do
@@ -187,8 +189,10 @@ class CaseGenerator:
             return False
         if _relies_on_c_parsing(command) or _is_newer_than_redis_7_0(command):
             return False
-        if wrapper == "script" and command.spec.group == "stream" and command.has_token(b"BLOCK"):
-            return False  # Both refuse it, but Redis first reports an error in an earlier option.
+        if wrapper == "script" and (
+            name in BLOCKING_POPS or (command.spec.group == "stream" and command.has_token(b"BLOCK"))
+        ):
+            return False  # Redis 7.0 refuses these in scripts.
         if name == "xautoclaim" and any(count > 10**6 for count in _integers(command.values("count"))):
             return False  # Redis allocates memory for that many entries, which may fail.
         return name not in RANDOM or all(count > -(10**5) for count in _integers(command.values("count")))

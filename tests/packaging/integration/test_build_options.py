@@ -25,7 +25,7 @@ def fail_to_build(directory: Path, **variables: str) -> str:
 
 
 def test_build_error_lists_the_missing_libraries_and_the_packages_that_provide_them(tmp_path: Path) -> None:
-    hidden = hide_libraries(tmp_path, "libbrotlienc", "libbrotlidec", "libnghttp2", "luajit")
+    hidden = hide_libraries(tmp_path, "libbrotlienc", "libbrotlidec", "libnghttp2", "lua-5.1")
     error = fail_to_build(tmp_path, PKG_CONFIG=hidden)
     assert "cannot find libnghttp2, libbrotlienc, libbrotlidec." in error
     assert "apt-get install libnghttp2-dev libbrotli-dev\n" in error
@@ -74,13 +74,13 @@ def test_build_on_an_unsupported_platform_stops_with_one_sentence_that_names_the
 
 
 def test_c_library_is_compiled_and_linked_with_the_libraries_in_pkg_config_path(tmp_path: Path) -> None:
-    (tmp_path / "luajit.pc").write_text(
-        "Name: LuaJIT\nDescription: -\nVersion: 2.1\nCflags: -I/opt/lua/include\nLibs: -L/opt/lua/lib -lmoon\n"
+    (tmp_path / "lua-5.1.pc").write_text(
+        "Name: Lua\nDescription: -\nVersion: 5.1\nCflags: -I/opt/lua/include\nLibs: -L/opt/lua/lib -lmoon\n"
     )
     command = "make", "-n", "-C", ROOT / "cext", f"OUT={tmp_path}", tmp_path / "kv_node"
     commands = run_checked(*command, env=build_environ(PKG_CONFIG_PATH=str(tmp_path)))
     assert re.search("-I/opt/lua/include .* kv/scripting/sandbox.c", commands)
-    assert "-lmoon" in commands and "-rpath,/opt/lua/lib" in commands and "luajit" not in commands
+    assert "-lmoon" in commands and "-rpath,/opt/lua/lib" in commands
 
 
 def test_selecting_an_unknown_module_fails_the_build(tmp_path: Path) -> None:

@@ -10,6 +10,8 @@ const parameter kvs_tuning_parameters[] = {
     {"list-compress-depth", NULL, INTEGER(0, INT32_MAX), .initial = "0"},
     {"list-max-listpack-size", "list-max-ziplist-size", INTEGER(INT32_MIN, INT32_MAX), .initial = "-2"},
     {"set-max-intset-entries", NULL, INTEGER(0, INT64_MAX), .initial = "512"},
+    {"set-max-listpack-entries", NULL, INTEGER(0, INT64_MAX), .initial = "128"},
+    {"set-max-listpack-value", NULL, INTEGER(0, INT64_MAX), .initial = "64"},
     {"stream-node-max-bytes", NULL, MEMORY(0, INT64_MAX), .initial = "4096"},
     {"stream-node-max-entries", NULL, INTEGER(0, INT64_MAX), .initial = "100"},
     {"zset-max-listpack-entries", "zset-max-ziplist-entries", INTEGER(0, INT64_MAX), .initial = "128"},
@@ -31,6 +33,8 @@ const parameter kvs_tuning_parameters[] = {
     {"lazyfree-lazy-server-del", NULL, BOOLEAN, .initial = "no"},
     {"lazyfree-lazy-user-del", NULL, BOOLEAN, .initial = "no"},
     {"lazyfree-lazy-user-flush", NULL, BOOLEAN, .initial = "no"},
+    {"max-new-connections-per-cycle", NULL, INTEGER(1, 1000), .initial = "10"},
+    {"max-new-tls-connections-per-cycle", NULL, INTEGER(1, 1000), .initial = "1"},
     /* The precision of Redis's eviction. */
     {"maxmemory-eviction-tenacity", NULL, INTEGER(0, 100), .initial = "10"},
     /* How Redis writes its AOF and RDB files. */
@@ -62,6 +66,7 @@ const parameter kvs_tuning_parameters[] = {
     /* Redis's crash report, startup warnings and TLS session cache. */
     {"crash-log-enabled", NULL, BOOLEAN, .initial = "yes"},
     {"crash-memcheck-enabled", NULL, BOOLEAN, .initial = "yes"},
+    {"hide-user-data-from-log", NULL, BOOLEAN, .initial = "no"},
     {"ignore-warnings", NULL, PARAM_TEXT, .initial = ""},
     {"tls-session-cache-size", NULL, INTEGER(0, INT32_MAX), .initial = "20480"},
     {"tls-session-cache-timeout", NULL, INTEGER(0, INT32_MAX), .initial = "300"},

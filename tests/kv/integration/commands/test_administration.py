@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from tests.kv.support.command_cases import BLOCKING_POPS
 from tests.kv.support.command_generator import plain
 from tests.kv.support.process import KvProcess
 from tests.kv.support.redis_twin import Reply
@@ -25,6 +26,12 @@ REFUSED_SUBCOMMANDS = {
     "module|loadex",
     "module|unload",
     *(f"cluster|{name}" for name in TOPOLOGY_CHANGES),
+}
+# The system's Redis may be older than 7.4, which has these parameters in addition to those of 7.0.
+RECENT_PARAMETERS = {
+    *("aof-rewrite-cpulist", "bgsave-cpulist", "bio-cpulist", "server-cpulist", "locale-collate"),
+    *("cluster-announce-human-nodename", "hide-user-data-from-log", "set-max-listpack-entries"),
+    *("set-max-listpack-value", "max-new-connections-per-cycle", "max-new-tls-connections-per-cycle"),
 }
 Ports = tuple[int, int]
 
@@ -52,16 +59,21 @@ def theirs(ports: Ports) -> Iterator[Session]:
 
 def test_config_get_lists_every_parameter_of_redis_and_accepts_its_own_values(ours: Session, theirs: Session) -> None:
     values = ours("CONFIG GET *")
-    assert values.keys() == theirs("CONFIG GET *").keys()
+    assert values.keys() == theirs("CONFIG GET *").keys() | RECENT_PARAMETERS
     assert ours("CONFIG SET " + " ".join(f"{name} '{value}'" for name, value in values.items())) == "OK"
     assert ours("CONFIG GET *") == values
 
 
 def test_tuning_options_are_validated_and_remembered_as_in_redis(ours: Session, theirs: Session) -> None:
-    for name in TUNING_OPTIONS:
+    for name in theirs("CONFIG GET *").keys() & TUNING_OPTIONS:
         for value in ("x", "-1", "01", "2kb", "7", "YES", "4294967296"):
             assert ours(f"CONFIG SET {name} {value}") == theirs(f"CONFIG SET {name} {value}"), (name, value)
         assert ours(f"CONFIG GET {name}") == theirs(f"CONFIG GET {name}"), name
+
+
+def test_thresholds_for_sets_of_redis_7_4_are_remembered(ours: Session) -> None:
+    assert ours("CONFIG SET set-max-listpack-entries 5 set-max-listpack-value 32") == "OK"
+    assert ours("CONFIG GET set-max-listpack-*") == {"set-max-listpack-entries": "5", "set-max-listpack-value": "32"}
 
 
 def test_tuning_options_are_documented() -> None:
@@ -134,6 +146,9 @@ def command_table(session: Session) -> dict[str, Any]:
 
 def test_flags_categories_and_key_specifications_match_redis(ours: Session, theirs: Session) -> None:
     table, expected = command_table(ours), command_table(theirs)
+    for name in BLOCKING_POPS | {"wait"}:  # Redis 7.2 has allowed these in scripts.
+        flags = expected[name][1][2][1]
+        flags[:] = [flag for flag in flags if flag[1] != b"noscript"]
     for name in table.keys() & expected.keys() - {"zrank", "zrevrank"}:  # Redis 7.2 changed their arity.
         assert table[name] == expected[name]
 

@@ -138,6 +138,7 @@ def test_failed_function_restore_changes_nothing(client: "redis.Redis", existing
     ("code", "error"),
     [
         ("while true do end", "FUNCTION LOAD timeout"),
+        ("local s = ('a'):rep(100):find(('a*'):rep(20) .. 'b')", "FUNCTION LOAD timeout"),
         ("local function f() f() end f()", "stack overflow"),
         ("redis.register_function{1}", "is not a string"),
     ],

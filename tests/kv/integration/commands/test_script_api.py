@@ -47,11 +47,11 @@ API_SCRIPTS = r"""
     return {collectgarbage(), collectgarbage('count') > 0, gcinfo() > 0}
     local f = coroutine.wrap(function(a) coroutine.yield(a) return redis.call('ping') end) return {f(1), f()}
     return {redis.replicate_commands(), redis.breakpoint(), redis.debug(1), redis.set_repl(redis.REPL_ALL)}
+    return {cmsgpack._NAME, cmsgpack._VERSION, cjson._NAME, cjson._VERSION}
     redis.set_repl(9)
     redis.sha1hex()
     redis.log(1)
     redis.log('a', 'b')
-    redis.log(4, 'b')
     redis.setresp(4)
     redis.acl_check_cmd('nosuch')
     return redis.acl_check_cmd('get', 'k')
@@ -63,10 +63,9 @@ API_SCRIPTS = r"""
     return {true, false, redis.call('hgetall', 'h'), redis.call('zscore', 'z', 'm')}
     return {type(redis.call('info')), redis.call('command', 'count') > 0, type(redis.call('lastsave'))}
     return {type(redis.call('slowlog', 'len')), type(redis.call('memory', 'stats')), #redis.call('object', 'help') > 0}
-    return {redis.pcall('config', 'get', 'x'), redis.pcall('wait', 0, 0), redis.pcall('function', 'list')}
+    return {redis.pcall('config', 'get', 'x'), redis.pcall('function', 'list')}
     return {redis.pcall('object', 'x'), redis.pcall('object', 'encoding'), #redis.call('config', 'help') > 0}
-    return {redis.pcall('brpop', 'none', 0), redis.pcall('fcall', 'f', 0), redis.call('blmpop', 0, 1, 'none', 'left')}
-    return redis.call('xread', 'count', 1, 'block', 0, 'streams', 'none', '$')
+    return {redis.pcall('fcall', 'f', 0), redis.call('blmpop', 0, 1, 'none', 'left')}
     return redis.call('xread', 'streams', 'block', 0)
     redis.call('select', 1) return redis.call('exists', 'h')
     return {redis.pcall('publish', 'c', 1), redis.pcall('spublish', 'c', 1), redis.pcall('pfcount', 'none')}
@@ -90,6 +89,34 @@ def test_lua_api_replies_and_errors_match_redis_exactly(kv: KvProcess, real: Red
     commands: list[tuple[Word, ...]] = [("FLUSHALL",), ("SCRIPT", "DEBUG", "no"), ("SCRIPT", "DEBUG", "x")]
     commands += [(name, script, 1, "k", "v") for script in scripts for name in ("EVAL", "EVAL_RO")]
     assert_same_replies(kv, real, protocol, commands)
+
+
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        ("redis.call('blpop', 'none', 0)", None),
+        ("redis.call('brpop', 'list', 0)", ["list", "x"]),
+        ("redis.call('blmove', 'none', 'list', 'left', 'left', 0)", None),
+        ("redis.call('brpoplpush', 'list', 'other', 0)", "x"),
+        ("redis.call('bzpopmin', 'none', 0), redis.call('bzpopmax', 'none', 0)", None),
+        ("redis.call('xread', 'block', 0, 'streams', 'stream', '$')", None),
+        ("#redis.call('xreadgroup', 'group', 'g', 'c', 'block', 0, 'streams', 'stream', '>')", 1),
+        ("{redis.call('wait', 1, 0), redis.call('waitaof', 0, 1, 0)}", [0, [0, 0]]),
+        ("select(2, pcall(redis.log, 4, 'b'))", "ERR Invalid log level."),
+        ("os.clock() > 0", 1),
+        ("{(next(os)), next(os, 'clock') == nil}", ["clock", 1]),
+    ],
+)
+def test_api_that_is_newer_than_redis_7_0_gives_the_results_of_7_4(
+    kv: KvProcess, script: str, expected: object
+) -> None:
+    """The system's Redis may be 7.0, so the expected values are recorded."""
+    with kv.client() as client:
+        client.flushall()
+        client.rpush("list", "x")
+        client.xadd("stream", {"f": "v"})
+        client.xgroup_create("stream", "g", 0)
+        assert client.eval(f"return {script}", 0) == expected
 
 
 def test_redis_log_writes_a_limited_number_of_single_lines_to_the_server_log(kv: KvProcess) -> None:

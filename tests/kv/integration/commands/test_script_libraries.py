@@ -81,10 +81,7 @@ def test_cjson_matches_redis_on_valid_and_damaged_documents(servers: Servers) ->
     servers.compare(
         """for _, text in ipairs(ARGV) do
             try(cjson.decode, text)
-            try(function() -- Only the order of keys may differ.
-                local encoded = cjson.encode(cjson.decode(text))
-                return encoded:find(',"[^"]*":') and #encoded or encoded, cjson.decode(encoded)
-            end)
+            try(function() return cjson.encode(cjson.decode(text)) end)
         end""",
         *(damage(rng, json.dumps(random_value(rng)).encode()) for _ in range(500)),
         "[" * 1001,
@@ -128,19 +125,13 @@ def test_cjson_settings_and_errors_match_redis(servers: Servers) -> None:
             end
         end
         encode_all()
+        try(json.encode_keep_buffer) try(json.encode_max_depth, 1, 2) try(json.decode_invalid_numbers, 'null')
         try(json.encode) try(json.decode, {}) try(json.encode_max_depth, 0) try(json.encode_keep_buffer, false)
         try(json.encode_sparse_array, true) try(json.encode_max_depth, 2) try(json.encode_number_precision, 3)
         try(json.encode_invalid_numbers, 'null') try(json.decode_invalid_numbers, false) try(json.decode, 'nan')
         encode_all()
         try(json.encode_keep_buffer) try(cjson.encode, 1/3)
     """)
-
-
-def test_equal_tables_have_equal_encodings(servers: Servers) -> None:
-    fields = {name: {"x": 1, "y": 2} for name in "abcdefgh"}
-    script = "local t = cjson.decode(ARGV[1]) return {cjson.encode(t), cmsgpack.pack(t)}"
-    encoded = servers.ours.eval(script, 0, json.dumps(dict(reversed(fields.items()))))
-    assert encoded == [json.dumps(fields, separators=(",", ":")).encode(), msgpack.packb(fields)]
 
 
 def test_cjson_settings_of_one_script_do_not_affect_the_next(servers: Servers) -> None:

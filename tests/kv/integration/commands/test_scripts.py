@@ -48,7 +48,6 @@ SCRIPTS = [
     "error('boom')",
     "syntax error(",
     "return math.random() < 1 and math.random(10) <= 10 and math.random(5, 6) >= 5",
-    "return redis.call('blpop', 'none', 0)",
     "return {redis.call('keys', 'k*'), redis.call('dbsize'), redis.call('scan', 0, 'match', 'n', 'count', 100)}",
     "return {#redis.call('randomkey'), #redis.call('time'), redis.call('publish', 'nobody', 'x')}",
     "return redis.call('publish', 'nobody')",
@@ -61,7 +60,7 @@ SCRIPTS = [
     "redis.call('flushall') redis.call('set', 'only', 1) return redis.call('keys', '*')",
     "return {1e300, -1e300, 0/0, 2^53}",
     "return {unpack({1, 2, 3}, 0, 2147483647)}",
-    "unpack({}, -2147483648, 2147483647)",
+    "return unpack({}, -2147483648, 2147483647)",
     "return {unpack({1, 2, 3}, 2)}",
     "return {xpcall(function() return 1, 2 end, type)}",
     "return {xpcall(function() error({}) end, type)}",
@@ -70,13 +69,10 @@ SCRIPTS = [
     "return {table.foreach({5}, function(k, v) return k + v end), table.foreachi({5, 6}, function(k) return k end)}",
     "return {('ab'):rep(5), ('ab'):rep(-1), (''):rep(3)}",
     "math.randomseed(7) local first = math.random(1000000) math.randomseed(7) return first == math.random(1000000)",
-    "return #string.match(('a'):rep(150), ('a?'):rep(150))",
     "local t = {} for i = 1, 7999 do t[i] = i end return redis.call('lpush', 'many', unpack(t))",
     "local t = {} for i = 1, 8000 do t[i] = i end return redis.call('lpush', 'many', unpack(t))",
     r"""return {'\.\-\x41\z \65\\\'', "'\d\"", [[\d']], [=[]]\d]=]} -- it's""",
-    "--[[ ' ]] local s = 'return redis.call(' -- return redis.call(\nreturn redis.call('echo', s .. (')')):byte(1, 2)",
     "return {tostring(1e15), 2^53 .. '', 1/3 .. '', ('%d %5.2f %x'):format(2^53, 1.005, 2^40), math.mod(7, 4)}",
-    "local to_return = 1 local copy = to_return redis.call('ping') return copy",
     "return type(coroutine.wrap(function() end)) .. tostring(pcall(coroutine.wrap, type))",
 ]
 
@@ -166,7 +162,7 @@ def test_lua_string_pattern_functions_return_the_same_results_as_in_redis(
         end
         return results
     """
-    items = [*"aab1 ..()()[]^$*+-?%", "%a", "%D", "%s", "%w", "%z", "%1", "%2", "%b()", "%baa", "%f[%a]", "%f[%z]"]
+    items = [*"aab1 ..()()[]^$*+-?%\0", "%a", "%D", "%s", "%w", "%z", "%1", "%2", "%b()", "%baa", "%f[%a]", "%f[%z]"]
     items += ["[ab]", "[^a]", "[a-c]", "[%d-]", "[]]", "[a%]]", "(a*)", "(.-)", "(%w+)", "%.", "%p", "%U", "%x", "%c"]
     rng = random.Random(SEED)
     cases = [
@@ -346,7 +342,10 @@ def test_evalsha_retried_with_the_same_idempotency_token_runs_only_once(kv: KvPr
         "coroutine.wrap(function() loadstring('math.pi = 3')() end)()",
         "cjson.encode = nil",
         "collectgarbage('stop')",
-        "table.move({1}, 1, 1, 1, math)",
+        "table.foreach(_G, function(name, value) if name == 'math' then value.pi = 3 end end)",
+        "getmetatable(_G).__index = {}",
+        "getmetatable('').__index = {}",
+        "os.clock = nil",
     ],
 )
 def test_a_script_cannot_leave_state_for_the_next_script(client: "redis.Redis", script: str) -> None:
@@ -355,12 +354,21 @@ def test_a_script_cannot_leave_state_for_the_next_script(client: "redis.Redis", 
     assert client.eval("return {#math, #redis, ('abc'):len(), tostring(math.pi > 3)}", 0) == [0, 0, 3, "true"]
 
 
-@pytest.mark.parametrize(
-    "name", ["jit", "ffi", "io", "os", "debug", "require", "dofile", "getfenv", "setfenv", "newproxy", "package"]
-)
+@pytest.mark.parametrize("name", ["io", "debug", "require", "dofile", "getfenv", "setfenv", "newproxy", "package"])
 def test_functions_that_escape_the_sandbox_are_absent(client: "redis.Redis", name: str) -> None:
     with pytest.raises(redis.ResponseError, match="nonexistent global"):
         client.eval(f"return {name}", 0)
+
+
+NESTED_SORTS = """
+    local f = function() end
+    for c = 1, 24 do
+        local t = {f, {1, 2}}
+        for i = 1, 5000 do t = {table.sort, t} end
+        f = coroutine.wrap(function() table.sort(t, table.sort) end)
+    end
+    return f()
+"""
 
 
 @pytest.mark.parametrize(
@@ -374,13 +382,12 @@ def test_functions_that_escape_the_sandbox_are_absent(client: "redis.Redis", nam
         ("local function f() return f() + 1 end return f()", "stack overflow"),
         ("local function f() return ('x'):gsub('.', f) end return f()", "stack overflow"),
         ("local function f() return coroutine.wrap(f)() end return f()", "stack overflow"),
-        ("local function f() pcall(string.gsub, 'xx', '.', f) f() end f()", "stack overflow"),
         ("local t = {} t[1], t[2] = table.sort, t table.sort(t, table.sort)", "stack overflow"),
         ("assert(loadstring('\\27Lua'))", "must be source text"),
-        ("assert(loadstring('\\239\\187\\191\\27LJ\\2'))", "wrong mode|cannot load"),
-        ("assert(loadstring('#\\n\\27LJ\\2'))", "wrong mode|cannot load"),
-        ("return 1LL", "malformed number"),
-        ("loadstring('return 1i +') assert(loadstring('return 1i'))", "malformed number"),
+        ("return tostring(setmetatable({}, {__tostring = tostring}))", "C stack overflow"),
+        pytest.param(NESTED_SORTS, "C stack overflow", id="nested sorts in coroutines"),
+        ("assert(load(coroutine.wrap(function() coroutine.yield('\\27Lua') end)))", "must be source text"),
+        ("os.execute('true')", "attempt to call field 'execute'"),
         ("redis.set_repl(redis.REPL_NONE)", "must be given REPL_ALL"),
         ("local t = {} t[1] = t return t", "must not nest"),
         ("local t={} for i=1,30 do t={t,t,t} end return t", "limits.output"),
@@ -420,6 +427,19 @@ ENDLESS = [
     "local function f() return f() end f()",
     "while true do coroutine.resume(coroutine.create(function() while true do end end)) end",
     "while true do pcall(load, math.random) collectgarbage() end",
+    "local function f() pcall(string.gsub, 'xx', '.', f) f() end f()",
+    # These reach the hook rarely or never.
+    "return string.find(string.rep('a', 5000), '.-.-.-.-b')",
+    "return ('('):rep(3000000):gsub('%b()', '')",
+    "while true do table.insert({}, -2147483647, 1) end",
+    "local t, s = {}, ('\\0'):rep(100000) for i = 1, 100000 do t[i] = s end table.sort(t)",
+    "while true do (''):rep(2147483647) end",
+    "local function f(n) for i = 1, n > 0 and 2 or 0 do coroutine.resume(coroutine.create(f), n - 1) end end f(60)",
+    "local t = {} for i = 1, 60 do t = {[t] = table.foreach, [{[t] = table.foreach}] = table.foreach} end "
+    "table.foreach(t, table.foreach)",
+    "loadstring('return a' .. (' and a'):rep(1e6))",
+    # Lua does not hash the first bytes of these strings, so each is compared with all earlier ones.
+    "local t, rest = {}, ('-'):rep(1000) for i = 1000000, 9000000 do t[i] = i .. rest end",
 ]
 
 
@@ -439,16 +459,25 @@ def test_script_kill_stops_a_script_and_discards_its_writes(kv: KvProcess, clien
         client.script_kill()
 
 
-@pytest.mark.parametrize("at", [0, 7, 300, 470, 930])
-def test_script_handles_many_long_strings_that_differ_in_one_place(client: "redis.Redis", at: int) -> None:
-    """An interpreter that hashes only some bytes of a string needs minutes for this, so the client times out."""
-    script = """
-        local before, after, seen, count = ('x'):rep(ARGV[1]), ('y'):rep(950 - ARGV[1]), {}, 0
-        for i = 100001, 160000 do seen[before .. i .. after] = true end
-        for _ in pairs(seen) do count = count + 1 end
-        return count
-    """
-    assert client.eval(script, 0, at) == 60_000
+def test_script_kill_stops_the_conversion_of_a_reply_with_many_similar_strings(
+    kv: KvProcess, client: "redis.Redis"
+) -> None:
+    """Lua does not hash the first bytes of these strings, so converting them takes quadratic time."""
+    for first in range(0, 30_000, 5000):
+        client.rpush("similar", *(f"{number:06}{'-' * 220}" for number in range(first, first + 5000)))
+    with Pending(kv, ("EVAL", "while true do redis.call('lrange', 'similar', 0, -1) end", 0)) as running:
+        wait_until_busy(client)
+        assert client.script_kill()
+        assert running.error().startswith("ERR Script killed")
+
+
+def test_script_kill_keeps_the_cached_scripts(kv: KvProcess, client: "redis.Redis") -> None:
+    name = client.script_load("return 7")
+    with Pending(kv, ("EVAL", "while true do local t = {} end", 0)) as running:
+        wait_until_busy(client)
+        client.script_kill()
+        running.error()
+    assert client.evalsha(name, 0) == 7
 
 
 def test_script_kill_aborts_the_enclosing_transaction_but_not_other_pipelined_commands(

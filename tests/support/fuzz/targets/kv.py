@@ -46,6 +46,8 @@ SCRIPTS = [
     "return {cmsgpack.unpack(cmsgpack.pack({1,-300,2.5,'x',{a=true}}))}",
     "return {struct.unpack('>I2sc3d', struct.pack('>I2sc3d', 7, 'a', 'abc', 1.5))}",
     "return {('a(b)c'):gsub('(%a+)%b()', '%1'), ('ab'):find('[^b]-$'), redis.sha1hex(''), bit.tohex(1)}",
+    "local function f(...) return arg end return f('', os.clock(), cjson.new().encode_sparse_array(true, 1, 1))",
+    "return {'', pcall(tostring, setmetatable({}, {__tostring=tostring})), table.foreach(math, type), unpack({1}, -1)}",
     "redis.setresp(3) redis.call('hset', KEYS[1], 1, 2) return {redis.call('hgetall', KEYS[1]), redis.pcall('x')}",
     "redis.log(redis.LOG_DEBUG, 'a', 1) redis.set_repl(3) return {'', redis.acl_check_cmd('get', 'a'), redis.call('time')}",
     "return {'', {verbatim_string={format='txt', string='a'}}, {big_number='1'}, {set={a=true}}, redis.call('ping')}",

@@ -1,0 +1,132 @@
+/* The encoder of `cjson`. */
+#include <math.h>
+#include <stdio.h>
+
+#include "interpreter.h"
+
+/* The stack indexes of the encoder's argument and of its output. */
+enum { VALUE = 1, OUTPUT };
+
+static void put_text(packer *w, const char *text) { kvs_pack_bytes(w, text, strlen(text)); }
+
+static void refuse(lua_State *L, int index, const char *reason)
+{
+    luaL_error(L, "Cannot serialise %s: %s", luaL_typename(L, index), reason);
+}
+
+static void encode_string(packer *w, int index)
+{
+    static const char SPECIAL[] = "\"\\/\b\f\n\r\t", LETTERS[] = "\"\\/bfnrt";
+    size_t n, plain = 0;
+    const unsigned char *p = (const unsigned char *)lua_tolstring(w->L, index, &n);
+    put_text(w, "\"");
+    for (size_t i = 0; i < n; i++) {
+        if (p[i] >= ' ' && p[i] != 0x7f && p[i] != '"' && p[i] != '\\' && p[i] != '/')
+            continue;
+        const char *special = memchr(SPECIAL, p[i], sizeof SPECIAL - 1);
+        char escape[8] = {'\\', special ? LETTERS[special - SPECIAL] : 0};
+        if (!special)
+            snprintf(escape, sizeof escape, "\\u%04x", p[i]);
+        kvs_pack_bytes(w, p + plain, i - plain);
+        put_text(w, escape);
+        plain = i + 1;
+    }
+    kvs_pack_bytes(w, p + plain, n - plain);
+    put_text(w, "\"");
+}
+
+static void encode_number(packer *w, int index)
+{
+    char text[40];
+    double v = lua_tonumber(w->L, index);
+    const json_settings *settings = json_settings_of(w->L);
+    if (!isfinite(v) && settings->encode_invalid_numbers == JSON_OFF)
+        refuse(w->L, index, "must not be NaN or Inf");
+    snprintf(text, sizeof text, "%.*g", settings->precision, isnan(v) ? NAN : v);
+    put_text(w, !isfinite(v) && settings->encode_invalid_numbers == JSON_NULL ? "null" : text);
+}
+
+static void encode_value(packer *w, int depth);
+
+/* Pops a value, and leaves its key on the stack. */
+static void encode_pair(packer *w, int depth)
+{
+    if (lua_type(w->L, -2) == LUA_TSTRING) {
+        encode_string(w, -2);
+    } else if (lua_type(w->L, -2) == LUA_TNUMBER) {
+        put_text(w, "\"");
+        encode_number(w, -2);
+        put_text(w, "\"");
+    } else {
+        refuse(w->L, -2, "table key must be a number or string");
+    }
+    put_text(w, ":");
+    encode_value(w, depth);
+}
+
+/* A table is an array if it has keys, all of them are positive integers, and it is not too sparse. */
+static void encode_table(packer *w, int depth)
+{
+    lua_State *L = w->L;
+    const json_settings *settings = json_settings_of(L);
+    lua_Number ratio = settings->sparse_ratio;
+    lua_Number highest = 0;
+    lua_Number count = 0;
+    kvs_script_check(L);
+    if (depth > settings->encode_max_depth || !lua_checkstack(L, 6))
+        luaL_error(L, "Cannot serialise, excessive nesting (%d)", depth);
+    for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1), count++) {
+        lua_Number key = lua_type(L, -2) == LUA_TNUMBER ? lua_tonumber(L, -2) : 0;
+        highest = fmax(highest, key >= 1 && key <= INT_MAX && key == floor(key) ? key : HUGE_VAL);
+    }
+    bool is_array = count && highest <= INT_MAX;
+    if (is_array && ratio && highest > count * ratio && highest > settings->sparse_safe) {
+        if (settings->sparse_convert == JSON_OFF)
+            refuse(L, -1, "excessively sparse array");
+        is_array = false;
+    }
+    put_text(w, is_array ? "[" : "{");
+    if (is_array) {
+        for (int i = 0; i < highest; i++) {
+            lua_rawgeti(L, -1, i + 1);
+            encode_value(w, depth);
+        }
+    } else {
+        for (lua_pushnil(L); lua_next(L, -2);)
+            encode_pair(w, depth);
+    }
+    w->n -= w->p[w->n - 1] == ',';
+    put_text(w, is_array ? "]" : "}");
+}
+
+/* Pops a value, and writes it followed by a comma. */
+static void encode_value(packer *w, int depth)
+{
+    int type = lua_type(w->L, -1);
+    if (type == LUA_TSTRING)
+        encode_string(w, -1);
+    else if (type == LUA_TNUMBER)
+        encode_number(w, -1);
+    else if (type == LUA_TTABLE)
+        encode_table(w, depth + 1);
+    else if (type == LUA_TBOOLEAN)
+        put_text(w, lua_toboolean(w->L, -1) ? "true" : "false");
+    else if (type == LUA_TNIL || type == LUA_TLIGHTUSERDATA) /* The only light userdata is cjson.null. */
+        put_text(w, "null");
+    else
+        refuse(w->L, -1, "type not supported");
+    put_text(w, ",");
+    lua_pop(w->L, 1);
+}
+
+int kvs_script_encode_json(lua_State *L)
+{
+    char first[512];
+    packer w = {.L = L, .slot = OUTPUT, .p = first, .capacity = sizeof first};
+    luaL_argcheck(L, lua_gettop(L) == VALUE, 1, "expected 1 argument");
+    lua_pushnil(L);
+    lua_pushvalue(L, VALUE);
+    encode_value(&w, 0);
+    lua_pushlstring(L, w.p, w.n - 1);
+    return 1;
+}
