@@ -123,6 +123,7 @@ void kvs_forward_scripts(shard *sh)
     b->state = BATCH_FORWARDED;
     b->sequence = ++sh->replica.forwarder.sequence;
     b->script_seed = fc_hash_next(&sh->s->rng);
+    b->is_suspect = false;
     send_entry(sh, b);
 }
 
@@ -206,6 +207,7 @@ static void accept_results(shard *sh, uint64_t index, fc_slice entry, fc_slice r
     if (!output) /* Sending the scripts again could repeat their writes. */
         fc_out_of_memory(0);
     output->position = index;
+    sh->queued->is_suspect = false;
     sh->queued->refused = 0;
     kvs_shard_add_results(sh, output, next_item);
 }
@@ -368,6 +370,9 @@ void kvs_forward_receive(server *s, uint64_t from, fc_slice text)
     } else if (m.type == FORWARD_SCRIPT_STATE) {
         if (from == sh->replica.leader && m.flags <= SCRIPT_BUSY)
             set_remote_script(sh, (script_state)m.flags);
+    } else if (m.type == FORWARD_TRIAL) {
+        if (forwarded_scripts(sh) && sh->queued->script_seed == m.seed)
+            sh->queued->is_suspect = m.flags;
     } else if (m.type == FORWARD_KILL) {
         kvs_script_stop(s);
     } else if (m.session == sh->replica.forwarder.session) {

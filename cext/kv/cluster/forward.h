@@ -14,6 +14,9 @@
  * ReadIndex that covers the leader's whole log. Once the follower has applied that index, the entries that it has not
  * seen can never commit, so it submits them again.
  *
+ * The exception is a batch that may have stopped the leader (batch.is_suspect). The leader tells the follower before it
+ * runs a batch's scripts, and again if they have ended harmlessly. In between, they are never submitted again.
+ *
  * forward.c has the follower's side and failover, and forward_leader.c the leader's side. */
 #pragma once
 
@@ -34,6 +37,7 @@ typedef enum forward_type {
     FORWARD_RESULTS,    /* The scripts of `sequence` ran at log index `index`, and wrote nothing. */
     FORWARD_OUTDATED,   /* The session's further entries are ignored, because a user has changed since. */
     FORWARD_SCRIPT_STATE, /* To all followers. `flags` is the leader's script_state. */
+    FORWARD_TRIAL,        /* `flags` is batch.is_suspect for the scripts with this `seed`. It outlives the session. */
 } forward_type;
 
 /* A PEER_FORWARD message: these fields as varints, then the payload. Fields that a type does not use are 0. */
@@ -106,6 +110,8 @@ void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m);
 /* Passes the results of a follower's scripts to it. If `output` has a log entry, they are added to that, so that they
  * survive this leader, and the result is true. */
 bool kvs_forward_return_results(shard *sh, batch *output);
+/* Tells the follower that has sent `b` whether it is suspect. */
+void kvs_forward_report_trial(server *s, const batch *b);
 /* Tells a follower that the log refused its entry `b` with the negative error code `error`. */
 void kvs_forward_refuse(shard *sh, const batch *b, int error);
 

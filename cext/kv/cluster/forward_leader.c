@@ -118,6 +118,14 @@ static void accept_entry(shard *sh, uint64_t from, follower_session *session, co
     kvs_shard_add_forwarded(sh, b);
 }
 
+void kvs_forward_report_trial(server *s, const batch *b)
+{
+    forward_message m = {.type = FORWARD_TRIAL, .seed = b->script_seed, .flags = b->is_suspect};
+    kvs_forward_send(s, b->origin, &m);
+    if (b->is_suspect) /* This event loop iteration may never end. */
+        fc_raft_host_flush(s->host);
+}
+
 bool kvs_forward_return_results(shard *sh, batch *output)
 {
     const batch *source = output->source;

@@ -103,6 +103,9 @@ static const char *redirect_error(server *s, uint32_t slot)
 /* A command that never reached the log is safe to retry, so its client gets a redirect. */
 static const char *rejection(server *s, const batch *b, const item *it, const char *reason)
 {
+    bool is_plain_read = it->kind == ITEM_COMMAND && !it->logged && !it->script;
+    if (batch_is_suspect(b) && !is_plain_read) /* After a redirect, the request could stop the next leader too. */
+        return reason ? reason : KV_UNKNOWN_LEADER;
     return reason && it->logged ? reason : redirect_error(s, kvs_slot_of_batch(s, b, it));
 }
 

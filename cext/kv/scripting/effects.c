@@ -414,16 +414,28 @@ static void swap_buffers(scripts *x)
  * it has yielded. */
 static bool run_until(scripts *x, uint64_t yield_at_ns)
 {
+    uint64_t resumed_ns = kvs_coarse_ns();
     x->yield_at_ns = yield_at_ns;
     swap_buffers(x);
     bool ended = kvs_fiber_run(x->fiber);
     swap_buffers(x);
+    if (kvs_coarse_ns() - resumed_ns >= x->s->settings.election_ms / 2 * FC_NS_PER_MS)
+        x->has_stalled = true;
     return ended;
+}
+
+static void set_suspect(scripts *x, bool is_suspect)
+{
+    x->input->is_suspect = is_suspect;
+    if (x->input->origin)
+        kvs_forward_report_trial(x->s, x->input);
 }
 
 static void end_trial(scripts *x)
 {
     server *s = x->s;
+    if (!x->has_stalled)
+        set_suspect(x, false);
     if (x->was_suspended) {
         if (s->host)
             fc_raft_group_pause(s->scripting->replica.group, false);
@@ -460,6 +472,7 @@ static void suspend_trial(scripts *x)
         x->stop = SHUTTING_DOWN;
     if (!x->reported_busy && is_busy(x)) {
         x->reported_busy = true;
+        x->has_stalled = true;
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
                      "a script has run for %" PRIu32 " ms, so clients receive BUSY; %s KILL stops it",
                      s->settings.script_busy_ms, x->function ? "FUNCTION" : "SCRIPT");
@@ -499,7 +512,7 @@ scripts *kvs_scripts_of(server *s)
     return s->scripts = x;
 }
 
-bool kvs_scripts_start(shard *sh, const batch *input, batch *output)
+bool kvs_scripts_start(shard *sh, batch *input, batch *output)
 {
     scripts *x = kvs_scripts_of(sh->s);
     if (!x)
@@ -507,6 +520,8 @@ bool kvs_scripts_start(shard *sh, const batch *input, batch *output)
     sh->s->scripting = sh;
     x->input = input;
     x->output = output;
+    x->has_stalled = false;
+    set_suspect(x, true);
     continue_trial(sh->s->loop, &x->resume);
     return true;
 }

@@ -42,7 +42,9 @@ struct scripts {
     fiber *fiber;
     fc_task resume;
     bool on_fiber, was_suspended;
-    const batch *input;
+    /* The trial has blocked the event loop for long enough to risk an election, or has made the server reply BUSY. */
+    bool has_stalled;
+    batch *input;
     batch *output;
     uint32_t next_item; /* Index of the next item of `input`. */
     /* The shard's count of applied writes (shard.applied), plus the script writes recorded so far. */

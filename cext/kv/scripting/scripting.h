@@ -10,7 +10,7 @@ extern const fc_command kvs_eval_command, kvs_evalsha_command, kvs_eval_ro_comma
 /* Starts running the batch `input`, which contains scripts, and records the results in `output`. Calls
  * kvs_shard_scripts_done on completion, possibly before returning. Returns false if out of memory. REQUIRES: all of the
  * shard's log entries are applied, no script is running, and the entry of `output` has been started. */
-bool kvs_scripts_start(shard *sh, const batch *input, batch *output);
+bool kvs_scripts_start(shard *sh, batch *input, batch *output);
 /* Discards the shard's running scripts and their output, if there are any. */
 void kvs_scripts_cancel(shard *sh);
 /* Returns whether the command must wait while a script is running. Only a few, such as AUTH and SCRIPT KILL, need

@@ -28,6 +28,7 @@
 
 #define RETAINED_BYTES 65536u /* Buffer capacity that a cleared batch keeps for reuse. */
 #define RETAINED_ITEMS 8192u
+#define MANY_KEYS 16
 #define SPARES_MAX 64u
 
 bool kvs_args_pack(fc_grow *to, uint8_t db, const fc_slice *args, uint32_t argc)
@@ -116,6 +117,28 @@ static void finish_item(batch *b, const fc_command *command)
     b->count++;
 }
 
+/* Returns whether a command, or the one that it wraps in ONCE, can do far more work than its arguments suggest. */
+static bool amplifies(const fc_command *command, const fc_slice *args)
+{
+    if (command == &kvs_once_command)
+        command = kvs_command_find(args[ONCE_INNER]);
+    return command && (command->flags & FC_COMMAND_AMPLIFIES);
+}
+
+/* Returns whether a write combines so many keys that its cost can be a large multiple of the size of the data. Every
+ * replica executes a logged write, so the leader tries such a write alone first. If that stalls it for long enough to
+ * be replaced, the write never reaches the log. */
+static bool combines_many_keys(const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    uint32_t at[MANY_KEYS];
+    if (!amplifies(command, args))
+        return false;
+    uint32_t inner = command == &kvs_once_command ? ONCE_INNER : 0;
+    command = kvs_command_find(args[inner]);
+    return !(command->flags & FC_COMMAND_BLOCKS) &&
+           fc_command_keys(command, args + inner, argc - inner, at, MANY_KEYS) >= MANY_KEYS;
+}
+
 bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc)
 {
     fc_grow *to;
@@ -123,6 +146,8 @@ bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kin
         return false;
     if (FC_UNLIKELY(needs_interpreter(command, args)) && kind != ITEM_BARRIER)
         b->needs_trial = b->items[b->count].script = true;
+    if (FC_UNLIKELY(argc > MANY_KEYS) && c->s->host && combines_many_keys(command, args, argc))
+        b->needs_trial = true;
     b->arguments += argc;
     b->amplifiers += (command->flags & FC_COMMAND_AMPLIFIES) != 0;
     finish_item(b, command);
@@ -305,6 +330,23 @@ void kvs_batch_fail_requests(shard *sh, batch *b, request_filter *fails, const c
     if (!add_reply(b, &result, (fc_slice){reply, (size_t)n}))
         fc_out_of_memory(0);
     remove_requests(sh, b, fails, b->unlogged.len - sizeof result);
+}
+
+bool kvs_is_expensive(shard *sh, const batch *b, const item *request)
+{
+    for (const item *it = request; it <= request + request->count; it++) {
+        uint32_t argc;
+        if (it->script)
+            return true;
+        if (!it->logged || it->kind == ITEM_TRANSACTION || it->kind == ITEM_RESULT)
+            continue;
+        const fc_slice *args = kvs_batch_args(sh->s, b, it, &argc);
+        if (!args)
+            fc_out_of_memory(0);
+        if (amplifies(it->command, args))
+            return true;
+    }
+    return false;
 }
 
 static void clear(batch *b)

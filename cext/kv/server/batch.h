@@ -83,8 +83,12 @@ typedef struct batch {
     bool grows;              /* Some command may need more memory and disk space. */
     fc_memory_limits memory; /* Memory limits recorded in the log entry; zero if there are none. */
     /* The batch must run tentatively before it is logged (scripting/effects.c), because the outcome of a request
-     * decides what is logged. That is so for scripts, and for transactions that could run out of memory halfway. */
+     * decides what is logged. That is so for scripts, for transactions that could run out of memory halfway, and in a
+     * cluster for writes that could take very long. */
     bool needs_trial;
+    /* Its trial has begun, and is not known to have ended without stalling the node that ran it. If the leader changes
+     * now, the batch may be the cause, so its expensive requests must not run on the next leader as well. */
+    bool is_suspect;
     /* Whether this node was a Raft follower when the batch was created. If so, its reads may return stale data. */
     bool on_follower;
     /* Index of the first item that is still to be processed. Earlier items were moved to another batch when their
@@ -139,6 +143,10 @@ static inline const char *entry_get_count(const char *p, const char *end, uint32
 static inline bool is_logged(const fc_command *c) { return c->run && (c->flags & FC_COMMAND_WRITES); }
 
 static inline bool batch_has_work(const batch *b) { return b && (b->count || b->entry.len); }
+static inline bool batch_is_suspect(const batch *b)
+{
+    return b->state == BATCH_EFFECTS ? b->source->is_suspect : b->is_suspect;
+}
 /* Starts the batch's log entry with the current time and a random seed, unless it is already started. Returns false if
  * memory is exhausted. */
 bool kvs_batch_begin_entry(server *s, batch *b);
@@ -179,6 +187,8 @@ void kvs_batch_drop_abandoned(shard *sh, batch *b);
 typedef bool request_filter(shard *sh, const batch *b, const item *request);
 /* Replaces the requests that `fails` selects, in a batch that is not in the log, with the error reply `reason`. */
 void kvs_batch_fail_requests(shard *sh, batch *b, request_filter *fails, const char *reason);
+/* Selects the requests whose cost their arguments do not bound: scripts, and writes such as ZUNIONSTORE. */
+bool kvs_is_expensive(shard *sh, const batch *b, const item *request);
 /* Returns an empty batch from the server's pool, or NULL if memory is exhausted. */
 batch *kvs_batch_take(server *s);
 void kvs_batch_recycle(server *s, batch *b);

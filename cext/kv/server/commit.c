@@ -1,6 +1,7 @@
 /* Completes a shard's batches: executes those that are committed, and retries or rejects the others. */
 #include <errno.h>
 
+#include "fc/base/event.h"
 #include "kv/scripting/scripting.h"
 #include "write_queue.h"
 
@@ -99,6 +100,21 @@ void kvs_shard_fail_proposed(shard *sh, const char *reason)
     kvs_clients_release_held(sh->s);
 }
 
+/* Gives the expensive requests of a suspect batch the result of a write whose outcome is unknown: an internal call gets
+ * an error, and a connection is closed. Any of them may have stopped the last leader, and would stop the next one. */
+static void fail_expensive_requests(shard *sh, batch *b)
+{
+    fc_event_log(
+        FC_EVENT_WARNING, sh->number,
+        "the leader changed while it ran a script or an expensive command of this node's clients; that request "
+        "may be the cause, so it is not repeated, and its connection is closed");
+    for (uint32_t i = b->first; i < b->count; i += 1 + b->items[i].count)
+        if (!b->items[i].client->call && kvs_is_expensive(sh, b, &b->items[i]))
+            kvs_client_close(b->items[i].client);
+    kvs_batch_fail_requests(sh, b, kvs_is_expensive, KV_UNKNOWN_LEADER);
+    b->is_suspect = false;
+}
+
 void kvs_shard_requeue(shard *sh)
 {
     server *s = sh->s;
@@ -112,6 +128,8 @@ void kvs_shard_requeue(shard *sh)
         b->state = BATCH_NEW;
         b->refused = 0;
         b->read_round = 0;
+        if (b->is_suspect)
+            fail_expensive_requests(sh, b);
         kvs_batch_drop_abandoned(sh, b);
         if (b->first < b->count) {
             at = &b->next;

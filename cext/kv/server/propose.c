@@ -212,7 +212,7 @@ batch *kvs_shard_close_scripts(shard *sh)
 
 void kvs_shard_start_scripts(shard *sh)
 {
-    const batch *b = kvs_shard_close_scripts(sh);
+    batch *b = kvs_shard_close_scripts(sh);
     batch *output = kvs_batch_take(sh->s);
     if (output && kvs_batch_begin_entry(sh->s, output)) {
         if (b->origin)

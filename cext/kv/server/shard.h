@@ -93,8 +93,8 @@ void kvs_shard_on_refused(shard *sh, int error);
 void kvs_shard_add_forwarded(shard *sh, batch *b);
 /* Discards the queued batches of follower `origin`, or of all followers if it is 0. */
 void kvs_shard_drop_forwarded(shard *sh, uint64_t origin);
-/* Makes the proposed batches wait again, in their order. REQUIRES: none of them can commit, and no script is running.
- */
+/* Makes the proposed batches wait again, in their order, without the requests that must not be repeated. REQUIRES:
+ * none of them can commit, and no script is running. */
 void kvs_shard_requeue(shard *sh);
 /* Rejects all commands that are not in the log yet, and cancels running scripts. See kvs_batch_reject for `reason`. */
 void kvs_shard_reject_waiting(shard *sh, const char *reason);

@@ -29,12 +29,17 @@ POISON = "p" * 77_777
 """A value that crashes the processes that start after `preload_poison`."""
 
 
+def build_poison(directory: Path) -> Path:
+    """Compile poison.c, and return the library."""
+    library = directory / "poison.so"
+    subprocess.run(["gcc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("poison.c")], check=True)
+    return library
+
+
 def preload_poison(directory: Path, monkeypatch: pytest.MonkeyPatch, mode: str = "crash") -> None:
     if ASAN:
         pytest.skip("the library must replace realloc, which ASan has replaced first")
-    library = directory / "poison.so"
-    subprocess.run(["gcc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("poison.c")], check=True)
-    monkeypatch.setenv("LD_PRELOAD", str(library))
+    monkeypatch.setenv("LD_PRELOAD", str(build_poison(directory)))
     monkeypatch.setenv("FASTCORE_POISON", mode)
 
 

@@ -43,9 +43,9 @@ def slow_disk(directory: Path, sync_ms: int) -> dict[str, str]:
 def make_slow_union(client: "redis.Redis", seconds: float) -> list[object]:
     """Return the arguments of a ZUNION that takes about `seconds`, and store the set that it combines with itself."""
     client.zadd("z", {str(number): number for number in range(50_000)})
-    for trial in (10, 100):  # The followers repeat each trial, and the larger one takes too long under the sanitizers.
+    for trial in (10, 100):  # The larger trial takes too long under the sanitizers.
         began = time.monotonic()
-        client.zunionstore("out", ["z"] * trial)
+        client.zunion(["z"] * trial)
         if (elapsed := time.monotonic() - began) > seconds / 10:
             break
     count = int(trial * seconds / elapsed)

@@ -129,7 +129,7 @@ def test_script_writes_never_become_visible_if_the_leader_is_replaced_before_the
         assert subscriber.reply()[1][2] == ("$", b"first")
 
 
-def test_a_running_script_is_rolled_back_when_the_leadership_is_lost(
+def test_a_busy_script_is_rolled_back_and_not_redirected_when_the_leadership_is_lost(
     cluster: KvCluster, call: RedirectingClient
 ) -> None:
     call("SET", "looping", "committed")
@@ -140,7 +140,7 @@ def test_a_running_script_is_rolled_back_when_the_leadership_is_lost(
     ):
         wait_until_busy(client)
         with frozen(*followers):
-            assert sent.error().split()[0] in {"TRYAGAIN", "CLUSTERDOWN", "MOVED"}
+            assert sent.error().startswith("UNKNOWN")  # A client would follow a redirect to the next leader.
             assert read_locally(leader, "GET", "looping") == "committed"
     assert call("GET", "looping") == "committed"
 

@@ -12,6 +12,7 @@ import pytest
 import redis
 
 from tests.kv.support.cluster import KvCluster
+from tests.kv.support.drills import make_slow_union
 from tests.kv.support.peer_relay import PeerRelay
 from tests.kv.support.process import KvProcess
 from tests.support.waiting import SECONDS, eventually
@@ -84,9 +85,11 @@ def wait_for_blocked(node: KvProcess, count: int) -> None:
 
 
 @contextlib.contextmanager
-def counting(nodes: list[KvProcess]) -> Iterator[None]:
+def counting(nodes: list[KvProcess], with_scripts: bool = True) -> Iterator[None]:
     """Increment counters through `nodes`, and check that every increment succeeds exactly once and in order."""
-    stop, started = threading.Event(), threading.Barrier(2 * len(nodes) + 1)
+    kinds = (False, True) if with_scripts else (False,)
+    stop = threading.Event()
+    started = threading.Barrier(len(kinds) * len(nodes) + 1)
 
     def count(node: KvProcess, scripted: bool) -> None:
         key, value = f"counter {node.port} {scripted}", 0
@@ -102,7 +105,7 @@ def counting(nodes: list[KvProcess]) -> Iterator[None]:
                 value += 2
 
     with ThreadPoolExecutor(2 * len(nodes)) as pool:
-        counters = [pool.submit(count, node, scripted) for node in nodes for scripted in (False, True)]
+        counters = [pool.submit(count, node, scripted) for node in nodes for scripted in kinds]
         try:
             started.wait(SECONDS)
             yield
@@ -119,11 +122,33 @@ def test_clients_of_the_followers_notice_nothing_when_the_leader_is_killed(netwo
     subscriber, worker = network.send(first, "SUBSCRIBE", "news"), network.send(first, "BLPOP", "jobs", 0)
     subscriber.read_response()
     wait_for_blocked(first, 1)
-    with counting([first, second]):
+    with counting([first, second], with_scripts=False):  # A script that is running would not be repeated.
         leader.kill()
     assert network.send(second, "EVALSHA", script, 0).read_response() == 1
     assert worker.read_response() == ["jobs", "job"]
     assert subscriber.read_response() == ["message", "news", "text"]
+
+
+def test_clients_of_the_followers_notice_nothing_when_the_leader_is_stopped(network: Network) -> None:
+    leader = network.cluster.leader()
+    with counting(network.cluster.followers()):
+        leader.stop()
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_slow_write_that_deposes_the_leader_reaches_no_other_node(network: Network, role: str) -> None:
+    """The relays drop the datagrams in which a node says that it is busy, so it is replaced at once, not after 30 s."""
+    with network.cluster.followers()[0].client() as client:
+        arguments = make_slow_union(client, 5)
+    network.cluster.wait_until_balanced()
+    leader = network.cluster.leader()
+    first, second = network.cluster.followers()
+    connection = network.send(leader if role == "leader" else first, "ZUNIONSTORE", "union", *arguments)
+    with pytest.raises(redis.ConnectionError):
+        connection.read_response(timeout=6 * SECONDS)
+    assert network.send(second, "EXISTS", "union").read_response() == 0
+    assert network.send(second, "INCR", "k").read_response() == 1
+    leader.kill()  # It may still be computing.
 
 
 def test_node_that_is_stopped_replies_to_every_write_that_it_has_forwarded(network: Network) -> None:

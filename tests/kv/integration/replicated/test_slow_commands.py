@@ -2,7 +2,6 @@
 
 import os
 import signal
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -34,14 +33,11 @@ def count_leader_changes(nodes: list[KvProcess]) -> list[int]:
 
 
 def make_slow_command(node: KvProcess, name: str) -> list[object]:
-    """Return a command that takes about SLOW_SECONDS, and store the sorted set that it may combine with itself."""
+    """Return a command that takes about SLOW_SECONDS, and store the sorted set that it combines with itself."""
     with node.client() as client:
-        if name == "EVAL":  # One call of a library function, which takes quadratic time and cannot be interrupted.
+        if name == "EVAL":  # A command cannot be interrupted, even in a script.
             client.config_set("busy-reply-threshold", 0)
-            script = "return {('('):rep(ARGV[1]):find('%b()') or 'none'}"
-            began = time.monotonic()
-            client.eval(script, 0, 20_000)
-            return [name, script, 0, int(20_000 * (SLOW_SECONDS / (time.monotonic() - began)) ** 0.5)]
+            return [name, "return #redis.call('zunion', unpack(ARGV))", 0, *make_slow_union(client, SLOW_SECONDS)]
         return [name, *["out"] * (name == "ZUNIONSTORE"), *make_slow_union(client, SLOW_SECONDS)]
 
 
