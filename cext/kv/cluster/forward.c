@@ -172,6 +172,7 @@ void kvs_forward_on_leader_changed(shard *sh, bool was_leader)
             follow_term(sh);
         return;
     }
+    kvs_dismiss_consumers(sh);
     /* The next leader may commit this node's proposals, or other entries at their indexes. */
     for (batch *b = sh->proposed; b; b = b->next) {
         b->position = POSITION_UNKNOWN;

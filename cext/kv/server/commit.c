@@ -3,6 +3,7 @@
 
 #include "fc/base/event.h"
 #include "kv/scripting/scripting.h"
+#include "kv/server/commands/blocking.h"
 #include "write_queue.h"
 
 /* Returns whether batch `b` may run now that the log is committed up to `position`. A read-only batch needs proof that
@@ -115,6 +116,14 @@ static void fail_expensive_requests(shard *sh, batch *b)
     b->is_suspect = false;
 }
 
+/* Closes the dismissed consumers (kvs_dismiss_consumers) whose pops have not been committed. */
+static void close_dismissed_consumers(shard *sh, const batch *b)
+{
+    for (uint32_t i = b->first; i < b->count; i += 1 + b->items[i].count)
+        if (b->items[i].client->closing && kvs_request_is_blocking_pop(sh->s, b, &b->items[i]))
+            kvs_client_close(b->items[i].client);
+}
+
 void kvs_shard_requeue(shard *sh)
 {
     server *s = sh->s;
@@ -130,6 +139,7 @@ void kvs_shard_requeue(shard *sh)
         b->read_round = 0;
         if (b->is_suspect)
             fail_expensive_requests(sh, b);
+        close_dismissed_consumers(sh, b);
         kvs_batch_drop_abandoned(sh, b);
         if (b->first < b->count) {
             at = &b->next;

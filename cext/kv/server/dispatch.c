@@ -151,12 +151,6 @@ bool kvs_run_server_command(client *c, const server_command *handler, const fc_s
     return true;
 }
 
-/* Returns whether the command is a blocking write, such as BLPOP. */
-static bool is_blocking_write(const fc_command *c)
-{
-    return (c->flags & (FC_COMMAND_WRITES | FC_COMMAND_BLOCKS)) == (FC_COMMAND_WRITES | FC_COMMAND_BLOCKS);
-}
-
 /* Fast path for GET, which copies the value straight into the output buffer. Returns false to use the general path. */
 static bool try_fast_get(server *s, shard *sh, uint8_t db, fc_slice key)
 {
@@ -244,6 +238,10 @@ bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, c
     }
     if (FC_UNLIKELY(c->pipeline.only_reads) && mode == EXEC_LOCAL) /* This node may be unable to confirm the read. */
         return defer_request(c, HELD_ORDER);
+    /* A node that is leaving starts no blocking pop (kvs_dismiss_consumers). Closing the connection now would only make
+     * the client reconnect in a loop, so it is held until the node stops listening. */
+    if (FC_UNLIKELY(c->s->draining_ms) && c->s->settings.replicated && kvs_is_blocking_pop(command, args, argc))
+        return defer_request(c, HELD_RETRY);
     if (!c->pending && is_blocking_write(command) && kvs_finds_nothing(c, sh, command, args, argc)) {
         run_now(c, sh, command, args, argc);
         return true;

@@ -17,6 +17,7 @@
 #include "kv/scripting/scripting.h"
 #include "kv/server/acl/acl.h"
 #include "kv/server/commands/admin.h"
+#include "kv/server/commands/blocking.h"
 #include "kv/server/config/effective.h"
 #include "kv/snapshot/snapshot.h"
 #include "log.h"
@@ -438,6 +439,8 @@ void fc_kvserver_drain(fc_kvserver *s)
         fc_listeners_close(&s->connections.listeners);
     if (s->loop && !s->draining_ms) {
         s->draining_ms = fc_loop_now_ms(s->loop);
+        if (s->settings.replicated && s->shards[FC_KV_REPLICATED_GROUP])
+            kvs_dismiss_consumers(s->shards[FC_KV_REPLICATED_GROUP]);
         if (s->host)
             fc_raft_host_transfer_all(s->host);
     }

@@ -26,7 +26,7 @@
 /* Maximum number of a stream's groups for which only one reader is woken. Of further groups, all readers are. */
 #define GROUPS_MAX 64u
 
-static bool is_listening(const client *c, uint8_t db) { return c->db == db && !c->conn.peer_closed; }
+static bool is_listening(const client *c, uint8_t db) { return c->db == db && !c->conn.peer_closed && !c->closing; }
 
 static fc_group_state group_state(const client *c, fc_slice key)
 {
@@ -214,7 +214,7 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
         return;
     }
     /* Do not block a client that has disconnected: an element popped for it later would be lost. */
-    if (c->read_eof || c->conn.peer_closed) {
+    if (c->read_eof || c->conn.peer_closed || c->closing) {
         kvs_client_close_after_reply(c);
         return;
     }
@@ -341,6 +341,45 @@ void kvs_unblock_all(const shard *sh, const char *error)
         next = c->next;
         if (c->blocked && c->blocked->shard == sh)
             kvs_unblock_client(c, error);
+    }
+}
+
+bool kvs_is_blocking_pop(const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    return is_blocking_write(command) && kvs_may_block(command, args, argc);
+}
+
+bool kvs_request_is_blocking_pop(server *s, const batch *b, const item *request)
+{
+    uint32_t argc;
+    if ((request->kind != ITEM_COMMAND && request->kind != ITEM_RETRY) || !is_blocking_write(request->command))
+        return false;
+    const fc_slice *args = kvs_batch_args(s, b, request, &argc);
+    return !args || kvs_may_block(request->command, args, argc);
+}
+
+/* Marks the clients whose blocking pops are in a list of batches, so that they neither block nor are retried. */
+static void dismiss_pending_consumers(server *s, const batch *b)
+{
+    for (; b; b = b->next)
+        for (uint32_t i = b->first; i < b->count && !b->origin; i += 1 + b->items[i].count)
+            if (kvs_request_is_blocking_pop(s, b, &b->items[i]))
+                kvs_client_close_after_reply(b->items[i].client);
+}
+
+void kvs_dismiss_consumers(shard *sh)
+{
+    dismiss_pending_consumers(sh->s, sh->proposed);
+    dismiss_pending_consumers(sh->s, sh->queued);
+    dismiss_pending_consumers(sh->s, sh->open_batch);
+    for (client *c = sh->s->connections.first; c; c = c->next) {
+        if (!c->blocked || only_reads(c))
+            continue;
+        kvs_client_close_after_reply(c);
+        if (c->blocked->retry_pending) /* It may still get an element, which kvs_blocked_retry_done then delivers. */
+            continue;
+        kvs_clear_blocked(c);
+        kvs_client_release(c, HELD_BLOCKED);
     }
 }
 
@@ -477,9 +516,9 @@ void kvs_blocked_retry_done(client *c, bool served)
     }
     client *next[KEYS_MAX];
     queue_retries(next, choose_next_clients(c, next));
-    if (!served && !w->last_retry)
+    if (!served && !w->last_retry && !c->closing)
         return;
-    if (!served)
+    if (!served && w->last_retry)
         put_unblock_reply(&c->s->out, w->error);
     kvs_clear_blocked(c);
     kvs_client_release(c, HELD_BLOCKED);

@@ -6,6 +6,19 @@
 
 /* Returns whether the command blocks if it finds no data. XREAD and XREADGROUP do so only with BLOCK. */
 bool kvs_may_block(const fc_command *command, const fc_slice *args, uint32_t argc);
+/* Returns whether the command is a blocking write, such as BLPOP. */
+static inline bool is_blocking_write(const fc_command *c)
+{
+    return (c->flags & (FC_COMMAND_WRITES | FC_COMMAND_BLOCKS)) == (FC_COMMAND_WRITES | FC_COMMAND_BLOCKS);
+}
+/* Return whether a command, or a request of a batch, may wait for data and then consume it. */
+bool kvs_is_blocking_pop(const fc_command *command, const fc_slice *args, uint32_t argc);
+bool kvs_request_is_blocking_pop(server *s, const batch *b, const item *request);
+/* Closes the connections that wait in a blocking pop. One whose pop is already in the log first gets its element.
+ *
+ * Clients that follow the leader through Sentinel discovery may abandon such a connection without closing it, and would
+ * lose what it pops later. So this precedes the moment at which they can learn of a new leader. */
+void kvs_dismiss_consumers(shard *sh);
 /* Blocks the client on the keys of a command that found no data. */
 void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc);
 /* Returns whether a blocking write would find no data now. Such a command changes nothing and need not be logged. */

@@ -68,6 +68,17 @@ def read_process_id(node: KvProcess) -> int:
         return int(client.info("server")["process_id"])
 
 
+def wait_for_blocked(node: KvProcess) -> None:
+    with node.client() as client:
+        eventually(lambda: client.info("clients")["blocked_clients"] == 1, "a blocked client")
+
+
+def wait_for_new_master(node: KvProcess, old: KvProcess) -> None:
+    with node.client() as client:
+        ask = "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"
+        eventually(lambda: int(client.execute_command(*ask)[1]) != old.port, "a new master")
+
+
 @needs_poison
 @pytest.mark.sampled
 @pytest.mark.parametrize(
@@ -122,3 +133,51 @@ def test_script_that_the_dead_leader_has_not_begun_runs_on_the_next_one(cluster:
         assert client.eval("return redis.call('incr', 'k')", 0) == 1
         cluster.leader().kill()
         assert client.eval("return redis.call('incr', 'k')", 0) == 2
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(
+    ("pop", "push"),
+    [
+        (("BLPOP", "jobs", 0), ("RPUSH", "jobs", "x")),
+        (("BZPOPMIN", "jobs", 0), ("ZADD", "jobs", 1, "x")),
+        (("BLMOVE", "jobs", "taken", "LEFT", "LEFT", 0), ("RPUSH", "jobs", "x")),
+    ],
+    ids=lambda command: command[0],
+)
+def test_leader_that_is_stopped_gives_no_element_to_a_connection_that_its_client_has_abandoned(
+    cluster: KvCluster, pop: tuple[Any, ...], push: tuple[Any, ...]
+) -> None:
+    """Redisson's RBlockingQueue sends the BLPOP, and stops reading that connection when the master changes."""
+    leader = cluster.leader()
+    follower = cluster.followers()[0]
+    with sending(leader, pop) as abandoned, sending(leader, ("PING",)) as late, follower.client() as client:
+        late.read_response()
+        wait_for_blocked(leader)
+        leader.process.terminate()
+        wait_for_new_master(follower, leader)
+        with contextlib.suppress(redis.ConnectionError):  # On a busy machine, the node has already closed it.
+            late.send_command(*pop)
+        client.execute_command(*push)
+        assert read_until_closed(abandoned) == read_until_closed(late) == []
+        leader.process.wait(SECONDS)
+        assert client.exists("jobs")
+
+
+@pytest.mark.full
+def test_leader_that_is_replaced_closes_only_the_blocked_clients_that_consume(cluster: KvCluster) -> None:
+    leader = cluster.leader()
+    followers = cluster.followers()
+    with sending(leader, ("BLPOP", "jobs", 0)) as consumer:
+        wait_for_blocked(leader)
+        with sending(leader, ("XREAD", "BLOCK", 0, "STREAMS", "news", 0)) as reader, followers[0].client() as client:
+            os.killpg(leader.process.pid, signal.SIGSTOP)
+            try:
+                wait_for_new_master(followers[0], leader)
+                client.rpush("jobs", "x")
+                client.xadd("news", {"f": "v"})
+            finally:
+                os.killpg(leader.process.pid, signal.SIGCONT)
+            assert read_until_closed(consumer) == []
+            assert reader.read_response()
+            assert client.lrange("jobs", 0, -1) == ["x"]
