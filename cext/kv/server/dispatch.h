@@ -40,6 +40,7 @@ enum {
     CMD_BROADCAST = 64,
     /* In replicated mode, a follower first applies all committed entries, because they affect the command's result. */
     CMD_READS_STATE = 128,
+    CMD_SHARDED_ONLY = 256, /* Refused in the other modes, as by a Redis without cluster support. */
 };
 
 extern const server_command kvs_connection_commands[], kvs_transaction_commands[], kvs_pubsub_commands[],

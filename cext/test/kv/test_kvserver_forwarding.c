@@ -323,7 +323,7 @@ static void test_new_session_does_not_repeat_an_uncommitted_write_of_the_same_te
 static void test_script_at_a_weak_read_level_is_refused_on_a_node_that_is_cut_off(void)
 {
     int fd = connect_to(follower);
-    CHECK(starts_with(call(fd, "READONLY"), "+OK"));
+    CHECK(starts_with(call(fd, "CONSISTENCY READ any"), "+OK"));
     cut_off(follower);
     CHECK(starts_with(call(fd, "EVAL_RO 'return 1' 0"), "-LOADING"));
 }

@@ -155,7 +155,7 @@ class Chaos:
     def leader(self) -> Host:
         """Return the leader for a random key, or a random node if that key has no leader."""
         key = self._rng.choice(KEYS)
-        leaders = (host for host in self.hosts if (host.leads(key) if self._is_sharded else host.leads_any_group()))
+        leaders = (host for host in self.hosts if (host.leads(key) if self._is_sharded else host.is_master()))
         return next(leaders, self.random_host())
 
     def partition(self, leader_side: int) -> Fault:
@@ -382,7 +382,7 @@ def _read_local_replicas(host: Host) -> dict[str, Any]:
     """Return the values in the node's own replicas."""
     found = {}
     with host.client(SECONDS) as client:
-        client.readonly()
+        client.execute_command("CONSISTENCY", "READ", "any")
         for key in KEYS:
             with contextlib.suppress(redis.ResponseError):  # This node has no replica of the key.
                 found[key] = read(client.execute_command, key)

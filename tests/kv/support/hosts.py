@@ -160,9 +160,10 @@ class Host:
             return True
         return False
 
-    def leads_any_group(self) -> bool:
+    def is_master(self) -> bool:
+        """Return whether the node is the leader, in replicated mode."""
         with self.client(0.3) as client, contextlib.suppress(redis.RedisError):
-            return any(leader[0] == self.ip for _, _, leader, *_ in client.execute_command("CLUSTER", "SLOTS"))
+            return client.info("replication")["role"] == "master"
         return False
 
     # --- disk faults ---

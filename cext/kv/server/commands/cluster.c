@@ -1,4 +1,5 @@
-/* CLUSTER and related commands. A standalone node reports that it owns all slots, so cluster clients can use it too. */
+/* CLUSTER and related commands. They exist only in sharded mode, because clients such as rueidis try CLUSTER SLOTS to
+ * find out whether they must keep the keys of a command in one slot. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -40,12 +41,6 @@ static void add_node(group_view *g, const node_view *n)
 static bool describe_group(server *s, const node_view *all, uint32_t count, uint32_t number, group_view *g)
 {
     *g = (group_view){.number = number};
-    if (!s->host) {
-        g->last = LAST_SLOT;
-        add_node(g, all);
-        g->has_leader = true;
-        return number == 1;
-    }
     const slot_group *at = &s->cluster.groups[number];
     if (!at->replica_count)
         return false;
@@ -62,7 +57,7 @@ static bool describe_group(server *s, const node_view *all, uint32_t count, uint
 static uint64_t epoch_of(const server *s)
 {
     uint64_t epoch = 1;
-    for (uint32_t i = 1; s->host && i < FC_KV_GROUPS_MAX; i++)
+    for (uint32_t i = 1; i < FC_KV_GROUPS_MAX; i++)
         epoch = s->cluster.groups[i].term > epoch ? s->cluster.groups[i].term : epoch;
     FOR_SHARDS (s, sh) {
         uint64_t term = sh->replica.group ? fc_raft_group_status_of(sh->replica.group).raft.term : 0;
@@ -239,7 +234,7 @@ static void put_shard_node(fc_resp_out *out, const node_view *v, bool is_leader,
 /* Returns the log index that a member has reached, as far as this node knows. */
 static uint64_t replication_offset(const server *s, uint32_t number, const node_view *n)
 {
-    const shard *sh = s->standalone ? s->standalone : s->shards[number];
+    const shard *sh = s->shards[number];
     fc_raft_peer p;
     if (!sh || n->is_self)
         return sh ? sh->committed : 0;
@@ -349,7 +344,7 @@ static void cluster(client *c, const fc_slice *args, uint32_t argc)
     if (arg_is(args[1], "info"))
         put_info(s);
     else if (arg_is(args[1], "myid") || arg_is(args[1], "myshardid")) /* Sharded nodes host different sets of groups. */
-        kvs_reply_text(&s->out, s->settings.replicated && args[1].n > 4 ? s->replication_id : s->node);
+        kvs_reply_text(&s->out, s->node);
     else if (arg_is(args[1], "nodes"))
         put_nodes(s);
     else if (arg_is(args[1], "slots"))
@@ -370,8 +365,6 @@ static void cluster(client *c, const fc_slice *args, uint32_t argc)
         put_links(s);
     else if (arg_is(args[1], "saveconfig")) /* Every change of the cluster is saved when it is made. */
         PUT_OK(&s->out);
-    else if (!is_sharded(s))
-        PUT_ERROR(&s->out, "ERR This instance has cluster support disabled");
     else
         PUT_ERROR(&s->out,
                   "ERR The cluster assigns slots, replicas and leaders automatically. Add a node with the `join` "
@@ -422,14 +415,14 @@ static const fc_command cluster_subcommands[] = {
 
 const server_command kvs_cluster_commands[] = {
     {COMMAND("cluster", -2, "cluster", "3.0.0", "Returns information about cluster nodes and hash slots.", 0, 0),
-     .run = cluster, .c.subcommands = cluster_subcommands},
+     .run = cluster, .flags = CMD_SHARDED_ONLY, .c.subcommands = cluster_subcommands},
     {COMMAND("readonly", 1, "cluster", "3.0.0", "Allows reads from replicas.", ANY_STATE | FAST, CAT_CONNECTION),
-     .run = set_readonly},
+     .run = set_readonly, .flags = CMD_SHARDED_ONLY},
     {COMMAND("readwrite", 1, "cluster", "3.0.0", "Disables the reads from replicas that READONLY allowed.",
              ANY_STATE | FAST, CAT_CONNECTION),
-     .run = set_readonly},
+     .run = set_readonly, .flags = CMD_SHARDED_ONLY},
     {COMMAND("asking", 1, "cluster", "3.0.0", "Has no effect. Accepted for compatibility with Redis Cluster clients.",
              FAST, CAT_CONNECTION),
-     .run = asking},
+     .run = asking, .flags = CMD_SHARDED_ONLY},
     {.c = {0}},
 };

@@ -3,14 +3,12 @@
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
-from redis import ResponseError
+from redis import Redis, ResponseError
 from redis.cluster import RedisCluster
 
 from tests.kv.support.cluster import KvCluster
-from tests.kv.support.process import KvProcess
 from tests.kv.support.redis_programs import run
 from tests.support import node
 from tests.support.waiting import SECONDS, eventually
@@ -126,12 +124,6 @@ def test_nodejs_clients_work_in_cluster_mode(port: int, library: str) -> None:
     assert done.returncode == 0, done.stderr
 
 
-def test_cluster_client_sees_a_standalone_node_as_owner_of_all_slots(tmp_path: Path) -> None:
-    kv = KvProcess(tmp_path)
-    try:
-        with RedisCluster(host="127.0.0.1", port=kv.port, decode_responses=True) as client:
-            assert client.set("a", 1) and client.mget_nonatomic("a", "b") == ["1", None]
-            assert client.keyslot("a") == client.cluster_keyslot("a")
-            assert [node.port for node in client.get_primaries()] == [kv.port]
-    finally:
-        kv.stop()
+def test_every_node_has_a_shard_id(port: int) -> None:
+    with Redis(port=port) as client:
+        assert len(client.execute_command("CLUSTER", "MYSHARDID")) == 40

@@ -93,6 +93,7 @@ def test_tuning_options_are_documented() -> None:
         ["MULTI", "SAVE", "EXEC", "MULTI", "SHUTDOWN", "EXEC", "BGSAVE x"],
         ["SHUTDOWN ABORT", "SHUTDOWN x", "SHUTDOWN SAVE NOSAVE", "SHUTDOWN ABORT NOW"],
         ["CLUSTER MEET 127.0.0.1 1", "CLUSTER FAILOVER"],
+        ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER KEYSLOT a", "CLUSTER HELP", "READONLY", "READWRITE", "ASKING"],
         ["LATENCY GRAPH x", "LATENCY HISTORY x", "LATENCY HISTOGRAM nosuch", "COMMAND LIST x"],
         ["COMMAND INFO get config|get config|nosuch", "COMMAND DOCS nosuch get|x", "COMMAND GETKEYS get"],
         [

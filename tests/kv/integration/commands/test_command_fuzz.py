@@ -54,6 +54,7 @@ READ_ALL: dict[bytes, list[Word]] = {
     b"stream": ["xinfo stream", "FULL", "COUNT", 0],
     b"none": ["get"],
 }
+READ_LOCALLY: list[Word] = ["CONSISTENCY", "READ", "any"]
 
 
 @dataclass
@@ -109,7 +110,7 @@ def dump_database(port: int, db: Word, keep_until_ms: int, is_redis: bool) -> di
     """Return the type, value and expiry time of each key that does not expire before `keep_until_ms`."""
 
     def read(commands: list[list[Word]]) -> list[Reply]:
-        return run_pipeline(port, [["PING" if is_redis else "READONLY"], ["SELECT", db], *commands])[2:]
+        return run_pipeline(port, [["PING"] if is_redis else READ_LOCALLY, ["SELECT", db], *commands])[2:]
 
     keys = [key for _, key in read([["KEYS", "*"]])[0][1]]
     types = [kind for _, kind in read([["TYPE", key] for key in keys])]
@@ -149,7 +150,7 @@ def check_data(servers: Servers, victim: SanitizedNode) -> None:
 
     victim.crash_and_restart()
     marker = os.urandom(8).hex().encode()
-    write, read = [["SET", "{a}scratch-marker", marker]], [["READONLY"], ["GET", "{a}scratch-marker"]]
+    write, read = [["SET", "{a}scratch-marker", marker]], [READ_LOCALLY, ["GET", "{a}scratch-marker"]]
     eventually(lambda: run_pipeline(servers.leader().port, write)[0][0] == "+", "a write")
     eventually(lambda: all(run_pipeline(n.port, read)[1][1] == marker for n in servers.cluster), "the replicas")
     replicas = [dump(node.port, limit) for node in servers.cluster]
@@ -293,11 +294,17 @@ def test_server_and_connection_commands_match_redis(
     )
     specs = [spec for spec in table_of(servers.standalone.port) if spec.name in names and not is_data_command(spec)]
     generator = server_cases.SessionGenerator(SEED + protocol, specs)
-    nodes = [servers.standalone, *([servers.entry_point()] if servers.mode == "replicated" else [])]
+    unsharded = [servers.standalone, *([servers.entry_point()] if servers.mode == "replicated" else [])]
     flush(servers)
     for spec in specs:
-        reference = cluster_redis if spec.group == "cluster" else servers.redis
-        has_succeeded, attempts = spec.name in server_cases.ALWAYS_FAIL, 0
+        reference = servers.redis
+        nodes = unsharded
+        if spec.group == "cluster" and servers.mode == "sharded":
+            reference = cluster_redis
+            nodes = [servers.entry_point()]
+        is_disabled = spec.group == "cluster" and servers.mode != "sharded"
+        has_succeeded = is_disabled or spec.name in server_cases.ALWAYS_FAIL
+        attempts = 0
         while attempts < COMMANDS // 6000 or not has_succeeded:
             attempts += 1
             assert has_succeeded or attempts < 200, f"the generator produces no valid request for {spec.name}"

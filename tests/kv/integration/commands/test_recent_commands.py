@@ -47,7 +47,6 @@ def test_options(session: Session) -> None:
     }
     assert {line: session(line) for line in expected} == expected
     assert session("WAITAOF 1 0 0").startswith("ERR WAITAOF cannot be used")
-    assert len(session("CLUSTER MYSHARDID")) == 40
     assert 0 <= time.time() - session("LASTSAVE") < 3600
 
 

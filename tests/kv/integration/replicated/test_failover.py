@@ -11,6 +11,7 @@ from unittest import mock
 import pytest
 import redis
 
+from fastcore_services.kv.transfer.client import StoreClient
 from tests.kv.support.cluster import KvCluster
 from tests.kv.support.drills import make_slow_union
 from tests.kv.support.peer_relay import PeerRelay
@@ -151,6 +152,14 @@ def test_slow_write_that_deposes_the_leader_reaches_no_other_node(network: Netwo
     leader.kill()  # It may still be computing.
 
 
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_client_of_backups_and_imports_finds_the_other_nodes_when_its_node_dies(network: Network, role: str) -> None:
+    node = network.cluster.leader() if role == "leader" else network.cluster.followers()[0]
+    with contextlib.closing(StoreClient(("127.0.0.1", node.port))) as store:
+        node.kill()
+        assert store.execute(0, "SET", "k", 1)
+
+
 def test_node_that_is_stopped_replies_to_every_write_that_it_has_forwarded(network: Network) -> None:
     node, other = network.cluster.followers()
 
@@ -270,7 +279,7 @@ def test_node_that_is_cut_off_releases_its_clients_and_recovers(network: Network
             connection.read_response()
     assert not node.ready()
     with node.client() as client:
-        assert client.readonly()
+        assert client.execute_command("CONSISTENCY", "READ", "any")
         assert client.get("k") is None
 
     network.heal()

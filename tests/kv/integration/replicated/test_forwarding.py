@@ -256,11 +256,23 @@ def test_messages_reach_and_count_the_subscribers_of_all_nodes_in_one_order(node
     eventually(lambda: [node.publish("news", "") for node in nodes] == [0] * 3, "no subscribers")
 
 
+def test_client_that_probes_for_a_cluster_is_told_that_there_is_none(nodes: Nodes, connect: Connect) -> None:
+    """These are the requests of rueidis. After any other reply to the probe, it panics on a command with two keys."""
+    for node in nodes:
+        connection = connect(node)
+        for probe in (["CLUSTER", "SLOTS"], ["CLUSTER", "SHARDS"], ["READONLY"]):
+            connection.send_command(*probe)
+            with pytest.raises(redis.ResponseError, match=r"^This instance has cluster support disabled$"):
+                connection.read_response()
+        connection.send_command("MGET", "a", "b")
+        assert connection.read_response() == [None, None]
+
+
 def test_message_arrives_only_after_the_preceding_write_is_visible(nodes: Nodes, connect: Connect) -> None:
     subscriber = connect(nodes[2])
     subscriber.send_command("PSUBSCRIBE", "changed*")
     subscriber.read_response()
-    nodes[2].readonly()
+    nodes[2].execute_command("CONSISTENCY", "READ", "any")
     for i in range(20):
         nodes[1].pipeline(transaction=False).set("k", i).publish("changed", i).execute()
         assert subscriber.read_response()[3] == nodes[2].get("k") == str(i)

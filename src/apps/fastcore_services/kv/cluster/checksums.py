@@ -20,8 +20,8 @@ log = logging.getLogger("fastcore.kv.cluster")
 INTERVAL = 600.0
 ADVICE = (
     "Stop the node that differs, run `fastcore kv repair --replace` with its settings, and start it again. "
-    "If no checksum has a majority, a replaced node could receive the wrong data. Instead, compare the data with "
-    "READONLY, stop all nodes, and run `fastcore kv repair --force-new-cluster` on the one that is right."
+    "If no checksum has a majority, a replaced node could receive the wrong data. Instead, compare the data after "
+    "`CONSISTENCY READ any`, stop all nodes, and run `fastcore kv repair --force-new-cluster` on the one that is right."
 )
 
 

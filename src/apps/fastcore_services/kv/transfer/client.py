@@ -120,6 +120,22 @@ class Connection:
         self._socket.close()
 
 
+def _list_replicated_nodes(connection: Connection) -> list[Address]:
+    """Return the announced addresses of all replicas in replicated mode, or nothing if there is only one node."""
+    try:
+        [master] = map(_decode_fields, connection.execute("SENTINEL", "MASTERS"))
+        replicas = connection.execute("SENTINEL", "REPLICAS", master["name"])
+    except ReplyError:  # The server is a Redis, or the user may not use SENTINEL.
+        return []
+    nodes = [master, *map(_decode_fields, replicas)]
+    return [(node["ip"], int(node["port"])) for node in nodes if replicas and node["port"] != "0"]
+
+
+def _decode_fields(reply: list[bytes]) -> dict[str, str]:
+    words = [word.decode() for word in reply]
+    return dict(zip(words[::2], words[1::2], strict=True))
+
+
 class StoreClient:
     """A client of a standalone node or a cluster, which it discovers through `address` or one of `alternatives`.
 
@@ -171,10 +187,12 @@ class StoreClient:
 
     def _discover(self, address: Address, connection: Connection) -> None:
         self.is_sharded = connection.read_info("cluster").get("cluster_enabled") == "1"
-        try:
-            slots, node_id = connection.execute("CLUSTER", "SLOTS"), connection.execute("CLUSTER", "MYID")
-        except ReplyError:  # The server is a Redis with cluster mode disabled.
-            slots, node_id = [], b""
+        if not self.is_sharded:
+            self._known.extend(node for node in _list_replicated_nodes(connection) if node not in self._known)
+            self.leaders = [(0, SLOTS - 1, address)]
+            return
+        slots = connection.execute("CLUSTER", "SLOTS")
+        node_id = connection.execute("CLUSTER", "MYID")
         leaders = []
         for first, last, *nodes in slots:
             # Keep the address that we connected to, because the advertised address may be unreachable from here.
@@ -184,10 +202,12 @@ class StoreClient:
             ]
             self._known.extend(replica for replica in dict.fromkeys(replicas) if replica not in self._known)
             leaders.append((first, last, replicas[0]))
-        self.leaders = leaders if self.is_sharded and leaders else [(0, SLOTS - 1, address)]
+        self.leaders = leaders or [(0, SLOTS - 1, address)]
 
     def nodes(self) -> list[Address]:
-        """Return the addresses of all nodes, including those that lead no slots."""
+        """Return the addresses of the nodes that may hold keys of their own, including those that lead no slots."""
+        if not self.is_sharded:
+            return [self._seed]
         lines = self.execute(0, "CLUSTER", "NODES").decode().splitlines()
         addresses = [line.split()[1].partition("@")[0].rpartition(":") for line in lines]
         return [(host, int(port)) for host, _, port in addresses if host] if len(addresses) > 1 else [self._seed]
