@@ -18,6 +18,7 @@ bool kvs_script_run(scripts *x, const fc_command *command, const fc_slice *args,
 void kvs_script_command(client *c, const fc_slice *args, uint32_t argc) { refuse(c->s); }
 void kvs_function_stats(server *s) { refuse(s); }
 void kvs_script_close_interpreter(scripts *x) {}
+void kvs_scripts_collect_garbage(server *s) {}
 #endif
 
 static bool is_not_kill(const fc_slice *args) { return !arg_is(args[1], "kill"); }

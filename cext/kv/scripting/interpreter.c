@@ -134,6 +134,18 @@ static int collect_garbage(lua_State *L)
     return 0;
 }
 
+static void run_collector(scripts *x)
+{
+    lua_cpcall(x->L, collect_garbage, NULL);
+    lua_settop(x->L, 0);
+}
+
+void kvs_scripts_collect_garbage(server *s)
+{
+    if (s->scripts && s->scripts->L && !s->scripting)
+        run_collector(s->scripts);
+}
+
 int kvs_script_flush_cache(lua_State *L)
 {
     lua_newtable(L);
@@ -146,8 +158,7 @@ static void trim_caches(scripts *x)
     /* Each collection only halves Lua's buffer for building strings. */
     for (size_t before = SIZE_MAX; x->used > CACHE_MAX && x->used < before;) {
         before = x->used;
-        lua_cpcall(x->L, collect_garbage, NULL);
-        lua_settop(x->L, 0);
+        run_collector(x);
     }
     if (x->used > CACHE_MAX)
         kvs_script_close_interpreter(x);

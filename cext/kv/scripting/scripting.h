@@ -23,4 +23,6 @@ const char *kvs_script_busy_error(const server *s);
 void kvs_script_stop(server *s);
 /* If a script is executing, records a `keymiss` event among its messages and returns true. `x` may be NULL. */
 bool kvs_script_defer_miss(scripts *x, uint8_t db, fc_slice key);
+/* Frees the values that finished scripts have left behind. Does nothing while a script is running. */
+void kvs_scripts_collect_garbage(server *s);
 void kvs_scripts_free(scripts *x);

@@ -5,6 +5,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "kv/scripting/scripting.h"
 #include "kv/server/commands/admin.h"
 #include "server.h"
 
@@ -54,6 +55,7 @@ static bool return_pages(server *s, bool may_start, uint64_t until_ns)
             return false;
         r->blocks_left = 1 + s->bytes_peak / BLOCK_BYTES;
         r->peak = used;
+        kvs_scripts_collect_garbage(s); /* It is scattered among the deleted keys, and would pin their pages. */
     }
     while (discard_block(r) && --r->blocks_left > 0)
         if (fc_monotonic_ns() >= until_ns)

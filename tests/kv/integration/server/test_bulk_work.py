@@ -37,7 +37,7 @@ def client(node: KvProcess) -> Iterator[Any]:
 @pytest.mark.full
 def test_script_empties_a_backlog_of_jobs(client: Any) -> None:
     fill = """for i = 1, 300000 do
-        local id = string.format('%036d', i)
+        local id = redis.sha1hex(i):sub(1, 36)
         redis.call('rpush', KEYS[1], id)
         redis.call('set', 'rq:job:' .. id, i)
     end"""
@@ -50,7 +50,7 @@ def test_script_empties_a_backlog_of_jobs(client: Any) -> None:
 
 @pytest.mark.full
 def test_script_deletes_a_million_keys_that_it_reads_into_a_table(client: Any) -> None:
-    fill = "for i = 1, 1e6 do local id = ('%040d'):format(i) redis.call('sadd', 'ids', id) redis.call('set', id, i) end"
+    fill = "for i = 1, 1e6 do local id = redis.sha1hex(i) redis.call('sadd', 'ids', id) redis.call('set', id, i) end"
     client.eval(fill, 0)
     client.eval("for _, id in ipairs(redis.call('smembers', 'ids')) do redis.call('del', id) end", 0)
     assert client.dbsize() == 1

@@ -243,7 +243,6 @@ def test_used_memory_follows_resident_memory_which_is_returned_after_deletion(tm
     node = KvProcess(tmp_path, "write: memory\n")
     try:
         with node.client() as client:
-            client.eval("for i = 1, 100000 do local garbage = {'k' .. i} end", 0)  # Creates the interpreter.
             # Lists are also measured alone, because the larger values would hide an error in their size.
             for remove, mix in zip(removals, (shapes[:1], shapes), strict=True):
                 empty = resident(client)
