@@ -10,7 +10,7 @@ extern const fc_command kvs_eval_command, kvs_evalsha_command, kvs_eval_ro_comma
 /* Starts running the batch `input`, which contains scripts, and records the results in `output`. Calls
  * kvs_shard_scripts_done on completion, possibly before returning. Returns false if out of memory. REQUIRES: all of the
  * shard's log entries are applied, no script is running, and the entry of `output` has been started. */
-bool kvs_scripts_start(shard *sh, const batch *input, batch *output);
+bool kvs_scripts_start(shard *sh, batch *input, batch *output);
 /* Discards the shard's running scripts and their output, if there are any. */
 void kvs_scripts_cancel(shard *sh);
 /* Returns whether the command must wait while a script is running. Only a few, such as AUTH and SCRIPT KILL, need
@@ -23,4 +23,6 @@ const char *kvs_script_busy_error(const server *s);
 void kvs_script_stop(server *s);
 /* If a script is executing, records a `keymiss` event among its messages and returns true. `x` may be NULL. */
 bool kvs_script_defer_miss(scripts *x, uint8_t db, fc_slice key);
+/* Frees the values that finished scripts have left behind. Does nothing while a script is running. */
+void kvs_scripts_collect_garbage(server *s);
 void kvs_scripts_free(scripts *x);
