@@ -282,10 +282,6 @@ class Commands:
         """Update the progress of a running job like `progress`."""
         yield from self.call_op("TRACK", b"SET " + to_json({"jid": jid, "percent": percent, "desc": desc}))
 
-    def checkpoint_op(self, job: ReceivedJob, name: str, result: Any) -> Operation[bytes | None]:
-        """Store the encoded result of a running job's step durably."""
-        return self.call_op("CHECKPOINT", to_json({"jid": job.jid, "token": job.token, "name": name, "result": result}))
-
     def workflow_steps_op(self, id: str) -> Operation[list[StepStatus]]:
         """Return the status of each job of a workflow, or an empty list if the workflow is unknown."""
         steps: list[StepStatus] = []

@@ -115,8 +115,8 @@ class Context:
     def step(self, name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call `function` and store its result durably. If the job runs again, return that result without the call.
 
-        The result is serialized like a task's. A step runs again if the worker is lost before its result is stored.
-        Outside a job, this only calls the function.
+        The result is serialized like a task's. If the broker is down, the step waits until it returns. A step runs
+        again if the worker is lost before its result is stored. Outside a job, this only calls the function.
 
         Args:
             name: Identifies the step across attempts and deploys. It must be unique within the job.
@@ -124,7 +124,6 @@ class Context:
         Raises:
             StepError: The name is repeated, the job has too many steps, or the result cannot be stored.
             RejectedError: The job's lease has ended, so another worker may be running it.
-            UnavailableError: No broker responded in time.
         """
         if inspect.iscoroutinefunction(function):
             raise StepError(f"the function of step {name!r} is async; use `await current().astep(...)`")
@@ -132,7 +131,8 @@ class Context:
             return function(*args, **kwargs)
         with steps.enter(name) as must_run:
             if must_run:
-                run(steps.save_op(name, function(*args, **kwargs)))
+                steps.finish(name, function(*args, **kwargs))
+            run(steps.store_op(name))
         return cast(R, steps.result(name))
 
     @overload
@@ -151,7 +151,8 @@ class Context:
             return await call()
         with steps.enter(name) as must_run:
             if must_run:
-                await arun(steps.save_op(name, await call()))
+                steps.finish(name, await call())
+            await arun(steps.store_op(name))
         return steps.result(name)
 
     def _get_steps(self) -> Steps | None:

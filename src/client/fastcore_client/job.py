@@ -16,6 +16,10 @@ WORKFLOW_STEPS_MAX = 25_000
 """Maximum number of steps in a workflow. Each job is a step, and so is the end of each group."""
 WORKFLOW_BYTES_MAX = 8 << 20
 """Maximum size of a workflow's JSON, and of the combined results of a group."""
+STEPS_MAX = 1000
+"""Maximum number of a job's own steps. The broker rewrites the job for each, so their cost grows quadratically."""
+TIMEOUT_ERRORS = ("SoftTimeLimitError", "HardTimeLimit", "ReservationExpired")
+"""The error types of an attempt that has exceeded the job's timeout."""
 TRACE_FIELDS = ("traceparent", "tracestate", "baggage")
 """The fields of `custom` that hold the W3C headers of the same names."""
 DEAD_LETTER_TASK = "fastcore.dead_letter"

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from pydantic import SecretStr
 
-from fastcore_client import App, Codec, JobFailedError, RejectedError, Retry, Snooze, current
+from fastcore_client import App, Codec, JobFailedError, RejectedError, Retry, Snooze, SoftTimeLimitError, current
 from fastcore_client._internal import checkpoints
 from fastcore_client._internal.execution import execute
 from fastcore_client._internal.operation import run
@@ -106,6 +106,63 @@ def test_steps_work_in_tests_and_outside_a_job(mode: Any) -> None:
     assert current().step("a", abs, -1) == asyncio.run(current().astep("a", asyncio.sleep, 0, 1)) == 1
 
 
+@pytest.mark.parametrize("mode", [App.eager, Broker])
+def test_timeout_after_a_step_uses_no_retry_in_tests(mode: Any) -> None:
+    app = App()
+
+    @app.task(track=True, retry=1)
+    def slow() -> int:
+        finished = len(current().job.checkpoints)
+        if finished < 4:
+            current().step(str(finished), int)
+            raise SoftTimeLimitError
+        return current().job.failures
+
+    with mode(app):
+        assert slow.enqueue().get() == 0
+
+
+def test_step_that_is_cancelled_while_it_is_sent_is_not_called_again(
+    app: App, worker: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    receipts = ["second", "first"]
+
+    async def cancel_caller(*_: object) -> None:
+        monkeypatch.undo()
+        raise asyncio.CancelledError
+
+    @app.task
+    async def impatient() -> None:
+        monkeypatch.setattr(app.broker, "acall", cancel_caller)
+        with pytest.raises(asyncio.CancelledError):
+            await current().astep("charge", receipts.pop)
+        assert await current().astep("charge", receipts.pop) == "first"
+
+    impatient.enqueue()
+    [job] = worker.fetch(["default"])
+    assert isinstance(execute(app, job), Done)
+    stored = run(worker.job_op(job.jid))
+    assert stored is not None
+    assert [checkpoint.result for checkpoint in stored.checkpoints] == ["first"]
+
+
+def test_attempt_that_has_lost_its_lease_stores_its_step_and_stops(app: App, worker: Client) -> None:
+    ran: list[str] = []
+
+    @app.task(track=True)
+    def order() -> None:
+        current().step("charge", ran.append, "charge")
+        ran.append("ship")
+
+    order.enqueue()
+    [first] = worker.fetch(["default"])
+    worker.bye()
+    assert not isinstance(execute(app, first), Done)
+    assert ran == ["charge"]
+    work(app, worker)
+    assert ran == ["charge", "ship"]
+
+
 def test_steps_survive_the_loss_of_worker_and_broker_and_the_lost_attempt_can_add_none(
     app: App, broker: BrokerProcess, worker: Client
 ) -> None:
@@ -123,7 +180,9 @@ def test_steps_survive_the_loss_of_worker_and_broker_and_the_lost_attempt_can_ad
     worker.bye()
     [second] = worker.fetch(["default"], wait=SECONDS)
     with pytest.raises(RejectedError, match="lease has ended"):
-        run(app.broker.checkpoint_op(first, "late", 1))
+        worker.call(
+            "CHECKPOINT", json.dumps({"jid": first.jid, "token": first.token, "name": "a", "result": 1}).encode()
+        )
     worker.report(done=[execute(app, second)])
     assert handle.get(SECONDS) == [None] * 20 and sorted(ran) == [*range(20)]
 

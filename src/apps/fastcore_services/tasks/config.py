@@ -60,7 +60,8 @@ class Limits(Section):
     memory. The broker also remembers this many ids of ended jobs for deduplication, but at least 10,000,000.
     """
     crashes: Annotated[int, Field(ge=1, le=1000), Whole] = 5
-    """A job is moved to the dead set after its worker has crashed or disconnected this many times while running it."""
+    """A job is moved to the dead set after its worker has crashed or disconnected this many times while running it.
+    Each step that the job finishes resets the count."""
     dead_days: Annotated[float, Field(gt=0, le=36_500)] = 180.0
     """Number of days after which dead jobs are deleted."""
     history: Annotated[int, Field(ge=0, le=10_000), Whole] = 1000

@@ -4,18 +4,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
+from fastcore_client._internal import step_delivery
 from fastcore_client._internal.operation import Operation
 from fastcore_client._internal.values import ValuePathError, to_json
 from fastcore_client.codecs import Decoder, Encoder
 from fastcore_client.commands import from_json
-from fastcore_client.errors import SerializationError, StepError, TooLargeError
+from fastcore_client.errors import RejectedError, SerializationError, StepError, TooLargeError
+from fastcore_client.job import STEPS_MAX
 from fastcore_client.options import check_name
 from fastcore_client.received_job import ReceivedJob
 
 if TYPE_CHECKING:
     from fastcore_client.app import App
-
-STEPS_MAX = 1000  # The broker rewrites the job for each step, so the total cost grows with the square of their number.
 
 
 class Steps:
@@ -39,18 +39,29 @@ class Steps:
             self._used.remove(name)
             raise
 
-    def save_op(self, name: str, result: Any) -> Operation[None]:
+    def finish(self, name: str, result: Any) -> None:
+        """Record what a step's function has returned. From now on, this attempt does not call it again."""
         codec = self._job.custom.get("codec", self._task.job_options.codec)
         encoder = Encoder(self._task.signature.types, codec and self._app.codec(codec))
         try:
             encoded = encoder.encode(result)
             encoded = from_json(to_json(encoded if codec is None else encoder.tag_packed(codec, encoded)))
-            yield from self._app.broker.checkpoint_op(self._job, name, encoded)
         except ValuePathError as error:
             raise StepError(error.describe(f"the result of step {name!r} cannot be stored", "result")) from None
-        except (SerializationError, TooLargeError) as error:
+        except SerializationError as error:
             raise StepError(f"the result of step {name!r} cannot be stored: {error}") from None
+        step_delivery.keep(self._job, name, encoded)
         self._results[name] = encoded
+
+    def store_op(self, name: str) -> Operation[None]:
+        """Wait until the broker has stored the result of a finished step."""
+        try:
+            yield from step_delivery.send_op(self._app.broker, (self._job.jid, self._job.token, name))
+        except RejectedError as error:
+            del self._results[name]  # A task that tries the step again must not continue as if it were stored.
+            if isinstance(error, TooLargeError):
+                raise StepError(f"the result of step {name!r} cannot be stored: {error}") from None
+            raise
 
     def result(self, name: str) -> Any:
         """Decode a step's result. The attempt that ran the step thus gets the same value as later ones."""

@@ -157,6 +157,7 @@ class Child:
             exit_process(None)
         runner, table, seconds = self._runner, self._inflight.table, time.monotonic() - started
         if Context.stopping and isinstance(outcome, Released) and outcome.interrupted:
+            runner.reporter.put_steps(outcome)
             table.states[index] = INTERRUPTED
             return
         if table.interruption(index) or outcome.jid in runner.cancellations.marked:

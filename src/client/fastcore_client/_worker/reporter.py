@@ -9,7 +9,9 @@ import time
 from collections import deque
 from collections.abc import Callable
 
+from fastcore_client._internal import step_delivery
 from fastcore_client._internal.failures import log_final_failure
+from fastcore_client._internal.operation import run
 from fastcore_client._internal.values import to_json
 from fastcore_client._shared import logformat
 from fastcore_client._worker.critical_thread import critical_thread
@@ -41,6 +43,7 @@ class Reporter:
         self._states = inflight.table.states
         self._log = JobLog(inflight.jobs)
         self._pending: deque[FinishedJob] = deque()
+        self._steps: deque[step_delivery.StepKey] = deque()
         self._wake = threading.Event()
         self._waiting = self._stopping = False
         self._thread = critical_thread(self._run, "reporter")
@@ -48,9 +51,16 @@ class Reporter:
 
     def put(self, index: int, outcome: Outcome, seconds: float) -> None:
         """Queue an outcome for reporting. Thread-safe."""
+        self.put_steps(outcome)
         self._states[index] = DONE if type(outcome) is Done and outcome.result is None else ENDED
         self._pending.append((index, outcome, seconds))
         if self._waiting:
+            self._wake.set()
+
+    def put_steps(self, outcome: Outcome) -> None:
+        """Queue the finished steps that the attempt with this outcome has left unsent. Thread-safe."""
+        if steps := step_delivery.unsent_steps(outcome.jid, outcome.token):
+            self._steps.extend(steps)
             self._wake.set()
 
     def finish(self) -> None:
@@ -61,10 +71,14 @@ class Reporter:
 
     def _run(self) -> None:
         while True:
+            is_last_round = self._stopping  # Nothing is queued after this is set.
             finished = [self._pending.popleft() for _ in range(len(self._pending))]
+            # An attempt's steps are queued before its outcome, and must be stored before that requeues the job.
+            while self._steps:
+                self._send_step(self._steps.popleft())
             if finished:
                 self._send(finished)
-            elif self._stopping:
+            elif is_last_round:
                 self._log.flush()
                 return
             else:
@@ -73,10 +87,17 @@ class Reporter:
     def _wait(self) -> None:
         self._waiting = True
         self._wake.clear()
-        if not self._pending and not self._stopping:
+        if not self._pending and not self._steps and not self._stopping:
             self._wake.wait(1.0 if self._log.omitted else None)
             self._log.write(())  # This reports the omitted lines once their second is over.
         self._waiting = False
+
+    def _send_step(self, key: step_delivery.StepKey) -> None:
+        try:
+            run(step_delivery.send_op(self._client, key))
+        except RejectedError as error:
+            jid = key[0]
+            log.warning("job %s: %s", jid, error, extra={"fields": {"job_id": jid}})
 
     def _send(self, finished: list[FinishedJob]) -> None:
         """Report outcomes, retrying indefinitely while the broker is unreachable."""

@@ -20,6 +20,8 @@ class EagerJob:
     is_started: bool = False
     """Whether the job has been enqueued. A workflow's later steps have not."""
     is_cancelled: bool = False
+    has_progressed: bool = False
+    """Whether the current attempt has finished a step."""
     cause: "EagerJob | None" = None
     """The job whose failure keeps this step from starting."""
     generations: int = 0

@@ -21,7 +21,7 @@ from fastcore_client._internal.values import to_json
 from fastcore_client.commands import JobStatus, from_json
 from fastcore_client.context import Retry, active_contexts
 from fastcore_client.errors import JobFailedError, RejectedError
-from fastcore_client.job import WORKFLOW_JOBTYPE, Job, format_time
+from fastcore_client.job import TIMEOUT_ERRORS, WORKFLOW_JOBTYPE, Job, format_time
 from fastcore_client.outcome import Done, Failed, Outcome
 from fastcore_client.received_job import Checkpoint, Failure, ReceivedJob
 from fastcore_client.testing._eager_jobs import EagerJob, EagerWorkflow
@@ -109,6 +109,7 @@ class EagerMode(LocalBroker):
                 if self._status(jid := from_json(text)["jid"]).state != "working":
                     raise RejectedError.from_reply(f"STALE job {jid} is not running")
                 self._by_id[jid].job.checkpoints.append(from_json(text, type=Checkpoint))
+                self._by_id[jid].has_progressed = True
             case ["WORKFLOW", "GET", text]:
                 return (workflow := self._workflow(from_json(text)["id"])) and workflow.describe_steps()
             case ["WORKFLOW", "CANCEL", id]:
@@ -294,6 +295,7 @@ class EagerMode(LocalBroker):
 
     def _process(self, run: _Run, taken: EagerJob) -> None:
         _parent.set(taken)
+        taken.has_progressed = False
         taken.job.custom["fencing_token"] = next(self._sequence)
         job = from_json(to_json(taken.job), type=ReceivedJob)  # An attempt may modify its arguments.
         error: BaseException | None = None
@@ -331,9 +333,22 @@ class EagerMode(LocalBroker):
             # Unless the test asks for retries, a bug would be repeated 25 times before the test sees it.
             wants_retries = not self._raises or "backoff" in job.custom or isinstance(error, Retry)
             retries = DEFAULT_RETRIES * wants_retries if job.retry is None else job.retry
-            job.failure = Failure(job.failures, outcome.errtype, outcome.message, status.updated_at, outcome.backtrace)
+            is_retried = not outcome.final and job.failures < retries
+            is_timeout = outcome.errtype in TIMEOUT_ERRORS and outcome.retry_in is None
+            resumes = is_retried and is_timeout and ended.has_progressed
+            failures = job.failures if resumes else job.failures + 1
+            job.failure = Failure(
+                max(failures - 1, 0),
+                outcome.errtype,
+                outcome.message,
+                status.updated_at,
+                outcome.backtrace,
+                uncounted=not failures,
+            )
             status.state, status.failure = "dead", msgspec.to_builtins(job.failure)
-            if not outcome.final and job.failures <= retries:
+            if resumes:
+                self._enqueue(ended, 0.0)
+            elif is_retried:
                 self._enqueue(ended, now + (outcome.retry_in or 0), "failed")
         else:
             self._enqueue(ended, now + outcome.delay)

@@ -13,6 +13,7 @@ from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workers import ANONYMOUS
 from fastcore_services.tasks.store.interface import RejectedError
 from tests.support.contracts.task_store.admin import Admin
+from tests.support.contracts.task_store.checkpoints import Checkpoints
 from tests.support.contracts.task_store.declared_schedules import DeclaredSchedules
 from tests.support.contracts.task_store.duplicates import Duplicates
 from tests.support.contracts.task_store.fairness import FairnessKeys, QueueRotation, SharedLimits
@@ -459,6 +460,7 @@ class Lifecycle(Contract):
 class StoreContract(
     Lifecycle,
     Redelivery,
+    Checkpoints,
     Workflows,
     WorkflowGraphs,
     NestedWorkflows,

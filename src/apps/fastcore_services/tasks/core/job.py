@@ -154,6 +154,7 @@ class Job(Struct, array_like=True, gc=False):
     """Uniqueness key, or empty if the job is not unique."""
     failures: int = 0
     crashes: int = 0
+    """The number of crashes since the job last finished a new step."""
     failure: Failure | None = None
     died: int = 0
     batch_position: int = 0
@@ -168,6 +169,10 @@ class Job(Struct, array_like=True, gc=False):
     checkpoints: tuple[Checkpoint, ...] = ()
     spared_by: int = 0
     """In the embedded store, the number of the purge of its queue that was unfinished when the job began to wait."""
+    progress_token: int = 0
+    """The fencing token of the last attempt that has finished a new step."""
+    ended_token: int = 0
+    """The fencing token of the last lease that has ended."""
 
     @property
     def is_workflow(self) -> bool:

@@ -21,7 +21,7 @@ from typing import Generic, Literal, TypeVar
 
 from msgspec import Struct
 
-from fastcore_client.job import DEAD_LETTER_SUFFIX, DEAD_LETTER_TASK, new_jid
+from fastcore_client.job import DEAD_LETTER_SUFFIX, DEAD_LETTER_TASK, TIMEOUT_ERRORS, new_jid
 from fastcore_services.tasks.core import duplicates
 from fastcore_services.tasks.core.errors import RejectedError
 from fastcore_services.tasks.core.finished import TRACK_STATES, DetailsBudget, Ending, Outcome, Tracked, trimmed
@@ -181,6 +181,7 @@ class Lifecycle(ABC, Generic[S]):
     def release(self, stored: S, seconds: float = 0, interrupted: bool = False) -> None:
         """Requeue a leased job after `seconds` without counting a failure, or delete it if it was cancelled."""
         stored.job.redelivered |= interrupted
+        stored.job.ended_token = stored.token
         if stored.state == CANCELLED:
             self._drop(stored, "cancelled", max(0, self.now - stored.claimed))
         else:
@@ -214,7 +215,11 @@ class Lifecycle(ABC, Generic[S]):
         backtrace = report.backtrace and report.backtrace[: job.backtrace_lines]
         job.failure = failure = Failure.truncated(self.now, report.errtype or "unknown", report.message, backtrace)
         failure.isolate, failure.run_ms = report.isolate, run_time_ms(report, stored.claimed, self.now)
-        run_at = self._count_crash(job, report, failure, previous) if report.crash else self._count_failure(job, report)
+        job.ended_token = stored.token
+        if report.crash:
+            run_at = self._count_crash(job, report, failure, previous)
+        else:
+            run_at = self._count_failure(job, report, has_progressed=job.progress_token == stored.token)
         if stored.state == CANCELLED:
             self._drop(stored, "cancelled")
         elif run_at is not None:
@@ -245,14 +250,23 @@ class Lifecycle(ABC, Generic[S]):
         seconds = self._rng() * LAST_LOSS_DELAY_SECONDS * 3.0 ** (1 - attempts_left) if is_repeated_loss else 0
         return self.now + round(seconds * 1000)
 
-    def _count_failure(self, job: Job, report: Failed) -> int | None:
-        """Use up one of the job's retries. Return when the job is due again, or None if it must not be retried."""
+    def _count_failure(self, job: Job, report: Failed, has_progressed: bool) -> int | None:
+        """Use up one of the job's retries. Return when the job is due again, or None if it must not be retried.
+
+        An attempt that times out after finishing a new step was only too short. If the job has a retry left, it
+        resumes at once and keeps that retry.
+        """
         backoff = retry_policy(job)
-        seconds = backoff.wait(job.failures, self._rng) if report.retry_in is None else report.retry_in
-        job.failures += 1
-        run_at = time_after(self.now, seconds)
+        is_retried = not report.final and job.failures < job.retry
+        is_timeout = report.errtype in TIMEOUT_ERRORS and report.retry_in is None
+        if is_retried and is_timeout and has_progressed:
+            run_at = self.now
+        else:
+            seconds = backoff.wait(job.failures, self._rng) if report.retry_in is None else report.retry_in
+            run_at = time_after(self.now, seconds)
+            job.failures += 1
         is_too_old = backoff.max_age is not None and run_at > job.created + backoff.max_age * 1000
-        return None if report.final or is_too_old or job.failures > job.retry else run_at
+        return run_at if is_retried and not is_too_old else None
 
     def _notify_of_death(self, job: Job, wid: str) -> None:
         """Enqueue a dead-letter notice, which tells the application about the death of `job`, if `wid` asks for one.

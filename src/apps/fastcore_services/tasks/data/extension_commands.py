@@ -195,7 +195,10 @@ def checkpoint(context: "Dispatcher", client: "ClientConnection", rest: bytes, n
     # A result that workers cannot parse would make the job unreadable.
     if (failed := reject_result(Done(step.jid, step.token, step.result))) is not None:
         raise BadRequestError(failed.message)
-    context.store.checkpoint(step.jid, step.token, Checkpoint(step.name, now, bytes(step.result)))
+    if not context.store.checkpoint(step.jid, step.token, Checkpoint(step.name, now, bytes(step.result))):
+        raise RejectedError(
+            "STALE", f"the job's lease has ended; the result of step {step.name!r} was stored for its next attempt"
+        )
     return OK
 
 

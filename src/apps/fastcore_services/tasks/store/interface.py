@@ -403,8 +403,8 @@ class JobStore(Protocol):
         If `reserve_until` (Unix milliseconds) is given, it becomes the expiry time of the job's lease.
         """
 
-    def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> None:
-        """Store the result of a step with the job that is leased under `token`. Raises like `add_checkpoint`."""
+    def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> bool:
+        """Store the result of a step, and return whether its attempt still has the lease. See `add_checkpoint`."""
 
     def track(self, jid: str, now: int) -> Track:
         """Return a job's status. The state is "unknown" if the store has no record of it."""

@@ -103,9 +103,11 @@ def _load_request(app: fastcore_client.App, job: fastcore_client.ReceivedJob) ->
 def _save_next_call(task: "Task", job: fastcore_client.ReceivedJob, call: dict[str, Any], delay: float) -> None:
     sdk = task.app.sdk
     if call | {"retries": call["retries"] - 1} != describe_call(task, _load_request(sdk, job)):
+        steps = Steps(sdk, job)
+        steps.finish(NEXT_CALL, call | {"retries": call["retries"] - job.failures - 1})
         try:
-            run(Steps(sdk, job).save_op(NEXT_CALL, call | {"retries": call["retries"] - job.failures - 1}))
-        except fastcore_client.TasksError as error:  # The attempt is repeated when the broker is back.
+            run(steps.store_op(NEXT_CALL))
+        except fastcore_client.RejectedError as error:  # The lease has ended, so the attempt is repeated.
             raise fastcore_client.Snooze(delay) from error
 
 

@@ -449,11 +449,12 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             self._db.put(self._db.leases, jid.encode(), encode(lease))
             self._memory.lease_expiries.move(jid, run_at=lease.until)
 
-    def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> None:
+    def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> bool:
         batch = self._db.jobs.write_batch()
         batch.put(jid.encode(), encode(add_checkpoint(self._memory.load(jid), token, checkpoint)))
         self._db.write(batch, urgent=True)  # The step has had its effect, so it may use the reserve of a full disk.
         self._memory.leased_jobs.pop(jid, None)
+        return jid in self._memory.leases
 
     def open_group(self, group: Group, now: int) -> None:
         old = self.group(group.bid)

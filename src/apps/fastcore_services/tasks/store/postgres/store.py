@@ -477,7 +477,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         if reserve_until is not None and (row := self._lookup.one(jid)) is not None and row.is_leased:
             self._leases.set_timers([(row, max(now, reserve_until))], replace=True)
 
-    def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> None:
+    def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> bool:
         self._claims.recent.pop(jid, None)
         while True:
             row = self._lookup.one(jid)
@@ -486,10 +486,10 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             # The condition on the size keeps concurrent steps of one job from overwriting each other.
             if self._db.run(
                 "UPDATE fastcore.jobs SET job = %s"
-                " WHERE jid = %s AND token = %s AND state IN ('l', 'c') AND octet_length(job) = %s RETURNING jid",
-                (encode_job(job), jid, row.token, row.size),
+                " WHERE jid = %s AND token = %s AND state::text = %s AND octet_length(job) = %s RETURNING jid",
+                (encode_job(job), jid, row.token, row.state, row.size),
             ):
-                return
+                return row.is_leased
 
     def open_group(self, group: Group, now: int) -> None:
         bid, until, packed = storable(group.bid), now + GROUP_MS, msgspec.msgpack.encode(group)

@@ -170,7 +170,7 @@ class Transaction(Lifecycle[JobRow]):
         move = Move(row.job.jid, row.state, row.token, state, run_at)
         if run_at is not None:
             move.failed, move.job = row.job.failures > 0, encode_job(row.job)
-            move.size = row.size if row.is_leased else None
+            move.size = row.size
         self.change.moves.append(move)
         if row.job.fairness_key and state in (WAITING, PARKED):
             self.change.fairness_keys.append({"jid": row.job.jid})
