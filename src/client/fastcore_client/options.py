@@ -13,9 +13,9 @@ from msgspec.structs import force_setattr
 
 from fastcore_client._internal.durations import YEAR, Duration, to_seconds, to_timestamp
 from fastcore_client._internal.values import is_plain
+from fastcore_client._shared.job_options import NAME_MAX
 from fastcore_client.retry_policies import Backoff, parse_backoff
 
-NAME_MAX = 255
 RATE_JOBS_MAX = 1_000_000
 INTEGER_RANGES = {"priority": (0, 255), "retry": (-1, 1_000_000), "concurrency": (1, 1_000_000)}
 DURATION_RANGES = {"timeout": (0.001, YEAR), "unique_for": (1, YEAR), "dedupe_for": (1, YEAR), "track": (0, YEAR)}

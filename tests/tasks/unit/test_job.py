@@ -9,8 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore_services.tasks.core import retry_backoff
-from fastcore_services.tasks.core.job import Custom, Failure, InvalidJobError, Job, read_job, retry_policy, unique_key
+from fastcore_client._shared import retry_backoff
+from fastcore_client._shared.job_options import Custom
+from fastcore_services.tasks.core.job import Failure, InvalidJobError, Job, read_job, retry_policy, unique_key
 from fastcore_services.tasks.core.nesting import NESTING_MAX
 from fastcore_services.tasks.core.timestamps import format_time
 

@@ -3,7 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore_services.tasks.core.limits import SLICES, Limit, Usage, available, next_available_at, start, window_end
+from fastcore_client._shared.job_options import Limit
+from fastcore_services.tasks.core.limits import SLICES, Usage, available, next_available_at, start, window_end
 
 
 @given(

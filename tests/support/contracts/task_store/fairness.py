@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from fastcore_services.tasks.core.limits import Limit
+from fastcore_client._shared.job_options import Limit
 from fastcore_services.tasks.core.reports import Done, Released
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.round_robin import RoundRobin

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from fastcore_services.tasks.core.limits import Limit
+from fastcore_client._shared.job_options import Limit
 from tests.support.contracts.task_store.harness import Contract, S, StoreHarness
 
 

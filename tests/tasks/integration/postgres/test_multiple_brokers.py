@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 import pytest
 
+from fastcore_client._shared.job_options import Limit
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.store.interface import Filter, JobStore, RejectedError, StoreRules
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership

@@ -11,9 +11,9 @@ import msgspec
 import pytest
 
 from fastcore.disk import SimDisk
+from fastcore_client._shared.job_options import Limit
 from fastcore_services.cli.main import main
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.embedded.database import RESTORED, Database, Moved

@@ -6,9 +6,10 @@ import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
 from fastcore_client._internal.masking import MASKED
+from fastcore_client._shared.job_options import Name
 from fastcore_client.job import WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core.finished import TRACK_STATES, FinishedJob, Outcome
-from fastcore_services.tasks.core.job import RETRIES_MAX, InvalidJobError, Job, Name
+from fastcore_services.tasks.core.job import RETRIES_MAX, InvalidJobError, Job
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import Track
 

@@ -6,11 +6,11 @@ import falcon
 import msgspec
 from msgspec import UNSET, Struct, UnsetType
 
+from fastcore_client._shared.job_options import Limit
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.inputs import decode_body
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.store_access import StoreAccess, require_found
-from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.data.faktory_commands import QueueLimit
 from fastcore_services.tasks.metrics import workers_per_queue
 from fastcore_services.tasks.store.interface import JobStore

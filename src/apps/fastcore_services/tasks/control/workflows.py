@@ -5,6 +5,7 @@ from typing import Annotated, Any, get_args
 import falcon
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
+from fastcore_client._shared.job_options import Name
 from fastcore_client.job import WORKFLOW_BYTES_MAX, WORKFLOW_JOBTYPE, WORKFLOW_STEPS_MAX
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.inputs import Parameter, decode_body, integer, link_next_page, paging
@@ -17,7 +18,7 @@ from fastcore_services.tasks.control.store_access import (
     to_http_error,
 )
 from fastcore_services.tasks.core.duplicates import DUPLICATE
-from fastcore_services.tasks.core.job import InvalidJobError, Name, read_job, to_json
+from fastcore_services.tasks.core.job import InvalidJobError, read_job, to_json
 from fastcore_services.tasks.core.trace_context import read_trace_context, with_trace_context
 from fastcore_services.tasks.core.workflow_records import WorkflowState
 from fastcore_services.tasks.store.interface import JobStore, WorkflowInfo

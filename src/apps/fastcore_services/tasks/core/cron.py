@@ -17,8 +17,9 @@ import msgspec
 from msgspec import Meta, Raw, Struct
 
 from fastcore_client._internal.timing import EVERY_MAX, MISSED_MAX, NAME_MAX, check_schedule, run_times
+from fastcore_client._shared.job_options import YEAR
 from fastcore_client.job import WORKFLOW_JOBTYPE
-from fastcore_services.tasks.core.job import YEAR, InvalidJobError, Job, read_job, to_json
+from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job, to_json
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workflow_plan import read_plan
 

@@ -9,9 +9,10 @@ import logging
 import msgspec
 from msgspec import Raw, Struct
 
+from fastcore_client._shared.job_options import Custom
 from fastcore_client.job import new_jid
 from fastcore_services.tasks.core.errors import RejectedError
-from fastcore_services.tasks.core.job import Custom, Failure, Job, to_json
+from fastcore_services.tasks.core.job import Failure, Job, to_json
 from fastcore_services.tasks.core.workflow_records import Workflow
 
 log = logging.getLogger("fastcore.tasks")

@@ -7,27 +7,22 @@ more precision than a double, therefore reach the worker unchanged.
 import functools
 import hashlib
 from collections.abc import Iterable
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
+from fastcore_client._shared import retry_backoff
+from fastcore_client._shared.job_options import NAME_MAX, YEAR, Custom, Limit, Name
 from fastcore_client.job import DEAD_LETTER_TASK, WORKFLOW_JOBTYPE
-from fastcore_services.tasks.core import retry_backoff
-from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.nesting import TOO_DEEP, is_too_deep
-from fastcore_services.tasks.core.retry_backoff import Backoff
 from fastcore_services.tasks.core.timestamps import format_time, parse_time
 
-NAME_MAX = 255  # Maximum length of a jid, job type or queue name, in bytes.
 DEFAULT_PRIORITY = 128
 RESERVE_SECONDS = 1800
-YEAR = 366 * 86_400
 RESERVE_RANGE = (60, YEAR)
 DEFAULT_RETRIES = 25
 RETRIES_MAX = 1_000_000
-TRACK_SECONDS = 1800
-"""Default number of seconds to keep the final status and result of a job that has the `track` option."""
 
 FAKTORY_PRIORITIES = {level: DEFAULT_PRIORITY + 25 * (level - 5) for level in range(1, 10)}
 """Maps the top-level `priority` of Faktory's clients, whose default is 5, to the range of `custom.priority`."""
@@ -40,53 +35,6 @@ BROKER_FIELDS = ("created_at", "enqueued_at", "failure", "state")
 
 class InvalidJobError(ValueError):
     """A job or schedule is invalid. The message names the field and the allowed values."""
-
-
-Name = Annotated[str, Meta(min_length=1, max_length=NAME_MAX)]
-
-
-class Custom(Struct, omit_defaults=True):
-    """The options in a job's `custom` object that the broker interprets. Other fields are user data."""
-
-    priority: Annotated[int, Meta(ge=0, le=255)] | None = None
-    expires_at: str | None = None
-    unique_for: Annotated[int, Meta(ge=1, le=YEAR)] | None = None
-    unique_until: Literal["success", "start", "end"] = "success"
-    unique_key: Name | None = None
-    arg_names: tuple[str, ...] = ()
-    backoff: Backoff | None = None
-    limit: Limit | None = None
-    fairness_key: Annotated[str, Meta(max_length=NAME_MAX)] | None = None
-    track: Annotated[int, Meta(ge=0, le=YEAR)] | bool | None = None
-    takes_result: bool = False
-    bid: Name | None = None
-    dedupe_for: Annotated[int, Meta(ge=1, le=YEAR)] | None = None
-    enqueue_token: Annotated[str, Meta(pattern=r"^[!-~]{1,64}\Z")] | None = None
-    enqueue_token_ttl: Annotated[int, Meta(ge=1, le=YEAR)] = 60
-
-    @property
-    def uses_receipts(self) -> bool:
-        """Whether the job asks the broker to remember its ID after it ends, so that a late duplicate is not run again.
-
-        See `core/duplicates.py`.
-        """
-        return bool(self.dedupe_for or self.enqueue_token)
-
-    @property
-    def track_seconds(self) -> int:
-        """The number of seconds to keep the job's status and result after it ends, or 0 to keep nothing.
-
-        Faktory clients send `track: 1` to mean "enabled", so 1 selects the default, TRACK_SECONDS, not one second.
-        """
-        return TRACK_SECONDS if self.track in (True, 1) else int(self.track or 0)
-
-    @property
-    def is_linked(self) -> bool:
-        """Whether the job uses an option that needs extra bookkeeping when the job ends.
-
-        Those options are uniqueness, rate or concurrency limits, status tracking, batches and deduplication.
-        """
-        return bool(self.unique_for or self.limit or self.track or self.bid or self.uses_receipts)
 
 
 DEFAULT_OPTIONS = Custom()

@@ -21,13 +21,14 @@ from typing import Generic, Literal, TypeVar
 
 from msgspec import Struct
 
+from fastcore_client._shared.job_options import Custom
+from fastcore_client._shared.retry_backoff import Random
 from fastcore_client.job import DEAD_LETTER_SUFFIX, DEAD_LETTER_TASK, TIMEOUT_ERRORS, new_jid
 from fastcore_services.tasks.core import duplicates
 from fastcore_services.tasks.core.errors import RejectedError
 from fastcore_services.tasks.core.finished import TRACK_STATES, DetailsBudget, Ending, Outcome, Tracked, trimmed
-from fastcore_services.tasks.core.job import Custom, Failure, Job, build_job, retry_policy, to_json
+from fastcore_services.tasks.core.job import Failure, Job, build_job, retry_policy, to_json
 from fastcore_services.tasks.core.reports import Done, Failed, JobReport, Released, reject_result, run_time_ms
-from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import time_after
 from fastcore_services.tasks.core.workers import Worker, cancellation_topic, may_report
 from fastcore_services.tasks.core.workflow_run import StepEvent

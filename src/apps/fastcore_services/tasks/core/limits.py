@@ -1,9 +1,10 @@
 """Concurrency limits and sliding-window rate limits, enforced when a worker fetches a job."""
 
 import math
-from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import Struct
+
+from fastcore_client._shared.job_options import Limit
 
 SLICES = 50
 """Number of time buckets in which a rate limit's sliding window counts job starts.
@@ -14,20 +15,6 @@ A limit of at most this many jobs per window is tracked exactly. With a higher l
 
 Starts = list[tuple[int, int]]
 """Recent job starts as (Unix milliseconds, count), oldest first. There are at most SLICES + 1 entries."""
-
-
-class Limit(Struct, omit_defaults=True, forbid_unknown_fields=True):
-    """A concurrency or rate limit shared by all jobs with the same `key`, across queues.
-
-    If jobs specify different values for one key, those of the most recently enqueued job apply.
-    """
-
-    key: Annotated[str, Meta(min_length=1, max_length=255)]
-    concurrency: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
-    """Maximum number of running jobs."""
-    rate: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
-    """Maximum number of job starts in any window of `per` seconds. They may all happen in one burst."""
-    per: Annotated[float, Meta(gt=0, le=366 * 86_400)] = 1.0
 
 
 class Usage(Struct):

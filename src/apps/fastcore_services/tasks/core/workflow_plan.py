@@ -7,13 +7,13 @@ import msgspec
 from msgspec import Meta, Raw, Struct
 from msgspec.structs import replace
 
+from fastcore_client._shared.job_options import Custom
 from fastcore_client.job import WORKFLOW_BYTES_MAX, WORKFLOW_STEPS_MAX, new_jid
 from fastcore_services.tasks.core.callbacks import encode_step
 from fastcore_services.tasks.core.job import (
     DEFAULT_PRIORITY,
     DEFAULT_RETRIES,
     RESERVE_SECONDS,
-    Custom,
     InvalidJobError,
     Job,
     read_job,

@@ -6,12 +6,13 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 from msgspec import Meta, Raw, Struct
 
+from fastcore_client._shared.job_options import Name
 from fastcore_client.job import WORKFLOW_JOBTYPE, new_jid
 from fastcore_services.tasks.core import callbacks
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, Name, check_queue_names, read_job, to_json
+from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, check_queue_names, read_job, to_json
 from fastcore_services.tasks.core.reports import Done, Report, reject_result, result_too_large
 from fastcore_services.tasks.core.timestamps import parse_time
 from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker, cancellation_topic

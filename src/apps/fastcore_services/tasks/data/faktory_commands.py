@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from msgspec import Meta, Struct
 
 from fastcore import __version__
+from fastcore_client._shared.job_options import Limit
 from fastcore_services.tasks.core.duplicates import DUPLICATE, is_harmless
 from fastcore_services.tasks.core.job import InvalidJobError, check_queue_names, to_json
-from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Done, Failed, Report
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 
 from msgspec import Meta, Raw, Struct
 
-from fastcore_services.tasks.core.job import Name, to_json
+from fastcore_client._shared.job_options import Name
+from fastcore_services.tasks.core.job import to_json
 from fastcore_services.tasks.data import protocol
 from fastcore_services.tasks.data.protocol import OK, JsonReader
 from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 import grpc
 import msgspec
 
+from fastcore_client._shared.job_options import NAME_MAX
 from fastcore_client.job import new_jid
-from fastcore_services.tasks.core.job import NAME_MAX
 from fastcore_services.tasks.rpc.broker_client import BrokerClient, BrokerEndpoint
 from fastcore_services.tasks.rpc.chunking import split_by_size
 from fastcore_services.tasks.rpc.errors import CallError

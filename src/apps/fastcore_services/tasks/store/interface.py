@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from fastcore._internal import redis_glob
 from fastcore_client._internal.masking import mask_secrets
+from fastcore_client._shared.job_options import Limit
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError as StoreUnavailableError
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest
@@ -23,7 +24,6 @@ from fastcore_services.tasks.core.errors import RejectedError as RejectedError
 from fastcore_services.tasks.core.finished import FinishedJob, Outcome, Tracked
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, Job
-from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Report
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workers import Worker

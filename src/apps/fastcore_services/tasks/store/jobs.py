@@ -3,9 +3,10 @@
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
+from fastcore_client._shared.job_options import Limit
 from fastcore_services.tasks.core.job import Job, check_queue_names
 from fastcore_services.tasks.core.lifecycle import CANCELLED, Lifecycle, StoredJob
-from fastcore_services.tasks.core.limits import Limit, Usage, next_available_at
+from fastcore_services.tasks.core.limits import Usage, next_available_at
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.store.history import HistoryMixin

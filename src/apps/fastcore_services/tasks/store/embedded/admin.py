@@ -5,11 +5,12 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
 from fastcore.jobindex import JobIndex
+from fastcore_client._shared.job_options import Limit
+from fastcore_client._shared.retry_backoff import Random
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job, check_queue_names
 from fastcore_services.tasks.core.lifecycle import Lifecycle, StoredJob
-from fastcore_services.tasks.core.limits import Limit, Usage
-from fastcore_services.tasks.core.retry_backoff import Random
+from fastcore_services.tasks.core.limits import Usage
 from fastcore_services.tasks.core.workflow_records import WorkflowReader
 from fastcore_services.tasks.store.embedded.database import (
     Database,

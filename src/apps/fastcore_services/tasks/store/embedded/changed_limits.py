@@ -1,7 +1,7 @@
 """Finds the current values of the rate and concurrency limits on which the stored jobs may disagree."""
 
+from fastcore_client._shared.job_options import Limit
 from fastcore_services.tasks.core.job import Job
-from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.store.embedded.database import Database, decode_limit, decode_starts
 
 

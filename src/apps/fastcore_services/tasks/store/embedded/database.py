@@ -44,12 +44,13 @@ from msgspec import Struct
 
 from fastcore import lsm
 from fastcore.disk import Disk
+from fastcore_client._shared.job_options import Limit
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.duplicates import Receipt
 from fastcore_services.tasks.core.finished import Tracked
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job
-from fastcore_services.tasks.core.limits import Limit, Starts
+from fastcore_services.tasks.core.limits import Starts
 from fastcore_services.tasks.store.interface import RejectedError, StoreUnavailableError
 
 UNTIL_SYNC: Final = "memory"

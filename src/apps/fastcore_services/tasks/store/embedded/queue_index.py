@@ -16,9 +16,10 @@ from msgspec import Struct
 
 from fastcore.jobindex import RUN_AT_MAX, JobIndex
 from fastcore.jobindex import Job as IndexEntry
+from fastcore_client._shared.job_options import Limit
 from fastcore_services.tasks.core import limits
 from fastcore_services.tasks.core.job import Job
-from fastcore_services.tasks.core.limits import Limit, Starts, Usage
+from fastcore_services.tasks.core.limits import Starts, Usage
 from fastcore_services.tasks.store.embedded.fair_index import QUEUES_MAX as INDEX_QUEUES_MAX
 from fastcore_services.tasks.store.embedded.fair_index import FairIndex, short_name
 from fastcore_services.tasks.store.interface import QueueStats

@@ -6,10 +6,11 @@ import time
 
 from fastcore import lsm
 from fastcore.jobindex import JobIndex
+from fastcore_client._shared.job_options import Limit
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.lifecycle import CANCELLED, DEAD, LEASED, WAITING, StoredJob
-from fastcore_services.tasks.core.limits import Limit, Usage
+from fastcore_services.tasks.core.limits import Usage
 from fastcore_services.tasks.core.workers import ANONYMOUS, WorkerRegistry
 from fastcore_services.tasks.store.counters import QueueCounters
 from fastcore_services.tasks.store.embedded.changed_limits import ChangedLimits

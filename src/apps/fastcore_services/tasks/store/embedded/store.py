@@ -17,6 +17,7 @@ from typing import Any
 
 from fastcore.disk import Disk
 from fastcore.jobindex import Job as IndexEntry
+from fastcore_client._shared.retry_backoff import Random
 from fastcore_services.tasks.core.checkpoints import add_checkpoint
 from fastcore_services.tasks.core.cron import ScheduleTable, earliest_run
 from fastcore_services.tasks.core.duplicates import too_many_receipts
@@ -25,7 +26,6 @@ from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, Job
 from fastcore_services.tasks.core.lifecycle import WAITING, StoredJob
 from fastcore_services.tasks.core.reports import Done, Released, Report
-from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.workers import ANONYMOUS, Worker
 from fastcore_services.tasks.store.embedded.admin import AdminMixin
 from fastcore_services.tasks.store.embedded.database import Database, Lease, encode, encode_schedule

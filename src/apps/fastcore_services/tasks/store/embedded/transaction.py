@@ -6,13 +6,14 @@ from functools import cached_property
 
 import msgspec
 
+from fastcore_client._shared.job_options import Custom
+from fastcore_client._shared.retry_backoff import Random
 from fastcore_services.tasks.core import callbacks, duplicates, limits
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.finished import DetailsBudget, Tracked
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import Custom, Job, build_job
+from fastcore_services.tasks.core.job import Job, build_job
 from fastcore_services.tasks.core.lifecycle import DEAD, Lifecycle, StoredJob
-from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.workflow_plan import read_plan
 from fastcore_services.tasks.store.embedded.database import (
     Lease,

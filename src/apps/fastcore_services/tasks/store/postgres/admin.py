@@ -6,10 +6,11 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from fastcore_client._shared.job_options import Limit
+from fastcore_client._shared.retry_backoff import Random
 from fastcore_services.tasks.core.job import Job, check_queue_names
 from fastcore_services.tasks.core.lifecycle import Lifecycle
-from fastcore_services.tasks.core.limits import Limit, Usage
-from fastcore_services.tasks.core.retry_backoff import Random
+from fastcore_services.tasks.core.limits import Usage
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.core.workflow_records import WorkflowReader
 from fastcore_services.tasks.store.interface import (

@@ -9,10 +9,10 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from fastcore_client._shared.retry_backoff import Random
 from fastcore_services.tasks.core.callbacks import encode_callback
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import build_job
-from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.store.counters import QueueCounters
 from fastcore_services.tasks.store.history import JobHistory
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError

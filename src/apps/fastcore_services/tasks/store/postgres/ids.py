@@ -5,8 +5,9 @@ from collections.abc import Sequence
 
 import msgspec
 
+from fastcore_client._shared.job_options import Custom
 from fastcore_services.tasks.core.duplicates import IdHolder, Receipt, resolve_id_conflict
-from fastcore_services.tasks.core.job import Custom, Job, to_json
+from fastcore_services.tasks.core.job import Job, to_json
 from fastcore_services.tasks.core.workflow_records import Workflow
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.job_counts import count_interval

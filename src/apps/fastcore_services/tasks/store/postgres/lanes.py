@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from fastcore_services.tasks.core.limits import Limit
+from fastcore_client._shared.job_options import Limit
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 

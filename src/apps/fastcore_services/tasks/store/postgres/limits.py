@@ -10,9 +10,10 @@ from collections.abc import Iterable
 import msgspec
 from msgspec import Struct
 
+from fastcore_client._shared.job_options import Limit
 from fastcore_services.tasks.core import limits
 from fastcore_services.tasks.core.job import Job
-from fastcore_services.tasks.core.limits import Limit, Starts, Usage
+from fastcore_services.tasks.core.limits import Starts, Usage
 from fastcore_services.tasks.store.postgres.batching import CallBatcher
 from fastcore_services.tasks.store.postgres.lanes import Lanes, decode_limit
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool

@@ -16,13 +16,13 @@ from typing import Any
 
 import msgspec
 
+from fastcore_client._shared.retry_backoff import Random
 from fastcore_services.tasks.core.checkpoints import add_checkpoint
 from fastcore_services.tasks.core.cron import ScheduleTable
 from fastcore_services.tasks.core.duplicates import resolve_id_conflict, too_many_receipts
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.reports import Done, JobReport, Report
-from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time, now_ms
 from fastcore_services.tasks.core.workers import ANONYMOUS, Worker
 from fastcore_services.tasks.store.interface import (

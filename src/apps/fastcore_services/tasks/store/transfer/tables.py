@@ -4,9 +4,10 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from fastcore import lsm
+from fastcore_client._shared.job_options import Limit
 from fastcore_services.tasks.core.job import Job, to_json
 from fastcore_services.tasks.core.lifecycle import CANCELLED, DEAD, LEASED, WAITING
-from fastcore_services.tasks.core.limits import Limit, Starts, Usage, window_end
+from fastcore_services.tasks.core.limits import Starts, Usage, window_end
 from fastcore_services.tasks.core.timestamps import TIME_MAX
 from fastcore_services.tasks.core.workers import ANONYMOUS
 from fastcore_services.tasks.store.embedded import database
