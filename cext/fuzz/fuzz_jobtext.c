@@ -8,6 +8,9 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
+static const fc_slice option_names[] = {{"priority", 8}, {"unique_for", 10}};
+static const fc_jobtext_options options = {option_names, FC_ARRAY_LEN(option_names)};
+
 static void must(bool holds)
 {
     if (!holds)
@@ -41,7 +44,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         must(number || (fc_json_value(value.p, end, &again) == end && again.n == value.n));
     }
     fc_jobtext job;
-    const char *p = fc_json_skip_space(text, text + size), *after = fc_jobtext_read(p, text + size, &job);
+    const char *p = fc_json_skip_space(text, text + size), *after = fc_jobtext_read(p, text + size, options, &job);
     must(after == NULL || after == end);
     if (after != NULL) {
         check_members(job.before);

@@ -85,14 +85,18 @@ static fc_slice trimmed(const char *p, const char *end)
     return (fc_slice){p, (size_t)(end - p)};
 }
 
+static bool is_option(fc_slice name, fc_jobtext_options options)
+{
+    for (size_t i = 0; i < options.count; i++)
+        if (name.n == options.names[i].n && memcmp(name.p, options.names[i].p, name.n) == 0)
+            return true;
+    return false;
+}
+
 /* Reads `priority` from a job's `custom` JSON object. Returns false if the job needs the full parser, for example
  * because the object has another broker option, such as `unique_for`. */
-static bool read_custom(fc_slice text, fc_jobtext *job)
+static bool read_custom(fc_slice text, fc_jobtext_options options, fc_jobtext *job)
 {
-    static const char *const reserved[] = {"expires_at",        "unique_for",  "unique_until", "unique_key",
-                                           "backoff",           "limit",       "track",        "takes_result",
-                                           "fencing_token",     "bid",         "dedupe_for",   "enqueue_token",
-                                           "enqueue_token_ttl", "fairness_key"};
     if (text.p[0] != '{')
         return false;
     const char *p = text.p + 1, *end = text.p + text.n;
@@ -102,9 +106,6 @@ static bool read_custom(fc_slice text, fc_jobtext *job)
         p = fc_json_member(p, end, first, &name, &value);
         if (value.p == NULL)
             break;
-        for (size_t i = 0; i < FC_ARRAY_LEN(reserved); i++)
-            if (equals(name, reserved[i]))
-                return false;
         if (memchr(name.p, '\\', name.n) != NULL)
             return false;
         if (equals(name, "priority")) {
@@ -113,6 +114,8 @@ static bool read_custom(fc_slice text, fc_jobtext *job)
                 return false;
             seen = true;
             job->priority = (uint8_t)number;
+        } else if (is_option(name, options)) {
+            return false;
         }
     }
     job->custom = trimmed(text.p + 1, end - 1);
@@ -131,15 +134,21 @@ static bool read_name(fc_slice text, fc_slice *name)
     return true;
 }
 
-static bool read_member(member which, fc_slice value, fc_jobtext *job)
+/* The broker gives some of these job types a meaning, such as a workflow, and refuses others. */
+static bool is_reserved_type(fc_slice jobtype)
+{
+    static const char prefix[] = "fastcore.";
+    return jobtype.n >= strlen(prefix) && memcmp(jobtype.p, prefix, strlen(prefix)) == 0;
+}
+
+static bool read_member(member which, fc_slice value, fc_jobtext_options options, fc_jobtext *job)
 {
     int32_t number;
     switch (which) {
     case JID:
         return read_name(value, &job->jid);
     case JOBTYPE:
-        /* A job of this type describes a workflow, which the broker must expand. */
-        return read_name(value, &job->jobtype) && !equals(job->jobtype, "fastcore.workflow");
+        return read_name(value, &job->jobtype) && !is_reserved_type(job->jobtype);
     case QUEUE:
         return read_name(value, &job->queue);
     case ARGS:
@@ -155,7 +164,7 @@ static bool read_member(member which, fc_slice value, fc_jobtext *job)
                                                                     : (uint32_t)number;
         return true;
     case CUSTOM:
-        return read_custom(value, job);
+        return read_custom(value, options, job);
     case FAKTORY_PRIORITY: /* Some Faktory clients send the default with every job. */
         return equals(value, "5");
     case USER_DEFINED:
@@ -165,7 +174,7 @@ static bool read_member(member which, fc_slice value, fc_jobtext *job)
     }
 }
 
-const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext *job)
+const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext_options options, fc_jobtext *job)
 {
     *job = (fc_jobtext){
         .queue = {"default", 7}, .priority = PRIORITY, .retry = RETRIES, .reserve_seconds = RESERVE_SECONDS};
@@ -184,7 +193,7 @@ const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext *job)
         member which = member_of(name);
         /* Leave the job to the full JSON parser if this field is unsupported here or is a repeated standard field. JSON
          * parsers differ in which duplicate they keep. */
-        if (!read_member(which, value, job) || (which != USER_DEFINED && seen >> which & 1))
+        if (!read_member(which, value, options, job) || (which != USER_DEFINED && seen >> which & 1))
             return NULL;
         seen |= 1u << which;
         if (which == CUSTOM) {

@@ -4,9 +4,12 @@
 
 #include "test/support/check.h"
 
+static const fc_slice option_names[] = {{"priority", 8}, {"unique_for", 10}};
+static const fc_jobtext_options options = {option_names, FC_ARRAY_LEN(option_names)};
+
 static const char *read_text(const char *text, fc_jobtext *job)
 {
-    return fc_jobtext_read(text, text + strlen(text), job);
+    return fc_jobtext_read(text, text + strlen(text), options, job);
 }
 
 static bool equals(fc_slice slice, const char *text)
@@ -43,6 +46,7 @@ static void test_c_parser_leaves_jobs_with_invalid_json_or_unsupported_fields_to
         "{\"jid\":\"a\",\"jobtype\":\"t\"}",
         "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":{}}",
         "{\"jid\":\"\",\"jobtype\":\"t\",\"args\":[]}",
+        "{\"jid\":\"a\",\"jobtype\":\"fastcore.dead_letter\",\"args\":[]}",
         "{\"jid\":5,\"jobtype\":\"t\",\"args\":[]}",
         "{\"jid\":\"\\u0061\",\"jobtype\":\"t\",\"args\":[]}",
         "{\"jid\":\"\xc3\xa9\",\"jobtype\":\"t\",\"args\":[]}",

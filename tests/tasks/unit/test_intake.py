@@ -9,7 +9,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from fastcore.disk import SimDisk
-from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
+from fastcore_services.tasks.core.job import RESERVED_OPTIONS, InvalidJobError, Job, read_job
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from tests.support.short_runs import runs
 
@@ -20,14 +20,14 @@ JSON = st.recursive(
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=3), inner, max_size=3),
     max_leaves=8,
 )
-NAMES = st.sampled_from(["a", "mail", "x" * 255, "x" * 256, "", "é", 'q"q', "a b", 5, None])
+NAMES = st.sampled_from(["a", "mail", "x" * 255, "x" * 256, "", "é", 'q"q', "a b", "fastcore.dead_letter", 5, None])
 JOBS = st.fixed_dictionaries(
     {"jid": NAMES, "jobtype": NAMES, "args": st.lists(JSON, max_size=3) | JSON},
     optional={
         "queue": NAMES,
         "retry": st.sampled_from([-2, -1, 0, 25, 1_000_000, 1_000_001, 1.0, "1", None]),
         "reserve_for": st.sampled_from([0, 1, 90, 90.5, 10**9, 10**10, -1, None]),
-        "custom": st.dictionaries(st.sampled_from(["priority", "mine", "kwargs", "track", "é"]), JSON, max_size=3)
+        "custom": st.dictionaries(st.sampled_from([*RESERVED_OPTIONS, "mine", "kwargs", "é"]), JSON, max_size=3)
         | st.fixed_dictionaries({"priority": st.integers(-1, 300)})
         | st.none(),
         "mine": JSON,

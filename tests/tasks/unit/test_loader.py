@@ -18,9 +18,10 @@ NOW = 1_800_000_000_000
 JOB = Job(str(uuid.uuid4()), "t", "q", 128, NOW, 25, 1800, NOW, NOW, b'"args":[]')
 
 
-def load(records: list[bytes]) -> tuple[JobIndex, list[bytes]]:
+def load(records: list[bytes], jid: str = JOB.jid) -> tuple[JobIndex, list[bytes]]:
     index = JobIndex()
-    return index, list(index_simple_jobs(index, records, {"purged"}, print))
+    keyed = [(jid.encode(), record) for record in records]
+    return index, [record for _, record in index_simple_jobs(index, keyed, {"purged"}, print)]
 
 
 @pytest.mark.parametrize(
@@ -34,7 +35,7 @@ def load(records: list[bytes]) -> tuple[JobIndex, list[bytes]]:
 )
 def test_simple_job_is_indexed(fields: dict[str, Any]) -> None:
     job = replace(JOB, **fields)
-    index, others = load([encode(job)])
+    index, others = load([encode(job)], job.jid)
     assert not others and index.get(job.jid) == (job.jid, job.queue, job.priority, job.run_at)
 
 
@@ -52,7 +53,7 @@ def test_simple_job_is_indexed(fields: dict[str, Any]) -> None:
 )
 def test_other_job_is_left_to_the_caller(fields: dict[str, Any]) -> None:
     record = encode(replace(JOB, **fields))
-    index, others = load([record, encode(replace(JOB, jid="next"))])
+    index, others = load([record, encode(JOB)])
     assert others == [record] and len(index) == 1
 
 
@@ -70,4 +71,14 @@ def test_long_load_logs_its_progress(monkeypatch: pytest.MonkeyPatch, caplog: py
     with caplog.at_level(logging.INFO):
         store = EmbeddedStore(disk, now=NOW)
     assert store.counts(NOW)["ready"] == 70_000 and "read 65536 jobs" in caplog.text
+    store.close()
+
+
+def test_record_that_names_no_queue_is_dead_lettered_at_startup() -> None:
+    disk = SimDisk(1)
+    store = EmbeddedStore(disk, now=NOW)
+    store._db.put(store._db.jobs, b"damaged", b"\xc1")
+    store.close()
+    store = EmbeddedStore(disk, now=NOW)
+    assert store.counts(NOW)["dead"] == 1
     store.close()

@@ -18,9 +18,17 @@ typedef struct fc_jobtext {
     uint32_t reserve_seconds;
 } fc_jobtext;
 
+/* The names in a job's "custom" object that the broker interprets. The broker declares them, so that this parser cannot
+ * overlook a new option. */
+typedef struct fc_jobtext_options {
+    const fc_slice *names;
+    size_t count;
+} fc_jobtext_options;
+
 /* Parses the Faktory job in the JSON object at `p`, which must be valid UTF-8. Returns the object's end, or NULL if the
- * job is invalid or needs the full Python parser. The slices in `job` point into the input. */
-const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext *job);
+ * job is invalid or needs the full Python parser, as it does with any of `options` but "priority". The slices in `job`
+ * point into the input. */
+const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext_options options, fc_jobtext *job);
 
 /* Returns the buffer size that fc_jobtext_pack needs. */
 size_t fc_jobtext_packed_max(const fc_jobtext *job);

@@ -7,6 +7,7 @@ from msgspec import Meta, Struct
 from fastcore_client._shared.retry_backoff import Backoff
 
 NAME_MAX = 255  # Maximum length of a jid, job type or queue name, in bytes.
+DEFAULT_PRIORITY = 128
 YEAR = 366 * 86_400
 TRACK_SECONDS = 1800
 """Default number of seconds to keep the final status and result of a job that has the `track` option."""
@@ -29,7 +30,11 @@ class Limit(Struct, omit_defaults=True, forbid_unknown_fields=True):
 
 
 class Custom(Struct, omit_defaults=True):
-    """The options in a job's `custom` object that the broker interprets. Other fields are user data."""
+    """The options in a job's `custom` object that the broker interprets. Other fields are user data.
+
+    This is their only declaration. The C parser receives the names, the SQL trigger receives the types and bounds, and
+    eager mode validates with this class. test_job_options.py fails until the SDK and the gRPC API know a new field.
+    """
 
     priority: Annotated[int, Meta(ge=0, le=255)] | None = None
     expires_at: str | None = None

@@ -18,6 +18,7 @@ from fastcore_client._internal.execution import outcome_from_error
 from fastcore_client._internal.failures import DEFAULT_RETRIES
 from fastcore_client._internal.handshake import check_long_request
 from fastcore_client._internal.values import to_json
+from fastcore_client._shared.job_options import DEFAULT_PRIORITY, Custom
 from fastcore_client.commands import JobStatus, from_json
 from fastcore_client.context import Retry, active_contexts
 from fastcore_client.errors import JobFailedError, RejectedError
@@ -136,7 +137,8 @@ class EagerMode(LocalBroker):
     def _holds_id(self, job: Job | ReceivedJob) -> bool:
         if (other := self._by_id.get(job.jid)) is None or other.status.state == "cancelled":
             return False
-        return other.status.state != "success" or time.time() < other.ended_at + other.job.custom.get("dedupe_for", 0)
+        dedupe_for = _read_options(other.job).dedupe_for or 0
+        return other.status.state != "success" or time.time() < other.ended_at + dedupe_for
 
     def _try_push(self, fields: dict[str, Any]) -> str:
         try:
@@ -146,6 +148,10 @@ class EagerMode(LocalBroker):
 
     def _push(self, fields: dict[str, Any]) -> bool:
         job = msgspec.convert(fields, ReceivedJob)
+        _check_options(job.custom)
+        if job.jobtype == WORKFLOW_JOBTYPE:
+            for step in job.args:
+                _check_options(step.get("job", {}).get("custom", {}))
         if self._status(job.jid).state == "dead":
             raise RejectedError.from_reply(
                 f"IDINUSE job {job.jid} is dead; retry it, or delete it before you reuse its id"
@@ -165,17 +171,17 @@ class EagerMode(LocalBroker):
 
     def _lock(self, new: EagerJob) -> None:
         """Take the uniqueness lock of a job that has `unique_for`, or raise NotUniqueError."""
-        if "unique_for" not in new.job.custom:
+        if (unique_for := _read_options(new.job).unique_for) is None:
             return
         holder, expires = self._unique.get(key := _unique_key(new.job), (new, 0.0))
-        until, state = holder.job.custom.get("unique_until", "success"), holder.status.state
+        until, state = _read_options(holder.job).unique_until, holder.status.state
         has_started = state not in ("scheduled", "enqueued")
         is_released = has_started if until == "start" else until == "success" and state in ("success", "cancelled")
         if time.time() < expires and not is_released:
             raise RejectedError.from_reply(
                 f"NOTUNIQUE job is not unique: the unique key is held by job {holder.job.jid}"
             )
-        self._unique[key] = new, time.time() + new.job.custom["unique_for"]
+        self._unique[key] = new, time.time() + unique_for
 
     def _cancel(self, target: EagerJob | None) -> str:
         workflow, outcome = target.workflow if target else None, "cancelled"
@@ -231,7 +237,7 @@ class EagerMode(LocalBroker):
         for each in (old, old.workflow.whole) if old.workflow and old.workflow.whole.status.is_final else (old,):
             if self._by_id.get(each.job.jid) is each:
                 del self._by_id[each.job.jid]
-        if "unique_for" in old.job.custom:
+        if _read_options(old.job).unique_for is not None:
             self._unique.pop(_unique_key(old.job), None)
 
     def _enqueue(self, waiting: EagerJob, start: float, state: str = "") -> None:
@@ -240,7 +246,8 @@ class EagerMode(LocalBroker):
         waiting.status.state = state or ("scheduled" if start else "enqueued")
         waiting.job.enqueued_at = format_time(time.time())
         if self._has_task(waiting.job.jobtype):  # Another program's job keeps waiting.
-            entry = start, -waiting.job.custom.get("priority", 128), next(self._sequence), waiting
+            priority = _read_options(waiting.job).priority
+            entry = start, -(DEFAULT_PRIORITY if priority is None else priority), next(self._sequence), waiting
             heapq.heappush((self._run() or self._held).queue, entry)
 
     # --- running jobs ---
@@ -306,7 +313,7 @@ class EagerMode(LocalBroker):
                 f"a row, and {GENERATIONS_MAX} jobs that each enqueue the next; use the test broker's simulated clock"
             )
             outcome = msgspec.structs.replace(outcome_from_error(job, error), final=True)
-        elif time.time() < _unix_time(job.custom.get("expires_at"), math.inf):
+        elif time.time() < _unix_time(_read_options(job).expires_at, math.inf):
             outcome, error = self._attempt(job)
         with self._mutex:
             self._finish(taken, outcome, error)
@@ -331,7 +338,7 @@ class EagerMode(LocalBroker):
             status.result = outcome.result and from_json(outcome.result)
         elif isinstance(outcome, Failed):
             # Unless the test asks for retries, a bug would be repeated 25 times before the test sees it.
-            wants_retries = not self._raises or "backoff" in job.custom or isinstance(error, Retry)
+            wants_retries = not self._raises or _read_options(job).backoff is not None or isinstance(error, Retry)
             retries = DEFAULT_RETRIES * wants_retries if job.retry is None else job.retry
             is_retried = not outcome.final and job.failures < retries
             is_timeout = outcome.errtype in TIMEOUT_ERRORS and outcome.retry_in is None
@@ -374,11 +381,28 @@ def _check_size(request: bytes) -> None:
         check_long_request(request, LINE_BYTES, 0)
 
 
+def _check_options(custom: dict[str, Any]) -> None:
+    """Raise RejectedError if the broker would not accept a job with this `custom` object."""
+    try:
+        options = msgspec.convert(custom, Custom)
+    except msgspec.ValidationError as error:
+        raise RejectedError(str(error).replace("`$", "`$.custom")) from None
+    try:
+        _unix_time(options.expires_at, 0.0)
+    except ValueError:
+        raise RejectedError("Expected an RFC 3339 time - at `$.custom.expires_at`") from None
+
+
+def _read_options(job: ReceivedJob) -> Custom:
+    return msgspec.convert(job.custom, Custom)
+
+
 def _unix_time(text: str | None, default: float) -> float:
-    return default if text is None else datetime.fromisoformat(text).timestamp()
+    return datetime.fromisoformat(text).timestamp() if text else default
 
 
 def _unique_key(job: ReceivedJob) -> bytes:
-    names = job.custom.get("arg_names", ())
+    options = _read_options(job)
+    names = options.arg_names
     arguments = job.args[len(names) :], dict(zip(names, job.args, strict=False)) | job.custom.get("kwargs", {})
-    return msgspec.json.encode([job.jobtype, job.custom.get("unique_key") or [job.queue, arguments]], order="sorted")
+    return msgspec.json.encode([job.jobtype, options.unique_key or [job.queue, arguments]], order="sorted")

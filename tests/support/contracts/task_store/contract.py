@@ -25,6 +25,7 @@ from tests.support.contracts.task_store.pending_callbacks import PendingCallback
 from tests.support.contracts.task_store.purge import Purge
 from tests.support.contracts.task_store.redelivery import Redelivery
 from tests.support.contracts.task_store.trace_log import TraceLog
+from tests.support.contracts.task_store.unreadable import Unreadable
 from tests.support.contracts.task_store.workflow_graphs import WorkflowGraphs, submit
 from tests.support.contracts.task_store.workflow_graphs import job as step
 from tests.support.contracts.task_store.workflows import Workflows
@@ -461,6 +462,7 @@ class StoreContract(
     Lifecycle,
     Redelivery,
     Checkpoints,
+    Unreadable,
     Workflows,
     WorkflowGraphs,
     NestedWorkflows,

@@ -47,12 +47,16 @@ class StoreHarness:
     # --- producers ---
 
     def push(self, jid: str, **members: Any) -> None:
-        """Push a job. Raises RejectedError unless it is accepted or is a duplicate."""
-        [refused] = self.push_all({"jid": jid, **members})
-        if refused is not None and refused.code != "DUPLICATE":
+        """Push a job's JSON, as PUSH does. Raises the store's error unless the job is accepted or is a duplicate."""
+        text = json.dumps({"jobtype": "t", "args": [], "jid": jid, **members}).encode()
+        [refused] = self.store.push_texts([text], self.now)
+        self.store.sync()
+        is_duplicate = isinstance(refused, RejectedError) and refused.code == "DUPLICATE"
+        if refused is not None and not is_duplicate:
             raise refused
 
     def push_all(self, *jobs: dict[str, Any]) -> list[RejectedError | None]:
+        """Push parsed jobs together, as the HTTP API does."""
         read = [read_job(json.dumps({"jobtype": "t", "args": [], **job}).encode(), self.now) for job in jobs]
         errors = self.store.push(read, self.now)
         self.store.sync()

@@ -87,7 +87,7 @@ def test_every_column_of_the_postgres_store_is_filled_or_known_to_need_no_data(s
     columns = server.run(
         "SELECT table_name || '.' || column_name FROM information_schema.columns"
         " WHERE table_schema = 'fastcore' AND is_updatable = 'YES' AND table_name <> ALL (%s)",
-        [*own_tables, "held_ids", "job_limits", "last_flush", "transfers", "turns", "workers"],
+        [*own_tables, "held_ids", "job_limits", "last_flush", "option_rules", "transfers", "turns", "workers"],
     )
     filled = {f"{table.name}.{column}" for table in TABLES for column in table.columns.split(", ")}
     assert {column for (column,) in columns} - filled == {

@@ -19,8 +19,9 @@ from msgspec import Meta, Raw, Struct
 from fastcore_client._internal.timing import EVERY_MAX, MISSED_MAX, NAME_MAX, check_schedule, run_times
 from fastcore_client._shared.job_options import YEAR
 from fastcore_client.job import WORKFLOW_JOBTYPE
-from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job, to_json
+from fastcore_services.tasks.core.job import InvalidJobError, Job, build_job, read_job, to_json
 from fastcore_services.tasks.core.timestamps import format_time
+from fastcore_services.tasks.core.unreadable import build_dead_job
 from fastcore_services.tasks.core.workflow_plan import read_plan
 
 LATE_MS = 60_000
@@ -139,6 +140,16 @@ class Schedule(Struct, omit_defaults=True):
     def to_enqueue(self, due: list[int], now: int) -> list[int]:
         """Return the runs to enqueue out of `due`: up to `self.missed` missed ones, and the latest if it is on time."""
         return due if now - due[-1] < LATE_MS else due[max(0, len(due) - self.missed) :]
+
+    def build_run(self, tick: int, now: int) -> Job:
+        """Return the job of the run at `tick`. It is dead if this release cannot read the job that was stored."""
+        try:
+            job = build_job(self.job_at(tick, now), now)
+            if job.is_workflow:
+                read_plan(job)
+        except InvalidJobError as error:
+            return build_dead_job(run_id(self.name, tick), bytes(self.job).decode(), str(error), now)
+        return job
 
     def job_at(self, tick: int, now: int) -> bytes:
         """Return the JSON of the run scheduled at `tick`, to enqueue at `now`. Both are Unix milliseconds."""

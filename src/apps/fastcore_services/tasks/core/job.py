@@ -13,12 +13,11 @@ import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from fastcore_client._shared import retry_backoff
-from fastcore_client._shared.job_options import NAME_MAX, YEAR, Custom, Limit, Name
+from fastcore_client._shared.job_options import DEFAULT_PRIORITY, NAME_MAX, YEAR, Custom, Limit, Name
 from fastcore_client.job import DEAD_LETTER_TASK, WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core.nesting import TOO_DEEP, is_too_deep
 from fastcore_services.tasks.core.timestamps import format_time, parse_time
 
-DEFAULT_PRIORITY = 128
 RESERVE_SECONDS = 1800
 RESERVE_RANGE = (60, YEAR)
 DEFAULT_RETRIES = 25
@@ -38,6 +37,10 @@ class InvalidJobError(ValueError):
 
 
 DEFAULT_OPTIONS = Custom()
+BROKER_OPTIONS = ("fencing_token",)
+"""The fields of `custom` that the broker sets. They are removed from the producer's JSON."""
+RESERVED_OPTIONS = (*Custom.__struct_encode_fields__, *BROKER_OPTIONS)
+"""The fields of `custom` that cannot be stored without a look at their values."""
 
 
 class Failure(Struct, array_like=True):
@@ -121,6 +124,8 @@ class Job(Struct, array_like=True, gc=False):
     """The fencing token of the last attempt that has finished a new step."""
     ended_token: int = 0
     """The fencing token of the last lease that has ended."""
+    fault: str = ""
+    """Why the stored job cannot be read, if this is its substitute, which must not run. See `unreadable.py`."""
 
     @property
     def is_workflow(self) -> bool:
@@ -141,6 +146,13 @@ class Job(Struct, array_like=True, gc=False):
     @property
     def is_unique_until_start(self) -> bool:
         return bool(self.unique) and self.options.unique_until == "start"
+
+    @property
+    def size(self) -> int:
+        """The approximate number of bytes that the job takes in a store."""
+        return (
+            len(self.members) + len(self.custom) + sum(len(each.name) + len(each.result) for each in self.checkpoints)
+        )
 
     def has_expired(self, now: int) -> bool:
         return self.expires is not None and self.expires <= now
@@ -317,7 +329,7 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
         raise InvalidJobError(
             message.replace("`$", "`$.custom") if "`$" in message else f"{message} - at `$.custom`"
         ) from None
-    job.custom = _encode_members(_MEMBERS.decode(text), ("fencing_token",))
+    job.custom = _encode_members(_MEMBERS.decode(text), BROKER_OPTIONS)
     job.linked = custom.is_linked
     job.fairness_key = custom.fairness_key or ""
     if custom.priority is not None:

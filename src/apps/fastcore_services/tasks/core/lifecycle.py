@@ -6,7 +6,7 @@ leased  -> waiting    It fails or crashes and may be retried, or it is released.
 leased  -> dead       It fails or crashes for the last time.
 leased  -> deleted    It succeeds, fails with `retry: 0`, or ends in any way after it was cancelled.
 waiting -> deleted    It expires, is cancelled, or is discarded by an operator.
-waiting -> dead       An operator kills it.
+waiting -> dead       An operator kills it, or it is fetched but cannot be read.
 dead    -> waiting    An operator retries it, or resumes its workflow.
 dead    -> deleted    An operator discards it, or its retention period ends.
 ```
@@ -20,11 +20,12 @@ from functools import cached_property
 from typing import Generic, Literal, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from fastcore_client._shared.job_options import Custom
 from fastcore_client._shared.retry_backoff import Random
 from fastcore_client.job import DEAD_LETTER_SUFFIX, DEAD_LETTER_TASK, TIMEOUT_ERRORS, new_jid
-from fastcore_services.tasks.core import duplicates
+from fastcore_services.tasks.core import duplicates, unreadable
 from fastcore_services.tasks.core.errors import RejectedError
 from fastcore_services.tasks.core.finished import TRACK_STATES, DetailsBudget, Ending, Outcome, Tracked, trimmed
 from fastcore_services.tasks.core.job import Failure, Job, build_job, retry_policy, to_json
@@ -146,6 +147,17 @@ class Lifecycle(ABC, Generic[S]):
             self._drop(stored, "expired")
         return is_expired
 
+    def kill_if_unreadable(self, stored: S) -> bool:
+        """Dead-letter a job that is the substitute for an unreadable one, and return whether it is."""
+        job = stored.job
+        if not job.fault:
+            return False
+        log.error("job %s (%s) is dead, because it cannot be read: %s", job.jid, job.jobtype, job.fault)
+        failure = Failure.truncated(self.now, unreadable.ERRTYPE, f"the stored job cannot be read: {job.fault}")
+        # The caller's copy keeps its fault, in case the transaction must be repeated.
+        self.kill(replace(stored, job=replace(job, fault="", failure=failure)))
+        return True
+
     def start(self, job: Job) -> None:
         """Record that a job is sent to a worker."""
         if job.is_unique_until_start:
@@ -223,6 +235,8 @@ class Lifecycle(ABC, Generic[S]):
             run_at = self._count_failure(job, report, has_progressed=job.progress_token == stored.token)
         if stored.state == CANCELLED:
             self._drop(stored, "cancelled")
+        elif self.kill_if_unreadable(stored):
+            self._notify_of_death(job, stored.worker)
         elif run_at is not None:
             self._requeue(stored, run_at)
         elif job.retry == 0 and not report.final and not report.crash:

@@ -7,18 +7,10 @@ import msgspec
 from msgspec import Meta, Raw, Struct
 from msgspec.structs import replace
 
-from fastcore_client._shared.job_options import Custom
+from fastcore_client._shared.job_options import DEFAULT_PRIORITY, Custom
 from fastcore_client.job import WORKFLOW_BYTES_MAX, WORKFLOW_STEPS_MAX, new_jid
 from fastcore_services.tasks.core.callbacks import encode_step
-from fastcore_services.tasks.core.job import (
-    DEFAULT_PRIORITY,
-    DEFAULT_RETRIES,
-    RESERVE_SECONDS,
-    InvalidJobError,
-    Job,
-    read_job,
-    to_json,
-)
+from fastcore_services.tasks.core.job import DEFAULT_RETRIES, RESERVE_SECONDS, InvalidJobError, Job, read_job, to_json
 from fastcore_services.tasks.core.workflow_records import Definition, Step, Workflow
 
 KEEP_SECONDS = 86_400

@@ -8,7 +8,7 @@ import msgspec
 
 from fastcore import lsm
 from fastcore.disk import SimDisk
-from fastcore_services.tasks.core.job import Job
+from fastcore_services.tasks.core.job import RESERVED_OPTIONS, Job
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.embedded.database import Database
 from fastcore_services.tasks.store.embedded.intake import Intake
@@ -53,7 +53,9 @@ class MemoryStore(EmbeddedStore):
             self._db.store.close()
             del self._db.write
             Database.__init__(self._db, self._disk, lambda: self._now / 1000, REAL_SEGMENT_BYTES, **ENGINE_OPTIONS)
-            self._intake = Intake(self._db.jobs, self._memory.waiting.ready.unkeyed, self._db.workflows)
+            self._intake = Intake(
+                self._db.jobs, self._memory.waiting.ready.unkeyed, RESERVED_OPTIONS, self._db.workflows
+            )
             raise StoreResizedError("the in-memory store has grown; repeat the operation") from None
 
     def tick(self, now: int) -> None:

@@ -16,7 +16,6 @@ from fastcore_services.tasks.store.embedded.database import (
     Database,
     QueueSettings,
     decode_group,
-    decode_job,
     decode_tracked,
     encode,
 )
@@ -207,7 +206,7 @@ class AdminMixin(JobsMixin):
     def _continue_purges(self, now: int) -> None:
         """Search the next part of the stored jobs for purged ones."""
         records = list(self._db.jobs.scan(self._purge_cursor, limit=PURGE_CHUNK, fill_cache=False))
-        jobs = (decode_job(packed) for _, packed in records)
+        jobs = (self._db.decode_job(key, packed) for key, packed in records)
         self._discard([job.jid for job in jobs if self._memory.is_purged(job)], now)
         self._memory.waiting.ready.unkeyed.purge()
         if records:

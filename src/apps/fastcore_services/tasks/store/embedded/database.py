@@ -45,6 +45,7 @@ from msgspec import Struct
 from fastcore import lsm
 from fastcore.disk import Disk
 from fastcore_client._shared.job_options import Limit
+from fastcore_services.tasks.core import unreadable
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.duplicates import Receipt
 from fastcore_services.tasks.core.finished import Tracked
@@ -104,7 +105,6 @@ class Moved(Struct):
 
 
 encode = msgspec.msgpack.Encoder().encode
-decode_job = msgspec.msgpack.Decoder(Job).decode
 decode_lease = msgspec.msgpack.Decoder(Lease).decode
 decode_tracked = msgspec.msgpack.Decoder(Tracked).decode
 decode_receipt = msgspec.msgpack.Decoder(Receipt).decode
@@ -156,6 +156,14 @@ class Database:
         if self._full_checked_at != now // 1000:
             self._is_full, self._full_checked_at = self.store.stats().log.full, now // 1000
         return self._is_full
+
+    def decode_job(self, key: bytes, record: bytes) -> Job:
+        """Decode a record of `jobs`, or return a substitute for it."""
+        job = unreadable.decode_job(key.decode(), record)
+        if job.fault and job.jobtype == unreadable.JOBTYPE:  # The damage may have cost the time of death.
+            deaths = (entry[:8] for entry in self.dead.scan(include_value=False) if entry[8:] == key)
+            job.died = int.from_bytes(next(deaths, b""), "big")
+        return job
 
     def moved(self) -> Moved | None:
         packed = self.meta.get(MOVED)

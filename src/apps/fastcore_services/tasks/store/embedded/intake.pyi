@@ -4,6 +4,7 @@ fc/proto/jobtext.h defines which jobs qualify; nearly all do. A PUSHB of 1,000 j
 `core.job.read_job` and `Transaction`, which handle all other jobs and report errors.
 """
 
+from collections.abc import Iterable
 from typing import final
 
 from fastcore.jobindex import JobIndex
@@ -16,9 +17,12 @@ class Intake:
     Jobs are written to the keyspace `jobs` and added to the index `ready`. Their JSON must be valid UTF-8. An id
     may be in use if it is a key of `jobs` or of the keyspace `workflows`.
 
-    Once a job is left to the caller, so are all later ones, which would otherwise overtake it.
+    `options` has the names in a job's `custom` object that the broker interprets. A job that uses one, except for
+    `priority`, is left to the caller. So are all later jobs, which would otherwise overtake it.
     """
-    def __init__(self, jobs: Keyspace, ready: JobIndex, workflows: Keyspace | None = None) -> None: ...
+    def __init__(
+        self, jobs: Keyspace, ready: JobIndex, options: Iterable[str], workflows: Keyspace | None = None
+    ) -> None: ...
     def push(self, texts: list[bytes], now: int) -> tuple[dict[str, int], list[int]] | None:
         """Enqueue the JSON jobs in `texts`, stopping at the first that the fast C parser does not support.
 

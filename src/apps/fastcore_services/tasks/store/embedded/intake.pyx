@@ -39,7 +39,10 @@ cdef extern from "fc/proto/jobtext.h" nogil:
         uint8_t priority
         int32_t retry
         uint32_t reserve_seconds
-    const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext *job)
+    ctypedef struct fc_jobtext_options:
+        const fc_slice *names
+        size_t count
+    const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext_options options, fc_jobtext *job)
     size_t fc_jobtext_packed_max(const fc_jobtext *job)
     size_t fc_jobtext_pack(const fc_jobtext *job, uint64_t now, char *out)
 
@@ -51,22 +54,41 @@ cdef class Intake:
     Jobs are written to the keyspace `jobs` and added to the index `ready`. Their JSON must be valid UTF-8. An id
     may be in use if it is a key of `jobs` or of the keyspace `workflows`.
 
-    Once a job is left to the caller, so are all later ones, which would otherwise overtake it.
+    `options` has the names in a job's `custom` object that the broker interprets. A job that uses one, except for
+    `priority`, is left to the caller. So are all later jobs, which would otherwise overtake it.
     """
 
     cdef Writer jobs, workflows
     cdef JobIndex ready
+    cdef list option_names  # Owns the bytes to which `options` points.
+    cdef fc_jobtext_options options
     cdef fc_jobtext *found
     cdef size_t capacity, n
     cdef char *packed
     cdef size_t packed_capacity
 
-    def __init__(self, Writer jobs not None, JobIndex ready not None, Writer workflows=None):
+    def __init__(self, Writer jobs not None, JobIndex ready not None, options, Writer workflows=None):
+        self.set_options(options)
         self.jobs = jobs
         self.ready = ready
         self.workflows = workflows
 
+    cdef set_options(self, options):
+        cdef list encoded = [name.encode() for name in options]
+        cdef size_t i
+        cdef fc_slice *names = <fc_slice *>calloc(len(encoded) + 1, sizeof(fc_slice))
+        if names == NULL:
+            raise MemoryError
+        for i in range(<size_t>len(encoded)):
+            names[i].p = PyBytes_AS_STRING(encoded[i])
+            names[i].n = <size_t>PyBytes_GET_SIZE(encoded[i])
+        free(<void *>self.options.names)
+        self.option_names = encoded
+        self.options.names = names
+        self.options.count = <size_t>len(encoded)
+
     def __dealloc__(self):
+        free(<void *>self.options.names)
         free(self.found)
         free(self.packed)
 
@@ -142,7 +164,7 @@ cdef class Intake:
                 return NULL
             self.found = <fc_jobtext *>resized
             self.capacity = self.capacity * 2 + 16
-        p = fc_jobtext_read(p, end, &self.found[self.n])
+        p = fc_jobtext_read(p, end, self.options, &self.found[self.n])
         if p != NULL:
             self.n += 1
         return p

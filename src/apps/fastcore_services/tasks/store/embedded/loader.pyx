@@ -30,28 +30,30 @@ cdef struct Field:
 def index_simple_jobs(JobIndex ready not None, records, excluded, progress):
     """Add the simple jobs among `records` to `ready`, and yield the other records.
 
-    A record is a `Job` in MessagePack. A job is simple if it is not dead, has never failed, has neither a limit nor a
-    fairness key, and its queue is not in `excluded`. `progress` is given the count after every 65,536 records.
+    A record is a job's id and its `Job` in MessagePack. A job is simple if it is not dead, has never failed, has
+    neither a limit nor a fairness key, and its queue is not in `excluded`. `progress` is given the count after every
+    65,536 records.
     """
     cdef Field[FIELDS] fields
     cdef fc_job_id id = fc_job_id(NULL, 0, TEXT, 0)
     cdef int error
-    cdef bytes record, name = b""
+    cdef bytes key, record, name = b""
     cdef int64_t queue = -1
     cdef bint is_indexed
     cdef size_t count = 0
-    for record in records:
+    for key, record in records:
         is_indexed = read_job(record, fields) and is_simple(fields)
         if is_indexed and (fields[QUEUE].n != <size_t>len(name) or memcmp(fields[QUEUE].p, <char *>name, len(name))):
             name = fields[QUEUE].p[: fields[QUEUE].n]
             queue = -1 if name.decode() in excluded else <int64_t>ready.ensure_queue(name.decode())
         if is_indexed and queue >= 0:
-            id.p, id.n = fields[JID].p, <uint32_t>fields[JID].n
+            id.p = PyBytes_AS_STRING(key)
+            id.n = <uint32_t>PyBytes_GET_SIZE(key)
             error = ready.add_job(id, <uint32_t>queue, <uint32_t>fields[PRIORITY].n, fields[RUN_AT].n)
             if error != 0:
                 ready.fail(error, id.p[: id.n].decode())
         else:
-            yield record
+            yield key, record
         count += 1
         if count & 0xFFFF == 0:
             progress(count)
@@ -60,7 +62,7 @@ def index_simple_jobs(JobIndex ready not None, records, excluded, progress):
 cdef bint is_simple(const Field *fields) noexcept:
     if fields[JID].p == NULL or fields[QUEUE].p == NULL or fields[QUEUE].n == 0 or fields[CUSTOM].p == NULL:
         return False
-    if fields[FAILURES].n or fields[DIED].n or fields[FAIRNESS_KEY].n:
+    if fields[PRIORITY].n > 255 or fields[FAILURES].n or fields[DIED].n or fields[FAIRNESS_KEY].n:
         return False
     return not fields[LINKED].n or not may_have_limit(fields[CUSTOM].p, fields[CUSTOM].n)
 

@@ -20,7 +20,6 @@ from fastcore_services.tasks.store.embedded.database import (
     Database,
     Lease,
     QueueSettings,
-    decode_job,
     decode_lease,
     decode_schedule,
     decode_settings,
@@ -70,6 +69,8 @@ class MemoryState:
         self.receipts = ExpiryCounter()
         """Counts the job deduplication records and Idempotency-Key records, for `StoreRules.receipts_max`."""
         self.dead = 0
+        self.unreadable: list[str] = []
+        """The waiting jobs that could not be read at startup."""
         timers = db.workflow_timers.scan(limit=1, include_value=False)
         self.workflows_at = next((int.from_bytes(key[:8], "big") for key in timers), None)
         """No workflow needs maintenance before this time."""
@@ -104,6 +105,8 @@ class MemoryState:
                     worker.cancelled.add(lease.jid)
             if lease.limit and (limit := self.job(lease.jid).options.limit) is not None:
                 self.waiting.recovered(limit)
+            else:
+                lease.limit = ""  # A job that cannot be read does not count against a limit, so it must not free one.
         clean_shutdown = db.meta.get(CLOSED) is not None
         newest = max((lease.claimed for lease in self.leases.values()), default=0)
         for lease in self.leases.values():
@@ -132,14 +135,17 @@ class MemoryState:
                 logged = time.monotonic()
                 log.info("loading the store: read %d jobs in %.0f s", count, logged - began)
 
-        records = self.db.jobs.scan(include_key=False, fill_cache=False)
-        for job in map(decode_job, index_simple_jobs(ready, records, self.purges, log_progress)):
+        records = self.db.jobs.scan(fill_cache=False)
+        for key, record in index_simple_jobs(ready, records, self.purges, log_progress):
+            job = self.db.decode_job(key, record)
             if job.died:
                 self.dead += 1
             elif self.is_purged(job):
                 continue
             elif job.jid not in self.leases:
                 self.waiting.add(job, now)
+                if job.fault:
+                    self.unreadable.append(job.jid)
             if job.linked:
                 changed_limits.note(job)
         for jid in self.leases:
@@ -178,14 +184,15 @@ class MemoryState:
 
     def job(self, jid: str) -> Job:
         """Load a job that must exist. Raises StoreUnavailableError if it is missing."""
-        if (packed := self.db.jobs.get(jid.encode())) is None:
+        if (job := self.find(jid)) is None:
             raise StoreUnavailableError(f"job {jid!r} is in the index but missing from the store")
-        return decode_job(packed)
+        return job
 
     def find(self, jid: str) -> Job | None:
         """Load a job from disk, or return None if it does not exist."""
-        packed = self.db.jobs.get(jid.encode())
-        return None if packed is None else decode_job(packed)
+        key = jid.encode()
+        packed = self.db.jobs.get(key)
+        return None if packed is None else self.db.decode_job(key, packed)
 
     def load(self, jid: str, job: Job | None = None) -> StoredJob | None:
         """Return a job with its state, or None if it does not exist. `job` is a copy that saves reading it."""

@@ -8,6 +8,7 @@ Invariants:
 
 import contextlib
 import random
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
@@ -23,7 +24,7 @@ from fastcore_services.tasks.core.cron import ScheduleTable, earliest_run
 from fastcore_services.tasks.core.duplicates import too_many_receipts
 from fastcore_services.tasks.core.finished import Tracked, trimmed
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, Job
+from fastcore_services.tasks.core.job import RESERVED_OPTIONS, Checkpoint, InvalidJobError, Job
 from fastcore_services.tasks.core.lifecycle import WAITING, StoredJob
 from fastcore_services.tasks.core.reports import Done, Released, Report
 from fastcore_services.tasks.core.workers import ANONYMOUS, Worker
@@ -50,6 +51,7 @@ from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
 PURGE_INTERVAL_MS = 60_000  # Minimum interval between purges of old dead jobs.
 CHUNK_SIZE = 1000  # Maximum number of dead jobs purged, or leases expired, per transaction.
+CHUNK_BYTES = 2 << 20  # A transaction that rewrites jobs ends at this size, well below the limit of one write.
 FLUSHED_BACKLOG = 50_000  # With more jobs, a shutdown saves the next start the replay of the log.
 WORKFLOWS_PER_TICK = 50
 PROGRESS_SECONDS = 86_400
@@ -87,10 +89,25 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             raise StoreUnavailableError(moved.describe())
         super().__init__(db, MemoryState(db, rules or StoreRules(), now), now, rng)
         self.on_change = lambda: None  # Never called, because no other process changes this store.
-        self._intake = Intake(db.jobs, self._memory.waiting.ready.unkeyed, db.workflows)
+        self._intake = Intake(db.jobs, self._memory.waiting.ready.unkeyed, RESERVED_OPTIONS, db.workflows)
         self.workers, self.ended = self._memory.workers, self._memory.ended
         self._purge_at = now + PURGE_INTERVAL_MS
         self._next_tick = earliest_run(self._memory.schedules.values())
+        # A job that has lost the name of its queue may never be fetched. With a full disk, it has to wait for that.
+        with contextlib.suppress(RejectedError):
+            self._change_in_chunks(self._memory.unreadable, Transaction.kill_if_unreadable, now)
+
+    def _change_in_chunks(self, jids: list[str], change: Callable[[Transaction, StoredJob], object], now: int) -> None:
+        """Apply `change` to each job that still exists, in as many transactions as their sizes require."""
+        pending = deque(jids)
+        while pending:
+            txn = self._begin(now)
+            size = 0
+            while pending and size < CHUNK_BYTES:
+                if (stored := self._memory.load(pending.popleft())) is not None:
+                    size += stored.job.size
+                    change(txn, stored)
+            txn.commit()
 
     # --- producers ---
 
@@ -252,7 +269,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     ) -> tuple[list[bytes], int]:
         """Lease the jobs in `batches` to `workers`, one each. Return their JSON, and the number of jobs examined.
 
-        Expired jobs are deleted. Jobs that exceed a rate, concurrency or reply size limit go back to waiting.
+        Expired jobs are deleted, and unreadable ones are dead-lettered. Jobs that exceed a rate, concurrency or reply
+        size limit go back to waiting.
         """
         memory, waiting, txn = self._memory, self._memory.waiting, self._begin(now)
         payloads: list[bytes] = []
@@ -274,6 +292,11 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             job = memory.job(str(entry.id))
             if job.expires is not None and txn.drop_if_expired(StoredJob(job, WAITING, job.run_at)):
                 not_started.append(entry)
+                continue
+            if job.fault:
+                txn.kill_if_unreadable(StoredJob(job, WAITING, job.run_at))
+                not_started.append(entry)
+                size += job.size
                 continue
             limit = waiting.start(job, now)
             if limit is None:
@@ -329,10 +352,7 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             self._remove_worker(worker, now, graceful)
 
     def _remove_worker(self, worker: Worker, now: int, graceful: bool = False) -> None:
-        txn = self._begin(now)
-        for stored in txn.load(sorted(worker.jobs)).values():
-            (txn.take_back if graceful else txn.lose_worker)(stored)
-        txn.commit()
+        self._change_in_chunks(sorted(worker.jobs), Transaction.take_back if graceful else Transaction.lose_worker, now)
         del self.workers.by_wid[worker.wid]
 
     def mark_unconfirmed(self, worker: Worker, jid: str, now: int) -> None:
@@ -373,13 +393,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         while dead := self.workers.dead(now):
             for worker in dead:
                 self._remove_worker(worker, now)
+        self._expire_leases(now)
         txn = self._begin(now)
-        for expired in self._memory.lease_expiries.claim(SINGLE_QUEUE, now, CHUNK_SIZE):
-            # `claim` pops the lease from the expiry index. Put it back, so that the next tick finds it again if the
-            # commit below fails. A successful commit removes it.
-            self._memory.lease_expiries.add(expired.id, SINGLE_QUEUE, 0, expired.run_at)
-            [stored] = txn.load([str(expired.id)]).values()
-            (txn.take_back if self._memory.leases[stored.job.jid].unconfirmed else txn.expire_lease)(stored)
         is_ticking = self._next_tick is not None and self._next_tick <= now
         if is_ticking:
             txn.push_scheduled()
@@ -392,6 +407,20 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             self._maintain_workflows(now)
         if self._memory.purges:
             self._continue_purges(now)
+
+    def _expire_leases(self, now: int) -> None:
+        def end(txn: Transaction, stored: StoredJob) -> None:
+            if self._memory.leases[stored.job.jid].unconfirmed:
+                txn.take_back(stored)
+            else:
+                txn.expire_lease(stored)
+
+        expired = self._memory.lease_expiries.claim(SINGLE_QUEUE, now, CHUNK_SIZE)
+        # `claim` pops the leases from the expiry index. Put them back, so that the next tick finds them again if a
+        # commit fails. A successful commit removes them.
+        for entry in expired:
+            self._memory.lease_expiries.add(entry.id, SINGLE_QUEUE, 0, entry.run_at)
+        self._change_in_chunks([str(entry.id) for entry in expired], end, now)
 
     def _maintain_workflows(self, now: int) -> None:
         """Continue with interrupted backlogs, and delete the workflows whose retention has expired."""

@@ -12,8 +12,9 @@ from fastcore_services.tasks.core import callbacks, duplicates, limits
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.finished import DetailsBudget, Tracked
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import Job, build_job
+from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.lifecycle import DEAD, Lifecycle, StoredJob
+from fastcore_services.tasks.core.unreadable import build_callback
 from fastcore_services.tasks.core.workflow_plan import read_plan
 from fastcore_services.tasks.store.embedded.database import (
     Lease,
@@ -98,14 +99,17 @@ class Transaction(Lifecycle[StoredJob]):
         return None
 
     def enqueue_own(self, job: Job) -> None:
-        self.admit(job, forced=True)
+        if job.died:
+            self.enqueue_step(job)
+        else:
+            self.admit(job, forced=True)
 
     def push_scheduled(self) -> None:
         """Enqueue the periodic jobs that are due, and advance their schedules in the same transaction."""
         for schedule in self._memory.schedules.values():
             if not schedule.paused and (ticks := schedule.due(self.now)):
                 for tick in schedule.to_enqueue(ticks, self.now):
-                    self.enqueue_own(build_job(schedule.job_at(tick, self.now), self.now))
+                    self.enqueue_own(schedule.build_run(tick, self.now))
                 ticked = msgspec.structs.replace(schedule, last=ticks[-1])
                 self._batch.put(schedule.name.encode(), encode_schedule(ticked), keyspace=self._db.schedules)
                 self._ticked[schedule.name] = ticked
@@ -262,7 +266,7 @@ class Transaction(Lifecycle[StoredJob]):
                 for text in group.callbacks():
                     called = True
                     callback = callbacks.encode_callback(text, self._collect_results(group))
-                    self.enqueue_step(build_job(callback, self.now))
+                    self.enqueue_step(build_callback(callback, self.now))
         for bid, group in self._groups.items():
             self._batch.put(bid.encode(), encode(group), ttl=GROUP_SECONDS, keyspace=self._db.groups)
 

@@ -3,6 +3,7 @@
 If two brokers start jobs under the same limit concurrently, the second commit conflicts and is retried.
 """
 
+from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.lifecycle import LEASED, PARKED, TAKEN, WAITING
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.limits import Limits, LimitState
@@ -14,17 +15,15 @@ from fastcore_services.tasks.store.postgres.transaction import Transaction
 class Admission:
     """Decides which of the jobs that were just dequeued for workers may start.
 
-    Calling an instance returns the ids of those jobs. Expired jobs are deleted, and jobs that would exceed a rate or
-    concurrency limit go back to waiting.
+    Calling an instance returns the ids of those jobs. Expired jobs are deleted, unreadable ones are dead-lettered, and
+    jobs that would exceed a rate or concurrency limit go back to waiting.
     """
 
     def __init__(self, limits: Limits, committer: Committer):
         self._limits, self._committer = limits, committer
 
     def __call__(self, rows: list[JobRow], now: int) -> set[str]:
-        special = [
-            row for row in rows if row.state == TAKEN or row.job.has_expired(now) or row.job.is_unique_until_start
-        ]
+        special = [row for row in rows if row.state == TAKEN or _needs_change(row.job, now)]
         started = {row.job.jid for row in rows}
         if special:
             started -= {row.job.jid for row in special}
@@ -36,7 +35,9 @@ class Admission:
             limit_states = self._limits.load_for_jobs(row.job for row in rows if row.state == TAKEN)
             txn, started, full = self._committer.begin(now), set[str](), set[str]()
             for row in rows:
-                if not txn.drop_if_expired(row) and (row.state != TAKEN or _try_start(row, limit_states, txn, full)):
+                if txn.drop_if_expired(row) or txn.kill_if_unreadable(row):
+                    continue
+                if row.state != TAKEN or _try_start(row, limit_states, txn, full):
                     started.add(row.job.jid)
                     txn.start(row.job)
             for limit_state in limit_states.values():
@@ -55,6 +56,10 @@ class Admission:
                 full.union(name for name, limit_state in limit_states.items() if limit_state.has_parked), now
             )
             return started
+
+
+def _needs_change(job: Job, now: int) -> bool:
+    return bool(job.fault) or job.has_expired(now) or job.is_unique_until_start
 
 
 def _try_start(row: JobRow, limit_states: dict[str, LimitState], txn: Transaction, full: set[str]) -> bool:

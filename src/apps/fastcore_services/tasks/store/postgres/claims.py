@@ -223,7 +223,7 @@ class Claims:
             (wids, _encode(parts).decode(), now, self._membership.id, size, _encode(epochs).decode(), self._number),
         )
         claimed: list[tuple[int, JobRow]] = []
-        for slot, lane_id, run_at, id, jid, token, state, job in rows:
+        for slot, lane_id, run_at, id, jid, token, state, packed in rows:
             # A keyed lane also yields the jobs of its plain lane, which this broker may not have asked for or know.
             if lane_id not in self._lanes.by_id:
                 self._lanes.refresh()
@@ -233,7 +233,8 @@ class Claims:
                 self._claimed_from.add(lane)
                 lane.claimed += 1
                 lane.claimed_until = max(lane.claimed_until, run_at)
-                row = JobRow(decode_job(job, run_at), state, run_at, token, workers[slot], now, id, lane_id)
+                job = decode_job(jid, packed, state, run_at)
+                row = JobRow(job, state, run_at, token, workers[slot], now, id, lane_id)
                 claimed.append((slot, row))
         claimed.sort(key=lambda pair: pair[0])
         return claimed

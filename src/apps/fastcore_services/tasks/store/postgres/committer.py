@@ -12,7 +12,7 @@ import msgspec
 from fastcore_client._shared.retry_backoff import Random
 from fastcore_services.tasks.core.callbacks import encode_callback
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import build_job
+from fastcore_services.tasks.core.unreadable import build_callback
 from fastcore_services.tasks.store.counters import QueueCounters
 from fastcore_services.tasks.store.history import JobHistory
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
@@ -199,7 +199,8 @@ class Committer:
                     group.ended += count["ended"]
                     group.done += count["done"]
             for text in group.callbacks():
-                extended.enqueue_step(build_job(encode_callback(text, self._collect_results(group, txn)), txn.now))
+                callback = encode_callback(text, self._collect_results(group, txn))
+                extended.enqueue_step(build_callback(callback, txn.now))
             states = {"complete": group.complete_state, "success": group.success_state}
             extended.change.closed_batches.append({"bid": bid, "expected": expected, **states})
         return extended

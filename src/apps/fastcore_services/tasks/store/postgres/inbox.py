@@ -1,14 +1,10 @@
 """Moves the jobs that applications enqueued in their own transactions (`SELECT fastcore.push(...)`) to the queues."""
 
-import contextlib
 from typing import LiteralString
 
-import msgspec
-from msgspec import Raw
-
-from fastcore_client.job import WORKFLOW_JOBTYPE, new_jid
 from fastcore_services.tasks.core.duplicates import DUPLICATE, dead_letter_under_new_id
-from fastcore_services.tasks.core.job import Failure, InvalidJobError, Job, read_job
+from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
+from fastcore_services.tasks.core.unreadable import build_dead_job, mark_dead
 from fastcore_services.tasks.core.workflow_plan import read_plan
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.committer import Committer
@@ -36,11 +32,6 @@ job alone is larger. The query must define the window `imported` with the order 
 """
 _IN_ORDER = " WINDOW imported AS (ORDER BY id) ORDER BY id"
 _BEFORE_ALL_SHARES = -(1 << 32)
-_ARGUMENT_OPTIONS = ("kwargs", "typed", "codec")
-"""The fields of `custom` that determine a task's arguments. They are kept when an invalid job is dead-lettered."""
-
-_members = msgspec.json.Decoder(dict[str, Raw]).decode
-_encode = msgspec.json.encode
 
 
 class Inbox:
@@ -152,7 +143,7 @@ class Inbox:
             except InvalidJobError as error:
                 # The application that inserted this invalid job has already committed and cannot receive an error.
                 # Store the job as dead, with the error message, so that an operator can see it.
-                jobs.append(_unreadable(jid, text, str(error), now))
+                jobs.append(build_dead_job(jid, text, str(error), now))
             base.change.imported.append({"xid": xid, "id": id})
         self._purges.finish((job.jid for job in jobs), (job.unique for job in jobs), now)
         while True:
@@ -186,37 +177,10 @@ def _dead_letter(job: Job, holder: Holder | None, now: int) -> bool:
         holder: The existing record with the same id, if there is one.
     """
     if holder is None and not job.died and (bid := job.options.bid):
-        _mark_dead(job, f"there is no open batch {bid}", now)
+        mark_dead(job, f"there is no open batch {bid}", now)
         return True
     reply = JobIds.resolve_conflict(job, holder)
     if reply is None or reply.code == DUPLICATE:
         return False
     dead_letter_under_new_id(job, str(reply), now)
     return True
-
-
-def _unreadable(jid: str | None, text: str, error: str, now: int) -> Job:
-    """Build a dead job from invalid job JSON, keeping the valid fields so that its producer can still find it by id."""
-    with contextlib.suppress(InvalidJobError, KeyError, msgspec.DecodeError, RecursionError):
-        members = _members(text)
-        kept: dict[str, object] = {name: members[name] for name in ("jid", "jobtype", "args")}
-        if msgspec.json.decode(members["jobtype"]) == WORKFLOW_JOBTYPE:
-            kept["jobtype"] = "unreadable"
-        if bytes(members.get("custom", b"")).startswith(b"{"):
-            kept["custom"] = {
-                name: raw for name, raw in _members(members["custom"]).items() if name in _ARGUMENT_OPTIONS
-            }
-        # Store the dead job under its original queue name. If that is missing or invalid, use the default queue.
-        with contextlib.suppress(InvalidJobError, KeyError):
-            return _mark_dead(read_job(_encode({**kept, "queue": members["queue"]}), now), error, now)
-        return _mark_dead(read_job(_encode(kept), now), error, now)
-    wrapped = {"jobtype": "unreadable", "args": [text]}
-    if jid is not None:
-        with contextlib.suppress(InvalidJobError):
-            return _mark_dead(read_job(_encode({"jid": jid, **wrapped}), now), error, now)
-    return _mark_dead(read_job(_encode({"jid": new_jid(), **wrapped}), now), error, now)
-
-
-def _mark_dead(job: Job, error: str, now: int) -> Job:
-    job.failure, job.died = Failure.truncated(now, "BadJob", error), now
-    return job

@@ -2,14 +2,14 @@
 
 import msgspec
 
+from fastcore_services.tasks.core import unreadable
 from fastcore_services.tasks.core.job import Job, to_json
-from fastcore_services.tasks.core.lifecycle import StoredJob
+from fastcore_services.tasks.core.lifecycle import DEAD, StoredJob
 from fastcore_services.tasks.store.interface import Track
 from fastcore_services.tasks.store.postgres.batching import CallBatcher, isolate_rejected
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
 
 encode_job = msgspec.msgpack.Encoder().encode
-_decode_job = msgspec.msgpack.Decoder(Job).decode
 
 COLUMNS = "jid, state, token, worker, lane, run_at, id, job, claimed"
 
@@ -27,17 +27,20 @@ class JobRow(StoredJob, gc=False):
         return self.claimed + self.job.reserve * 1000
 
 
-def decode_job(packed: bytes, run_at: int) -> Job:
+def decode_job(jid: str, packed: bytes, state: str, run_at: int) -> Job:
     """Decode a msgpack job and set its due time to `run_at`, the database column, which is more up to date."""
-    job = _decode_job(packed)
+    job = unreadable.decode_job(jid, packed)
     job.run_at = run_at
+    if job.fault and state == DEAD:  # The damage may have cost the time of death.
+        job.died = run_at
     return job
 
 
 def decode_row(row: Row) -> JobRow:
     """Decode a result row that has the columns in COLUMNS."""
-    _, state, token, worker, lane, run_at, id, packed, claimed = row
-    return JobRow(decode_job(packed, run_at), state, run_at, token, worker or "", claimed or 0, id, lane, len(packed))
+    jid, state, token, worker, lane, run_at, id, packed, claimed = row
+    job = decode_job(jid, packed, state, run_at)
+    return JobRow(job, state, run_at, token, worker or "", claimed or 0, id, lane, len(packed))
 
 
 def encode_status(status: Track, details: bytes) -> str:

@@ -9,7 +9,6 @@ from collections.abc import Callable, Collection
 import msgspec
 
 from fastcore_services.tasks.core.cron import Schedule, ScheduleTable, earliest_run
-from fastcore_services.tasks.core.job import build_job
 from fastcore_services.tasks.store.interface import RejectedError
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.membership import Membership
@@ -114,7 +113,7 @@ class Schedules:
         """Enqueue the runs at `ticks`, and advance the schedule's last run time to `last`."""
         txn = self._committer.begin(now)
         for tick in ticks:
-            txn.enqueue_own(build_job(schedule.job_at(tick, now), now))
+            txn.enqueue_own(schedule.build_run(tick, now))
         txn.change.terms.append(self._membership.condition())
         txn.change.ticks.append({"name": schedule.name, "expected": schedule.last, "last": last})
         # The commit fails if this broker is no longer the leader or the schedule has changed. Ignore that: runs that

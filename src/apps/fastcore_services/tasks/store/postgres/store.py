@@ -43,6 +43,7 @@ from fastcore_services.tasks.store.postgres.leases import Leases
 from fastcore_services.tasks.store.postgres.maintenance import Maintenance
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.migrations import migrate
+from fastcore_services.tasks.store.postgres.option_rules import store_option_rules
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import JobRow, encode_job, storable
 from fastcore_services.tasks.store.postgres.schedules import Schedules
@@ -100,6 +101,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self.schema_version = migrate(db)
         if db.run("SELECT current_setting('synchronous_commit')") == [("off",)]:
             log.warning("synchronous_commit is off: acknowledged jobs can be lost if the database server crashes")
+        store_option_rules(db)
         if self._rules.job_bytes_max is not None:
             db.run(
                 "INSERT INTO fastcore.job_limits (line_bytes) VALUES (%s)"

@@ -4,11 +4,11 @@ from collections.abc import Sequence
 
 import msgspec
 
-from fastcore_client._shared.job_options import Custom
+from fastcore_client._shared.job_options import DEFAULT_PRIORITY, Custom
 from fastcore_client._shared.retry_backoff import Random
 from fastcore_services.tasks.core import duplicates, limits
 from fastcore_services.tasks.core.finished import Tracked
-from fastcore_services.tasks.core.job import DEFAULT_PRIORITY, Failure, Job
+from fastcore_services.tasks.core.job import Failure, Job
 from fastcore_services.tasks.core.lifecycle import CANCELLED, DEAD, PARKED, WAITING, Lifecycle
 from fastcore_services.tasks.core.workflow_plan import Plan, read_plan
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, Track

@@ -53,7 +53,7 @@ class Source:
 
     def jobs(self) -> Iterator[Row]:
         for record in _records(self._db.jobs):
-            job = database.decode_job(record.value)
+            job = self._db.decode_job(record.key, record.value)
             if job.linked and job.options.bid:
                 job.batch_position += 1  # In PostgreSQL, 0 means that the job has no position yet.
             state = DEAD if job.died else WAITING

@@ -13,6 +13,61 @@ EXCEPTION WHEN data_exception THEN
     RETURN false;
 END $$;
 
+-- Return how the option `value`, which is called `path`, violates `rule`, or NULL. See option_rules.py.
+CREATE OR REPLACE FUNCTION fastcore.option_fault(path text, value jsonb, rule jsonb) RETURNS text
+LANGUAGE plpgsql IMMUTABLE
+AS $$
+DECLARE
+    json_type text := jsonb_typeof(value);
+    bounds jsonb := rule -> json_type;
+    size jsonb := CASE json_type
+        WHEN 'number' THEN value
+        WHEN 'string' THEN to_jsonb(length(value #>> '{}'))
+        WHEN 'array' THEN to_jsonb(jsonb_array_length(value)) END;
+BEGIN
+    -- A constraint that the rule lacks is NULL, and so is its comparison.
+    IF bounds IS NULL OR size < bounds -> 'min' OR size <= bounds -> 'above' OR size > bounds -> 'max'
+        OR (bounds -> 'is_integer' = 'true' AND value::text !~ '^-?[0-9]+$')
+        OR value #>> '{}' !~ (bounds ->> 'pattern')
+        OR NOT (bounds -> 'choices') @> value
+    THEN
+        RETURN format('%s must be %s, not %s', path, rule ->> 'expected', coalesce(left(value::text, 60), 'missing'));
+    ELSIF json_type = 'array' THEN
+        RETURN (
+            SELECT fault FROM jsonb_array_elements(value) AS items (item),
+                fastcore.option_fault('each item of ' || path, item, bounds -> 'items') AS fault
+            WHERE fault IS NOT NULL LIMIT 1);
+    ELSIF json_type = 'object' THEN
+        RETURN fastcore.members_fault(path, value, bounds);
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Return how the members of the JSON object `value` violate the constraints for an object, or NULL.
+CREATE OR REPLACE FUNCTION fastcore.members_fault(path text, value jsonb, bounds jsonb) RETURNS text
+LANGUAGE plpgsql IMMUTABLE
+AS $$
+DECLARE
+    tag_field text := bounds ->> 'tag_field';
+    variant jsonb := bounds -> 'variants' -> coalesce(value ->> tag_field, '');
+    name text;
+    fault text;
+BEGIN
+    IF variant IS NULL THEN
+        RETURN format('%s.%s must be one of %s', path, tag_field,
+            (SELECT string_agg(tag, ', ') FROM jsonb_object_keys(bounds -> 'variants') AS tag));
+    END IF;
+    FOR name IN SELECT jsonb_object_keys(value) UNION ALL SELECT jsonb_array_elements_text(variant -> 'required') LOOP
+        IF variant -> 'fields' ? name THEN
+            fault := fastcore.option_fault(path || '.' || name, value -> name, variant -> 'fields' -> name);
+        ELSIF variant -> 'is_closed' = 'true' AND name IS DISTINCT FROM tag_field THEN
+            fault := format('%s must not have the unknown field %L', path, left(name, 60));
+        END IF;
+        EXIT WHEN fault IS NOT NULL;
+    END LOOP;
+    RETURN fault;
+END $$;
+
 -- Return the first rule that a job or one of a workflow's steps violates, or NULL.
 CREATE OR REPLACE FUNCTION fastcore.job_fault(job jsonb) RETURNS text
 LANGUAGE plpgsql STABLE
@@ -21,8 +76,6 @@ DECLARE
     fault text;
     step jsonb;
     is_workflow boolean := job ->> 'jobtype' = 'fast' || 'core.workflow';
-    limits jsonb := nullif(job #> '{custom,limit}', 'null');
-    backoff jsonb := nullif(job #> '{custom,backoff}', 'null');
 BEGIN
     SELECT format('%s must be printable text of 1 to 255 bytes, not %s', name, left(value::text, 60)) INTO fault
     FROM (VALUES ('jid', job -> 'jid'), ('jobtype', job -> 'jobtype'),
@@ -30,49 +83,26 @@ BEGIN
     WHERE jsonb_typeof(value) <> 'string' OR octet_length(value #>> '{}') NOT BETWEEN 1 AND 255
         OR value #>> '{}' ~ '[\x01-\x1f\x7f]'
     UNION ALL
-    SELECT format('%s must be a JSON %s, not %s', name, type, left(value::text, 60))
-    FROM (VALUES ('custom', job -> 'custom', 'object'), ('limit', limits, 'object'), ('backoff', backoff, 'object'),
-        ('takes_result', job #> '{custom,takes_result}', 'boolean')
-    ) types (name, value, type)
-    WHERE jsonb_typeof(value) NOT IN (type, 'null')
-    UNION ALL
-    SELECT format('%s must be one of %s, not %L', name, array_to_string(choices, ', '), left(value, 60))
-    FROM (VALUES ('unique_until', job #>> '{custom,unique_until}', '{success,start,end}'::text[]),
-        ('backoff.kind', ('{"kind":""}' || backoff) ->> 'kind', '{exponential,linear,fixed,list}')
-    ) enums (name, value, choices)
-    WHERE value <> ALL (choices)
-    UNION ALL
-    SELECT format('%s must be text of 1 to 255 characters, not %s', name, left(value::text, 60))
-    FROM (VALUES ('unique_key', job #> '{custom,unique_key}'), ('limit.key', ('{"key":""}' || limits) -> 'key'),
-        ('bid', job #> '{custom,bid}'), ('fairness_key', nullif(job #> '{custom,fairness_key}', '""'))
-    ) keys (name, value)
-    WHERE value <> 'null' AND (jsonb_typeof(value) <> 'string' OR length(value #>> '{}') NOT BETWEEN 1 AND 255)
-    UNION ALL
     SELECT format('%s must be an integer from %s to %s, not %s', name, minimum, maximum, left(value::text, 60))
     FROM (VALUES
         ('retry', job -> 'retry', -1, 1000000),
         ('priority', job -> 'priority', 0, 9),
-        ('custom.priority', job #> '{custom,priority}', 0, 255),
-        ('the number of steps', CASE WHEN is_workflow THEN jsonb_path_query_first(job, '$.args.size()') END, 1, 25000),
-        ('unique_for', job #> '{custom,unique_for}', 1, 31622400),
-        ('dedupe_for', job #> '{custom,dedupe_for}', 1, 31622400),
-        ('track', nullif(nullif(job #> '{custom,track}', 'true'), 'false'), 0, 31622400),
-        ('limit.concurrency', limits -> 'concurrency', 1, 1000000),
-        ('limit.rate', limits -> 'rate', 1, 1000000)) numbers (name, value, minimum, maximum)
+        ('the number of steps', CASE WHEN is_workflow THEN jsonb_path_query_first(job, '$.args.size()') END, 1, 25000)
+    ) numbers (name, value, minimum, maximum)
     WHERE value <> 'null' AND (value::text !~ '^-?[0-9]+$' OR value < to_jsonb(minimum) OR value > to_jsonb(maximum))
     UNION ALL
-    SELECT format('%s must be a number of seconds from %s to %s, not %s', name, minimum, maximum, left(value::text, 60))
-    FROM (VALUES ('reserve_for', job -> 'reserve_for', 0, 9223372036854775807),
-        ('limit.per', limits -> 'per', 0.000000001, 31622400),
-        ('a delay in backoff', jsonb_path_query_first(backoff, '$.* ? (@ < 0 || @ > 31622400)'), 0, 31622400)
-    ) durations (name, value, minimum, maximum)
-    WHERE value <> 'null' AND value NOT BETWEEN to_jsonb(minimum) AND to_jsonb(maximum)  -- Other types sort outside.
+    SELECT format('reserve_for must be a number of seconds, at least 0, not %s', left(value::text, 60))
+    FROM (VALUES (job -> 'reserve_for')) durations (value)
+    WHERE value <> 'null' AND (jsonb_typeof(value) <> 'number' OR value < '0')
     UNION ALL
     SELECT format('%s must be an RFC 3339 time not before 1970, not %s', name, left(value, 60))
     FROM (VALUES ('at', job ->> 'at'), ('created_at', job ->> 'created_at'),
         ('expires_at', job #>> '{custom,expires_at}')) times (name, value)
     WHERE CASE WHEN value <> '' THEN NOT fastcore.is_job_time(value) END
     LIMIT 1;
+    IF fault IS NULL AND job ? 'custom' THEN
+        SELECT fastcore.option_fault('custom', job -> 'custom', rule) INTO fault FROM fastcore.option_rules;
+    END IF;
     IF is_workflow THEN
         FOR step IN SELECT jsonb_path_query(job, '$.args[*].job') LOOP
             fault := coalesce(fault, fastcore.job_fault(step));
