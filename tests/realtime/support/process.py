@@ -102,12 +102,12 @@ class RealtimeProcess(ServiceProcess):
     def connect(self, **request: Any) -> "Client":
         return Client(self.url, request)
 
-    def connect_to_each_worker(self, count: int) -> list["Client"]:
+    def connect_to_each_worker(self, count: int, **request: Any) -> list["Client"]:
         """Return `count` clients per worker. On a busy machine, one worker can accept many connections in a row."""
         clients: list[Client] = []
 
         def connect_one() -> bool:
-            client = self.connect()
+            client = self.connect(**request)
             if sum(other.connect_result["node"] == client.connect_result["node"] for other in clients) < count:
                 clients.append(client)
             else:

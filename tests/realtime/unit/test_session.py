@@ -47,6 +47,8 @@ def grant_later(*_: object, **fields: object) -> Grant:
 class Engine:
     """A fake engine. With `may_block`, each call yields to other greenlets. `fails` selects the calls that fail."""
 
+    address = ""
+
     def __init__(self, may_block: bool, fails: Iterable[bool]):
         self.may_block, self._fails = may_block, iter(fails)
         self.subscribed: set[int] = set()
@@ -94,6 +96,7 @@ class Engine:
     def start(self, on_control: Callable[[bytes], None], on_orphan: object) -> None:
         self.broadcast = on_control
         self.broadcast_command = lambda command, revokes: on_control(command)
+        self.reply = lambda address, message: on_control(message)
 
     def worker_count(self) -> int:
         return 1
@@ -151,7 +154,7 @@ class Harness:
         assert loaded.settings is not None, loaded.problems
         self.engine = Engine(may_block, fails)
         self.client = Client(self.engine)
-        self.node = Node(loaded.settings, MagicMock(), self.engine, MagicMock())  # type: ignore[arg-type]
+        self.node = Node(loaded.settings, MagicMock(**{"channels.reader_count": 1}), self.engine, MagicMock())  # type: ignore[arg-type]
         self.node.webhooks.call = grant_later  # type: ignore[method-assign, assignment]
         self.node.start()
         self.session = Session(self.node, {}, 25)
@@ -167,7 +170,7 @@ class Harness:
     def settle(self) -> None:
         """Wait until all queued work is done, including commands that wait for their next time slice."""
         gevent.idle()
-        while self.session._work is not None or self.session.pending is not None:
+        while self.session.is_busy or self.session._commands is not None or self.session.pending is not None:
             gevent.sleep(0.001)
 
     # --- operations ---
@@ -185,8 +188,9 @@ class Harness:
         self._send_control("unsubscribe", requests.Unsubscribe, channel)
 
     def _send_control(self, kind: str, request: type[requests.Subscribe | requests.Unsubscribe], channel: str) -> None:
-        """Send a control command as the server API does."""
-        self.node.send_command(kind, **msgspec.to_builtins(request(client=self.session.id, channel=channel)))
+        """Send a control command as the server API does, but without waiting for its confirmation."""
+        details = request(client=self.session.id, channel=channel)
+        self.node.messenger.receive(msgspec.json.encode({"order": kind, "details": details}))
 
     def report_gap(self, channel: str) -> None:
         self.session.missed(self.engine.slots.get(channel, 99))
@@ -288,11 +292,49 @@ def test_client_is_disconnected_when_too_many_commands_are_queued_for_its_sessio
     harness.node.stop()
 
 
+def execute(harness: Harness, kind: str, request: requests.ClientSelector) -> None:
+    harness.node.messenger.execute([(kind, msgspec.to_builtins(request))])
+
+
+def test_unsubscribe_is_confirmed_only_after_a_subscription_that_is_under_way_has_ended() -> None:
+    harness = Harness(may_block=True)
+    harness.settle()
+    harness.subscribe("a")
+    while not harness.engine.subscribed:
+        gevent.sleep(0)
+    execute(harness, "unsubscribe", requests.Unsubscribe(client=harness.session.id, channel="a"))
+    assert not harness.engine.subscribed
+    harness.node.stop()
+
+
+@pytest.mark.parametrize("may_block", [False, True])
+def test_client_that_reads_no_replies_cannot_hold_up_its_unsubscription(may_block: bool) -> None:
+    harness = Harness(may_block)
+    harness.subscribe("a")
+    harness.settle()
+    harness.client.unread = session_module.UNREAD_BYTES + 1
+    harness.subscribe("b")
+    gevent.idle()
+    execute(harness, "unsubscribe", requests.Unsubscribe(client=harness.session.id, channel="a"))
+    assert harness.session.subscriptions == ()
+    harness.close("")
+    harness.node.stop()
+
+
+@pytest.mark.parametrize("may_block", [False, True])
+def test_server_side_subscription_that_fails_is_not_confirmed(may_block: bool) -> None:
+    harness = Harness(may_block, fails=[True])
+    harness.settle()
+    with pytest.raises(EngineError, match="failed to apply"):
+        execute(harness, "subscribe", requests.Subscribe(client=harness.session.id, channel="a"))
+    harness.node.stop()
+
+
 def test_node_with_collaborative_editing_disabled_treats_collab_requests_as_no_ops() -> None:
     harness = Harness(may_block=False)
     try:
-        harness.node.send_command("collab_refresh", user="ann", expire_at=0)
-        assert harness.node.query("collab_remove", room="notes") == [None]
+        harness.node.messenger.execute([("collab_refresh", {"user": "ann", "expire_at": 0})])
+        assert harness.node.messenger.query("collab_remove", room="notes") == [None]
     finally:
         harness.node.stop()
 
@@ -318,7 +360,7 @@ def test_expired_server_side_subscription_makes_the_client_reconnect() -> None:
     harness = Harness(may_block=False)
     harness.settle()
     request = requests.Subscribe(client=harness.session.id, channel="a", expire_at=1000)
-    harness.node.send_command("subscribe", **msgspec.to_builtins(request))
+    harness.node.messenger.execute([("subscribe", msgspec.to_builtins(request))])
     harness.session.expire(2000)
     assert harness.client.code == 3006
     harness.node.stop()

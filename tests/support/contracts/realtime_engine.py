@@ -313,6 +313,44 @@ class EngineContract:
             assert closed_with(client) == 3503
             client.close()
 
+    @pytest.mark.parametrize("is_batch", [False, True], ids=["calls", "batch"])
+    @pytest.mark.parametrize("namespace", ["", "plain:"])
+    def test_subscriber_gets_exactly_the_publications_between_subscribe_and_unsubscribe(
+        self, machines: Machines, is_batch: bool, namespace: str
+    ) -> None:
+        user = f"member{next(names)}"
+        channel = f"{namespace}room{next(names)}"
+        membership = {"user": user, "channel": channel}
+        rounds = range(10)
+        commands: list[dict[str, Any]] = []
+        for number in rounds:
+            commands += [
+                {"subscribe": membership},
+                {"publish": {"channel": channel, "data": number}},
+                {"unsubscribe": membership},
+                {"publish": {"channel": channel, "data": "secret"}},
+            ]
+        commands += [{"subscribe": membership}, {"publish": {"channel": channel, "data": "last"}}]
+        commands += [{"disconnect": {"user": user}}, {"publish": {"channel": channel, "data": "secret"}}]
+        with contextlib.ExitStack() as stack:
+            clients = [
+                stack.enter_context(client)
+                for machine in machines
+                for client in machine.connect_to_each_worker(1, token=signed(sub=user))
+            ]
+            if is_batch:
+                replies = machines[0].call("batch", {"commands": commands})["replies"]
+                assert [reply for reply in replies if "error" in reply] == []
+            else:
+                for [(method, request)] in map(dict.items, commands):
+                    machines[0].api(method, **request)
+            for client in clients:
+                received = []
+                with pytest.raises(ConnectionClosed):
+                    for publication in client.publications(channel):
+                        received.append(publication["data"])
+                assert received == [*rounds, "last"]
+
 
 def closed_with(client: Client) -> int | None:
     with pytest.raises(ConnectionClosed) as closed:

@@ -29,6 +29,7 @@ class Worker:
             on_change=[],
             check_length=bool,
             listen_always=lambda channel, on_message: None,
+            pin=bool,
             open=lambda channel, is_pinned: None,
         )
         self.executed: list[dict[str, Any]] = []

@@ -20,15 +20,19 @@ from fastcore_services.realtime.core.client_address import client_address
 from fastcore_services.realtime.core.codes import CloseReason, CommandError, ErrorCode
 from fastcore_services.realtime.core.messages import UNSET, encode, one_line
 from fastcore_services.realtime.core.publications import USE_DELTA, Entry, stored_payload
+from fastcore_services.realtime.data import messenger
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.request_handlers import presence_object, publication_of, read_history, stats_object
 from fastcore_services.realtime.engine.base import EngineError, Outcome, Publication
 
 CHUNK = 512  # Channels that are validated or reported between two checks of the time slice.
-CONCURRENT_MAX = 256  # Commands of a batch that wait for Redis at the same time.
+CONCURRENT_MAX = 256  # Commands of a batch that wait for Redis or for other workers at the same time.
 POSITION = b'{"offset":%d,"epoch":"%08x"}'
 RESPONSE = b'{"result":%s}' % POSITION
 PUBLISHING = ("publish", "broadcast")
+CONFIRMED = ("subscribe", "unsubscribe", "disconnect", "refresh")  # These wait until all workers have applied them.
+HAS_WAITED = "fastcore.has_waited"  # The key in the environ of a request that has waited for a worker in vain.
+IMPATIENT_SECONDS = 0.02  # How long its further commands wait, so that a frozen worker cannot hold up a batch for long.
 NUMBERED = (  # The methods of `/api`, in the order of their numbers.
     "publish broadcast unsubscribe disconnect presence presence_stats history history_remove channels info rpc "
     "subscribe refresh"
@@ -41,7 +45,7 @@ Report = Callable[[list[list[Outcome]]], bytes]
 """Returns the result of a broadcast, given the outcomes of the list of publications to which it was added."""
 
 # The WSGI environ of the request that this greenlet executes. The caller's address is looked up only for a refusal.
-_environ: ContextVar[Mapping[str, Any]] = ContextVar("environ")
+_environ: ContextVar[dict[str, Any]] = ContextVar("environ")
 
 
 class Method(NamedTuple):
@@ -77,7 +81,7 @@ class Methods:
         self._batchable = self.table.keys() - {"batch"}
         self._decoders = {name: msgspec.json.Decoder(method.request) for name, method in self.table.items()}
 
-    def handle(self, name: str, body: bytes, environ: Mapping[str, Any]) -> bytes:
+    def handle(self, name: str, body: bytes, environ: dict[str, Any]) -> bytes:
         """Execute an API method and return the response body: `{"result":...}`, `{"error":...}` or a batch's
         replies.
         """
@@ -92,7 +96,7 @@ class Methods:
             return _error(result)
         return result if name == "batch" else b'{"result":%s}' % result
 
-    def handle_legacy(self, body: bytes, environ: Mapping[str, Any]) -> bytes:
+    def handle_legacy(self, body: bytes, environ: dict[str, Any]) -> bytes:
         """Execute the commands of a request to `/api`, and return one line per reply.
 
         Raises ValueError or RecursionError if the body is malformed. No command is executed in that case.
@@ -125,7 +129,7 @@ class Methods:
         except FAILURES as error:
             return self._refuse(name, error, getattr(request, "channel", ""), getattr(request, "user", "") or "")
 
-    def _execute_in_greenlet(self, environ: Mapping[str, Any], command: Command) -> bytes | ErrorCode:
+    def _execute_in_greenlet(self, environ: dict[str, Any], command: Command) -> bytes | ErrorCode:
         _environ.set(environ)
         return self._execute(command)
 
@@ -137,7 +141,7 @@ class Methods:
         ):
             if name == "publish":
                 results += self._publish_all(run)
-            elif self._node.engine.may_block and name not in self._sequential:
+            elif name in CONFIRMED or (self._node.engine.may_block and name not in self._sequential):
                 execute = partial(self._execute_in_greenlet, _environ.get())
                 results += gevent.pool.Pool(CONCURRENT_MAX).map(execute, list(run))
             else:
@@ -267,12 +271,12 @@ class Methods:
 
     def channels(self, request: requests.Channels) -> bytes:
         totals: Counter[str] = Counter()
-        for counts in self._node.query("channels", pattern=request.pattern):
+        for counts in self._node.messenger.query("channels", pattern=request.pattern):
             totals.update(counts)
         return encode({"channels": {name: {"num_clients": count} for name, count in totals.items()}})
 
     def info(self, request: requests.Info) -> bytes:
-        return encode({"nodes": sorted(self._node.query("info"), key=lambda node: str(node["name"]))})
+        return encode({"nodes": sorted(self._node.messenger.query("info"), key=lambda node: str(node["name"]))})
 
     # --- clients ---
 
@@ -283,30 +287,32 @@ class Methods:
         self._node.rules.options(request.channel)
         if request.label_filter or not (request.user or request.client or request.session):
             raise ValueError("the request must select its clients with `user`, `client` or `session`, and no filter")
-        return self._send_command("subscribe", request)
+        return self._apply([_client_command("subscribe", request)])
 
     def unsubscribe(self, request: requests.Unsubscribe) -> bytes:
         if request.channel:
             self._node.rules.options(request.channel)
-        return self._send_command("unsubscribe", request)
+        return self._apply([_client_command("unsubscribe", request)])
 
     def refresh(self, request: requests.Refresh) -> bytes:
         if request.expired or (request.expire_at and request.expire_at <= time.time()):
             return self._disconnect(request, codes.CONNECTION_EXPIRED, [])
         if request.expire_at is None and request.info is None:
             lenient_json.log_ignored("a refresh request without `expired`, `expire_at` or `info`")
+        commands = [_client_command("refresh", request)]
         if request.expire_at is not None and self._selects_editors(request):
-            self._node.send_command("collab_refresh", user=request.user, expire_at=request.expire_at)
-        return self._send_command("refresh", request)
+            commands.append(("collab_refresh", {"user": request.user, "expire_at": request.expire_at}))
+        return self._apply(commands)
 
     def disconnect(self, request: requests.Disconnect) -> bytes:
         close_reason = CloseReason.requested(request.disconnect.code, request.disconnect.reason)
         return self._disconnect(request, close_reason, request.whitelist)
 
     def _disconnect(self, request: requests.ClientSelector, close_reason: CloseReason, whitelist: list[str]) -> bytes:
+        commands = [_client_command("disconnect", request, disconnect=close_reason._asdict(), whitelist=whitelist)]
         if self._selects_editors(request):
-            self._node.send_command("collab_disconnect", user=request.user, **close_reason._asdict())
-        return self._send_command("disconnect", request, disconnect=close_reason._asdict(), whitelist=whitelist)
+            commands.append(("collab_disconnect", {"user": request.user, **close_reason._asdict()}))
+        return self._apply(commands)
 
     def _selects_editors(self, request: requests.ClientSelector) -> bool:
         """Return whether a disconnect or refresh request also applies to collaborative editing (Yjs) connections.
@@ -315,11 +321,15 @@ class Methods:
         """
         return self._node.settings.collab is not None and bool(request.user) and not (request.client or request.session)
 
-    def _send_command(self, kind: str, request: requests.ClientSelector, **details: Any) -> bytes:
-        """Send a control command to all workers, which apply it to the clients that `request` selects."""
-        if request.user is None and not (request.client or request.session):  # A misspelled name must not cancel a ban.
-            raise ValueError("the request must set `user`, `client` or `session` to select the connections")
-        self._node.send_command(kind, **msgspec.to_builtins(request) | details)
+    def _apply(self, commands: list[messenger.Command]) -> bytes:
+        """Return once the commands are in force in all workers. Raises EngineError if that is not known."""
+        environ = _environ.get()
+        seconds = IMPATIENT_SECONDS if HAS_WAITED in environ else messenger.CONFIRM_SECONDS
+        try:
+            self._node.messenger.execute(commands, seconds)
+        except messenger.UnconfirmedError:
+            environ[HAS_WAITED] = True
+            raise
         return b"{}"
 
     def batch(self, request: requests.Batch) -> bytes:
@@ -344,6 +354,13 @@ class Methods:
         if not getattr(options, setting):
             raise CommandError(codes.NOT_AVAILABLE, f"{setting} is not set for the channel")
         return options
+
+
+def _client_command(kind: str, request: requests.ClientSelector, **details: Any) -> messenger.Command:
+    """Return the command that makes each worker apply `request` to the clients that it selects."""
+    if request.user is None and not (request.client or request.session):  # A misspelled name must not cancel a ban.
+        raise ValueError("the request must set `user`, `client` or `session` to select the connections")
+    return kind, msgspec.to_builtins(request) | details
 
 
 def _entry(request: requests.Publish | requests.Broadcast) -> Entry:

@@ -70,9 +70,9 @@ class RoomManager:
         self._connection_options = ConnectionOptions(
             **node.timeouts, queue=queue, reads_to_end=True, too_big_code=FULL_DOCUMENT
         )
-        node.register_command("collab_remove", self._remove)
-        node.register_command("collab_disconnect", self._disconnect)
-        node.register_command("collab_refresh", self._refresh)
+        node.messenger.register("collab_remove", self._remove)
+        node.messenger.register("collab_disconnect", self._disconnect)
+        node.messenger.register("collab_refresh", self._refresh)
         self._notifier: ChangeNotifier | None = None
         if (webhook := node.settings.webhooks.collab_change) is not None:
             self._notifier = ChangeNotifier(self.documents.store, node.webhooks.report_change, webhook.timeout / 1000)
@@ -181,7 +181,7 @@ class RoomManager:
         store.sync()  # These two calls raise if the store cannot be used, before any editor is disconnected.
         store.positions([name])
         with contextlib.suppress(EngineError):
-            self._node.query("collab_remove", room=name)
+            self._node.messenger.query("collab_remove", room=name)
         self.documents.remove(name)
 
     def _remove(self, details: Mapping[str, Any]) -> bool:

@@ -62,6 +62,7 @@ class ClientViews:
     def __init__(self, workers: Workers):
         self._workers = workers
         not_found = {404: "Client not found"}
+        unconfirmed = {503: "A worker has not confirmed the request"}
         close_params = {
             "code": Parameter(
                 "Clients reconnect after 3000 to 3499, but not after 3500 to 3999",
@@ -92,7 +93,7 @@ class ClientViews:
                 self.disconnect,
                 method="DELETE",
                 responses=disconnected,
-                errors=not_found,
+                errors=not_found | unconfirmed,
                 query=close_params,
             ),
             Endpoint(
@@ -101,6 +102,7 @@ class ClientViews:
                 self.disconnect_user,
                 method="DELETE",
                 responses=disconnected,
+                errors=unconfirmed,
                 query=close_params,
             ),
         )
@@ -133,7 +135,7 @@ class ClientViews:
     def _disconnect(self, req: falcon.Request, resp: falcon.Response, code: int, reason: str, **selector: Any) -> int:
         if len(reason.encode()) > 123:  # The payload limit of a Close frame, less the code (RFC 6455, section 5.5).
             raise falcon.HTTPBadRequest(description="reason must be at most 123 bytes long to fit into a Close frame")
-        number = sum(self._workers.query("dismiss", code=code, reason=reason, **selector))
+        number = sum(self._workers.node.messenger.query_all("dismiss", code=code, reason=reason, **selector))
         details(req).update(code=code, number=number)
         resp.media = {"disconnected": number}
         return number

@@ -32,4 +32,4 @@ class Workers:
 
         Replies that are None are omitted. Raises EngineError if the pub/sub backend that carries the query fails.
         """
-        return [reply for reply in self.node.query(kind, **details) if reply is not None]
+        return [reply for reply in self.node.messenger.query(kind, **details) if reply is not None]

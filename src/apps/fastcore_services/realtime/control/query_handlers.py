@@ -21,8 +21,8 @@ class QueryHandlers:
     def __init__(self, node: Node):
         self._node = node
         for kind in ("list_clients", "describe_client", "list_channels", "describe_channels"):
-            node.register_command(kind, getattr(self, f"_{kind}"))
-        node.register_command("dismiss", self._disconnect)
+            node.messenger.register(kind, getattr(self, f"_{kind}"))
+        node.messenger.register("dismiss", self._disconnect)
 
     # --- clients ---
 

@@ -5,10 +5,11 @@ import math
 import re
 import resource
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
+from gevent.event import AsyncResult
 from msgspec.structs import replace
 
 from fastcore import __version__
@@ -29,19 +30,44 @@ Details = Mapping[str, Any]
 _INNERMOST_BRACES = re.compile(r"(?<![\\[]){([^{}]*)}")
 
 
+class Confirmation:
+    """A worker's reply to a command, which takes effect through the operations of sessions."""
+
+    def __init__(self) -> None:
+        self.has_failed = False
+
+    def after_operations(self, sessions: "list[Session]") -> "bool | AsyncResult[bool]":
+        """Return whether the command has succeeded, or a future for that if some of the sessions are still busy."""
+        busy = [session for session in sessions if session.is_busy]
+        if not busy:
+            return not self.has_failed
+        result: AsyncResult[bool] = AsyncResult()
+        remaining = len(busy)
+
+        def count_down() -> None:
+            nonlocal remaining
+            remaining -= 1
+            if not remaining:
+                result.set(not self.has_failed)
+
+        for session in busy:
+            session.call_when_done(count_down)
+        return result
+
+
 class ControlCommands:
     """Applies server API requests, such as `subscribe` and `disconnect`, to this worker's clients.
 
-    Each handler receives the request's fields as `details`.
+    Each handler receives the request's fields as `details`, and replies once the request is in force.
     """
 
     def __init__(self, node: "Node"):
         self._node = node
         self._started = time.monotonic()
         for kind in ("subscribe", "unsubscribe", "disconnect", "refresh", "channels", "info"):
-            node.register_command(kind, getattr(self, f"_{kind}"))
+            node.messenger.register(kind, getattr(self, f"_{kind}"))
 
-    def _subscribe(self, details: Details) -> None:
+    def _subscribe(self, details: Details) -> object:
         since = details["recover_since"]
         request, channel_grant = SubscribeRequest(), grant(details)
         # The backend requested the publications after `since`. Enable recovery for this subscription, even if the
@@ -49,23 +75,32 @@ class ControlCommands:
         if since:
             request = SubscribeRequest(recover=True, **since)
             channel_grant = replace(channel_grant, override={"force_recovery": True, **channel_grant.override})
-        for session in self._selected_sessions(details):
-            session.submit(_subscribe, session, details["channel"], request, channel_grant)
+        confirmation = Confirmation()
+        sessions = self._selected_sessions(details)
+        for session in sessions:
+            session.submit(_subscribe, session, details["channel"], request, channel_grant, confirmation)
+        return confirmation.after_operations(sessions)
 
-    def _unsubscribe(self, details: Details) -> None:
-        for session in self._selected_sessions(details):
+    def _unsubscribe(self, details: Details) -> object:
+        sessions = self._selected_sessions(details)
+        for session in sessions:
             subscription_handlers.revoke(session, details["channel"])
+        # Delivery has stopped, but an operation that is under way may be about to subscribe the client.
+        return Confirmation().after_operations(sessions)
 
-    def _disconnect(self, details: Details) -> None:
-        for session in self._selected_sessions(details):
-            if session.id not in details["whitelist"]:
-                session.disconnect(CloseReason(**details["disconnect"]))
+    def _disconnect(self, details: Details) -> object:
+        sessions = [session for session in self._selected_sessions(details) if session.id not in details["whitelist"]]
+        for session in sessions:
+            session.disconnect(CloseReason(**details["disconnect"]))
+        return Confirmation().after_operations(sessions)
 
-    def _refresh(self, details: Details) -> None:
-        for session in self._selected_sessions(details):
+    def _refresh(self, details: Details) -> object:
+        sessions = self._selected_sessions(details)
+        for session in sessions:
             session.submit(_refresh, session, details["expire_at"], json_field(details, "info"))
+        return Confirmation().after_operations(sessions)
 
-    def _selected_sessions(self, details: Details) -> "Iterable[Session]":
+    def _selected_sessions(self, details: Details) -> "list[Session]":
         """Return this worker's sessions that match the `user`, `client` and `session` fields of a server API
         request. A request that arrives late does not apply to the clients that have connected since it was sent.
         """
@@ -112,7 +147,9 @@ def _expand(pattern: str) -> list[str]:
     return [re.sub(r"\\(.)", lambda escape: glob.escape(escape[1]), pattern)]
 
 
-def _subscribe(session: "Session", channel: str, request: SubscribeRequest, channel_grant: Grant) -> None:
+def _subscribe(
+    session: "Session", channel: str, request: SubscribeRequest, channel_grant: Grant, confirmation: Confirmation
+) -> None:
     if session.subscription(channel) is not None or session.is_closed:
         return
     if len(session.subscriptions) >= session.node.settings.limits.channels:
@@ -122,9 +159,11 @@ def _subscribe(session: "Session", channel: str, request: SubscribeRequest, chan
         result = subscription_handlers.add_subscription(session, channel, request, channel_grant, is_server_side=True)
     except CommandError as rejection:  # The node that validated the request may have other settings than this one.
         session.log_refusal("subscribe", rejection.error.code, rejection.detail, channel)
+        confirmation.has_failed = True
         return
     except EngineError as failure:
         session.log_refusal("subscribe", codes.INTERNAL.code, str(failure), channel, failure.level)
+        confirmation.has_failed = True
         return
     body = {
         "recoverable": result.recoverable,

@@ -1,4 +1,4 @@
-"""State shared by the sessions of one worker, and control commands between workers."""
+"""State shared by the sessions of one worker."""
 
 import logging
 import math
@@ -10,12 +10,10 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import gevent
-import gevent.event
 import gevent.pool
-import msgspec
 
 from fastcore._internal.fanout import Fanout
 from fastcore.limiter import RateLimiter
@@ -30,6 +28,7 @@ from fastcore_services.realtime.data.control_commands import ControlCommands
 from fastcore_services.realtime.data.emulation import Emulation
 from fastcore_services.realtime.data.encodings import Encodings
 from fastcore_services.realtime.data.lifecycle import Lifecycle
+from fastcore_services.realtime.data.messenger import Messenger
 from fastcore_services.realtime.data.refresher import Refresher
 from fastcore_services.realtime.data.user_index import UserIndex
 from fastcore_services.realtime.data.user_limit import UserLimit
@@ -44,7 +43,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("fastcore.realtime")
 
-QUERY_TIMEOUT_SECONDS = 2.0  # Maximum time to wait for other workers to reply to a query.
 SUBSCRIBING_MAX = 256
 DRAIN_CLIENTS_MIN = 100  # A worker with fewer clients disconnects them at the same pace as this many, and exits early.
 DRAIN_DELAY_SECONDS = 0.2
@@ -52,7 +50,6 @@ DEADLINE_GROUP_SECONDS = 0.05  # Sessions that start within this time share a co
 # Only the most recently active clients have a time slice. A client that loses its slice starts a new one, which is
 # fair because this many others have been served since it last ran.
 TIME_SLICES_MAX = 256
-REVOCATIONS = ("disconnect", "unsubscribe", "collab_disconnect")  # The control commands that only take access away.
 
 
 class Connection(Protocol):
@@ -105,8 +102,7 @@ class Node:
         self.time_slice_of: Callable[[str], TimeSlice] = lru_cache(TIME_SLICES_MAX)(lambda client_id: TimeSlice())
         self._connect_deadlines: deque[tuple[float, list[Session]]] = deque()
         """Recent sessions, grouped by the time at which they must have connected."""
-        self._queries: dict[str, _PendingQuery] = {}
-        self._handlers: dict[str, Callable[[Any], object]] = {}
+        self.messenger = Messenger(self.id, engine.control, fanout)
         ControlCommands(self)
         self.user_limit = UserLimit(self)
         lifecycle = settings.webhooks.lifecycle
@@ -115,7 +111,8 @@ class Node:
 
     def start(self) -> None:
         self.fanout.on_gap = self.missed
-        self.engine.start(self._on_control_message, partial(subscription_handlers.announce_orphan, self))
+        self.engine.start(self.messenger.receive, partial(subscription_handlers.announce_orphan, self))
+        self.messenger.start()
         with suppress(EngineError):  # A full channel table must not keep a worker from starting. Streams try again.
             self.emulation.listen()
         self._maintenance = background.spawn(self._run_maintenance)
@@ -239,66 +236,3 @@ class Node:
             wall = time.time()
             for session in [session for session in self.sessions.values() if session.next_expiry]:
                 session.expire(wall)
-
-    # --- control commands between workers ---
-
-    def register_command(self, kind: str, handler: Callable[[Any], object]) -> None:
-        """Register `handler` for messages of type `kind` that workers send each other with `send_command` or `query`.
-
-        For `query`, the handler's return value is sent back as this worker's reply. A handler must not block. If it
-        has to wait, it returns a greenlet, whose result is the reply.
-        """
-        self._handlers[kind] = handler
-
-    def send_command(self, kind: str, **details: Any) -> None:
-        """Send a control command to all workers, including this one, without waiting for replies."""
-        self.engine.control.broadcast_command(
-            msgspec.json.encode({"order": kind, "details": details}), kind in REVOCATIONS
-        )
-
-    def query(self, kind: str, seconds: float = QUERY_TIMEOUT_SECONDS, /, **details: Any) -> list[Any]:
-        """Send a control command to all workers, and return the replies that arrive within `seconds`."""
-        query_id = secrets.token_hex(8)
-        pending = self._queries[query_id] = _PendingQuery(self.engine.control.worker_count())
-        try:
-            self.engine.control.broadcast(
-                msgspec.json.encode({"order": kind, "details": details, "answer_to": query_id})
-            )
-            pending.complete.wait(seconds)
-        finally:
-            del self._queries[query_id]
-        return pending.replies
-
-    def _on_control_message(self, message: bytes) -> None:
-        decoded = msgspec.json.decode(message)
-        if "answer" in decoded:
-            if (pending := self._queries.get(decoded["to"])) is not None:
-                pending.add_reply(decoded["answer"])
-            return
-        # There is no handler if the command belongs to a feature that is disabled here, such as `collab`. Reply with
-        # None in that case, so that the sender does not wait until its timeout.
-        handler = self._handlers.get(decoded["order"])
-        if "age" in decoded:  # The engine has replayed a command that this worker had missed.
-            decoded["details"]["sent_at"] = time.time() - decoded["age"]
-        result = handler(decoded["details"]) if handler else None
-        if query_id := decoded.get("answer_to"):
-            if isinstance(result, gevent.Greenlet):
-                result.link_value(lambda finished: self._reply(query_id, finished.value))
-            else:
-                self._reply(query_id, result)
-
-    def _reply(self, query_id: str, result: object) -> None:
-        with suppress(EngineError):  # The sender continues without this reply after its timeout.
-            self.engine.control.broadcast(msgspec.json.encode({"answer": result, "to": query_id}))
-
-
-class _PendingQuery:
-    def __init__(self, expected: int):
-        self._expected = expected
-        self.replies: list[Any] = []
-        self.complete = gevent.event.Event()
-
-    def add_reply(self, reply: Any) -> None:
-        self.replies.append(reply)
-        if len(self.replies) >= self._expected:
-            self.complete.set()

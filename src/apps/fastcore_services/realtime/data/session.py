@@ -177,17 +177,20 @@ class Session:
             else:
                 self._work.append((function, arguments))
         elif self.node.may_block:
-            self._submit_first(function, *arguments)
+            self._work = deque([(function, arguments)])
+            gevent.spawn_raw(self._run_queue, self._work)
         else:
             self._run_operation(function, arguments)
 
-    def _submit_first(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Run `function` in the session's greenlet, before all queued operations."""
-        if self._work is not None:
-            self._work.appendleft((function, arguments))
-        else:
-            self._work = deque([(function, arguments)])
-            gevent.spawn_raw(self._run_queue, self._work)
+    @property
+    def is_busy(self) -> bool:
+        """Whether an operation is running in the session's greenlet, or is queued for it."""
+        return self._work is not None
+
+    def call_when_done(self, callback: Callable[[], None]) -> None:
+        """Call `callback` after a busy session's current operations. Unlike an operation, it is never dropped."""
+        assert self._work is not None
+        self._work.append((callback, ()))
 
     def _run_queue(self, work: deque[tuple[Callable[..., object], tuple[Any, ...]]]) -> None:
         while work:
@@ -259,7 +262,7 @@ class Session:
         unread = self.client.unread if self.client.unread > UNREAD_BYTES else 0
         if not self.client.closing and (commands or ready or unread):
             self.client.pause()
-            self._submit_first(self._continue_later, commands, unread, time_slice)
+            gevent.spawn_raw(self._continue_later, commands, unread, time_slice)
         else:
             self._commands = self.reservation = None
             if self.pending is not None and self.pending.blocks_reading:
@@ -297,8 +300,8 @@ class Session:
         """Wait until a throttled client may continue, then queue its remaining `commands` for execution.
 
         This yields the CPU to other clients. If the client had a backlog of `unread` reply bytes, it also waits until
-        the client has read them. Operations queued meanwhile, such as a server-side unsubscribe, run before the
-        commands.
+        the client has read them. This is not an operation, so that a client cannot hold up a server-side unsubscribe
+        by not reading.
         """
         time_slice.yield_if_used_up()
         while unread and self.client.unread and not self.client.closing:

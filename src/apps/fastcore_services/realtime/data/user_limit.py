@@ -31,7 +31,7 @@ class UserLimit:
         self._queries = RateLimiter(QUERIES_PER_SECOND, 1.0, QUERIES_PER_SECOND) if self._limit else None
         self._yields_to: dict[Session, set[str]] = {}
         """For each session that is being checked, the IDs of the clients that take precedence over it."""
-        node.register_command("count_connected", self._count_connected)
+        node.messenger.register("count_connected", self._count_connected)
 
     def add(self, session: "Session") -> None:
         """Count a new connection against its user's limit.
@@ -81,7 +81,7 @@ class UserLimit:
         assert self._queries is not None
         if not self._queries.hit(session.user):
             raise CommandError(codes.TOO_MANY_REQUESTS, "the user keeps connecting beyond limits.user_connections")
-        counts = self._node.query("count_connected", QUERY_SECONDS, clients=clients, new_client=session.id)
+        counts = self._node.messenger.query("count_connected", QUERY_SECONDS, clients=clients, new_client=session.id)
         if sum(count or 0 for count in counts) >= self._limit:
             return True
         # A worker replies with None if it cannot tell.

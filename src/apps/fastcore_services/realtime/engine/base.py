@@ -221,6 +221,9 @@ class Presence(Protocol):
 class Control(Protocol):
     """Carries messages between the workers of all machines. Operations raise EngineError if the store fails."""
 
+    address: str
+    """The name under which `reply` reaches this worker."""
+
     def broadcast(self, message: bytes) -> None:
         """Send a control message to all workers on all machines, including this one."""
 
@@ -229,6 +232,9 @@ class Control(Protocol):
 
         If the command `revokes` access, it also survives a failover, but may then arrive after later commands.
         """
+
+    def reply(self, address: str, message: bytes) -> None:
+        """Send a control message to the worker at `address`, or to all if that is empty. This never blocks."""
 
     def worker_count(self) -> int:
         """Return the number of workers that receive control messages."""

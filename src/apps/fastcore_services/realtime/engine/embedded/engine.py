@@ -11,6 +11,8 @@ from fastcore_services.realtime.engine.embedded.presence import EmbeddedPresence
 class EmbeddedControl:
     """Implements `Control` with a channel to which every worker listens."""
 
+    address = ""  # A channel per worker could fail on a full channel table, and one machine has few workers.
+
     def __init__(self, fanout: Fanout):
         self._channels = fanout.channels
 
@@ -19,6 +21,9 @@ class EmbeddedControl:
 
     def broadcast_command(self, command: bytes, revokes: bool) -> None:
         self.broadcast(command)
+
+    def reply(self, address: str, message: bytes) -> None:
+        self.broadcast(message)
 
     def worker_count(self) -> int:
         return self._channels.reader_count

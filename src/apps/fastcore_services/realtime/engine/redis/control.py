@@ -59,6 +59,9 @@ class RedisControl:
 
     def __init__(self, topics: Topics):
         self._topics = topics
+        # Broadcast replies would cost the square of the number of workers. The brace ends the hash tag early, so that
+        # in a cluster the replies use the same shard as the requests.
+        self.address = f"{CONTROL_CHANNEL}}}{secrets.token_hex(8)}"
         self._key = topics.key(CONTROL_CHANNEL, ":commands")
         self._started = self._changed_at = time.monotonic()
         self._cursor: StreamId = (0, 0)
@@ -75,23 +78,31 @@ class RedisControl:
         self._on_control = on_control
         messages: gevent.queue.Queue[bytes] = gevent.queue.Queue(QUEUE_MAX)
         self._topics.listen_always(CONTROL_CHANNEL, messages.put_nowait)
+        self._topics.listen_always(self.address, self._handle)
         self._greenlets = [background.spawn(self._receive, messages), background.spawn(self._poll)]
         # A client whose access was revoked during an outage must not receive the publications that are replayed.
         self._topics.before_restore = self._await_catch_up
         with suppress(EngineError):  # The subscription is retried, and the health monitor logs the cause.
             self._topics.open(CONTROL_CHANNEL, is_pinned=True)
+        self._topics.pin(self.address)
 
     def stop(self) -> None:
         self._topics.before_restore = bool
         gevent.killall(self._greenlets)
 
     def worker_count(self) -> int:
-        self._topics.open(CONTROL_CHANNEL, is_pinned=True)  # Otherwise this worker would miss the replies to its query.
+        for channel in (CONTROL_CHANNEL, self.address):  # Otherwise this worker would miss its query or the replies.
+            self._topics.open(channel, is_pinned=True)
         _, count = self._topics.execute(CONTROL_CHANNEL, *self._topics.servers.count, self._topics.key(CONTROL_CHANNEL))
         return int(count)
 
     def broadcast(self, message: bytes) -> None:
         self._topics.send(CONTROL_CHANNEL, message)
+
+    def reply(self, address: str, message: bytes) -> None:
+        channel = address or CONTROL_CHANNEL
+        self._topics.check_length(len(message))
+        self._topics.link(channel).send(*self._topics.send_command(channel, message))
 
     def broadcast_command(self, command: bytes, revokes: bool) -> None:
         self._topics.check_length(len(command))
