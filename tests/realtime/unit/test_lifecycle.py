@@ -1,7 +1,9 @@
 """The lifecycle events of the embedded engine, with a fake clock and an application that fails at random."""
 
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import MagicMock, patch
 
@@ -11,6 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fastcore.shm import Region
+from fastcore_services.realtime.core import event_shares
 from fastcore_services.realtime.data import lifecycle
 from fastcore_services.realtime.data.lifecycle import GRACE_MS, Lifecycle
 from fastcore_services.realtime.engine.embedded.presence import EmbeddedPresence
@@ -58,7 +61,8 @@ class Worker:
 @contextmanager
 def running() -> Iterator[Worker]:
     worker = Worker()
-    with patch("time.time_ns", lambda: worker.now * 10**6):
+    clock = SimpleNamespace(time_ns=lambda: worker.now * 10**6, monotonic=lambda: worker.now / 1000)
+    with patch("time.time_ns", clock.time_ns), patch.object(lifecycle, "time", clock):
         try:
             yield worker
         finally:
@@ -99,6 +103,45 @@ def test_each_return_within_the_grace_period_restarts_it() -> None:
         assert worker.events == {"a": ["occupied"]}
         worker.run(1)
         assert worker.events == {"a": ["occupied", "vacated"]}
+
+
+def flood(worker: Worker, account: str, count: int) -> None:
+    for number in range(count):
+        worker.presence.add(f"{account} {number}", "client", b"{}", account=account)
+        worker.presence.remove(f"{account} {number}", "client", account=account)
+
+
+def test_only_a_share_of_one_accounts_events_precedes_those_of_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(event_shares, "QUEUED_MAX", 10)
+    with running() as worker:
+        flood(worker, "mallory", 100)
+        for _ in range(5):  # The application is too slow to take any event meanwhile.
+            worker.lifecycle._flush()
+            worker.now += 500
+        worker.presence.add("mallory 99", "other client", b"{}", account="ann")
+        for _ in range(30):
+            worker.run(1000)
+        assert list(worker.events).index("mallory 99") == 10
+        assert worker.events.pop("mallory 99") == ["occupied"]
+        assert list(worker.events.values()) == [["occupied", "vacated"]] * 99
+
+
+def test_account_that_fills_its_part_of_the_worker_loses_only_its_own_events(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lifecycle, "PENDING_MAX", 100)
+    with running() as worker:
+        flood(worker, "mallory", 200)
+        flood(worker, "ann", 10)
+        worker.run(1)
+        assert Counter(channel.split()[0] for channel in worker.events) == {"mallory": 75, "ann": 10}
+
+
+def test_stopping_worker_hands_over_the_events_that_it_has_held_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(event_shares, "QUEUED_MAX", 10)
+    with running() as worker:
+        flood(worker, "mallory", 50)
+        worker.lifecycle.stop()
+        worker.run(1)
+        assert len(worker.events) == 50
 
 
 def test_events_beyond_the_queue_are_dropped_counted_and_logged(

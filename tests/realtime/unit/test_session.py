@@ -20,11 +20,12 @@ from hypothesis import strategies as st
 from fastcore._internal import fanout
 from fastcore_services.realtime.api import requests
 from fastcore_services.realtime.config.settings import load_settings
-from fastcore_services.realtime.core import codes
+from fastcore_services.realtime.core import codes, event_shares
 from fastcore_services.realtime.core.claims import Grant
 from fastcore_services.realtime.core.codes import FORCE_DISCONNECT, SERVER_ERROR, SLOW
 from fastcore_services.realtime.core.publications import Position
 from fastcore_services.realtime.data import session as session_module
+from fastcore_services.realtime.data.lifecycle import Lifecycle
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.session import WORK_MAX, Session
 from fastcore_services.realtime.data.subscription import joins_channel
@@ -74,11 +75,11 @@ class Engine:
         self.subscribed.add(slot)
         return Cursor(slot, 0, Position(0, "e"), since and [])
 
-    def add(self, channel: str, client: str, info: bytes) -> None:
+    def add(self, channel: str, client: str, info: bytes, *, account: str) -> None:
         self.present[channel, client] = info  # A call that fails may have succeeded.
         self._yield_or_fail()
 
-    def remove(self, channel: str, client: str) -> None:
+    def remove(self, channel: str, client: str, *, account: str) -> None:
         self.present.pop((channel, client), None)
 
     def announce(self, channel: str, client: str, message: bytes) -> None:
@@ -327,6 +328,27 @@ def test_server_side_subscription_that_fails_is_not_confirmed(may_block: bool) -
     harness.settle()
     with pytest.raises(EngineError, match="failed to apply"):
         execute(harness, "subscribe", requests.Subscribe(client=harness.session.id, channel="a"))
+    harness.node.stop()
+
+
+def test_user_with_too_many_waiting_lifecycle_events_is_refused_further_subscriptions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(event_shares, "WAITING_MAX", 2)
+    harness = Harness(may_block=False)
+    harness.node.engine = MagicMock()
+    lifecycle = harness.node.lifecycle = Lifecycle(harness.node, 1000)
+    gevent.killall(lifecycle._greenlets)
+    on_change = harness.node.engine.presence.on_change
+    harness.node.engine = harness.engine  # type: ignore[assignment]
+    for account, channel in (("user somebody else", "a"), (harness.session.account, "b")):
+        on_change("first", account)
+        on_change("second", account)
+        harness.subscribe(channel)
+        harness.settle()
+    assert [subscription.channel for subscription in harness.session.subscriptions] == ["a"]
+    assert harness.client.received[-1]["error"]["code"] == codes.TOO_MANY_REQUESTS.code
+    harness.node.lifecycle = None
     harness.node.stop()
 
 

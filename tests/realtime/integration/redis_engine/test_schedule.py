@@ -21,4 +21,6 @@ def test_first_subscriber_is_reported_and_the_lease_is_released(tmp_path: Path) 
         assert (event["type"], event["channel"]) == ("occupied", "room")
         admin = redis.client()
         eventually(lambda: not admin.exists("fastcore{:\x00lifecycle}:lease"), "the release")
+        stack.enter_context(server.connect()).subscribe("later")  # This event follows a check of the schedule's lag.
+        eventually(lambda: len(backend.requests) == 2, "the second call")
         assert "ERROR" not in server.log_text()

@@ -16,7 +16,8 @@ import gevent.event
 import msgspec
 
 from fastcore_services.common.runtime import background
-from fastcore_services.realtime.core.codes import SHUTDOWN, CloseReason
+from fastcore_services.realtime.core.codes import SHUTDOWN, TOO_MANY_REQUESTS, CloseReason, CommandError
+from fastcore_services.realtime.core.event_shares import Entry, EventShares
 from fastcore_services.realtime.core.messages import Raw, encode
 from fastcore_services.realtime.engine.base import EngineError, EngineUnavailableError, ScheduleChange
 from fastcore_services.realtime.failure_log import FailureLog
@@ -34,7 +35,7 @@ RETRY_MAX_MS, AGE_MAX_MS = 300_000, 86_400_000
 LEASE_MARGIN_MS = 5_000  # Time beyond the webhook's timeout in which a worker must record the result.
 LAST_ATTEMPTS = 10  # Consecutive failures after which a server without Redis stops anyway.
 EVENTS_MAX = 100  # Per call.
-PENDING_MAX = 100_000  # Entries that a worker keeps while the schedule is full or unreachable.
+PENDING_MAX = 100_000  # Entries that a worker keeps while they cannot go on the schedule.
 ENTRIES_PER_TOUCH = 500
 DISCONNECT = b"\x00"  # The name of an entry is a channel, or this prefix and a `disconnect` event.
 
@@ -68,8 +69,8 @@ class Lifecycle:
         self._node, self._presence = node, node.engine.presence
         self._presence.on_change = self._channel_changed
         self._schedule = self._presence.open_schedule(timeout_ms + LEASE_MARGIN_MS)
-        self._pending: dict[bytes, int] = {}
-        """The entries that are not on the schedule yet, with their delays in milliseconds."""
+        self._pending = EventShares(PENDING_MAX)
+        """The entries that are not on the schedule yet."""
         self._batch_size = EVENTS_MAX
         self._failures, self._is_stopping = FailureLog(), gevent.event.Event()
         self._greenlets = [background.spawn(self._run_flushes), background.spawn(self._run_sweeps)]
@@ -80,7 +81,7 @@ class Lifecycle:
             self.disconnected(session, SHUTDOWN)
         self._is_stopping.set()
         gevent.joinall(self._greenlets)
-        self._flush()
+        self._flush(ignores_shares=True)
         if self._pending:
             self._drop(len(self._pending), "the worker is stopping")
         if self._schedule.is_ending:
@@ -99,17 +100,20 @@ class Lifecycle:
     def disconnected(self, session: "Session", close_reason: CloseReason) -> None:
         event = {"type": "disconnect", "time_ms": time.time_ns() // 10**6, "client": session.id, "user": session.user}
         meta = {"meta": Raw(session.meta)} if session.meta else {}
-        self._enqueue(DISCONNECT + encode(event | close_reason._asdict() | meta), GRACE_MS)
+        self._enqueue(session.account, DISCONNECT + encode(event | close_reason._asdict() | meta), GRACE_MS)
 
-    def _channel_changed(self, channel: str) -> None:
+    def check_share(self, session: "Session") -> None:
+        """Raise CommandError if the client must not cause further events, because too many of its own are waiting."""
+        if self._pending.is_flooding(session.account):
+            raise CommandError(TOO_MANY_REQUESTS, "too many lifecycle events of the user or address are waiting")
+
+    def _channel_changed(self, channel: str, account: str) -> None:
         if not channel.startswith("\x00"):
-            self._enqueue(channel.encode(), 0)
+            self._enqueue(account, channel.encode(), 0)
 
-    def _enqueue(self, name: bytes, delay: int) -> None:
-        if len(self._pending) < PENDING_MAX or name in self._pending:
-            self._pending[name] = delay
-        else:
-            self._drop(1, f"{PENDING_MAX} events are waiting in this worker")
+    def _enqueue(self, account: str, name: bytes, delay: int) -> None:
+        if not self._pending.add(account, name, delay):
+            self._drop(1, f"{len(self._pending)} events are waiting in this worker")
 
     def _drop(self, count: int, reason: str) -> None:
         self._node.metrics.lifecycle_drops.inc(count)
@@ -123,18 +127,22 @@ class Lifecycle:
         while not self._is_stopping.wait(POLL_SECONDS):
             self._flush()
 
-    def _flush(self) -> None:
-        while names := list(islice(self._pending, ENTRIES_PER_TOUCH)):
-            batch = {name: self._pending.pop(name) for name in names}  # A change from now on needs another touch.
-            try:
-                self._schedule.touch(batch)
-            except EngineError as failure:
-                self._pending |= batch
-                self._log(failure)
-                return
-            if len(batch) < ENTRIES_PER_TOUCH:
-                return
-            gevent.sleep(0.001)
+    def _flush(self, *, ignores_shares: bool = False) -> None:
+        batch: list[Entry] = []
+        try:
+            if self._pending.has_queued:
+                now = time.monotonic()
+                self._pending.record_lag(self._schedule.lag() / 1000, now)
+            entries = self._pending.take(ignores_shares=ignores_shares)
+            while batch := list(islice(entries, ENTRIES_PER_TOUCH)):
+                self._schedule.touch({name: delay for _, name, delay in batch})
+                self._pending.record_queued(batch, time.monotonic())
+                if len(batch) == ENTRIES_PER_TOUCH:
+                    gevent.sleep(0.001)
+        except EngineError as failure:
+            for entry in batch:
+                self._enqueue(*entry)
+            self._log(failure)
 
     def _run_sweeps(self) -> None:
         while not self._is_stopping.wait(0.001 if self._sweep() else POLL_SECONDS):

@@ -36,7 +36,7 @@ from fastcore_services.realtime.engine.base import Engine, EngineError
 from fastcore_services.realtime.metrics import RealtimeMetrics
 from fastcore_services.realtime.refusal_log import RefusalLog
 from fastcore_services.realtime.tokens import TokenVerifier
-from fastcore_services.realtime.webhooks import WebhookClient, caller_key
+from fastcore_services.realtime.webhooks import WebhookClient
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.session import Session
@@ -149,10 +149,9 @@ class Node:
         """
         if self.admission is None:
             return subscribe()
-        key = caller_key(session.user, session.address, session.id)
         # A command that is late only because of the client's own earlier ones is no reason for a refusal.
         since = since if since and self.admission.is_congested else time.monotonic()
-        return self.admission.run(subscribe, key, since, REPLY_SECONDS, is_urgent=True)
+        return self.admission.run(subscribe, session.account, since, REPLY_SECONDS, is_urgent=True)
 
     def add_session(self, session: "Session") -> None:
         """Register an authenticated session."""

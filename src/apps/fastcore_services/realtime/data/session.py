@@ -30,6 +30,7 @@ from fastcore_services.realtime.data import connection_handlers, request_handler
 from fastcore_services.realtime.data.pending_commands import Handler, PendingCommand, PendingCommands
 from fastcore_services.realtime.data.subscription import Subscription, Subscriptions, find_subscription
 from fastcore_services.realtime.engine.base import Cursor, EngineError
+from fastcore_services.realtime.webhooks import caller_key
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.node import Node
@@ -160,6 +161,11 @@ class Session:
         assert self._commands is not None
         started = self.pending.starting if self.pending else None
         return (started or self._commands).received_at
+
+    @property
+    def account(self) -> str:
+        """The name under which the client shares the worker's budgets with the others of its user or address."""
+        return caller_key(self.user, self.address, self.id)
 
     def subscription(self, channel: str) -> Subscription | None:
         """Return the client's subscription to `channel`, or None if it has none."""

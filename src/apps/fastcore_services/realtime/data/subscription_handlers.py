@@ -120,6 +120,8 @@ def add_subscription(
     node, budget = session.node, budget or RecoveryBudget()
     configured = node.rules.options(channel)
     options = grant.applied_to(configured)
+    if options.presence and node.lifecycle is not None:
+        node.lifecycle.check_share(session)
     recoverable, positioned, wants_joins = _features(session, channel, request, options, configured)
     recovery_mode = options.force_recovery_mode if recoverable and not budget.is_used_up else None
     since = Position(request.offset, request.epoch) if request.recover and recovery_mode == "stream" else None
@@ -262,7 +264,7 @@ def _join(session: "Session", subscription: Subscription, wants_joins: bool) -> 
         subscription.joins = cursor.slot
     if presence_set := subscription.presence_set:
         info = session.client_info(subscription)
-        presence.add(presence_set, session.id, info)
+        presence.add(presence_set, session.id, info, account=session.account)
         if subscription.options.join_leave:
             _announce(presence, channel, session.id, "join", info)
             presence.flush(joins_channel(channel))
@@ -273,8 +275,9 @@ def _join(session: "Session", subscription: Subscription, wants_joins: bool) -> 
 def update_presence(session: "Session", subscription: Subscription) -> None:
     """Store the client's current info in its presence entry, if it has one."""
     if presence_set := subscription.presence_set:
+        info = session.client_info(subscription)
         try:
-            session.node.engine.presence.add(presence_set, session.id, session.client_info(subscription), wait=False)
+            session.node.engine.presence.add(presence_set, session.id, info, wait=False, account=session.account)
         except EngineError as error:  # The client's entries would keep the old info.
             raise DisconnectError(codes.SERVER_ERROR, str(error)) from None
 
@@ -294,7 +297,7 @@ def _release(session: "Session", subscription: Subscription, *, has_joined: bool
     stop_delivery(session, subscription)
     if presence_set := subscription.presence_set:
         presence = session.node.engine.presence
-        presence.remove(presence_set, session.id)
+        presence.remove(presence_set, session.id, account=session.account)
         if has_joined and subscription.options.join_leave:
             _announce(presence, subscription.channel, session.id, "leave", session.client_info(subscription))
 

@@ -159,6 +159,9 @@ class Schedule(Protocol):
     def touch(self, delays: Mapping[bytes, int]) -> None:
         """Mark each entry as touched, and make it due within its delay in milliseconds. A new entry has state 0."""
 
+    def lag(self) -> int:
+        """Return for how many milliseconds the oldest entry has been due, or 0 if none is."""
+
     def claim(self, limit: int) -> tuple[int, list[tuple[bytes, int, bool]]]:
         """Take the lease on the schedule, unless nothing is due or another worker has it.
 
@@ -177,17 +180,19 @@ class Presence(Protocol):
     often the store fails.
     """
 
-    on_change: Callable[[str], object]
-    """Called with each channel that this worker may have made occupied or empty. It must not block."""
+    on_change: Callable[[str, str], object]
+    """Called with each channel that this worker may have made occupied or empty, and the `account` that was passed to
+    `add` or `remove`, or else "". It must not block.
+    """
 
-    def add(self, channel: str, client: str, info: bytes, *, wait: bool = True) -> None:
+    def add(self, channel: str, client: str, info: bytes, *, wait: bool = True, account: str = "") -> None:
         """Add the client to the channel's presence set, or replace its `info`, which is an encoded ClientInfo.
 
         With `wait`, all workers see the entry when this returns. Without, it fails only if the table is full. After
         an error the entry may exist, so the caller must remove it.
         """
 
-    def remove(self, channel: str, client: str) -> None:
+    def remove(self, channel: str, client: str, *, account: str = "") -> None:
         """Remove the client from the channel's presence set. This never blocks or fails."""
 
     def announce(self, channel: str, client: str, message: bytes) -> None:

@@ -21,7 +21,7 @@ class EmbeddedPresence:
 
     def __init__(self, table: PresenceTable, counts: PresenceCounts, send: Callable[[str, bytes], None]):
         self._table, self._counts, self._send = table, counts, send
-        self.on_change: Callable[[str], object] = bool
+        self.on_change: Callable[[str, str], object] = lambda channel, account: None
         self._leaving: list[tuple[str, str]] = []
 
     def start(self, on_orphan: OrphanHandler) -> None:
@@ -38,7 +38,7 @@ class EmbeddedPresence:
         for channel, client, info in entries:
             self._counts.remove(channel.removeprefix(LEAVING), client, info)
             self._on_orphan(channel, info)
-            self.on_change(channel)
+            self.on_change(channel, "")
 
     def remove_orphans(self) -> None:
         for entries in self._table.orphaned_entries():
@@ -52,19 +52,19 @@ class EmbeddedPresence:
     # `_table`. Every counted client then has a presence entry, so if this worker crashes, its replacement knows
     # which clients to subtract from the counts.
 
-    def add(self, channel: str, client: str, info: bytes, *, wait: bool = True) -> None:
+    def add(self, channel: str, client: str, info: bytes, *, wait: bool = True, account: str = "") -> None:
         is_new = self._table.info(channel, client) is None
         try:
             self._table.add(channel, client, info)
             if is_new:
                 self._counts.add(channel, client, info)
-                self.on_change(channel)
+                self.on_change(channel, account)
         except SkipListFullError:
             if is_new:
-                self.remove(channel, client)
+                self.remove(channel, client, account=account)
             raise EngineError("the presence table is full; raise memory.presence") from None
 
-    def remove(self, channel: str, client: str) -> None:
+    def remove(self, channel: str, client: str, *, account: str = "") -> None:
         if (info := self._table.info(channel, client)) is not None:
             self._counts.remove(channel, client, info)
             if self._counts.is_behind:
@@ -72,7 +72,7 @@ class EmbeddedPresence:
                     self._table.add(LEAVING + channel, client, info)
                     self._leaving.append((LEAVING + channel, client))
             self._table.remove(channel, client)
-            self.on_change(channel)
+            self.on_change(channel, account)
 
     def announce(self, channel: str, client: str, message: bytes) -> None:
         try:

@@ -46,6 +46,12 @@ class EmbeddedSchedule:
                 if not (score := self._score(name)) & TOUCHED:
                     self._store(name, min(score // 8 or now + delay, now + delay) * 8 + TOUCHED + score % 4)
 
+    def lag(self) -> int:
+        with self._writing() as now:
+            for key, _ in self._table.range(ORDER, ORDER + _pack(now * 8)):
+                return now - int.from_bytes(key[1:9]) // 8
+        return 0
+
     def claim(self, limit: int) -> tuple[int, list[tuple[bytes, int, bool]]]:
         entries = []
         with self._writing() as now:

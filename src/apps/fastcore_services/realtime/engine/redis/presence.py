@@ -40,7 +40,7 @@ class RedisPresence:
 
     def __init__(self, topics: Topics, table: PresenceTable):
         self._topics, self._table = topics, table
-        self.on_change: Callable[[str], object] = bool
+        self.on_change: Callable[[str, str], object] = lambda channel, account: None
         self._is_stopped = False
         """Whether the table is closed. A slow Redis server can delay the operations of sessions beyond that."""
         self._is_repair_due = gevent.event.Event()
@@ -63,7 +63,7 @@ class RedisPresence:
         self._is_stopped = True
         self._table.close()
 
-    def add(self, channel: str, client: str, info: bytes, *, wait: bool = True) -> None:
+    def add(self, channel: str, client: str, info: bytes, *, wait: bool = True, account: str = "") -> None:
         if self._is_stopped:
             raise EngineError("cannot update presence: the worker is shutting down")
         try:
@@ -71,17 +71,17 @@ class RedisPresence:
         except SkipListFullError:
             raise EngineError("the presence table is full; raise memory.presence") from None
         self._removals.pop((channel, client), None)
-        self.on_change(channel)
+        self.on_change(channel, account)
         command = scripts.ADD_PRESENCE.call(self._keys(channel), TTL_SECONDS * 1000, client, info)
         if wait:
             self._report_orphans(channel, self._topics.execute(channel, *command))
         else:
             self._send(channel, command, lambda expired: self._report_orphans(channel, expired))
 
-    def remove(self, channel: str, client: str) -> None:
+    def remove(self, channel: str, client: str, *, account: str = "") -> None:
         if not self._is_stopped and self._table.info(channel, client) is not None:
             self._table.remove(channel, client)
-            self._send_removal(channel, client)
+            self._send_removal(channel, client, account)
 
     def remove_orphans(self) -> None:
         self._evict(chain.from_iterable(self._table.orphaned_entries()))
@@ -91,12 +91,12 @@ class RedisPresence:
             self._send_removal(channel, client)
             self._on_orphan(channel, info)
 
-    def _send_removal(self, channel: str, client: str) -> None:
+    def _send_removal(self, channel: str, client: str, account: str = "") -> None:
         self._removals[channel, client] = time.monotonic()
         if len(self._removals) > REMOVALS_MAX:
             self._removals.popitem(last=False)
         self._send(channel, scripts.REMOVE_PRESENCE.call(self._keys(channel), client))
-        self.on_change(channel)
+        self.on_change(channel, account)
 
     def announce(self, channel: str, client: str, message: bytes) -> None:
         def on_result(receivers: int | None) -> None:
@@ -177,7 +177,7 @@ class RedisPresence:
                 self._report_orphans(channel, expired)
             if needs_repair:  # Redis may have lost these channels' events, or shown others a wrong state.
                 for channel, _ in removed + renewed:
-                    self.on_change(channel)
+                    self.on_change(channel, "")
             gevent.sleep(RETRY_SECONDS if self._is_repair_due.is_set() else 0)
 
     # These generators run just before each command is sent, so they use the state of that moment.

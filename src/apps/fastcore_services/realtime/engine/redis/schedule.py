@@ -25,6 +25,9 @@ class RedisSchedule:
         if not self._run(scripts.TOUCH_SCHEDULE, BACKLOG_MAX, *chain(*delays.items())):
             raise EngineError(f"{BACKLOG_MAX} events are waiting in Redis; check the backend")
 
+    def lag(self) -> int:
+        return int(self._run(scripts.SCHEDULE_LAG))
+
     def claim(self, limit: int) -> tuple[int, list[tuple[bytes, int, bool]]]:
         now, entries = self._run(scripts.CLAIM_SCHEDULE, *self._lease, limit)
         return now, [(name, flags % 4, flags >= 4) for name, flags in entries]

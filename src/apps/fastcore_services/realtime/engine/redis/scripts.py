@@ -301,7 +301,7 @@ return {redis.call('HGETALL', KEYS[1]), redis.call('ZRANGEBYSCORE', KEYS[2], '-i
 """
 )
 
-# The next three scripts implement the methods of `Schedule`. KEYS[1] is a sorted set, whose scores are 8 times the due
+# The next four scripts implement the methods of `Schedule`. KEYS[1] is a sorted set, whose scores are 8 times the due
 # time in milliseconds, plus 4 if the entry has been touched, plus its state. KEYS[2] names the worker with the lease.
 
 # ARGV: the maximum number of due entries, followed by pairs of name and delay. Returns 0 if the schedule is full.
@@ -313,6 +313,11 @@ for i = 2, #ARGV, 2 do
   redis.call('ZADD', KEYS[1], math.min(score - score % 8, due) + 4 + score % 4, ARGV[i])
 end
 return redis.call('EXPIRE', KEYS[1], {SCHEDULE_SECONDS})
+""")
+
+SCHEDULE_LAG = _script("""
+local oldest = redis.call('ZRANGEBYSCORE', KEYS[1], '-inf', now * 8, 'LIMIT', 0, 1)[1]
+return oldest and now - math.floor(redis.call('ZSCORE', KEYS[1], oldest) / 8) or 0
 """)
 
 # ARGV: the worker's ID, the lease in milliseconds, and the limit. Returns the time, and each name with its score % 8.
@@ -354,6 +359,7 @@ SCRIPTS = (
     STATS,
     GET_PRESENCE,
     TOUCH_SCHEDULE,
+    SCHEDULE_LAG,
     CLAIM_SCHEDULE,
     UPDATE_SCHEDULE,
 )
