@@ -15,9 +15,9 @@ from msgspec import Struct
 from fastcore_client._internal import transactional
 from fastcore_client._internal.operation import Operation, run, step
 from fastcore_client._internal.values import to_json
+from fastcore_client._shared.job_options import NAME_MAX
 from fastcore_client.errors import RejectedError, TooLargeError
 from fastcore_client.job import WORKFLOW_JOBTYPE, Job
-from fastcore_client.options import NAME_MAX
 from fastcore_client.outcome import Done, Failed, Released
 from fastcore_client.received_job import ReceivedJob
 
@@ -281,10 +281,6 @@ class Commands:
     def progress_op(self, jid: str, percent: int, desc: str | None) -> Operation[None]:
         """Update the progress of a running job like `progress`."""
         yield from self.call_op("TRACK", b"SET " + to_json({"jid": jid, "percent": percent, "desc": desc}))
-
-    def checkpoint_op(self, job: ReceivedJob, name: str, result: Any) -> Operation[bytes | None]:
-        """Store the encoded result of a running job's step durably."""
-        return self.call_op("CHECKPOINT", to_json({"jid": job.jid, "token": job.token, "name": name, "result": result}))
 
     def workflow_steps_op(self, id: str) -> Operation[list[StepStatus]]:
         """Return the status of each job of a workflow, or an empty list if the workflow is unknown."""

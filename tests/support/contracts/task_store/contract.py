@@ -13,6 +13,7 @@ from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workers import ANONYMOUS
 from fastcore_services.tasks.store.interface import RejectedError
 from tests.support.contracts.task_store.admin import Admin
+from tests.support.contracts.task_store.checkpoints import Checkpoints
 from tests.support.contracts.task_store.declared_schedules import DeclaredSchedules
 from tests.support.contracts.task_store.duplicates import Duplicates
 from tests.support.contracts.task_store.fairness import FairnessKeys, QueueRotation, SharedLimits
@@ -24,6 +25,7 @@ from tests.support.contracts.task_store.pending_callbacks import PendingCallback
 from tests.support.contracts.task_store.purge import Purge
 from tests.support.contracts.task_store.redelivery import Redelivery
 from tests.support.contracts.task_store.trace_log import TraceLog
+from tests.support.contracts.task_store.unreadable import Unreadable
 from tests.support.contracts.task_store.workflow_graphs import WorkflowGraphs, submit
 from tests.support.contracts.task_store.workflow_graphs import job as step
 from tests.support.contracts.task_store.workflows import Workflows
@@ -459,6 +461,8 @@ class Lifecycle(Contract):
 class StoreContract(
     Lifecycle,
     Redelivery,
+    Checkpoints,
+    Unreadable,
     Workflows,
     WorkflowGraphs,
     NestedWorkflows,

@@ -6,7 +6,7 @@ leased  -> waiting    It fails or crashes and may be retried, or it is released.
 leased  -> dead       It fails or crashes for the last time.
 leased  -> deleted    It succeeds, fails with `retry: 0`, or ends in any way after it was cancelled.
 waiting -> deleted    It expires, is cancelled, or is discarded by an operator.
-waiting -> dead       An operator kills it.
+waiting -> dead       An operator kills it, or it is fetched but cannot be read.
 dead    -> waiting    An operator retries it, or resumes its workflow.
 dead    -> deleted    An operator discards it, or its retention period ends.
 ```
@@ -20,14 +20,16 @@ from functools import cached_property
 from typing import Generic, Literal, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from fastcore_client.job import DEAD_LETTER_SUFFIX, DEAD_LETTER_TASK, new_jid
-from fastcore_services.tasks.core import duplicates
+from fastcore_client._shared.job_options import Custom
+from fastcore_client._shared.retry_backoff import Random
+from fastcore_client.job import DEAD_LETTER_SUFFIX, DEAD_LETTER_TASK, TIMEOUT_ERRORS, new_jid
+from fastcore_services.tasks.core import duplicates, unreadable
 from fastcore_services.tasks.core.errors import RejectedError
 from fastcore_services.tasks.core.finished import TRACK_STATES, DetailsBudget, Ending, Outcome, Tracked, trimmed
-from fastcore_services.tasks.core.job import Custom, Failure, Job, build_job, retry_policy, to_json
+from fastcore_services.tasks.core.job import Failure, Job, build_job, retry_policy, to_json
 from fastcore_services.tasks.core.reports import Done, Failed, JobReport, Released, reject_result, run_time_ms
-from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import time_after
 from fastcore_services.tasks.core.workers import Worker, cancellation_topic, may_report
 from fastcore_services.tasks.core.workflow_run import StepEvent
@@ -145,6 +147,17 @@ class Lifecycle(ABC, Generic[S]):
             self._drop(stored, "expired")
         return is_expired
 
+    def kill_if_unreadable(self, stored: S) -> bool:
+        """Dead-letter a job that is the substitute for an unreadable one, and return whether it is."""
+        job = stored.job
+        if not job.fault:
+            return False
+        log.error("job %s (%s) is dead, because it cannot be read: %s", job.jid, job.jobtype, job.fault)
+        failure = Failure.truncated(self.now, unreadable.ERRTYPE, f"the stored job cannot be read: {job.fault}")
+        # The caller's copy keeps its fault, in case the transaction must be repeated.
+        self.kill(replace(stored, job=replace(job, fault="", failure=failure)))
+        return True
+
     def start(self, job: Job) -> None:
         """Record that a job is sent to a worker."""
         if job.is_unique_until_start:
@@ -181,6 +194,7 @@ class Lifecycle(ABC, Generic[S]):
     def release(self, stored: S, seconds: float = 0, interrupted: bool = False) -> None:
         """Requeue a leased job after `seconds` without counting a failure, or delete it if it was cancelled."""
         stored.job.redelivered |= interrupted
+        stored.job.ended_token = stored.token
         if stored.state == CANCELLED:
             self._drop(stored, "cancelled", max(0, self.now - stored.claimed))
         else:
@@ -214,9 +228,15 @@ class Lifecycle(ABC, Generic[S]):
         backtrace = report.backtrace and report.backtrace[: job.backtrace_lines]
         job.failure = failure = Failure.truncated(self.now, report.errtype or "unknown", report.message, backtrace)
         failure.isolate, failure.run_ms = report.isolate, run_time_ms(report, stored.claimed, self.now)
-        run_at = self._count_crash(job, report, failure, previous) if report.crash else self._count_failure(job, report)
+        job.ended_token = stored.token
+        if report.crash:
+            run_at = self._count_crash(job, report, failure, previous)
+        else:
+            run_at = self._count_failure(job, report, has_progressed=job.progress_token == stored.token)
         if stored.state == CANCELLED:
             self._drop(stored, "cancelled")
+        elif self.kill_if_unreadable(stored):
+            self._notify_of_death(job, stored.worker)
         elif run_at is not None:
             self._requeue(stored, run_at)
         elif job.retry == 0 and not report.final and not report.crash:
@@ -245,14 +265,23 @@ class Lifecycle(ABC, Generic[S]):
         seconds = self._rng() * LAST_LOSS_DELAY_SECONDS * 3.0 ** (1 - attempts_left) if is_repeated_loss else 0
         return self.now + round(seconds * 1000)
 
-    def _count_failure(self, job: Job, report: Failed) -> int | None:
-        """Use up one of the job's retries. Return when the job is due again, or None if it must not be retried."""
+    def _count_failure(self, job: Job, report: Failed, has_progressed: bool) -> int | None:
+        """Use up one of the job's retries. Return when the job is due again, or None if it must not be retried.
+
+        An attempt that times out after finishing a new step was only too short. If the job has a retry left, it
+        resumes at once and keeps that retry.
+        """
         backoff = retry_policy(job)
-        seconds = backoff.wait(job.failures, self._rng) if report.retry_in is None else report.retry_in
-        job.failures += 1
-        run_at = time_after(self.now, seconds)
+        is_retried = not report.final and job.failures < job.retry
+        is_timeout = report.errtype in TIMEOUT_ERRORS and report.retry_in is None
+        if is_retried and is_timeout and has_progressed:
+            run_at = self.now
+        else:
+            seconds = backoff.wait(job.failures, self._rng) if report.retry_in is None else report.retry_in
+            run_at = time_after(self.now, seconds)
+            job.failures += 1
         is_too_old = backoff.max_age is not None and run_at > job.created + backoff.max_age * 1000
-        return None if report.final or is_too_old or job.failures > job.retry else run_at
+        return run_at if is_retried and not is_too_old else None
 
     def _notify_of_death(self, job: Job, wid: str) -> None:
         """Enqueue a dead-letter notice, which tells the application about the death of `job`, if `wid` asks for one.

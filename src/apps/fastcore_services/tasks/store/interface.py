@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from fastcore._internal import redis_glob
 from fastcore_client._internal.masking import mask_secrets
+from fastcore_client._shared.job_options import Limit
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError as StoreUnavailableError
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest
@@ -23,7 +24,6 @@ from fastcore_services.tasks.core.errors import RejectedError as RejectedError
 from fastcore_services.tasks.core.finished import FinishedJob, Outcome, Tracked
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, Job
-from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Report
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workers import Worker
@@ -403,8 +403,8 @@ class JobStore(Protocol):
         If `reserve_until` (Unix milliseconds) is given, it becomes the expiry time of the job's lease.
         """
 
-    def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> None:
-        """Store the result of a step with the job that is leased under `token`. Raises like `add_checkpoint`."""
+    def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> bool:
+        """Store the result of a step, and return whether its attempt still has the lease. See `add_checkpoint`."""
 
     def track(self, jid: str, now: int) -> Track:
         """Return a job's status. The state is "unknown" if the store has no record of it."""

@@ -5,17 +5,17 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
 from fastcore.jobindex import JobIndex
+from fastcore_client._shared.job_options import Limit
+from fastcore_client._shared.retry_backoff import Random
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job, check_queue_names
 from fastcore_services.tasks.core.lifecycle import Lifecycle, StoredJob
-from fastcore_services.tasks.core.limits import Limit, Usage
-from fastcore_services.tasks.core.retry_backoff import Random
+from fastcore_services.tasks.core.limits import Usage
 from fastcore_services.tasks.core.workflow_records import WorkflowReader
 from fastcore_services.tasks.store.embedded.database import (
     Database,
     QueueSettings,
     decode_group,
-    decode_job,
     decode_tracked,
     encode,
 )
@@ -206,7 +206,7 @@ class AdminMixin(JobsMixin):
     def _continue_purges(self, now: int) -> None:
         """Search the next part of the stored jobs for purged ones."""
         records = list(self._db.jobs.scan(self._purge_cursor, limit=PURGE_CHUNK, fill_cache=False))
-        jobs = (decode_job(packed) for _, packed in records)
+        jobs = (self._db.decode_job(key, packed) for key, packed in records)
         self._discard([job.jid for job in jobs if self._memory.is_purged(job)], now)
         self._memory.waiting.ready.unkeyed.purge()
         if records:

@@ -16,13 +16,13 @@ from typing import Any
 
 import msgspec
 
+from fastcore_client._shared.retry_backoff import Random
 from fastcore_services.tasks.core.checkpoints import add_checkpoint
 from fastcore_services.tasks.core.cron import ScheduleTable
 from fastcore_services.tasks.core.duplicates import resolve_id_conflict, too_many_receipts
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Checkpoint, InvalidJobError, Job, read_job
 from fastcore_services.tasks.core.reports import Done, JobReport, Report
-from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.timestamps import format_time, now_ms
 from fastcore_services.tasks.core.workers import ANONYMOUS, Worker
 from fastcore_services.tasks.store.interface import (
@@ -43,6 +43,7 @@ from fastcore_services.tasks.store.postgres.leases import Leases
 from fastcore_services.tasks.store.postgres.maintenance import Maintenance
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.migrations import migrate
+from fastcore_services.tasks.store.postgres.option_rules import store_option_rules
 from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import JobRow, encode_job, storable
 from fastcore_services.tasks.store.postgres.schedules import Schedules
@@ -100,6 +101,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self.schema_version = migrate(db)
         if db.run("SELECT current_setting('synchronous_commit')") == [("off",)]:
             log.warning("synchronous_commit is off: acknowledged jobs can be lost if the database server crashes")
+        store_option_rules(db)
         if self._rules.job_bytes_max is not None:
             db.run(
                 "INSERT INTO fastcore.job_limits (line_bytes) VALUES (%s)"
@@ -477,7 +479,7 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         if reserve_until is not None and (row := self._lookup.one(jid)) is not None and row.is_leased:
             self._leases.set_timers([(row, max(now, reserve_until))], replace=True)
 
-    def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> None:
+    def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> bool:
         self._claims.recent.pop(jid, None)
         while True:
             row = self._lookup.one(jid)
@@ -486,10 +488,10 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             # The condition on the size keeps concurrent steps of one job from overwriting each other.
             if self._db.run(
                 "UPDATE fastcore.jobs SET job = %s"
-                " WHERE jid = %s AND token = %s AND state IN ('l', 'c') AND octet_length(job) = %s RETURNING jid",
-                (encode_job(job), jid, row.token, row.size),
+                " WHERE jid = %s AND token = %s AND state::text = %s AND octet_length(job) = %s RETURNING jid",
+                (encode_job(job), jid, row.token, row.state, row.size),
             ):
-                return
+                return row.is_leased
 
     def open_group(self, group: Group, now: int) -> None:
         bid, until, packed = storable(group.bid), now + GROUP_MS, msgspec.msgpack.encode(group)

@@ -4,11 +4,12 @@ from collections.abc import Sequence
 
 import msgspec
 
+from fastcore_client._shared.job_options import DEFAULT_PRIORITY, Custom
+from fastcore_client._shared.retry_backoff import Random
 from fastcore_services.tasks.core import duplicates, limits
 from fastcore_services.tasks.core.finished import Tracked
-from fastcore_services.tasks.core.job import DEFAULT_PRIORITY, Custom, Failure, Job
+from fastcore_services.tasks.core.job import Failure, Job
 from fastcore_services.tasks.core.lifecycle import CANCELLED, DEAD, PARKED, WAITING, Lifecycle
-from fastcore_services.tasks.core.retry_backoff import Random
 from fastcore_services.tasks.core.workflow_plan import Plan, read_plan
 from fastcore_services.tasks.store.interface import RejectedError, StoreRules, Track
 from fastcore_services.tasks.store.postgres.changes import Change, End, Move, Push
@@ -170,7 +171,7 @@ class Transaction(Lifecycle[JobRow]):
         move = Move(row.job.jid, row.state, row.token, state, run_at)
         if run_at is not None:
             move.failed, move.job = row.job.failures > 0, encode_job(row.job)
-            move.size = row.size if row.is_leased else None
+            move.size = row.size
         self.change.moves.append(move)
         if row.job.fairness_key and state in (WAITING, PARKED):
             self.change.fairness_keys.append({"jid": row.job.jid})
