@@ -57,13 +57,8 @@ static void on_confirmed(fc_raft_pending_read *reading, int error)
 static bool is_quorum_with(const shard *sh, uint64_t id)
 {
     const fc_raft_members *members = fc_raft_group_members(sh->replica.group);
-    uint32_t voters = 0, present = 0;
-    for (uint32_t i = 0; i < members->len; i++) {
-        bool votes = members->all[i].role & FC_RAFT_VOTER;
-        voters += votes;
-        present += votes && (members->all[i].id == id || members->all[i].id == sh->s->settings.id);
-    }
-    return sh->replica.is_leader && !fc_raft_group_status_of(sh->replica.group).changing && 2 * present > voters;
+    return sh->replica.is_leader && !fc_raft_group_status_of(sh->replica.group).changing &&
+           fc_raft_members_pair_is_quorum(members, id, sh->s->settings.id);
 }
 
 static void start_read(shard *sh, follower_read read)

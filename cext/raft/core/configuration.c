@@ -42,6 +42,14 @@ uint64_t raft_quorum_value(const fc_raft_members *m, const uint64_t *value)
     return new_majority < old_majority ? new_majority : old_majority;
 }
 
+bool fc_raft_members_pair_is_quorum(const fc_raft_members *m, uint64_t a, uint64_t b)
+{
+    uint64_t is_present[FC_RAFT_MEMBERS];
+    for (uint32_t i = 0; i < m->len; i++)
+        is_present[i] = m->all[i].id == a || m->all[i].id == b;
+    return raft_quorum_value(m, is_present) == 1;
+}
+
 int fc_raft_members_write(const fc_raft_members *m, char *p, size_t capacity)
 {
     if (capacity < 1 + m->len * (1 + FC_VARINT64_MAX))

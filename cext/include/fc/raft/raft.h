@@ -279,6 +279,8 @@ void fc_raft_peer_busy(fc_raft *r, uint64_t id);
 int fc_raft_members_write(const fc_raft_members *members, char *p, size_t capacity);
 /* Decode a configuration. Returns 0 or FC_RAFT_EFORMAT. */
 int fc_raft_members_read(fc_raft_members *members, const char *p, size_t n);
+/* Return whether the members `a` and `b` alone are a quorum of this configuration. */
+bool fc_raft_members_pair_is_quorum(const fc_raft_members *members, uint64_t a, uint64_t b);
 
 /* --- messages ----------------------------------------------------------------------------------------------------- */
 
