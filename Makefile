@@ -56,7 +56,7 @@ CEXT = $(MAKE) --no-print-directory -C cext -j$$(($(JOBS) + 1)) --keep-going --o
 ifndef OVERLAP
 .NOTPARALLEL:
 endif
-.PHONY: help build toolkit dev run test-fast test test-full test-jitter chaos test-endurance test-upgrade test-aarch64 dist lint format docs check-c asan-build asan test-asan tsan refs fuzz fuzz-servers fuzz-cover bench flame annotate cover clean
+.PHONY: help build toolkit dev run test-fast test test-full test-refusals test-jitter chaos test-endurance test-upgrade test-aarch64 dist lint format docs check-c asan-build asan test-asan tsan refs fuzz fuzz-servers fuzz-cover bench flame annotate cover clean
 .DEFAULT_GOAL := help
 
 help: ## list the targets
@@ -106,6 +106,10 @@ chaos: dev ## run the fault tests, and print the operations that were acknowledg
 	@tools/system-packages test
 	$(if $(CHAOS_TESTS),$(PY) -m pytest --verbosity=1 $(CHAOS_TESTS),@echo 'tests/$(SERVICE) has no fault tests')
 
+test-refusals: dev ## disable one access check at a time in a copy of the code, and fail if no test notices (CHECKS=kv: selects some)
+	@tools/system-packages test
+	$(PY) -m tests.refusals --jobs $(TEST_WORKERS) $(CHECKS)
+
 test-endurance: dev ## run the high-availability deployment for 90 minutes under faults, and check it for leaks
 	@tools/system-packages test
 	FASTCORE_SOAK_SECONDS=$(or $(FASTCORE_SOAK_SECONDS),5400) $(PY) -m pytest -s tests/deploy/chaos -k high-availability
@@ -150,9 +154,10 @@ format: dev ## format Python and C, and update the stubs' docstrings and the gen
 docs: dev $(VENV)/.installed-docs ## build the documentation site in build/site
 	PATH=$(VENV)/bin:$$PATH mkdocs build --strict
 
+# The full-size run has new seeds each time. A program that fails prints the value of FASTCORE_SEED that repeats it.
 check-c: ## run all C tests with gcc and clang (-Werror), and verify that the simulations detect unsafe changes
 	@tools/system-packages build check
-	$(CEXT) check VARIANT=gcc
+	FASTCORE_SEED=$${FASTCORE_SEED:-$$RANDOM$$RANDOM} $(CEXT) check VARIANT=gcc
 	FASTCORE_SHORT=1 $(CEXT) check VARIANT=clang
 	$(CEXT) check VARIANT=unsafe
 

@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
+#include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -304,6 +305,41 @@ static void test_server_with_a_full_disk_accepts_deletes_and_later_recovers(void
     fc_disk_close(w.disk);
 }
 
+static bool peers_are_remote;
+
+/* Replaces the C library's function, so that a loopback connection can seem to come from another machine. */
+int accept4(int listener, __SOCKADDR_ARG address, socklen_t *restrict length, int flags)
+{
+    int fd = (int)syscall(SYS_accept4, listener, address.__sockaddr__, length, flags);
+    if (fd >= 0 && peers_are_remote)
+        address.__sockaddr_in__->sin_addr.s_addr = inet_addr("192.0.2.1");
+    return fd;
+}
+
+static char send_line(fixture *w, int fd, const char *line) { return request(w, fd, line, strlen(line)); }
+
+static void test_protected_mode_refuses_remote_clients_while_the_default_user_has_no_password(void)
+{
+    fixture w = {.loop = fc_loop_new(64 << 20), .disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1})};
+    CHECK(open_server(&w));
+    int local = connect_to(&w);
+    CHECK(send_line(&w, local, "SET k v\r\n") == '+');
+    peers_are_remote = true;
+    int remote = connect_to(&w);
+    CHECK(send_line(&w, remote, "GET k\r\n") == '-');
+    CHECK(send_line(&w, remote, "AUTH default anything\r\n") == '-');
+    CHECK(send_line(&w, remote, "GET k\r\n") == '-');
+    CHECK(send_line(&w, local, "CONFIG SET requirepass secret\r\n") == '+');
+    CHECK(send_line(&w, remote, "AUTH secret\r\n") == '+');
+    CHECK(send_line(&w, remote, "GET k\r\n") == '$');
+    peers_are_remote = false;
+    close(local);
+    close(remote);
+    close_server(&w);
+    fc_loop_free(w.loop);
+    fc_disk_close(w.disk);
+}
+
 static uint64_t cpu_ns(void)
 {
     struct timespec t;
@@ -354,5 +390,6 @@ int main(void)
     test_server_with_a_full_disk_accepts_deletes_and_later_recovers();
     test_freeing_a_large_allocation_is_fast_after_freeing_many_small_ones();
     test_failed_log_replay_leaks_no_memory();
+    test_protected_mode_refuses_remote_clients_while_the_default_user_has_no_password();
     return check_done("kvserver");
 }

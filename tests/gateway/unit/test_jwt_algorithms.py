@@ -26,6 +26,12 @@ def test_unsigned_tokens_are_refused(alg: str, signature: bytes) -> None:
     assert reason(b64(header) + b"." + b64(PAYLOAD) + b"." + signature) == "algorithm"
 
 
+@pytest.mark.parametrize("length", [1, 16, 31])
+def test_token_with_a_truncated_hmac_is_rejected(length: int) -> None:
+    signed = GOOD.rpartition(b".")[0]
+    assert reason(signed + b"." + b64(Token(GOOD).signature[:length])) == "signature"
+
+
 def test_token_with_stripped_signature_is_rejected() -> None:
     assert reason(GOOD.rpartition(b".")[0] + b".") == "algorithm"
 

@@ -254,6 +254,12 @@ class TestChannelPermissions:
             for channel in ("$secret", "team#bob,ann", "personal#ann", "public"):
                 assert outcome(client, command, channel=channel, data=1) == 0
 
+    def test_connect_command_cannot_subscribe_without_asking_the_subscribe_webhook(
+        self, server: RealtimeProcess
+    ) -> None:
+        with server.connect(token=signed(sub="ann"), subs={"public": {}, "hooked:x": {}, "$secret": {}}) as client:
+            assert client.connect_result["subs"].keys() == {"public", "personal#ann"}
+
     def test_join_and_leave_events_require_the_presence_permission(self, server: RealtimeProcess) -> None:
         with (
             server.connect(token=signed(sub="ann")) as subscriber,

@@ -101,6 +101,13 @@ def test_token_with_invalid_claims_or_signature_is_rejected(server: RealtimeProc
         pass
 
 
+@pytest.mark.parametrize("alg", ALGORITHMS)
+def test_token_with_the_signature_of_another_token_is_rejected(server: RealtimeProcess, alg: str) -> None:
+    signature = jwt.encode(claims(), KEYS[alg], alg).rpartition(".")[2]
+    forged = jwt.encode(claims(sub="admin"), KEYS[alg], alg).rpartition(".")[0]
+    assert rejection_code(server, f"{forged}.{signature}") == 3500
+
+
 @pytest.mark.parametrize("given", ["x", "a.b.c", "é", "..", "x" * 10_000, "eyJhbGciOiJub25lIn0.e30."])
 def test_malformed_token_is_rejected(server: RealtimeProcess, given: str) -> None:
     assert rejection_code(server, given) == 3500
@@ -158,6 +165,13 @@ class TestChannels:
             assert self.subscribe_until_final(client, "$c", 0, "a") == 103
             assert self.subscribe(client, "$c", 1, "b", exp=int(time.time()) - 121) == 109
             assert "expires" not in self.subscribe(client, "$c", 1, "b", expire_at=0)
+
+    def test_token_that_names_a_published_key_but_is_signed_with_another_is_rejected(
+        self, server: RealtimeProcess, issuer: Issuer
+    ) -> None:
+        with server.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
+            self.subscribe_with_new_key(client, "$granted", issuer)
+            assert self.subscribe_until_final(client, "$forged", 0, "b") == 103
 
     def test_subscription_token_overrides_namespace_options(self, server: RealtimeProcess, issuer: Issuer) -> None:
         with server.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:

@@ -295,7 +295,8 @@ def test_stream_from_a_forbidden_origin_holds_only_a_final_close_code(server: Re
 def test_another_site_cannot_act_through_a_get_request(server: RealtimeProcess) -> None:
     publish = CONNECT + '\n{"id":2,"publish":{"channel":"x","data":1}}'
     assert request(server, "GET", f"/connection/sse?cf_connect={quote(publish)}")[0] == 400
-    assert request(server, "GET", f"/connection/sse?cf_connect={quote(CONNECT)}", Sec_Fetch_Site="cross-site")[0] == 403
+    for site in ("cross-site", "same-site"):
+        assert request(server, "GET", f"/connection/sse?cf_connect={quote(CONNECT)}", Sec_Fetch_Site=site)[0] == 403
 
 
 def test_get_request_cannot_hide_a_command_behind_deep_nesting(server: RealtimeProcess, channel: str) -> None:

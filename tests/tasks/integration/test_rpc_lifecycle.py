@@ -2,16 +2,19 @@
 
 import os
 import signal
+import socket
+import ssl
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 import trustme
 
+from tests.support.fragmenting import Pki
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import children
-from tests.support.waiting import eventually
+from tests.support.waiting import SECONDS, eventually
 from tests.tasks.support.broker_process import BrokerProcess
 from tests.tasks.support.rpc import Client, RpcError, generate, lease
 
@@ -147,6 +150,29 @@ def test_work_stream_survives_database_outage(
         assert "refused" not in work.seen and broker.counts() == {}
     finally:
         database.close()
+
+
+def test_grpc_with_a_ca_file_admits_only_clients_with_a_certificate(
+    start: Callable[..., BrokerProcess], tmp_path: Path
+) -> None:
+    pki = Pki(tmp_path)
+    [port] = free_ports(1)
+    start(f"grpc: {{listen: '127.0.0.1:{port}', tls: {pki.block(f'ca_file: {pki.ca_file}')}}}\n")
+
+    def is_admitted(context: ssl.SSLContext) -> bool:
+        """Return whether the server begins to speak HTTP/2."""
+        context.set_alpn_protocols(["h2"])
+        try:
+            with (
+                socket.create_connection(("127.0.0.1", port), SECONDS) as plain,
+                context.wrap_socket(plain, server_hostname="localhost") as secure,
+            ):
+                return bool(secure.recv(1))
+        except (ConnectionError, ssl.SSLError):
+            return False
+
+    eventually(lambda: is_admitted(pki.client()), "the gRPC server to start")
+    assert not is_admitted(ssl.create_default_context(cafile=pki.ca_file))
 
 
 def test_grpc_over_tls_requires_password_and_reloads_certificate(

@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 
+from fastcore.resp import pack_many
 from fastcore_services.cli.main import main
-from tests.kv.support.command_generator import plain
+from tests.kv.support.command_generator import Command, CommandGenerator, plain, read_table
 from tests.kv.support.process import KvProcess
 from tests.kv.support.session import CLOSED, Session
 from tests.support.redis_server import RedisServer
@@ -215,6 +216,68 @@ def test_random_rules_allow_the_same_requests_as_in_redis(connect: Connect, refe
         theirs.send(*lines)
         for line in lines:
             assert ours.receive() == theirs.receive(), f"seed {SEED}: {line} after {lines[: -len(requests)]}"
+
+
+def is_comparable(command: Command) -> bool:
+    """Return whether Redis 7.0 finds the command's keys. It checks none at all in a request that it cannot parse."""
+    counts = command.values("numkeys")
+    if not all(count.isdigit() and 0 < int(count) <= len(command.values("key")) for count in counts):
+        return False
+    if command.spec.name == "pfmerge":
+        return len(command.words) > 2
+    # Its DRYRUN ignores the patterns of SORT, and it has no IFEQ.
+    if command.spec.name.startswith("sort"):
+        return not command.has_token(b"BY", b"GET")
+    return bool(command.values("key")) and not command.has_token(b"IFEQ")
+
+
+def with_each_key_restricted(command: Command) -> Iterator[list[bytes]]:
+    """Yield copies of a command in which one key at a time is read-only, write-only or forbidden."""
+    positions = [i for i, role in enumerate(command.roles) if role == "key"]
+    permitted = [b"full:%d" % i if i in positions else word for i, word in enumerate(command.words)]
+    yield permitted
+    for position in positions[:3] + positions[3:][-1:]:
+        for key in (b"read:1", b"write:1", b"none:1"):
+            yield [*permitted[:position], key, *permitted[position + 1 :]]
+
+
+def test_every_command_needs_the_same_key_permissions_as_in_redis(connect: Connect, reference: RedisServer) -> None:
+    ours = connect(protocol=3)
+    theirs = connect(reference.port, 3)
+    for session in (ours, theirs):
+        assert session("ACL SETUSER u +@all &* ~full:* %R~read:* %W~write:*") == "OK"
+    in_redis = set(theirs("COMMAND LIST"))
+    specs = [spec for spec in read_table(ours.typed("COMMAND"), ours.typed("COMMAND DOCS")) if spec.name in in_redis]
+    generator = CommandGenerator(SEED)
+    compared = set()
+    for spec in specs:
+        commands = filter(is_comparable, (generator.generate(spec) for _ in range(30)))
+        requests = [request for command in commands for request in with_each_key_restricted(command)]
+        for session in (ours, theirs):
+            session.socket.sendall(pack_many([["ACL", "DRYRUN", "u", *request] for request in requests]))
+        for request in requests:
+            decision = ours.receive()
+            expected = theirs.receive()
+            if expected[0] != "-":  # An error means that Redis has not decided, as for a wrong number of arguments.
+                assert decision[0] == expected[0], f"seed {SEED}: {request}"  # A refusal is a bulk string.
+                compared.add(spec.name)
+    with_keys = {name for name in in_redis if theirs(f"COMMAND INFO {name}")[0][8]}
+    without_access_to_keys = {"spublish", "ssubscribe", "sunsubscribe"}
+    unsupported = {"migrate", "pfdebug"}
+    assert with_keys.intersection(spec.name for spec in specs) - compared == without_access_to_keys | unsupported
+
+
+def test_permission_to_write_all_keys_does_not_allow_reading_them_through_sort(connect: Connect) -> None:
+    admin, user = log_in(connect, "+@all ~list %W~*")
+    admin("RPUSH list secret")
+    admin("SET secret 1234")
+    assert "denied" in user("SORT list BY nosort GET *")
+
+
+def test_new_connection_must_log_in_while_the_default_user_is_disabled(connect: Connect) -> None:
+    admin = connect()
+    assert admin("ACL SETUSER default off") == "OK"
+    assert connect()("GET a").startswith("NOAUTH")
 
 
 def test_log_and_revocation_during_a_transaction_match_redis(

@@ -299,6 +299,16 @@ def test_unauthorized_editor_is_closed_with_a_code_that_forbids_reconnecting(
         assert editor.wait("closed")["code"] == code
 
 
+def test_editor_needs_a_token_unless_anonymous_clients_are_allowed(tmp_path: Path) -> None:
+    settings = f"tokens: {{keys: [{{alg: HS256, key: '${{SECRET}}'}}]}}\ncollab: {{directory: {tmp_path}/a, anonymous: write}}\n"
+    server = RealtimeProcess(tmp_path, settings, environment={"SECRET": SECRET}, workers=1)
+    try:
+        with connect(f"{url(server)}/plans") as guest:
+            assert receive(guest) == permission_denied_message("a token is required in the URL's `token` parameter")
+    finally:
+        server.stop()
+
+
 @pytest.mark.full
 def test_token_without_a_user_does_not_get_the_access_of_authenticated_clients(tmp_path: Path) -> None:
     settings = (

@@ -191,6 +191,7 @@ def test_joining_editor_gets_only_as_many_awareness_states_as_fit_in_its_output_
         (None, "notes", "read"),
         (["notes"], "notes", "write"),
         (["notes"], "other", "read"),
+        (["notes"], "notes-of-others", "read"),
         ({"team/*": "read", "team/own": "write"}, "team/own", "write"),
         ({"team/*": "write", "*": "none"}, "team/a/b", "write"),
         ({"team/*": "write", "*": "none"}, "team", "none"),
