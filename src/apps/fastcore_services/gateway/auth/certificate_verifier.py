@@ -37,16 +37,16 @@ def parse_certificate(der: bytes) -> tuple[dict[str, Any], float]:
         cert = x509.load_der_x509_certificate(der)
         names = [str(name.value) for name in cert.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
         try:
-            alt_names = cert.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            alt_names = list(cert.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
         except x509.ExtensionNotFound:
-            alt_names = x509.SubjectAlternativeName([])
+            alt_names = []
         claims = {
             # Use the common name only if the certificate has exactly one. With several, the client's identity is
             # ambiguous.
             "cn": names[0] if len(names) == 1 else None,
-            "dns": alt_names.get_values_for_type(x509.DNSName),
-            "uri": alt_names.get_values_for_type(x509.UniformResourceIdentifier),
-            "email": alt_names.get_values_for_type(x509.RFC822Name),
+            "dns": [name.value for name in alt_names if isinstance(name, x509.DNSName)],
+            "uri": [name.value for name in alt_names if isinstance(name, x509.UniformResourceIdentifier)],
+            "email": [name.value for name in alt_names if isinstance(name, x509.RFC822Name)],
             "dn": cert.subject.rfc4514_string(),
             "issuer": cert.issuer.rfc4514_string(),
             "serial": f"{cert.serial_number:x}",
