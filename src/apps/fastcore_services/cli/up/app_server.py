@@ -31,8 +31,6 @@ DEFAULTS: dict[str, dict[str, Any]] = {
         "worker_class": "fastcore_services.cli.up.asgi_worker.AsgiWorker",
         # This exceeds the gateway's `upstream_idle`, so that the gateway is the one to close an idle connection.
         "keepalive": 75,
-        # uvicorn sends no heartbeat during the application's start-up, or while it finishes its work after a reload.
-        "timeout": 0,
     },
 }
 
