@@ -2,6 +2,7 @@
 #include <errno.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -335,14 +336,17 @@ static void reply_protocol_error(client *c, const char *p)
     const char *at = p + c->request.error_at;
     bool is_long = error == FC_RESP_BAD_ARGUMENT_LENGTH && at[-1] == '$' && *at > '0' && *at <= '9';
     bool is_large = c->authenticated && (is_long || error == FC_RESP_REQUEST_TOO_LONG);
+    char limits[128] = "";
+    if (is_large)
+        snprintf(limits, sizeof limits,
+                 " (the limits are %u bytes per argument, and %u bytes in total; see limits.request)",
+                 (unsigned)c->request.limits.bulk_max, (unsigned)c->request.limits.bytes_max);
     if (error == FC_RESP_BAD_ARGUMENT) /* Use the same error message as Redis. */
         kvs_reply_error(&c->s->out, "ERR Protocol error: expected '$', got '%c'", p[c->request.error_at]);
     else
-        kvs_reply_error(&c->s->out, "ERR Protocol error: %s%s", fc_resp_error_text(error),
-                        is_large ? " (the limits are 512 MB per argument, and limits.request in total)" : "");
+        kvs_reply_error(&c->s->out, "ERR Protocol error: %s%s", fc_resp_error_text(error), limits);
     if (is_large) /* The client may be too busy sending to read the reply. */
-        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
-                     "closed a client whose request exceeded limits.request, or 512 MB per argument");
+        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "closed a client whose request was too large%s", limits);
     c->s->stats.errors++;
     kvs_client_close_after_reply(c);
 }

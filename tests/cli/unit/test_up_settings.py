@@ -50,6 +50,20 @@ def write_demo_routes(tasks: Address | None) -> Path:
     return Path(Files(Path("var")).write_gateway(demo_routes(DEFAULTS.app, DEFAULTS.realtime, tasks)))
 
 
+@pytest.mark.parametrize("with_demo", [False, True])
+def test_services_have_the_same_limits_as_on_their_own(with_demo: bool) -> None:
+    wiring = {"listen", "control", "data", "password", "api_key", "tokens", "trusted_proxies", "data_api"}
+    features = {"workers", "collab", "namespaces"}
+    chosen = services(with_demo)
+    for service in chosen.all:
+        alone = LOADERS[service.name](None, environ={}).settings
+        assert alone is not None
+        changed = {name for name, value in alone if getattr(service.settings, name) != value}
+        assert changed <= wiring | features, service.name
+    assert chosen.realtime is not None
+    assert chosen.realtime.settings.collab.model_fields_set == {"directory", "clients"}
+
+
 def test_banner_lists_the_console_and_example_commands() -> None:
     text = Banner(Gateway(), services(), Files(Path("var"))).format({}, with_demo=True)
     assert "curl -i http://127.0.0.1:8080/" in text and "http://127.0.0.1:8080/tasks/jobs" in text
@@ -197,7 +211,7 @@ def test_only_variables_that_the_user_changed_after_sourcing_count_as_settings(s
     ("file", "text", "message"),
     [
         ("kv", "password: second", "changing password in kv needs a restart"),
-        ("kv", "{password: first, limits: {request: 1MB}}", "changing limits in kv needs a restart"),
+        ("kv", "{password: first, data_api: {access: login}}", "changing data_api in kv needs a restart"),
         ("kv", "{password: first, pasword: 1}", "the reload is cancelled"),
         ("kv", "{password: first, slowlog: {max_len: 5}}", "reloading kv, gateway"),
         ("gateway", "console: [{service: kv, url: 'http://127.0.0.1:1'}]", "reloading kv, gateway"),

@@ -64,7 +64,7 @@ def test_a_subcommand_with_a_nul_byte_is_unknown(kv: KvProcess) -> None:
 
 
 def test_oversized_request_or_transaction_is_rejected(kv: KvProcess) -> None:
-    with kv.client(password="heron") as client, pytest.raises(redis.RedisError, match="invalid bulk length"):
+    with kv.client(password="heron") as client, pytest.raises(redis.RedisError, match=r"bulk length.* 65536 bytes"):
         client.set("k", "x" * 70_000)
     with kv.client(password="heron") as client:  # The protocol error closed the first connection.
         pipe = client.pipeline()

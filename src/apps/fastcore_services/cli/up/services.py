@@ -193,8 +193,7 @@ class Services:
         for service in filter(None, (self.tasks, self.kv)):
             service.add_defaults(password=files.ensure_secret(service.name), data=directory / service.name)
         if self.kv:
-            # A lower request size limits the log's preallocated files to 48 MB instead of 192 MB.
-            self.kv.add_defaults(limits={"request": "4MB"}, data_api={"access": "token"})
+            self.kv.add_defaults(data_api={"access": "token"})
         if self.realtime:
             self.realtime.add_defaults(
                 workers=1,
