@@ -20,7 +20,7 @@ from tests.support.up_command import Up
 from tests.support.waiting import SECONDS, eventually
 
 APPLICATION = """
-import asyncio, contextlib, hashlib, os, pathlib
+import asyncio, contextlib, hashlib, os, pathlib, time
 import fastapi
 from fastapi.responses import StreamingResponse
 
@@ -66,6 +66,11 @@ async def echo(rest: str, request: fastapi.Request, response: fastapi.Response, 
 @app.get("/pid")
 def pid():
     return os.getpid()
+
+@app.get("/freeze")
+async def freeze():
+    pathlib.Path(f"{os.getpid()}.frozen").touch()
+    time.sleep(600)
 
 @app.get("/fail")
 def fail():
@@ -206,5 +211,21 @@ def test_open_stream_does_not_keep_a_recycled_process_from_being_replaced(tmp_pa
             assert stream.getresponse().readline() == b"data: 1\n"
             old = site.request("GET", "/pid")
             eventually(lambda: (new := site.request("GET", "/pid"))[0] == 200 and new != old, "a new process serves")
+    finally:
+        up.stop()
+
+
+@pytest.mark.full
+def test_request_that_freezes_the_process_is_not_sent_to_its_replacement(tmp_path: Path) -> None:
+    (tmp_path / "main.py").write_text(APPLICATION)
+    up = Up(tmp_path, "--app=main:app", "--without=tasks,realtime,kv", GUNICORN_CMD_ARGS="--timeout=3")
+    site = Site(int(up.front.rpartition(":")[2]), tmp_path)
+    try:
+        old = site.request("GET", "/pid")  # The gateway keeps this upstream connection.
+        assert site.request("GET", "/freeze")[0] == 502
+        new = site.request("GET", "/pid")
+        assert new[0] == 200
+        assert new != old
+        assert len(list(tmp_path.glob("*.frozen"))) == 1
     finally:
         up.stop()

@@ -27,6 +27,10 @@ APP_REALTIME_ROUTES = """\
   - {name: emulation, exact: /emulation, methods: [POST, OPTIONS], upstream: realtime}
   - {name: collab, path: /collab/, headers: {Upgrade: websocket}, upstream: realtime}
 """
+APP_UPSTREAM = """\
+  # A request that has hung or crashed the application's process must not be sent to its replacement.
+  app: {{targets: ["{address}"], retries: {{attempts: 0}}}}
+"""
 WEB_SETTINGS = "log_level: warning\ntimeouts: {drain: 1s}\n"
 WEB_UPSTREAM = """\
   # A development server closes its connections when it reloads, and a retry would run a view twice.
@@ -80,7 +84,7 @@ def app_routes(app: Address, realtime: Address | None, info: AppInfo) -> str:
         for number, (prefix, route) in enumerate(routes.items())
     )
     return _settings(
-        _upstreams(app=app, realtime=realtime),
+        APP_UPSTREAM.format(address=app) + _upstreams(realtime=realtime),
         (APP_REALTIME_ROUTES if realtime else "")
         + "  # The application and its files.\n"
         + files.replace("${", "$${")
