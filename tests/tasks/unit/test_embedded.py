@@ -7,10 +7,12 @@ import pytest
 
 from fastcore import lsm
 from fastcore.disk import SimDisk
+from fastcore_client.job import DEAD_LETTER_SUFFIX
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX
 from fastcore_services.tasks.store.interface import JobStore, StoreRules, StoreUnavailableError
 from tests.support.contracts.task_store.harness import NOW, S, StoreHarness
+from tests.support.contracts.task_store.redelivery import outlast_lease
 
 
 @pytest.fixture
@@ -41,6 +43,20 @@ def test_directory_with_another_format_is_refused_untouched(tmp_path: Path, keys
     with lsm.Store(tmp_path, segment_bytes=1 << 20, ballast=False) as store:
         contents = {name: list(store.keyspace(name).scan()) for name in store.keyspaces()}
     assert contents == {"default": [], **{name: [(b"a", b"record")] for name in keyspaces}}
+
+
+def test_job_that_is_too_large_for_a_dead_letter_notice_still_dies(
+    disk: SimDisk, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A rejected write would be tried again at each tick, and no other lease would ever expire."""
+    harness = StoreHarness(
+        lambda rules, clock: EmbeddedStore(disk, rules, clock(), ballast=False), "w" + DEAD_LETTER_SUFFIX, crashes_max=1
+    )
+    harness.push("large", args=["x" * 9_000_000], reserve_for=60, retry=-1)
+    assert harness.fetch_jid() == "large"
+    outlast_lease(harness)
+    assert harness.counts() == {"dead": 1}
+    assert "no dead-letter notice" in caplog.text
 
 
 def test_completed_job_leaves_no_records(disk: SimDisk) -> None:

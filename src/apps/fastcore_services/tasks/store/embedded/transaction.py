@@ -1,6 +1,7 @@
 """Transactions of the embedded store, which are written as one batch and then applied in memory."""
 
 import contextlib
+import logging
 from collections.abc import Sequence
 from functools import cached_property
 
@@ -8,6 +9,7 @@ import msgspec
 
 from fastcore_client._shared.job_options import Custom
 from fastcore_client._shared.retry_backoff import Random
+from fastcore_client.job import DEAD_LETTER_SUFFIX
 from fastcore_services.tasks.core import callbacks, duplicates, limits
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.finished import DetailsBudget, Tracked
@@ -29,7 +31,12 @@ from fastcore_services.tasks.store.embedded.workflows import WorkflowRecords, de
 from fastcore_services.tasks.store.interface import RejectedError, too_many_jobs
 from fastcore_services.tasks.store.workflow_changes import WorkflowChanges
 
+log = logging.getLogger("fastcore.tasks")
+
 GROUP_SECONDS = 30 * 86_400
+NOTIFIED_BYTES_MAX = 5_500_000
+"""The largest job that gets a dead-letter notice. The notice repeats the job, and both must fit in one write. This
+admits any job under the default limits: 1 MiB, and 4 MiB of checkpoints."""
 
 
 def too_many_queues() -> RejectedError:
@@ -103,6 +110,17 @@ class Transaction(Lifecycle[StoredJob]):
             self.enqueue_step(job)
         else:
             self.admit(job, forced=True)
+
+    def _notify_of_death(self, job: Job, wid: str) -> None:
+        if job.size <= NOTIFIED_BYTES_MAX:
+            super()._notify_of_death(job, wid)
+        elif wid.endswith(DEAD_LETTER_SUFFIX):
+            log.error(
+                "job %s is dead, but gets no dead-letter notice: it has %d bytes, and the limit for that is %d",
+                job.jid,
+                job.size,
+                NOTIFIED_BYTES_MAX,
+            )
 
     def push_scheduled(self) -> None:
         """Enqueue the periodic jobs that are due, and advance their schedules in the same transaction."""
