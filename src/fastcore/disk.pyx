@@ -15,6 +15,7 @@ from collections import namedtuple
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.errno cimport EINVAL, ENOMEM
+from libc.string cimport memset
 
 cimport cython
 
@@ -226,6 +227,7 @@ cdef uint32_t probability_to_ppm(object value, str name) except? 0:
 
 
 cdef int sim_options(fc_disk_sim_options *o, seed, capacity, crash_at, write_fail, sync_fail, sync_stall) except -1:
+    memset(o, 0, sizeof(o[0]))  # C tests have further faults.
     o.seed = checked_uint(seed, "seed")
     o.capacity = 0 if capacity is None else checked_uint(capacity, "capacity")
     o.crash_at = 0 if crash_at is None else checked_uint(crash_at, "crash_at")
