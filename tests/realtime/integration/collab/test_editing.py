@@ -300,7 +300,7 @@ def test_unauthorized_editor_is_closed_with_a_code_that_forbids_reconnecting(
 
 
 def test_editor_needs_a_token_unless_anonymous_clients_are_allowed(tmp_path: Path) -> None:
-    settings = f"tokens: {{keys: [{{alg: HS256, key: '${{SECRET}}'}}]}}\ncollab: {{directory: {tmp_path}/a, anonymous: write}}\n"
+    settings = f"tokens: {{keys: [{{alg: HS256, key: '${{SECRET}}'}}]}}\ncollab: {{directory: {tmp_path}/a}}\n"
     server = RealtimeProcess(tmp_path, settings, environment={"SECRET": SECRET}, workers=1)
     try:
         with connect(f"{url(server)}/plans") as guest:
