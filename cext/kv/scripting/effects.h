@@ -4,6 +4,7 @@
 #include <setjmp.h>
 #include <string.h>
 
+#include "block_cache.h"
 #include "fiber.h"
 #include "scripting.h"
 
@@ -35,6 +36,7 @@ struct scripts {
     struct lua_State *L;
     size_t used, limit;   /* Size of the Lua heap in bytes, and its limit. That is SIZE_MAX between requests. */
     uint32_t allocations; /* Counts the calls of the allocator, which yields at intervals. */
+    block_cache blocks;   /* Free blocks of that heap. They do not count as used. */
     jmp_buf panic;        /* Where an error continues that no Lua handler can catch. */
     bool json_configured; /* A script may have changed the settings of cjson. */
 

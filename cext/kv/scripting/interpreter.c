@@ -1,4 +1,5 @@
 /* The Lua 5.1 interpreter: its limits on memory and time, and the execution of a script or function. */
+#define OPENSSL_SUPPRESS_DEPRECATED /* See kvs_script_name. */
 #include <openssl/sha.h>
 #include <stdarg.h>
 #include <stdlib.h>
@@ -61,11 +62,11 @@ static void *allocate(void *ctx, void *p, size_t before, size_t n)
     if (n >= LARGE_ALLOCATION_BYTES || x->allocations % ALLOCATIONS_PER_YIELD == 0)
         kvs_script_yield_if_due(x);
     if (!n) {
-        free(p);
+        kvs_block_free(&x->blocks, p, before);
         x->used -= before;
         return NULL;
     }
-    void *resized = n <= before || may_grow(x, n - before) ? realloc(p, n) : NULL;
+    void *resized = n <= before || may_grow(x, n - before) ? kvs_block_resize(&x->blocks, p, n) : NULL;
     if (resized)
         x->used += n - before;
     else if (x->on_fiber && !x->stop) /* Abort the script even if it catches the error. */
@@ -113,12 +114,17 @@ void kvs_script_close_interpreter(scripts *x)
     if (x->L)
         lua_close(x->L);
     x->L = NULL;
+    kvs_block_cache_clear(&x->blocks);
 }
 
 void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES])
 {
     uint8_t digest[SHA_DIGEST_LENGTH];
-    SHA1((const uint8_t *)text.p, text.n, digest);
+    /* OpenSSL 3 looks the algorithm up for each call of SHA1, which takes far longer than hashing a short script. */
+    SHA_CTX context;
+    SHA1_Init(&context);
+    SHA1_Update(&context, text.p, text.n);
+    SHA1_Final(digest, &context);
     for (int i = 0; i < 2 * SHA_DIGEST_LENGTH; i++)
         name[i] = "0123456789abcdef"[i % 2 ? digest[i / 2] & 15 : digest[i / 2] >> 4];
     name[SCRIPT_NAME_BYTES - 1] = 0;
@@ -138,6 +144,7 @@ static void run_collector(scripts *x)
 {
     lua_cpcall(x->L, collect_garbage, NULL);
     lua_settop(x->L, 0);
+    kvs_block_cache_clear(&x->blocks);
 }
 
 void kvs_scripts_collect_garbage(server *s)
