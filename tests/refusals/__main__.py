@@ -20,6 +20,7 @@ from tests.refusals.working_copy import COPY, PYTHON
 
 LOGS = COPY.with_name("logs")
 C_PROGRAMS = "build/cext/release"
+C_TEST_SECONDS = 120  # As under pytest, a test that hangs has failed.
 
 
 class BrokenRunError(Exception):
@@ -51,7 +52,7 @@ def first_failure(tests: Iterable[str], disabled: str, log: Path) -> str | None:
     """
     log.write_text("")
     for test in filter(is_c_test, tests):
-        if run([f"{C_PROGRAMS}/{test}"], disabled, log) != 0:
+        if run(["timeout", str(C_TEST_SECONDS), f"{C_PROGRAMS}/{test}"], disabled, log) != 0:
             return test
     python_tests = [test for test in tests if not is_c_test(test)]
     if not python_tests:

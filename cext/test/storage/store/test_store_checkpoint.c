@@ -79,7 +79,7 @@ static void test_checkpoint_is_complete_or_absent_after_power_loss(void)
 {
     unsigned complete = 0, absent = 0;
     FOR_SEEDS (seed, 4)
-        for (uint64_t at = seed; at < 160; at += 2) {
+        for (uint64_t at = 1 + seed % 4; at < 160; at += 2) {
             uint64_t rng = seed;
             model m = {0};
             fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed + at});

@@ -205,7 +205,7 @@ static void test_compaction_preserves_open_snapshots_and_scans(uint64_t seed, bo
 static void test_dropping_keyspace_during_compaction_leaks_no_files(void)
 {
     uint64_t aborted = 0;
-    FOR_SEEDS (seed, 40) {
+    FOR_SEEDS (seed, 64) { /* Only a few of each 16 seeds stop within the compaction. */
         fc_store_options o = tiny(seed, false);
         fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
         fc_batch b = {0};

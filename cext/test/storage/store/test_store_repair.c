@@ -1,5 +1,6 @@
 /* Corrupts a store in various ways. The check must detect it, the repaired store must open, and keys outside the
  * reported losses must have their latest values. */
+#include "storage/wal/format.h"
 #include "store_repair_model.h"
 
 typedef struct names {
@@ -157,7 +158,7 @@ static void test_repair_restores_corrupt_table_from_wal(void)
         CHECK(fc_table_open(disk, name, NULL, NULL, NULL, &t) == 0);
         uint64_t data = fc_table_get_properties(t)->data_bytes;
         fc_table_close(t);
-        if (seed == 8)
+        if (seed % 8 == 0)
             CHECK(fc_disk_remove(disk, name) == 0);
         else
             CHECK(fc_disk_sim_flip(disk, name, fc_hash_next(&rng) % (8 * data)) == 0);
@@ -373,11 +374,12 @@ static void test_repair_replaces_wal_with_corrupt_or_missing_segments(void)
         fc_disk *disk = create_store(&m, seed % 3, 1 + seed % 3);
         names segments = files(disk, ".wal");
         const char *name = segments.list[seed % segments.n];
-        CHECK(fc_disk_sim_flip(disk, name, fc_hash_next(&rng) % (8 * size_of(disk, name))) == 0);
+        uint64_t bit = fc_hash_next(&rng) % (8 * size_of(disk, name));
+        CHECK(fc_disk_sim_flip(disk, name, bit) == 0);
         fc_store_check_report found = check_store(disk);
         if (!is_intact(&found)) {
-            fc_store_repair_report report =
-                repair_and_verify(disk, &m, 24); /* A corrupt header can lose a whole segment. */
+            bool is_in_header = bit / 8 < WAL_HEADER; /* That can lose a whole segment. */
+            fc_store_repair_report report = repair_and_verify(disk, &m, is_in_header ? SPACES * KEYS : 24);
             CHECK(report.log_replaced && !report.manifest_lost);
             damaged++;
         }
