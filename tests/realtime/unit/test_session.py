@@ -341,7 +341,7 @@ def test_user_with_too_many_waiting_lifecycle_events_is_refused_further_subscrip
     gevent.killall(lifecycle._greenlets)
     on_change = harness.node.engine.presence.on_change
     harness.node.engine = harness.engine  # type: ignore[assignment]
-    for account, channel in (("user somebody else", "a"), (harness.session.account, "b")):
+    for account, channel in (("user other", "a"), (harness.session.account, "b")):
         on_change("first", account)
         on_change("second", account)
         harness.subscribe(channel)

@@ -30,6 +30,9 @@ class Worker:
             check_length=bool,
             listen_always=lambda channel, on_message: None,
             pin=bool,
+            timeout=1,
+            await_other_shards=bool,
+            send_locally=lambda channel, message: self._channel._receive_own(message),
             open=lambda channel, is_pinned: None,
         )
         self.executed: list[dict[str, Any]] = []
@@ -46,8 +49,7 @@ class Worker:
             callback()
 
     def receive(self, message: bytes) -> None:
-        messages: Any = [message.partition(b"\n")[2]]
-        self._channel._receive(messages)
+        self._channel._receive_command(message.partition(b"\n")[2])
 
     def prepare_to_restore_subscriptions(self) -> None:
         self._channel.start(self._channel._on_control)

@@ -322,7 +322,7 @@ class Methods:
         return self._node.settings.collab is not None and bool(request.user) and not (request.client or request.session)
 
     def _apply(self, commands: list[messenger.Command]) -> bytes:
-        """Return once the commands are in force in all workers. Raises EngineError if that is not known."""
+        """Return once all workers have applied the commands. Raises EngineError if that is not known."""
         environ = _environ.get()
         seconds = IMPATIENT_SECONDS if HAS_WAITED in environ else messenger.CONFIRM_SECONDS
         try:

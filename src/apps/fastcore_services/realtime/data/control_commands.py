@@ -58,7 +58,7 @@ class Confirmation:
 class ControlCommands:
     """Applies server API requests, such as `subscribe` and `disconnect`, to this worker's clients.
 
-    Each handler receives the request's fields as `details`, and replies once the request is in force.
+    Each handler receives the request's fields as `details`, and replies once the request has taken effect.
     """
 
     def __init__(self, node: "Node"):

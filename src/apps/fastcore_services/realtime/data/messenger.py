@@ -25,7 +25,7 @@ Handler = Callable[[Any], object]
 """Receives the details of a query or command, and returns this worker's reply.
 
 A handler must not block. If it has to wait, it returns a greenlet or an AsyncResult, whose value is the reply. The
-handler of a command replies once the command is in force, or with False if it has failed.
+handler of a command replies once the command has taken effect, or with False if it has failed.
 """
 Command = tuple[str, Mapping[str, Any]]
 """The kind of a command, and its details."""
@@ -101,7 +101,7 @@ class Messenger:
             return list(request.replies.values())
 
     def execute(self, commands: Sequence[Command], seconds: float = CONFIRM_SECONDS) -> None:
-        """Send commands, and wait until they are in force in all workers.
+        """Send commands, and wait until all workers have applied them.
 
         A worker of another node that has lost its connection to Redis cannot be waited for. It delivers no publications
         until it has reconnected and executed the commands that it has missed.
@@ -129,8 +129,8 @@ class Messenger:
         while not request.is_complete.wait(min(ROLL_CALL_SECONDS, deadline - time.monotonic())):
             if time.monotonic() >= deadline:
                 raise UnconfirmedError(
-                    "the request has not been confirmed by all workers in time, and may not be in force in some of "
-                    f"them ({len(request.replies)} have confirmed it)"
+                    "the request has not been confirmed by all workers in time, and some of them may not have "
+                    f"applied it ({len(request.replies)} have confirmed it)"
                 )
             if self._has_all_live_replies(request):
                 return

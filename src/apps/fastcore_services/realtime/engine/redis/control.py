@@ -7,6 +7,9 @@ random number, so they identify a command even across servers.
 During a failover, the old and the new primary can both accept commands for a while, and their logs diverge. A worker
 therefore reads the log again if it lacks the worker's latest command, and appends its own revocations again if they are
 missing. Other commands are never executed out of order, because they could restore access that has been revoked since.
+
+A command must not overtake the publications that preceded it: a new subscriber would receive them, and a removed one
+would miss them. They may still be in the ring buffer, or on their way from another shard, so the worker waits for them.
 """
 
 import logging
@@ -16,8 +19,10 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice
 
 import gevent
+import gevent.event
 import gevent.lock
 import gevent.queue
 
@@ -35,6 +40,7 @@ LOG_SECONDS = 3600  # How long the log is kept after its last command.
 PAGE_COMMANDS = 16  # Small, because a page must fit into Redis's client output buffer.
 POLL_SECONDS = 1.0
 RECONNECT_SECONDS = BACKOFF_MAX_SECONDS + 1  # The time in which a connection returns once its server is reachable.
+BARRIER = b"barrier"  # A worker sends this to itself through the ring buffer, to learn when it has read all before it.
 
 StreamId = tuple[int, ...]
 
@@ -72,13 +78,14 @@ class RedisControl:
         self._executions = 0
         self._revocations: deque[Revocation] = deque(maxlen=LOG_MAX)
         self._lock = gevent.lock.RLock()
+        self._has_read_barrier = gevent.event.Event()
         topics.on_change.append(self._record_change)
 
     def start(self, on_control: Callable[[bytes], None]) -> None:
         self._on_control = on_control
         messages: gevent.queue.Queue[bytes] = gevent.queue.Queue(QUEUE_MAX)
         self._topics.listen_always(CONTROL_CHANNEL, messages.put_nowait)
-        self._topics.listen_always(self.address, self._handle)
+        self._topics.listen_always(self.address, self._receive_own)
         self._greenlets = [background.spawn(self._receive, messages), background.spawn(self._poll)]
         # A client whose access was revoked during an outage must not receive the publications that are replayed.
         self._topics.before_restore = self._await_catch_up
@@ -133,18 +140,43 @@ class RedisControl:
 
     def _receive(self, messages: "gevent.queue.Queue[bytes]") -> None:
         """Handle the queued messages. That can block, which the callback that receives them must not do."""
-        for message in messages:
-            if not message.startswith(scripts.LOGGED):
-                self._handle(message)
-                continue
-            previous, current = map(_parse_id, message[len(scripts.LOGGED) : message.index(b'",')].split())
-            with self._lock:
-                if previous == self._cursor:
-                    self._cursor = current
-                    if self._claim(current):
-                        self._handle(message)
-                elif current not in self._executed:
-                    self._catch_up()
+        for first in messages:
+            batch = [first, *islice(messages, messages.qsize())]
+            if any(message.startswith(scripts.LOGGED) for message in batch):
+                self._await_publications()
+            for message in batch:
+                if message.startswith(scripts.LOGGED):
+                    self._receive_command(message)
+                else:
+                    self._handle(message)
+
+    def _receive_command(self, message: bytes) -> None:
+        previous, current = map(_parse_id, message[len(scripts.LOGGED) : message.index(b'",')].split())
+        with self._lock:
+            if previous == self._cursor:
+                self._cursor = current
+                if self._claim(current):
+                    self._handle(message)
+            elif current not in self._executed:
+                self._catch_up()
+
+    def _receive_own(self, message: bytes) -> None:
+        """Handle a message to this worker's own address."""
+        if message == BARRIER:
+            self._has_read_barrier.set()
+        else:
+            self._handle(message)
+
+    def _await_publications(self) -> None:
+        """Wait until the publications that precede the commands received so far have been passed to the clients.
+
+        The wait ends after `redis.timeout`, because a shard that hangs must not keep a revocation from taking effect.
+        """
+        with self._lock, gevent.Timeout(self._topics.timeout, False):
+            self._topics.await_other_shards(CONTROL_CHANNEL)
+            self._has_read_barrier.clear()
+            self._topics.send_locally(self.address, BARRIER)
+            self._has_read_barrier.wait()
 
     def _poll(self) -> None:
         while True:
@@ -175,6 +207,8 @@ class RedisControl:
         """Execute the next commands in the log, with the additional field "age" in seconds. Returns their number."""
         arguments = "{}-{}".format(*self._cursor), int((time.monotonic() - self._started) * 1000), PAGE_COMMANDS
         now, cursor, page = self._topics.execute(CONTROL_CHANNEL, *scripts.READ_COMMANDS.call([self._key], *arguments))
+        if page:
+            self._await_publications()
         self._cursor = _parse_id(cursor)
         for current, (_, previous, _, revocation, _, command) in page:
             if _parse_id(previous) > max(self._cursor, self._latest):

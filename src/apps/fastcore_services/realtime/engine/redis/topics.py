@@ -113,7 +113,8 @@ class Topics:
 
     def __init__(self, fanout: Fanout, settings: Redis, metrics: RealtimeMetrics):
         self._fanout, self._ring, self._metrics = fanout, fanout.channels, metrics
-        self._prefix, self._timeout = settings.prefix, settings.timeout / 1000
+        self._prefix = settings.prefix
+        self.timeout = settings.timeout / 1000
         self.detects_rollbacks = int(settings.detect_rollbacks)
         self._topics: dict[bytes, Topic] = {}
         self._lost: set[Topic] = set()
@@ -137,13 +138,13 @@ class Topics:
     def wait_for_replies(self) -> None:
         """Wait until the connections are idle, Redis is silent for `redis.timeout`, or ten timeouts have passed."""
         started = time.monotonic()
-        while (now := time.monotonic()) < started + 10 * self._timeout:
+        while (now := time.monotonic()) < started + 10 * self.timeout:
             gevent.sleep(0.005)
             links = list(self.servers.links())
             replied = max(started, *(link.last_reply_time for link in links))
             # A greenlet that has just received a reply may not have sent its next command yet.
             is_idle = replied <= now and not any(link.is_busy for link in links)
-            if is_idle or now > replied + self._timeout:
+            if is_idle or now > replied + self.timeout:
                 return
 
     def key(self, channel: str, kind: str = "") -> bytes:
@@ -225,6 +226,19 @@ class Topics:
         """Publish a message that has no offset. Raises EngineError, or ValueError if it is too long."""
         self.check_length(len(message))
         self.execute(channel, *self.send_command(channel, message, delay))
+
+    def send_locally(self, channel: str, message: bytes) -> None:
+        """Write a message to the ring buffer as if Redis had sent it. The channel must be pinned."""
+        self._put(self._topics[self.key(channel)], message, offset=0, epoch=0)
+
+    def await_other_shards(self, channel: str) -> None:
+        """Wait for all messages that have been published so far on the servers that do not own `channel`.
+
+        A reply follows the earlier messages on its connection. A server that is down or silent is given up on.
+        """
+        others = set(self.servers.primaries()) - {self.link(channel)}
+        for replies in [link.send_all([("HELLO",)]) for link in others]:
+            replies.wait()
 
     def send_command(self, channel: str, message: bytes, delay: int = 0) -> tuple[object, ...]:
         return self.servers.publish, self.key(channel), b"0 0 %d\n" % delay + message
