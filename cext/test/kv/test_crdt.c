@@ -79,7 +79,7 @@ static void merge(fc_slice a, fc_slice b, fc_grow *out)
 
 static void merge_is_idempotent_commutative_and_associative(fc_crdt_kind kind)
 {
-    fill_pool(kind, kind);
+    fill_pool(kind, check_seed(kind));
     fc_grow ab, ba, ab_c, bc, a_bc;
     fc_grow *const all[] = {&ab, &ba, &ab_c, &bc, &a_bc};
     for (size_t i = 0; i < FC_ARRAY_LEN(all); i++)

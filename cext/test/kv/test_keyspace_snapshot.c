@@ -183,15 +183,15 @@ static void test_snapshot_contains_all_members_of_a_large_sorted_set_that_is_emp
 int main(void)
 {
     test_snapshot_contains_all_members_of_a_large_sorted_set_that_is_emptied_after_the_snapshot_began();
-    test_snapshot_ignores_later_writes(1, 0, 1 << 20, false);
-    test_snapshot_ignores_later_writes(2, 50, 500, false);
-    test_snapshot_ignores_later_writes(3, 500, 2000, false);
-    test_snapshot_ignores_later_writes(4, 100, 1000, true);
-    test_snapshot_ignores_later_writes(5, 3000, 5000, true);
-    test_snapshot_of_large_collections_ignores_later_writes(1, 0, 10000, "ping");
-    test_snapshot_of_large_collections_ignores_later_writes(2, 300, 10000, "flushall");
-    test_snapshot_of_large_collections_ignores_later_writes(3, 300, 10000,
+    test_snapshot_ignores_later_writes(check_seed(1), 0, 1 << 20, false);
+    test_snapshot_ignores_later_writes(check_seed(2), 50, 500, false);
+    test_snapshot_ignores_later_writes(check_seed(3), 500, 2000, false);
+    test_snapshot_ignores_later_writes(check_seed(4), 100, 1000, true);
+    test_snapshot_ignores_later_writes(check_seed(5), 3000, 5000, true);
+    test_snapshot_of_large_collections_ignores_later_writes(check_seed(1), 0, 10000, "ping");
+    test_snapshot_of_large_collections_ignores_later_writes(check_seed(2), 300, 10000, "flushall");
+    test_snapshot_of_large_collections_ignores_later_writes(check_seed(3), 300, 10000,
                                                             "del large:list large:set large:hash large:zset");
-    test_snapshot_of_large_collections_ignores_later_writes(4, 300, 10000, "rename large:list large:set");
+    test_snapshot_of_large_collections_ignores_later_writes(check_seed(4), 300, 10000, "rename large:list large:set");
     return check_done("keyspace_snapshot");
 }

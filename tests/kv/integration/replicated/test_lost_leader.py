@@ -95,12 +95,12 @@ def test_request_that_crashes_the_leader_is_not_repeated(
 ) -> None:
     followers = cluster.followers()
     process_ids = [read_process_id(node) for node in followers]
-    with followers[0].client() as bystander:
-        bystander_id = bystander.client_id()
+    with followers[0].client() as other_client:
+        other_client_id = other_client.client_id()
         with sending(followers[0], *commands) as connection:
             assert read_until_closed(connection) == replies
-        assert bystander.incr("k") == 1
-        assert bystander.client_id() == bystander_id
+        assert other_client.incr("k") == 1
+        assert other_client.client_id() == other_client_id
     assert [read_process_id(node) for node in followers] == process_ids
     followers[0].wait_for_line("it is not repeated")
 
