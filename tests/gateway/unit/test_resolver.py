@@ -14,9 +14,11 @@ import gevent.queue
 import pytest
 
 from fastcore._internal.proxy import Endpoint
+from fastcore.shm import Region
 from fastcore_client._shared.units import Address
 from fastcore_services.gateway.config.model import Upstream
-from fastcore_services.gateway.upstreams import dns_ttl, resolver
+from fastcore_services.gateway.upstreams import dns_queries, resolver
+from fastcore_services.gateway.upstreams.shared_answers import SharedAnswers
 from tests.support.waiting import SECONDS
 
 NO_SUCH_NAME = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
@@ -26,19 +28,20 @@ NO_ANSWER = socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolut
 class Names:
     """A resolver whose lookups of each host wait for the next item in that host's queue of `answers`."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, ttl: int, **settings: object):
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, shared: SharedAnswers, ttl: int, **settings: object):
         model = Upstream.model_validate({"targets": ["api:80"], **settings})
         self.answers: dict[str, gevent.queue.Queue[str | OSError]] = {
             target.address.host: gevent.queue.Queue() for target in model.targets
         }
         self._applied: gevent.queue.Queue[list[Endpoint]] = gevent.queue.Queue()
         monkeypatch.setattr(resolver, "resolve", self._resolve)
+        monkeypatch.setattr(resolver, "is_refused", lambda host: False)
         monkeypatch.setattr(resolver, "FIRST_RETRY_SECONDS", 0.001)
         monkeypatch.setattr(resolver, "MIN_TTL_SECONDS", 0.001)
-        monkeypatch.setattr(dns_ttl.TtlReader, "read", lambda reader, addresses: ttl if addresses else 0)
-        self.resolver = resolver.Resolver("u", model, self._applied.put)
+        monkeypatch.setattr(dns_queries.TtlReader, "read", lambda reader, addresses: ttl if addresses else 0)
+        self.resolver = resolver.Resolver("u", model, self._applied.put, shared)
         self.resolver.start()
-        assert self.next_change() == []
+        self.initial = self.next_change()
 
     def _resolve(self, address: Address) -> list[tuple[str, int]]:
         answer = self.answers[address.host].get()
@@ -56,10 +59,11 @@ class Names:
 
 @pytest.fixture
 def start(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Names]]:
+    shared = SharedAnswers(Region())
     with contextlib.ExitStack() as stack:
 
         def start(ttl: int, **settings: object) -> Names:
-            names = Names(monkeypatch, ttl, **settings)
+            names = Names(monkeypatch, shared, ttl, **settings)
             stack.callback(names.resolver.stop)
             return names
 
@@ -79,7 +83,7 @@ def test_valid_answer_is_replaced_only_after_a_refresh(start: Callable[..., Name
     names = start(3600, resolve_interval="1h")
     names.answer("10.0.0.1", "10.0.0.2")
     assert names.next_change() == ["10.0.0.1"]
-    gevent.sleep(0.05)
+    gevent.idle()
     assert len(names.answers["api"]) == 1
     names.resolver.refresh()
     assert names.next_change() == ["10.0.0.2"]
@@ -89,6 +93,43 @@ def test_name_that_no_longer_exists_loses_its_addresses(start: Callable[..., Nam
     names = start(0)
     names.answer("10.0.0.1", NO_SUCH_NAME, "10.0.0.2")
     assert [names.next_change() for _ in range(3)] == [["10.0.0.1"], [], ["10.0.0.2"]]
+
+
+def test_name_that_the_server_refuses_loses_its_addresses(
+    start: Callable[..., Names], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    names = start(0)
+    monkeypatch.setattr(resolver, "is_refused", lambda host: True)
+    names.answer("10.0.0.1", NO_ANSWER)
+    assert [names.next_change(), names.next_change()] == [["10.0.0.1"], []]
+
+
+def test_later_worker_starts_with_the_latest_answer_and_keeps_it_while_the_dns_gives_none(
+    start: Callable[..., Names],
+) -> None:
+    first = start(3600, resolve_interval="1h")
+    first.answer("10.0.0.1")
+    assert [first.initial, first.next_change()] == [[], ["10.0.0.1"]]
+    later = start(0)
+    assert later.initial == ["10.0.0.1"]
+    assert not later.resolver.settled.is_set()
+    later.answer(NO_ANSWER, "10.0.0.2")
+    assert later.next_change() == ["10.0.0.2"]
+
+
+def test_lookups_that_hang_do_not_delay_other_users_of_the_thread_pool(
+    start: Callable[..., Names], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hosts = 30
+    start(0, targets=[f"hung{number}.test:80" for number in range(hosts)])
+    release = threading.Event()
+    pool = gevent.get_hub().threadpool
+    monkeypatch.setattr(resolver, "resolve", lambda address: pool.apply(release.wait, [SECONDS]) and [])
+    gevent.idle()
+    try:
+        assert gevent.spawn(pool.apply, str).get(timeout=SECONDS / 2) == ""
+    finally:
+        release.set()
 
 
 def test_addresses_are_kept_while_the_dns_gives_no_answer(start: Callable[..., Names]) -> None:
@@ -116,6 +157,10 @@ def queries(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
             if asked[-1] == "api.test.":
                 response.answer.append(dns.rrset.from_text("api.test.", 3, "IN", "CNAME", "real.test."))
                 response.answer.append(dns.rrset.from_text("real.test.", 60, "IN", "A", "10.0.0.1"))
+            elif asked[-1].startswith("silent."):
+                continue
+            elif asked[-1].startswith("failing."):
+                response.set_rcode(dns.rcode.SERVFAIL)
             else:
                 response.set_rcode(dns.rcode.NXDOMAIN)
             server.sendto(response.to_wire(), received[1])
@@ -128,7 +173,7 @@ def queries(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
     with socket.socket(type=socket.SOCK_DGRAM) as server:
         server.bind(("127.0.0.1", 0))
         monkeypatch.setattr(dns.resolver.Resolver, "read_resolv_conf", configure)
-        monkeypatch.setattr(dns_ttl, "TIMEOUT_SECONDS", SECONDS)
+        monkeypatch.setattr(dns_queries, "TIMEOUT_SECONDS", SECONDS)
         thread = threading.Thread(target=serve, daemon=True)
         thread.start()
         yield asked
@@ -137,13 +182,20 @@ def queries(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
 
 
 def test_ttl_is_the_shortest_in_the_chain_and_counts_only_for_the_same_addresses(queries: list[str]) -> None:
-    reader = dns_ttl.TtlReader("api")
+    reader = dns_queries.TtlReader("api")
     assert reader.read(["10.0.0.1"]) == 3
     assert reader.read(["10.0.0.2"]) == 0
 
 
 def test_name_that_the_dns_does_not_know_is_not_queried_every_time(queries: list[str]) -> None:
-    reader = dns_ttl.TtlReader("from-hosts-file")
+    reader = dns_queries.TtlReader("from-hosts-file")
     assert reader.read(["10.0.0.1"]) == 0
     queries.clear()
     assert reader.read(["10.0.0.1"]) == 0 and not queries
+
+
+def test_only_an_error_reply_counts_as_a_refusal(queries: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    assert dns_queries.is_refused("failing")
+    assert not dns_queries.is_refused("api")
+    monkeypatch.setattr(dns_queries, "TIMEOUT_SECONDS", 0.05)
+    assert not dns_queries.is_refused("silent")

@@ -100,7 +100,7 @@ class DataPlane:
             self.proxy.use_tracing(self._tracer.queue, sample=settings.tracing.sample, trust=settings.tracing.trust)
         self._share_health()
         self._is_starting = worker.generation == 1
-        self._upstreams = UpstreamSet(self.proxy, self.metrics_registry, PREFIX)
+        self._upstreams = UpstreamSet(self.proxy, self.metrics_registry, PREFIX, self._region)
         self._engine_metrics = EngineMetrics(self.proxy, self._upstreams, self.metrics_registry, PREFIX)
         self._spool = SpoolMonitor(self.proxy, settings.buffering.engine().directory, self.metrics_registry, PREFIX)
         self._limits = RouteLimits(settings, self._region, self.metrics_registry, PREFIX)

@@ -1,8 +1,10 @@
 """Keeps the addresses of targets current, with one greenlet per host name.
 
 An address that has left a name may already belong to another service. An answer is therefore used only for its TTL,
-and "no such name" removes all addresses. Only a lookup that gets no answer keeps the previous ones (RFC 8767). An
+and "no such name" or an error reply removes all addresses. Only a lookup that gets no reply keeps the previous ones. An
 upstream without addresses responds with 503.
+
+The workers share their latest answers, so that one that starts while the DNS is unreachable has addresses too.
 """
 
 import logging
@@ -19,7 +21,8 @@ from fastcore_client._shared.units import Address
 from fastcore_services.common.clients.host_addresses import is_unknown_name
 from fastcore_services.common.runtime import background
 from fastcore_services.gateway.config.model import Upstream
-from fastcore_services.gateway.upstreams.dns_ttl import TtlReader
+from fastcore_services.gateway.upstreams.dns_queries import TtlReader, is_refused
+from fastcore_services.gateway.upstreams.shared_answers import SharedAnswers
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -52,6 +55,7 @@ class Resolver:
 
     Args:
         apply: Called with the list of endpoints whenever it changes.
+        shared: The latest answers of all workers.
         known: Addresses already found by the resolver that this one replaces.
     """
 
@@ -60,6 +64,7 @@ class Resolver:
         name: str,
         upstream: Upstream,
         apply: Callable[[list[Endpoint]], None],
+        shared: SharedAnswers,
         known: Mapping[Address, list[tuple[str, int]]] | None = None,
     ):
         self.name = name
@@ -69,6 +74,7 @@ class Resolver:
         self._upstream = upstream
         self._dns_addresses = [target.address for target in upstream.targets if not is_numeric(target.address)]
         self._apply = apply
+        self._shared = shared
         self._replaces = known is not None
         self.known: dict[Address, list[tuple[str, int]]] = dict(known or {})
         self.names: frozenset[str] | None = None
@@ -84,6 +90,10 @@ class Resolver:
         If this resolver replaces another, the old endpoints stay in use until the new names have been looked up.
         """
         self._attempted = {address for address in self._dns_addresses if address in self.known}
+        # Another worker's answer is no attempt, so whoever waits for `settled` gets a new one if the DNS replies.
+        for address in self._dns_addresses:
+            if address not in self.known and (answer := self._shared.get(address)):
+                self.known[address] = answer
         self._update()
         self._greenlets = [background.spawn(self._follow, address) for address in self._dns_addresses]
 
@@ -97,6 +107,15 @@ class Resolver:
             wanted.set()
 
     def _follow(self, address: Address) -> None:
+        # getaddrinfo blocks a thread of gevent's pool. With one more for each name, lookups that hang delay no others.
+        threads = gevent.get_hub().threadpool
+        threads.maxsize += 1
+        try:
+            self._look_up_forever(address)
+        finally:
+            threads.maxsize -= 1
+
+    def _look_up_forever(self, address: Address) -> None:
         wanted = self._wanted[address]
         ttl_reader = TtlReader(address.host)
         retry = FIRST_RETRY_SECONDS
@@ -123,7 +142,7 @@ class Resolver:
         try:
             self.known[address] = resolve(address)
         except OSError as error:
-            is_answered = is_unknown_name(error)
+            is_answered = is_unknown_name(error) or is_refused(address.host)
             if is_answered:
                 self.known[address] = []
             reason = error.strerror or str(error)
@@ -132,6 +151,8 @@ class Resolver:
             self.errors[name] = reason
         else:
             self.errors.pop(name, None)
+        if address in self.known:
+            self._shared.set(address, self.known[address], self._upstream.resolve_interval / 1000)
         self._attempted.add(address)
         self._update()
         return is_answered

@@ -13,6 +13,7 @@ import gevent
 
 from fastcore._internal.proxy import Endpoint, Proxy, Upstream
 from fastcore.metrics import Metrics
+from fastcore.shm import Region
 from fastcore_services.gateway.config.forward_auth import service_upstream_name
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.model import Upstream as UpstreamModel
@@ -22,6 +23,7 @@ from fastcore_services.gateway.reload.compiled import YieldCallback
 from fastcore_services.gateway.upstreams.event_log import EventLog
 from fastcore_services.gateway.upstreams.health import HealthChecker, engine_health
 from fastcore_services.gateway.upstreams.resolver import Resolver
+from fastcore_services.gateway.upstreams.shared_answers import SharedAnswers
 
 # If a reload changes only these settings of an upstream, it keeps its connections and gets a new DNS resolver.
 RESOLVER_SETTINGS = ("targets", "resolve_interval")
@@ -48,12 +50,13 @@ class ManagedUpstream:
 class UpstreamSet:
     """The upstreams of one worker. To change them, call `prepare` and then `commit` or `cancel`."""
 
-    def __init__(self, proxy: Proxy, metrics: Metrics, prefix: str):
+    def __init__(self, proxy: Proxy, metrics: Metrics, prefix: str, region: Region):
         self._proxy, self._metrics, self._prefix = proxy, metrics, prefix
         self._members: dict[str, ManagedUpstream] = {}
         # Replaced upstreams that may still have requests in flight.
         self._retired: weakref.WeakSet[Upstream] = weakref.WeakSet()
         self._events = EventLog()
+        self._answers = SharedAnswers(region)
 
     def __iter__(self) -> Iterator[ManagedUpstream]:
         return iter(self._members.values())
@@ -137,7 +140,8 @@ class UpstreamSet:
             if old.model == model:
                 return old
             if _without_resolver_settings(old.model) == _without_resolver_settings(model):
-                resolver = Resolver(name, model, self._applier(old.engine, old.checker), known=old.resolver.known)
+                apply = self._applier(old.engine, old.checker)
+                resolver = Resolver(name, model, apply, self._answers, old.resolver.known)
                 return replace(old, model=model, resolver=resolver)
         engine = self._proxy.upstream(
             name,
@@ -155,7 +159,8 @@ class UpstreamSet:
             adaptive=model.adaptive.engine() if model.adaptive else None,
         )
         checker = self._checker(engine, model) if model.health_check else None
-        resolver = Resolver(name, model, self._applier(engine, checker), known=old.resolver.known if old else None)
+        known = old.resolver.known if old else None
+        resolver = Resolver(name, model, self._applier(engine, checker), self._answers, known)
         resolver.start()
         if checker:
             checker.start()

@@ -1,7 +1,6 @@
-"""Finds out how long the addresses of a host name stay valid.
+"""Asks the DNS what getaddrinfo does not tell: how long addresses stay valid, and why a lookup has failed.
 
 The addresses themselves come from getaddrinfo, so that a name means the same as for every other program on the machine.
-That function does not report a TTL, which therefore takes a query of its own.
 """
 
 import time
@@ -35,3 +34,21 @@ class TtlReader:
         if {record.to_text() for record in answer}.isdisjoint(addresses):
             return 0
         return answer.chaining_result.minimum_ttl
+
+
+def is_refused(host: str) -> bool:
+    """Return whether the DNS server replies to a query for `host` with an error, such as SERVFAIL or REFUSED.
+
+    getaddrinfo reports that like an unreachable server. But it is also how the name of a stopped container disappears:
+    Docker forwards the query to systemd-resolved, which refuses names without a dot.
+    """
+    import dns.exception
+    import dns.resolver
+
+    try:
+        dns.resolver.Resolver().resolve(host, search=True, lifetime=TIMEOUT_SECONDS)
+    except dns.resolver.NoNameservers as failure:
+        return any(response is not None for *_, response in failure.kwargs["errors"])
+    except (dns.exception.DNSException, OSError, ValueError):
+        pass
+    return False
