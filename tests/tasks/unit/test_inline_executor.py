@@ -41,6 +41,9 @@ class FakeStore:
     def next_at(self) -> None:
         return None
 
+    def excuse_workers(self, now: int) -> None:
+        pass
+
     def group_commit(self) -> AbstractContextManager[None]:
         return nullcontext()
 

@@ -1,6 +1,7 @@
 """A worker keeps the result of a finished step through an outage, as it keeps the outcome of a job."""
 
 import signal
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -9,6 +10,7 @@ import pytest
 
 from fastcore_client.client import Client
 from tests.support.postgres_server import PostgresServer
+from tests.support.processes import stopped_children
 from tests.support.waiting import SECONDS
 from tests.tasks.support import step_jobs as jobs
 from tests.tasks.support.broker_process import BrokerProcess
@@ -65,6 +67,20 @@ def test_step_waits_until_the_outage_ends(service: Service, start: Start, tmp_pa
         worker.wait_for_log("is kept until the broker stores it")
     finally:
         service.end_outage()
+    handle.get(SECONDS)
+    assert worker.lines() == ["waits", "charged", "left"]
+
+
+def test_step_is_not_repeated_if_the_broker_is_frozen_beyond_the_heartbeat_timeout(
+    service: Service, start: Start, tmp_path: Path
+) -> None:
+    handle = jobs.order.enqueue(str(tmp_path / "gate"))
+    worker = start("--pool", "threads", "--concurrency", "1", "--heartbeat-timeout", "3", app=APP)
+    worker.wait_for_line("waits")
+    with stopped_children(service.broker.process.pid):
+        (tmp_path / "gate").touch()
+        worker.wait_for_line("charged")
+        time.sleep(3.5)  # The passing of the timeout is the event.
     handle.get(SECONDS)
     assert worker.lines() == ["waits", "charged", "left"]
 

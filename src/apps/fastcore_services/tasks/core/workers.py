@@ -38,6 +38,8 @@ class Worker:
 
     Connections that were opened with a lower counter are outdated and receive no jobs.
     """
+    excused_until: int = 0
+    """Until then, the worker may have closed its connections because the broker was stalled, and need not be dead."""
     recorded: int = 0
     """The last heartbeat time (`seen`) that has been written to PostgreSQL."""
     rejection: str = ""

@@ -31,6 +31,8 @@ DISK_FULL_RETRY_MS = 1000  # Delay before maintenance is retried when the disk i
 CLIENT_SLICE_MS = 2  # Maximum time spent on one connection's requests before the other connections are served.
 ITERATION_MS = 10  # Maximum time spent executing requests before yielding to the event loop.
 SOLE_CLIENT_WAIT_SECONDS = 0.001  # Maximum time for which the event loop waits for the sync of the only active client.
+IDLE_SECONDS = 1.0  # Maximum time between iterations, so that a longer gap reveals a stall.
+STALL_SECONDS = 2.0  # A gap between iterations that counts as a stall of the broker.
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -47,6 +49,8 @@ class InlineExecutor:
         self._waiters = WaiterRegistry(clock(), dispatcher.watches)
         self._checked_at = 0
         """Start time of the last loop iteration."""
+        self._awake_at = time.monotonic()
+        """The same on the monotonic clock."""
         self._full_until = 0
         """After a disk-full error, store maintenance is suspended until this time, in Unix milliseconds."""
         self._ready: dict[ClientConnection, None] = {}
@@ -143,10 +147,19 @@ class InlineExecutor:
         at = self._waiters.next_wakeup(due, self._checked_at)
         if not self.failed and (tick := self._next_tick()) is not None:
             at = min(at, tick / 1000)
-        return max(0.0, at - now / 1000)
+        return min(max(0.0, at - now / 1000), IDLE_SECONDS)
+
+    def _check_for_stall(self, now: int) -> None:
+        """Give the workers time to report back if the broker could not hear them, as when its machine was paused."""
+        previous = self._awake_at
+        self._awake_at = time.monotonic()
+        if (seconds := self._awake_at - previous) > STALL_SECONDS:
+            log.warning("the broker was stalled for %.0f s, so its workers get a new heartbeat timeout", seconds)
+            self._store.excuse_workers(now)
 
     def _run_iteration(self, now: int) -> None:
         self._checked_at, until = now, now + ITERATION_MS
+        self._check_for_stall(now)
         for client in self._disconnected:
             self._waiters.disconnect(client)
             self._ready.pop(client, None)

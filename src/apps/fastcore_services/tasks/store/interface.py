@@ -551,6 +551,12 @@ class LocalStore(JobStore, Protocol):
     def try_sync(self, timeout: float) -> bool:
         """Block the thread for up to `timeout` seconds, and return whether all changes are durable. See `sync`."""
 
+    def excuse_workers(self, now: int) -> None:
+        """Let every worker keep its jobs for a full heartbeat timeout from `now`, even if its connections close.
+
+        Call this after a stall of the broker, in which heartbeats were not read and workers gave up on connections.
+        """
+
     def mark_unconfirmed(self, worker: Worker, jid: str, now: int) -> None:
         """Record that the worker may not have received job `jid`, because its connection broke just after the send.
 

@@ -348,12 +348,18 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
 
     def disconnect(self, worker: Worker, now: int, graceful: bool = False) -> None:
         worker.connections -= 1
-        if (graceful or worker.connections <= 0) and self.workers.by_wid.get(worker.wid) is worker:
+        is_lost = worker.connections <= 0 and now >= worker.excused_until
+        if (graceful or is_lost) and self.workers.by_wid.get(worker.wid) is worker:
             self._remove_worker(worker, now, graceful)
 
     def _remove_worker(self, worker: Worker, now: int, graceful: bool = False) -> None:
         self._change_in_chunks(sorted(worker.jobs), Transaction.take_back if graceful else Transaction.lose_worker, now)
         del self.workers.by_wid[worker.wid]
+
+    def excuse_workers(self, now: int) -> None:
+        for worker in self.workers.by_wid.values():
+            worker.seen = now
+            worker.excused_until = worker.expires_at
 
     def mark_unconfirmed(self, worker: Worker, jid: str, now: int) -> None:
         lease = self._memory.leases.get(jid)
