@@ -321,6 +321,8 @@ cdef str _kind_of_header(str typ):
     if typ is None or typ == "JWT":
         return None
     name = typ.lower().removeprefix("application/")
+    if name.endswith("-at+jwt"):  # A vendor's access token, such as Okta's okta-internal-at+jwt.
+        return ACCESS
     return KINDS.get(name, name if name.endswith("+jwt") else None)
 
 

@@ -109,6 +109,7 @@ def test_token_that_is_marked_as_another_kind_is_refused(verify: Verify, header:
     ("header", "claims"),
     [
         ({"typ": "jwt"}, {}),
+        ({"typ": "application/okta-internal-at+jwt"}, {}),
         ({"typ": "application/at+jwt"}, {"at_hash": "x"}),
         ({}, {"token_use": "access", "nonce": "x"}),
         ({}, {"type": "customer", "typ": ["ID"]}),

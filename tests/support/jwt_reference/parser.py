@@ -145,5 +145,5 @@ def numeric_date(claims: dict[str, Any], name: str) -> float | None:
 def reject_other_type(token: Token) -> None:
     """Refuse an explicit `typ` other than that of an access token. test_token_kinds.py covers the marks in claims."""
     name = (token.typ or "").lower().removeprefix("application/")
-    if name.endswith("+jwt") and name != "at+jwt":
+    if name.endswith("+jwt") and name != "at+jwt" and not name.endswith("-at+jwt"):
         raise CredentialError("kind")
