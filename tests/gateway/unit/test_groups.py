@@ -203,11 +203,34 @@ def test_rest_of_a_prefix_leaves_the_written_routes_reachable(entries: str, rema
 
 @pytest.mark.parametrize(
     "other",
-    ["path: /g", "template: '/{rest*}'", "regex: '/.*\\.json'", "path: /, priority: 1", "path: /, host: a.test"],
+    [
+        "path: /g",
+        "template: '/{rest*}'",
+        "regex: '/.*\\.json'",
+        "regex: '/[a-z/]+\\.csv'",
+        "regex: '/[^/]+/[0-9]{4}/(export|print)'",
+        "regex: '(?i)/(G|H)/\\d+'",
+        "path: /, priority: 1",
+        "path: /, host: a.test",
+        "path: /, host: a.test, auth: b",
+        "regex: '.*\\.json', auth: b",
+    ],
 )
 def test_open_route_that_would_take_requests_from_a_protected_group_is_an_error(other: str) -> None:
     (found,) = errors(f"routes: [{{path: /g, auth: a, upstream: u, routes: []}}, {{upstream: u, {other}}}]")
     assert "4:10: routes[0]: " in found and "routes[1]" in found and "access checks" in found
+
+
+@pytest.mark.parametrize("other", ["regex: '.*\\.(css|js)'", "path: /, host: a.test"])
+def test_open_route_is_also_an_error_if_a_member_serves_the_whole_prefix(other: str) -> None:
+    (found,) = errors(f"routes: [{{path: /g, auth: a, upstream: u, routes: [{{path: /}}]}}, {{upstream: u, {other}}}]")
+    assert "routes[0]" in found and "routes[1]" in found and "access checks" in found
+
+
+@pytest.mark.parametrize("other", ["regex: '/(en|de)/.*'", "regex: '/[a-z]+\\.csv'", "path: /, host: a.test, auth: a"])
+def test_route_that_cannot_bypass_a_protected_group_is_accepted(other: str) -> None:
+    loaded = load(f"routes: [{{path: /g, auth: a, upstream: u, routes: []}}, {{upstream: u, {other}}}]")
+    assert not loaded.problems
 
 
 def test_inserted_values_stay_masked_when_they_are_inherited() -> None:

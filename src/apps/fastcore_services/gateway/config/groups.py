@@ -34,6 +34,7 @@ class RouteTree(Layout):
     Attributes:
         remainders: The group of each flat route that stands for the rest of a group's prefix, by the route's index.
             These routes come last, so that they change neither the indexes nor the precedence of the written ones.
+        catch_alls: The same for each written member that serves the whole prefix of its group.
     """
 
     def __init__(self, loaded: Loaded[Gateway]):
@@ -44,6 +45,7 @@ class RouteTree(Layout):
         self._findings: list[Finding] = []
         self._prefix_groups: list[Group] = []
         self.remainders: dict[int, Group] = {}
+        self.catch_alls: dict[int, Group] = {}
         Includes(loaded).insert()
 
     def flatten(self) -> None:
@@ -139,6 +141,7 @@ class RouteTree(Layout):
                 self.remainders[len(self._routes)] = group
                 self._routes.append(remainder.values)
                 self._places.append((group.at, remainder.origins))
+        self.catch_alls = remainders.catch_alls
 
     def _check_group(self, group: dict[str, Any], at: Path) -> bool:
         """Record the errors of a group, even in values that no member uses. Return whether it can be flattened."""

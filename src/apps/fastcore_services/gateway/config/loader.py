@@ -29,7 +29,6 @@ from fastcore_services.gateway.config.limits import RateLimit, check_limit, chec
 from fastcore_services.gateway.config.listeners import check_listeners
 from fastcore_services.gateway.config.model import Gateway, Route, Upstream
 from fastcore_services.gateway.config.redis import check_redis
-from fastcore_services.gateway.config.remainders import Group
 from fastcore_services.gateway.config.route_claims import check_route_claims
 from fastcore_services.gateway.config.route_table import check_table
 from fastcore_services.gateway.config.static import check_static
@@ -57,7 +56,7 @@ def _located_findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> It
         loaded.warnings.append(str(loaded.problem(at, located(at, text))))
 
     reported = set()
-    for at, text in _findings(loaded, environ, tree.remainders, warn):
+    for at, text in _findings(loaded, environ, tree, warn):
         is_ignored = isinstance(text, validation.Inapplicable) and tree.is_inherited(at)
         if not is_ignored and (written := (tree.written_path(at), text)) not in reported:
             reported.add(written)
@@ -72,7 +71,7 @@ def _located_findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> It
 def _findings(
     loaded: Loaded[Gateway],
     environ: Mapping[str, str],
-    remainders: Mapping[int, Group],
+    tree: RouteTree,
     warn: Callable[[Path, str], None],
 ) -> Iterator[Finding]:
     """Yield (config path, message) for errors that involve several settings, such as a reference to an unknown
@@ -115,7 +114,7 @@ def _findings(
     for name, upstream in upstreams.items():
         yield from validation.check_upstream(name, upstream)
     for index, raw in enumerate(raw_routes):
-        if isinstance(raw, dict) and index not in remainders:
+        if isinstance(raw, dict) and index not in tree.remainders:
             yield from validation.check_route_shape(index, raw)
     defined = set(raw_upstreams)
     for index, route in routes.items():
@@ -133,7 +132,7 @@ def _findings(
     yield from validation.check_names(routes)
     yield from _limit_findings(loaded, routes)
     yield from _auth_findings(providers, set(raw_providers), routes, environ, warn)
-    yield from check_table(routes, remainders, settings, warn)
+    yield from check_table(routes, tree.remainders, tree.catch_alls, settings, warn)
 
 
 def _auth_findings(

@@ -2,7 +2,7 @@
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from fnmatch import fnmatchcase
 from functools import cached_property
 from itertools import product, zip_longest
@@ -12,6 +12,7 @@ from fastcore._internal.proxy.router import Router
 from fastcore._internal.regex import Regex
 from fastcore_services.gateway.config.model import Route
 from fastcore_services.gateway.config.reachability import sample_values
+from fastcore_services.gateway.config.regex_completion import complete
 
 
 class _Paths:
@@ -45,8 +46,14 @@ class _Paths:
             and all(part if own is None else part == own for own, part in zip(self.segments, parts, strict=True))
         )
 
+    def encloses(self, other: "_Paths") -> bool:
+        """Return whether all paths of `other` seem to be among these."""
+        if other.regex and self.route.path:
+            return self.contains(other.literal)
+        return all(map(self.contains, other.samples))
+
     def common(self, other: "_Paths") -> Iterator[str]:
-        """Yield some paths that both routes match. For a regex, this tries the words that it contains."""
+        """Yield some paths that both routes match. For a regex, this tries its words and its shortest match."""
         start = "/".join(
             next(part for part in (*pair, "1") if part is not None)
             for pair in zip_longest(self.segments, other.segments)
@@ -55,12 +62,21 @@ class _Paths:
         for end in ("", "/", "/1", *map("".join, product(("/", "/1."), words))):
             if (path := start + end) and self.contains(path) and other.contains(path):
                 yield path
+        for regex, prefix in product(filter(None, (self.route.regex, other.route.regex)), (start + "/", start + "/a")):
+            if (completed := complete(regex, prefix)) and self.contains(completed) and other.contains(completed):
+                yield completed
 
 
-def find_overlaps(routes: Mapping[int, Route], protected: set[int], router: Router) -> Iterator[tuple[int, int, str]]:
+def find_overlaps(
+    routes: Mapping[int, Route],
+    protected: set[int],
+    router: Router,
+    is_exempt: Callable[[int, int], bool] = lambda index, other: False,
+) -> Iterator[tuple[int, int, str]]:
     """Yield (protected route, open route, example request) if the open one takes requests to the same upstream.
 
     An open route whose paths all lie within the protected one, or that is only for OPTIONS, is a deliberate exception.
+    So is one for which `is_exempt(protected route, open route)` is true.
     """
     upstreams = {routes[index].upstream for index in protected} - {None}
     paths = {index: _Paths(route) for index, route in routes.items() if route.upstream in upstreams}
@@ -75,6 +91,8 @@ def find_overlaps(routes: Mapping[int, Route], protected: set[int], router: Rout
         own = paths[index]
         candidates = [other for prefix in own.prefixes for other in at[prefix]]
         for other in candidates if own.route.path else candidates + below[own.prefixes[-1]]:
+            if is_exempt(index, other):
+                continue
             if example := _find_request(own, paths[other], other, router):
                 yield index, other, example
                 break
@@ -90,7 +108,7 @@ def _find_request(own: _Paths, other: _Paths, other_index: int, router: Router) 
         for a, b in (pair, pair[::-1])
         if a == b or (b[0] == "*" and fnmatchcase(a, b))
     ]
-    if not hosts or all(map(own.contains, other.samples)):
+    if not hosts or own.encloses(other):
         return None
     # Where both routes have a condition, the request meets that of the protected one. The router checks the other.
     methods = [method for method in first.methods or second.methods or ("GET",) if method != "OPTIONS"]

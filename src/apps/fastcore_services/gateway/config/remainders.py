@@ -58,9 +58,14 @@ class _Need(Enum):
 
 
 class Remainders:
-    """Builds the remainders for a list of flat, unvalidated `routes`. The caller appends each one to that list."""
+    """Builds the remainders for a list of flat, unvalidated `routes`. The caller appends each one to that list.
+
+    Attributes:
+        catch_alls: The group of each member that serves the whole prefix in place of a remainder, by its index.
+    """
 
     def __init__(self, routes: list[Any]):
+        self.catch_alls: dict[int, Group] = {}
         self._routes = routes
         self._written = len(routes)  # The routes after these are remainders.
         self._validated: dict[int, Route | None] = {}
@@ -107,8 +112,10 @@ class Remainders:
         checks = access_guards_of(own)
         for index, route in self._routes_at(unquote(own.path), host, own.priority):
             if _covers(route, own) and _covers(own, route):
-                is_own = index in group.members or index >= self._written
-                if is_own or _enforces(route, own):
+                if index in group.members:
+                    self.catch_alls.setdefault(index, group)
+                    return _Need.NOTHING
+                if index >= self._written or _enforces(route, own):
                     return _Need.NOTHING
                 raise OpenPrefixError(index)
         displaced = self._find_displaced(group, own, host)

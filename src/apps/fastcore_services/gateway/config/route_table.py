@@ -66,6 +66,7 @@ def router_of(settings: Gateway, maybe_yield: Callable[[], None]) -> RouterBuild
 def check_table(
     routes: Mapping[int, Route],
     remainders: Mapping[int, Group],
+    catch_alls: Mapping[int, Group],
     settings: Gateway | None,
     warn: Callable[[Path, str], None],
 ) -> Iterator[tuple[Path, str]]:
@@ -73,7 +74,7 @@ def check_table(
 
     Errors are rules that the router rejects, duplicate routes, and routes that are shadowed by a route with fewer
     protections, such as authentication. Other shadowed routes are reported through `warn`. `settings` is None if
-    they are invalid. `remainders` is that of `RouteTree`.
+    they are invalid. `remainders` and `catch_alls` are those of `RouteTree`.
     """
     builder = RouterBuilder()
     added, protected = {}, set()
@@ -105,7 +106,8 @@ def check_table(
             )
     advice, reported = "give this route a higher priority", set()
     shadows = list(find_shadows(added, router, settings))
-    yield from _check_remainders(added, remainders, protected, shadows, router)
+    refused = dict(_check_group_prefixes(added, {**remainders, **catch_alls}, protected, shadows, router))
+    yield from ((("routes", index), message) for index, message in refused.items())
     for shadow in shadows:
         if shadow.index in remainders:
             continue
@@ -122,7 +124,7 @@ def check_table(
         elif unprotected:
             warn(at, f"requests for {route.path} itself go to {winners}, without this route's protection; {advice}")
     for index, other, example in find_overlaps(added, protected, router):
-        if index not in reported and index not in remainders:
+        if index not in reported and index not in remainders and index not in refused:
             warn(
                 ("routes", index),
                 f"requests such as {example} reach the same upstream through routes[{other}], without this route's "
@@ -130,39 +132,47 @@ def check_table(
             )
 
 
-def _check_remainders(
+def _check_group_prefixes(
     routes: Mapping[int, Route],
-    remainders: Mapping[int, Group],
+    groups: Mapping[int, Group],
     protected: set[int],
     shadows: list[Shadow],
     router: Router,
-) -> Iterator[tuple[Path, str]]:
-    """Yield an error for each group that loses requests under its prefix to a route outside it, without its checks."""
+) -> Iterator[tuple[int, str]]:
+    """Yield an error for each group that loses requests under its prefix to a route outside it, without its checks.
+
+    `groups` has each group under the index of the route that stands for its prefix, and so have the errors.
+    """
     losses: dict[int, tuple[str, int]] = {}
     for shadow in shadows:
-        if shadow.index in remainders and shadow.complete:
+        if shadow.index in groups and shadow.complete:
             checks = access_guards_of(routes[shadow.index])
-            for winner in shadow.winners - remainders.keys():
-                if winner not in remainders[shadow.index].members and not checks <= access_guards_of(routes[winner]):
+            for winner in shadow.winners - groups.keys():
+                if winner not in groups[shadow.index].members and not checks <= access_guards_of(routes[winner]):
                     losses[shadow.index] = ("the requests that match no member", winner)
     # A remainder may have no upstream, but it protects those of its group. Each gets a copy under an unused index.
     probes: dict[int, Route] = {}
     owners: dict[int, int] = {}
-    for index in remainders.keys() & protected:
-        group = remainders[index]
+    for index in groups.keys() & protected:
+        group = groups[index]
         upstreams = {routes[member].upstream for member in group.members if member in routes}
         upstreams.add(str(group.policies.values.get("upstream", "")))
         for upstream in filter(None, upstreams):
             probe = -1 - len(probes)
             probes[probe] = routes[index].model_copy(update={"upstream": upstream})
             owners[probe] = index
-    open_routes = {index: route for index, route in routes.items() if index not in protected}
-    for probe, other, example in find_overlaps(open_routes | probes, set(probes), router):
-        if other not in remainders[owners[probe]].members:
-            losses.setdefault(owners[probe], (f"requests such as {example}", other))
+    guards = {index: access_guards_of(route) for index, route in routes.items()}
+
+    def is_exempt(probe: int, other: int) -> bool:
+        """Return whether `other` may take the group's requests. Other checks do not suffice: they admit other users."""
+        owner = owners[probe]
+        return other in groups[owner].members or guards[owner] <= guards[other] or routes[other].internal
+
+    for probe, other, example in find_overlaps({**routes, **probes}, set(probes), router, is_exempt):
+        losses.setdefault(owners[probe], (f"requests such as {example}", other))
     for index, (requests, other) in sorted(losses.items()):
         yield (
-            ("routes", index),
+            index,
             f"{requests} go to routes[{other}], without this group's access checks; give the group a higher priority",
         )
 

@@ -1,0 +1,77 @@
+"""Completes the start of a path to one that a regex matches, to show that two routes overlap.
+
+RE2 cannot match a part of a text, so this walks the tree of Python's parser. The dialects differ in rare details, so
+the caller verifies the result with RE2.
+"""
+
+import re
+import string
+import warnings
+from collections.abc import Iterable
+from re import _compiler, _parser  # type: ignore[attr-defined]
+from typing import Any
+
+# The characters that are tried where the regex allows several, the most ordinary ones first.
+ALPHABET = string.ascii_lowercase + string.digits + string.ascii_uppercase + string.punctuation
+REPEATS = (_parser.MAX_REPEAT, _parser.MIN_REPEAT)
+
+Texts = set[str]
+"""What a part of the regex can have matched. Each text is a beginning of the prefix, or starts with the whole prefix."""
+
+
+def complete(pattern: str, prefix: str) -> str | None:
+    """Return a short text that starts with `prefix` and matches all of `pattern`, or None if none is found."""
+    try:
+        with warnings.catch_warnings(action="ignore"):
+            tree = _parser.parse(pattern)
+    except re.error:
+        return None
+    texts = _Walk(prefix, tree.state).sequence(tree, {""})
+    return next((text for text in texts if text.startswith(prefix)), None)
+
+
+class _Walk:
+    """Extends texts by the nodes of a tree. Only the shortest text that has passed the prefix is kept."""
+
+    def __init__(self, prefix: str, parser_state: Any):
+        self._prefix = prefix
+        self._parser_state = parser_state
+
+    def sequence(self, nodes: Iterable[tuple[Any, Any]], texts: Texts) -> Texts:
+        for kind, value in nodes:
+            if kind is _parser.SUBPATTERN:
+                texts = self.sequence(value[-1], texts)
+            elif kind is _parser.BRANCH:
+                texts = self._prune(text for branch in value[1] for text in self.sequence(branch, texts))
+            elif kind in REPEATS:
+                least, most, body = value
+                texts = self._repeat(body, least, most, texts)
+            elif kind is not _parser.AT:
+                texts = self._character(kind, value, texts)
+        return texts
+
+    def _repeat(self, body: Any, least: int, most: int, texts: Texts) -> Texts:
+        for _ in range(least):
+            texts = self.sequence(body, texts)
+        for _ in range(most - least):
+            longer = self._prune(texts | self.sequence(body, texts))
+            if longer == texts:
+                break
+            texts = longer
+        return texts
+
+    def _character(self, kind: Any, value: Any, texts: Texts) -> Texts:
+        matcher = _compiler.compile(_parser.SubPattern(self._parser_state, [(kind, value)]))
+        choices = chr(value) if kind is _parser.LITERAL else ALPHABET
+        extended = []
+        for text in texts:
+            candidates = self._prefix[len(text) : len(text) + 1] or choices
+            if character := next(filter(matcher.match, candidates), None):
+                extended.append(text + character)
+        return self._prune(extended)
+
+    def _prune(self, texts: Iterable[str]) -> Texts:
+        by_progress: dict[int, str] = {}
+        for text in sorted(texts, key=lambda text: (len(text), text)):
+            by_progress.setdefault(min(len(text), len(self._prefix)), text)
+        return set(by_progress.values())
