@@ -90,10 +90,10 @@ static const char *redirect_error(server *s, uint32_t slot)
 /* Clients recover from a closed connection by reconnecting, but often not from an error that they do not know. */
 static const char *rejection(server *s, const batch *b, const item *it, const char *reason)
 {
-    if (!reason && batch_is_suspect(b)) /* After LOADING, the client would try another node. */
-        reason = KV_UNKNOWN_LEADER;
+    if (batch_is_suspect(b)) /* After LOADING or a closed connection, the client would send it to the next leader. */
+        return reason ? reason : KV_UNKNOWN_LEADER;
     bool is_unknown = reason && !strcmp(reason, KV_UNKNOWN_LEADER);
-    if (is_unknown && (b->entry.len || b->state == BATCH_FORWARDED || batch_is_suspect(b)))
+    if (is_unknown && (b->entry.len || b->state == BATCH_FORWARDED))
         return it->client->call ? reason : NULL;
     if (reason && !is_unknown)
         return reason;

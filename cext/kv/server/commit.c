@@ -101,17 +101,15 @@ void kvs_shard_fail_proposed(shard *sh, const char *reason)
     kvs_clients_release_held(sh->s);
 }
 
-/* Gives the expensive requests of a suspect batch the result of a write whose outcome is unknown: an internal call gets
- * an error, and a connection is closed. Any of them may have stopped the last leader, and would stop the next one. */
+/* Gives the expensive requests of a suspect batch the result of a write whose outcome is unknown. Any of them may have
+ * stopped the last leader, and would stop the next one. It is an error reply, because clients such as redis-py send a
+ * command again if its connection closes. */
 static void fail_expensive_requests(shard *sh, batch *b)
 {
     fc_event_log(
         FC_EVENT_WARNING, sh->number,
         "the leader changed while it ran a script or an expensive command of this node's clients; that request "
-        "may be the cause, so it is not repeated, and its connection is closed");
-    for (uint32_t i = b->first; i < b->count; i += 1 + b->items[i].count)
-        if (!b->items[i].client->call && kvs_is_expensive(sh, b, &b->items[i]))
-            kvs_client_close(b->items[i].client);
+        "may be the cause, so it is not repeated, and fails with UNKNOWN");
     kvs_batch_fail_requests(sh, b, kvs_is_expensive, KV_UNKNOWN_LEADER);
     b->is_suspect = false;
 }

@@ -175,12 +175,19 @@ static next_step propose_batch(shard *sh, batch *b, bool *evicts)
     }
 }
 
+/* Returns whether `b` should wait for the next leader, because this node is shutting down. If the leadership moved
+ * during the trial of a follower's batch, that follower would take its scripts for the cause, and fail them. */
+static bool awaits_next_leader(const server *s, const batch *b)
+{
+    return b->origin && s->draining_ms && fc_loop_now_ms(s->loop) < s->draining_ms + s->settings.election_ms;
+}
+
 /* Returns whether the scripts of `b` may start. All earlier entries must be applied so that the scripts see their
  * writes, no other script may be running, and the group commit delay must be over. */
 static bool can_run_scripts(const shard *sh, const batch *b)
 {
     return !sh->proposed && !sh->s->scripting && b->read_round <= sh->confirmed_round &&
-           (!fc_timer_armed(&sh->linger) || b->origin || b->count >= sh->awaited);
+           !awaits_next_leader(sh->s, b) && (!fc_timer_armed(&sh->linger) || b->origin || b->count >= sh->awaited);
 }
 
 /* Proposes waiting batches in order. Returns true if it stopped at one whose scripts can run now. */

@@ -392,6 +392,18 @@ static void dismiss_clients(server *s)
     }
 }
 
+/* Returns whether this node should give up its leaderships now. During shutdown, a running script first gets a moment
+ * to end, because a follower would take it for the cause of the change (batch.is_suspect). */
+static bool should_transfer_leadership(const server *s)
+{
+    if (s->stats.error)
+        return true;
+    if (!s->draining_ms)
+        return false;
+    bool awaits_script = s->settings.replicated && s->scripting;
+    return !awaits_script || fc_loop_now_ms(s->loop) >= s->draining_ms + s->settings.election_ms / 2;
+}
+
 static void on_housekeeping(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
@@ -402,6 +414,8 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
         kvs_shard_log_time(sh);
         fc_keyspace_set_access_time(sh->keyspace, kvs_clock_ms(s));
         kvs_replica_tick(sh);
+        if (s->draining_ms && shard_is_busy(sh)) /* Scripts may have waited in vain for the next leader. */
+            fc_loop_later(loop, &sh->propose);
     }
     kvs_eviction_configure(s);
     kvs_reclaim_step(s);
@@ -413,7 +427,7 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
             if (s->settings.replicated)
                 dismiss_clients(s);
         }
-        if (s->draining_ms || s->stats.error)
+        if (should_transfer_leadership(s))
             fc_raft_host_transfer_all(s->host);
     }
     kvs_clients_release_held(s);
@@ -441,7 +455,7 @@ void fc_kvserver_drain(fc_kvserver *s)
         s->draining_ms = fc_loop_now_ms(s->loop);
         if (s->settings.replicated && s->shards[FC_KV_REPLICATED_GROUP])
             kvs_dismiss_consumers(s->shards[FC_KV_REPLICATED_GROUP]);
-        if (s->host)
+        if (s->host && should_transfer_leadership(s))
             fc_raft_host_transfer_all(s->host);
     }
 }

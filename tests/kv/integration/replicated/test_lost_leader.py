@@ -63,6 +63,12 @@ def read_until_closed(connection: Any) -> list[Any]:
     return replies
 
 
+def expect_unknown_outcome(connection: Any) -> None:
+    """Require an error reply. If the connection were closed instead, redis-py would send the request again."""
+    with pytest.raises(redis.ResponseError, match="UNKNOWN"):
+        connection.read_response()
+
+
 def read_process_id(node: KvProcess) -> int:
     with node.client() as client:
         return int(client.info("server")["process_id"])
@@ -84,7 +90,7 @@ def wait_for_new_master(node: KvProcess, old: KvProcess) -> None:
 @pytest.mark.parametrize(
     ("commands", "replies"),
     [
-        ([("EVAL", CRASH, 0), ("SET", "k", "pipelined")], []),
+        ([("EVAL", CRASH, 0)], []),
         ([("ONCE", "token", 60_000, "EVAL", CRASH, 0)], []),
         ([("MULTI",), ("SET", "k", 1), ("EVAL", CRASH, 0), ("EXEC",)], ["OK", "QUEUED", "QUEUED"]),
     ],
@@ -98,7 +104,8 @@ def test_request_that_crashes_the_leader_is_not_repeated(
     with followers[0].client() as other_client:
         other_client_id = other_client.client_id()
         with sending(followers[0], *commands) as connection:
-            assert read_until_closed(connection) == replies
+            assert [connection.read_response() for _ in replies] == replies
+            expect_unknown_outcome(connection)
         assert other_client.incr("k") == 1
         assert other_client.client_id() == other_client_id
     assert [read_process_id(node) for node in followers] == process_ids
@@ -121,9 +128,23 @@ def test_endless_script_is_not_repeated_after_its_leader_has_stalled(
             eventually(lambda: any(node.get("/status")["led_groups"] for node in (first, second)), "a new leader")
         finally:
             os.killpg(leader.process.pid, signal.SIGCONT)
-        assert read_until_closed(connection) == []
+        expect_unknown_outcome(connection)
     with first.client() as client:
         assert client.incr("k") == 1
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("attempt", range(6))
+def test_scripts_on_a_follower_succeed_while_the_leader_shuts_down(cluster: KvCluster, attempt: int) -> None:
+    script = "local began = os.clock() while os.clock() - began < 0.05 do end return redis.call('incr', 'k')"
+    leader = cluster.leader()
+    count = 0
+    with cluster.followers()[attempt % 2].client() as client:
+        while leader.process.poll() is None:
+            count += 1
+            assert client.eval(script, 0) == count
+            if count == 2:
+                leader.process.terminate()
 
 
 @pytest.mark.full
