@@ -77,9 +77,21 @@ def test_calls_fail_while_a_worker_is_frozen_and_take_effect_when_it_continues(d
                 error = reply.result(SECONDS)["error"]
                 assert error["code"] == 100
                 assert "has not been confirmed" in error["message"]
-            assert [[*reply] for reply in batch_reply.result(SECONDS)["replies"]] == [["error"], ["publish"]] * 20
+            # Only a worker of another node is given up on, so that the loss of a machine fails few calls.
+            later = "error" if caller is deployment.other else "disconnect"
+            kinds = [kind for reply in batch_reply.result(SECONDS)["replies"] for kind in reply]
+            assert kinds == ["error", "publish", *[later, "publish"] * 19]
         assert "unsubscribe" in client.push()
     assert caller.api("disconnect", user="nobody") == {}
+
+
+@pytest.mark.full
+def test_worker_that_has_replied_again_is_waited_for_again(deployment: Deployment) -> None:
+    for _ in range(2):
+        with deployment.other.connect(token=signed(sub="ann", channels=["a"])) as client:
+            with frozen_worker(deployment, client.connect_result["node"]):
+                assert "error" in deployment.caller.call("unsubscribe", {"user": "ann", "channel": "a"})
+            assert "unsubscribe" in client.push()
 
 
 @pytest.mark.full

@@ -7,7 +7,7 @@ import socket
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 import gevent
 import gevent.event
@@ -20,6 +20,8 @@ QUERY_SECONDS = 2.0  # Maximum time to wait for the replies to a query.
 CONFIRM_SECONDS = 3.0  # Maximum time to wait until all workers have applied a command.
 ROLL_CALL_SECONDS = 0.25  # After this long without all replies, the sender checks which workers still exist.
 REVOCATIONS = ("disconnect", "unsubscribe", "collab_disconnect")  # The commands that only take access away.
+
+log = logging.getLogger("fastcore.realtime")
 
 Handler = Callable[[Any], object]
 """Receives the details of a query or command, and returns this worker's reply.
@@ -37,6 +39,15 @@ class UnconfirmedError(EngineError):
     level = logging.WARNING
 
 
+class _Outage(NamedTuple):
+    """What is known after some workers have stopped replying. Redis may count a lost machine's workers for minutes."""
+
+    workers: int
+    """The number of workers at that time, including the silent ones."""
+    responsive: frozenset[str]
+    """The IDs of the others."""
+
+
 class _Request:
     """A query or command that awaits the replies of all workers."""
 
@@ -45,13 +56,20 @@ class _Request:
         self.sent_at = time.monotonic()
         self.replies: dict[str, Any] = {}
         """The replies so far, by the ID of their worker."""
+        self.present: set[str] = set()
+        """The workers that have replied to a roll call on its behalf."""
+        self.workers = 0
+        """The number of workers to which it was sent."""
         self._local_replies = 0
-        self._expected: tuple[int, int] | None = None
+        self._local_workers: int | None = None
+        self._outage: _Outage | None = None
         self.is_complete = gevent.event.Event()
 
-    def expect(self, workers: int, local_workers: int) -> None:
-        """Set how many replies are due in all, and from the workers of this node."""
-        self._expected = workers, local_workers
+    def expect(self, workers: int, local_workers: int, outage: _Outage | None) -> None:
+        """Set how many replies are due in all, and from the workers of this node. The latter are never excused."""
+        self.workers = workers
+        self._local_workers = local_workers
+        self._outage = outage if outage is not None and outage.workers == workers else None
         self._check_complete()
 
     def add_reply(self, worker: str, is_local: bool, reply: Any) -> None:
@@ -60,10 +78,10 @@ class _Request:
         self._check_complete()
 
     def _check_complete(self) -> None:
-        if self._expected is not None:
-            workers, local_workers = self._expected
-            if len(self.replies) >= workers and self._local_replies >= local_workers:
-                self.is_complete.set()
+        if self._local_workers is None or self._local_replies < self._local_workers:
+            return
+        if len(self.replies) >= self.workers or (self._outage and self._outage.responsive.issubset(self.replies)):
+            self.is_complete.set()
 
 
 class Messenger:
@@ -77,6 +95,7 @@ class Messenger:
         self._node = f"{socket.gethostname()}-{os.fstat(fanout.channels.region.fd).st_ino}"
         self._started_at: float | None = None
         self._requests: dict[str, _Request] = {}
+        self._outage: _Outage | None = None
         self._handlers: dict[str, Handler] = {"roll_call": self._report_uptime}
 
     def start(self) -> None:
@@ -104,7 +123,8 @@ class Messenger:
         """Send commands, and wait until all workers have applied them.
 
         A worker of another node that has lost its connection to Redis cannot be waited for. It delivers no publications
-        until it has reconnected and executed the commands that it has missed.
+        until it has reconnected and executed the commands that it has missed. Nor is one waited for again that has been
+        silent for CONFIRM_SECONDS, until it replies to anything.
 
         Raises:
             UnconfirmedError: A worker has not replied within `seconds`.
@@ -120,7 +140,7 @@ class Messenger:
             workers = self._control.worker_count()
             deadline = time.monotonic() + seconds
             for request in requests:
-                request.expect(workers, self._channels.reader_count)
+                request.expect(workers, self._channels.reader_count, self._outage)
                 self._await_replies(request, deadline)
                 if any(reply is False for reply in request.replies.values()):
                     raise EngineError("a worker has failed to apply the request to a client; its log has the reason")
@@ -128,6 +148,7 @@ class Messenger:
     def _await_replies(self, request: _Request, deadline: float) -> None:
         while not request.is_complete.wait(min(ROLL_CALL_SECONDS, deadline - time.monotonic())):
             if time.monotonic() >= deadline:
+                self._note_silent_workers(request)
                 raise UnconfirmedError(
                     "the request has not been confirmed by all workers in time, and some of them may not have "
                     f"applied it ({len(request.replies)} have confirmed it)"
@@ -135,14 +156,26 @@ class Messenger:
             if self._has_all_live_replies(request):
                 return
 
+    def _note_silent_workers(self, request: _Request) -> None:
+        """Remember who has shown no sign of life while `request` was waiting, if that was long enough."""
+        responsive = frozenset(request.present.union(request.replies))
+        silent = request.workers - len(responsive)
+        if silent <= 0 or self._worker not in responsive or time.monotonic() - request.sent_at < CONFIRM_SECONDS:
+            return
+        if self._outage is None:
+            log.warning("%d workers do not reply; requests no longer wait for those of other nodes", silent)
+        self._outage = _Outage(request.workers, responsive)
+
     def _has_all_live_replies(self, request: _Request) -> bool:
         """Return whether the missing replies are those of workers that have exited, or were still starting.
 
         The numbers alone cannot tell: a worker may have replied and exited, while another one is frozen.
         """
         with self._send_query("roll_call", {}, self._channels.reader_count) as roll_call:
-            if not roll_call.is_complete.wait(ROLL_CALL_SECONDS):
-                return False
+            is_complete = roll_call.is_complete.wait(ROLL_CALL_SECONDS)
+        request.present.update(roll_call.replies)
+        if not is_complete:
+            return False
         # Each worker replies with its uptime. One that is younger than the request had no clients when that was sent.
         age = roll_call.sent_at - request.sent_at
         return all(
@@ -153,7 +186,7 @@ class Messenger:
     @contextmanager
     def _send_query(self, kind: str, details: Mapping[str, Any], local_workers: int) -> Iterator[_Request]:
         with self._new_request() as request:
-            request.expect(self._control.worker_count(), local_workers)
+            request.expect(self._control.worker_count(), local_workers, self._outage)
             self._control.broadcast(self._encode(request, kind, details))
             yield request
 
@@ -176,9 +209,11 @@ class Messenger:
         """Handle a query, a command or a reply."""
         decoded = msgspec.json.decode(message)
         if "answer" in decoded:
+            # During an upgrade, the workers of version 0.1.0 reply without their names.
+            worker = decoded.get("worker") or secrets.token_hex(8)
+            if self._outage is not None and worker not in self._outage.responsive:
+                self._outage = None
             if (request := self._requests.get(decoded["to"])) is not None:
-                # During an upgrade, the workers of version 0.1.0 reply without their names.
-                worker = decoded.get("worker") or secrets.token_hex(8)
                 is_local = decoded.get("node", self._node) == self._node
                 request.add_reply(worker, is_local, decoded["answer"])
             return

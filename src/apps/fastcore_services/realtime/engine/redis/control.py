@@ -172,17 +172,22 @@ class RedisControl:
 
         The wait ends after `redis.timeout`, because a shard that hangs must not keep a revocation from taking effect.
         """
-        with self._lock, gevent.Timeout(self._topics.timeout, False):
+        with self._lock, suppress(TimeoutError), gevent.Timeout(self._topics.timeout, TimeoutError):
             self._topics.await_other_shards(CONTROL_CHANNEL)
             self._has_read_barrier.clear()
             self._topics.send_locally(self.address, BARRIER)
             self._has_read_barrier.wait()
 
     def _poll(self) -> None:
+        checked = None
         while True:
-            if self._catch_up():
+            # While commands arrive, each one shows whether another is missing. Reading the log as well would keep the
+            # lock for as long as they do, and their queue would overflow.
+            is_receiving = checked not in (None, self._cursor)
+            if is_receiving or self._catch_up():
                 with suppress(EngineError):
                     self._repeat_lost_revocations()
+            checked = self._cursor
             gevent.sleep(POLL_SECONDS)
 
     def _await_catch_up(self) -> None:
