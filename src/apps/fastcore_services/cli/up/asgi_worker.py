@@ -50,4 +50,7 @@ class _Server(Server):
 
     async def shutdown(self, sockets: Any = None) -> None:
         self._worker.suspend_watchdog()
+        # uvicorn would accept connections until the end of `timeout_lame_duck`, and close the last ones unanswered.
+        for listener in self.servers:
+            listener.close()
         await super().shutdown(sockets)
