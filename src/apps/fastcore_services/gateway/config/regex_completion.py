@@ -16,7 +16,7 @@ ALPHABET = string.ascii_lowercase + string.digits + string.ascii_uppercase + str
 REPEATS = (_parser.MAX_REPEAT, _parser.MIN_REPEAT)
 
 Texts = set[str]
-"""What a part of the regex can have matched. Each text is a beginning of the prefix, or starts with the whole prefix."""
+"""What a part of the regex can have matched. Each text either begins the prefix, or starts with all of it."""
 
 
 def complete(pattern: str, prefix: str) -> str | None:
