@@ -210,6 +210,7 @@ def test_rest_of_a_prefix_leaves_the_written_routes_reachable(entries: str, rema
         "regex: '/[a-z/]+\\.csv'",
         "regex: '/[^/]+/[0-9]{4}/(export|print)'",
         "regex: '(?i)/(G|H)/\\d+'",
+        "regex: '/[[:alpha:]/]+\\.csv\\z'",
         "path: /, priority: 1",
         "path: /, host: a.test",
         "path: /, host: a.test, auth: b",
@@ -231,6 +232,23 @@ def test_open_route_is_also_an_error_if_a_member_serves_the_whole_prefix(other: 
 def test_route_that_cannot_bypass_a_protected_group_is_accepted(other: str) -> None:
     loaded = load(f"routes: [{{path: /g, auth: a, upstream: u, routes: []}}, {{upstream: u, {other}}}]")
     assert not loaded.problems
+
+
+@pytest.mark.parametrize("members", ["[]", "[{path: /}]"])
+@pytest.mark.parametrize(
+    ("own", "other"),
+    [("upstream: u", "split: [u, v]"), ("split: [v, u]", "upstream: u"), ("upstream: u", "upstream: alias")],
+)
+def test_route_that_reaches_the_same_server_in_another_way_is_an_error(members: str, own: str, other: str) -> None:
+    head = HEAD.replace("upstreams: {", "upstreams: {alias: {targets: [c:1, a:1]}, ")
+    text = f"routes: [{{path: /g, auth: a, {own}, routes: {members}}}, {{host: a.test, path: /, {other}}}]"
+    (problem,) = load_settings("g.yaml", text=head + text, environ=ENVIRONMENT).problems
+    assert "access checks" in str(problem)
+
+
+def test_open_regex_is_an_exception_within_a_group_for_the_whole_site() -> None:
+    loaded = load("routes: [{path: /, auth: a, upstream: u, routes: [{path: /}]}, {regex: '.*\\.css', upstream: u}]")
+    assert not loaded.problems and not loaded.warnings
 
 
 def test_inserted_values_stay_masked_when_they_are_inherited() -> None:

@@ -82,5 +82,21 @@ def number_backends(settings: Gateway, maybe_yield: Callable[[], None]) -> dict[
     return {name: n for n, (name, own) in enumerate(servers.items(), 1) if all(users[each] == 1 for each in own)}
 
 
+def upstreams_of(route: Route) -> set[str]:
+    """Return the names of the upstreams that can respond to the route's requests."""
+    if route.split is not None:
+        return {share.upstream for share in route.split.shares}
+    return set() if route.upstream is None else {route.upstream}
+
+
+def find_aliases(settings: Gateway) -> dict[str, set[str]]:
+    """Return a set of names for each upstream. The sets of two upstreams intersect if they have a server in common."""
+    first_users: dict[Hashable, str] = {}
+    return {
+        name: {first_users.setdefault(_server(target.address), name) for target in upstream.targets}
+        for name, upstream in settings.upstreams.items()
+    }
+
+
 def _server(address: Address) -> Hashable:
     return address.port if address.host.startswith(("127.", "::1", "localhost")) else address

@@ -10,6 +10,7 @@ from urllib.parse import quote, unquote, urlencode
 
 from fastcore._internal.proxy.router import Router
 from fastcore._internal.regex import Regex
+from fastcore_services.gateway.config.guards import upstreams_of
 from fastcore_services.gateway.config.model import Route
 from fastcore_services.gateway.config.reachability import sample_values
 from fastcore_services.gateway.config.regex_completion import complete
@@ -30,7 +31,7 @@ class _Paths:
         self.segments = [None if part.startswith("{") else unquote(part) for part in parts]
         length = [*self.segments, None].index(None)
         self.literal = self.regex.literal.decode(errors="ignore") if self.regex else unquote(text.partition("{")[0])
-        self.prefixes = [(route.upstream, *self.segments[: end + 1]) for end in range(length)]
+        self.prefixes = [tuple(self.segments[: end + 1]) for end in range(length)]
 
     @cached_property
     def samples(self) -> list[str]:
@@ -49,7 +50,7 @@ class _Paths:
     def encloses(self, other: "_Paths") -> bool:
         """Return whether all paths of `other` seem to be among these."""
         if other.regex and self.route.path:
-            return self.contains(other.literal)
+            return self.contains(other.literal or "/")
         return all(map(self.contains, other.samples))
 
     def common(self, other: "_Paths") -> Iterator[str]:
@@ -71,26 +72,38 @@ def find_overlaps(
     routes: Mapping[int, Route],
     protected: set[int],
     router: Router,
+    aliases: Mapping[str, set[str]],
     is_exempt: Callable[[int, int], bool] = lambda index, other: False,
 ) -> Iterator[tuple[int, int, str]]:
     """Yield (protected route, open route, example request) if the open one takes requests to the same upstream.
 
     An open route whose paths all lie within the protected one, or that is only for OPTIONS, is a deliberate exception.
     So is one for which `is_exempt(protected route, open route)` is true.
+    `aliases` is the result of `find_aliases`.
     """
-    upstreams = {routes[index].upstream for index in protected} - {None}
-    paths = {index: _Paths(route) for index, route in routes.items() if route.upstream in upstreams}
+    backends = {
+        index: {alias for name in upstreams_of(route) for alias in aliases.get(name, [name])}
+        for index, route in routes.items()
+    }
+    guarded = {backend for index in protected for backend in backends[index]}
+    paths = {index: _Paths(route) for index, route in routes.items() if backends[index] & guarded}
     # Routes overlap only if the literal prefix of one starts with that of the other, so most pairs are never compared.
-    at, below = defaultdict[object, list[int]](list), defaultdict[object, list[int]](list)
+    at = defaultdict[object, list[int]](list)
+    below = defaultdict[object, list[int]](list)
     for index in sorted(paths.keys() - protected):
         *ancestors, prefix = paths[index].prefixes
-        at[prefix].append(index)
-        for ancestor in ancestors:
-            below[ancestor].append(index)
+        for backend in backends[index]:
+            at[backend, prefix].append(index)
+            for ancestor in ancestors:
+                below[backend, ancestor].append(index)
     for index in sorted(paths.keys() & protected):
         own = paths[index]
-        candidates = [other for prefix in own.prefixes for other in at[prefix]]
-        for other in candidates if own.route.path else candidates + below[own.prefixes[-1]]:
+        candidates = []
+        for backend in sorted(backends[index]):
+            candidates += [other for prefix in own.prefixes for other in at[backend, prefix]]
+            if not own.route.path:
+                candidates += below[backend, own.prefixes[-1]]
+        for other in dict.fromkeys(candidates):
             if is_exempt(index, other):
                 continue
             if example := _find_request(own, paths[other], other, router):
@@ -102,6 +115,8 @@ def _find_request(own: _Paths, other: _Paths, other_index: int, router: Router) 
     if not (own.literal.startswith(other.literal) or other.literal.startswith(own.literal)):
         return None
     first, second = own.route, other.route
+    if second.priority < first.priority:
+        return None
     hosts = [
         a
         for pair in product(own.hosts, other.hosts)

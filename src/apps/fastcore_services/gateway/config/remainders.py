@@ -17,7 +17,7 @@ from pydantic import ValidationError
 from fastcore_services.common.config.base import listed
 from fastcore_services.common.config.references import Expanded
 from fastcore_services.common.config.yaml_source import Path, plain_scalar
-from fastcore_services.gateway.config.guards import access_guards_of, guards_of
+from fastcore_services.gateway.config.guards import access_guards_of, guards_of, upstreams_of
 from fastcore_services.gateway.config.inheritance import Policies
 from fastcore_services.gateway.config.model import Route
 from fastcore_services.gateway.config.validation import ACTIONS
@@ -39,6 +39,12 @@ class Group:
     conditions: Policies
     policies: Policies
     members: range
+
+    @property
+    def upstreams(self) -> set[str]:
+        """The upstreams that the group itself names, even if it has no members."""
+        route = _validate({key: value for key, value in self.policies.values.items() if key in ("upstream", "split")})
+        return set() if route is None else upstreams_of(route)
 
 
 class OpenPrefixError(Exception):

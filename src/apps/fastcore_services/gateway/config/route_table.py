@@ -8,10 +8,12 @@ from fastcore._internal.regex import Regex
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.guards import (
     access_guards_of,
+    find_aliases,
     guards_of,
     number_backends,
     overwritten_names,
     protections_of,
+    upstreams_of,
 )
 from fastcore_services.gateway.config.model import Condition, Gateway, Route
 from fastcore_services.gateway.config.overlaps import find_overlaps
@@ -106,7 +108,8 @@ def check_table(
             )
     advice, reported = "give this route a higher priority", set()
     shadows = list(find_shadows(added, router, settings))
-    refused = dict(_check_group_prefixes(added, {**remainders, **catch_alls}, protected, shadows, router))
+    aliases = find_aliases(settings) if settings else {}
+    refused = dict(_check_group_prefixes(added, {**remainders, **catch_alls}, protected, shadows, router, aliases))
     yield from ((("routes", index), message) for index, message in refused.items())
     for shadow in shadows:
         if shadow.index in remainders:
@@ -123,7 +126,7 @@ def check_table(
             warn(at, f"unreachable: its requests go to {winners}; {advice} or remove it")
         elif unprotected:
             warn(at, f"requests for {route.path} itself go to {winners}, without this route's protection; {advice}")
-    for index, other, example in find_overlaps(added, protected, router):
+    for index, other, example in find_overlaps(added, protected, router, aliases):
         if index not in reported and index not in remainders and index not in refused:
             warn(
                 ("routes", index),
@@ -138,6 +141,7 @@ def _check_group_prefixes(
     protected: set[int],
     shadows: list[Shadow],
     router: Router,
+    aliases: Mapping[str, set[str]],
 ) -> Iterator[tuple[int, str]]:
     """Yield an error for each group that loses requests under its prefix to a route outside it, without its checks.
 
@@ -155,11 +159,11 @@ def _check_group_prefixes(
     owners: dict[int, int] = {}
     for index in groups.keys() & protected:
         group = groups[index]
-        upstreams = {routes[member].upstream for member in group.members if member in routes}
-        upstreams.add(str(group.policies.values.get("upstream", "")))
-        for upstream in filter(None, upstreams):
+        upstreams = {name for member in group.members if member in routes for name in upstreams_of(routes[member])}
+        upstreams |= group.upstreams
+        for upstream in sorted(upstreams):
             probe = -1 - len(probes)
-            probes[probe] = routes[index].model_copy(update={"upstream": upstream})
+            probes[probe] = routes[index].model_copy(update={"upstream": upstream, "split": None})
             owners[probe] = index
     guards = {index: access_guards_of(route) for index, route in routes.items()}
 
@@ -168,7 +172,7 @@ def _check_group_prefixes(
         owner = owners[probe]
         return other in groups[owner].members or guards[owner] <= guards[other] or routes[other].internal
 
-    for probe, other, example in find_overlaps({**routes, **probes}, set(probes), router, is_exempt):
+    for probe, other, example in find_overlaps({**routes, **probes}, set(probes), router, aliases, is_exempt):
         losses.setdefault(owners[probe], (f"requests such as {example}", other))
     for index, (requests, other) in sorted(losses.items()):
         yield (
