@@ -95,13 +95,17 @@ def test_name_that_no_longer_exists_loses_its_addresses(start: Callable[..., Nam
     assert [names.next_change() for _ in range(3)] == [["10.0.0.1"], [], ["10.0.0.2"]]
 
 
-def test_name_that_the_server_refuses_loses_its_addresses(
-    start: Callable[..., Names], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("host", "ttl", "addresses"), [("api", 3600, []), ("api.test", 0, []), ("api.test", 3600, ["10.0.0.2"])]
+)
+def test_error_reply_removes_the_addresses_unless_a_name_with_a_dot_is_within_its_ttl(
+    start: Callable[..., Names], monkeypatch: pytest.MonkeyPatch, host: str, ttl: int, addresses: list[str]
 ) -> None:
-    names = start(0)
+    names = start(ttl, targets=[f"{host}:80"], resolve_interval="10ms")
     monkeypatch.setattr(resolver, "is_refused", lambda host: True)
-    names.answer("10.0.0.1", NO_ANSWER)
-    assert [names.next_change(), names.next_change()] == [["10.0.0.1"], []]
+    for answer in ("10.0.0.1", NO_ANSWER, "10.0.0.2"):
+        names.answers[host].put(answer)
+    assert [names.next_change(), names.next_change()] == [["10.0.0.1"], addresses]
 
 
 def test_later_worker_starts_with_the_latest_answer_and_keeps_it_while_the_dns_gives_none(

@@ -1,8 +1,8 @@
 """Keeps the addresses of targets current, with one greenlet per host name.
 
 An address that has left a name may already belong to another service. An answer is therefore used only for its TTL,
-and "no such name" or an error reply removes all addresses. Only a lookup that gets no reply keeps the previous ones. An
-upstream without addresses responds with 503.
+and "no such name" or an error reply removes all addresses. Only a lookup that gets no reply keeps the previous ones
+beyond their TTL. An upstream without addresses responds with 503.
 
 The workers share their latest answers, so that one that starts while the DNS is unreachable has addresses too.
 """
@@ -29,6 +29,7 @@ log = logging.getLogger("fastcore.gateway")
 FIRST_RETRY_SECONDS = 0.5
 MAX_RETRY_SECONDS = 5.0
 MIN_TTL_SECONDS = 1.0  # This also applies if the TTL is unknown, as for a name in /etc/hosts.
+HOLD_SECONDS_MAX = 30.0  # How long an answer whose TTL has not ended outlasts error replies, like HAProxy's `hold`.
 
 
 def is_numeric(address: Address) -> bool:
@@ -119,10 +120,11 @@ class Resolver:
         wanted = self._wanted[address]
         ttl_reader = TtlReader(address.host)
         retry = FIRST_RETRY_SECONDS
+        held_until = 0.0
         while True:
             wanted.clear()
             started = time.monotonic()
-            if not self._look_up(address):
+            if not self._look_up(address, is_held=started < held_until):
                 gevent.sleep(retry)
                 retry = min(retry * 2, MAX_RETRY_SECONDS)
                 continue
@@ -131,18 +133,24 @@ class Resolver:
             if seconds > MIN_TTL_SECONDS:
                 ttl = ttl_reader.read([ip for ip, _ in self.known[address]])
                 seconds = min(seconds, max(ttl, MIN_TTL_SECONDS))
+                # Docker gives the names of containers a long TTL, and they end with an error reply.
+                if "." in address.host:
+                    held_until = started + min(ttl, HOLD_SECONDS_MAX)
             # Jitter keeps workers and upstreams from querying the DNS server simultaneously.
             due = started + seconds * random.uniform(0.9, 1.0)  # noqa: S311
             wanted.wait(max(due - time.monotonic(), 0.0))
 
-    def _look_up(self, address: Address) -> bool:
-        """Update the addresses of one target. Return False if there was no answer, so that the old ones remain."""
+    def _look_up(self, address: Address, is_held: bool) -> bool:
+        """Update the addresses of one target. Return False if there was no answer, so that the old ones remain.
+
+        While the old ones are held, an error reply does not count as an answer.
+        """
         name = str(address)
         is_answered = True
         try:
             self.known[address] = resolve(address)
         except OSError as error:
-            is_answered = is_unknown_name(error) or is_refused(address.host)
+            is_answered = is_unknown_name(error) or (not is_held and is_refused(address.host))
             if is_answered:
                 self.known[address] = []
             reason = error.strerror or str(error)
