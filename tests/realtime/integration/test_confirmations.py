@@ -77,20 +77,26 @@ def test_calls_fail_while_a_worker_is_frozen_and_take_effect_when_it_continues(d
                 error = reply.result(SECONDS)["error"]
                 assert error["code"] == 100
                 assert "has not been confirmed" in error["message"]
-            # Only a worker of another node is given up on, so that the loss of a machine fails few calls.
-            later = "error" if caller is deployment.other else "disconnect"
             kinds = [kind for reply in batch_reply.result(SECONDS)["replies"] for kind in reply]
-            assert kinds == ["error", "publish", *[later, "publish"] * 19]
+            assert kinds[0] == "error"
+            assert kinds[1::2] == ["publish"] * 20
         assert "unsubscribe" in client.push()
     assert caller.api("disconnect", user="nobody") == {}
 
 
 @pytest.mark.full
-def test_worker_that_has_replied_again_is_waited_for_again(deployment: Deployment) -> None:
-    for _ in range(2):
+@pytest.mark.parametrize("deployment", ["redis"], indirect=True)
+def test_frozen_node_is_given_up_on_and_then_applies_revocations_before_it_delivers(deployment: Deployment) -> None:
+    caller = deployment.caller
+    membership = {"user": "ann", "channel": "a"}
+    for _ in range(2):  # A worker that has replied again is waited for again.
+        eventually(lambda: len(caller.api("info")["nodes"]) == 2, "both workers reply")
         with deployment.other.connect(token=signed(sub="ann", channels=["a"])) as client:
             with frozen_worker(deployment, client.connect_result["node"]):
-                assert "error" in deployment.caller.call("unsubscribe", {"user": "ann", "channel": "a"})
+                assert "error" in caller.call("disconnect", {"user": "nobody"})
+                eventually(lambda: "error" not in caller.call("disconnect", {"user": "nobody"}), "calls succeed")
+                caller.api("unsubscribe", **membership)
+                caller.api("publish", channel="a", data="secret")
             assert "unsubscribe" in client.push()
 
 

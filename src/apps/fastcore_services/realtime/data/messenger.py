@@ -14,11 +14,12 @@ import gevent.event
 import msgspec
 
 from fastcore._internal.fanout import Fanout
-from fastcore_services.realtime.engine.base import Control, EngineError
+from fastcore_services.realtime.engine.base import SILENCE_SECONDS, Control, EngineError
 
 QUERY_SECONDS = 2.0  # Maximum time to wait for the replies to a query.
 CONFIRM_SECONDS = 3.0  # Maximum time to wait until all workers have applied a command.
 ROLL_CALL_SECONDS = 0.25  # After this long without all replies, the sender checks which workers still exist.
+EXCUSE_SECONDS = SILENCE_SECONDS + 1  # A worker that is silent for this long has dropped its connection, or will.
 REVOCATIONS = ("disconnect", "unsubscribe", "collab_disconnect")  # The commands that only take access away.
 
 log = logging.getLogger("fastcore.realtime")
@@ -46,6 +47,8 @@ class _Outage(NamedTuple):
     """The number of workers at that time, including the silent ones."""
     responsive: frozenset[str]
     """The IDs of the others."""
+    since: float
+    """The monotonic time at which the first request without a reply was sent."""
 
 
 class _Request:
@@ -69,7 +72,8 @@ class _Request:
         """Set how many replies are due in all, and from the workers of this node. The latter are never excused."""
         self.workers = workers
         self._local_workers = local_workers
-        self._outage = outage if outage is not None and outage.workers == workers else None
+        if outage is not None and outage.workers == workers and self.sent_at - outage.since >= EXCUSE_SECONDS:
+            self._outage = outage
         self._check_complete()
 
     def add_reply(self, worker: str, is_local: bool, reply: Any) -> None:
@@ -123,8 +127,8 @@ class Messenger:
         """Send commands, and wait until all workers have applied them.
 
         A worker of another node that has lost its connection to Redis cannot be waited for. It delivers no publications
-        until it has reconnected and executed the commands that it has missed. Nor is one waited for again that has been
-        silent for CONFIRM_SECONDS, until it replies to anything.
+        until it has reconnected and executed the commands that it has missed. The same is true of one that has been
+        silent for EXCUSE_SECONDS.
 
         Raises:
             UnconfirmedError: A worker has not replied within `seconds`.
@@ -162,9 +166,9 @@ class Messenger:
         silent = request.workers - len(responsive)
         if silent <= 0 or self._worker not in responsive or time.monotonic() - request.sent_at < CONFIRM_SECONDS:
             return
-        if self._outage is None:
-            log.warning("%d workers do not reply; requests no longer wait for those of other nodes", silent)
-        self._outage = _Outage(request.workers, responsive)
+        if self._outage is None or (self._outage.workers, self._outage.responsive) != (request.workers, responsive):
+            log.warning("%d workers do not reply; requests will stop waiting for those of other nodes", silent)
+            self._outage = _Outage(request.workers, responsive, request.sent_at)
 
     def _has_all_live_replies(self, request: _Request) -> bool:
         """Return whether the missing replies are those of workers that have exited, or were still starting.

@@ -14,6 +14,9 @@ from fastcore._internal.fanout import Client
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.publications import Entry, Position
 
+# A worker that has read nothing from its backend for this long drops the connection. Before it delivers publications
+# again, it executes the commands that it has missed, so other workers need not wait for it.
+SILENCE_SECONDS = 5.0
 CONTROL_CHANNEL = "\x00workers"  # The NUL prefix makes this channel inaccessible to clients.
 IDEMPOTENCY_SECONDS = 300
 """How long an idempotency key is remembered."""

@@ -25,14 +25,13 @@ from fastcore.resp import PushNotification, pack_command
 from fastcore.resp.redis import Packer, Parser
 from fastcore_services.common.clients.redis import Options, address
 from fastcore_services.common.runtime import background
-from fastcore_services.realtime.engine.base import EngineBusyError, EngineError, EngineUnavailableError
+from fastcore_services.realtime.engine.base import SILENCE_SECONDS, EngineBusyError, EngineError, EngineUnavailableError
 from fastcore_services.realtime.engine.redis.diagnosis import explain
 from fastcore_services.realtime.engine.redis.scripts import SCRIPTS
 
 log = logging.getLogger("fastcore.realtime")
 
 PROBE_SECONDS = 1.0  # Interval between checks that the server still replies and still has the required role.
-SILENCE_SECONDS = 5.0  # A connection on which nothing arrives for this long is dropped.
 BACKOFF_MAX_SECONDS = 2.0  # Maximum delay between connection attempts.
 STABLE_SECONDS = 5.0  # A connection that lasts this long resets the reconnect backoff.
 WAIT_TIMEOUTS_MAX = 10  # While replies keep arriving, a caller waits for at most this many times `redis.timeout`.
@@ -320,7 +319,13 @@ class Link:
                     return
 
     def _read(self) -> None:
+        read_at = time.monotonic()
         for number, frame in enumerate(read_frames(self._connection), 1):
+            # The socket's timeout does not notice if this worker was frozen while the frames arrived.
+            now = time.monotonic()
+            if now - read_at > SILENCE_SECONDS:
+                raise EngineError(f"this worker was stalled, and has read nothing for {now - read_at:.0f} s")
+            read_at = now
             if isinstance(frame, PushNotification):
                 self._handle_push(frame)
             elif isinstance(frame, CONNECTION_ERRORS):
