@@ -53,6 +53,10 @@ class Relay:
         """Discard all further traffic on the current connections, but keep them open. New connections still work."""
         self._blackholed.update(sock for pair in self._open for sock in pair)
 
+    def close_blackholed(self) -> None:
+        """Let both ends of the blackholed connections learn that they are gone."""
+        self._shut_down(list(self._blackholed))
+
     def cut(self) -> None:
         """Break all connections, and also each new one until `restore` is called."""
         self._is_cut = True

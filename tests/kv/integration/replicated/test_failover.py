@@ -145,7 +145,7 @@ def test_slow_write_that_deposes_the_leader_reaches_no_other_node(network: Netwo
     leader = network.cluster.leader()
     first, second = network.cluster.followers()
     connection = network.send(leader if role == "leader" else first, "ZUNIONSTORE", "union", *arguments)
-    with pytest.raises(redis.ConnectionError):
+    with pytest.raises(redis.ResponseError, match="UNKNOWN"):
         connection.read_response(timeout=6 * SECONDS)
     assert network.send(second, "EXISTS", "union").read_response() == 0
     assert network.send(second, "INCR", "k").read_response() == 1

@@ -112,6 +112,10 @@ def test_blackholed_redis_connection_is_detected_and_messages_are_replayed(deplo
         publish_with_retry(deployment.direct, "swallowed", 3)
         assert data_of(client, "swallowed", 1) == [3]
         assert not client.pushes
+    # Redis still counts the abandoned connection as a worker, so the first commands wait for its confirmation in vain.
+    call = deployment.direct.call
+    eventually(lambda: "error" not in call("disconnect", {"user": "absent"}), "commands succeed again")
+    deployment.relay.close_blackholed()
 
 
 def test_worker_executes_the_api_commands_that_it_missed_before_it_delivers_publications(
