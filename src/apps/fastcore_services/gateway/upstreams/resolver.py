@@ -91,7 +91,7 @@ class Resolver:
         If this resolver replaces another, the old endpoints stay in use until the new names have been looked up.
         """
         self._attempted = {address for address in self._dns_addresses if address in self.known}
-        # Another worker's answer is no attempt, so whoever waits for `settled` gets a new one if the DNS replies.
+        # A shared answer does not count as a lookup, so `settled` still waits for this worker's own.
         for address in self._dns_addresses:
             if address not in self.known and (answer := self._shared.get(address)):
                 self.known[address] = answer
