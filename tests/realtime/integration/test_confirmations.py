@@ -97,6 +97,10 @@ def test_frozen_node_is_given_up_on_and_then_applies_revocations_before_it_deliv
                 eventually(lambda: "error" not in caller.call("disconnect", {"user": "nobody"}), "calls succeed")
                 caller.api("unsubscribe", **membership)
                 caller.api("publish", channel="a", data="secret")
+                # The admin API's request is not replayed, so it must not succeed without the frozen worker.
+                with pytest.raises(urllib.error.HTTPError, match="503") as refusal:
+                    caller.request("DELETE", "/users/nobody/connections")
+                refusal.value.close()
             assert "unsubscribe" in client.push()
 
 

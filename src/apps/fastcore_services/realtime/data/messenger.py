@@ -190,7 +190,8 @@ class Messenger:
     @contextmanager
     def _send_query(self, kind: str, details: Mapping[str, Any], local_workers: int) -> Iterator[_Request]:
         with self._new_request() as request:
-            request.expect(self._control.worker_count(), local_workers, self._outage)
+            # Unlike a command, a query is not replayed to a worker that has missed it, so no worker is excused.
+            request.expect(self._control.worker_count(), local_workers, outage=None)
             self._control.broadcast(self._encode(request, kind, details))
             yield request
 
