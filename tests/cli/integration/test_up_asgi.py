@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import os
 import signal
 import socket
 import subprocess
@@ -196,6 +197,37 @@ def test_background_task_finishes_in_the_old_process_after_hup(up: Up, ours: Sit
     (ours.directory / "report.released").touch()
     eventually((ours.directory / "report.done").exists, "the task has finished", 35 + SECONDS)
     ours.wait_for(f"{old}.stopped")
+
+
+def is_closed_after_a_request(connection: http.client.HTTPConnection) -> bool:
+    try:
+        connection.request("GET", "/pid")
+        response = connection.getresponse()
+    except ConnectionError:
+        return True
+    response.read()
+    return response.will_close
+
+
+@pytest.mark.full
+def test_draining_process_leaves_new_connections_to_its_replacement(tmp_path: Path) -> None:
+    """It would close the last ones unanswered, which the gateway reports with 502."""
+    (tmp_path / "main.py").write_text(APPLICATION)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        site = Site(listener.getsockname()[1], tmp_path)
+        worker = "fastcore_services.cli.up.asgi_worker.AsgiWorker"
+        options = [f"--bind=fd://{listener.fileno()}", f"--worker-class={worker}", "--keep-alive=60"]
+        command = [sys.executable, "-m", "gunicorn", *options, "main:app"]
+        with subprocess.Popen(command, cwd=tmp_path, pass_fds=[listener.fileno()]) as gunicorn:
+            try:
+                with site.connect() as connection:
+                    connection.request("GET", "/pid")
+                    old = connection.getresponse().read()
+                    os.kill(int(old), signal.SIGTERM)
+                    eventually(lambda: is_closed_after_a_request(connection), "the process drains")
+                assert site.request("GET", "/pid")[2] != old
+            finally:
+                gunicorn.terminate()
 
 
 @pytest.mark.full

@@ -119,6 +119,16 @@ def test_call_succeeds_if_the_worker_that_it_waits_for_dies(deployment: Deployme
 
 
 @pytest.mark.full
+@pytest.mark.parametrize("deployment", ["redis"], indirect=True)
+def test_long_batch_is_confirmed_without_overflowing_a_queue(deployment: Deployment) -> None:
+    commands = [{"unsubscribe": {"user": f"user-{number}", "channel": "a"}} for number in range(10_000)]
+    for _ in range(3):
+        replies = deployment.caller.call("batch", {"commands": commands})["replies"]
+        assert replies == [{"unsubscribe": {}}] * len(commands)
+    assert "queue.Full" not in deployment.caller.log_text()
+
+
+@pytest.mark.full
 def test_workers_of_both_masters_confirm_calls_during_an_upgrade(tmp_path: Path) -> None:
     server = RealtimeProcess(tmp_path, workers=1)
     before = server.workers()

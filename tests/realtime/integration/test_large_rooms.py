@@ -56,7 +56,8 @@ def redis(tmp_path: Path) -> Iterator[RedisServer]:
     [
         (1000, 150, "memory: {history: 1MB, idempotency: 4MB}"),
         pytest.param(10_000, 200, "", marks=pytest.mark.full),
-        pytest.param(100_000, 100, "", marks=pytest.mark.full),
+        # Ten million publications take over two minutes on a slow core.
+        pytest.param(100_000, 100, "", marks=[pytest.mark.full, pytest.mark.timeout(600)]),
     ],
 )
 def test_busy_room_loses_only_its_own_oldest_messages(
