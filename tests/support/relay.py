@@ -53,6 +53,10 @@ class Relay:
         """Discard all further traffic on the current connections, but keep them open. New connections still work."""
         self._blackholed.update(sock for pair in self._open for sock in pair)
 
+    def blackhole_requests(self) -> None:
+        """Like `blackhole`, but the data from the target still reaches the clients."""
+        self._blackholed.update(client for client, _ in self._open)
+
     def close_blackholed(self) -> None:
         """Let both ends of the blackholed connections learn that they are gone."""
         self._shut_down(list(self._blackholed))

@@ -56,6 +56,7 @@ def frozen_worker(deployment: Deployment, node: str = "") -> Iterator[int]:
             os.kill(pid, signal.SIGCONT)
 
 
+@pytest.mark.parametrize("deployment", ["memory"], indirect=True)
 def test_calls_fail_while_a_worker_is_frozen_and_take_effect_when_it_continues(deployment: Deployment) -> None:
     caller = deployment.caller
     calls = [
@@ -82,26 +83,6 @@ def test_calls_fail_while_a_worker_is_frozen_and_take_effect_when_it_continues(d
             assert kinds[1::2] == ["publish"] * 20
         assert "unsubscribe" in client.push()
     assert caller.api("disconnect", user="nobody") == {}
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("deployment", ["redis"], indirect=True)
-def test_frozen_node_is_given_up_on_and_then_applies_revocations_before_it_delivers(deployment: Deployment) -> None:
-    caller = deployment.caller
-    membership = {"user": "ann", "channel": "a"}
-    for _ in range(2):  # A worker that has replied again is waited for again.
-        eventually(lambda: len(caller.api("info")["nodes"]) == 2, "both workers reply")
-        with deployment.other.connect(token=signed(sub="ann", channels=["a"])) as client:
-            with frozen_worker(deployment, client.connect_result["node"]):
-                assert "error" in caller.call("disconnect", {"user": "nobody"})
-                eventually(lambda: "error" not in caller.call("disconnect", {"user": "nobody"}), "calls succeed")
-                caller.api("unsubscribe", **membership)
-                caller.api("publish", channel="a", data="secret")
-                # The admin API's request is not replayed, so it must not succeed without the frozen worker.
-                with pytest.raises(urllib.error.HTTPError, match="503") as refusal:
-                    caller.request("DELETE", "/users/nobody/connections")
-                refusal.value.close()
-            assert "unsubscribe" in client.push()
 
 
 @pytest.mark.full

@@ -29,7 +29,7 @@ from fastcore_services.realtime.data.lifecycle import Lifecycle
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.session import WORK_MAX, Session
 from fastcore_services.realtime.data.subscription import joins_channel
-from fastcore_services.realtime.engine.base import Cursor, EngineError
+from fastcore_services.realtime.engine.base import Cursor, EngineError, Recipients
 
 SETTINGS = """
 anonymous: true
@@ -57,6 +57,7 @@ class Engine:
         self.announced: set[str] = set()
         self.slots: dict[str, int] = {}
         self.has_failed = False
+        self.worker = "only"
         self.broker = self.presence = self.control = self
 
     def _yield_or_fail(self, may_fail: bool = True) -> None:
@@ -101,6 +102,9 @@ class Engine:
 
     def worker_count(self) -> int:
         return 1
+
+    def delivering_workers(self) -> Recipients:
+        return Recipients(number=1)
 
     def stop(self) -> None: ...
 

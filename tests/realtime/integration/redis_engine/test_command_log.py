@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
 
-import gevent
 import pytest
 import redis
 
@@ -20,20 +19,16 @@ class Worker:
 
     def __init__(self, primary: redis.Redis):
         self._primary = primary
-        self.link = SimpleNamespace(is_up=True)
         self._topics: Any = SimpleNamespace(
             key=lambda channel, kind="": (channel + kind).encode(),
             execute=lambda channel, *command: self._primary.execute_command(*command),
-            link=lambda channel: self.link,
+            link=lambda channel: SimpleNamespace(is_up=True),
             servers=SimpleNamespace(publish="PUBLISH"),
             on_change=[],
             check_length=bool,
-            listen_always=lambda channel, on_message: None,
-            pin=bool,
             timeout=1,
             await_other_shards=bool,
             send_locally=lambda channel, message: self._channel._receive_own(message),
-            open=lambda channel, is_pinned: None,
         )
         self.executed: list[dict[str, Any]] = []
         self._channel = control.RedisControl(self._topics)
@@ -50,11 +45,6 @@ class Worker:
 
     def receive(self, message: bytes) -> None:
         self._channel._receive_command(message.partition(b"\n")[2])
-
-    def prepare_to_restore_subscriptions(self) -> None:
-        self._channel.start(self._channel._on_control)
-        gevent.killall(self._channel._greenlets)  # Polling must not read the log instead.
-        self._topics.before_restore()
 
     def poll(self) -> list[str]:
         """Return all commands that the worker has executed so far."""
@@ -170,18 +160,3 @@ def test_queued_subscribe_from_a_replaced_primary_does_not_undo_a_later_unsubscr
     assert worker.poll() == ["unsubscribe"]
     worker.receive(queued)
     assert worker.poll() == ["unsubscribe"]
-
-
-def test_subscriptions_are_not_restored_until_the_shard_with_the_log_has_had_time_to_reconnect(
-    primaries: list[redis.Redis], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    worker = Worker(primaries[0])
-    worker.send("disconnect")
-    worker.link.is_up = False
-    with monkeypatch.context() as patch:
-        patch.setattr(control, "RECONNECT_SECONDS", 0)
-        worker.prepare_to_restore_subscriptions()
-    assert not worker.executed, "a shard that stays down must not block the others"
-    gevent.spawn_later(0.02, setattr, worker.link, "is_up", True)
-    worker.prepare_to_restore_subscriptions()
-    assert [command["order"] for command in worker.executed] == ["disconnect"]

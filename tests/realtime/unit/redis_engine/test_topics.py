@@ -88,6 +88,7 @@ def topics(link: Link, ring: Ring, monkeypatch: pytest.MonkeyPatch) -> Iterator[
     servers = SimpleNamespace(
         link_for=lambda key: link,
         links=lambda: [link],
+        primaries=lambda: [link],
         close=link.close,
         refresh_topology=lambda: None,
         publish="PUBLISH",

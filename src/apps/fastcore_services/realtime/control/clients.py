@@ -135,7 +135,8 @@ class ClientViews:
     def _disconnect(self, req: falcon.Request, resp: falcon.Response, code: int, reason: str, **selector: Any) -> int:
         if len(reason.encode()) > 123:  # The payload limit of a Close frame, less the code (RFC 6455, section 5.5).
             raise falcon.HTTPBadRequest(description="reason must be at most 123 bytes long to fit into a Close frame")
-        number = sum(self._workers.node.messenger.query_all("dismiss", code=code, reason=reason, **selector))
+        command = ("dismiss", {"code": code, "reason": reason, **selector})
+        number = sum(self._workers.node.messenger.execute([command]))
         details(req).update(code=code, number=number)
         resp.media = {"disconnected": number}
         return number

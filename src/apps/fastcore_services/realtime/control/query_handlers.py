@@ -4,6 +4,7 @@ For paginated lists, each worker returns its first `limit` client IDs or channel
 `after`. The admin endpoint merges these replies and keeps the first `limit` items.
 """
 
+import math
 from collections.abc import Iterable, Mapping
 from heapq import nlargest, nsmallest
 from typing import Any
@@ -79,6 +80,8 @@ class QueryHandlers:
         else:
             session = self._node.sessions.get(details["client"])
             selected = [] if session is None else [session]
+        # A request that arrives late does not apply to the clients that have connected since it was sent.
+        selected = [session for session in selected if session.connected_at <= details.get("sent_at", math.inf)]
         close_reason = CloseReason(details["code"], details["reason"])
         for session in selected:
             session.disconnect(close_reason)

@@ -102,7 +102,7 @@ class Node:
         self.time_slice_of: Callable[[str], TimeSlice] = lru_cache(TIME_SLICES_MAX)(lambda client_id: TimeSlice())
         self._connect_deadlines: deque[tuple[float, list[Session]]] = deque()
         """Recent sessions, grouped by the time at which they must have connected."""
-        self.messenger = Messenger(self.id, engine.control, fanout)
+        self.messenger = Messenger(engine.control)
         ControlCommands(self)
         self.user_limit = UserLimit(self)
         lifecycle = settings.webhooks.lifecycle

@@ -5,7 +5,7 @@ from greenlets.
 """
 
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Literal, NamedTuple, Protocol
 
 import msgspec
@@ -14,9 +14,8 @@ from fastcore._internal.fanout import Client
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.publications import Entry, Position
 
-# A worker that has read nothing from its backend for this long drops the connection. Before it delivers publications
-# again, it executes the commands that it has missed, so other workers need not wait for it.
-SILENCE_SECONDS = 5.0
+LEASE_SECONDS = 6.0
+"""How long a command can have to wait for a worker that has lost its backend, is frozen or has been killed."""
 CONTROL_CHANNEL = "\x00workers"  # The NUL prefix makes this channel inaccessible to clients.
 IDEMPOTENCY_SECONDS = 300
 """How long an idempotency key is remembered."""
@@ -226,9 +225,21 @@ class Presence(Protocol):
         """Remove this worker's entries. Call it before `Engine.stop`."""
 
 
+class Recipients(NamedTuple):
+    """The workers whose replies are awaited, by number or by ID."""
+
+    number: int = 0
+    ids: frozenset[str] = frozenset()
+
+    def are_among(self, workers: Collection[str]) -> bool:
+        return len(workers) >= self.number and self.ids.issubset(workers)
+
+
 class Control(Protocol):
     """Carries messages between the workers of all machines. Operations raise EngineError if the store fails."""
 
+    worker: str
+    """This worker's ID in `Recipients`."""
     address: str
     """The name under which `reply` reaches this worker."""
 
@@ -246,6 +257,12 @@ class Control(Protocol):
 
     def worker_count(self) -> int:
         """Return the number of workers that receive control messages."""
+
+    def delivering_workers(self) -> Recipients:
+        """Return the workers that may be delivering publications, and this one.
+
+        Any other worker executes the commands that have been sent so far before it delivers one again.
+        """
 
 
 class Engine(Protocol):

@@ -1,9 +1,10 @@
 """The single-machine engine. It uses only shared memory and never yields to the event loop."""
 
+import secrets
 from collections.abc import Callable
 
 from fastcore._internal.fanout import Fanout
-from fastcore_services.realtime.engine.base import CONTROL_CHANNEL, BackboneHealth, OrphanHandler
+from fastcore_services.realtime.engine.base import CONTROL_CHANNEL, BackboneHealth, OrphanHandler, Recipients
 from fastcore_services.realtime.engine.embedded.broker import EmbeddedBroker
 from fastcore_services.realtime.engine.embedded.presence import EmbeddedPresence
 
@@ -14,6 +15,7 @@ class EmbeddedControl:
     address = ""  # A channel per worker could fail on a full channel table, and one machine has few workers.
 
     def __init__(self, fanout: Fanout):
+        self.worker = secrets.token_hex(8)
         self._channels = fanout.channels
 
     def broadcast(self, message: bytes) -> None:
@@ -27,6 +29,9 @@ class EmbeddedControl:
 
     def worker_count(self) -> int:
         return self._channels.reader_count
+
+    def delivering_workers(self) -> Recipients:
+        return Recipients(number=self.worker_count())
 
 
 class EmbeddedEngine:

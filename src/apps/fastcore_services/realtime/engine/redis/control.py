@@ -27,9 +27,9 @@ import gevent.lock
 import gevent.queue
 
 from fastcore_services.common.runtime import background
-from fastcore_services.realtime.engine.base import CONTROL_CHANNEL, EngineError
+from fastcore_services.realtime.engine.base import CONTROL_CHANNEL, EngineError, Recipients
 from fastcore_services.realtime.engine.redis import scripts
-from fastcore_services.realtime.engine.redis.link import BACKOFF_MAX_SECONDS
+from fastcore_services.realtime.engine.redis.leases import Leases
 from fastcore_services.realtime.engine.redis.topics import Topics
 
 log = logging.getLogger("fastcore.realtime")
@@ -39,7 +39,6 @@ LOG_MAX = 10_000  # Maximum number of commands in the log.
 LOG_SECONDS = 3600  # How long the log is kept after its last command.
 PAGE_COMMANDS = 16  # Small, because a page must fit into Redis's client output buffer.
 POLL_SECONDS = 1.0
-RECONNECT_SECONDS = BACKOFF_MAX_SECONDS + 1  # The time in which a connection returns once its server is reachable.
 BARRIER = b"barrier"  # A worker sends this to itself through the ring buffer, to learn when it has read all before it.
 
 StreamId = tuple[int, ...]
@@ -65,11 +64,15 @@ class RedisControl:
 
     def __init__(self, topics: Topics):
         self._topics = topics
+        self.worker = secrets.token_hex(8)
+        self.leases = Leases(topics, self.worker)
         # Broadcast replies would cost the square of the number of workers. The brace ends the hash tag early, so that
         # in a cluster the replies use the same shard as the requests.
-        self.address = f"{CONTROL_CHANNEL}}}{secrets.token_hex(8)}"
+        self.address = f"{CONTROL_CHANNEL}}}{self.worker}"
         self._key = topics.key(CONTROL_CHANNEL, ":commands")
         self._started = self._changed_at = time.monotonic()
+        self._caught_up_at = self._started
+        """The monotonic time at which the latest complete reading of the log began."""
         self._cursor: StreamId = (0, 0)
         """The ID after which the log has commands that this worker has not executed."""
         self._latest: StreamId = ()
@@ -83,25 +86,33 @@ class RedisControl:
 
     def start(self, on_control: Callable[[bytes], None]) -> None:
         self._on_control = on_control
+        self.leases.start()
         messages: gevent.queue.Queue[bytes] = gevent.queue.Queue(QUEUE_MAX)
         self._topics.listen_always(CONTROL_CHANNEL, messages.put_nowait)
         self._topics.listen_always(self.address, self._receive_own)
         self._greenlets = [background.spawn(self._receive, messages), background.spawn(self._poll)]
-        # A client whose access was revoked during an outage must not receive the publications that are replayed.
-        self._topics.before_restore = self._await_catch_up
+        self._topics.may_restore = self._may_restore
         with suppress(EngineError):  # The subscription is retried, and the health monitor logs the cause.
             self._topics.open(CONTROL_CHANNEL, is_pinned=True)
         self._topics.pin(self.address)
 
     def stop(self) -> None:
-        self._topics.before_restore = bool
+        self._topics.may_restore = lambda: False
         gevent.killall(self._greenlets)
 
     def worker_count(self) -> int:
-        for channel in (CONTROL_CHANNEL, self.address):  # Otherwise this worker would miss its query or the replies.
-            self._topics.open(channel, is_pinned=True)
+        self._await_subscriptions()
         _, count = self._topics.execute(CONTROL_CHANNEL, *self._topics.servers.count, self._topics.key(CONTROL_CHANNEL))
         return int(count)
+
+    def delivering_workers(self) -> Recipients:
+        self._await_subscriptions()
+        return Recipients(ids=self.leases.holders())
+
+    def _await_subscriptions(self) -> None:
+        """Wait until this worker would receive its own request and the replies. Raises EngineError."""
+        for channel in (CONTROL_CHANNEL, self.address):
+            self._topics.open(channel, is_pinned=True)
 
     def broadcast(self, message: bytes) -> None:
         self._topics.send(CONTROL_CHANNEL, message)
@@ -190,21 +201,25 @@ class RedisControl:
             checked = self._cursor
             gevent.sleep(POLL_SECONDS)
 
-    def _await_catch_up(self) -> None:
-        """Catch up, and allow for the shard with the log to reconnect later than the others after a partition."""
-        deadline = time.monotonic() + RECONNECT_SECONDS
-        while not self._catch_up() and time.monotonic() < deadline:
-            gevent.sleep(0.05)
+    def _may_restore(self) -> bool:
+        """Catch up, and return whether no client can receive publications after its revocation has been reported.
+
+        A shard that is down must not block the others. While this worker keeps a lease on one of those, commands wait
+        for it, so it needs the log only after it has been isolated.
+        """
+        return self._catch_up() or self._caught_up_at > self._topics.isolated_at
 
     def _catch_up(self) -> bool:
         """Execute the logged commands that this worker has missed, and return whether Redis could be read."""
         with self._lock, suppress(EngineError):
             if not self._topics.link(CONTROL_CHANNEL).is_up:
                 return False
+            began = time.monotonic()
             self._latest = max(self._latest, self._cursor)
             while self._read_page() == PAGE_COMMANDS:
                 pass
             self._latest = ()
+            self._caught_up_at = began
             return True
         return False
 

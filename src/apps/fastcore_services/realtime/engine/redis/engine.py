@@ -55,6 +55,7 @@ class RedisEngine:
     def stop(self) -> None:
         self._monitor.stop()
         self.broker.stop()
+        self.control.leases.stop()
         self._topics.wait_for_replies()  # Let the last removals and leave events reach Redis.
         self.control.stop()
         self._topics.close()
@@ -71,6 +72,7 @@ class RedisEngine:
         [[outcome]] = self.broker.publish([Publication([SELF_TEST_CHANNEL], Entry(b"0"), self._tested_options)])
         if isinstance(outcome, Exception):
             raise outcome
+        self.control.leases.verify()
         if self._tested_options.history_size:
             keys = (self._topics.key(SELF_TEST_CHANNEL, kind) for kind in (":meta", ":history"))
             self._topics.execute(SELF_TEST_CHANNEL, "DEL", *keys)

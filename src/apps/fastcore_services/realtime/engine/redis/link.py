@@ -25,13 +25,15 @@ from fastcore.resp import PushNotification, pack_command
 from fastcore.resp.redis import Packer, Parser
 from fastcore_services.common.clients.redis import Options, address
 from fastcore_services.common.runtime import background
-from fastcore_services.realtime.engine.base import SILENCE_SECONDS, EngineBusyError, EngineError, EngineUnavailableError
+from fastcore_services.realtime.engine.base import LEASE_SECONDS, EngineBusyError, EngineError, EngineUnavailableError
 from fastcore_services.realtime.engine.redis.diagnosis import explain
 from fastcore_services.realtime.engine.redis.scripts import SCRIPTS
 
 log = logging.getLogger("fastcore.realtime")
 
 PROBE_SECONDS = 1.0  # Interval between checks that the server still replies and still has the required role.
+# A connection is dropped if no probe has been answered for this long, which is before the worker's lease expires.
+SILENCE_SECONDS = LEASE_SECONDS - 1
 BACKOFF_MAX_SECONDS = 2.0  # Maximum delay between connection attempts.
 STABLE_SECONDS = 5.0  # A connection that lasts this long resets the reconnect backoff.
 WAIT_TIMEOUTS_MAX = 10  # While replies keep arriving, a caller waits for at most this many times `redis.timeout`.
@@ -61,6 +63,9 @@ class LinkListener(Protocol):
         """Handle a newly established connection, which has no subscriptions yet."""
 
     def on_disconnect(self, link: "Link") -> None: ...
+
+    def on_probe(self, link: "Link") -> None:
+        """Send the commands that must be executed regularly, or else the connection is dropped. Raises EngineError."""
 
     def on_subscription_dropped(self, link: "Link", key: bytes) -> None:
         """Handle a subscription that Redis ended because the channel moved to another cluster node."""
@@ -97,6 +102,8 @@ class Link:
         self._timeout, self._max_pending, self._listener = timeout, max_pending, listener
         self._connection: Any = None
         self.last_reply_time = 0.0
+        self._probed_at = 0.0
+        """The monotonic time at which the latest probe was answered, or the connection was established."""
         self._loading = 0
         self._unsent: deque[tuple[Any, ...]] = deque()
         self._pending: deque[tuple[ReplyCallback, tuple[Any, ...]]] = deque()
@@ -248,7 +255,12 @@ class Link:
         while True:
             gevent.sleep(PROBE_SECONDS)
             with suppress(EngineError):
-                self.send("HELLO", on_reply=self._check_server)
+                self._listener.on_probe(self)
+                self.send("HELLO", on_reply=self._on_probed)
+
+    def _on_probed(self, hello: Any) -> None:
+        self._probed_at = time.monotonic()
+        self._check_server(hello)
 
     def _run(self) -> None:
         backoff, logged = 0.0, ""
@@ -319,13 +331,12 @@ class Link:
                     return
 
     def _read(self) -> None:
-        read_at = time.monotonic()
+        self._probed_at = time.monotonic()
         for number, frame in enumerate(read_frames(self._connection), 1):
-            # The socket's timeout does not notice if this worker was frozen while the frames arrived.
-            now = time.monotonic()
-            if now - read_at > SILENCE_SECONDS:
-                raise EngineError(f"this worker was stalled, and has read nothing for {now - read_at:.0f} s")
-            read_at = now
+            # The socket's timeout does not notice if this worker was frozen, or if only its commands are lost.
+            silence = time.monotonic() - self._probed_at
+            if silence > SILENCE_SECONDS:
+                raise EngineError(f"the connection or this worker has been stalled for {silence:.0f} s")
             if isinstance(frame, PushNotification):
                 self._handle_push(frame)
             elif isinstance(frame, CONNECTION_ERRORS):

@@ -238,6 +238,21 @@ local cursor = last and last[1] or '0-0'
 return {now, cursor, redis.call('XRANGE', KEYS[1], '(' .. cursor, '+', 'COUNT', ARGV[3])}
 """)
 
+# Renews a worker's lease in the sorted set KEYS[1], whose scores are expiry times in milliseconds.
+#
+# ARGV: the worker's ID, and the lease's duration in milliseconds.
+RENEW_LEASE = _script("""
+-- Remove first: when Redis is out of memory, it still lets a script continue that has begun to write.
+redis.call('ZREMRANGEBYSCORE', KEYS[1], '-inf', now)
+redis.call('ZADD', KEYS[1], now + ARGV[2], ARGV[1])
+redis.call('PEXPIRE', KEYS[1], ARGV[2])
+""")
+
+# Returns the IDs of the workers whose leases in KEYS[1] have not expired.
+READ_LEASES = _script("""
+return redis.call('ZRANGEBYSCORE', KEYS[1], now, '+inf')
+""")
+
 # Extends the TTL of a channel's metadata hash (KEYS[1]) to at least ARGV[1] milliseconds.
 RENEW = _script("""
 if redis.call('PTTL', KEYS[1]) < tonumber(ARGV[1]) then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end
@@ -353,6 +368,8 @@ SCRIPTS = (
     END_OVERLAPPING_EPOCH,
     APPEND_COMMAND,
     READ_COMMANDS,
+    RENEW_LEASE,
+    READ_LEASES,
     RENEW,
     ADD_PRESENCE,
     REMOVE_PRESENCE,

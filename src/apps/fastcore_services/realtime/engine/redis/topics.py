@@ -126,8 +126,12 @@ class Topics:
         self._topics_max = OPENED_MAX
         self.on_change: list[Callable[[], object]] = []
         """Called after each new connection and each move of slots, because Redis may have lost data. Must not block."""
-        self.before_restore: Callable[[], object] = bool
-        """Called before lost subscriptions are restored. May block."""
+        self.before_probe: Callable[[Link], object] = bool
+        """Called for `LinkListener.on_probe`."""
+        self.may_restore: Callable[[], bool] = lambda: True
+        """Returns whether lost subscriptions may be restored now. May block."""
+        self.isolated_at = -math.inf
+        """The monotonic time at which this worker last lost its only remaining connection to a primary."""
         self.servers = connect(settings, self)
         self._greenlets = [background.spawn(self._restore_subscriptions), background.spawn(self._sweep_idle)]
 
@@ -368,9 +372,14 @@ class Topics:
 
     def on_disconnect(self, link: Link) -> None:
         self._metrics.redis_disconnects.inc()
+        if not any(primary.is_up for primary in self.servers.primaries()):
+            self.isolated_at = time.monotonic()
         for topic in self._topics.values():
             if topic.link is link:
                 self._mark_lost(topic)
+
+    def on_probe(self, link: Link) -> None:
+        self.before_probe(link)
 
     def on_subscription_dropped(self, link: Link, key: bytes) -> None:
         if (topic := self._topics.get(key)) is not None and topic.link is link:
@@ -491,8 +500,8 @@ class Topics:
                 continue
             self.servers.refresh_topology()
             lost = [topic for topic in self._lost if self.servers.link_for(topic.key).is_up]
-            if lost:
-                self.before_restore()
+            if lost and not self.may_restore():
+                continue
             lost.sort(key=lambda topic: not topic.is_pinned)  # Pinned channels have no history.
             for begin in range(0, len(lost), RESUBSCRIBE_BATCH):
                 self._resubscribe(lost[begin : begin + RESUBSCRIBE_BATCH])
