@@ -8,28 +8,13 @@ import pytest
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.loader import describe_settings
 from fastcore_services.common.process import accepted_files
-from fastcore_services.gateway.config import load_settings
-
-HEAD = f"""\
-auth: {{providers: {{a: &keys {{api_keys: {{header: X-Key, keys: [{{sha256: '{"0" * 64}', subject: ann}}]}}}}, b: *keys}}}}
-rate_limits: {{slow: {{rate: 1}}, fast: {{rate: 9}}}}
-upstreams: {{u: {{targets: [a:1]}}, v: {{targets: [b:1]}}}}
-"""
-ENVIRONMENT = {"OFF": "false", "HIDDEN": "hunter2"}
-
-
-def load(text: str, file: str | Path = "g.yaml") -> Any:
-    return load_settings(str(file), text=HEAD + text, environ=ENVIRONMENT)
+from tests.gateway.support.group_files import errors, load
 
 
 def routes(text: str, file: str | Path = "g.yaml") -> list[dict[str, Any]]:
     loaded = load(text, file)
     assert not loaded.problems, list(map(str, loaded.problems))
     return [route.model_dump(mode="json", exclude_defaults=True) for route in loaded.settings.routes]
-
-
-def errors(text: str, file: str | Path = "g.yaml") -> list[str]:
-    return [str(problem) for problem in load(text, file).problems]
 
 
 @pytest.mark.parametrize(
@@ -199,56 +184,6 @@ def test_rest_of_a_prefix_leaves_the_written_routes_reachable(entries: str, rema
     added = [loaded.settings.routes[index] for index in loaded.layout.remainders]
     assert all(route.only_checks for route in added)
     assert [route.model_dump(mode="json", exclude_defaults=True, exclude={"auth"}) for route in added] == remainders
-
-
-@pytest.mark.parametrize(
-    "other",
-    [
-        "path: /g",
-        "template: '/{rest*}'",
-        "regex: '/.*\\.json'",
-        "regex: '/[a-z/]+\\.csv'",
-        "regex: '/[^/]+/[0-9]{4}/(export|print)'",
-        "regex: '(?i)/(G|H)/\\d+'",
-        "regex: '/[[:alpha:]/]+\\.csv\\z'",
-        "path: /, priority: 1",
-        "path: /, host: a.test",
-        "path: /, host: a.test, auth: b",
-        "regex: '.*\\.json', auth: b",
-    ],
-)
-def test_open_route_that_would_take_requests_from_a_protected_group_is_an_error(other: str) -> None:
-    (found,) = errors(f"routes: [{{path: /g, auth: a, upstream: u, routes: []}}, {{upstream: u, {other}}}]")
-    assert "4:10: routes[0]: " in found and "routes[1]" in found and "access checks" in found
-
-
-@pytest.mark.parametrize("other", ["regex: '.*\\.(css|js)'", "path: /, host: a.test"])
-def test_open_route_is_also_an_error_if_a_member_serves_the_whole_prefix(other: str) -> None:
-    (found,) = errors(f"routes: [{{path: /g, auth: a, upstream: u, routes: [{{path: /}}]}}, {{upstream: u, {other}}}]")
-    assert "routes[0]" in found and "routes[1]" in found and "access checks" in found
-
-
-@pytest.mark.parametrize("other", ["regex: '/(en|de)/.*'", "regex: '/[a-z]+\\.csv'", "path: /, host: a.test, auth: a"])
-def test_route_that_cannot_bypass_a_protected_group_is_accepted(other: str) -> None:
-    loaded = load(f"routes: [{{path: /g, auth: a, upstream: u, routes: []}}, {{upstream: u, {other}}}]")
-    assert not loaded.problems
-
-
-@pytest.mark.parametrize("members", ["[]", "[{path: /}]"])
-@pytest.mark.parametrize(
-    ("own", "other"),
-    [("upstream: u", "split: [u, v]"), ("split: [v, u]", "upstream: u"), ("upstream: u", "upstream: alias")],
-)
-def test_route_that_reaches_the_same_server_in_another_way_is_an_error(members: str, own: str, other: str) -> None:
-    head = HEAD.replace("upstreams: {", "upstreams: {alias: {targets: [c:1, a:1]}, ")
-    text = f"routes: [{{path: /g, auth: a, {own}, routes: {members}}}, {{host: a.test, path: /, {other}}}]"
-    (problem,) = load_settings("g.yaml", text=head + text, environ=ENVIRONMENT).problems
-    assert "access checks" in str(problem)
-
-
-def test_open_regex_is_an_exception_within_a_group_for_the_whole_site() -> None:
-    loaded = load("routes: [{path: /, auth: a, upstream: u, routes: [{path: /}]}, {regex: '.*\\.css', upstream: u}]")
-    assert not loaded.problems and not loaded.warnings
 
 
 def test_inserted_values_stay_masked_when_they_are_inherited() -> None:

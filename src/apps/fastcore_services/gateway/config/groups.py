@@ -16,7 +16,7 @@ from fastcore_services.gateway.config.includes import DEPTH_MAX, Includes
 from fastcore_services.gateway.config.inheritance import Policies
 from fastcore_services.gateway.config.model import Gateway, Route
 from fastcore_services.gateway.config.patterns import respell_regex
-from fastcore_services.gateway.config.remainders import Group, OpenPrefixError, Remainders
+from fastcore_services.gateway.config.remainders import Group, OpenPrefixError, ProtectedPrefix, Remainders
 from fastcore_services.gateway.config.validation import MATCHERS
 
 CONDITIONS = ("host", "methods", "scheme", "listeners", "headers", "query")
@@ -32,9 +32,9 @@ class RouteTree(Layout):
     """The routes as they are written, and the origin of each value of the flat routes.
 
     Attributes:
-        remainders: The group of each flat route that stands for the rest of a group's prefix, by the route's index.
-            These routes come last, so that they change neither the indexes nor the precedence of the written ones.
-        catch_alls: The same for each written member that serves the whole prefix of its group.
+        remainders: The indexes of the flat routes that stand for the rest of a group's prefix. These routes come last,
+            so that they change neither the indexes nor the precedence of the written ones.
+        protected: The groups that have access checks.
     """
 
     def __init__(self, loaded: Loaded[Gateway]):
@@ -44,8 +44,8 @@ class RouteTree(Layout):
         self._groups: dict[Path, str] = {("defaults",): "defaults"}
         self._findings: list[Finding] = []
         self._prefix_groups: list[Group] = []
-        self.remainders: dict[int, Group] = {}
-        self.catch_alls: dict[int, Group] = {}
+        self.remainders: set[int] = set()
+        self.protected: list[ProtectedPrefix] = []
         Includes(loaded).insert()
 
     def flatten(self) -> None:
@@ -138,10 +138,10 @@ class RouteTree(Layout):
                 self._findings.append((group.at, message))
                 continue
             if remainder is not None:
-                self.remainders[len(self._routes)] = group
+                self.remainders.add(len(self._routes))
                 self._routes.append(remainder.values)
                 self._places.append((group.at, remainder.origins))
-        self.catch_alls = remainders.catch_alls
+        self.protected = remainders.protected
 
     def _check_group(self, group: dict[str, Any], at: Path) -> bool:
         """Record the errors of a group, even in values that no member uses. Return whether it can be flattened."""

@@ -22,6 +22,7 @@ from fastcore_services.gateway.config.acme import check_acme
 from fastcore_services.gateway.config.auth import Provider
 from fastcore_services.gateway.config.cache import check_cache
 from fastcore_services.gateway.config.compression import check_compress
+from fastcore_services.gateway.config.group_bypasses import find_bypasses
 from fastcore_services.gateway.config.groups import RouteTree
 from fastcore_services.gateway.config.header_policies import check_header_policies
 from fastcore_services.gateway.config.hooks import check_hooks, check_imports
@@ -61,6 +62,13 @@ def _located_findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> It
         if not is_ignored and (written := (tree.written_path(at), text)) not in reported:
             reported.add(written)
             yield at, located(at, text)
+    if loaded.settings and not reported:
+        for group, index in find_bypasses(tree.protected, loaded.settings):
+            text = (
+                f"{tree.describe_route(index)} can take requests under this group's prefix without the group's access "
+                "checks; give the group a higher priority"
+            )
+            loaded.add_problems([loaded.written_problem(group.at, text)])
     # Timeouts that are meant for all routes must not end quiet gRPC streams, to which only stated ones apply.
     for index, route in enumerate(loaded.settings.routes if loaded.settings else ()):
         for name in list(route.timeouts.model_fields_set):
@@ -132,7 +140,7 @@ def _findings(
     yield from validation.check_names(routes)
     yield from _limit_findings(loaded, routes)
     yield from _auth_findings(providers, set(raw_providers), routes, environ, warn)
-    yield from check_table(routes, tree.remainders, tree.catch_alls, settings, warn)
+    yield from check_table(routes, tree.remainders, settings, warn)
 
 
 def _auth_findings(

@@ -6,7 +6,7 @@ the proxy engine responds with 404 or 405 once the checks have passed.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
@@ -17,7 +17,7 @@ from pydantic import ValidationError
 from fastcore_services.common.config.base import listed
 from fastcore_services.common.config.references import Expanded
 from fastcore_services.common.config.yaml_source import Path, plain_scalar
-from fastcore_services.gateway.config.guards import access_guards_of, guards_of, upstreams_of
+from fastcore_services.gateway.config.guards import access_guards_of, guards_of
 from fastcore_services.gateway.config.inheritance import Policies
 from fastcore_services.gateway.config.model import Route
 from fastcore_services.gateway.config.validation import ACTIONS
@@ -40,11 +40,19 @@ class Group:
     policies: Policies
     members: range
 
-    @property
-    def upstreams(self) -> set[str]:
-        """The upstreams that the group itself names, even if it has no members."""
-        route = _validate({key: value for key, value in self.policies.values.items() if key in ("upstream", "split")})
-        return set() if route is None else upstreams_of(route)
+
+@dataclass(frozen=True)
+class ProtectedPrefix:
+    """A group that has access checks.
+
+    Attributes:
+        route: Matches all of the group's requests, and has its policies. It is not one of the flat routes.
+        checks: What a route must check in order to serve these requests; see `access_guards_of`.
+    """
+
+    group: Group
+    route: Route
+    checks: set[Hashable]
 
 
 class OpenPrefixError(Exception):
@@ -67,11 +75,11 @@ class Remainders:
     """Builds the remainders for a list of flat, unvalidated `routes`. The caller appends each one to that list.
 
     Attributes:
-        catch_alls: The group of each member that serves the whole prefix in place of a remainder, by its index.
+        protected: The groups so far that have access checks, whether or not they needed a remainder.
     """
 
     def __init__(self, routes: list[Any]):
-        self.catch_alls: dict[int, Group] = {}
+        self.protected: list[ProtectedPrefix] = []
         self._routes = routes
         self._written = len(routes)  # The routes after these are remainders.
         self._validated: dict[int, Route | None] = {}
@@ -99,13 +107,18 @@ class Remainders:
         incomplete = _find_incomplete(remainder.values)
         remainder.drop(*incomplete)
         own = _validate(remainder.values)
+        if own is not None:
+            checks = access_guards_of(own)
+            if "auth" in incomplete:
+                checks.add("auth_required")
+            self.protected.append(ProtectedPrefix(group, own, checks))
         needs = {host: self._find_need(group, own, host) for host in _hosts(remainder.values)}
         hosts = [host for host, need in needs.items() if need is not _Need.NOTHING]
         if not hosts:
             return None
         if len(hosts) < len(needs):
             written = listed(remainder.values["host"])
-            remainder.values["host"] = [host for host in written if _fold_host(host) in hosts]
+            remainder.values["host"] = [host for host in written if fold_host(host) in hosts]
         if incomplete or _Need.REJECT in needs.values():
             remainder.drop(*ACTIONS)
         remainder.drop_inapplicable({})
@@ -117,11 +130,8 @@ class Remainders:
             return _Need.REJECT
         checks = access_guards_of(own)
         for index, route in self._routes_at(unquote(own.path), host, own.priority):
-            if _covers(route, own) and _covers(own, route):
-                if index in group.members:
-                    self.catch_alls.setdefault(index, group)
-                    return _Need.NOTHING
-                if index >= self._written or _enforces(route, own):
+            if covers(route, own) and covers(own, route):
+                if index in group.members or index >= self._written or _enforces(route, own):
                     return _Need.NOTHING
                 raise OpenPrefixError(index)
         displaced = self._find_displaced(group, own, host)
@@ -139,7 +149,7 @@ class Remainders:
             outside = [route for index, route in found if index not in group.members]
             displaced += outside
             # No request gets past a route that covers them all, so the routes of lower precedence do not matter.
-            if any(_covers(route, own) for route in outside):
+            if any(covers(route, own) for route in outside):
                 return displaced
         return []
 
@@ -164,14 +174,14 @@ def _has_access_check(policies: dict[str, Any]) -> bool:
     return "auth" in policies or "ip_filter" in policies or _scalar(policies.get("internal")) is True
 
 
-def _covers(outer: Route, inner: Route) -> bool:
+def covers(outer: Route, inner: Route) -> bool:
     """Return whether a request that meets the conditions of `inner` meets those of `outer`, path and host aside."""
 
     def includes(wide: set[str], narrow: set[str]) -> bool:
         return not wide or bool(narrow and narrow <= wide)
 
     return (
-        includes(_methods(outer), _methods(inner))
+        includes(methods_of(outer), methods_of(inner))
         and includes(set(outer.listeners), set(inner.listeners))
         and outer.scheme in (None, inner.scheme)
         and outer.headers.items() <= inner.headers.items()
@@ -179,7 +189,7 @@ def _covers(outer: Route, inner: Route) -> bool:
     )
 
 
-def _methods(route: Route) -> set[str]:
+def methods_of(route: Route) -> set[str]:
     return {*route.methods, "HEAD"} if "GET" in route.methods else set(route.methods)
 
 
@@ -204,10 +214,10 @@ def _enclosing_prefixes(path: str) -> Iterator[str]:
 
 def _hosts(route: dict[str, Any]) -> list[str]:
     hosts = listed(route.get("host"))
-    return [_fold_host(host) for host in hosts] if hosts and isinstance(hosts, list) else [ANY_HOST]
+    return [fold_host(host) for host in hosts] if hosts and isinstance(hosts, list) else [ANY_HOST]
 
 
-def _fold_host(host: Any) -> str:
+def fold_host(host: Any) -> str:
     return str(host).lower().removesuffix(".")
 
 

@@ -1,9 +1,9 @@
 """Compiles the match rules of routes for the router, and validates the route table as a whole."""
 
 import hashlib
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Callable, Container, Hashable, Iterator, Mapping
 
-from fastcore._internal.proxy.router import Router, RouterBuilder
+from fastcore._internal.proxy.router import RouterBuilder
 from fastcore._internal.regex import Regex
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.guards import (
@@ -13,13 +13,11 @@ from fastcore_services.gateway.config.guards import (
     number_backends,
     overwritten_names,
     protections_of,
-    upstreams_of,
 )
 from fastcore_services.gateway.config.model import Condition, Gateway, Route
 from fastcore_services.gateway.config.overlaps import find_overlaps
 from fastcore_services.gateway.config.patterns import respell_path, respell_regex
-from fastcore_services.gateway.config.reachability import Shadow, find_fallbacks, find_shadows
-from fastcore_services.gateway.config.remainders import Group
+from fastcore_services.gateway.config.reachability import find_fallbacks, find_shadows
 
 MATCH_KEYS = {
     "host",
@@ -67,8 +65,7 @@ def router_of(settings: Gateway, maybe_yield: Callable[[], None]) -> RouterBuild
 
 def check_table(
     routes: Mapping[int, Route],
-    remainders: Mapping[int, Group],
-    catch_alls: Mapping[int, Group],
+    remainders: Container[int],
     settings: Gateway | None,
     warn: Callable[[Path, str], None],
 ) -> Iterator[tuple[Path, str]]:
@@ -76,7 +73,7 @@ def check_table(
 
     Errors are rules that the router rejects, duplicate routes, and routes that are shadowed by a route with fewer
     protections, such as authentication. Other shadowed routes are reported through `warn`. `settings` is None if
-    they are invalid. `remainders` and `catch_alls` are those of `RouteTree`.
+    they are invalid. `remainders` are those of `RouteTree`.
     """
     builder = RouterBuilder()
     added, protected = {}, set()
@@ -107,11 +104,7 @@ def check_table(
                 "to prevent that, add a route for the same path with `respond: {status: 404}`",
             )
     advice, reported = "give this route a higher priority", set()
-    shadows = list(find_shadows(added, router, settings))
-    aliases = find_aliases(settings) if settings else {}
-    refused = dict(_check_group_prefixes(added, {**remainders, **catch_alls}, protected, shadows, router, aliases))
-    yield from ((("routes", index), message) for index, message in refused.items())
-    for shadow in shadows:
+    for shadow in find_shadows(added, router, settings):
         if shadow.index in remainders:
             continue
         at, route = ("routes", shadow.index), routes[shadow.index]
@@ -126,59 +119,14 @@ def check_table(
             warn(at, f"unreachable: its requests go to {winners}; {advice} or remove it")
         elif unprotected:
             warn(at, f"requests for {route.path} itself go to {winners}, without this route's protection; {advice}")
+    aliases = find_aliases(settings) if settings else {}
     for index, other, example in find_overlaps(added, protected, router, aliases):
-        if index not in reported and index not in remainders and index not in refused:
+        if index not in reported and index not in remainders:
             warn(
                 ("routes", index),
                 f"requests such as {example} reach the same upstream through routes[{other}], without this route's "
                 f"protection; {advice}",
             )
-
-
-def _check_group_prefixes(
-    routes: Mapping[int, Route],
-    groups: Mapping[int, Group],
-    protected: set[int],
-    shadows: list[Shadow],
-    router: Router,
-    aliases: Mapping[str, set[str]],
-) -> Iterator[tuple[int, str]]:
-    """Yield an error for each group that loses requests under its prefix to a route outside it, without its checks.
-
-    `groups` has each group under the index of the route that stands for its prefix, and so have the errors.
-    """
-    losses: dict[int, tuple[str, int]] = {}
-    for shadow in shadows:
-        if shadow.index in groups and shadow.complete:
-            checks = access_guards_of(routes[shadow.index])
-            for winner in shadow.winners - groups.keys():
-                if winner not in groups[shadow.index].members and not checks <= access_guards_of(routes[winner]):
-                    losses[shadow.index] = ("the requests that match no member", winner)
-    # A remainder may have no upstream, but it protects those of its group. Each gets a copy under an unused index.
-    probes: dict[int, Route] = {}
-    owners: dict[int, int] = {}
-    for index in groups.keys() & protected:
-        group = groups[index]
-        upstreams = {name for member in group.members if member in routes for name in upstreams_of(routes[member])}
-        upstreams |= group.upstreams
-        for upstream in sorted(upstreams):
-            probe = -1 - len(probes)
-            probes[probe] = routes[index].model_copy(update={"upstream": upstream, "split": None})
-            owners[probe] = index
-    guards = {index: access_guards_of(route) for index, route in routes.items()}
-
-    def is_exempt(probe: int, other: int) -> bool:
-        """Return whether `other` may take the group's requests. Other checks do not suffice: they admit other users."""
-        owner = owners[probe]
-        return other in groups[owner].members or guards[owner] <= guards[other] or routes[other].internal
-
-    for probe, other, example in find_overlaps({**routes, **probes}, set(probes), router, aliases, is_exempt):
-        losses.setdefault(owners[probe], (f"requests such as {example}", other))
-    for index, (requests, other) in sorted(losses.items()):
-        yield (
-            index,
-            f"{requests} go to routes[{other}], without this group's access checks; give the group a higher priority",
-        )
 
 
 def _find_misspelling(route: Route) -> str | None:

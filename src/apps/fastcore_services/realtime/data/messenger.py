@@ -83,7 +83,7 @@ class Messenger:
             return list(request.replies.values())
 
     def execute(self, commands: Sequence[Command], seconds: float = CONFIRM_SECONDS) -> list[Any]:
-        """Send commands, wait until all workers that may deliver publications have applied them, and return the replies.
+        """Send commands, and return the replies once all workers that may deliver publications have applied them.
 
         Raises:
             UnconfirmedError: A worker has not replied within `seconds`.

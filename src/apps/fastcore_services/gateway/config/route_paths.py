@@ -1,0 +1,87 @@
+"""The paths that a route matches, in a form in which two routes can be compared."""
+
+import re
+from collections.abc import Iterator
+from functools import cached_property, lru_cache
+from itertools import product, zip_longest
+from urllib.parse import quote, unquote
+
+import regex
+
+from fastcore._internal.regex import Regex
+from fastcore_services.gateway.config.model import Route
+
+
+class RoutePaths:
+    """The paths of a route, as `segments` in which None is a parameter. A regex has those of its literal prefix."""
+
+    def __init__(self, route: Route):
+        self.route = route
+        self.regex = Regex(route.regex) if route.regex else None
+        if self.regex:
+            text = quote(self.regex.literal.rpartition(b"/")[0])
+        else:
+            text = route.exact or route.template or (route.path or "").removesuffix("/")
+        self.has_rest = text.endswith("*}") or not (route.exact or route.template)
+        parts = re.sub(r"/\{\w+\*\}", "", text).split("/")
+        self.segments = [None if part.startswith("{") else unquote(part) for part in parts]
+        length = [*self.segments, None].index(None)
+        self.literal = self.regex.literal.decode(errors="ignore") if self.regex else unquote(text.partition("{")[0])
+        self.prefixes = [tuple(self.segments[: end + 1]) for end in range(length)]
+
+    @cached_property
+    def samples(self) -> list[str]:
+        return list(self.common(self)) or [self.literal]
+
+    def contains(self, path: str) -> bool:
+        if self.regex:
+            return self.regex.matches(path.encode())
+        parts = path.split("/")[: len(self.segments) if self.has_rest else None]
+        return (
+            path.startswith(unquote(self.route.path or ""))
+            and len(parts) == len(self.segments)
+            and all(part if own is None else part == own for own, part in zip(self.segments, parts, strict=True))
+        )
+
+    def encloses(self, other: "RoutePaths") -> bool:
+        """Return whether all paths of `other` seem to be among these."""
+        if other.regex and self.route.path:
+            return self.contains(other.literal or "/")
+        return all(map(self.contains, other.samples))
+
+    def may_enter(self, other: "RoutePaths") -> bool:
+        """Return False only if none of these paths starts with the literal segments of `other`."""
+        segments = other.prefixes[-1]
+        if self.route.regex:
+            start = "/".join(map(str, segments))
+            return self.contains(start) or _may_start_with(self.route.regex, start + "/")
+        if len(self.segments) < len(segments) and not self.has_rest:
+            return False
+        return all(own in (None, segment) for own, segment in zip(self.segments, segments, strict=False))
+
+    def common(self, other: "RoutePaths") -> Iterator[str]:
+        """Yield some paths that both routes match. For a regex, this tries the words that it contains."""
+        start = "/".join(
+            next(part for part in (*pair, "1") if part is not None)
+            for pair in zip_longest(self.segments, other.segments)
+        )
+        words = re.findall(r"\w+", f"{self.route.regex or ''} {other.route.regex or ''}")
+        for end in ("", "/", "/1", *map("".join, product(("/", "/1.", "/a."), words))):
+            if (path := start + end) and self.contains(path) and other.contains(path):
+                yield path
+
+
+def _may_start_with(pattern: str, start: str) -> bool:
+    """Return False only if no match of `pattern` starts with `start`. RE2 cannot tell, as it lacks partial matches."""
+    compiled = _compile(pattern)
+    one_character_per_byte = start.encode().decode("latin-1")  # The router matches bytes.
+    return compiled is None or compiled.fullmatch(one_character_per_byte, partial=True) is not None
+
+
+@lru_cache(maxsize=1024)
+def _compile(pattern: str) -> "regex.Pattern[str] | None":
+    """Return None for the rare syntax that only RE2 has."""
+    try:
+        return regex.compile(pattern, regex.DOTALL)
+    except regex.error:
+        return None
