@@ -81,12 +81,23 @@ def test_open_regex_is_an_exception_within_a_group_for_the_whole_site() -> None:
         [GROUP.replace("{path: /users}", "{path: /, auth: b}"), "{host: a.test, path: /, auth: b, upstream: u}"],
         # The group's own `auth` is incomplete.
         ["{path: /g, auth: {scopes: w}, upstream: u, routes: [{path: /a, auth: a}]}", OPEN_HOST],
+        [
+            "{path: /g, auth: {scopes: w}, upstream: u, routes: [{path: /a, auth: a}]}",
+            "{host: a.test, path: /, auth: a, upstream: u}",
+        ],
+        # The regex only starts like the prefix.
+        [GROUP, "{regex: '/g[a-z]*/[a-z]+[.]css', upstream: u}"],
         # The paths are the same, but the hosts are more.
         [SITE, "{path: /, priority: 1, methods: GET, upstream: u}"],
         [SITE, "{host: '*.test', path: /, priority: 1, upstream: u, headers: {X-Beta: '1'}}"],
+        [SITE, "{template: '/{a}/{b}', priority: 1, upstream: u}"],
         # The requests arrive as copies, or at a variant of the application that any client can choose.
         [GROUP, "{host: a.test, path: /, upstream: v, mirror: u}"],
         [GROUP, "{path: /, priority: 1, headers: {X-Canary: '1'}, upstream: v}"],
+        [
+            "{host: [a.test, b.test], path: /g, auth: a, upstream: u, routes: []}",
+            "{host: a.test, path: /, priority: 1, headers: {X-Canary: '1'}, upstream: v}",
+        ],
     ],
 )
 def test_bypass_is_found_whatever_else_is_configured(routes: list[str]) -> None:
@@ -111,7 +122,8 @@ def test_bypass_is_found_whatever_else_is_configured(routes: list[str]) -> None:
         [GROUP.replace("{path: /users}", "{path: /, respond: {status: 404}}"), "{regex: '.*x', auth: a, upstream: u}"],
         [SITE, "{exact: /health, priority: 1, upstream: u}", "{host: b.test, path: /, priority: 1, upstream: u}"],
         [SITE, "{regex: '.*', upstream: u}"],
-        [GROUP.replace("/g", "/g/"), "{exact: /g, upstream: u}"],
+        [GROUP.replace("/g", "/g/"), "{exact: /g, upstream: u}", "{path: /, upstream: u}"],
+        ["{path: /g/, auth: a, upstream: u, routes: [{path: /}]}", "{path: /, upstream: u}"],
     ],
 )
 def test_routes_that_leave_the_group_its_requests_are_accepted(routes: list[str]) -> None:
@@ -125,3 +137,9 @@ def test_files_of_a_group_count_like_its_servers(tmp_path: Path, directory: str,
     group = f"{{path: /private, auth: a, routes: [{{path: /, static: '{tmp_path}/site/private'}}]}}"
     found = errors(f"routes: [{group}, {{regex: '.*\\.pdf', static: '{tmp_path}/{directory}'}}]")
     assert ["access checks" in error for error in found] == [True] * is_refused
+
+
+def test_regex_that_backtracks_does_not_hold_up_the_check() -> None:
+    group = GROUP.replace("/g", "/" + "g" * 60)
+    (found,) = errors(f"routes: [{group}, {{regex: '/(.|\\w)*[.]css', upstream: u}}]")
+    assert "access checks" in found

@@ -83,15 +83,13 @@ def _is_exception(other: _Rule, own: _Rule) -> bool:
     """Return whether `other` is only for CORS preflights, or for a part of the prefix `own`."""
     if methods_of(other.route) == {"OPTIONS"}:
         return True
-    if not other.paths.has_rest:
-        return other.paths.prefixes[-1] == own.paths.prefixes[-1]
     has_own_hosts = all(any(_includes(pattern, host) for pattern in own.hosts) for host in other.hosts)
-    return has_own_hosts and own.paths.contains(other.paths.literal or "/")
+    return has_own_hosts and other.paths.prefixes[-1] == own.paths.prefixes[-1]
 
 
 def _hides(rival: _Rule, other: _Rule, own: _Rule, host: str) -> bool:
     """Return whether `rival` wins every request for `host` that both `other` and the prefix `own` match."""
-    if rival.route.path is None or not rival.paths.contains(own.paths.literal or "/"):
+    if rival.route.path is None or not rival.paths.contains(own.paths.literal):
         return False
     precedence = rival.precedence(host)
     if precedence is None or precedence <= (other.precedence(host) or ()):
@@ -126,7 +124,8 @@ def _exposes(other: _Rule, own: _Rule, protected: Sequence[Route], aliases: Mapp
     route = other.route
     servers = _servers(protected, aliases)
     # A client can choose a canary by its header, and that runs the same application on other servers.
-    is_variant = bool(route.headers or route.query) and (other.hosts == own.hosts or not route.host)
+    is_another_site = route.host and not own.route.host
+    is_variant = (route.headers or route.query) and not is_another_site
     if servers and is_variant and upstreams_of(route):
         return True
     if not servers.isdisjoint(_servers([route], aliases)):

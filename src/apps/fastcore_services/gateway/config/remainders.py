@@ -6,7 +6,7 @@ the proxy engine responds with 404 or 405 once the checks have passed.
 """
 
 from collections import defaultdict
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterator, Set
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
@@ -52,7 +52,7 @@ class ProtectedPrefix:
 
     group: Group
     route: Route
-    checks: set[Hashable]
+    checks: Set[Hashable]
 
 
 class OpenPrefixError(Exception):
@@ -108,9 +108,7 @@ class Remainders:
         remainder.drop(*incomplete)
         own = _validate(remainder.values)
         if own is not None:
-            checks = access_guards_of(own)
-            if "auth" in incomplete:
-                checks.add("auth_required")
+            checks = {"denied"} if "auth" in incomplete else access_guards_of(own)
             self.protected.append(ProtectedPrefix(group, own, checks))
         needs = {host: self._find_need(group, own, host) for host in _hosts(remainder.values)}
         hosts = [host for host, need in needs.items() if need is not _Need.NOTHING]

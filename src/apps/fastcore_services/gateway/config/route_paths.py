@@ -11,6 +11,8 @@ import regex
 from fastcore._internal.regex import Regex
 from fastcore_services.gateway.config.model import Route
 
+BACKTRACKING_SECONDS = 0.2  # Unlike RE2, `regex` can take exponential time. An ordinary pattern takes microseconds.
+
 
 class RoutePaths:
     """The paths of a route, as `segments` in which None is a parameter. A regex has those of its literal prefix."""
@@ -26,7 +28,10 @@ class RoutePaths:
         parts = re.sub(r"/\{\w+\*\}", "", text).split("/")
         self.segments = [None if part.startswith("{") else unquote(part) for part in parts]
         length = [*self.segments, None].index(None)
-        self.literal = self.regex.literal.decode(errors="ignore") if self.regex else unquote(text.partition("{")[0])
+        if self.regex:
+            self.literal = self.regex.literal.decode(errors="ignore")
+        else:
+            self.literal = unquote(route.path or text.partition("{")[0])
         self.prefixes = [tuple(self.segments[: end + 1]) for end in range(length)]
 
     @cached_property
@@ -74,8 +79,13 @@ class RoutePaths:
 def _may_start_with(pattern: str, start: str) -> bool:
     """Return False only if no match of `pattern` starts with `start`. RE2 cannot tell, as it lacks partial matches."""
     compiled = _compile(pattern)
+    if compiled is None:
+        return True
     one_character_per_byte = start.encode().decode("latin-1")  # The router matches bytes.
-    return compiled is None or compiled.fullmatch(one_character_per_byte, partial=True) is not None
+    try:
+        return compiled.fullmatch(one_character_per_byte, partial=True, timeout=BACKTRACKING_SECONDS) is not None
+    except TimeoutError:
+        return True
 
 
 @lru_cache(maxsize=1024)
