@@ -26,6 +26,7 @@ class Worker:
             servers=SimpleNamespace(publish="PUBLISH"),
             on_change=[],
             check_length=bool,
+            open=lambda channel, is_pinned: None,
             timeout=1,
             await_other_shards=bool,
             send_locally=lambda channel, message: self._channel._receive_own(message),

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from redis import Redis
 
-from tests.realtime.support.process import RealtimeProcess
+from tests.realtime.support.process import OPEN, RealtimeProcess
 from tests.realtime.support.tokens import ENVIRONMENT, TOKENS, signed
 from tests.support.contracts.realtime_engine import closed_with
 from tests.support.redis_cluster import RedisCluster
@@ -21,6 +21,7 @@ from tests.support.waiting import SECONDS, eventually
 pytestmark = pytest.mark.full
 
 CHANNEL = "distant"  # In a cluster of two shards, the second one owns its slot, and the first one that of the commands.
+OTHER_CHANNEL = "remote"  # On the second shard too.
 LEASES = b"fastcore{:\0workers}:leases"
 Start = Callable[[str], RealtimeProcess]
 
@@ -34,7 +35,7 @@ def stack() -> Iterator[contextlib.ExitStack]:
 @pytest.fixture
 def start(tmp_path: Path, stack: contextlib.ExitStack) -> Start:
     def start_node(redis: str) -> RealtimeProcess:
-        node = RealtimeProcess(tmp_path, f"{TOKENS}redis: {redis}\n", workers=1, environment=ENVIRONMENT)
+        node = RealtimeProcess(tmp_path, f"{TOKENS}{OPEN}redis: {redis}\n", workers=1, environment=ENVIRONMENT)
         stack.callback(node.stop)
         return node
 
@@ -83,6 +84,32 @@ def test_node_that_stops_gives_up_its_lease(tmp_path: Path, redis: RedisServer) 
     node.stop()
     assert leases == 1
     assert redis.client().zcard(LEASES) == 0
+
+
+def test_call_waits_for_a_worker_whose_lease_redis_has_lost(
+    start: Start, redis: RedisServer, stack: contextlib.ExitStack
+) -> None:
+    distant = stack.enter_context(contextlib.closing(Relay(redis.port, latency=0.05)))
+    caller = start(redis.url)
+    other = start(f"redis://127.0.0.1:{distant.port}")
+    with other.connect(token=signed(sub="ann")) as client:
+        redis.client().flushall()
+        assert caller.request("DELETE", "/users/ann/connections") == {"disconnected": 1}
+        assert closed_with(client) == 3503
+
+
+def test_call_succeeds_if_it_has_waited_for_the_connection_to_redis(
+    start: Start, relay: Relay, redis: RedisServer
+) -> None:
+    caller = start(f"{{urls: 'redis://127.0.0.1:{relay.port}', timeout: 10s}}")
+    start(redis.url)
+    for _ in range(3):
+        relay.cut()
+        eventually(lambda: caller.readiness()[1].get("degraded"), "the connection is lost")
+        with ThreadPoolExecutor() as pool:
+            reply = pool.submit(caller.api, "disconnect", user="nobody")
+            relay.restore()
+            assert reply.result(SECONDS) == {}
 
 
 def test_admin_disconnect_reaches_a_node_that_was_cut_off(start: Start, redis: RedisServer, relay: Relay) -> None:
@@ -142,7 +169,7 @@ def test_call_fails_while_a_node_delivers_but_cannot_reach_the_shard_with_the_lo
         shut_out(shards.log)
         assert "has not been confirmed" in caller.call("disconnect", {"user": "nobody"})["error"]["message"]
         caller.api("publish", channel=CHANNEL, data="news")
-        assert client.push()["pub"] == {"data": "news"}, "the loss of one shard must not stop the others"
+        assert client.push()["pub"]["data"] == "news", "the loss of one shard must not stop the others"
 
         reply = pool.submit(caller.api, "unsubscribe", user="ann", channel=CHANNEL)
         admit(shards.log)
@@ -166,5 +193,6 @@ def test_node_that_has_lost_all_shards_delivers_only_once_it_has_read_the_log(st
         before = count_renewals()
         eventually(lambda: count_renewals() > before + 12, "the worker has had several chances to subscribe again")
         caller.api("publish", channel=CHANNEL, data="secret")
+        assert client.command("subscribe", channel=OTHER_CHANNEL)["error"]["temporary"]
         admit(shards.log)
         assert "unsubscribe" in client.push()

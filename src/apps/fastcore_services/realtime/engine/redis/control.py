@@ -91,13 +91,13 @@ class RedisControl:
         self._topics.listen_always(CONTROL_CHANNEL, messages.put_nowait)
         self._topics.listen_always(self.address, self._receive_own)
         self._greenlets = [background.spawn(self._receive, messages), background.spawn(self._poll)]
-        self._topics.may_restore = self._may_restore
+        self._topics.may_subscribe = self._may_subscribe
         with suppress(EngineError):  # The subscription is retried, and the health monitor logs the cause.
             self._topics.open(CONTROL_CHANNEL, is_pinned=True)
         self._topics.pin(self.address)
 
     def stop(self) -> None:
-        self._topics.may_restore = lambda: False
+        self._topics.may_subscribe = lambda: False
         gevent.killall(self._greenlets)
 
     def worker_count(self) -> int:
@@ -106,7 +106,6 @@ class RedisControl:
         return int(count)
 
     def delivering_workers(self) -> Recipients:
-        self._await_subscriptions()
         return Recipients(ids=self.leases.holders())
 
     def _await_subscriptions(self) -> None:
@@ -124,6 +123,7 @@ class RedisControl:
 
     def broadcast_command(self, command: bytes, revokes: bool) -> None:
         self._topics.check_length(len(command))
+        self._await_subscriptions()
         now, executions = time.monotonic(), self._executions
         log_id = self._append(command, b"new" if revokes else b"")
         if revokes:
@@ -201,13 +201,13 @@ class RedisControl:
             checked = self._cursor
             gevent.sleep(POLL_SECONDS)
 
-    def _may_restore(self) -> bool:
-        """Catch up, and return whether no client can receive publications after its revocation has been reported.
+    def _may_subscribe(self) -> bool:
+        """Return whether this worker has executed all revocations that have been reported. Catches up if necessary.
 
         A shard that is down must not block the others. While this worker keeps a lease on one of those, commands wait
         for it, so it needs the log only after it has been isolated.
         """
-        return self._catch_up() or self._caught_up_at > self._topics.isolated_at
+        return self._caught_up_at > self._topics.isolated_at or self._catch_up()
 
     def _catch_up(self) -> bool:
         """Execute the logged commands that this worker has missed, and return whether Redis could be read."""

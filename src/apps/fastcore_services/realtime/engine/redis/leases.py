@@ -44,17 +44,20 @@ class Leases:
 
     def verify(self) -> None:
         """Raise EngineError if Redis refuses the lease."""
-        self._topics.execute(CONTROL_CHANNEL, *self._renewal(CONTROL_CHANNEL))
+        self._topics.execute(CONTROL_CHANNEL, *self._renewal(CONTROL_CHANNEL, is_held=True))
 
     def holders(self) -> frozenset[str]:
-        """Return the IDs of the workers that have a lease on any server, and this one's. Raises EngineError."""
+        """Return the IDs of the workers that have a lease on any server. Raises EngineError."""
         channels = [CONTROL_CHANNEL, *set(self._channels().values()) - {CONTROL_CHANNEL}]
         reads = [(channel, scripts.READ_LEASES.call([self._topics.key(channel, KIND)])) for channel in channels]
         # A server that is down has no leases that matter: its workers renew those on the others.
         replies = [reply for _, reply in self._topics.execute_all(reads)]
         if replies[0] is None:
             raise EngineError("cannot read from Redis which workers must confirm the request")
-        return frozenset(worker.decode() for reply in replies for worker in reply or ()) | {self._worker}
+        holders = {worker.decode() for reply in replies for worker in reply or ()}
+        if self._worker.encode() not in replies[0]:  # Redis has lost the leases.
+            holders.add(scripts.UNKNOWN_WORKERS)
+        return frozenset(holders)
 
     def _channels(self) -> dict[Link, str]:
         """Return for each primary the channel under whose name it keeps the leases."""
@@ -69,12 +72,12 @@ class Leases:
     def _renew_all(self) -> None:
         for link, channel in self._channels().items():
             with suppress(EngineError):
-                link.send(*self._renewal(channel))
+                link.send(*self._renewal(channel, is_held=False))
 
     def _renew(self, link: Link) -> None:
         if channel := self._channels().get(link):
-            link.send(*self._renewal(channel))
+            link.send(*self._renewal(channel, is_held=True))
 
-    def _renewal(self, channel: str) -> tuple[object, ...]:
+    def _renewal(self, channel: str, is_held: bool) -> tuple[object, ...]:
         key = self._topics.key(channel, KIND)
-        return scripts.RENEW_LEASE.call([key], self._worker, int(LEASE_SECONDS * 1000))
+        return scripts.RENEW_LEASE.call([key], self._worker, int(LEASE_SECONDS * 1000), int(is_held))

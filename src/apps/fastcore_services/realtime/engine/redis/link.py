@@ -103,7 +103,7 @@ class Link:
         self._connection: Any = None
         self.last_reply_time = 0.0
         self._probed_at = 0.0
-        """The monotonic time at which the latest probe was answered, or the connection was established."""
+        """The monotonic time at which the latest answered probe was sent, or the connection was established."""
         self._loading = 0
         self._unsent: deque[tuple[Any, ...]] = deque()
         self._pending: deque[tuple[ReplyCallback, tuple[Any, ...]]] = deque()
@@ -256,10 +256,10 @@ class Link:
             gevent.sleep(PROBE_SECONDS)
             with suppress(EngineError):
                 self._listener.on_probe(self)
-                self.send("HELLO", on_reply=self._on_probed)
+                self.send("HELLO", on_reply=partial(self._on_probed, time.monotonic()))
 
-    def _on_probed(self, hello: Any) -> None:
-        self._probed_at = time.monotonic()
+    def _on_probed(self, sent_at: float, hello: Any) -> None:
+        self._probed_at = sent_at
         self._check_server(hello)
 
     def _run(self) -> None:

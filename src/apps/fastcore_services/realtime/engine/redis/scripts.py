@@ -30,6 +30,9 @@ SCHEDULE_SECONDS = 30 * 24 * 3600
 """How long Redis keeps the schedule of lifecycle events after its last use."""
 EPOCH_ENDED = b"epoch ended"
 """The Pub/Sub message that makes the workers read a channel's position again."""
+UNKNOWN_WORKERS = "unknown"
+"""The holder of a lease that never confirms anything; see RENEW_LEASE."""
+UNKNOWN_WORKERS_MS = 2000  # Every connected worker renews its lease twice in this time.
 LOGGED = b'{"log":"'
 """The start of a control message that is also in the command log; see APPEND_COMMAND."""
 
@@ -240,12 +243,14 @@ return {now, cursor, redis.call('XRANGE', KEYS[1], '(' .. cursor, '+', 'COUNT', 
 
 # Renews a worker's lease in the sorted set KEYS[1], whose scores are expiry times in milliseconds.
 #
-# ARGV: the worker's ID, and the lease's duration in milliseconds.
-RENEW_LEASE = _script("""
+# ARGV: the worker's ID, the lease's duration in milliseconds, and 1 if the set should have that lease already. If Redis
+# has lost it, it has lost those of other workers too, so UNKNOWN_WORKERS stands in for them until they have renewed.
+RENEW_LEASE = _script(f"""
 -- Remove first: when Redis is out of memory, it still lets a script continue that has begun to write.
 redis.call('ZREMRANGEBYSCORE', KEYS[1], '-inf', now)
-redis.call('ZADD', KEYS[1], now + ARGV[2], ARGV[1])
-redis.call('PEXPIRE', KEYS[1], ARGV[2])
+if redis.call('ZADD', KEYS[1], now + ARGV[2], ARGV[1]) == 1 and ARGV[3] == '1' then
+  redis.call('ZADD', KEYS[1], now + {UNKNOWN_WORKERS_MS}, '{UNKNOWN_WORKERS}')
+end
 """)
 
 # Returns the IDs of the workers whose leases in KEYS[1] have not expired.

@@ -128,8 +128,8 @@ class Topics:
         """Called after each new connection and each move of slots, because Redis may have lost data. Must not block."""
         self.before_probe: Callable[[Link], object] = bool
         """Called for `LinkListener.on_probe`."""
-        self.may_restore: Callable[[], bool] = lambda: True
-        """Returns whether lost subscriptions may be restored now. May block."""
+        self.may_subscribe: Callable[[], bool] = lambda: True
+        """Returns whether subscriptions may be created and restored now. May block."""
         self.isolated_at = -math.inf
         """The monotonic time at which this worker last lost its only remaining connection to a primary."""
         self.servers = connect(settings, self)
@@ -272,7 +272,10 @@ class Topics:
         topic.waiters += 1
         try:
             if is_new:
-                self.servers.link_for(key).await_connection()
+                link = self.servers.link_for(key)
+                link.await_connection()
+                if link.is_up and not self.may_subscribe():
+                    raise EngineUnavailableError("this worker cannot read the server API requests that it has missed")
                 self._subscribe(topic)
             is_open = topic.is_open.is_set() or self.servers.link_for(key).wait(topic.is_open.wait)
         except EngineError as error:
@@ -500,7 +503,7 @@ class Topics:
                 continue
             self.servers.refresh_topology()
             lost = [topic for topic in self._lost if self.servers.link_for(topic.key).is_up]
-            if lost and not self.may_restore():
+            if lost and not self.may_subscribe():
                 continue
             lost.sort(key=lambda topic: not topic.is_pinned)  # Pinned channels have no history.
             for begin in range(0, len(lost), RESUBSCRIBE_BATCH):
