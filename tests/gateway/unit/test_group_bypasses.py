@@ -122,6 +122,7 @@ def test_bypass_is_found_whatever_else_is_configured(routes: list[str]) -> None:
         [GROUP.replace("{path: /users}", "{path: /, respond: {status: 404}}"), "{regex: '.*x', auth: a, upstream: u}"],
         [SITE, "{exact: /health, priority: 1, upstream: u}", "{host: b.test, path: /, priority: 1, upstream: u}"],
         [SITE, "{regex: '.*', upstream: u}"],
+        [GROUP.replace("/g", "/g%2Fh"), "{path: /, upstream: u}"],
         [GROUP.replace("/g", "/g/"), "{exact: /g, upstream: u}", "{path: /, upstream: u}"],
         ["{path: /g/, auth: a, upstream: u, routes: [{path: /}]}", "{path: /, upstream: u}"],
     ],

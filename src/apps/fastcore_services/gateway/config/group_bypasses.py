@@ -88,8 +88,11 @@ def _is_exception(other: _Rule, own: _Rule) -> bool:
 
 
 def _hides(rival: _Rule, other: _Rule, own: _Rule, host: str) -> bool:
-    """Return whether `rival` wins every request for `host` that both `other` and the prefix `own` match."""
-    if rival.route.path is None or not rival.paths.contains(own.paths.literal):
+    """Return whether `rival` wins every request for `host` that both `other` and the prefix `own` match.
+
+    The literal segments of `rival` must be the first ones of `own`.
+    """
+    if rival.route.path is None or not own.paths.literal.startswith(rival.paths.literal):
         return False
     precedence = rival.precedence(host)
     if precedence is None or precedence <= (other.precedence(host) or ()):
