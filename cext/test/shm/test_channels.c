@@ -591,6 +591,8 @@ static void test_records_stay_intact_while_publishers_are_killed(uint64_t ring)
     for (int i = 0; i < WORKERS; i++)
         if (workers[i])
             step_kill(workers[i]);
+    /* A killed publisher's last record may appear only when the next owner of the lock completes its update. */
+    CHECK(fc_channels_lookup(&fx.c, name_of(0, name), NOW, &(fc_channels_position){0}) == 0);
     follow(&reader, &f, INT32_MAX);
     for (uint32_t i = 1; i < CHANNELS; i++) {
         fc_channels_position position;
