@@ -25,6 +25,8 @@ def explain(error: object) -> str:
     """Return the error's message, followed by the remedy if there is one."""
     if isinstance(error, redis.exceptions.MovedError):
         return f"the channel has moved to the cluster node {error.host}:{error.port}"
+    if isinstance(error, redis.exceptions.ReadOnlyError):
+        return "the server is a replica, and refuses writes"
     if isinstance(error, redis.ResponseError | redis.ConnectionError) and (change := remedy(error)):
         return f"{str(error).rstrip('.')}; {change}"
     return str(error)
