@@ -30,6 +30,10 @@ def gateway(start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: Raw
 
 
 def test_token_is_verified_once_and_cached_for_all_workers(gateway: Gateway) -> None:
+    earlier = bearer(make_token(sub="earlier"))
+    for _ in range(100):  # A worker trusts no cached result until it has fetched the keys, for which a request waits.
+        assert send_tagged(gateway, "/token", earlier).status == 200
+    before = auth_metrics(gateway)
     credential = bearer(make_token())
     assert send_tagged(gateway, "/token", credential).status == 200
     for _ in range(60):  # Each request uses a new connection, so both workers receive some.
@@ -39,9 +43,9 @@ def test_token_is_verified_once_and_cached_for_all_workers(gateway: Gateway) -> 
             client.send(get("/token", credential))
             assert client.read_response().status == 200
     metrics = auth_metrics(gateway)
-    assert metrics["auth_verified_total"] == 1
-    assert metrics["auth_parked_total"] <= 1  # The token waits only if the keys have not arrived yet.
-    assert metrics["auth_cache_hits_total"] == 100
+    assert metrics["auth_verified_total"] - before["auth_verified_total"] == 1
+    assert metrics["auth_parked_total"] == before["auth_parked_total"]
+    assert metrics["auth_cache_hits_total"] - before["auth_cache_hits_total"] == 100
     assert metrics["auth_refused_total"] == 0
     assert not any("MonkeyPatchWarning" in line for line in gateway.log)
 
