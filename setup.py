@@ -103,7 +103,8 @@ CYTHON_SUPPORT_SOURCE = Path("build/cython/_cython_support.c")
 
 def find_imports(modules: set[str]) -> set[str]:
     """Return `modules` and the compiled modules that they import or cimport, directly or not."""
-    found, pending = set(), {PYX[name].with_suffix("") for name in modules}
+    found = set()
+    pending = {PYX[name].with_suffix("") for name in modules}
     while pending:
         stem = pending.pop()
         found.add(stem)
@@ -292,7 +293,8 @@ def compile_objects(
     # depend on Python's headers, so the wheels for several versions of Python can share it.
     directory.mkdir(parents=True, exist_ok=True)
     for name, variable in ("library-flags", "LIBRARY_FLAGS"), ("flags", "MODULE_FLAGS"):
-        flags, text = directory / name, f"{variables['COMPILE']} {variables[variable]}"
+        flags = directory / name
+        text = f"{variables['COMPILE']} {variables[variable]}"
         if not flags.exists() or flags.read_text() != text:
             flags.write_text(text)
     command = ["make", "-s", f"-j{JOBS}", "-C", "cext", "modules", *map("=".join, variables.items())]
@@ -301,7 +303,8 @@ def compile_objects(
     for ext in extensions:
         module = directory / "modules" / Path(ext.sources[0]).with_suffix(".o")
         ext.sources = []
-        ext.extra_objects = ext.depends = [str(module), str(directory / "libfastcore.a")]
+        ext.extra_objects = [str(module), str(directory / "libfastcore.a")]
+        ext.depends = ext.extra_objects
 
 
 class BuildPy(build_py):

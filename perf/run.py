@@ -80,7 +80,8 @@ def main(argv: Sequence[str]) -> int:
     mode.add_argument("--docs", action="store_true", help="also copy the report to docs/benchmarks.md and perf/results")
     mode.add_argument("--quick", action="store_true", help="smoke test, with a report in build/benchmarks-quick")
     split = argv.index("--") if "--" in argv else len(argv)
-    args, options = parser.parse_args(argv[:split]), argv[split + 1 :]
+    args = parser.parse_args(argv[:split])
+    options = argv[split + 1 :]
     if unknown := set(args.names) - set(BENCHMARKS):
         parser.error(f"unknown benchmark {', '.join(sorted(unknown))}; choose from {' '.join(BENCHMARKS)}")
     if args.report_only and (args.names or options):

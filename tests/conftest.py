@@ -90,7 +90,8 @@ def remove_module_directories(
 ) -> Iterator[None]:
     """Remove a module's temporary directories if its tests passed. The stores' logs would add up to 13 GB in one run."""
     base = tmp_path_factory.getbasetemp()
-    before, failures = set(base.iterdir()), request.session.testsfailed
+    before = set(base.iterdir())
+    failures = request.session.testsfailed
     yield
     # The packaging tests share their directories for the whole session.
     if request.session.testsfailed == failures and request.path.parent.name != "packaging":
@@ -126,7 +127,8 @@ def no_process_outlives_its_module(remove_module_directories: None) -> Iterator[
 @pytest.fixture(scope="module", autouse=True)
 def restore_logging() -> Iterator[None]:
     """Undo the process-wide logging set-up of commands that a module has run inside the pytest process."""
-    hooks, level = (sys.excepthook, threading.excepthook, Hub.print_exception), logging.root.level
+    hooks = (sys.excepthook, threading.excepthook, Hub.print_exception)
+    level = logging.root.level
     yield
     sys.excepthook, threading.excepthook, Hub.print_exception = hooks
     logging.root.setLevel(level)

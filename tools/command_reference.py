@@ -27,7 +27,8 @@ def reference() -> str:
     """Return Markdown tables of the supported commands by group, and of the unsupported ones by reason."""
     reader = Reader(encoding="utf-8")
     reader.feed(command_docs())
-    groups, reasons = defaultdict[str, list[str]](list), defaultdict[str, list[str]](list)
+    groups = defaultdict[str, list[str]](list)
+    reasons = defaultdict[str, list[str]](list)
     for name, doc in sorted(reader.gets().items()):
         if reason := doc["summary"].partition(UNSUPPORTED)[2]:
             reasons[reason].append(f"`{name.upper()}`")

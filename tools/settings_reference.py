@@ -88,7 +88,8 @@ def _describe_type(info: dict[str, Any]) -> str:
 
 
 def _bounds(info: dict[str, Any]) -> str:
-    low, high = info.get("minimum"), info.get("maximum")
+    low = info.get("minimum")
+    high = info.get("maximum")
     if low is not None and high is not None:
         return f", {low} to {high}"
     return f", at least {low}" if low is not None else f", at most {high}" if high is not None else ""

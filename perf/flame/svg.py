@@ -55,7 +55,8 @@ def call_tree(profile: Profile) -> Node:
     """Build the call tree. A stack of more than DEPTH_MAX frames keeps its outermost and innermost ones."""
     root = Node(Frame("all"), profile.total())
     for stack, samples in profile.items():
-        node, half = root, DEPTH_MAX // 2
+        node = root
+        half = DEPTH_MAX // 2
         for frame in stack if len(stack) <= DEPTH_MAX else (*stack[:half], Frame("[frames omitted]"), *stack[-half:]):
             node = node.children.setdefault(frame, Node(frame))
             node.samples += samples
@@ -101,7 +102,9 @@ def render(profile: Profile, title: str) -> str:
         *legend(profile),
     ]
     for node, x, width, depth in nodes:
-        name, y, letters = node.frame.label, TOP + ROW * depth, int(width * WIDTH / LETTER) - 1
+        name = node.frame.label
+        y = TOP + ROW * depth
+        letters = int(width * WIDTH / LETTER) - 1
         # The labels are also written here, because a browser runs no script in an embedded image.
         shown = "" if letters < 3 else name if len(name) <= letters else f"{name[: letters - 1]}…"
         kind, fill = (node.frame.kind, colour(node.frame.kind, name)) if depth else ("", "#ddd")

@@ -150,7 +150,8 @@ class Contestant:
 
 
 def index_rows(bench: microbench.Bench, jobs: int, operations: int) -> None:
-    base, extra = entries(jobs, 1), entries(operations, 2)
+    base = entries(jobs, 1)
+    extra = entries(operations, 2)
     shuffled = random.Random(3).sample([job[0] for job in extra], operations)
     begin = JobIndex().nbytes
     ours = Contestant(JobIndex(), base, extra)

@@ -40,7 +40,8 @@ def ours(limiter: RateLimiter | RateLimits, loops: int) -> Contender:
 
 
 def peer(strategy: type, quota: str, loops: int) -> Contender:
-    limiter, item = strategy(MemoryStorage()), limits.parse(quota)
+    limiter = strategy(MemoryStorage())
+    item = limits.parse(quota)
 
     def run() -> None:
         hit = limiter.hit

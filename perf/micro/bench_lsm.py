@@ -67,7 +67,9 @@ class Ours:
     def __init__(self, directory: Path, buffer: int = BUFFER) -> None:
         log = max(1 << 30, 2 * buffer)  # Keep the log size from triggering flushes.
         self.db = Store(directory, memtable_bytes=buffer, cache_bytes=CACHE, log_bytes_max=log)
-        self.put, self.get, self.close = self.db.put, self.db.get, self.db.close
+        self.put = self.db.put
+        self.get = self.db.get
+        self.close = self.db.close
 
     def items(self, reverse: bool) -> Iterable[Any]:
         return self.db.scan(reverse=reverse)
@@ -103,7 +105,9 @@ class Plyvel:
             bloom_filter_bits=10,
             compression=None,
         )
-        self.put, self.get, self.close = self.db.put, self.db.get, self.db.close
+        self.put = self.db.put
+        self.get = self.db.get
+        self.close = self.db.close
 
     def items(self, reverse: bool) -> Iterable[Any]:
         return self.db.iterator(reverse=reverse)
@@ -131,7 +135,9 @@ class Rocksdict:
         tables.set_bloom_filter(10, False)
         options.set_block_based_table_factory(tables)
         self.db = Rdict(str(directory), options)
-        self.put, self.get, self.close = self.db.put, self.db.get, self.db.close
+        self.put = self.db.put
+        self.get = self.db.get
+        self.close = self.db.close
         self.sync = WriteOptions()
         self.sync.sync = True
 
@@ -155,7 +161,9 @@ class Lmdb:
     def __init__(self, directory: Path) -> None:
         self.env = lmdb.open(str(directory), map_size=LMDB_MAP_BYTES, sync=False)
         self.transaction = self.env.begin(write=True)
-        self.put, self.get, self.close = self.transaction.put, self.transaction.get, self.env.close
+        self.put = self.transaction.put
+        self.get = self.transaction.get
+        self.close = self.env.close
 
     def items(self, reverse: bool) -> Iterable[Any]:
         return self.transaction.cursor().iterprev() if reverse else self.transaction.cursor()
@@ -194,8 +202,10 @@ def puts(bench: Bench, directory: Path, keys: list[bytes]) -> None:
     for is_measured, name in schedule(bench, list(kinds)):
         path = directory / "put"
         db = kinds[name](path)
-        put, longest = db.put, 0.0
-        begin = last = clock()
+        put = db.put
+        longest = 0.0
+        begin = clock()
+        last = begin
         for key in keys:
             put(key, VALUE)
             now = clock()
@@ -277,7 +287,8 @@ def by_threads(db: Any, keys: list[bytes], concurrency: int) -> list[float]:
 
 def durable_puts(db: Any, keys: list[bytes]) -> list[float]:
     durations = []
-    put, clock = db.durable, time.perf_counter
+    put = db.durable
+    clock = time.perf_counter
     for key in keys:
         begin = clock()
         put(key)
@@ -296,11 +307,9 @@ def quantile(counts: Counter[float], q: float) -> float:
 
 
 def durable(bench: Bench, directory: Path, keys: list[bytes]) -> None:
-    ours, leveldb, rocks = (
-        Ours(directory / "durable"),
-        Plyvel(directory / "durable p"),
-        Rocksdict(directory / "durable r"),
-    )
+    ours = Ours(directory / "durable")
+    leveldb = Plyvel(directory / "durable p")
+    rocks = Rocksdict(directory / "durable r")
     few = keys[: 128 if bench.quick else 2000]
     many = keys[: 640 if bench.quick else 16000]
     contenders: dict[str, Callable[[], list[float]]] = {
@@ -315,7 +324,8 @@ def durable(bench: Bench, directory: Path, keys: list[bytes]) -> None:
     p99: dict[str, list[float]] = {name: [] for name in contenders}
     syncs: dict[str, list[Counter[float]]] = {name: [] for name in contenders}
     for is_measured, name in schedule(bench, list(contenders)):
-        before, begin = ours.db.stats().log, time.perf_counter()
+        before = ours.db.stats().log
+        begin = time.perf_counter()
         durations = sorted(contenders[name]())
         seconds = time.perf_counter() - begin
         if is_measured:

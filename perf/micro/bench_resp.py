@@ -55,7 +55,8 @@ def reading(make: Callable[..., Any], wire: bytes, options: dict[str, Any], time
     reader = make(**options)
 
     def run() -> None:
-        feed, gets = reader.feed, reader.gets
+        feed = reader.feed
+        gets = reader.gets
         for _ in range(times):
             feed(wire)
             gets()

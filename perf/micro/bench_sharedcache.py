@@ -71,7 +71,8 @@ def c_results(loops: int) -> dict[str, float]:
 
 def compare(bench: microbench.Bench, client: redis.Redis) -> None:
     keys = KEYS[:200] if bench.quick else KEYS
-    cache, plain = SharedCache(), dict.fromkeys(keys, VALUE)
+    cache = SharedCache()
+    plain = dict.fromkeys(keys, VALUE)
     for key in keys:
         cache.set(key, VALUE)
         client.set(key, VALUE)

@@ -51,7 +51,8 @@ def raw(directory: Path, n: int) -> list[int]:
 
 def appending(log: Log, n: int) -> list[int]:
     durations = []
-    append, clock = log.append, time.perf_counter_ns
+    append = log.append
+    clock = time.perf_counter_ns
     for _ in range(n):
         begin = clock()
         append(RECORD, sync=True)
@@ -83,7 +84,8 @@ def durable(bench: Bench, directory: Path) -> None:
     syncs = dict.fromkeys(contenders, 0)
     for round_number in range(-1, bench.rounds):
         for name in contenders if round_number % 2 == 0 else reversed(list(contenders)):
-            before, begin = log.report().syncs, time.perf_counter()
+            before = log.report().syncs
+            begin = time.perf_counter()
             durations = contenders[name]()
             seconds = time.perf_counter() - begin
             if round_number >= 0:
@@ -99,7 +101,8 @@ def durable(bench: Bench, directory: Path) -> None:
     bench.add(loadlib.row(f"durable appends, {many} (baseline: {one})", "/s", rates[many], rates[one], kind="baseline"))
     for quantile, label in ((0.5, "p50"), (0.99, "p99")):
         for name in (one, many):
-            ours, peer = percentile_us(calls[name], quantile), percentile_us(calls["raw"], quantile)
+            ours = percentile_us(calls[name], quantile)
+            peer = percentile_us(calls["raw"], quantile)
             bench.add(
                 loadlib.row(f"append {label}, {name} (peer: bare fdatasync)", "us", [ours], [peer], less_is_better=True)
             )

@@ -171,7 +171,8 @@ def building(bench: microbench.Bench, count: int) -> None:
             "wsproto": times(count, lambda: connection.send(TextMessage(TEXT))),
         },
     )
-    server, peer = Encoder(), Connection(ConnectionType.SERVER)
+    server = Encoder()
+    peer = Connection(ConnectionType.SERVER)
     bench.rate(
         "build, 64 messages of 256 bytes at once, not masked",
         count,
@@ -196,7 +197,8 @@ def building(bench: microbench.Bench, count: int) -> None:
 
 def deflating(bench: microbench.Bench, count: int) -> None:
     params = Deflate()
-    encoder, peer = Encoder(deflate=params), WebsocketsDeflate(False, False, 15, 15)
+    encoder = Encoder(deflate=params)
+    peer = WebsocketsDeflate(False, False, 15, 15)
     data = JSON.encode()
     bench.rate(
         f"compress, {len(data)} bytes of JSON, context takeover",

@@ -53,7 +53,8 @@ HEADLINES = {
 
 def select(results: Sequence[Result]) -> list[Row]:
     """Return a row for each headline, with its label and peer. Raise ValueError if the results lack one."""
-    rows, chosen = [row for result in results for row in result.rows if row.kind == "peer" and row.ratio], []
+    rows = [row for result in results for row in result.rows if row.kind == "peer" and row.ratio]
+    chosen = []
     for service, headlines in HEADLINES.items():
         for label, pattern in headlines.items():
             if not (matching := [row for row in rows if re.search(pattern, row.label)]):

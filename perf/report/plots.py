@@ -35,10 +35,13 @@ def plot_ratios(rows: Sequence[Row], width: float = 11, row_height: float = 0.34
     """Plot each pair's ratio and the median. The axis is logarithmic, so that 0.5 is as far from 1 as 2 is."""
     figure = _figure(width, 0.7 + row_height * len(rows))
     axes = figure.subplots()
-    low, high = 0.8, 1.25
+    low = 0.8
+    high = 1.25
     for y, row in enumerate(rows):
-        ratios, color = [_clip(ratio) for ratio in row.ratios or [row.ratio]], COLORS[row.verdict]
-        low, high = min(low, *ratios), max(high, *ratios)
+        ratios = [_clip(ratio) for ratio in row.ratios or [row.ratio]]
+        color = COLORS[row.verdict]
+        low = min(low, *ratios)
+        high = max(high, *ratios)
         axes.plot(ratios, [y] * len(ratios), "o-", color=color, alpha=0.35, markersize=4)
         axes.plot(_clip(row.ratio), y, "D", color=color, markerfacecolor=color if row.verdict else "white")
     axes.axvline(1, color="black", linewidth=0.8)
@@ -88,7 +91,8 @@ def plot_over_time(results: Sequence[Result]) -> str:
     for result, row in zip(results, grid, strict=True):
         for curve in result.curves:
             workload, server, _ = curve.what.split(", ", 2)
-            axes, (xs, samples) = row[units.index(curve.unit)], zip(*curve.points, strict=True)
+            axes = row[units.index(curve.unit)]
+            (xs, samples) = zip(*curve.points, strict=True)
             color = COLORS["win" if server == "fastcore" else "loss"]
             axes.plot(xs, list(map(statistics.median, samples)), color=color, label=server)
             axes.fill_between(xs, list(map(min, samples)), list(map(max, samples)), color=color, alpha=0.2, linewidth=0)

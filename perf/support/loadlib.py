@@ -220,7 +220,8 @@ def on_load_core(command: Sequence[str]) -> str:
     """Run a command on the generator's core and return its output. Exit status 1 only means that some requests
     failed.
     """
-    pinned, environ = ["taskset", "-c", str(LOAD_CORE), *command], {**os.environ, **SOURCES}
+    pinned = ["taskset", "-c", str(LOAD_CORE), *command]
+    environ = {**os.environ, **SOURCES}
     done = subprocess.run(pinned, env=environ, capture_output=True, text=True, check=False)
     if done.returncode not in (0, 1) or not done.stdout:
         raise RuntimeError(f"{' '.join(command)} exited with status {done.returncode}: {done.stderr.strip()}")

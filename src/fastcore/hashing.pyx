@@ -83,7 +83,8 @@ cdef class Rendezvous:
 
     cdef int put(self, dict nodes) except -1:
         """Replace all nodes. `nodes` maps each encoded name to (original name, weight)."""
-        cdef uint32_t i = 0, n = <uint32_t>len(nodes)
+        cdef uint32_t i = 0
+        cdef uint32_t n = <uint32_t>len(nodes)
         cdef double weight, total = 0
         cdef bint equal = True
         cdef bytes name
@@ -111,8 +112,10 @@ cdef class Rendezvous:
             names = [given for given, number in nodes.values()]
             # Freeing the previous names can run any code, so they are kept until the table agrees with the new ones.
             previous = self.names, self.by_encoded_name
-            self.names, self.by_encoded_name = names, checked
-            unused, self.table = self.table, fc_rendezvous_nodes(ids, weights, n, equal)
+            self.names = names
+            self.by_encoded_name = checked
+            unused = self.table
+            self.table = fc_rendezvous_nodes(ids, weights, n, equal)
             del previous
         finally:
             free(<void *>unused.id)

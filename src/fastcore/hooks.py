@@ -138,7 +138,8 @@ class _Message:
 
     def __init__(self, head: bytes, body: bytes | None):
         lines = head.decode("latin-1").removesuffix("\r\n\r\n").split("\r\n")
-        self._start, self._declares_body = lines[0], False
+        self._start = lines[0]
+        self._declares_body = False
         self._framing: list[tuple[str, str]] = []
         self.headers = self._headers_type()
         for line in lines[1:]:  # The gateway has already validated them.
@@ -203,7 +204,8 @@ class Request(_Message):
         self._method, target, self._version = self._start.split(" ", 2)
         self.path, mark, query = target.partition("?")
         self.query: str | None = query if mark else None
-        self.client, self.user = client, user
+        self.client = client
+        self.user = user
         self._target = target
 
     @property
@@ -257,7 +259,8 @@ class Response(_Message):
         self._version, status, *reason = self._start.split(" ", 2)
         self.status = int(status)
         self._original_status = self.status, reason[0] if reason else ""
-        self.client, self.user = client, user
+        self.client = client
+        self.user = user
 
     @property
     def changed(self) -> bool:

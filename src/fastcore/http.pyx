@@ -247,7 +247,8 @@ cdef class Parser:
         end = self.parse_section(PyByteArray_AS_STRING(self.pending), total, seen)
         if end == FC_HTTP1_PARTIAL:
             return n
-        text, self.pending = self.pending, bytearray()
+        text = self.pending
+        self.pending = bytearray()
         self.complete(PyByteArray_AS_STRING(text), end, events)
         return end - seen
 

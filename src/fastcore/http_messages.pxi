@@ -329,7 +329,8 @@ def _restore_message(cls, Headers headers not None, tuple spans, numbers, flags)
         check_span(span, headers.buffer)
     if h.method_id >= len(METHODS) or h.target_form >= len(TARGET_FORMS) or h.framing >= len(FRAMINGS):
         raise ValueError("cannot unpickle an HTTP message: its method, target form and framing must be known values")
-    h.fields, h.fields_len = headers.fields, headers.count
+    h.fields = headers.fields
+    h.fields_len = headers.count
     message.headers = headers
     message.head_bytes = len(headers.buffer)
     return message

@@ -102,7 +102,8 @@ cdef fc_job_id compact(fc_job_id id, char *packed) noexcept:
     if id.tag != TEXT or id.n != UUID_CHARS or not id.p[8] == id.p[13] == id.p[18] == id.p[23] == c"-":
         return id
     for i in range(UUID_BYTES):
-        high, low = digit_values[<uint8_t>id.p[UUID_OFFSETS[i]]], digit_values[<uint8_t>id.p[UUID_OFFSETS[i] + 1]]
+        high = digit_values[<uint8_t>id.p[UUID_OFFSETS[i]]]
+        low = digit_values[<uint8_t>id.p[UUID_OFFSETS[i] + 1]]
         invalid |= high | low
         packed[i] = <char>(high << 4 | low)
     return id if invalid > 15 else fc_job_id(packed, UUID_BYTES, UUID, 0)
@@ -113,7 +114,8 @@ cdef object uuid_text(const char *packed):
     cdef int i
     text[8] = text[13] = text[18] = text[23] = c"-"
     for i in range(UUID_BYTES):
-        text[UUID_OFFSETS[i]], text[UUID_OFFSETS[i] + 1] = DIGITS[<uint8_t>packed[i] >> 4], DIGITS[packed[i] & 15]
+        text[UUID_OFFSETS[i]] = DIGITS[<uint8_t>packed[i] >> 4]
+        text[UUID_OFFSETS[i] + 1] = DIGITS[packed[i] & 15]
     return PyUnicode_DecodeUTF8(text, UUID_CHARS, NULL)
 
 
@@ -268,7 +270,8 @@ cdef class JobIndex:
             self.names.append(None)
         name = self.names[queue]
         if name is None:
-            name = self.names[queue] = PyUnicode_DecodeUTF8(bytes.p, <Py_ssize_t>bytes.n, NULL)
+            name = PyUnicode_DecodeUTF8(bytes.p, <Py_ssize_t>bytes.n, NULL)
+            self.names[queue] = name
         return name
 
     cdef object to_python(self, const fc_job *job):
@@ -515,7 +518,8 @@ cdef class JobIndex:
         cdef fc_slice cursor
         cdef fc_job job
         cdef bint more
-        cdef bint unfiltered = due is None and not_due is None, wants_due = due is not None
+        cdef bint unfiltered = due is None and not_due is None
+        cdef bint wants_due = due is not None
         cdef uint64_t now = 0
         if wants_due and not_due is not None:
             raise ValueError("the page() filters due and not_due are mutually exclusive")

@@ -89,7 +89,8 @@ cdef class Reactor:
         loop = _running_asyncio_loop()
         if loop is not None:
             loop.add_reader(self.fileno(), self.run_once)
-            self.host, self.watcher = loop, loop
+            self.host = loop
+            self.watcher = loop
         else:
             import gevent
 
@@ -106,7 +107,8 @@ cdef class Reactor:
         else:
             self.watcher.stop()
             self.watcher.close()
-        self.watcher = self.host = None
+        self.watcher = None
+        self.host = None
 
     def call_later(self, double seconds, function, *args):
         """Call `function(*args)` once after `seconds`, with millisecond resolution. Returns a cancellable Timer."""
@@ -172,7 +174,8 @@ cdef class Timer:
         """Cancel the call. Does nothing if it has already run or been cancelled."""
         if fc_timer_armed(&self.box.timer):
             fc_loop_timer_cancel(self.reactor.loop, &self.box.timer)
-            self.function = self.args = None
+            self.function = None
+            self.args = None
             Py_DECREF(self)
 
     @property
@@ -183,8 +186,10 @@ cdef class Timer:
 
 cdef void on_timer(fc_timer *timer, void *ctx) noexcept with gil:
     cdef Timer t = <Timer>(<OwnedTimer *>timer).owner
-    function, args = t.function, t.args
-    t.function = t.args = None
+    function = t.function
+    args = t.args
+    t.function = None
+    t.args = None
     Py_DECREF(t)
     try:
         function(*args)
@@ -524,7 +529,8 @@ cdef class Server:
 
     cdef int check_drained(self) except -1:
         if not self.connections:
-            callback, self.drained_callback = self.drained_callback, None
+            callback = self.drained_callback
+            self.drained_callback = None
             if callback is not None:
                 callback()
         return 0

@@ -483,7 +483,8 @@ cdef class SharedCache:
         """
         cdef fc_slice s
         cdef fc_cache_stamp stamp_buffer
-        cdef uint64_t ns = clock(now), until = deadline_after(ns, ttl, "ttl")
+        cdef uint64_t ns = clock(now)
+        cdef uint64_t until = deadline_after(ns, ttl, "ttl")
         _held = hold(key, &s)
         cdef fc_cache_stamp *with_tags = self.stamp_of((), stamp, &stamp_buffer)
         return fc_cache_touch(&self.c, s, until, stale_deadline(until, stale), with_tags, ns) > 0

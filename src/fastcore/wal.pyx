@@ -286,7 +286,8 @@ cdef class Log:
         if self.owns_disk:
             directories.require(location, directories.Format.LOG, FormatError)
         core.disk = Disk(location) if self.owns_disk else location
-        core.threaded = options.threaded = not isinstance(location, SimDisk) if threaded is None else threaded
+        core.threaded = not isinstance(location, SimDisk) if threaded is None else threaded
+        options.threaded = core.threaded
         if isinstance(location, SimDisk) and not options.threaded:
             options.salt_seed = (<SimDisk>location).stream()
         core.generation = generation
@@ -355,7 +356,8 @@ cdef class Log:
                 self.notifiers = weakref.WeakKeyDictionary()
             notifier = self.notifiers.get(hub)
             if notifier is None:
-                notifier = self.notifiers[hub] = HubNotifier(self.core, hub)
+                notifier = HubNotifier(self.core, hub)
+                self.notifiers[hub] = notifier
             self.notifier = notifier
         return notifier
 
@@ -555,7 +557,8 @@ cdef class Log:
             core.disk.close()
         error = run_blocking(core.threaded, lambda: stop(core))
         # Drop the gevent notifiers, so that each one closes its eventfd once its last waiting greenlet returns.
-        self.notifier = self.notifiers = None
+        self.notifier = None
+        self.notifiers = None
         if error < 0 and fc_wal_durable(core.w) < fc_wal_end(core.w):
             core.fail(error)
 

@@ -61,7 +61,8 @@ cdef class HubNotifier:
             self.tail = waiter.before
         else:
             waiter.after.before = waiter.before
-        waiter.before = waiter.after = None
+        waiter.before = None
+        waiter.after = None
         waiter.queued = False
         if self.head is None and self.watching:
             self.watching = False

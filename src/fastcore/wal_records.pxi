@@ -90,6 +90,7 @@ cdef class Records:
         if self.batch:
             return self.batch.pop()
         if self.error is not None:
-            error, self.error = self.error, None
+            error = self.error
+            self.error = None
             raise error
         raise StopIteration

@@ -11,5 +11,6 @@ class Broker:
         pytest.skip("the simulated broker is part of fastcore-services")
 
 
-sys.modules["fastcore_services.tasks.testing"] = module = types.ModuleType("fastcore_services.tasks.testing")
+module = types.ModuleType("fastcore_services.tasks.testing")
+sys.modules["fastcore_services.tasks.testing"] = module
 vars(module)["Broker"] = Broker

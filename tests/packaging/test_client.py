@@ -62,7 +62,8 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module", params=[("3.11", LOWEST), ("3.15", [])], ids=["oldest", "newest"])
 def python(request: pytest.FixtureRequest, wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The interpreter of an environment that has the client, PyPI's unrelated `fastcore`, and only binary packages."""
-    (version, pins), home = request.param, tmp_path_factory.mktemp("environment")
+    (version, pins) = request.param
+    home = tmp_path_factory.mktemp("environment")
     run_checked(conda.install("python", version), "-m", "venv", home)
     install = home / "bin/pip", "install", "-q", "--only-binary=:all:"
     run_build(*install, wheel, *pins, env=build_environ())

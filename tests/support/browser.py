@@ -13,7 +13,8 @@ from playwright.sync_api import ConsoleMessage, Error, Page, Playwright, sync_pl
 from tests.support import node
 from tests.support.waiting import SECONDS, eventually
 
-DESKTOP, PHONE = (1280, 900), (390, 844)
+DESKTOP = (1280, 900)
+PHONE = (390, 844)
 # Returns the serious and critical findings of axe-core, and horizontal overflow, as one line each.
 FIND_FAULTS = """async (rules) => {
   const { violations } = await axe.run({ resultTypes: ["violations"], ...(rules && { runOnly: rules }) });
@@ -63,8 +64,10 @@ class Browser:
         self.page.set_default_timeout(SECONDS * 1000)
         self.page.on("pageerror", lambda error: self.errors.append(str(error)))
         self.page.on("console", self._record_error)
-        self.open, self.reload = self.page.goto, self.page.reload
-        self.press, self.type = self.page.keyboard.press, self.page.keyboard.insert_text
+        self.open = self.page.goto
+        self.reload = self.page.reload
+        self.press = self.page.keyboard.press
+        self.type = self.page.keyboard.insert_text
         self.resize()
 
     def _record_error(self, message: ConsoleMessage) -> None:
@@ -119,7 +122,8 @@ def audit(page: Page) -> None:
     """
     if not page.evaluate("'axe' in window"):
         page.evaluate(_axe_source())  # The Content-Security-Policy would block a script element.
-    faults, size = [], page.viewport_size
+    faults = []
+    size = page.viewport_size
     try:
         for device, (width, height), scheme, rules in PASSES:
             # Reduced motion turns off the transitions, during which axe-core would measure intermediate colours.

@@ -36,7 +36,8 @@ def kubernetes_variables() -> dict[str, str]:
     """Return the variables that Kubernetes injects for Services named `fastcore`, `fastcore-kv` and so on."""
     variables = {}
     for suffix in ("", "_GATEWAY", "_TASKS", "_REALTIME", "_KV", "_WORKER", "_DEMO"):
-        service, port = f"FASTCORE{suffix}", f"FASTCORE{suffix}_PORT_6380_TCP"
+        service = f"FASTCORE{suffix}"
+        port = f"FASTCORE{suffix}_PORT_6380_TCP"
         variables |= {
             f"{service}_SERVICE_HOST": "10.0.0.11",
             f"{service}_SERVICE_PORT": "6380",
@@ -82,7 +83,8 @@ class Container:
         probe = subprocess.run([*unshare, *NEW_PID_NAMESPACE, *AS_UNKNOWN_USER, "true"], capture_output=True, text=True)
         if probe.returncode != 0:
             (pytest.fail if os.environ.get("CI") else pytest.skip)(f"needs user and PID namespaces: {probe.stderr}")
-        self.directory, self.volume = directory, directory / "volume"
+        self.directory = directory
+        self.volume = directory / "volume"
         self.volume.mkdir()
         (self.volume / "lost+found").mkdir(0o700 if IS_ROOT else 0)
         if IS_ROOT:  # The unknown user is mapped to the user who runs the tests, so the owner must be another one.

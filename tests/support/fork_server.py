@@ -37,7 +37,8 @@ class ForkedProcess:
     """A child of a fork server, with the parts of `subprocess.Popen` that tests use."""
 
     def __init__(self, args: Sequence[str], output: int, status: socket.socket):
-        self.args, self._status = args, status
+        self.args = args
+        self._status = status
         weakref.finalize(self, status.close)
         self.stdout = os.fdopen(output, "rb")
         self.pid = int(status.recv(32))
@@ -86,7 +87,8 @@ class ForkServers:
         """Run `command` in a new session. Its standard output and standard error go to the result's `stdout`."""
         arguments = command[len(FASTCORE) :]
         fixed = {name: value for name, value in environment.items() if not name.startswith(READ_AFTER_IMPORTS)}
-        (output, their_output), (status, their_status) = os.pipe(), _socket_pair()
+        (output, their_output) = os.pipe()
+        (status, their_status) = _socket_pair()
         with self._lock, their_status:
             key = (arguments[0], frozenset(fixed.items()), _inherited_state())
             if key not in self._servers:

@@ -29,7 +29,8 @@ class Pki:
 
     def __init__(self, directory: Path):
         self._ca = trustme.CA()
-        self.ca_file, self.pem = directory / "ca.pem", directory / "certificate-and-key.pem"
+        self.ca_file = directory / "ca.pem"
+        self.pem = directory / "certificate-and-key.pem"
         self._ca.cert_pem.write_to_path(self.ca_file)
         self.renew()
 
@@ -70,7 +71,8 @@ class FragmentingRelay:
     """
 
     def __init__(self, to: int, context: ssl.SSLContext):
-        self._to, self._context = to, context
+        self._to = to
+        self._context = context
         self._terminates = context.protocol == ssl.PROTOCOL_TLS_SERVER
         self._listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
         self.port: int = self._listener.getsockname()[1]
@@ -86,7 +88,8 @@ class FragmentingRelay:
     def _accept(self) -> None:
         with contextlib.suppress(OSError):
             while True:
-                near, rng = self._listener.accept()[0], random.Random(f"{SEED} {len(self._threads)}")
+                near = self._listener.accept()[0]
+                rng = random.Random(f"{SEED} {len(self._threads)}")
                 self._threads.append(threading.Thread(target=self._relay, args=[near, rng], daemon=True))
                 self._threads[-1].start()
 
@@ -120,7 +123,8 @@ def fragmented(service: Any, pki: Pki | None, *protocols: str, port: int = 0) ->
         yield
         return
     with FragmentingRelay(port or service.port, pki.client(*protocols)) as relay:
-        direct, service.port = service.port, relay.port
+        direct = service.port
+        service.port = relay.port
         try:
             yield
         finally:
@@ -134,20 +138,25 @@ class _Connection:
         for sock in (plain, secure):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             sock.setblocking(False)
-        self._plain, self._secure, self._rng = plain, secure, rng
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._plain = plain
+        self._secure = secure
+        self._rng = rng
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         server = context.protocol == ssl.PROTOCOL_TLS_SERVER
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server, None if server else "127.0.0.1")
         self._established = False
         self._truncated = True
         """True until close_notify arrives. An end of stream without it is forwarded as a TCP reset."""
         self._queues = {plain: bytearray(), secure: bytearray()}
-        self._reading, self._writing = {plain, secure}, {plain, secure}
+        self._reading = {plain, secure}
+        self._writing = {plain, secure}
         self._decrypt()
 
     def step(self) -> bool:
         """Move some bytes. Return False when both directions have ended."""
-        plain, secure = self._plain, self._secure
+        plain = self._plain
+        secure = self._secure
         poller = select.poll()
         for sock, other in ((plain, secure), (secure, plain)):
             if other not in self._reading and sock in self._writing and not self._queues[sock]:

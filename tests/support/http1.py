@@ -160,7 +160,8 @@ class Wire:
         message.trailers = self._fields()
 
     def read_body(self, message: Message, to_close: bool) -> Message:
-        coding, length = message["transfer-encoding"], message["content-length"]
+        coding = message["transfer-encoding"]
+        length = message["content-length"]
         assert not (coding and length), message.fields
         if coding:
             assert coding == "chunked"

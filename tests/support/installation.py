@@ -167,7 +167,8 @@ class Installation:
     def serve(self, service: str, directory: Path, settings: str = "") -> Iterator[tuple[int, int]]:
         """Run a service in `directory`. Yield its `listen` and `control` ports once it is ready."""
         port, control = free_ports(2)
-        config, log = directory / f"{service}.yaml", directory / f"{service}.log"
+        config = directory / f"{service}.yaml"
+        log = directory / f"{service}.log"
         config.write_text(f"listen: ['127.0.0.1:{port}']\ncontrol: '127.0.0.1:{control}'\n{settings}")
         with self.start([self.command, service, "-c", config], log, control, {"SECRET": SECRET}):
             yield port, control

@@ -25,7 +25,8 @@ class LimitedService(ServiceProcess):
 
     def __init__(self, service: str, directory: Path, settings: str, prefix: Sequence[str], stock: bool = False):
         self.port, control = free_ports(2)
-        self._prefix, self._stock = prefix, stock
+        self._prefix = prefix
+        self._stock = stock
         file = directory / f"{service}.yaml"
         file.write_text(f"listen: ['127.0.0.1:{self.port}']\ncontrol: '127.0.0.1:{control}'\n{settings}")
         super().__init__(service, file, control, {f"FASTCORE_{service.upper()}_CONFIG": str(file)})

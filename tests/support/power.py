@@ -43,7 +43,8 @@ class PowerDisk:
 
     def __init__(self, directory: Path, file_system: str = "ext4"):
         require_loop_mounts()
-        self._image, self._root = directory / f"{file_system}.img", directory / file_system
+        self._image = directory / f"{file_system}.img"
+        self._root = directory / file_system
         self._control_file = self._root / "unsynced"
         self.path = self._root / "volume"
         with self._image.open("xb") as image:
@@ -113,7 +114,8 @@ class Load:
 
     def __init__(self, clients: Iterable[Callable[[], Client]]):
         self._replies = 0
-        self._cutting, self._stopped = threading.Event(), threading.Event()
+        self._cutting = threading.Event()
+        self._stopped = threading.Event()
         self._errors: list[Exception] = []
         self._threads = [threading.Thread(target=self._run, args=[client], daemon=True) for client in clients]
         for thread in self._threads:

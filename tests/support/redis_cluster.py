@@ -14,7 +14,8 @@ class RedisCluster:
     """Starts on construction, with the hash slots spread evenly over the nodes."""
 
     def __init__(self, directory: Path, nodes: int = 2, settings: dict[str, str] | None = None):
-        self._directory, self._settings = directory, settings or {}
+        self._directory = directory
+        self._settings = settings or {}
         self.nodes: list[RedisServer] = []
         for number in range(nodes):
             client = self._add_node().client()
@@ -40,8 +41,10 @@ class RedisCluster:
 
     def add_replica(self, primary: RedisServer) -> RedisServer:
         """Start a replica of `primary`, and wait until it is in sync."""
-        replica, source = self._add_node(), primary.client()
-        client, name = replica.client(), source.execute_command("CLUSTER", "MYID")
+        replica = self._add_node()
+        source = primary.client()
+        client = replica.client()
+        name = source.execute_command("CLUSTER", "MYID")
         source.config_set("repl-diskless-sync-delay", 0)
         eventually(lambda: name in client.execute_command("CLUSTER", "NODES"), "the replica knows its primary")
         client.execute_command("CLUSTER", "REPLICATE", name)
@@ -58,7 +61,8 @@ class RedisCluster:
         """
         source = slot * len(self.nodes) // SLOTS
         target = (source + 1) % len(self.nodes)
-        old, new = self.nodes[source].client(), self.nodes[target].client()
+        old = self.nodes[source].client()
+        new = self.nodes[target].client()
         names = {id(client): client.execute_command("CLUSTER", "MYID") for client in (old, new)}
         new.execute_command("CLUSTER", "SETSLOT", slot, "IMPORTING", names[id(old)])
         old.execute_command("CLUSTER", "SETSLOT", slot, "MIGRATING", names[id(new)])

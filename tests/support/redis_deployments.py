@@ -63,7 +63,9 @@ def deployment(kind: str, directory: Path) -> Iterator[dict[str, Any]]:
     settings: dict[str, Any] = {}
     tls = {}
     if "tls" in kind:
-        authority, ca_file, pem = trustme.CA(), str(directory / "ca.pem"), str(directory / "both.pem")
+        authority = trustme.CA()
+        ca_file = str(directory / "ca.pem")
+        pem = str(directory / "both.pem")
         authority.cert_pem.write_to_path(ca_file)
         authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
         settings = {"ca_file": ca_file, "certificate": pem}
@@ -72,15 +74,18 @@ def deployment(kind: str, directory: Path) -> Iterator[dict[str, Any]]:
     if "sentinel" in kind:
         running = RedisSentinel(directory, tls)
         running.sentinel.client().execute_command("ACL", "SETUSER", "default", "resetpass", ">other")
-        nodes, ports = running.nodes, [*free_ports(1), running.sentinel.public_port]
+        nodes = running.nodes
+        ports = [*free_ports(1), running.sentinel.public_port]
         settings["sentinel"] = {"master": "main", "password": "other"}
     elif "cluster" in kind:
         running = RedisCluster(directory, settings=tls and {**tls, "tls-cluster": "yes"})
-        nodes, ports = running.nodes, [*free_ports(1), running.nodes[0].public_port]
+        nodes = running.nodes
+        ports = [*free_ports(1), running.nodes[0].public_port]
         settings["cluster"] = True
     else:
         running = RedisServer(directory, tls)
-        nodes, ports = [running], [running.public_port]
+        nodes = [running]
+        ports = [running.public_port]
     with contextlib.closing(running):
         for node in nodes:
             node.client().execute_command("ACL", "SETUSER", *USER.split(), "+cluster|slots")

@@ -10,7 +10,8 @@ class Relay:
     """Forwards connections to a local port, and delays the data by `latency` seconds in each direction."""
 
     def __init__(self, port: int, latency: float = 0):
-        self.target, self._latency = port, latency
+        self.target = port
+        self._latency = latency
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listener.getsockname()[1]
         self._open: list[tuple[socket.socket, socket.socket]] = []

@@ -26,8 +26,10 @@ class ServiceProcess(LoggedProcess):
     def __init__(
         self, command: str, file: Path, control: int, environment: dict[str, str] | None = None, start: bool = True
     ):
-        self.file, self.control = file, control
-        self._command, self._environment = command, environment or {}
+        self.file = file
+        self.control = control
+        self._command = command
+        self._environment = environment or {}
         super().__init__()
         self.up = threading.Event()
         """Set while the service is running and ready."""
@@ -86,5 +88,6 @@ class ServiceProcess(LoggedProcess):
         super().kill()
 
     def stop(self) -> None:
-        status, text = self.terminate(), self.log_text()
+        status = self.terminate()
+        text = self.log_text()
         assert "Traceback" not in text and status == 0, text

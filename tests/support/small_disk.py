@@ -20,7 +20,8 @@ class SmallDisk:
         )
         assert self._helper.stdout is not None and self._helper.stdout.readline() == b"mounted\n"
         root = Path(f"/proc/{self._helper.pid}/root{mount_point}")
-        self.path, self._filler = root / "data", root / "filler"
+        self.path = root / "data"
+        self._filler = root / "filler"
         self.path.mkdir()
 
     def fill(self) -> None:

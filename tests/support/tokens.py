@@ -16,7 +16,8 @@ from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 HASHES = {"256": hashes.SHA256(), "384": hashes.SHA384(), "512": hashes.SHA512()}
 CURVES = {"ES256": ec.SECP256R1(), "ES384": ec.SECP384R1(), "ES512": ec.SECP521R1()}
 SECRET = b"0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"
-ISSUER, AUDIENCE = "https://issuer.test", "api"
+ISSUER = "https://issuer.test"
+AUDIENCE = "api"
 NOW = 1_800_000_000.0
 
 
@@ -85,7 +86,8 @@ def jwk(key: Any, **members: Any) -> dict[str, Any]:
         numbers = public.public_numbers()
         return {"kty": "RSA", "n": number(numbers.n), "e": number(numbers.e), **members}
     if isinstance(key, ec.EllipticCurvePrivateKey):
-        numbers, size = public.public_numbers(), (key.key_size + 7) // 8
+        numbers = public.public_numbers()
+        size = (key.key_size + 7) // 8
         crv = {256: "P-256", 384: "P-384", 521: "P-521"}[key.key_size]
         return {"kty": "EC", "crv": crv, "x": number(numbers.x, size), "y": number(numbers.y, size), **members}
     return {"kty": "OKP", "crv": "Ed25519", "x": b64(public.public_bytes_raw()).decode(), **members}

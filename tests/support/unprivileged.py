@@ -14,7 +14,10 @@ import trustme
 from tests.support.processes import ROOT
 
 NOBODY = pwd.getpwnam("nobody")
-CLONE_NEWNS, MS_BIND, MS_REC, MS_PRIVATE = 0x20000, 0x1000, 0x4000, 0x40000
+CLONE_NEWNS = 0x20000
+MS_BIND = 0x1000
+MS_REC = 0x4000
+MS_PRIVATE = 0x40000
 LIBC = ctypes.CDLL(None)
 
 

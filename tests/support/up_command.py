@@ -35,7 +35,8 @@ class Up:
 
     def __init__(self, directory: Path, *flags: str, **environment: str):
         front, control = free_ports(2)
-        self.front, self.directory = f"http://127.0.0.1:{front}", directory
+        self.front = f"http://127.0.0.1:{front}"
+        self.directory = directory
         self.console = f"http://127.0.0.1:{control}"
         self.process = subprocess.Popen(
             [*up_command(front, control), *flags],

@@ -45,7 +45,8 @@ from perf.support import loadlib, programs
 from perf.support.loadlib import Load, Service
 
 CONNECTIONS = 64
-HTTP2_CONNECTIONS, HTTP2_STREAMS = 8, 32
+HTTP2_CONNECTIONS = 8
+HTTP2_STREAMS = 32
 KEYS = 10_000
 VALID_RATE = 5_000  # Requests per second of the valid users during a flood.
 BEARER = '"Authorization: Bearer " .. token()'
@@ -67,7 +68,10 @@ class Rig:
     """The servers of one scenario."""
 
     def __init__(self, bench: Bench, options: argparse.Namespace, directory: Path, stack: ExitStack) -> None:
-        self.bench, self.options, self.directory, self._stack = bench, options, directory, stack
+        self.bench = bench
+        self.options = options
+        self.directory = directory
+        self._stack = stack
         self.backend = self.start(proxies.backend(directory))
 
     def start(self, service: Service) -> Service:
@@ -156,12 +160,15 @@ def forged(rig: Rig) -> None:
 
 
 def flood(rig: Rig) -> None:
-    tokens, seconds = Tokens("RS256", KEYS), max(1, round(rig.bench.seconds))
+    tokens = Tokens("RS256", KEYS)
+    seconds = max(1, round(rig.bench.seconds))
     forge = rig.wrk(BEARER, definitions=tokens.forger_script())
     with paced_http2.built() as valid_users, ThreadPoolExecutor(1) as pool:
         for service in map(rig.start, _token_verifiers(rig, tokens)):
             _warm_up(service, rig.wrk(BEARER, definitions=tokens.random_user_script()), 6 * KEYS)
-            calm, flooded, counts = [], [], Counter[str]()
+            calm = []
+            flooded = []
+            counts = Counter[str]()
             for _ in range(rig.bench.pairs):
                 calm.append(valid_users.run(service, VALID_RATE, seconds, tokens.file)[0])
                 forging = pool.submit(forge, service, seconds)
@@ -188,7 +195,8 @@ auth: {providers: {keys: {api_keys: {consumers: true}, headers: {X-User: sub}}}}
 rate_limits: {monthly: {rate: 1000000000, period: 30d, by: [user]}}
 plans: {paid: {rate_limits: [monthly]}}
 """
-    count, control = rig.options.users // 2, f"127.0.0.1:{loadlib.free_port()}"
+    count = rig.options.users // 2
+    control = f"127.0.0.1:{loadlib.free_port()}"
     ours = rig.gateway("auth: keys", settings)
     ours.environ = {**ours.environ, "STATE_DIRECTORY": f"{rig.directory}/state", "FASTCORE_GATEWAY_CONTROL": control}
     rig.start(ours)
@@ -252,7 +260,8 @@ def shared_cache(rig: Rig) -> None:
 
 
 def _compare_http2(rig: Rig, title: str, upstream: Service, keys: str, *options: str) -> None:
-    port, route = rig.start(upstream).port, '  - {path: "/", upstream: backend}'
+    port = rig.start(upstream).port
+    route = '  - {path: "/", upstream: backend}'
     ours = proxies.gateway(rig.directory, "fastcore", port, route, backend=keys)
     haproxy = proxies.haproxy(rig.directory, port, access_log=False, http2_upstream=bool(keys))
     equal = proxies.haproxy(

@@ -106,7 +106,8 @@ def idle(bench: Bench, services: list[Service], label: str) -> None:
     bench.raw[f"{label}, idle"] = {"connections": bench.idle, "bytes_each and cpu ms/s": cost}
     for peer in services[1:]:
         title = f"{label}, {bench.idle} idle connections (peer: {peer.name})"
-        (our_bytes, our_cpu), (peer_bytes, peer_cpu) = cost[services[0].name], cost[peer.name]
+        (our_bytes, our_cpu) = cost[services[0].name]
+        (peer_bytes, peer_cpu) = cost[peer.name]
         bench.add(loadlib.row(title, "user-space bytes per connection", [our_bytes], [peer_bytes], less_is_better=True))
         bench.add(loadlib.row(title, "CPU ms per second", [our_cpu], [peer_cpu], less_is_better=True))
 

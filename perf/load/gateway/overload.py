@@ -59,7 +59,8 @@ routes:
 
 
 def gateway(directory: Path, name: str, target: int, adaptive: bool) -> Service:
-    port, control = loadlib.free_port(), loadlib.free_port()
+    port = loadlib.free_port()
+    control = loadlib.free_port()
     file = directory / f"{name}.yaml"
     file.write_text(settings(target, port, control, adaptive))
     return Service(name, [*loadlib.fastcore_command(), "gateway", "-c", str(file)], port, environ=SOURCES)
@@ -117,7 +118,8 @@ def main(argv: list[str] | None = None) -> None:
         services = [gateway(directory, "adaptive", port, True), gateway(directory, "without", port, False)]
         for service in services:
             stack.enter_context(loadlib.running(service, directory))
-        peaks, baseline = [], []
+        peaks = []
+        baseline = []
         goodput: dict[str, list[float]] = {service.name: [] for service in services}
         important: dict[str, list[float]] = {service.name: [] for service in services}
         for _ in range(args.pairs):
@@ -128,7 +130,8 @@ def main(argv: list[str] | None = None) -> None:
             for service in services:
                 high = start_load(service, "/high", rate // 10, args.seconds, 256)
                 low = start_load(service, "/", rate - rate // 10, args.seconds, 1024)
-                (good, p99), (rest, _) = report(high), report(low)
+                (good, p99) = report(high)
+                (rest, _) = report(low)
                 goodput[service.name].append(good + rest)
                 important[service.name].append(p99)
     for name in goodput:

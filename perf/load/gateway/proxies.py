@@ -250,7 +250,8 @@ def gateway(
         more_ports: Additional ports to listen on.
         tls: The keys of the `tls` setting other than `listen`. With them, the listeners use TLS.
     """
-    port, control = free_port(), free_port()
+    port = free_port()
+    control = free_port()
     file = directory / f"{name}.yaml"
     listen = f"listen: {[f'127.0.0.1:{each}' for each in (port, *more_ports)]}"
     if tls:

@@ -104,8 +104,10 @@ class Reloader:
     """Context manager that reloads the configuration periodically and records the results."""
 
     def __init__(self, settings: Settings, interval: float):
-        self.settings, self.interval = settings, interval
-        self.done = self.refused = 0
+        self.settings = settings
+        self.interval = interval
+        self.done = 0
+        self.refused = 0
         self.errors: list[str] = []
         self.propagation_ms: list[float] = []
         self.validation_ms: list[float] = []
@@ -161,8 +163,13 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--rate", type=int, default=5000, help="requests per second (5000)")
     args = parser.parse_args(argv)
     errors: list[str] = []
-    loaded, baseline, propagation, validation = [], [], [], []
-    done = refused = unsent = 0
+    loaded = []
+    baseline = []
+    propagation = []
+    validation = []
+    done = 0
+    refused = 0
+    unsent = 0
     with loadlib.temp_directory() as directory, ExitStack() as stack:
         backend = stack.enter_context(loadlib.running(proxies.backend(directory), directory))
         echo = EchoTarget()

@@ -72,12 +72,18 @@ class Soak:
 
 
 def _configure(server: str, scenario: str, directory: Path, target: int) -> Service:
-    route = settings = rules = sections = ""
+    route = ""
+    settings = ""
+    rules = ""
+    sections = ""
     if scenario == "cached":
-        route, rules, sections = "cache: true", HAPROXY_CACHE, "cache responses\n    total-max-size 64"
+        route = "cache: true"
+        rules = HAPROXY_CACHE
+        sections = "cache responses\n    total-max-size 64"
     elif scenario == "jwt":
         tokens = Tokens("HS256", USERS)
-        route, rules = "auth: issuer, rate_limits: [each]", tokens.haproxy_rules() + HAPROXY_LIMIT
+        route = "auth: issuer, rate_limits: [each]"
+        rules = tokens.haproxy_rules() + HAPROXY_LIMIT
         settings = tokens.gateway_settings() + "\nrate_limits: {each: {rate: 1000, period: 1m, by: [user]}}"
     if server == "haproxy":
         return proxies.haproxy(directory, target, access_log=False, rules=rules, http2_upstream=True, sections=sections)
@@ -95,7 +101,9 @@ def soak(generator: paced_http2.Generator, scenario: str, server: str, rate: int
         ThreadPoolExecutor(1) as pool,
     ):
         generator.run(service, min(rate, USERS), 2, tokens)  # This also waits for the worker to start.
-        began, cpu, memory = time.monotonic(), loadlib.cpu_seconds(service.pid), []
+        began = time.monotonic()
+        cpu = loadlib.cpu_seconds(service.pid)
+        memory = []
         running = pool.submit(generator.run, service, rate, seconds, tokens)
         while not memory or not wait([running], max(1, seconds / SAMPLES)).done:
             memory.append((time.monotonic() - began, loadlib.memory_bytes(service.pid) / 2**20))
@@ -111,7 +119,8 @@ def highest_rate(probe: Callable[[int], Soak], goal: int) -> int:
     """Return `goal` if the server keeps up with it, and otherwise bisect the rates below it. The result may be 0."""
     if probe(goal).keeps_up:
         return goal
-    low, high = 0, goal
+    low = 0
+    high = goal
     for _ in range(PROBES):
         rate = max(1, (low + high) // 2)
         low, high = (rate, high) if probe(rate).keeps_up else (low, rate)
@@ -139,7 +148,9 @@ def _describe(label: str, run: Soak) -> tuple[list[Row], list[Curve]]:
 
 
 def compare(measure: Callable[[str, int, int], Soak], scenario: str, options: argparse.Namespace) -> None:
-    rate, rows, curves = options.rate or GOALS[scenario], [], []
+    rate = options.rate or GOALS[scenario]
+    rows = []
+    curves = []
     if not options.no_search:
         highest = [highest_rate(partial(measure, name, seconds=options.probe_seconds), rate) for name in SERVERS]
         title = f"{scenario}, highest rate up to {rate} in probes of {options.probe_seconds} s (peer: haproxy)"
@@ -148,7 +159,8 @@ def compare(measure: Callable[[str, int, int], Soak], scenario: str, options: ar
     runs = [measure(server, rate, options.seconds) for server in SERVERS]
     for server, run in zip(SERVERS, runs, strict=True):
         run_rows, run_curves = _describe(f"{scenario}, {server}", run)
-        rows, curves = rows + run_rows, curves + run_curves
+        rows = rows + run_rows
+        curves = curves + run_curves
     p99 = ([run.load.p99_ms] for run in runs)
     rows.append(loadlib.row(f"{scenario}, {rate} requests/s (peer: haproxy)", "p99 in ms", *p99, less_is_better=True))
     print(*rows, sep="\n", flush=True)

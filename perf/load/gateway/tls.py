@@ -25,7 +25,8 @@ from perf.load.gateway.http1 import Bench
 from perf.support import loadlib, programs
 from perf.support.loadlib import Load, Service
 
-CIPHER, GROUP = "TLS_AES_128_GCM_SHA256", "X25519"
+CIPHER = "TLS_AES_128_GCM_SHA256"
+GROUP = "X25519"
 KEYS = {"ecdsa": ["ec", "-pkeyopt", "ec_paramgen_curve:P-256"], "rsa": ["rsa:2048"]}
 SYSTEM_NGINX = "system-nginx"
 HANDSHAKES_PER_SECOND = 1000
@@ -48,7 +49,8 @@ SCENARIOS = {
 
 def configure(directory: Path, target: int, key_type: str, *, tickets: bool) -> list[Service]:
     """Return the gateway, nginx and, if it is another program, the system's nginx."""
-    certificate, key = directory / "certificate.pem", directory / "key.pem"
+    certificate = directory / "certificate.pem"
+    key = directory / "key.pem"
     command = ["openssl", "req", "-x509", "-nodes", "-subj", "/CN=localhost", "-newkey", *KEYS[key_type]]
     subprocess.run([*command, "-out", certificate, "-keyout", key], check=True, capture_output=True)
     settings = f"certificates: [{{file: {certificate}, key: {key}}}], session_tickets: {str(tickets).lower()}"
@@ -103,7 +105,8 @@ def main(argv: list[str] | None = None) -> None:
             if service.name == SYSTEM_NGINX:
                 versions[SYSTEM_NGINX] = loadlib.version(service.command[0], "-v")
         for name in args.only:
-            scenario, contenders = SCENARIOS[name], services if name in ("handshakes", "1m") else services[:2]
+            scenario = SCENARIOS[name]
+            contenders = services if name in ("handshakes", "1m") else services[:2]
             for service in contenders:
                 load(scenario, 1, service)  # Warm-up.
             bench = Bench(args.seconds, args.pairs, idle=0)

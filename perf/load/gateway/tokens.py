@@ -9,8 +9,11 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from perf.support.loadlib import ROOT
 
-ISSUER, AUDIENCE = "https://issuer.example", "api"
-ISSUED, EXPIRY = 1_700_000_000, 2_100_000_000  # Unix times in 2023 and 2036.
+ISSUER = "https://issuer.example"
+AUDIENCE = "api"
+# Unix times in 2023 and 2036.
+ISSUED = 1_700_000_000
+EXPIRY = 2_100_000_000
 CACHE = ROOT / "build/benchmark-tokens"
 
 
@@ -50,7 +53,8 @@ class Tokens:
     def haproxy_rules(self) -> str:
         """Return frontend rules that check the signature, `iss`, `aud` and `exp`. They leave the token in txn.token."""
         key = self.key_file.read_text() if self.algorithm == "HS256" else self.key_file
-        refuse, claim = "http-request deny deny_status 401 unless", "var(txn.token),jwt_payload_query"
+        refuse = "http-request deny deny_status 401 unless"
+        claim = "var(txn.token),jwt_payload_query"
         return f"""\
     http-request set-var(txn.token) http_auth_bearer
     {refuse} {{ var(txn.token),jwt_verify("{self.algorithm}","{key}") -m int 1 }}

@@ -152,7 +152,8 @@ def main(argv: list[str] | None = None) -> None:
             proxy = proxies.PROXIES[name](directory, backend.port, access_log=False, bulk=bulk.port)
             with loadlib.running(proxy, directory) as service:
                 loadlib.bench(service.url, *options)
-                loaded, baseline = [], []
+                loaded = []
+                baseline = []
                 for _ in range(args.pairs):
                     baseline.append(loadlib.bench(service.url, *options))
                     with Transfers(service):

@@ -102,7 +102,8 @@ def send_all(port: int, requests: Iterable[bytes], replies_each: int) -> None:
 
 def measure_size(service: Service, client: redis.Redis, words: Words, ttl: bool, megabytes: int) -> tuple[float, float]:
     """Return the growth per key of the resident memory and of used_memory."""
-    head, tail = b"*%d\r\n" % (len(words) + 1) + encode(words[:1]), encode(words[1:])
+    head = b"*%d\r\n" % (len(words) + 1) + encode(words[:1])
+    tail = encode(words[1:])
     keys = (megabytes << 20) // (100 + len(tail))
 
     def requests() -> Iterator[bytes]:

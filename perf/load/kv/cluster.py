@@ -155,7 +155,8 @@ class Etcd:
     name = "etcd"
 
     def __init__(self, directory: Path, generator: Path):
-        self._directory, self._generator = directory, generator
+        self._directory = directory
+        self._generator = generator
         self._ports = [free_port() for _ in range(NODES)]
         peers = [free_port() for _ in range(NODES)]
         initial_cluster = ",".join(f"n{i}=http://127.0.0.1:{port}" for i, port in enumerate(peers))
@@ -196,11 +197,13 @@ class Etcd:
         pass
 
     def load(self, workload: Workload) -> Run:
-        port, method = self._leader(), "Put" if workload.writes else "Range"
+        port = self._leader()
+        method = "Put" if workload.writes else "Range"
         arguments = [port, method, workload.connections, workload.in_flight, KEYS, VALUE_BYTES, workload.seconds]
         revision = int(self._status(port)["header"]["revision"])
         report = json.loads(loadlib.on_load_core([str(self._generator), *map(str, arguments)]))
-        requests, written = report["requests"], int(self._status(port)["header"]["revision"]) - revision
+        requests = report["requests"]
+        written = int(self._status(port)["header"]["revision"]) - revision
         assert not workload.writes or written >= requests, f"{report}, but {written} were written"
         return Run(
             requests, requests / report["seconds"], report["p50_us"] / 1e3, report["p99_us"] / 1e3, report["cpu"]
@@ -216,9 +219,11 @@ def measure(cluster: Cluster, workload: Workload) -> Run:
         return sum(loadlib.cpu_seconds(service.pid) for service in cluster.services)
 
     cluster.prepare(workload)
-    syncs, used = cluster.syncs(), cpu()
+    syncs = cluster.syncs()
+    used = cpu()
     run = cluster.load(workload)
-    run.server_cpu, run.syncs = cpu() - used, cluster.syncs() - syncs
+    run.server_cpu = cpu() - used
+    run.syncs = cluster.syncs() - syncs
     return run
 
 
@@ -228,7 +233,8 @@ class Table:
     raw: dict[str, Any] = field(default_factory=dict)
 
     def add(self, label: str, our_runs: list[Run], peer_runs: list[Run], *, writes: bool) -> None:
-        self.raw[label] = measured = {"fastcore": our_runs, "etcd": peer_runs}
+        measured = {"fastcore": our_runs, "etcd": peer_runs}
+        self.raw[label] = measured
         metrics: list[tuple[str, Callable[[Run], float], bool]] = [
             ("requests/s", lambda run: run.rate, False),
             ("p99 in ms", lambda run: run.p99_ms, True),

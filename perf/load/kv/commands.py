@@ -92,10 +92,12 @@ def main(argv: list[str] | None = None) -> None:
     args = parser.parse_args(argv)
     programs.require("redis-server", "redis-benchmark")
     args.directory.mkdir(exist_ok=True)
-    rows, raw = [], {}
+    rows = []
+    raw = {}
     print(loadlib.HEADER)
     with tempfile.TemporaryDirectory(dir=args.directory) as name, ExitStack() as stack:
-        ours, peer = standalone.ours(Path(name), durable=True), servers.redis(Path(name), synced=True)
+        ours = standalone.ours(Path(name), durable=True)
+        peer = servers.redis(Path(name), synced=True)
         ours.command = [*ours.command[:-1], "quorum"]
         peer.command = [*peer.command[:-1], "everysec"]
         services = [stack.enter_context(loadlib.running(service, Path(name))) for service in (ours, peer)]

@@ -39,10 +39,12 @@ from perf.load.kv.writers import ClusterClient, UnknownOutcomeError, Writers
 from perf.support import loadlib
 from perf.support.loadlib import ROOT, SOURCES
 
-GROUPS, PAUSE = 64, 0.02
+GROUPS = 64
+PAUSE = 0.02
 READY_SECONDS = 60
 STALL_SECONDS = 2.0
-COUNTERS, INCREMENTS = 1000, 100
+COUNTERS = 1000
+INCREMENTS = 100
 VALUE_BYTES = 10_000
 
 
@@ -52,7 +54,9 @@ class Node:
         assert settings is not None
         self.settings: Kv = settings
         self.port = settings.listen[0].port or 0
-        self._file, self.fault_file, self._shim = file, file.with_suffix(".broken"), shim
+        self._file = file
+        self.fault_file = file.with_suffix(".broken")
+        self._shim = shim
         self.start()
 
     def start(self) -> None:
@@ -98,7 +102,8 @@ class Trial:
     """Runs one scenario against a new cluster under write load."""
 
     def __init__(self, directory: Path, megabytes: int):
-        self._folder, self._megabytes = directory, megabytes
+        self._folder = directory
+        self._megabytes = megabytes
         self._shim = directory / "failing_disk.so"
         source = ROOT / "tests/kv/support/failing_disk.c"
         subprocess.run(["gcc", "-shared", "-fPIC", "-O1", "-o", self._shim, source], check=True)
@@ -118,7 +123,8 @@ class Trial:
             await scenario(self)
             await asyncio.sleep(2)
             gaps = sorted(self.writers.gaps(self.begun))
-            (longest, at), median = gaps[-1], gaps[len(gaps) // 2][0]
+            (longest, at) = gaps[-1]
+            median = gaps[len(gaps) // 2][0]
             await self.writers.stop()
             failed = dict(self.writers.failed) or "none"
             print(
@@ -135,7 +141,8 @@ class Trial:
 
     async def _fill(self) -> None:
         async def write(part: int) -> None:
-            caller, value = ClusterClient([node.port for node in self.nodes]), "x" * VALUE_BYTES
+            caller = ClusterClient([node.port for node in self.nodes])
+            value = "x" * VALUE_BYTES
             for i in range(part, self._megabytes * 1_000_000 // VALUE_BYTES, 64):
                 await caller.execute("SET", f"filler:{i}", value)
             caller.close()
@@ -170,7 +177,8 @@ class Trial:
 
     async def add_node(self) -> None:
         client, control, peer = (f"127.0.0.1:{port}" for port in free_ports("127.0.0.1", 3))
-        one, file = self.nodes[0].settings, self._folder / "node-04.yaml"
+        one = self.nodes[0].settings
+        file = self._folder / "node-04.yaml"
         write_file(
             file,
             {

@@ -71,7 +71,8 @@ def main(argv: list[str] | None = None) -> None:
     args = parser.parse_args(argv)
     args.directory.mkdir(exist_ok=True)
     print(loadlib.HEADER)
-    rows, raw = [], {}
+    rows = []
+    raw = {}
     with tempfile.TemporaryDirectory(dir=args.directory) as name:
         files = write_settings(Path(name), NODES, "replicated")
         nodes = [settings for file in files if (settings := checked(str(file)).settings)]
@@ -80,7 +81,8 @@ def main(argv: list[str] | None = None) -> None:
             for label, workload in WORKLOADS.items():
                 options = ["-n", str(args.requests), "-c", str(args.clients), *workload]
                 roles = [Role("follower", False), Role("leader", True)]
-                raw[label] = rates = loadlib.interleave(roles, args.pairs, partial(measure, nodes, options))
+                rates = loadlib.interleave(roles, args.pairs, partial(measure, nodes, options))
+                raw[label] = rates
                 rows.append(
                     loadlib.row(f"{label} (baseline: the leader)", "requests/s", *rates.values(), kind="baseline")
                 )

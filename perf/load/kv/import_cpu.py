@@ -54,7 +54,8 @@ def main(argv: list[str] | None = None) -> None:
             theirs = cpu_seconds(replica.pid)
         with running(service(directory), directory) as node:
             execute(node.port, b"PING")
-            idle, before = cpu_seconds(node.pid), sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+            idle = cpu_seconds(node.pid)
+            before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
             flags = [f"redis://127.0.0.1:{source.port}", "--port", str(node.port), "--work-dir", str(directory)]
             subprocess.run([*fastcore_command(), "kv", "import", *flags], check=True)
             importer = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before

@@ -46,9 +46,12 @@ from tests.support.namespaces import UNSHARE
 from tests.support.waiting import eventually
 
 MODULE = "perf.load.kv.job_failover"
-BEFORE_SECONDS, FAULT_SECONDS, AFTER_SECONDS = 1.0, 6.0, 1.0
+BEFORE_SECONDS = 1.0
+FAULT_SECONDS = 6.0
+AFTER_SECONDS = 1.0
 """The phases of a round, during all of which jobs arrive at a steady rate."""
-RECOVERY_SECONDS, EXIT_SECONDS = 120.0, 5.0
+RECOVERY_SECONDS = 120.0
+EXIT_SECONDS = 5.0
 
 
 class Result(msgspec.Struct):
@@ -104,9 +107,13 @@ class Trial:
     """Runs one library against one deployment."""
 
     def __init__(self, servers: Servers, library: Library):
-        self.servers, self.library = servers, library
-        self.producer, self.worker = LoggedProcess(), LoggedProcess()
-        self._submitted = self._exits = self._lines_read = 0
+        self.servers = servers
+        self.library = library
+        self.producer = LoggedProcess()
+        self.worker = LoggedProcess()
+        self._submitted = 0
+        self._exits = 0
+        self._lines_read = 0
         self._exit_deadline = math.inf
         self._environment = {**os.environ, "KV_URL": URL}
 
@@ -144,7 +151,9 @@ class Trial:
             self._exit_deadline = time.monotonic() + EXIT_SECONDS
         if self.worker.process.poll() is not None or time.monotonic() > self._exit_deadline:
             self.worker.kill()
-            self._exits, self._lines_read, self._exit_deadline = self._exits + 1, len(self.worker.log), math.inf
+            self._exits = self._exits + 1
+            self._lines_read = len(self.worker.log)
+            self._exit_deadline = math.inf
             self.worker.spawn(self.library.worker, env=self._environment)
 
     def _wait(self, condition: Callable[[], Any], description: str) -> Any:

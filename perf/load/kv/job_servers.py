@@ -171,7 +171,8 @@ class RedisWithSentinel(Servers):
         for machine in MACHINES:
             directory = self.directory / f"n{machine}"
             directory.mkdir()
-            server, sentinel = directory / "redis.conf", directory / "sentinel.conf"
+            server = directory / "redis.conf"
+            sentinel = directory / "sentinel.conf"
             common = f"dir {directory}\nrequirepass {PASSWORD}\n"
             replica = f"replicaof {_address(1)} {PORT}\n" if machine != 1 else ""
             server.write_text(f"{common}port {PORT}\nmasterauth {PASSWORD}\n{replica}{REDIS_SETTINGS}")

@@ -30,7 +30,8 @@ from perf.support.loadlib import ROOT, Service
 from tests.support import node
 
 PHASE_TIMEOUT = 600
-CELERY, BULLMQ = LIBRARIES["celery"], LIBRARIES["bullmq"]
+CELERY = LIBRARIES["celery"]
+BULLMQ = LIBRARIES["bullmq"]
 SCENARIOS = {
     "celery": ([*CELERY.producer, "--no-ledger"], [*CELERY.worker, "--concurrency=1", "--prefetch-multiplier=64"]),
     "bullmq": (BULLMQ.producer, BULLMQ.worker),
@@ -41,7 +42,9 @@ SCENARIOS = {
 def seconds_per_job(command: Sequence[str], server: Service, word: str, jobs: int) -> float:
     """Run a producer or worker until `jobs` lines of its output have started with `word`; return their mean spacing."""
     environment = {**node.environment(), "KV_URL": f"redis://127.0.0.1:{server.port}"}
-    pinned, times, other = ["taskset", "-c", str(loadlib.LOAD_CORE), *command], [], ""
+    pinned = ["taskset", "-c", str(loadlib.LOAD_CORE), *command]
+    times = []
+    other = ""
     with tempfile.TemporaryFile("w+") as numbers:
         numbers.writelines(f"{number}\n" for number in range(jobs))
         numbers.seek(0)
@@ -69,7 +72,8 @@ def measure(scenario: str, jobs: int, server: Service) -> dict[str, float]:
         client.flushall()
     producer, worker = SCENARIOS[scenario]
     cpu = loadlib.cpu_seconds(server.pid)
-    enqueue, run = seconds_per_job(producer, server, "accepted", jobs), seconds_per_job(worker, server, "ran", jobs)
+    enqueue = seconds_per_job(producer, server, "accepted", jobs)
+    run = seconds_per_job(worker, server, "ran", jobs)
     cpu = max(loadlib.cpu_seconds(server.pid) - cpu, 1 / loadlib.TICKS)
     return {
         "jobs enqueued/s": 1 / enqueue,

@@ -72,7 +72,8 @@ def measure(ports: list[int], workload: str, scale: float) -> float:
     with ExitStack() as stack:
         clients = [stack.enter_context(redis.Redis(port=port)) for port in ports]
         clients[0].config_set("maxmemory", int(limit * scale), "maxmemory-policy", "allkeys-lru")
-        before, peak = [client.info("memory")["used_memory_rss"] for client in clients], 0
+        before = [client.info("memory")["used_memory_rss"] for client in clients]
+        peak = 0
         for command in commands:
             options = ["-p", str(ports[0]), "-n", str(int(requests * scale)), "-r", str(int(keys * scale))]
             with subprocess.Popen(["redis-benchmark", *options, *command], stdout=subprocess.DEVNULL) as load:

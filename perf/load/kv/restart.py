@@ -73,7 +73,8 @@ def main(argv: list[str] | None = None) -> None:
         began = time.monotonic()
         with running(service(directory), directory) as restarted:
             execute(restarted.port, b"PING")
-            seconds, cpu = time.monotonic() - began, cpu_seconds(restarted.pid)
+            seconds = time.monotonic() - began
+            cpu = cpu_seconds(restarted.pid)
             print(f"{readable_bytes(used_memory)}  {seconds:.1f} s  {cpu:.1f} CPU seconds")
 
 

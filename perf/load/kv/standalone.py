@@ -82,7 +82,8 @@ class Bench:
 
 
 def ours(directory: Path, *, durable: bool) -> Service:
-    port, control = free_port(), free_port()
+    port = free_port()
+    control = free_port()
     command = [
         *fastcore_command(), "kv", "--data", str(directory / "fastcore"),
         "--listen", f"127.0.0.1:{port}", "--control", f"127.0.0.1:{control}",
@@ -191,7 +192,8 @@ def run_transactions(service: Service, writes: int) -> Run:
     seconds = []
     with socket.create_connection(("127.0.0.1", service.port), 60) as sock:
         for _ in range(writes):
-            began, replies = time.perf_counter(), b""
+            began = time.perf_counter()
+            replies = b""
             sock.sendall(request * TRANSACTIONS)
             while replies.count(b"\n") < 6 * TRANSACTIONS:
                 replies += (more := sock.recv(1 << 16))

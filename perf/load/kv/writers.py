@@ -23,7 +23,8 @@ class ClusterClient:
     """Sends one request at a time, follows redirects, and retries only requests that were certainly not applied."""
 
     def __init__(self, ports: Sequence[int]):
-        self._ports, self._port = list(ports), ports[0]
+        self._ports = list(ports)
+        self._port = ports[0]
         self._reader: asyncio.StreamReader | None = None
         self._writer: asyncio.StreamWriter | None = None
 
@@ -71,21 +72,24 @@ class ClusterClient:
     def close(self) -> None:
         if self._writer:
             self._writer.close()
-        self._reader = self._writer = None
+        self._reader = None
+        self._writer = None
 
 
 class Writers:
     """Runs one client per slot group, which waits `pause` seconds between writes."""
 
     def __init__(self, ports: Sequence[int], groups: int, pause: float):
-        self._ports, self._pause = ports, pause
+        self._ports = ports
+        self._pause = pause
         self.completions: list[list[tuple[float, float]]] = [[] for _ in range(groups)]
         """Per group, the (completion time, latency in seconds) of each successful write."""
         self.failed: Counter[str] = Counter()
         self._tasks = [asyncio.create_task(self._write(group)) for group in range(groups)]
 
     async def _write(self, group: int) -> None:
-        caller, groups = ClusterClient(self._ports), len(self.completions)
+        caller = ClusterClient(self._ports)
+        groups = len(self.completions)
         key = next(key for i in itertools.count() if crc16_slot(key := f"key:{i}") * groups // SLOTS == group)
         await asyncio.sleep(self._pause * group / groups)
         try:

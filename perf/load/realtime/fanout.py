@@ -75,7 +75,8 @@ class Bench:
 
 
 def ours(directory: Path, workers: int = 1, settings: str = SETTINGS) -> Service:
-    port, control = free_port(), free_port()
+    port = free_port()
+    control = free_port()
     file = directory / f"realtime-{port}.yaml"
     file.write_text(f"workers: {workers}\n{settings}")
     addresses = ["--listen", f"127.0.0.1:{port}", "--control", f"127.0.0.1:{control}"]

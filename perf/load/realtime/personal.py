@@ -42,7 +42,9 @@ tokens: {keys: [{alg: HS256, key: '${TOKEN_SECRET}'}]}
 channels: {history_size: 300, history_ttl: 10m, force_recovery: true, allow_subscribe_for_client: true}
 """
 API_KEY = {"X-API-Key": "bench"}
-CONNECTIONS, SUBSCRIBERS, ROOM = 64, 2_000, 10_000
+CONNECTIONS = 64
+SUBSCRIBERS = 2_000
+ROOM = 10_000
 PUBLISH_SCRIPT = f"""
 wrk.headers["X-API-Key"] = "bench"
 function request()
@@ -108,7 +110,8 @@ class Rig:
 
 
 def connect(rig: Rig) -> list[Row]:
-    server, count = rig.server(), rig.options.clients
+    server = rig.server()
+    count = rig.options.clients
     firsts = itertools.count(0, count)
     return rig.in_proxied_requests(
         "connect and subscribe",
@@ -117,7 +120,8 @@ def connect(rig: Rig) -> list[Row]:
 
 
 def publish(rig: Rig) -> list[Row]:
-    server, script = rig.server(), rig.directory / "publish.lua"
+    server = rig.server()
+    script = rig.directory / "publish.lua"
     script.write_text(PUBLISH_SCRIPT)
     rig.stack.enter_context(rig.load.listening(server, rig.clients(SUBSCRIBERS)))
     post = partial(loadlib.wrk, server.url, CONNECTIONS, rig.options.seconds, script=script)
@@ -125,7 +129,8 @@ def publish(rig: Rig) -> list[Row]:
 
 
 def broadcast(rig: Rig) -> list[Row]:
-    server, count = rig.server(), max(1, round(10 * rig.options.seconds))
+    server = rig.server()
+    count = max(1, round(10 * rig.options.seconds))
     channels = [f"user-{number}" for number in range(ROOM)]
 
     def cpu_seconds() -> float:
@@ -142,7 +147,9 @@ def broadcast(rig: Rig) -> list[Row]:
 
 
 def room(rig: Rig) -> list[Row]:
-    server, count, seconds = rig.server(workers=2), rig.options.clients, 30 * rig.options.seconds
+    server = rig.server(workers=2)
+    count = rig.options.clients
+    seconds = 30 * rig.options.seconds
     rig.stack.enter_context(rig.load.listening(server, rig.clients(count, count)))
     memory = []
     with ThreadPoolExecutor(1) as pool:

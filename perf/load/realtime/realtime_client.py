@@ -63,7 +63,8 @@ class Clients:
         with ExitStack() as stack:
             processes = [stack.enter_context(self._start(command, options)) for options in generators]
             connected = [self._line(process) for process in processes]
-            memory, cpu = loadlib.memory_bytes(service.pid), loadlib.cpu_seconds(service.pid)
+            memory = loadlib.memory_bytes(service.pid)
+            cpu = loadlib.cpu_seconds(service.pid)
             connect_cpu = cpu - idle_cpu
             self._resume(processes)
             results = [self._line(process) for process in processes]

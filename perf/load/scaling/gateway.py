@@ -82,7 +82,8 @@ def connections(count: int, directory: Path, seconds: int, runs: int) -> Samples
             generators = [pool.submit(loadlib.bench, f"http://127.0.0.1:{port}/", *options) for port in ports]
             time.sleep(warmup + GENERATOR_START_SECONDS)
             opened = sum(len(list(Path(f"/proc/{pid}/fd").iterdir())) for pid in loadlib.tree(service.pid))
-            memory, cpu = loadlib.memory_bytes(service.pid), loadlib.cpu_seconds(service.pid)
+            memory = loadlib.memory_bytes(service.pid)
+            cpu = loadlib.cpu_seconds(service.pid)
             time.sleep(seconds)
             cpu = loadlib.cpu_seconds(service.pid) - cpu
             loads = [generator.result() for generator in generators]

@@ -198,7 +198,8 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--note", default="", help="note to save with the results, such as other load on the machine")
     args = parser.parse_args(argv)
     kinds = ["ours", *args.peers]
-    size, log = int(args.gigabytes * 1e9), int(args.log_gigabytes * 1e9)
+    size = int(args.gigabytes * 1e9)
+    log = int(args.log_gigabytes * 1e9)
     parts: dict[str, Callable[[Table, Path], dict[str, Result]]] = {}
     for length in args.values if "fill" in args.parts else []:
         parts[f"fill, {args.gigabytes:g} GB, {length}-byte values"] = lambda table, directory, length=length: fill(

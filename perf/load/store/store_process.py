@@ -56,12 +56,18 @@ def fill(kind: str, directory: Path, size: int, value_bytes: int) -> dict[str, A
     """Put random keys with one get per 100 puts, then measure disk usage once background work has finished."""
     db = KINDS[kind](directory)
     value = b"v" * value_bytes
-    puts, gets = LatencyHistogram(), LatencyHistogram()
-    rng, pick = random.Random(1), random.Random(2)
+    puts = LatencyHistogram()
+    gets = LatencyHistogram()
+    rng = random.Random(1)
+    pick = random.Random(2)
     keys_wanted = size // (KEY_BYTES + value_bytes)
     known: list[bytes] = []  # Sample of the written keys, for the gets.
-    put, get, clock = db.put, db.get, time.perf_counter_ns
-    before, begin, done = written_bytes(), time.perf_counter(), 0
+    put = db.put
+    get = db.get
+    clock = time.perf_counter_ns
+    before = written_bytes()
+    begin = time.perf_counter()
+    done = 0
     for keys in key_chunks(rng):
         for i, key in enumerate(keys):
             at = clock()
@@ -118,11 +124,13 @@ def store_counters(store: Any) -> dict[str, Any]:
 
 
 def wait_until_idle() -> None:
-    last, since = written_bytes(), time.monotonic()
+    last = written_bytes()
+    since = time.monotonic()
     while time.monotonic() - since < QUIET_SECONDS:
         time.sleep(0.1)
         if (now := written_bytes()) != last:
-            last, since = now, time.monotonic()
+            last = now
+            since = time.monotonic()
 
 
 # --- Checkpoints and backups ---
@@ -152,7 +160,8 @@ def puts_while(db: Any, value: bytes, rng: random.Random, work: Callable[[], obj
         work()
         durations.append(time.perf_counter() - begin)
 
-    times, clock = LatencyHistogram(), time.perf_counter_ns
+    times = LatencyHistogram()
+    clock = time.perf_counter_ns
     thread = threading.Thread(target=timed)
     thread.start()
     for keys in key_chunks(rng):
@@ -204,9 +213,11 @@ def log_bytes(kind: str, db: Any, count: int, value_bytes: int) -> int:
 def reopen(kind: str, directory: Path, size: int, value_bytes: int) -> dict[str, Any]:
     key = random.Random(1).randbytes(KEY_BYTES * CHUNK)[:KEY_BYTES]
     log = sum(name.stat().st_size for name in (*directory.glob("*.log"), *directory.glob("*.wal")))
-    begin, cpu_before = time.perf_counter(), time.process_time()
+    begin = time.perf_counter()
+    cpu_before = time.process_time()
     db = open_with_large_memtable(kind, directory)
-    opened, cpu = time.perf_counter(), time.process_time() - cpu_before
+    opened = time.perf_counter()
+    cpu = time.process_time() - cpu_before
     found = db.get(key)
     first = time.perf_counter()
     if found != b"v" * value_bytes:

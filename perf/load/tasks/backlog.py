@@ -54,7 +54,8 @@ def fill(client: Client, count: int, id_length: int, tracked: bool) -> None:
 def longest_enqueue_during_reload(broker: loadlib.Service, client: Client) -> float:
     """Send HUP, enqueue for three seconds, and return the longest wait in seconds."""
     os.kill(broker.pid, signal.SIGHUP)
-    longest, until = 0.0, time.monotonic() + 3
+    longest = 0.0
+    until = time.monotonic() + 3
     while (began := time.monotonic()) < until:
         client.call("PUSH", json.dumps({"jid": str(uuid.uuid4()), "jobtype": "t", "args": []}).encode())
         longest = max(longest, time.monotonic() - began)
@@ -78,7 +79,8 @@ def main() -> None:
     parser.add_argument("--start-only", action="store_true", help="skip the reload and the purge")
     options = parser.parse_args()
     with loadlib.temp_directory() as directory:
-        ours, peer = servers.fastcore(directory / "ours"), replace(servers.fastcore(directory / "peer"), name="peer")
+        ours = servers.fastcore(directory / "ours")
+        peer = replace(servers.fastcore(directory / "peer"), name="peer")
         if options.baseline:
             arguments = peer.command[len(loadlib.fastcore_command()) :]
             peer = replace(peer, command=[str(options.baseline.absolute()), *arguments], environ={"PYTHONPATH": ""})

@@ -38,7 +38,8 @@ def syncs_per_second(directory: Path, seconds: float) -> float:
         for _ in range(FILE_BYTES // 4096):  # Large writes would create large pages, which are slower to sync.
             file.write(bytes(4096))
         os.fsync(file.fileno())
-        begin, syncs = time.monotonic(), 0
+        begin = time.monotonic()
+        syncs = 0
         while (elapsed := time.monotonic() - begin) < seconds:
             os.pwrite(file.fileno(), b"x" * RECORD_BYTES, syncs * RECORD_BYTES % (FILE_BYTES - RECORD_BYTES))
             os.fdatasync(file.fileno())

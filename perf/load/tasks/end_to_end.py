@@ -84,7 +84,9 @@ class Deployment:
     """A newly started broker, and the file in which its tasks record their starts."""
 
     def __init__(self, queue: Queue, directory: Path, broker: Service):
-        self.queue, self.directory, self.broker = queue, directory, broker
+        self.queue = queue
+        self.directory = directory
+        self.broker = broker
         self.environ = {
             "PYTHONPATH": f"{ROOT}:{SOURCES['PYTHONPATH']}",
             "TASKS_URL": queue.url.format(port=broker.port),
@@ -148,7 +150,8 @@ class Bench:
             with self.deployment(queue) as deployment:
                 return measure(deployment)
 
-        found = self.raw[title] = loadlib.interleave(self.queues, self.pairs, run_once)
+        found = loadlib.interleave(self.queues, self.pairs, run_once)
+        self.raw[title] = found
         ours, *peers = found
         for unit in found[ours][0]:
             for peer in peers:
@@ -181,11 +184,13 @@ def done(bench: Bench) -> None:
         with deployment.worker() as worker:
             time.sleep(WARMUP_SECONDS)
             pids = worker.pid, deployment.broker.pid
-            cpu, (first, begin) = sum(map(loadlib.cpu_seconds, pids)), deployment.progress()
+            cpu = sum(map(loadlib.cpu_seconds, pids))
+            (first, begin) = deployment.progress()
             until = time.monotonic() + bench.seconds
             while time.monotonic() < until and deployment.progress()[0] < total:
                 time.sleep(0.01)
-            (last, end), cpu = deployment.progress(), sum(map(loadlib.cpu_seconds, pids)) - cpu
+            (last, end) = deployment.progress()
+            cpu = sum(map(loadlib.cpu_seconds, pids)) - cpu
         if last == first:
             raise RuntimeError(f"{deployment.queue.name} drained its queue during the warm-up; increase its `rate`")
         return {"tasks/s": (last - first) / (end - begin) * 1e9, "tasks per CPU-second": (last - first) / cpu}
@@ -209,11 +214,13 @@ def recycle(bench: Bench) -> None:
         deployment.environ["TASKS_RECYCLED"] = "1"
         with deployment.worker(*deployment.queue.recycle) as worker:
             time.sleep(WARMUP_SECONDS)
-            cpu, (first, begin) = loadlib.cpu_seconds(worker.pid), deployment.progress()
+            cpu = loadlib.cpu_seconds(worker.pid)
+            (first, begin) = deployment.progress()
             time.sleep(bench.seconds)
             while deployment.progress()[0] < first + 2:
                 time.sleep(0.01)
-            (last, end), cpu = deployment.progress(), loadlib.cpu_seconds(worker.pid) - cpu
+            (last, end) = deployment.progress()
+            cpu = loadlib.cpu_seconds(worker.pid) - cpu
         return {"tasks/s": (last - first) / (end - begin) * 1e9, "tasks per CPU-second": (last - first) / cpu}
 
     replace(bench, queues=[queue for queue in bench.queues if queue.recycle]).compare("a child per task", measure)

@@ -63,7 +63,8 @@ class Client:
     def __call__(self, service: Service, workload: str, **options: float) -> Run:
         """Run a workload like `load`, and also measure CPU use and sync time."""
         sync_ms = statistics.median(bench_wal.raw(self.directory, SYNCS)) / 1e6
-        busy, used = busy_seconds(), loadlib.cpu_seconds(service.pid)
+        busy = busy_seconds()
+        used = loadlib.cpu_seconds(service.pid)
         begin = time.monotonic()
         found = self.load(service, workload, **options)
         seconds = time.monotonic() - begin

@@ -42,10 +42,13 @@ class Load:
 
     def run(self, seconds: int) -> tuple[float, float]:
         """Measure for `seconds`, and return jobs per second and server CPU microseconds per job."""
-        first, cpu, started = self._done(), loadlib.cpu_seconds(self._server.process.pid), time.monotonic()
+        first = self._done()
+        cpu = loadlib.cpu_seconds(self._server.process.pid)
+        started = time.monotonic()
         for _ in range(seconds):
             last = self._done()
-        took, cpu = time.monotonic() - started, loadlib.cpu_seconds(self._server.process.pid) - cpu
+        took = time.monotonic() - started
+        cpu = loadlib.cpu_seconds(self._server.process.pid) - cpu
         return (last - first) / took, cpu / (last - first) * 1e6
 
     def stop(self) -> None:
@@ -72,7 +75,8 @@ def main() -> None:
     options = parser.parse_args()
     server = PostgresServer(durable=True, shared_buffers="256MB")
     load = Load(server, options.greenlets)
-    baseline, with_transaction = [], []
+    baseline = []
+    with_transaction = []
     try:
         load.run(5)  # Warm-up.
         for _ in range(options.pairs):

@@ -98,7 +98,8 @@ def drain_rate(dsn: str, table: str) -> float:
             [(rows,)] = connection.execute(f"SELECT count(*) FROM {table}".encode())  # noqa: S608
             return int(rows)
 
-        begin, total = time.monotonic(), count()
+        begin = time.monotonic()
+        total = count()
         remaining = total
         while remaining:  # Counting takes CPU time from the server, so it is rare until the end is near.
             time.sleep(max(POLL_SECONDS, remaining / RATE_MAX))
@@ -108,7 +109,8 @@ def drain_rate(dsn: str, table: str) -> float:
 
 def done(title: str, processes: int) -> Callable[[PostgresBench], None]:
     def measure(bench: PostgresBench, deployment: Deployment) -> Results:
-        queue, table = deployment.queue, TABLES[deployment.queue.name]
+        queue = deployment.queue
+        table = TABLES[deployment.queue.name]
         deployment.queue = replace(queue, worker=[*queue.worker, str(processes)])
         deployment.send("fill", int(queue.rate * bench.seconds))
         bench.server.run(f"ANALYZE {table}")  # Autovacuum would do this only within a minute.

@@ -28,7 +28,8 @@ LOST = 30.0  # Seconds after which a job that has not started counts as lost.
 
 def send_for(send: Callable[[], object], seconds: float, each: int = 1) -> tuple[int, float]:
     """Call `send` repeatedly for `seconds`, and return the job count and the rate per second."""
-    begin, sent = time.monotonic(), 0
+    begin = time.monotonic()
+    sent = 0
     while (elapsed := time.monotonic() - begin) < seconds:
         send()
         sent += each
@@ -44,9 +45,11 @@ def by_threads(send: Callable[[], object], seconds: float) -> tuple[int, float]:
 
 def pickups(n: int, send: Callable[[], object]) -> list[float]:
     """Return the milliseconds from the enqueue call to the task's first line, for each of `n` jobs."""
-    rng, durations = random.Random(1), []
+    rng = random.Random(1)
+    durations = []
     for _ in range(n):
-        before, begin = progress()[0], time.monotonic_ns()
+        before = progress()[0]
+        begin = time.monotonic_ns()
         send()
         while progress()[0] == before:
             if time.monotonic_ns() - begin > LOST * 1e9:
@@ -69,7 +72,8 @@ def main() -> None:
     is_asyncio = hasattr(module, "enqueue_for")
     if not is_asyncio:
         module.enqueue()  # Warm up the connection and lazy imports.
-    seconds, cpu = float(amount), time.process_time()
+    seconds = float(amount)
+    cpu = time.process_time()
     if is_asyncio:
         jobs, rate = module.enqueue_for(seconds, {"one": 1, "threads": THREADS}[mode])
     elif mode == "many":

@@ -8,7 +8,8 @@ from perf.support.loadlib import SOURCES, Service, fastcore_command, free_port, 
 
 def fastcore(directory: Path, *, store: str | None = None) -> Service:
     """Configure the fastcore broker with its defaults, which sync before each reply. `store` is a PostgreSQL URL."""
-    port, control = free_port(), free_port()
+    port = free_port()
+    control = free_port()
     command = [
         *fastcore_command(), "tasks", *(["--store", store] if store else ["--data", str(directory / "fastcore")]),
         "--listen", f"127.0.0.1:{port}", "--control", f"127.0.0.1:{control}",

@@ -23,7 +23,8 @@ SETTLE_SECONDS = 1.0  # Time for the waiters to register with the broker.
 
 async def latencies(task: Task[..., Any], seconds: float) -> tuple[float, float]:
     """Enqueue for `seconds`, and return the median and the 99th percentile of the latency in microseconds."""
-    samples, until = [], time.perf_counter() + seconds
+    samples = []
+    until = time.perf_counter() + seconds
     while (began := time.perf_counter()) < until:
         await task.aenqueue()
         samples.append((time.perf_counter() - began) * 1e6)
@@ -32,7 +33,8 @@ async def latencies(task: Task[..., Any], seconds: float) -> tuple[float, float]
 
 async def measure_pair(app: App, waiters: int, seconds: float) -> tuple[tuple[float, float], tuple[float, float]]:
     """Return the latencies with and without waiters."""
-    noop, awaited = app.external_task("noop"), app.external_task("awaited", track=True)
+    noop = app.external_task("noop")
+    awaited = app.external_task("awaited", track=True)
     threads = threading.active_count()
     handles = await awaited.aenqueue_many([()] * waiters)
     await asyncio.sleep(SETTLE_SECONDS)

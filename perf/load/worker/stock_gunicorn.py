@@ -42,7 +42,8 @@ def redis_set(port: int, seconds: float) -> Load:
 
 
 def workloads(directory: Path, upstream: int, seconds: float) -> list[Workload]:
-    job, publication = directory / "job.json", directory / "publication.json"
+    job = directory / "job.json"
+    publication = directory / "publication.json"
     job.write_text('{"jobtype": "noop", "args": []}')
     publication.write_text('{"channel": "news", "data": {}}')
     routes = f"upstreams: {{app: {{targets: ['127.0.0.1:{upstream}']}}}}\nroutes: [{{path: /, upstream: app}}]"
@@ -78,7 +79,8 @@ def compare(workload: Workload, pairs: int) -> list[loadlib.Row]:
         for each in servers:
             workload.load(each.port)  # The warm-up also waits for the worker to start.
         runs = interleave(servers, pairs, lambda each: cost(each, lambda: workload.load(each.port)))
-    ours, peer = runs["gunicorn"], runs["fastcore"]
+    ours = runs["gunicorn"]
+    peer = runs["fastcore"]
     if failed := sum(run.load.failed for run in (*ours, *peer)):
         raise RuntimeError(f"{workload.service}: {failed} requests failed")
     label = f"{workload.service}, {workload.title} (baseline: the fastcore command)"

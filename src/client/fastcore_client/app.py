@@ -419,7 +419,8 @@ class App:
         replies = yield from self.broker.push_many_op(distinct)
         if not replies and not repeated:
             return [True] * len(jobs)
-        created, errors = [], {}
+        created = []
+        errors = {}
         for job in jobs:
             reply = replies.get(job.jid)
             try:
@@ -556,7 +557,8 @@ class App:
         before = self.broker, self.clock, self.timer
         self.broker = transport if isinstance(transport, Commands) else TransportAdapter(transport)
         if clock is not None:
-            self.clock = self.timer = clock
+            self.clock = clock
+            self.timer = clock
         try:
             yield self.broker
         finally:

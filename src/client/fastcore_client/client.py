@@ -84,7 +84,9 @@ class Client(Commands):
     ):
         self.addresses = read_addresses(url, tls)
         """The broker addresses in failover order, starting with the one in use."""
-        self.wid, self.timeout, self.tls = wid, timeout, tls
+        self.wid = wid
+        self.timeout = timeout
+        self.tls = tls
         self._hello = hello or {}
         self._connection: Connection | None = None
         self._mutex = threading.Lock()
@@ -106,8 +108,11 @@ class Client(Commands):
             RejectedError: The broker rejected the command.
             UnavailableError: No broker executed the command within the timeout, or the reply to a fetch was lost.
         """
-        request, started, retries = _encode_request(command, argument), time.monotonic(), None
-        wait, deadline = BLOCKING_SECONDS.get(command, 0.0), _deadline.get()
+        request = _encode_request(command, argument)
+        started = time.monotonic()
+        retries = None
+        wait = BLOCKING_SECONDS.get(command, 0.0)
+        deadline = _deadline.get()
         while True:
             connection = self._get_connection()
             try:
@@ -134,7 +139,8 @@ class Client(Commands):
         return await self._acall(command, lambda _: argument)
 
     async def _acall(self, command: str, argument_for: Callable[[AsyncConnection], bytes]) -> bytes | None:
-        started, retries = time.monotonic(), None
+        started = time.monotonic()
+        retries = None
         while True:
             connection = self._get_async_connection(command)
             request = _encode_request(command, argument_for(connection))
@@ -243,7 +249,8 @@ class Client(Commands):
             return await asyncio.to_thread(self.wait, jid, timeout)
         with self._mutex:
             if (watcher := self._watchers.get(loop)) is None:
-                watcher = self._watchers[loop] = Watcher(self._acall)
+                watcher = Watcher(self._acall)
+                self._watchers[loop] = watcher
         try:
             if (status := await watcher.wait(jid, timeout)) is not None:
                 return status
@@ -262,8 +269,10 @@ class Client(Commands):
         A `fetch` that is waiting for jobs raises UnavailableError. The client stays usable: the next call reconnects.
         """
         with self._mutex:
-            connection, self._connection = self._connection, None
-            wait_clients, self._idle_wait_clients = self._idle_wait_clients, []
+            connection = self._connection
+            self._connection = None
+            wait_clients = self._idle_wait_clients
+            self._idle_wait_clients = []
             _shut_down(self._async_connections)
         if connection is not None:
             connection.close("the client closed the connection")
@@ -307,7 +316,8 @@ class Client(Commands):
             if connection is None:
                 for other in list(self._async_connections.values()):
                     other.close_if_abandoned()
-                connection = self._async_connections[key] = AsyncConnection(*self._connection_settings())
+                connection = AsyncConnection(*self._connection_settings())
+                self._async_connections[key] = connection
             return connection
 
     def _connection_settings(self) -> tuple[Address, dict[str, Any], float]:
@@ -326,8 +336,10 @@ class Client(Commands):
 
     def _after_fork(self) -> None:
         self._mutex = threading.Lock()  # Another thread may have held the lock during the fork.
-        self._idle_wait_clients, self._waiting = [], 0
-        connection, self._connection = self._connection, None
+        self._idle_wait_clients = []
+        self._waiting = 0
+        connection = self._connection
+        self._connection = None
         if connection is not None:
             connection.close_after_fork()
         for inherited in list(self._async_connections.values()):
@@ -347,7 +359,9 @@ class _Retries:
     def __init__(self, client: Client, command: str, started: float, was_sent: bool):
         if was_sent:  # The time for which a healthy broker may hold the request does not count against the timeout.
             started = min(time.monotonic(), started + BLOCKING_SECONDS.get(command, 0.0))
-        self._client, self._command, self._deadline = client, command, started + client.timeout
+        self._client = client
+        self._command = command
+        self._deadline = started + client.timeout
         self._failures = 0
         # Retry immediately the first time, because the failure may only mean that the connection was stale.
         self._pause = 0.0
@@ -356,7 +370,8 @@ class _Retries:
         """Fail over, and return the seconds to wait before the next attempt. Raise if there must be none."""
         if isinstance(error, RejectedError) and error.code != "UNAVAILABLE":
             raise error
-        client, pause = self._client, self._pause
+        client = self._client
+        pause = self._pause
         client._fail_over(connection)
         self._failures += 1
         if isinstance(error, UnavailableError):

@@ -74,7 +74,8 @@ class Encoder:
     """
 
     def __init__(self, types: TypeRegistry, codec: Codec | None = None):
-        self._types, self._codec = types, codec
+        self._types = types
+        self._codec = codec
         self._is_binary = codec is MSGPACK
         self._has_secrets = False
         self.has_tags = False
@@ -213,7 +214,8 @@ class Decoder:
     """
 
     def __init__(self, types: TypeRegistry, find_codec: Callable[[str], Codec]):
-        self._types, self._find_codec = types, find_codec
+        self._types = types
+        self._find_codec = find_codec
         self._saw_tags = False
 
     def decode(self, value: Any) -> tuple[Any, bool]:

@@ -174,7 +174,8 @@ class Commands:
                 if jobs[0].jobtype == WORKFLOW_JOBTYPE:
                     yield from self._push_large_workflow_op(jobs[0], errors)
                 return
-            fits, reply = False, None
+            fits = False
+            reply = None
         if not fits:
             half = len(jobs) // 2
             yield from self._push_frame_op(jobs[:half], errors)

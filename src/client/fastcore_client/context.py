@@ -60,7 +60,8 @@ class Context:
     """Whether the worker is shutting down. The task gets WorkerShutdown unless it ends within the grace period."""
 
     def __init__(self, app: "App | None", job: ReceivedJob):
-        self._app, self.job = app, job
+        self._app = app
+        self.job = job
         self.started = time.time() if app is None else app.clock()
         self.cancelled = False
         """Whether cancellation was requested. The task gets JobCancelled unless it ends within two seconds."""

@@ -28,7 +28,8 @@ class RejectedError(TasksError):
         """Create the matching exception from an error reply of the form `CODE message`."""
         code, _, reason = text.partition(" ")
         if not code.isupper():
-            code, reason = "ERR", text
+            code = "ERR"
+            reason = text
         kinds = {"NOTUNIQUE": NotUniqueError, "IDINUSE": IdInUseError, "TOOLARGE": TooLargeError}
         error = kinds.get(code, RejectedError)(reason or code)
         error.code = code
@@ -89,7 +90,10 @@ class JobFailedError(TasksError):
 
     def __init__(self, state: str, errtype: str, message: str, backtrace: list[str]):
         super().__init__(f"{errtype}: {message}" if errtype else message)
-        self.state, self.errtype, self.message, self.backtrace = state, errtype, message, backtrace
+        self.state = state
+        self.errtype = errtype
+        self.message = message
+        self.backtrace = backtrace
 
     __reduce__ = reduce_exception
 

@@ -38,7 +38,8 @@ class Handle(Generic[R]):
     __slots__ = ("_task", "created", "id")
 
     def __init__(self, task: "Task[..., R]", id: str | UUID, created: bool | None = None):
-        self._task, self.id = task, str(id)
+        self._task = task
+        self.id = str(id)
         self.created = created
         """True if enqueuing created a new job, and False if the job was a duplicate of an existing one.
 
@@ -211,7 +212,8 @@ class Handles(list[Handle[R]]):
 
     def _look_up_op(self, start: int, deadline: float) -> Operation[list[JobStatus | None]]:
         """Return the statuses of one or more handles from `start` on. None means that a handle must request its own."""
-        first, following = self[start], self[start : start + LOOKUP_JOBS]
+        first = self[start]
+        following = self[start : start + LOOKUP_JOBS]
         jobs = list(takewhile(lambda handle: type(handle) is Handle and handle._app is first._app, following))
         if len(jobs) > 1:
             request = first._app.broker.track_many_op([job.id for job in jobs])

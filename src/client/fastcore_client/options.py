@@ -247,11 +247,13 @@ def parse_rate(rate: float | str) -> tuple[int, float]:
 
     Raises ValueError if the rate is invalid.
     """
-    count, period = rate, 1.0
+    count = rate
+    period = 1.0
     if isinstance(rate, str):
         if (found := _RATE.fullmatch(rate.lower())) is None or found[3] not in _RATE_UNITS:
             raise ValueError(f"rate must be like '100/minute' or '10 per 15 s', in s, m, h, d or w, not {rate!r}")
-        count, period = found[1], float(found[2] or 1) * _RATE_UNITS[found[3]]
+        count = found[1]
+        period = float(found[2] or 1) * _RATE_UNITS[found[3]]
     if not (0 < float(count) < math.inf and period):
         raise ValueError(f"the task's rate must be positive, not {rate!r}")
     # A fraction becomes whole jobs in a longer period: 0.1 per second is one in ten seconds.

@@ -27,7 +27,8 @@ class SharedTask(Task[P, R]):
 
     def __init__(self, function: Callable[P, Any], name: str):
         functools.update_wrapper(self, function)
-        self.function, self.name = function, name
+        self.function = function
+        self.name = name
 
     def __getattr__(self, attribute: str) -> Any:
         if attribute.startswith("__") or not _apps:

@@ -49,7 +49,10 @@ class Task(Generic[P, R]):
             raise TypeError(f"task {name} must not be a generator, because calling one does not run its body")
         check_name(name, "the task name")
         functools.update_wrapper(self, function)
-        self.app, self.function, self.name, self.retry_for = app, function, name, retry_for
+        self.app = app
+        self.function = function
+        self.name = name
+        self.retry_for = retry_for
         # Argument errors omit the module, as Python's own do.
         self.signature = Signature(app, function, name.removeprefix(f"{module_name(function)}."))
         self._set_options(job_options)
@@ -268,4 +271,12 @@ class _PreviousResult:
             "result, which is unknown at enqueue; give this step a fixed key with options()"
         )
 
-    __getattr__ = __getitem__ = __repr__ = __format__ = __bool__ = __eq__ = __hash__ = __len__ = __int__ = refuse
+    __getattr__ = refuse
+    __getitem__ = refuse
+    __repr__ = refuse
+    __format__ = refuse
+    __bool__ = refuse
+    __eq__ = refuse
+    __hash__ = refuse
+    __len__ = refuse
+    __int__ = refuse

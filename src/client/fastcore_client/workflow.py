@@ -99,7 +99,9 @@ class Draft(_Enqueueable[Handle[R]], Generic[R]):
     __slots__ = ("args", "kwargs", "task")
 
     def __init__(self, task: "Task[..., Any]", args: Sequence[Any], kwargs: Mapping[str, Any]):
-        self.task, self.args, self.kwargs = task, args, kwargs
+        self.task = task
+        self.args = args
+        self.kwargs = kwargs
 
     def __repr__(self) -> str:
         return f"{self.task.name}(...)"
@@ -179,7 +181,8 @@ class Workflow(_Enqueueable[WorkflowHandle[R]], Generic[R]):
         """
         if name is not None:
             check_name(name, "the workflow's name")
-        changed, old = copy.copy(self), self.workflow_options or Options()
+        changed = copy.copy(self)
+        old = self.workflow_options or Options()
         changed._name = name or self._name
         given: dict[str, Any] = {"id": id, "track": track, "dedupe_for": dedupe_for}
         changed.workflow_options = Options(
@@ -193,7 +196,8 @@ class Workflow(_Enqueueable[WorkflowHandle[R]], Generic[R]):
 
     def build(self, at: float | None = None, app: "App | None" = None) -> tuple[Job, WorkflowHandle[R]]:
         steps: list[dict[str, Any]] = []
-        result, options = self._compile(steps, {}, at), self.workflow_options or Options()
+        result = self._compile(steps, {}, at)
+        options = self.workflow_options or Options()
         own_app = self._find_app()
         app = app or own_app
         custom = {"name": self._name or repr(self)[:200], "result": result, **options.static_custom("")}

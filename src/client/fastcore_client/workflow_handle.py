@@ -28,7 +28,9 @@ class WorkflowHandle(Handle[R]):
     __slots__ = ("_own_app",)
 
     def __init__(self, app: "App", id: str):
-        self._own_app, self.id, self.created = app, id, None
+        self._own_app = app
+        self.id = id
+        self.created = None
 
     @staticmethod
     def without_jobs(id: str, result: Any) -> "WorkflowHandle[Any]":
@@ -124,7 +126,9 @@ class _EmptyWorkflowHandle(WorkflowHandle[Any]):
     __slots__ = ("_result",)
 
     def __init__(self, id: str, result: Any):
-        self.id, self._result, self.created = id, result, True
+        self.id = id
+        self._result = result
+        self.created = True
 
     def _status_op(self) -> Operation[JobStatus]:
         return _constant(JobStatus("success", 100))

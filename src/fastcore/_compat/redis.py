@@ -53,7 +53,8 @@ def read_frames(connection: Any) -> Iterator[Any]:
 
     An error reply is yielded as an exception. Raises OSError or redis.RedisError when the connection fails.
     """
-    reader, sock = connection._parser._reader, connection._sock
+    reader = connection._parser._reader
+    sock = connection._sock
     while True:
         yield from iter(reader.gets, NOT_ENOUGH_DATA)
         if not (data := sock.recv(65536)):
@@ -70,14 +71,16 @@ class Pipelines:
 
     def __init__(self) -> None:
         self._connections: dict[Any, Any] = {}
-        self._idle_at, self._reader = 0.0, Reader(notEnoughData=...)
+        self._idle_at = 0.0
+        self._reader = Reader(notEnoughData=...)
 
     def exchange(self, pipelines: Mapping[Any, tuple[bytes, int]]) -> dict[Any, list[Any]]:
         """Send each connection pool's (encoded commands, their number), and return the replies of each as a list.
 
         The caller must limit the time with `gevent.Timeout`. The sockets have none, which saves a timer.
         """
-        connections, replies = self._connections, {}
+        connections = self._connections
+        replies = {}
         while connections and time.monotonic() > self._idle_at:
             pool, connection = connections.popitem()
             if connection._sock:
@@ -101,7 +104,8 @@ class Pipelines:
                 replies[pool] = received
         except BaseException:
             # A late or partial reply must not be taken for that of the next command.
-            self._idle_at, self._reader = 0.0, Reader(notEnoughData=...)
+            self._idle_at = 0.0
+            self._reader = Reader(notEnoughData=...)
             for connection in connections.values():
                 connection.disconnect()
             raise

@@ -78,8 +78,12 @@ cdef fc_publication describe(bytes before, bytes after, uint32_t tail, double tt
     if not 0 <= ttl < 1e9:
         raise ValueError(f"ttl must be at least 0 and less than 1e9 seconds, not {ttl}")
     memset(&p, 0, sizeof(p))
-    p.before, p.after, p.tail, p.byte0 = slice_of(before), slice_of(after), tail, 0x81
-    p.history_ms, p.publisher = <uint64_t>(ttl * 1000), slice_of(publisher)
+    p.before = slice_of(before)
+    p.after = slice_of(after)
+    p.tail = tail
+    p.byte0 = 0x81
+    p.history_ms = <uint64_t>(ttl * 1000)
+    p.publisher = slice_of(publisher)
     return p
 
 
@@ -123,7 +127,8 @@ cdef class Channels:
     def __cinit__(self, Region region=None, *, ring=None, channels=None, SharedCache history=None, section="channels"):
         cdef fc_channels_options o = options_of(ring, channels)
         cdef uint64_t size = fc_channels_size(&o)
-        self.c.reader = self.c.fd = -1
+        self.c.reader = -1
+        self.c.fd = -1
         if region is None:
             region = Region(size + (1 << 16))
         cdef char *base = region.address(section, size, 4096)
@@ -182,7 +187,10 @@ cdef class Channels:
         cdef fc_publication p = describe(message, b"", 0, 0, b"")
         cdef fc_channels_position position
         cdef bytes name = encode_name(channel)
-        p.delay_ms, p.offset, p.epoch, p.byte0 = delay, offset, epoch, 0x82 if binary else 0x81
+        p.delay_ms = delay
+        p.offset = offset
+        p.epoch = epoch
+        p.byte0 = 0x82 if binary else 0x81
         check(fc_channels_publish(&self.c, slice_of(name), &p, now_ms(), &position), channel)
 
     def append(self, list channels not None, bytes before not None, bytes after not None=b"", *, list heads=None,
@@ -211,8 +219,12 @@ cdef class Channels:
         cdef bytes name, head, publisher_name = encode_name(publisher)
         cdef fc_publication p = describe(before, after, tail, ttl, publisher_name)
         cdef uint64_t now = now_ms()
-        p.history, p.delay_ms, p.is_anonymous, p.shared = history, delay, anonymous, shared
-        p.version, p.version_epoch = version, zlib.crc32(version_epoch.encode()) if version else 0
+        p.history = history
+        p.delay_ms = delay
+        p.is_anonymous = anonymous
+        p.shared = shared
+        p.version = version
+        p.version_epoch = zlib.crc32(version_epoch.encode()) if version else 0
         outcomes = []
         for index, channel in enumerate(channels):
             name = encode_name(channel)
@@ -246,7 +258,8 @@ cdef class Channels:
         """
         cdef fc_grow entry
         cdef bytes name = encode_name(channel)
-        cdef uint64_t now = now_ms(), offset = first
+        cdef uint64_t now = now_ms()
+        cdef uint64_t offset = first
         found = []
         fc_grow_init(&entry, <size_t>-1)
         try:

@@ -75,7 +75,9 @@ class RejectionReporter:
     def __init__(
         self, reactor: "Reactor", metrics: "Metrics", log: Logger, clock: Callable[[], float] = time.monotonic
     ):
-        self._reactor, self._log, self._clock = reactor, log, clock
+        self._reactor = reactor
+        self._log = log
+        self._clock = clock
         self._counters = {
             "rejected": metrics.counter(
                 "fastcore_connections_rejected", "Connections closed because of a connection or file descriptor limit"
@@ -85,7 +87,8 @@ class RejectionReporter:
                 "fastcore_descriptor_shortages", "Attempts to connect to an upstream while no file descriptor was free"
             ),
         }
-        self._published = self._logged = reactor.stats()
+        self._published = reactor.stats()
+        self._logged = self._published
         self._logged_at = -math.inf
 
     def report(self) -> None:
@@ -99,7 +102,8 @@ class RejectionReporter:
         rejected, errors, shortages = (stats[name] - self._logged[name] for name in self._counters)
         if not (rejected or errors or shortages) or self._clock() < self._logged_at + LOG_INTERVAL:
             return
-        self._logged, self._logged_at = stats, self._clock()
+        self._logged = stats
+        self._logged_at = self._clock()
         if rejected:
             self._log.warning(
                 "rejected %d connections: too many are open for the configured connection limit or for the limit of "

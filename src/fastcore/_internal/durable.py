@@ -54,13 +54,15 @@ def make_directory(path: StrPath, mode: int = 0o700) -> None:
     Directories that already exist are synced too, because their creator may have crashed before syncing them.
     """
     Path(path).mkdir(mode, parents=True, exist_ok=True)
-    directory, status = Path(path), Path(path).stat()
+    directory = Path(path)
+    status = Path(path).stat()
     while True:
         # Sync each ancestor directory, because mkdir may have created a subdirectory in it. Skip directories that this
         # user cannot write to, since mkdir cannot have changed them.
         if os.access(directory, os.W_OK, effective_ids=True):
             sync(directory)
-        directory, child = directory / "..", status
+        directory = directory / ".."
+        child = status
         try:
             status = directory.stat()
         except PermissionError:
@@ -218,7 +220,8 @@ def _copy_access_rights(source: Path, fd: int) -> None:
 
     The order of the steps ensures that no other user gains access in between.
     """
-    old, new = source.stat(), os.fstat(fd)
+    old = source.stat()
+    new = os.fstat(fd)
     # Copy the group and then the owner. Both may fail unless this process is root. Ignore a failure that takes access
     # away from no one: the old owner is root, or the old group has the same permissions as all other users.
     group_matters = (old.st_mode >> 3) & 0o7 != old.st_mode & 0o7
@@ -238,7 +241,8 @@ def _copy_access_rights(source: Path, fd: int) -> None:
                 raise OSError(
                     errno.EPERM, f"{reason}; change the file's owner to the user and group that this process runs as"
                 ) from None
-    wanted, inherited = _read_attributes(source), _read_attributes(fd)
+    wanted = _read_attributes(source)
+    inherited = _read_attributes(fd)
     # Remove attributes that only the new file has, such as an ACL inherited from the directory.
     for name in inherited.keys() - wanted.keys():
         os.removexattr(fd, name)

@@ -68,7 +68,9 @@ cdef class Encoding:
                   catch_up=None):
         if framing not in FRAMINGS:
             raise ValueError(f"framing must be 'text', 'binary' or 'stream', not {framing!r}")
-        self.fanout, self.function, self.byte0 = fanout, function, FRAMINGS[framing]
+        self.fanout = fanout
+        self.function = function
+        self.byte0 = FRAMINGS[framing]
         self.catch_up = catch_up
         self.e = fc_fanout_add_encoding(fanout.require_open(), <void *>self, self.byte0, uses_previous)
         if self.e is NULL:
@@ -559,7 +561,8 @@ cdef class Reservation:
     cdef readonly Py_ssize_t size
 
     def __cinit__(self, Client client not None, Py_ssize_t size):
-        self.fanout, self.account = client.fanout, client.box.client.account
+        self.fanout = client.fanout
+        self.account = client.box.client.account
         self.add(size)
 
     def __dealloc__(self):
@@ -624,7 +627,8 @@ cdef void on_channel_message(void *owner, uint32_t slot, const char *p, size_t n
 
 cdef void on_closed(fc_client *c, uint16_t code) noexcept with gil:
     cdef Client client = client_of(c)
-    session, client.session = client.session, None
+    session = client.session
+    client.session = None
     client.box.owner = NULL
     client.custom = None
     Py_DECREF(client)

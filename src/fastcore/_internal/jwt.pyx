@@ -127,14 +127,17 @@ cdef tuple _read_header(fc_slice text):
         raise CredentialError("critical", "the crit and b64 headers are not supported")
     if "enc" in header or "zip" in header:
         raise CredentialError("malformed", "encrypted or compressed tokens are not supported")
-    alg, kid, typ = header.get("alg"), header.get("kid"), header.get("typ")
+    alg = header.get("alg")
+    kid = header.get("kid")
+    typ = header.get("typ")
     if not isinstance(alg, str):
         raise CredentialError("malformed", "the alg header must be a string")
     if not isinstance(kid, (str, type(None))) or not isinstance(typ, (str, type(None))) or len(kid or "") > KID_MAX:
         raise CredentialError("malformed", "invalid kid or typ header")
     if alg.lower() == "none":
         raise CredentialError("algorithm", "the token is not signed (alg is none)")
-    _header_text, _header = text.p[:text.n], (alg, kid, typ)
+    _header_text = text.p[:text.n]
+    _header = (alg, kid, typ)
     return _header
 
 
@@ -154,8 +157,10 @@ cdef class Token:
         cdef fc_slice[3] parts
         if not fc_jws_split(slice_of(text), parts):  # Encrypted tokens (JWE), which have five parts, are not supported.
             raise CredentialError("malformed", f"expected 3 parts, not {text.count(b'.') + 1}")
-        self.text, self.signing_input = text, fc_slice(parts[0].p, parts[0].n + 1 + parts[1].n)
-        self.payload, self.signature = _decode(parts[1]), _decode(parts[2])
+        self.text = text
+        self.signing_input = fc_slice(parts[0].p, parts[0].n + 1 + parts[1].n)
+        self.payload = _decode(parts[1])
+        self.signature = _decode(parts[2])
         self.alg, self.kid, self.typ = _read_header(parts[0])
         if not self.signature:
             raise CredentialError("algorithm", "the token is not signed")
@@ -178,7 +183,8 @@ cdef class Key:
         self.key = fc_jws_key_new(alg.encode(), slice_of(material))
         if self.key is NULL:
             raise ValueError(f"OpenSSL cannot use this key with {alg}")
-        self.alg, self.kid = alg, kid
+        self.alg = alg
+        self.kid = kid
         self.thumbprint = hashlib.sha256(alg.encode() + b"\0" + material).hexdigest()
 
     def __dealloc__(self):

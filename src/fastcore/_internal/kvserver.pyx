@@ -459,7 +459,9 @@ cdef class Node:
             for i, (number, first, last, replicas) in enumerate(groups):
                 if len(replicas) > FC_KV_REPLICAS_MAX:
                     raise ValueError(f"a group must have at most {FC_KV_REPLICAS_MAX} members")
-                ranges[i].number, ranges[i].first, ranges[i].last = number, first, last
+                ranges[i].number = number
+                ranges[i].first = first
+                ranges[i].last = last
                 ranges[i].replica_count = len(replicas)
                 for j, replica in enumerate(replicas):
                     ranges[i].replicas[j] = replica
@@ -476,7 +478,8 @@ cdef class Node:
         cdef uint32_t count = 0
         memset(all, 0, sizeof(all))
         for id, draining in sorted(nodes)[:FC_LEADERLESS_NODES]:
-            all[count].id, all[count].leaves = id, draining
+            all[count].id = id
+            all[count].leaves = draining
             count += 1
         check(fc_kvserver_set_leaderless_nodes(self.started(), all, count))
 
@@ -491,7 +494,8 @@ cdef class Node:
         cdef uint32_t i
         cdef bytes text
         for i, (prefix, r, w, refusal) in zip(range(len(memory) // sizeof(fc_kv_prefix)), policies):
-            all[i].r, all[i].w = r, w
+            all[i].r = r
+            all[i].w = w
             text = prefix.encode()[:sizeof(all[i].prefix) - 1]
             memcpy(all[i].prefix, <char *>text, len(text))
             text = f"CLUSTERDOWN {refusal}".encode()[:sizeof(all[i].error) - 1] if refusal else b""
@@ -629,7 +633,8 @@ cdef class Node:
         serve or redirect a command on any key.
         """
         cdef dict stats = fc_kvserver_stats(self.use())
-        keyspace, leaderless = stats.pop("keyspace"), stats.pop("leaderless")
+        keyspace = stats.pop("keyspace")
+        leaderless = stats.pop("leaderless")
         return stats | keyspace | {f"leaderless_{name}": value for name, value in leaderless.items()}
 
     def durations(self):

@@ -171,13 +171,17 @@ cdef class LogScan:
 
     def __cinit__(self, path):
         cdef int more = 1
-        self.disk, self.damage = open_disk(path, create=False), []
+        self.disk = open_disk(path, create=False)
+        self.damage = []
         check_log(fc_wal_scan_open(self.disk.handle(), &self.scan))
         while more:
             more = fc_wal_scan_step(self.scan, collect_damage, <void *>self.damage)
             check_log(more)
         cdef const fc_wal_scan_report *r = fc_wal_scan_get_report(self.scan)
-        self.first, self.end, self.beyond, self.torn_bytes = r.first, r.end, r.beyond, r.torn_bytes
+        self.first = r.first
+        self.end = r.end
+        self.beyond = r.beyond
+        self.torn_bytes = r.torn_bytes
 
     def records(self, uint64_t after=0):
         """Yield the position, type and payload of each intact record whose position is above `after`."""

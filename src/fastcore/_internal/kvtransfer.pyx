@@ -83,9 +83,16 @@ cdef class Batcher:
     cdef readonly dict system
 
     def __cinit__(self, size_t batch_bytes=0, size_t value_bytes=0, databases=None, bint replace=True):
-        self.batch_bytes, self.value_bytes, self.mapping, self.replace = batch_bytes, value_bytes, databases, replace
+        self.batch_bytes = batch_bytes
+        self.value_bytes = value_bytes
+        self.mapping = databases
+        self.replace = replace
         self.out = fc_resp_out_growing(<size_t>-1 // 2, 2)
-        self.ready, self.databases, self.modules, self.libraries, self.system = [], set(), set(), [], {}
+        self.ready = []
+        self.databases = set()
+        self.modules = set()
+        self.libraries = []
+        self.system = {}
         self.select(0)
 
     def __dealloc__(self):
@@ -95,7 +102,8 @@ cdef class Batcher:
         """Remove and return the complete batches and large values. With `is_last`, complete the open batch first."""
         if is_last:
             self.end_batch()
-        ready, self.ready = self.ready, []
+        ready = self.ready
+        self.ready = []
         return ready
 
     cdef int end_batch(self) except -1:
@@ -103,11 +111,13 @@ cdef class Batcher:
             raise MemoryError("out of memory while encoding a batch of keys")
         if self.count:
             self.ready.append(Batch(self.target, self.count, self.out.p[:self.out.n]))
-        self.count = self.out.n = 0
+        self.count = 0
+        self.out.n = 0
 
     cdef int select(self, uint64_t db) except -1:
         self.end_batch()
-        self.db, self.target = db, self.mapping.get(db) if self.mapping else db
+        self.db = db
+        self.target = self.mapping.get(db) if self.mapping else db
 
     cdef int add(self, uint64_t db, fc_slice key, uint64_t expires_ms, fc_slice payload) except -1:
         cdef char digits[24]
@@ -140,7 +150,10 @@ class RdbError(Exception):
 
     def __init__(self, reason, offset, db=0, key=None, unsupported=False):
         super().__init__(reason)
-        self.offset, self.db, self.key, self.unsupported = offset, db, key, unsupported
+        self.offset = offset
+        self.db = db
+        self.key = key
+        self.unsupported = unsupported
 
 
 @cython.final
@@ -161,9 +174,12 @@ cdef class RdbReader:
 
     def __cinit__(self, file, uint64_t memory_max):
         cdef uint64_t seed[2]
-        seed[0], seed[1] = int.from_bytes(os.urandom(8)), int.from_bytes(os.urandom(8))
+        seed[0] = int.from_bytes(os.urandom(8))
+        seed[1] = int.from_bytes(os.urandom(8))
         self.parser = fc_rdb_parser_new(memory_max, seed)
-        self.file, self.buffer, self.memory_max = file, b"", memory_max
+        self.file = file
+        self.buffer = b""
+        self.memory_max = memory_max
 
     def __dealloc__(self):
         fc_rdb_parser_free(self.parser)
@@ -207,7 +223,8 @@ cdef class RdbReader:
         if rest > self.memory_max:
             raise RdbError("the value does not fit in memory", self.position, db, key, True)
         data = self.file.read(max(READ_BYTES, rest))
-        self.buffer, self.at = self.buffer[self.at:] + data, 0
+        self.buffer = self.buffer[self.at:] + data
+        self.at = 0
         return len(data) > 0
 
 

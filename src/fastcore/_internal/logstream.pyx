@@ -112,14 +112,17 @@ def install(*, bint helper=False, burst_wait=None):
         if helper and os.environ.get(RESERVE_CAPACITY_VARIABLE):
             reserve_capacity()
         logging.handlers.SysLogHandler.socket = property(_get_syslog_socket, _set_syslog_socket)
-        open_blocking, logging.FileHandler._open = logging.FileHandler._open, _open_log_file
+        open_blocking = logging.FileHandler._open
+        logging.FileHandler._open = _open_log_file
         # Flush buffered log lines in os._exit too, because multiprocessing children exit through it.
-        original_exit, os._exit = os._exit, _drain_and_exit
+        original_exit = os._exit
+        os._exit = _drain_and_exit
         os.register_at_fork(after_in_child=_discard_partial_lines)
         for name in ("stdout", "stderr"):
             original = getattr(sys, f"__{name}__")
             if original is not None and not original.closed:
-                replaced[id(original)] = stream = wrap(original, False)
+                stream = wrap(original, False)
+                replaced[id(original)] = stream
                 setattr(sys, f"__{name}__", stream)
                 if getattr(sys, name) is original:
                     setattr(sys, name, stream)
@@ -201,7 +204,9 @@ class LineWriter(io.BufferedIOBase):
     """
 
     def __init__(self, file, owns_file=False):
-        self._file, self._owns_file, self._partial = file, owns_file, bytearray()
+        self._file = file
+        self._owns_file = owns_file
+        self._partial = bytearray()
         self._fd = file.fileno()
         self.name = getattr(file, "name", self._fd)
         buffer = getattr(file, "buffer", file)
@@ -293,16 +298,19 @@ class _SyslogSocket:
     """
 
     def __init__(self, socket):
-        self._socket, self._pid = socket, os.getpid()
+        self._socket = socket
+        self._pid = os.getpid()
         self._unsent = b""  # The unsent remainder of a message that a stream socket accepted only partly.
-        self._wait_budget, self._budget_time = SYSLOG_WAIT_SECONDS, time.monotonic()
+        self._wait_budget = SYSLOG_WAIT_SECONDS
+        self._budget_time = time.monotonic()
 
     def __getattr__(self, name):
         return getattr(object.__getattribute__(self, "_socket"), name)
 
     def send(self, message):
         if self._pid != os.getpid():
-            self._pid, self._unsent = os.getpid(), b""
+            self._pid = os.getpid()
+            self._unsent = b""
         if self._unsent:
             self._unsent = self._unsent[self._send_some(self._unsent):]
         if not self._unsent and (sent := self._send_some(bytes(message))):
@@ -321,7 +329,8 @@ class _SyslogSocket:
         cdef pollfd output
         cdef ssize_t sent
         cdef Py_ssize_t done = 0
-        output.fd, output.events = self._socket.fileno(), POLLOUT
+        output.fd = self._socket.fileno()
+        output.events = POLLOUT
         while done < len(data):
             sent = c_send(output.fd, <const char *>data + done, len(data) - done, MSG_DONTWAIT | MSG_NOSIGNAL)
             if sent >= 0:
@@ -345,7 +354,8 @@ def _get_syslog_socket(handler):
     # Wrap only the plain socket of an unmodified SysLogHandler. A subclass or an application may use another kind of
     # socket, such as one with TLS.
     if type(handler) is logging.handlers.SysLogHandler and type(socket).__name__ == "socket":
-        socket = handler.__dict__["socket"] = _SyslogSocket(socket)
+        socket = _SyslogSocket(socket)
+        handler.__dict__["socket"] = socket
     return socket
 
 

@@ -25,7 +25,8 @@ cdef enum:
 
 cdef PyObjectArenaAllocator original
 cdef void *free_list = NULL    # A linked list of free chunks. Each chunk starts with a pointer to the next one.
-cdef size_t free_count = 0, free_max = 0
+cdef size_t free_count = 0
+cdef size_t free_max = 0
 
 
 cdef void *chunk_alloc(void *ctx, size_t size) noexcept:

@@ -40,7 +40,8 @@ cdef enum:
     BYTES_PER_STEP = 32
     OBJECT_STEPS = 16  # The cost of an iteration that creates Python objects.
 
-DEPTH_MAX, STRUCTS_MAX = MAX_DEPTH, MAX_STRUCTS
+DEPTH_MAX = MAX_DEPTH
+STRUCTS_MAX = MAX_STRUCTS
 CLOCK_MAX = UINT32_MAX  # Yrs, the Rust port of Yjs, has 32-bit clocks.
 CLIENTS_MAX = 100_000  # Maximum number of client IDs in one update.
 
@@ -81,8 +82,13 @@ cdef class Change:
     cdef bint had_ambiguous_parents
 
     def __cinit__(self):
-        self.integrated, self.pending, self.postponed, self.released = b"", [], [], []
-        self.deleted, self.clocks, self.awaited = {}, {}, {}
+        self.integrated = b""
+        self.pending = []
+        self.postponed = []
+        self.released = []
+        self.deleted = {}
+        self.clocks = {}
+        self.awaited = {}
 
 
 @cython.final
@@ -104,7 +110,11 @@ cdef class Document:
     cdef bint has_ambiguous_parents
 
     def __cinit__(self):
-        self.pending, self.histories, self.by_serial, self.deleted, self.awaited = set(), {}, [], {}, {}
+        self.pending = set()
+        self.histories = {}
+        self.by_serial = []
+        self.deleted = {}
+        self.awaited = {}
 
     @property
     def clients(self):
@@ -123,7 +133,8 @@ cdef class Document:
 
     def diff(self, bytes state_vector not None=b"\0"):
         """Return the update that an editor with `state_vector` lacks, and all deletions. Raises MalformedError."""
-        reader, clocks = Reader(state_vector), dict.fromkeys(self.histories, 0)
+        reader = Reader(state_vector)
+        clocks = dict.fromkeys(self.histories, 0)
         # The editor may also have changes from clients that the document lacks.
         for _ in range(reader.count(2 * CLIENTS_MAX, "clients")):
             work(OBJECT_STEPS)
@@ -138,7 +149,8 @@ cdef class Document:
         Stored updates cannot be sent to editors as they are, because they include pending and discarded structs.
         """
         cdef Run run
-        clocks, deleted = {}, {}
+        clocks = {}
+        deleted = {}
         for data in stored:
             update = Update(Reader(data))
             for run in update.runs:
@@ -182,7 +194,8 @@ cdef class Document:
             TooLargeError: The document would have more than STRUCTS_MAX structs. Nothing has changed.
         """
         cdef Run run
-        reader, change = Reader(data), Change()
+        reader = Reader(data)
+        change = Change()
         update = Update(reader)
         reader.finish()
         change.had_ambiguous_parents = self.has_ambiguous_parents
@@ -206,7 +219,8 @@ cdef class Document:
             history = self.histories[client] if clock else self.histories.pop(client)
             count = history.find(clock)
             self.structs -= history.count - count
-            history.count, history.end = count, history.mark(count).clock
+            history.count = count
+            history.end = history.mark(count).clock
             del history.data[history.mark(count).offset :]
             del history.marks[(count + 1) * sizeof(Mark) :], history.places[count * sizeof(Place) :]
         del self.by_serial[len(self.histories) :]
@@ -285,7 +299,8 @@ cdef class Document:
         cdef Place place
         cdef Reader reader = Reader(b"")
         cdef Run history = self.histories.get(run.client)
-        cdef uint64_t clock = self.clock(run.client), first = clock
+        cdef uint64_t clock = self.clock(run.client)
+        cdef uint64_t first = clock
         cdef size_t index
         if clock < run.start:
             return run.client, run.start - 1, run.start
@@ -304,9 +319,11 @@ cdef class Document:
             place = self.locate(&header, places)
             check_structs(0 if change.is_stored else self.structs + 1)
             if history is None:
-                history = self.histories[run.client] = Run(run.client, 0)
+                history = Run(run.client, 0)
+                self.histories[run.client] = history
                 self.by_serial.append(history)
-                history.serial, history.places = len(self.by_serial), bytearray()
+                history.serial = len(self.by_serial)
+                history.places = bytearray()
             if clock == first:
                 change.clocks.setdefault(run.client, clock)
             run.copy(index, index + 1, clock, history.data)
@@ -335,9 +352,11 @@ cdef class Document:
         cdef Run parent
         if not header.count:
             return COLLECTED if header.kind == GC else ROOT
-        left, right = places[0], places[header.count - 1]
+        left = places[0]
+        right = places[header.count - 1]
         if header.location.n:
-            parent, depth = self.histories[header.targets[0].client], (left & DEPTH_MASK) + 1
+            parent = self.histories[header.targets[0].client]
+            depth = (left & DEPTH_MASK) + 1
             check_depth(depth)
             return parent.serial << SERIAL_SHIFT | header.targets[0].clock << DEPTH_BITS | depth
         if left >> DEPTH_BITS != right >> DEPTH_BITS and not (self.is_deleted(left) and self.is_deleted(right)):

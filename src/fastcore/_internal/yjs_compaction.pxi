@@ -20,23 +20,28 @@ cdef class Compactor:
 
     cdef Run compact(self, Document document, Run history):
         cdef Header header, part
-        cdef bytearray deleted = document.deleted.get(history.client, NO_BOUNDS), discarded = bytearray()
+        cdef bytearray deleted = document.deleted.get(history.client, NO_BOUNDS)
+        cdef bytearray discarded = bytearray()
         cdef Reader reader = Reader(b"")
         cdef uint64_t start, stop, end
         cdef size_t index
         # Clients may show a struct with an ambiguous parent in a type that still exists, so all types must then stay.
         cdef bint collects_types = not document.has_ambiguous_parents
-        self.run, self.payload, self.end = Run(history.client, 0), bytearray(), 0
+        self.run = Run(history.client, 0)
+        self.payload = bytearray()
+        self.end = 0
         for index in range(history.count):
             history.open(index, reader, &header)
-            start, end = history.mark(index).clock, history.mark(index + 1).clock
+            start = history.mark(index).clock
+            end = history.mark(index + 1).clock
             if header.kind == GC or (collects_types and document.is_deleted(place_of(history, index))):
                 memset(&header, 0, sizeof(header))
                 self.add(header, end)
                 continue
             while start < end:
                 passed = boundaries_to(deleted, start)
-                stop, part = boundary(deleted, passed, end), header
+                stop = boundary(deleted, passed, end)
+                part = header
                 if passed % 2 and (collects_types or header.kind != TYPE):
                     part.kind = DELETED
                 self.add(part, stop)
@@ -45,7 +50,8 @@ cdef class Compactor:
                 elif stop < end:
                     move_content(reader, header.kind, stop - start, False, discarded)
                     PyByteArray_Resize(discarded, 0)
-                header, start = continued_after(header, ID(history.client, stop - 1)), stop
+                header = continued_after(header, ID(history.client, stop - 1))
+                start = stop
         self.flush()
         return self.run
 

@@ -52,7 +52,9 @@ cdef dict read_delete_set(Reader reader):
     cdef uint64_t pair
     for _ in range(reader.count(CLIENTS_MAX, "clients")):
         work(OBJECT_STEPS)
-        client, count, bounds = reader.number(), reader.number(), bytearray()
+        client = reader.number()
+        count = reader.number()
+        bounds = bytearray()
         if deleted.setdefault(client, bounds) is not bounds:
             raise MalformedError(f"invalid Yjs update: client {client} must not appear twice in the delete set")
         ranges = sorted([read_range(reader) for index in range(count)]) if count <= UNSORTED_MAX else None
@@ -85,16 +87,19 @@ cdef int add_deletions(dict deleted, dict added, dict new) except -1:
     cdef Py_ssize_t pair
     for client, bounds in added.items():
         work(OBJECT_STEPS)
-        known, missing = deleted.get(client, NO_BOUNDS), bytearray()
+        known = deleted.get(client, NO_BOUNDS)
+        missing = bytearray()
         for pair in range(0, len(bounds) // 4, 2):
-            start, end = boundaries(bounds)[pair], boundaries(bounds)[pair + 1]
+            start = boundaries(bounds)[pair]
+            end = boundaries(bounds)[pair + 1]
             index = boundaries_to(known, start)
             while start < end:
                 work(1)
                 stop = boundary(known, index, end)
                 if index % 2 == 0:
                     append_range(missing, start, stop)
-                start, index = stop, index + 1
+                start = stop
+                index = index + 1
         if missing:
             toggle(deleted, client, missing)
             new[client] = missing

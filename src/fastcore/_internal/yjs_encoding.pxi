@@ -42,7 +42,9 @@ cdef class Reader:
     cdef bint is_split  # The first half of the surrogate pair at `at` has been consumed.
 
     def __cinit__(self, bytes data not None):
-        self.owner, self.p, self.end = data, <const uint8_t *>PyBytes_AS_STRING(data), len(data)
+        self.owner = data
+        self.p = <const uint8_t *>PyBytes_AS_STRING(data)
+        self.end = len(data)
 
     def __bool__(self):
         """Return whether any input remains."""

@@ -28,7 +28,8 @@ cdef int read_header(Reader reader, Header *header) except -1:
     cdef int info = reader.byte()
     cdef size_t start = reader.at
     memset(header, 0, sizeof(Header))
-    header.kind, header.flags = info & KIND_MASK, info & ~KIND_MASK
+    header.kind = info & KIND_MASK
+    header.flags = info & ~KIND_MASK
     if header.kind == GC or header.kind == SKIP:
         if header.flags:
             raise MalformedError(f"the GC or Skip struct at byte {start - 1} of the Yjs update must not have flags")
@@ -127,7 +128,8 @@ cdef int move_content(Reader reader, int kind, uint64_t count, bint is_rest, byt
     if reader.is_split:
         put(out, replacement, 3)
         reader.take(4)
-        reader.is_split, count = False, count - 1
+        reader.is_split = False
+        count = count - 1
     cdef size_t start = reader.at
     if is_rest:
         reader.at = reader.end
@@ -138,7 +140,8 @@ cdef int move_content(Reader reader, int kind, uint64_t count, bint is_rest, byt
             work(count % 8 == 0)
             first = reader.byte()
             if first >= 0xF0 and count == 1:
-                reader.is_split, reader.at = True, reader.at - 1
+                reader.is_split = True
+                reader.at = reader.at - 1
             else:
                 reader.take((first >= 0xC0) + (first >= 0xE0) + (first >= 0xF0))
                 count -= 1 + (first >= 0xF0)
@@ -176,7 +179,11 @@ cdef class Run:
 
     def __cinit__(self, uint64_t client, uint32_t start):
         cdef Mark mark = Mark(start, 0)
-        self.client, self.start, self.end, self.data, self.marks = client, start, start, bytearray(), bytearray()
+        self.client = client
+        self.start = start
+        self.end = start
+        self.data = bytearray()
+        self.marks = bytearray()
         put(self.marks, &mark, sizeof(mark))
 
     cdef inline Mark mark(self, size_t index) noexcept:
@@ -188,7 +195,8 @@ cdef class Run:
         if mark.offset != len(self.data):
             raise TooLargeError("a Yjs document must not have more than 4 GB from one client")
         put(self.marks, &mark, sizeof(mark))
-        self.end, self.count = end, self.count + 1
+        self.end = end
+        self.count = self.count + 1
         return work(1)
 
     # Return the index of the struct that covers `clock`, which must be at least `start`. From `end` on, it is `count`.
@@ -197,9 +205,12 @@ cdef class Run:
 
     # Read the header of a struct, and leave `reader` at the first element of its content.
     cdef int open(self, size_t index, Reader reader, Header *header) except -1:
-        reader.owner, reader.p = self.data, <const uint8_t *>PyByteArray_AS_STRING(self.data)
-        reader.at, reader.end = self.mark(index).offset, self.mark(index + 1).offset
-        reader.is_validated, reader.is_split = True, False
+        reader.owner = self.data
+        reader.p = <const uint8_t *>PyByteArray_AS_STRING(self.data)
+        reader.at = self.mark(index).offset
+        reader.end = self.mark(index + 1).offset
+        reader.is_validated = True
+        reader.is_split = False
         read_header(reader, header)
         if is_sequence(header.kind):
             reader.number()
@@ -209,7 +220,9 @@ cdef class Run:
     cdef int copy(self, size_t index, size_t stop, uint64_t clock, bytearray out) except -1:
         cdef Header header
         if clock > self.mark(index).clock:
-            reader, payload, length = Reader(b""), bytearray(), self.mark(index + 1).clock - clock
+            reader = Reader(b"")
+            payload = bytearray()
+            length = self.mark(index + 1).clock - clock
             self.open(index, reader, &header)
             move_content(reader, header.kind, clock - self.mark(index).clock, False, bytearray())
             move_content(reader, header.kind, length, True, payload)
@@ -239,10 +252,14 @@ cdef class Update:
 
     def __cinit__(self, Reader reader):
         cdef int64_t _
-        self.runs, self.is_contiguous, clients = [], True, set()
+        self.runs = []
+        self.is_contiguous = True
+        clients = set()
         for _ in range(reader.count(CLIENTS_MAX, "clients")):
             work(OBJECT_STEPS)
-            count, client, clock = reader.number(), reader.number(), reader.number()
+            count = reader.number()
+            client = reader.number()
+            clock = reader.number()
             if client in clients:
                 raise MalformedError(f"invalid Yjs update: client {client} must not have two lists of structs")
             clients.add(client)
@@ -273,7 +290,8 @@ cdef class Update:
             check_structs(self.structs)
             if header.kind == SKIP:
                 work(1)
-                run, self.is_contiguous = None, False
+                run = None
+                self.is_contiguous = False
             else:
                 if run is None:
                     if len(self.runs) == CLIENTS_MAX:

@@ -34,7 +34,8 @@ cdef int skip_value(Reader reader) except -1:
     cdef uint64_t[MAX_DEPTH + 1] remaining
     cdef uint8_t[MAX_DEPTH + 1] in_object
     cdef size_t depth = 0
-    remaining[0], in_object[0] = 1, False
+    remaining[0] = 1
+    in_object[0] = False
     while depth or remaining[0]:
         if not remaining[depth]:
             depth -= 1
@@ -46,7 +47,8 @@ cdef int skip_value(Reader reader) except -1:
         if tag == ARRAY_TAG or tag == OBJECT_TAG:
             depth += 1
             check_depth(depth)
-            remaining[depth], in_object[depth] = reader.number(), tag == OBJECT_TAG
+            remaining[depth] = reader.number()
+            in_object[depth] = tag == OBJECT_TAG
         elif tag == BINARY_TAG and is_prototype:
             # With binary data as its prototype, a JavaScript object would look like a Uint8Array.
             raise MalformedError(

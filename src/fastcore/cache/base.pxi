@@ -479,7 +479,8 @@ cdef class Cache:
         return copy
 
     def __deepcopy__(self, memo):
-        copy = memo[id(self)] = new_object(type(self))
+        copy = new_object(type(self))
+        memo[id(self)] = copy
         _restore(copy, deepcopy(save(self), memo))
         return copy
 

@@ -53,9 +53,11 @@ cdef class _Computation:
 
     def __cinit__(self, Cache cache, key, loop):
         if cache.flights is None:
-            flights, computing = SingleFlight(), {}
+            flights = SingleFlight()
+            computing = {}
             if cache.flights is None:   # The allocations can run finalizers, and with them another thread.
-                cache.flights, cache.computing = flights, computing
+                cache.flights = flights
+                cache.computing = computing
         self.cache = cache
         self.value = NO_DEFAULT
         self.hash = hash_of(<PyObject *>key)

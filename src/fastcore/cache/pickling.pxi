@@ -45,7 +45,8 @@ cdef tuple save(Cache self):
 def _restore(Cache self not None, state):
     cdef Table *t = &self.t
     cdef Py_hash_t hash
-    cdef double at = 0, number = 0
+    cdef double at = 0
+    cdef double number = 0
     cdef uint32_t i
     settings, flat, sizes, times, order, attributes = state
     maxsize, sized, fractional, on_evict, clock, lifetime = settings

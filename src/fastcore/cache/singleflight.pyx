@@ -218,7 +218,8 @@ cdef class Flight:
         return 0
 
     cdef int wake_waiters(self) except -1:
-        waiters, self.waiters = self.waiters, []
+        waiters = self.waiters
+        self.waiters = []
         for waiter in waiters:
             try:
                 waiter.wake()
@@ -288,7 +289,8 @@ cdef class SingleFlight:
         For a new computation, `first[0]` is set to true. The caller must then compute the value and report the outcome
         with `succeed` or `fail`. `loop` is the caller's event loop if the caller is a coroutine, and otherwise None.
         """
-        cdef Flight new_flight = Flight(key, loop), flight = None
+        cdef Flight new_flight = Flight(key, loop)
+        cdef Flight flight = None
         while True:
             flight = self.in_flight.setdefault(key, new_flight)
             if flight is new_flight or flight.can_join(new_flight):

@@ -43,8 +43,12 @@ cdef inline PyObject *lookup(Cache self, object key) except? NULL:
 cdef int store(Cache self, object key, object value, object ttl, int flags, PyObject **kept) except -1:
     """Store an item. If `kept` is not NULL, it receives a new reference to the value now cached for `key`."""
     cdef Table *t = &self.t
-    cdef Chain expired = Chain(0, 0), evicted = Chain(0, 0)
-    cdef double size = 1, now = 0, at = 0, more
+    cdef Chain expired = Chain(0, 0)
+    cdef Chain evicted = Chain(0, 0)
+    cdef double size = 1
+    cdef double now = 0
+    cdef double at = 0
+    cdef double more
     cdef Py_hash_t hash
     cdef uint32_t i, other
     cdef PyObject *old_key = NULL

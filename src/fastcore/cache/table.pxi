@@ -164,7 +164,8 @@ cdef inline void index_remove(Table *t, uint32_t i) noexcept:
 
 
 cdef inline void lru_unlink(Entry *entries, uint32_t i) noexcept:
-    cdef uint32_t older = entries[i].older, newer = entries[i].newer
+    cdef uint32_t older = entries[i].older
+    cdef uint32_t newer = entries[i].newer
     entries[older].newer = newer
     entries[newer].older = older
 
@@ -228,12 +229,14 @@ cdef void cursors_finish(Table *t) noexcept:
     cdef Cursor *cursor = t.cursors
     cursors_count(t, -<int64_t>t.used)
     while cursor != NULL:
-        cursor.at = cursor.current = 0
+        cursor.at = 0
+        cursor.current = 0
         cursor = cursor.next
 
 
 cdef inline void order_unlink(Table *t, uint32_t i) noexcept:
-    cdef uint32_t before = t.entries[i].before, after = t.entries[i].after
+    cdef uint32_t before = t.entries[i].before
+    cdef uint32_t after = t.entries[i].after
     if t.cursors != NULL:
         cursors_skip(t, i)
     t.entries[before].after = after
@@ -448,10 +451,13 @@ cdef inline void free_entry(Table *t, uint32_t i) noexcept:
 
 
 cdef void reset_lists(Table *t) noexcept:
-    t.entries[END].older = t.entries[END].newer = END
-    t.entries[END].before = t.entries[END].after = END
+    t.entries[END].older = END
+    t.entries[END].newer = END
+    t.entries[END].before = END
+    t.entries[END].after = END
     if t.timed:
-        t.entries[END].sooner = t.entries[END].later = END
+        t.entries[END].sooner = END
+        t.entries[END].later = END
 
 
 cdef int grow_index(Table *t, uint64_t entries) except -1:
@@ -541,7 +547,13 @@ cdef void free_arrays(Table *t) noexcept:
     t.block = NULL
     t.sizes = NULL
     t.heap = NULL
-    t.mask = t.shift = t.capacity = t.filled = t.free = t.heap_used = t.heap_capacity = 0
+    t.mask = 0
+    t.shift = 0
+    t.capacity = 0
+    t.filled = 0
+    t.free = 0
+    t.heap_used = 0
+    t.heap_capacity = 0
 
 
 cdef void discard(Table *t, Chain *chain) noexcept:

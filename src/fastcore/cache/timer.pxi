@@ -105,7 +105,8 @@ cdef class Timer:
         return frozen.value
 
     def __exit__(self, *exc):
-        cdef _FrozenTime frozen = self.find_frozen(), previous = self.frozen
+        cdef _FrozenTime frozen = self.find_frozen()
+        cdef _FrozenTime previous = self.frozen
         if frozen is None:   # A generator can enter the block in one thread and leave it in another.
             frozen = self.frozen
         if frozen is None:

@@ -331,7 +331,8 @@ cdef class RateLimiter:
             )
         scope = (f"name {name}" if name else f"quota {quota}").encode()
         for kind in range(4):
-            first, second = bytes([kind, 0]) + scope, bytes([kind, 1]) + scope
+            first = bytes([kind, 0]) + scope
+            second = bytes([kind, 1]) + scope
             self.keys[kind].k0 = fc_hash(&random, PyBytes_AS_STRING(first), len(first))
             self.keys[kind].k1 = fc_hash(&random, PyBytes_AS_STRING(second), len(second))
 
@@ -463,7 +464,9 @@ cdef uint64_t fingerprint_tuple(const fc_hash_key *key, tuple parts) except 0:
     """Hash a tuple key. Each element is prefixed with its type and length, so ("a", "bc") and ("ab", "c") differ."""
     cdef char[INLINE] inline_text
     cdef char *text = inline_text
-    cdef size_t used = 0, capacity = INLINE, needed
+    cdef size_t used = 0
+    cdef size_t capacity = INLINE
+    cdef size_t needed
     cdef Part part
     cdef uint64_t head
     cdef char *larger

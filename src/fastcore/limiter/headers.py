@@ -103,10 +103,12 @@ def headers(
 
 def _window(quota: Quota) -> tuple[int, int]:
     if quota.burst:
-        units, period = Fraction(quota.rate), Fraction(quota.period)
+        units = Fraction(quota.rate)
+        period = Fraction(quota.period)
     else:
         limit, period_ns = quota.as_window()
-        units, period = Fraction(limit), Fraction(period_ns, 1_000_000_000)
+        units = Fraction(limit)
+        period = Fraction(period_ns, 1_000_000_000)
     w = math.ceil(period)
     return math.floor(units * w / period), w
 

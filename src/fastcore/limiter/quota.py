@@ -80,10 +80,12 @@ class Quota:
 
         A fractional rate is rounded down, except that a rate below 1 means one unit per `period / rate` seconds.
         """
-        limit, period_ns = math.floor(self.rate), round(self.period * 1_000_000_000)
+        limit = math.floor(self.rate)
+        period_ns = round(self.period * 1_000_000_000)
         if 0 < self.rate < 1:
             units, ratio_ns = self.as_ratio()
-            limit, period_ns = 1, -(-ratio_ns // units)
+            limit = 1
+            period_ns = -(-ratio_ns // units)
         if period_ns == 0:
             raise ValueError(f"period must be at least one nanosecond, not {self.period} seconds")
         return min(limit, _WINDOW_LIMIT_MAX), min(period_ns, _WINDOW_NS_MAX)

@@ -102,7 +102,9 @@ class _ProgressCounter:
     """Counts copied bytes and reports them to a progress callback."""
 
     def __init__(self, total: int, progress: Progress | None):
-        self.done, self.total, self.progress = 0, total, progress
+        self.done = 0
+        self.total = total
+        self.progress = progress
 
     def __call__(self, n: int) -> None:
         self.done += n
@@ -136,7 +138,8 @@ def _read_metadata(path: Path, number: int) -> dict[str, Any]:
         content: dict[str, Any] = json.loads(file.read_text())
         checksum = content.pop("checksum")
     except (ValueError, KeyError, AttributeError, FileNotFoundError):
-        checksum, content = None, {}
+        checksum = None
+        content = {}
     if checksum != _checksum(content):
         text = f"the metadata of backup {number} is damaged; delete the directory {file.parent}, and use another backup"
         raise CorruptionError(errno.EBADMSG, text, str(file))
@@ -235,7 +238,8 @@ def _is_table(name: str) -> bool:
 def _copy_checkpoint(source: Path, root: Path, progress: Progress | None) -> Backup:
     shared = root / TABLES
     shared.mkdir(0o700, exist_ok=True)
-    tables, missing = [], []
+    tables = []
+    missing = []
     for table in sorted(entry for entry in source.iterdir() if _is_table(entry.name)):
         size = table.stat().st_size
         target = shared / f"{table.stem}-{_digest(table)}.tbl"
@@ -296,7 +300,8 @@ def restore(
         progress: Called with the bytes copied so far and the total.
         prepare: Called with a temporary directory that holds the restored store, which it may modify.
     """
-    root, destination = Path(path), Path(target).absolute()
+    root = Path(path)
+    destination = Path(target).absolute()
     numbers = _backup_numbers(root)
     if not numbers or number not in (None, *numbers):
         available = (

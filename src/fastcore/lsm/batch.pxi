@@ -49,7 +49,8 @@ cdef class WriteBatch(Exclusive):
         cdef fc_batch *b = self.use()
         cdef Writer w = self.target(keyspace)
         cdef uint64_t expires = 0 if ttl is None else w.core.expiry(ttl)
-        cdef bytes k = w.full_key(key), v = bytes_of(value, "value")
+        cdef bytes k = w.full_key(key)
+        cdef bytes v = bytes_of(value, "value")
         fc_batch_put(b, w.id, slice_of(k), slice_of(v), expires)
         self.check()
 

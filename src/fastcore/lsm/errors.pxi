@@ -89,10 +89,13 @@ cdef object pickle_error(object handle):
 
 
 cdef object damage_error(const fc_damage *damage, object display_path):
-    file, reason = os.fsdecode(damage.name), damage.what.decode() if damage.what != NULL else "integrity check failed"
+    file = os.fsdecode(damage.name)
+    reason = damage.what.decode() if damage.what != NULL else "integrity check failed"
     position = f"{file}, offset {damage.offset}" if damage.offset else file
     exc = CorruptionError(errno.EBADMSG, f"the store is damaged: {reason} ({position}); {REPAIR_ADVICE}", display_path)
-    exc.file, exc.offset, exc.reason = file, damage.offset, reason
+    exc.file = file
+    exc.offset = damage.offset
+    exc.reason = reason
     return exc
 
 

@@ -206,15 +206,20 @@ cdef class Iterator(Exclusive):
         else:
             self.view_at = VIEW_UNKNOWN
         if has_full_keys:
-            nearest, farthest = self.key_of(items[0]), self.key_of(items[n - 1])
+            nearest = self.key_of(items[0])
+            farthest = self.key_of(items[n - 1])
         else:
             farthest = PyBytes_FromStringAndSize(self.key.p, self.key.len)
         self.chunk = min(self.chunk * 4, CHUNK_MAX)
         if forward:
-            self.first, self.last, self.at = nearest, farthest, 0
+            self.first = nearest
+            self.last = farthest
+            self.at = 0
         else:
             items.reverse()
-            self.first, self.last, self.at = farthest, nearest, n
+            self.first = farthest
+            self.last = nearest
+            self.at = n
         self.items = items
         return n
 

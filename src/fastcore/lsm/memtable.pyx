@@ -46,7 +46,8 @@ cdef bytes prefix_end(bytes prefix):
 
 cdef tuple bounds_of(object start, object stop, object prefix, bint include_start, bint include_stop):
     """Return the half-open key range (lower, upper). None means unbounded."""
-    cdef bytes lower = None, upper = None
+    cdef bytes lower = None
+    cdef bytes upper = None
     if prefix is not None:
         if start is not None or stop is not None:
             raise TypeError("prefix cannot be used together with start or stop")

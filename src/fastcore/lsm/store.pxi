@@ -148,7 +148,8 @@ cdef class Store(Writer):
         if self.owns_disk:
             directories.require(location, directories.Format.STORE, FormatError)
         core.disk = Disk(location, create=create_if_missing) if self.owns_disk else location
-        core.threaded = o.threaded = not isinstance(location, SimDisk) if threaded is None else threaded
+        core.threaded = not isinstance(location, SimDisk) if threaded is None else threaded
+        o.threaded = core.threaded
         if isinstance(location, SimDisk) and not o.threaded:
             o.seed = (<SimDisk>location).stream()
             o.log.salt_seed = (<SimDisk>location).stream()
@@ -389,8 +390,10 @@ cdef class Store(Writer):
         error = run_blocking(core.threaded, lambda: stop(core))
         # Drop the objects that wake greenlets after disk I/O. Each closes its eventfd when it is deallocated, which
         # happens once no greenlet is waiting on it.
-        self.scheduler.notifier = self.scheduler.notifiers = None
-        self.scheduler.log.notifier = self.scheduler.log.notifiers = None
+        self.scheduler.notifier = None
+        self.scheduler.notifiers = None
+        self.scheduler.log.notifier = None
+        self.scheduler.log.notifiers = None
         core.check(error)
 
     def __enter__(self):

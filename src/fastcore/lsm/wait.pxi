@@ -206,7 +206,8 @@ cdef class Job:
     cdef void finish(self) noexcept:
         self.done = True
         if self.resource is not None:
-            self.resource.held_by_job = self.resource.busy = False
+            self.resource.held_by_job = False
+            self.resource.busy = False
 
 
 @cython.final
@@ -301,7 +302,8 @@ cdef class Scheduler:
                 self.notifiers = weakref.WeakKeyDictionary()
             notifier = self.notifiers.get(hub)
             if notifier is None:
-                notifier = self.notifiers[hub] = HubNotifier(self.core, hub)
+                notifier = HubNotifier(self.core, hub)
+                self.notifiers[hub] = notifier
             self.notifier = notifier
         return notifier
 

@@ -265,7 +265,8 @@ cdef class Writer(Reader):
 
 
 cdef int maintain(Core core, uint32_t id, bint flush, bytes lower, bytes upper):
-    cdef fc_slice begin = slice_of(lower), end = slice_of(upper)
+    cdef fc_slice begin = slice_of(lower)
+    cdef fc_slice end = slice_of(upper)
     with nogil:
         return fc_store_flush(core.s, id) if flush else fc_store_compact(core.s, id, begin, end)
 

@@ -46,7 +46,8 @@ class Baseline:
         """Yield the totals under a lock, and store them when the block succeeds."""
         with self._lock():
             active = self._memory[_ACTIVE]
-            current, spare = self._buffers[active], self._buffers[1 - active]
+            current = self._buffers[active]
+            spare = self._buffers[1 - active]
             [length] = _LENGTH.unpack_from(current)
             totals: Totals = msgpack.unpackb(current[_LENGTH.size :][:length]) if length else {}
             yield totals

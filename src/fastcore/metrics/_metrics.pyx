@@ -206,7 +206,8 @@ cdef class Metrics:
         cdef int64_t cell = fc_metrics_hold(&self.m, family, fc_slice(text, len(text)), &instrument.hold)
         if cell < 0:
             fail(cell, f"labels {text.decode()}")
-        instrument.metrics, instrument.pid = self, getpid()
+        instrument.metrics = self
+        instrument.pid = getpid()
         instrument.cell = <uint32_t>cell
         instrument.overflowed = instrument.cell == fc_metrics_overflow(&self.m, family)
         return instrument
@@ -370,7 +371,8 @@ cdef class Metrics:
                 samples.append(Sample(parse_labels(s.labels), read(&self.m, &f, s.cell)))
             if fc_metrics_sum(&self.m, f.overflow) != 0:
                 samples.append(Sample({"overflow": "true"}, read(&self.m, &f, f.overflow)))
-            unit, help = f.unit.p[:f.unit.n].decode(), f.help.p[:f.help.n].decode()
+            unit = f.unit.p[:f.unit.n].decode()
+            help = f.help.p[:f.help.n].decode()
             families.append(Family(name, TYPES[f.type], unit, help, samples))
         return families
 
@@ -556,5 +558,7 @@ def _restore_histogram_value(fc_hist_layout layout, uint32_t scale, bytes cells 
     cdef HistogramValue value = HistogramValue.__new__(HistogramValue)
     if <size_t>len(cells) != fc_hist_cells(layout) * sizeof(uint64_t):
         raise ValueError("cannot unpickle a HistogramValue: the number of buckets must match its layout")
-    value.layout, value.scale, value.cells = layout, scale, cells
+    value.layout = layout
+    value.scale = scale
+    value.cells = cells
     return value

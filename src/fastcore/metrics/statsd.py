@@ -78,9 +78,15 @@ class Flusher:
     ) -> None:
         if _invalid_in_name.search(prefix.replace(".", "")):
             raise ValueError(f"statsd prefix {prefix!r} must contain only letters, digits, '.', '-' and '_'")
-        self._metrics, self._baseline = metrics, Baseline(metrics, region)
-        self._host, self._port, self._datagram_max = host, port, datagram_max
-        self._prefix, self._strip, self._tags, self._quantiles = prefix, strip, tags, quantiles
+        self._metrics = metrics
+        self._baseline = Baseline(metrics, region)
+        self._host = host
+        self._port = port
+        self._datagram_max = datagram_max
+        self._prefix = prefix
+        self._strip = strip
+        self._tags = tags
+        self._quantiles = quantiles
 
     def flush(self) -> int:
         """Send the changes since the last flush, and return the number of lines. See `take` and `send` for errors."""
@@ -162,7 +168,9 @@ class Flusher:
         sent, sent_sum, sent_buckets = totals.get(key, (0, 0, ()))
         if total < sent:  # The series was removed and has been created again.
             del totals[key]
-            sent, sent_sum, sent_buckets = 0, 0, ()
+            sent = 0
+            sent_sum = 0
+            sent_buckets = ()
         if total == sent:
             return
         if isinstance(value, int):

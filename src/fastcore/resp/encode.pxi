@@ -139,7 +139,8 @@ cdef class Encoding:
         return depth + 1
 
     cdef int put_elements(self, char kind, values, int depth) except -1:
-        cdef Py_ssize_t n = len(values), written = 0
+        cdef Py_ssize_t n = len(values)
+        cdef Py_ssize_t written = 0
         depth = self.next_depth(depth)
         fc_resp_put_aggregate(&self.out, kind, n)
         for value in values:
@@ -148,7 +149,8 @@ cdef class Encoding:
         return self.check_count(n, written)
 
     cdef int put_pairs(self, char kind, values, int depth) except -1:
-        cdef Py_ssize_t n = len(values), written = 0
+        cdef Py_ssize_t n = len(values)
+        cdef Py_ssize_t written = 0
         depth = self.next_depth(depth)
         fc_resp_put_aggregate(&self.out, kind, n)
         for key, value in values.items():

@@ -9,7 +9,8 @@ cdef void input_clear(Input *input) noexcept:
     """Empty the buffer but keep its allocation."""
     Py_CLEAR(input.held)
     input.data = input.own
-    input.pos = input.end = 0
+    input.pos = 0
+    input.end = 0
 
 
 cdef void input_free(Input *input) noexcept:
@@ -17,7 +18,9 @@ cdef void input_free(Input *input) noexcept:
     free(input.own)
     input.own = NULL
     input.data = NULL
-    input.capacity = input.pos = input.end = 0
+    input.capacity = 0
+    input.pos = 0
+    input.end = 0
 
 
 cdef int input_append(Input *input, const char *p, size_t n, size_t spare) except -1:

@@ -166,7 +166,8 @@ cdef class Reader:
             result = <object>self.result
             Py_CLEAR(self.result)
             if self.error is not None:
-                error, self.error = self.error, None
+                error = self.error
+                self.error = None
                 raise error
             return result
         if status == FC_RESP_FAILED:

@@ -327,7 +327,8 @@ cdef class SkipList:
     def at(self, index):
         """Return the (key, value) at `index` in O(log n), or raise IndexError. Negative indexes count from the end."""
         cdef fc_skiplist_cursor c
-        cdef Py_ssize_t position = index, length = fc_skiplist_count(&self.list)
+        cdef Py_ssize_t position = index
+        cdef Py_ssize_t length = fc_skiplist_count(&self.list)
         if position < 0:
             position += length
         if not 0 <= position < length:

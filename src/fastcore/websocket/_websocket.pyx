@@ -155,7 +155,8 @@ cdef class FrameParser:
         cdef size_t cut
         if not first and self.carry:
             joined = self.carry + p[:n]
-            p, n = PyBytes_AS_STRING(joined), PyBytes_GET_SIZE(joined)
+            p = PyBytes_AS_STRING(joined)
+            n = PyBytes_GET_SIZE(joined)
         cut = 0 if last else fc_utf8_incomplete_tail(p, n)
         self.carry = p[n - cut:n] if cut else b""
         return PyUnicode_DecodeUTF8(p, n - cut, NULL)
@@ -213,7 +214,8 @@ cdef class FrameParser:
                     if result == FC_WS_DATA and not ev.compressed:
                         fc_ws_unmask(parser, &ev, <char *>ev.p)
                     elif result == FC_WS_DATA and fc_ws_gather(&self.reader, &ev):
-                        ev.p, ev.n = self.reader.text.p, self.reader.text.len
+                        ev.p = self.reader.text.p
+                        ev.n = self.reader.text.len
                 if result == FC_WS_ERROR or parser.error:
                     raise self.failure([])
                 p += used

@@ -30,14 +30,16 @@ cdef class Payload:
         cdef Py_ssize_t n
         if type(data) is bytes:
             self.text = data
-            self.p, self.n = PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data)
+            self.p = PyBytes_AS_STRING(data)
+            self.n = PyBytes_GET_SIZE(data)
         elif isinstance(data, str):
             self.text = data
             self.p = PyUnicode_AsUTF8AndSize(data, &n)
             self.n = n
         else:
             PyObject_GetBuffer(data, &self.view, PyBUF_SIMPLE)
-            self.p, self.n = <const char *>self.view.buf, self.view.len
+            self.p = <const char *>self.view.buf
+            self.n = self.view.len
 
     def __dealloc__(self):
         PyBuffer_Release(&self.view)
@@ -83,10 +85,12 @@ def build_frame(int opcode, payload=b"", *, mask=None, bint fin=True, bint rsv1=
     cdef uint32_t key = 0
     cdef bint masked = mask is not None and mask is not False
     if type(payload) is bytes:
-        p, n = PyBytes_AS_STRING(payload), PyBytes_GET_SIZE(payload)
+        p = PyBytes_AS_STRING(payload)
+        n = PyBytes_GET_SIZE(payload)
     else:
         data = Payload(payload)
-        p, n = data.p, data.n
+        p = data.p
+        n = data.n
     if not 0 <= opcode <= FC_WS_PONG or FC_WS_BINARY < opcode < FC_WS_CLOSE:
         raise local_error(f"{opcode} is not a valid WebSocket opcode", "bad_opcode")
     if opcode >= FC_WS_CLOSE:
@@ -107,7 +111,10 @@ cdef uint32_t key_of(object mask) except? 0:
         raise TypeError(f"mask must be a bool, None or 4 bytes, not {type(mask).__name__}")
     if len(raw) != 4:
         raise ValueError(f"mask must be 4 bytes, not {len(raw)}")
-    (<char *>&key)[0], (<char *>&key)[1], (<char *>&key)[2], (<char *>&key)[3] = raw[0], raw[1], raw[2], raw[3]
+    (<char *>&key)[0] = raw[0]
+    (<char *>&key)[1] = raw[1]
+    (<char *>&key)[2] = raw[2]
+    (<char *>&key)[3] = raw[3]
     return key
 
 
@@ -162,8 +169,11 @@ cdef fc_deflater *new_deflater(int bits, bint takeover, bint keep_memory, level,
     cdef fc_deflate_options options
     cdef fc_deflater *result
     check_levels(level, mem_level)
-    options.bits, options.takeover, options.keep_memory = bits, takeover, keep_memory
-    options.level, options.mem_level = level, mem_level
+    options.bits = bits
+    options.takeover = takeover
+    options.keep_memory = keep_memory
+    options.level = level
+    options.mem_level = mem_level
     result = fc_deflater_new(&options)
     if result == NULL:
         raise MemoryError
@@ -224,7 +234,8 @@ cdef class Encoder:
         if fc_deflater_run(self.deflater, o.p, o.n, last, &self.compressed) != FC_DEFLATE_OK:
             self.closed = True
             raise MemoryError
-        o.p, o.n = self.compressed.p, self.compressed.len
+        o.p = self.compressed.p
+        o.n = self.compressed.len
         return 0
 
     cdef object prepare(self, Outgoing *o, int opcode, object data, bint first, bint last, bint compress):
@@ -234,10 +245,12 @@ cdef class Encoder:
         cdef fc_utf8 state = 0
         self.check_send(first)
         if type(data) is bytes:
-            o.p, o.n = PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data)
+            o.p = PyBytes_AS_STRING(data)
+            o.n = PyBytes_GET_SIZE(data)
         else:
             payload = Payload(data)
-            o.p, o.n = payload.p, payload.n
+            o.p = payload.p
+            o.n = payload.n
         if opcode == FC_WS_TEXT and first and last and not isinstance(data, str):
             if fc_utf8_check(&state, o.p, o.n) < o.n or not fc_utf8_complete(state):
                 raise local_error("a text message must be valid UTF-8", "bad_text")

@@ -153,7 +153,9 @@ cdef class Handshake:
 
 def _new_handshake(headers, protocol, deflate):
     cdef Handshake handshake = Handshake.__new__(Handshake)
-    handshake.headers, handshake.protocol, handshake.deflate = headers, protocol, deflate
+    handshake.headers = headers
+    handshake.protocol = protocol
+    handshake.deflate = deflate
     return handshake
 
 
@@ -196,7 +198,8 @@ cdef dict read_fields(object headers):
     """Return the values by lower-case name. Those of a repeated header are joined with commas (RFC 9110 5.3)."""
     fields = {}
     for pair in headers:
-        name, value = header_bytes(pair[0]).lower(), header_bytes(pair[1])
+        name = header_bytes(pair[0]).lower()
+        value = header_bytes(pair[1])
         fields[name] = fields[name] + b"," + value if name in fields else value
     return fields
 
@@ -328,7 +331,8 @@ def server_handshake(str method not None, headers, *, str http_version not None=
         HandshakeError: The request is invalid. The exception holds the status and headers to respond with.
     """
     cdef Deflate agreed = None
-    supported, fields = checked_protocols(protocols), read_fields(headers)
+    supported = checked_protocols(protocols)
+    fields = read_fields(headers)
     if http_version not in ("1.0", "1.1"):
         raise ValueError(f"http_version must be '1.0' or '1.1', not {http_version!r}")
     if method != "GET":
@@ -391,7 +395,9 @@ def client_handshake(key, int status, headers, *, protocols=(), Deflate deflate=
     Raises:
         HandshakeError: The status is not 101, the accept key is wrong, or the server selected an option not offered.
     """
-    offered, accept, fields = checked_protocols(protocols), accept_key(key), read_fields(headers)
+    offered = checked_protocols(protocols)
+    accept = accept_key(key)
+    fields = read_fields(headers)
     if status != 101:
         raise handshake_error("bad_status", False)
     if not has_upgrade(fields):

@@ -501,7 +501,8 @@ def _begin_generation(cfg: Config, log: Any) -> None:
     for problem in rejected_settings(cfg):
         log.error("%s", problem)
     FastcoreWorker.handoff.begin()
-    child_exit, pre_exec = cfg.child_exit, cfg.pre_exec
+    child_exit = cfg.child_exit
+    pre_exec = cfg.pre_exec
 
     def release(server: Any, worker: Any) -> None:
         """Release the shared memory resources of a dead worker."""

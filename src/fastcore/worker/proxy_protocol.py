@@ -15,14 +15,17 @@ class ProxyHeader(Request):  # type: ignore[misc]  # gunicorn is untyped
     """A gunicorn request that parses only the PROXY header, so that both workers accept the same headers."""
 
     def __init__(self, cfg: Config, data: bytes, peer: Any) -> None:
-        self.cfg, self.peer_addr, self.proxy_protocol_info = cfg, peer, None
+        self.cfg = cfg
+        self.peer_addr = peer
+        self.proxy_protocol_info = None
         rest = self._handle_proxy_protocol(IterUnreader(()), bytearray(data), cfg.proxy_protocol)
         self.length = len(data) - len(rest)
         self.environ: dict[str, Any] = proxy_environ(self)
 
     def proxy_protocol_access_check(self) -> None:
         """Raise PermissionError unless the peer is on a Unix socket or in `proxy_allow_ips`."""
-        cfg, peer = self.cfg, self.peer_addr
+        cfg = self.cfg
+        peer = self.peer_addr
         if peer and not is_allowed(peer[0], cfg.proxy_allow_ips, cfg.proxy_allow_networks()):
             raise PermissionError(f"a PROXY header is not allowed from {peer[0]}")
 

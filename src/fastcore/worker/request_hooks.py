@@ -35,13 +35,16 @@ class ParsedRequest(message.Request):  # type: ignore[misc]  # gunicorn is untyp
         self.method = environ["REQUEST_METHOD"]
         self.uri = environ["RAW_URI"]
         parts = split_request_uri(self.uri)
-        self.path, self.query, self.fragment = parts.path, parts.query, parts.fragment
+        self.path = parts.path
+        self.query = parts.query
+        self.fragment = parts.fragment
         self.version = (1, 1) if environ["SERVER_PROTOCOL"] == "HTTP/1.1" else (1, 0)
         self.scheme = environ["wsgi.url_scheme"]
         self.headers = native.request_headers
         self.trailers: list[tuple[str, str]] = []
         self.body = environ["wsgi.input"]
-        self.peer_addr = self.remote_addr = native.peer
+        self.peer_addr = native.peer
+        self.remote_addr = self.peer_addr
         self.proxy_protocol_info = native.proxy_header.proxy_protocol_info if native.proxy_header else {}
         self.req_number = native.number
         self.must_close = False
@@ -56,7 +59,9 @@ class RequestObserver:
     """Follows one request in the order of gunicorn's gevent worker. See the `observer` argument of `WSGIServer`."""
 
     def __init__(self, worker: FastcoreWorker, native: Any, environ: dict[str, Any]) -> None:
-        self._worker, self._native, self._environ = worker, native, environ
+        self._worker = worker
+        self._native = native
+        self._environ = environ
         self._started = time.monotonic()
         self._request = ParsedRequest(worker.cfg, native, environ)
         self._response: wsgi.Response | None = None
@@ -64,7 +69,9 @@ class RequestObserver:
 
     def begin(self) -> dict[str, Any]:
         """Call the `pre_request` hook, and return an environ that includes its changes to the request."""
-        worker, request, original = self._worker, self._request, self._environ
+        worker = self._worker
+        request = self._request
+        original = self._environ
         inputs = request.environ_inputs()
         worker.cfg.pre_request(worker, request)
         sock = original["gunicorn.socket"]
@@ -85,11 +92,13 @@ class RequestObserver:
         if self._is_logged:
             return
         self._is_logged = True
-        native, response = self._native, self._update_response()
+        native = self._native
+        response = self._update_response()
         if response is None or native.error_status or native.status is None:
             response = wsgi.Response(self._request, None, self._worker.cfg)
             status = HTTPStatus(native.error_status or 500)
-            response.status, response.status_code = f"{status.value} {status.phrase}", status.value
+            response.status = f"{status.value} {status.phrase}"
+            response.status_code = status.value
         try:
             duration = timedelta(seconds=time.monotonic() - self._started)
             self._worker.log.access(response, self._request, self._environ, duration)
@@ -98,7 +107,8 @@ class RequestObserver:
 
     def end(self) -> None:
         """Call the `post_request` hook. If `pre_request` has failed, it gets an empty environ and no response."""
-        worker, response = self._worker, self._update_response()
+        worker = self._worker
+        response = self._update_response()
         try:
             worker.cfg.post_request(worker, self._request, self._environ if response else {}, response)
         except Exception:
@@ -107,10 +117,14 @@ class RequestObserver:
             worker.wake()
 
     def _update_response(self) -> wsgi.Response | None:
-        native, response = self._native, self._response
+        native = self._native
+        response = self._response
         if response is not None and native.status is not None:
-            response.status, response.status_code = native.status, int(native.status[:3])
-            response.headers, response.headers_sent = native.headers or [], native.head_sent
+            response.status = native.status
+            response.status_code = int(native.status[:3])
+            response.headers = native.headers or []
+            response.headers_sent = native.head_sent
             response.response_length = native.length if native.length >= 0 else None
-            response.sent, response.chunked = native.sent, native.chunked
+            response.sent = native.sent
+            response.chunked = native.chunked
         return response

@@ -87,7 +87,8 @@ def test_py_spy_output_loses_command_lines_stale_frames_and_sleeping_threads() -
 def test_function_that_is_inlined_after_a_call_is_not_shown_as_the_caller(tmp_path: Path) -> None:
     (tmp_path / "a.c").write_text(INLINED)
     subprocess.run(["cc", "-O2", "-g1", "-shared", "-fPIC", "a.c", "-o", "a.so"], cwd=tmp_path, check=True)
-    in_tick, callback = (Frame("loop", "a.c", 5), Frame("tick", "a.c", 2)), Frame("work", "b.c", 1)
+    in_tick = (Frame("loop", "a.c", 5), Frame("tick", "a.c", 2))
+    callback = Frame("work", "b.c", 1)
     corrected = inlining.correct(Counter({(*in_tick, callback): 3, in_tick: 1}), [str(tmp_path / "a.so")])
     assert corrected == {(Frame("loop", "a.c", 4), callback): 3, in_tick: 1}
 

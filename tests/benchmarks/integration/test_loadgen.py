@@ -43,7 +43,8 @@ class Server:
         self.port: int = self.listener.getsockname()[1]
         self.url = f"http://127.0.0.1:{self.port}/"
         self.requests: list[bytes] = []
-        self.drops_all = self.responds_once = False
+        self.drops_all = False
+        self.responds_once = False
         self._lock = threading.Lock()
         self._threads = [threading.Thread(target=self._accept)]
         self._open: set[socket.socket] = set()
@@ -546,7 +547,8 @@ def test_closed_port_raises_unreachable_error() -> None:
 
 
 def test_reply_parser_passes_its_c_tests(tmp_path: Path) -> None:
-    program, sources = tmp_path / "test_reply", [HERE / "test_reply.c", HERE / "reply.c", LIBRARY]
+    program = tmp_path / "test_reply"
+    sources = [HERE / "test_reply.c", HERE / "reply.c", LIBRARY]
     subprocess.run([*COMPILE, f"-I{ROOT}/cext", "-fsanitize=address,undefined", *sources, "-o", program], check=True)
     subprocess.run([program], check=True)
 

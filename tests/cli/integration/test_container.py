@@ -76,7 +76,8 @@ def container(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Contai
 
 def service_command(container: Container, name: str, launcher: str, more_config: str = "") -> list[str]:
     """Write the service's config file, and return its command line. The pid file, if any, is `master.pid`."""
-    file, pid_file = container.directory / f"{name}.yaml", container.directory / "master.pid"
+    file = container.directory / f"{name}.yaml"
+    pid_file = container.directory / "master.pid"
     config = SERVICES[name].config.format(volume=container.volume) + more_config
     container.environment[f"FASTCORE_{name.upper()}_CONFIG"] = str(file)
     if launcher == "fastcore":
@@ -140,8 +141,10 @@ def assert_stops_cleanly(container: Container) -> None:
 def test_service_in_a_container_handles_crash_restart_and_orphans_and_log_rotation_and_shutdown(
     container: Container, name: str, launcher: str
 ) -> None:
-    service, command = SERVICES[name], service_command(container, name, launcher)
-    pid_file, error_log = container.directory / "master.pid", container.directory / "error.log"
+    service = SERVICES[name]
+    command = service_command(container, name, launcher)
+    pid_file = container.directory / "master.pid"
+    error_log = container.directory / "error.log"
     start(container, command, service.ready)
     container.run_client(service.write)
     if launcher != "fastcore":

@@ -82,7 +82,9 @@ def make_unrelated(directory: Path) -> None:
 def test_lsm_store_and_store_cli_leave_a_data_directory_of_another_format_unchanged(
     make: Callable[[Path], object], description: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    other, ours, new = tmp_path / "other", tmp_path / "ours", tmp_path / "new"
+    other = tmp_path / "other"
+    ours = tmp_path / "ours"
+    new = tmp_path / "new"
     make(other)
     lsm.Store(ours, segment_bytes=1 << 16).close()
     before = fingerprint(other)

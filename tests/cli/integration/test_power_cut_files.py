@@ -72,7 +72,8 @@ class Node(ServiceProcess):
     """A node that `kv init` or `kv join` has prepared. It is not started."""
 
     def __init__(self, directory: Path, *command: object):
-        self.port, control, self.peer = ports = free_ports(3)
+        ports = free_ports(3)
+        self.port, control, self.peer = ports
         script = (
             "from fastcore_services.cli import main; from fastcore_services.cli.kv import setup; setup.PORTS = "
             f"{tuple(ports)}; exit(main.main())"

@@ -36,7 +36,9 @@ class Service(ServiceProcess):
     token = "secret"
 
     def __init__(self, name: str, home: Path, settings: dict[str, Any], *options: str):
-        (control,), file, self.options = free_ports(1), home / "private/settings.yaml", options
+        (control,) = free_ports(1)
+        file = home / "private/settings.yaml"
+        self.options = options
         common = {"control": f"127.0.0.1:{control}", "control_token": f"${{file:{home}/private/secret}}"}
         file.write_text(json.dumps(common | settings))
         super().__init__(name, file, control, start=False)
@@ -66,8 +68,12 @@ def descendants(pid: int) -> list[int]:
     "name", ["kv", *(pytest.param(name, marks=pytest.mark.full) for name in ("gateway", "tasks", "realtime"))]
 )
 def test_root_master_serves_a_privileged_port_with_unprivileged_workers(home: Path, name: str) -> None:
-    pem, data, unix, (grpc,) = home / "private/site.pem", home / "var/data", home / "socket", free_ports(1)
-    first, tls = issue(pem), {"certificate": str(pem), "key": str(pem)}
+    pem = home / "private/site.pem"
+    data = home / "var/data"
+    unix = home / "socket"
+    (grpc,) = free_ports(1)
+    first = issue(pem)
+    tls = {"certificate": str(pem), "key": str(pem)}
     privileged = "{}:{}".format(*PRIVILEGED)
     settings: dict[str, Any] = {
         "gateway": {"tls": tls | {"listen": privileged}},
@@ -138,7 +144,8 @@ def test_kv_shutdown_command_stops_the_root_master(home: Path) -> None:
 @pytest.mark.full
 @pytest.mark.parametrize("options", [["--preload"], []])
 def test_kv_shutdown_command_stops_a_stock_gunicorn_master_of_root(home: Path, options: list[str]) -> None:
-    (port, control), file = free_ports(2), home / "settings.yaml"
+    (port, control) = free_ports(2)
+    file = home / "settings.yaml"
     file.write_text(json.dumps({"listen": f"127.0.0.1:{port}", "data": str(home / "own/data"), **SMALL_KV}))
     service = ServiceProcess("kv", file, control, start=False)
     command = gunicorn_command("kv", *options, "--user", "nobody", "--group", str(NOBODY.pw_gid))
@@ -158,7 +165,8 @@ def test_kv_shutdown_command_stops_a_stock_gunicorn_master_of_root(home: Path, o
 @pytest.mark.full
 def test_upgraded_master_replaces_a_pid_file_that_the_user_has_planted(home: Path) -> None:
     home.chmod(0o1777)
-    file, settings = home / "pid", {"listen": f"unix:{home}/socket", "workers": 1}
+    file = home / "pid"
+    settings = {"listen": f"unix:{home}/socket", "workers": 1}
     service = Service("gateway", home, settings, "--user", "nobody", "--pid", str(file))
     service.start()
     successor = 0

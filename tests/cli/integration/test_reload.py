@@ -22,7 +22,8 @@ GREETINGS = {
     "tasks": (b"", b"+HI"),
     "kv": (b"PING\r\n", b"+PONG"),
 }
-COMPLETE, REFUSED = "reload complete", "reload refused"
+COMPLETE = "reload complete"
+REFUSED = "reload refused"
 
 
 IN_WORKER = "import sys\nif 'gunicorn' in sys.modules: "  # The gateway first imports a hook in a helper process.
@@ -38,7 +39,8 @@ class Service(ServiceProcess):
     """A service whose `settings` are those of its last successful reload."""
 
     def __init__(self, name: str, directory: Path):
-        self.name, self.directory = name, directory
+        self.name = name
+        self.directory = directory
         self.port, control = free_ports(2)
         self.settings: dict[str, Any] = {"listen": [f"127.0.0.1:{self.port}"], "control": f"127.0.0.1:{control}"}
         self.settings |= {
@@ -87,12 +89,14 @@ def service(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 @pytest.mark.sampled
 def test_reload_adds_moves_and_removes_listen_addresses(service: Service) -> None:
     added, control = free_ports(2)
-    path, listen = service.directory / "socket", service.settings["listen"]
+    path = service.directory / "socket"
+    listen = service.settings["listen"]
     assert COMPLETE in service.reload(listen=[*listen, f"127.0.0.1:{added}", f"unix:{path}"])
     assert service.serves(service.port) and service.serves(added) and service.serves(path)
 
     assert COMPLETE in service.reload(listen=listen, control=f"127.0.0.1:{control}")
-    previous, service.control = service.control, control
+    previous = service.control
+    service.control = control
     assert service.ready() and service.serves(service.port)
     assert not service.serves(added) and not service.serves(previous) and not path.exists()
 

@@ -374,7 +374,8 @@ def test_realtime_publication_reaches_clients_connected_to_different_gunicorn_wo
         clients = []
         for worker in server.wait_for_workers(2):
             with server.only(worker):
-                url, cookies = f"ws://127.0.0.1:{port}/connection/websocket", {"Cookie": "a=" + "x" * 20_000}
+                url = f"ws://127.0.0.1:{port}/connection/websocket"
+                cookies = {"Cookie": "a=" + "x" * 20_000}
                 clients.append(stack.enter_context(Client(url, {}, additional_headers=cookies)))
                 clients[-1].subscribe("news")
         publication = {"channel": "news", "data": {"text": "hello"}}

@@ -55,7 +55,8 @@ def test_asgi_application_logs_a_sampled_request(
 ) -> None:
     caplog.set_level(logging.INFO, trace_log.log.name)
     monkeypatch.setattr(trace_log.log, "handlers", [logging.NullHandler()])
-    inner, headers = AsyncMock(), [(b"traceparent", f"00-{'a' * 32}-{'b' * 16}-01".encode())]
+    inner = AsyncMock()
+    headers = [(b"traceparent", f"00-{'a' * 32}-{'b' * 16}-01".encode())]
     for scope in ({"type": "lifespan"}, {"type": "websocket", "path": "/ws", "headers": headers}):
         asyncio.run(with_trace_log(inner, "asgi")(scope, None, None))
     assert inner.await_count == 2

@@ -119,7 +119,8 @@ def test_cross_site_pages_cannot_enqueue_jobs(up: Up) -> None:
 def test_publication_reaches_a_client_connected_through_the_gateway(up: Up) -> None:
     secret = (up.directory / "var/realtime-tokens.secret").read_text()
     token = jwt.encode({"sub": "ann", "exp": int(time.time()) + 60}, secret, "HS256")
-    url, cookies = f"ws{up.front[4:]}/connection/websocket", {"Cookie": "a=" + "x" * 20_000}
+    url = f"ws{up.front[4:]}/connection/websocket"
+    cookies = {"Cookie": "a=" + "x" * 20_000}
     with Client(url, {"token": token}, origin=up.front, additional_headers=cookies) as client:
         assert client.subscribe("chat:lobby", recoverable=True)["recoverable"]
         status, body = up.curl(up.command('curl -H "X-API-Key'))

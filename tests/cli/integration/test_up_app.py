@@ -165,7 +165,8 @@ def test_log_lines_are_json_with_the_name_of_their_service_and_without_secrets(u
 
 
 def test_services_are_restarted_after_their_masters_are_killed(up: Up) -> None:
-    masters, before = children(up.process.pid), descendants(up.process.pid)
+    masters = children(up.process.pid)
+    before = descendants(up.process.pid)
     for pid in masters:
         os.kill(pid, signal.SIGKILL)
     eventually(lambda: not any(map(command_line, before)), "the orphaned workers have ended")

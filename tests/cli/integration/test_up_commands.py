@@ -27,7 +27,8 @@ from tests.support.tutorial import Tutorial
 from tests.support.up_command import DONE, up_command
 from tests.support.waiting import SECONDS, eventually
 
-CTRL_C, CTRL_Z = "\x03", "\x1a"
+CTRL_C = "\x03"
+CTRL_Z = "\x1a"
 NO_SERVICES = "--without=tasks,realtime,kv"
 SERVER = """
 import http.server, os, socket, sys, termios, threading
@@ -272,7 +273,8 @@ def test_procfile_entries_are_labelled_restarted_and_stopped_gracefully(session:
 def test_edits_and_breakpoints_work_in_a_project_with_its_own_environment(
     tmp_path: Path, requirements: str, command: str
 ) -> None:
-    environment, project = Installation(tmp_path / "venv"), tmp_path / "project"
+    environment = Installation(tmp_path / "venv")
+    project = tmp_path / "project"
     environment.link_client(*requirements.split())
     files = {"templates/page.html": "first page", "static/site.css": "first style"}
     if is_django := requirements == "django":

@@ -55,7 +55,8 @@ def test_console_shows_the_restarts_and_failed_requests_of_the_application(tmp_p
 def test_landing_page_shows_a_crashed_application_if_the_gateway_is_the_only_service(tmp_path: Path) -> None:
     port, control = free_ports(2)
     row = {"name": "web", "role": "application", "state": "restarting", "address": "127.0.0.1:1", "restarts": 3}
-    table, file = tmp_path / "processes.json", tmp_path / "gateway.yaml"
+    table = tmp_path / "processes.json"
+    file = tmp_path / "gateway.yaml"
     table.write_text(json.dumps({"processes": [row | {"last_exit": "signal KILL"}]}))
     routes = "upstreams: {app: {targets: ['127.0.0.1:1']}}\nroutes: [{path: /, upstream: app}]\n"
     file.write_text(f"listen: ['127.0.0.1:{port}']\ncontrol: '127.0.0.1:{control}'\nworkers: 1\n{routes}")

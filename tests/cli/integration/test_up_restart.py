@@ -46,7 +46,8 @@ def test_crashed_services_come_back_with_the_settings_that_they_last_accepted(tm
         return None
 
     port, other_port = free_ports(2)
-    kv, routes = "{listen: '127.0.0.1:%d', password: %s, slowlog: {max_len: %d}}", "routes: [{path: /, respond: %s}]"
+    kv = "{listen: '127.0.0.1:%d', password: %s, slowlog: {max_len: %d}}"
+    routes = "routes: [{path: /, respond: %s}]"
     write(kv=kv % (port, "first", 1), gateway=routes % "first", realtime="{workers: 1, api_key: '${file:key}'}")
     write(key="the-first-api-key", tasks="{}")
     up = Up(

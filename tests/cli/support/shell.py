@@ -31,7 +31,8 @@ class Shell:
             preexec_fn=lambda: fcntl.ioctl(0, termios.TIOCSCTTY, 0),
         )
         os.close(side)
-        self.output, self._position = "", 0
+        self.output = ""
+        self._position = 0
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
         self.expect("[status 0]")

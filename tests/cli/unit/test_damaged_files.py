@@ -23,7 +23,8 @@ from tests.support.ports import free_ports
 
 SERVICES = ["gateway", "tasks", "realtime", "kv"]
 EMPTY = {"no_bytes": "", "whitespace": " \n\t\n", "nul_bytes": "\0" * 300}
-ADDRESS, CONTROL = Address("127.0.0.1", 1), Address("127.0.0.1", 2)
+ADDRESS = Address("127.0.0.1", 1)
+CONTROL = Address("127.0.0.1", 2)
 
 
 @pytest.fixture(autouse=True)

@@ -20,7 +20,8 @@ def test_csp_allows_only_pinned_scripts_and_a_fresh_nonce(page: str) -> None:
     responses = [client.simulate_get(f"/{page}") for _ in range(2)]
     nonces = [re.findall(r'nonce="(.+?)"', response.text) for response in responses]
     assert nonces[0] != nonces[1], "each response must have a new nonce"
-    text, policy = responses[0].text, responses[0].headers["content-security-policy"]
+    text = responses[0].text
+    policy = responses[0].headers["content-security-policy"]
     assert f"'nonce-{nonces[0][0]}'" in policy and "'unsafe-inline'" not in policy.replace(
         "style-src-attr 'unsafe-inline'", ""
     )

@@ -13,7 +13,10 @@ if sys.version_info >= (3, 14):
 
 from fastcore_services.demo.windows import Summary, Window, Windows
 
-STEP, PANES, LATE, AHEAD = 2, 5, 3, 1
+STEP = 2
+PANES = 5
+LATE = 3
+AHEAD = 1
 START = 1000
 
 seconds = st.integers(0, 40).map(lambda tenths: tenths / 10)
@@ -48,7 +51,9 @@ def actual_stats(summary: Summary) -> tuple[object, ...]:
 @given(steps)
 def test_windowed_aggregates_match_a_brute_force_model(steps: list[tuple[str, object]]) -> None:
     # `emitted` holds the end times of the emitted windows.
-    now, events, emitted = float(START), [], [START - LATE - (START - LATE) % STEP]
+    now = float(START)
+    events = []
+    emitted = [START - LATE - (START - LATE) % STEP]
     windows = Windows(now, step=STEP, panes=PANES, late=LATE, ahead=AHEAD)
 
     def check(window: Window) -> None:
@@ -76,7 +81,8 @@ def test_windowed_aggregates_match_a_brute_force_model(steps: list[tuple[str, ob
 
 def test_merged_sketches_stay_within_their_error_bounds() -> None:
     rng = random.Random(7)
-    merged, parts = Summary(), [Summary() for _ in range(10)]
+    merged = Summary()
+    parts = [Summary() for _ in range(10)]
     for number in range(100_000):
         key = "often" if number % 10 == 0 else f"rare {rng.randrange(20_000)}"
         parts[number % 10].add(key, f"user {number % 30_000}", number)

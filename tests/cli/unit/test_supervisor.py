@@ -155,7 +155,8 @@ def test_child_that_ignores_sigterm_is_killed(tmp_path: Path) -> None:
 
 
 def test_started_callback_is_called_only_after_readyz_stops_returning_503(tmp_path: Path) -> None:
-    path, log = tmp_path / "s", tmp_path / "log"
+    path = tmp_path / "s"
+    log = tmp_path / "log"
     log.touch()
     address = Address("", 0, str(path))
     child = Child("slow", [sys.executable, "-c", SLOW_TO_BE_READY, str(path), str(log)], [address])
@@ -200,7 +201,8 @@ def test_child_keeps_an_inherited_lock_after_the_parent_closes_it(tmp_path: Path
 
 
 def test_signal_mask_is_restored_after_the_supervisor_returns(tmp_path: Path) -> None:
-    before, threads = signal.pthread_sigmask(signal.SIG_BLOCK, []), set(threading.enumerate())
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, [])
+    threads = set(threading.enumerate())
     test_signal_stops_children_in_reverse_order(tmp_path, signal.SIGTERM)
     assert signal.pthread_sigmask(signal.SIG_BLOCK, []) == before
     assert set(threading.enumerate()) <= threads

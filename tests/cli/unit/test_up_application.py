@@ -61,11 +61,17 @@ def probe(target: str = "site_main:create_app()", settings: str = "") -> AppInfo
 def start(info: AppInfo, worker: str | None = None) -> Stack:
     """Return a Stack that has created the children for `info`, without running them."""
     arguments = argparse.Namespace(app="site_main:create_app()", worker=worker, no_worker=False, command=[])
-    arguments.app_workers = arguments.app_worker_class = arguments.listen = arguments.control = arguments.workers = None
+    arguments.app_workers = None
+    arguments.app_worker_class = None
+    arguments.listen = None
+    arguments.control = None
+    arguments.workers = None
     with mock.patch.object(Stack, "_load_gateway", return_value=(mock.Mock(), "")):
         stack = Stack(arguments, "gateway.yaml", mock.Mock(), {})
-    stack._supervisor, stack._services = mock.Mock(), mock.Mock()
-    stack._application, stack._app_address = mock.Mock(wraps=Application(arguments, {}, {})), ADDRESS
+    stack._supervisor = mock.Mock()
+    stack._services = mock.Mock()
+    stack._application = mock.Mock(wraps=Application(arguments, {}, {}))
+    stack._app_address = ADDRESS
     stack._application.probe = lambda _: info
     stack._start_application()
     stack._check_reloadable = lambda: None
@@ -101,7 +107,8 @@ def test_children_follow_the_directory_and_grace_periods_of_the_user(tmp_path: P
 def test_reload_restarts_only_a_preloaded_application(preload: bool, number: int) -> None:
     stack = start(probe(settings=f"preload_app = {preload}"))
     worker, app = stack._reloadable
-    worker.process, app.process = mock.Mock(), mock.Mock()
+    worker.process = mock.Mock()
+    app.process = mock.Mock()
     stack._reload()
     worker.process.send_signal.assert_called_once_with(signal.SIGHUP)
     app.process.send_signal.assert_called_once_with(number)

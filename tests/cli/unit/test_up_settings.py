@@ -223,7 +223,8 @@ def test_hup_refuses_only_the_changes_that_it_cannot_apply(
 ) -> None:
     Path("kv").write_text("password: first\n")
     Path("gateway").write_text("routes: [{path: /, respond: hello}]\n")
-    running, logged = start("-c", "gateway", "--kv-config", "kv"), []
+    running = start("-c", "gateway", "--kv-config", "kv")
+    logged = []
     for level in ("info", "error"):
         monkeypatch.setattr(stack.log, level, lambda template, *values: logged.append(template % values))
     Path(file).write_text(f"{text}\n")
@@ -288,7 +289,8 @@ def test_restart_reads_the_accepted_files_until_a_hup_finds_the_service_down(sta
     Path("secret").write_text("first")
     running = start("--kv-config", "kv")
     [child] = [child for child in running._reloadable if child.name == "kv"]
-    os.environ[accepted_files.VARIABLE] = child.environment[accepted_files.VARIABLE] = "accepted"
+    os.environ[accepted_files.VARIABLE] = "accepted"
+    child.environment[accepted_files.VARIABLE] = "accepted"
     assert restart() == ("first", 1)
     child.process = Mock(**{"poll.return_value": 1})
     Path("secret").write_text("second")
@@ -367,7 +369,8 @@ def test_service_that_is_left_out_has_no_url_route_or_console_entry(
     without: str, flags: list[str], start: Callable[..., stack.Stack]
 ) -> None:
     Path("entries").write_text("clock: sleep 600\n")
-    running, kept = start("--without", without, *flags), set(LOADERS) - set(without.split(","))
+    running = start("--without", without, *flags)
+    kept = set(LOADERS) - set(without.split(","))
     assert {name for name in LOADERS if f"FASTCORE_{name.upper()}_URL" in Path("var/env").read_text()} == kept
     assert {instance.service for instance in running._gateway.console} == kept
     assert set(checked("var/gateway.yaml").settings.upstreams) - {"demo"} <= kept

@@ -128,7 +128,8 @@ def tasks(directory: Path, short_timeouts: bool) -> Iterator[Server]:
 
 @contextlib.contextmanager
 def gateway(directory: Path, short_timeouts: bool) -> Iterator[Server]:
-    pki, (secure, grpc) = Pki(directory), free_ports(2)
+    pki = Pki(directory)
+    (secure, grpc) = free_ports(2)
     with (
         contextlib.closing(RawUpstream().serve()) as upstream,
         service("tasks", directory, f"data: {directory}/data\ngrpc: 127.0.0.1:{grpc}", ""),
@@ -162,7 +163,8 @@ def kv(directory: Path, short_timeouts: bool) -> Iterator[Server]:
 
 @contextlib.contextmanager
 def kv_peer(directory: Path, short_timeouts: bool) -> Iterator[Server]:
-    [peer], senders = free_ports(1), itertools.count(2)
+    [peer] = free_ports(1)
+    senders = itertools.count(2)
     cluster_id = bootstrap_directories({directory / "data": Node(1, "127.0.0.1", peer)}, groups=1, replicas=1)
     settings = f"data: {directory}/data\nnode: 1\npeers: ['1=127.0.0.1:{peer}']\npeer_listen: 127.0.0.1:{peer}\n"
     with service("kv", directory, f"{settings}mode: sharded\npeer_secret: {SECRET}", "") as (_, server):
@@ -201,7 +203,8 @@ def test_server_survives_clients_that_leave_at_any_byte(tmp_path: Path, start: S
     with start(tmp_path, False) as server:
         pids = server.pids()
         for conversation, resets in itertools.product(server.conversations, (False, True)):
-            prefixes, extra = conversation.prefixes(), LONG_HEADS if conversation.data is HTTP1 else []
+            prefixes = conversation.prefixes()
+            extra = LONG_HEADS if conversation.data is HTTP1 else []
             for first in range(0, len(prefixes), CONCURRENT):
                 with contextlib.ExitStack() as stack:
                     for sock in conversation.send(prefixes[first : first + CONCURRENT] + extra, stack):

@@ -182,7 +182,8 @@ def test_keys_under_the_prefix_require_a_user_of_the_store(browser: Browser, sta
 
 def visit_every_view(browser: Browser, url: str, name: str) -> None:
     """Open each view in the navigation of the instance `name`, and the first detail view that its table links to."""
-    page, prefix = browser.page, f"{url}/instances/{name}/"
+    page = browser.page
+    prefix = f"{url}/instances/{name}/"
     browser.click(name, "#instances")
     expect(page.locator("#nav a").first).to_be_visible()
     requests: list[str] = []
@@ -288,7 +289,8 @@ def test_console_reaches_a_unix_socket_and_applies_a_changed_list_on_reload(
     broker = ServiceProcess("tasks", directory / "tasks.yaml", 0, start=False)
     listen = f"listen: ['127.0.0.1:{free_ports(1)[0]}']\n"
     broker.file.write_text(f"{listen}control: unix:{socket}\ndata: {directory}/jobs\n{SHARED}")
-    gateway, original = stack.gateway, stack.gateway.file.read_text()
+    gateway = stack.gateway
+    original = stack.gateway.file.read_text()
 
     def is_forwarded() -> bool:
         with contextlib.suppress(OSError):

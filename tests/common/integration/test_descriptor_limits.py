@@ -201,7 +201,8 @@ def test_http2_streams_of_one_client_do_not_use_up_all_upstream_connections(
         wire.send(OK_RESPONSE)
         respond_ok_forever(wire)
 
-    slow, healthy = RawUpstream().serve(respond), RawUpstream()
+    slow = RawUpstream().serve(respond)
+    healthy = RawUpstream()
     gateway = start_gateway(stack, tmp_path, 256, slow, healthy)
     stack.callback(released.set)
     clients = [connect(stack, gateway.port) for _ in range(50)]

@@ -17,7 +17,9 @@ from tests.support.ports import free_ports
 from tests.support.service_process import ServiceProcess
 from tests.support.waiting import SECONDS, eventually
 
-OLD, NEW, WRONG = "the-old-secret-value", "the-new-secret-value", "the-wrong-secret-value"
+OLD = "the-old-secret-value"
+NEW = "the-new-secret-value"
+WRONG = "the-wrong-secret-value"
 GUESSES = 20
 
 

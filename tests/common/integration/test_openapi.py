@@ -100,7 +100,8 @@ def test_control_plane_conforms_to_its_document(name: str, tmp_path: Path) -> No
         url = f"http://127.0.0.1:{service.control}/openapi.json"
         # These would take the gateway out of service.
         excluded = ["--exclude-name=PUT /config", "--exclude-name=POST /drain"] if name == "gateway" else []
-        header, lenient = f"Authorization: Bearer {TOKEN}", HAS_FURTHER_RULES[name]
+        header = f"Authorization: Bearer {TOKEN}"
+        lenient = HAS_FURTHER_RULES[name]
         populate(name, service)
         check(tmp_path, url, header, lenient, "--include-method=GET", "--exclude-path-regex=^/page/", names=NAMES)
         check(tmp_path, url, header, lenient, "--exclude-path-regex=^/page/", *excluded)

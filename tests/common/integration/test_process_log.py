@@ -34,7 +34,8 @@ class Service:
     """Runs a service, and further commands, with all their output in one file."""
 
     def __init__(self, directory: Path):
-        self.directory, self.processes = directory, []
+        self.directory = directory
+        self.processes = []
         self.port, self.control, self.spare_port = free_ports(3)
 
     def write_settings(self, name: str, extra: str) -> None:

@@ -296,7 +296,8 @@ def test_kv_data_and_backups_are_accessible_only_to_their_owner(stack: contextli
 
 
 def test_admin_unix_socket_is_accessible_only_to_its_owner(stack: contextlib.ExitStack, tmp_path: Path) -> None:
-    admin, data = tmp_path / "admin.sock", tmp_path / "data.sock"
+    admin = tmp_path / "admin.sock"
+    data = tmp_path / "data.sock"
     options = ["--listen", f"unix:{data}", "--control", f"unix:{admin}", "--data", str(tmp_path / "data")]
     process = stack.enter_context(
         subprocess.Popen([sys.executable, "-m", "fastcore_services.cli.main", "tasks", *options])

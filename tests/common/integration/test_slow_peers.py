@@ -37,7 +37,8 @@ class SlowSocket:
     """Reads about 100 KB/s for more than twice TIMEOUT, and at full speed after that."""
 
     def __init__(self, sock: socket.socket):
-        self._sock, self._slow_until = sock, 0.0
+        self._sock = sock
+        self._slow_until = 0.0
 
     def recv(self, size: int) -> bytes:
         self._slow_until = self._slow_until or time.monotonic() + 2.3 * TIMEOUT
@@ -163,10 +164,12 @@ def kv_cuts_stalled_client(servers: Servers) -> None:
 
 def realtime_subscriber(servers: Servers, count: int) -> None:
     """The subscriber answers each ping as soon as it has read that far."""
-    protocol, channel = ClientProtocol(parse_uri(servers.realtime.url)), f"news{count}"
+    protocol = ClientProtocol(parse_uri(servers.realtime.url))
+    channel = f"news{count}"
     protocol.send_request(protocol.connect())
     with small_socket(servers.realtime.port) as direct:
-        sock, received = SlowSocket(direct), 0
+        sock = SlowSocket(direct)
+        received = 0
         while received < count:
             sock.sendall(b"".join(protocol.data_to_send()))
             protocol.receive_data(data := sock.recv(65536))
@@ -258,8 +261,10 @@ SCENARIOS: dict[str, Callable[[Servers], None]] = {
 @pytest.fixture(scope="module")
 def results(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Future[None]]]:
     """Run all scenarios at the same time, because they spend most of it waiting."""
-    directory, limit = tmp_path_factory.mktemp("slow"), f"{TIMEOUT}s"
-    pki, [tls_port] = Pki(directory), free_ports(1)
+    directory = tmp_path_factory.mktemp("slow")
+    limit = f"{TIMEOUT}s"
+    pki = Pki(directory)
+    [tls_port] = free_ports(1)
     with contextlib.ExitStack() as stack:
         sized = stack.enter_context(contextlib.closing(RawUpstream().serve(serve_sized)))
         reader = stack.enter_context(contextlib.closing(RawUpstream().serve(read_slowly)))

@@ -178,7 +178,9 @@ def test_service_serves_with_bounded_memory_while_nothing_reads_its_stderr(
     else:  # The rest of the enlarged pipe is reserved for the stock master.
         assert command.output.unread_bytes() >= 65536
     dropped = eventually(command.dropped, "drops are counted")
-    memory, deadline, floods = resident_bytes(worker), time.monotonic() + SOAK_SECONDS, 0
+    memory = resident_bytes(worker)
+    deadline = time.monotonic() + SOAK_SECONDS
+    floods = 0
     while floods < 12 or time.monotonic() < deadline:
         command.flooder.flood(worker)
         floods += 1

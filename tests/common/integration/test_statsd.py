@@ -49,7 +49,10 @@ class Service(ServiceProcess):
     """A service whose metric names start with a unique prefix."""
 
     def __init__(self, name: str, directory: Path, statsd: StatsdServer, options: str | None, stock: bool):
-        self.name, self.statsd, self.prefix, self._stock = name, statsd, f"t{uuid.uuid4().hex[:8]}", stock
+        self.name = name
+        self.statsd = statsd
+        self.prefix = f"t{uuid.uuid4().hex[:8]}"
+        self._stock = stock
         self.port, control = free_ports(2)
         self.token = "key" if name == "realtime" else ""
         file = directory / "settings.yaml"
@@ -102,7 +105,8 @@ class Service(ServiceProcess):
     def differences(self) -> list[str]:
         """Return the names of the counters, gauges and histogram totals whose values differ from /metrics."""
         found = []
-        counters, gauges = self.received("counters"), self.received("gauges")
+        counters = self.received("counters")
+        gauges = self.received("gauges")
         for family in text_string_to_metric_families(self.get("/metrics")):
             for sample in (sample for sample in family.samples if "le" not in sample.labels):
                 name = re.sub(f"^fastcore_({self.name}_)?", "", family.name)

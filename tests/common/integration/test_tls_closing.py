@@ -28,7 +28,8 @@ class Client:
         self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         self.sock.settimeout(SECONDS)
         self.sock.connect(("127.0.0.1", port))
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = pki.client().wrap_bio(self._incoming, self._outgoing, server_hostname="127.0.0.1")
         while self._tls.version() is None:
             try:
@@ -82,7 +83,8 @@ class Setup:
 
 @pytest.fixture(scope="module")
 def setup(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Setup]:
-    directory, [port] = tmp_path_factory.mktemp("closing"), free_ports(1)
+    directory = tmp_path_factory.mktemp("closing")
+    [port] = free_ports(1)
     pki = Pki(directory)
     with contextlib.closing(RawUpstream(tls=pki.server()).serve(serve)) as upstream:
         gateway = Gateway(

@@ -47,7 +47,8 @@ def problems(service: str, text: str) -> str:
 
 @pytest.mark.parametrize(("service", "template"), LISTENERS)
 def test_every_listener_accepts_the_shared_tls_settings_block(pki: Pki, service: str, template: str) -> None:
-    short, ca = f"certificate: {pki.pem}, key: {pki.pem}", f"ca_file: {pki.ca_file}"
+    short = f"certificate: {pki.pem}, key: {pki.pem}"
+    ca = f"ca_file: {pki.ca_file}"
     assert problems(service, template % f"{short}, {ca}") == ""
     for keys, message in (
         (f"{short}, ca_file: /nowhere", "/nowhere: No such file"),
@@ -68,7 +69,8 @@ class SecureService(ServiceProcess):
 
     def __init__(self, name: str, pki: Pki, settings: str = "", bind: str = ""):
         self.port, control = free_ports(2)
-        self._pki, self._bind = pki, {"": 0, "listen": self.port, "control": control}[bind]
+        self._pki = pki
+        self._bind = {"": 0, "listen": self.port, "control": control}[bind]
         file = pki.pem.with_name("settings.yaml")
         block = pki.block(f"ca_file: {pki.ca_file}")
         own = f"data: {file.parent}/data" if name in ("kv", "tasks") else "workers: 1"

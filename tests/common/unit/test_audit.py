@@ -36,7 +36,8 @@ def test_audit_entries_go_to_the_server_log_once_the_audit_pipe_is_full(caplog: 
 def test_audit_entries_fall_back_to_the_server_log_while_the_disk_hangs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    resumed, written = threading.Event(), []
+    resumed = threading.Event()
+    written = []
     monkeypatch.setattr(durable, "append_line", lambda _, line: (resumed.wait(SECONDS), written.append(line)))
     monkeypatch.setattr(audit, "WAIT_SECONDS", 0.01)
     client = audited_client(tmp_path / "audit")

@@ -23,7 +23,8 @@ def test_one_key_cannot_take_the_last_quarter_of_the_permits_or_of_the_queue() -
 
 
 def test_waiting_keys_take_turns_and_a_timed_out_waiter_takes_no_permit() -> None:
-    permits, order = Permits(1, 100), []
+    permits = Permits(1, 100)
+    order = []
 
     def call(key: str) -> None:
         permits.acquire(key, LONG)
@@ -40,7 +41,8 @@ def test_waiting_keys_take_turns_and_a_timed_out_waiter_takes_no_permit() -> Non
 
 
 def test_urgent_calls_go_first_but_do_not_starve_the_others() -> None:
-    permits, order = Permits(1), []
+    permits = Permits(1)
+    order = []
 
     def call(key: str) -> None:
         permits.acquire(key, LONG, key == "urgent")

@@ -25,7 +25,8 @@ class Server:
     """Serves one connection per script: it sends each response after a request, and then closes the connection."""
 
     def __init__(self, *scripts: list[bytes], context: ssl.SSLContext | None = None):
-        self._listener, self._context = socket.create_server(("127.0.0.1", 0)), context
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self._context = context
         self._listener.settimeout(SECONDS)
         self.url = f"{'https' if context else 'http'}://127.0.0.1:{self._listener.getsockname()[1]}/"
         self.requests: list[int] = []
@@ -117,7 +118,8 @@ def test_truncated_response_is_an_error(response: bytes) -> None:
 
 
 def test_certificate_must_be_signed_by_a_trusted_ca(tmp_path: Path) -> None:
-    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority = trustme.CA()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(context)
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     server = Server([], [OK, OK], context=context)

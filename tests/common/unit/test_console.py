@@ -247,7 +247,8 @@ def test_oversized_and_late_responses_fail_and_release_their_permits(
 
 
 def test_https_instance_must_have_a_certificate_for_its_name_from_the_ca_file(tmp_path: Path) -> None:
-    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority = trustme.CA()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("localhost").configure_cert(context)
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
     trusted = f"ca_file: {tmp_path}/ca.pem"

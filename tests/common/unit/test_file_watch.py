@@ -19,7 +19,8 @@ def test_wait_after_a_refused_lease_is_bounded(tmp_path: Path, error: type[OSErr
     file.touch()
     os.utime(file, (0, 0))
     with mock.patch.object(file_watch, "fcntl") as fcntl, mock.patch.object(file_watch, "time") as time:
-        fcntl.fcntl.side_effect, time.time.return_value = error, age
+        fcntl.fcntl.side_effect = error
+        time.time.return_value = age
         assert file_watch.WriterCheck().must_wait([str(file)]) is expected
 
 

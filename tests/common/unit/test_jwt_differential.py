@@ -207,7 +207,8 @@ class GatewayPair:
         subject = gateway.subject_bytes(identity.subject)
         fields = gateway.header_lines(HEADERS, identity.claims)
         claims = gateway.header_lines({path: path for path in DEMANDS.claims}, identity.claims, b"%b\t%b\n")
-        expires, grants = int(min(identity.expires, NEVER)), gateway.granted(DEMANDS, identity, self._scopes)
+        expires = int(min(identity.expires, NEVER))
+        grants = gateway.granted(DEMANDS, identity, self._scopes)
         return expires, subject, grants, claims, fields, *self._revocable(identity)
 
     @staticmethod
@@ -217,9 +218,12 @@ class GatewayPair:
 
 @pytest.mark.parametrize(("seed", "count"), RUNS)
 def test_gateway_accepts_the_same_tokens_with_the_same_identity(seed: int | None, count: int) -> None:
-    generator, pairs, seen = Generator(seed), [GatewayPair(policy) for policy in POLICIES], Counter[str]()
+    generator = Generator(seed)
+    pairs = [GatewayPair(policy) for policy in POLICIES]
+    seen = Counter[str]()
     for number in range(count):
-        token, pair = generator.token(), pairs[number % len(pairs)]
+        token = generator.token()
+        pair = pairs[number % len(pairs)]
         expected = outcome(pair.reference, token)
         assert outcome(pair.compiled, token) == expected, f"policy {number % len(pairs)}: {token!r}"
         seen[expected[0]] += 1
@@ -231,10 +235,13 @@ def test_gateway_accepts_the_same_tokens_with_the_same_identity(seed: int | None
 def test_realtime_server_accepts_the_same_tokens_with_the_same_claims(seed: int | None, count: int) -> None:
     shared = [{name: policy[name] for name in policy.keys() & {"issuer", "audience", "leeway"}} for policy in POLICIES]
     settings = [Tokens.model_validate({**policy, "keys": key_settings()}) for policy in shared]
-    verifiers, known = [TokenVerifier(each, "tokens") for each in settings], reference_keys()
-    generator, seen = Generator(seed), Counter[str]()
+    verifiers = [TokenVerifier(each, "tokens") for each in settings]
+    known = reference_keys()
+    generator = Generator(seed)
+    seen = Counter[str]()
     for number in range(count):
-        text, at = generator.token().decode("latin-1"), number % len(settings)
+        text = generator.token().decode("latin-1")
+        at = number % len(settings)
         expected = outcome(realtime.verify, settings[at], known, text.encode(), time.time())
         assert outcome(verifiers[at].claims, text) == expected, f"policy {at}: {text!r}"
         seen[expected[0]] += 1

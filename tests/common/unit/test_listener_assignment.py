@@ -51,6 +51,7 @@ def test_worker_fails_to_boot_if_it_is_given_a_listening_socket_for_an_unconfigu
 def test_configured_address_without_a_listening_socket_is_logged_as_not_served(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    served, missing = parse_address("0.0.0.0:1"), parse_address("127.0.0.1:2")
+    served = parse_address("0.0.0.0:1")
+    missing = parse_address("127.0.0.1:2")
     assert list(assign_addresses([listener(str(served))], [served, missing]).values()) == [served]
     assert "127.0.0.1:2 is not served" in caplog.text

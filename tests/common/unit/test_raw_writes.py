@@ -34,10 +34,12 @@ def unjustified_writes(source: str, is_python: bool = True) -> Iterator[int]:
             and RAW_WRITE.search(line.partition("  # ")[0])
             and not JUSTIFIED.search(line)
         ):
-            first, last = max(number - 1, 1), number
+            first = max(number - 1, 1)
+            last = number
             for node in ast.walk(ast.parse(source)) if is_python else ():
                 if isinstance(node, ast.FunctionDef) and node.lineno <= number <= (node.end_lineno or 0):
-                    first, last = node.lineno, node.end_lineno or 0
+                    first = node.lineno
+                    last = node.end_lineno or 0
             if not JUSTIFIED.search("\n".join(lines[first - 1 : last])):
                 yield number
 

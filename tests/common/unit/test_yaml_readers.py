@@ -78,7 +78,8 @@ def mutated_yaml(draw: st.DrawFn) -> str:
 @example("a: 1\r\nb: 2\r\n")
 @example("a: \x85b\n")
 def test_libyaml_and_python_parser_agree(text: str) -> None:
-    quick, slow = parse(text, "f"), _parse_in_python(text, "f", Bounds())
+    quick = parse(text, "f")
+    slow = _parse_in_python(text, "f", Bounds())
     if slow.problems and not quick.problems:
         return  # libyaml accepts more valid YAML 1.2, such as a tab before a value.
     assert (quick.data, quick.problems, quick.positions) == (slow.data, slow.problems, slow.positions)

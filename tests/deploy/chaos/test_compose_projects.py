@@ -16,7 +16,8 @@ from tests.support.seeds import SEED
 
 SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "0"))
 EARLIER_BUILD = os.environ.get("FASTCORE_EARLIER_BUILD", "")
-MEGABYTES_GROWTH_MAX, DESCRIPTOR_GROWTH_MAX = 4, 10
+MEGABYTES_GROWTH_MAX = 4
+DESCRIPTOR_GROWTH_MAX = 10
 
 
 @pytest.mark.timeout(SECONDS + 600)

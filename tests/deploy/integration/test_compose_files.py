@@ -40,7 +40,8 @@ def test_gateways_buffer_bodies_on_disk_and_applications_trust_only_them(name: s
 
 
 def test_compose_rejects_a_misspelled_key_and_missing_secrets(env_file: Path, tmp_path: Path) -> None:
-    original, misspelled = project.COMPOSE / "single/compose.yaml", tmp_path / "compose.yaml"
+    original = project.COMPOSE / "single/compose.yaml"
+    misspelled = tmp_path / "compose.yaml"
     misspelled.write_text(original.read_text().replace("read_only:", "readonly:"))
     assert "readonly" in project.compose_config(misspelled, env_file).stderr
     env_file.write_text("")
@@ -65,7 +66,8 @@ def test_prometheus_config_passes_promtool(tmp_path: Path) -> None:
 
 
 def test_grafana_is_provisioned_with_prometheus_and_the_mounted_dashboards(env_file: Path) -> None:
-    services, yaml = project.load("high-availability", env_file)["services"], YAML(typ="safe")
+    services = project.load("high-availability", env_file)["services"]
+    yaml = YAML(typ="safe")
     (provider,) = yaml.load(HIGH_AVAILABILITY / "grafana/dashboards.yaml")["providers"]
     targets = [Path(volume["target"]) for volume in services["grafana"]["volumes"]]
     mounted = {target.stem for target in targets if str(target.parent) == provider["options"]["path"]}

@@ -35,7 +35,8 @@ def test_manifests_pass_the_strict_schemas_and_a_misspelt_key_does_not(tmp_path:
 @pytest.mark.parametrize("name", WORKLOADS)
 def test_container_has_valid_settings_listens_on_its_ports_and_has_time_to_drain(name: str, tmp_path: Path) -> None:
     checked = check_command(*manifests.prepare(name, tmp_path))
-    container, pod = manifests.container(name), manifests.pod_spec(name)
+    container = manifests.container(name)
+    pod = manifests.pod_spec(name)
     assert checked.ports == {port["containerPort"] for port in container["ports"]}
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         assert manifests.port_number(name, container[probe]["httpGet"]["port"]) in checked.ports

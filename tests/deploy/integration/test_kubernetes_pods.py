@@ -36,7 +36,8 @@ def read_metrics(pod: Pod) -> str:
 
 
 def can_publish(pod: Pod) -> bool:
-    key, body = manifests.secrets()["REALTIME_API_KEY"], json.dumps({"channel": "news", "data": 1})
+    key = manifests.secrets()["REALTIME_API_KEY"]
+    body = json.dumps({"channel": "news", "data": 1})
     response = pod.run("curl", "-s", "-H", f"X-API-Key: {key}", "--json", body, "http://realtime:8000/api/publish")
     return '"offset"' in response.stdout
 
@@ -44,7 +45,8 @@ def can_publish(pod: Pod) -> bool:
 def test_kv_bootstraps_and_its_clients_follow_a_rolling_update_that_changes_every_address(tmp_path: Path) -> None:
     with PodNetwork(tmp_path) as network:
         nodes = {index: network.start("kv", index) for index in (1, 2, 3)}
-        realtime, gateway = network.start("realtime"), network.start("gateway")
+        realtime = network.start("realtime")
+        gateway = network.start("gateway")
         for node in nodes.values():
             node.wait_for("startupProbe", "livenessProbe")
         assert not nodes[1].passes("readinessProbe")
@@ -56,7 +58,8 @@ def test_kv_bootstraps_and_its_clients_follow_a_rolling_update_that_changes_ever
         for index in (3, 2, 1):
             eventually(lambda index=index: redis_cli(nodes[index], "SET", f"key{index}", "kept") == "OK", "a write")
             network.delete(nodes[index])
-            node = nodes[index] = network.start("kv", index)
+            node = network.start("kv", index)
+            nodes[index] = node
             node.wait_for(*PROBES)
             eventually(lambda node=node: node.run(*FASTCORE, "kv", "status").returncode == 0, "health", 2 * SECONDS)
 
@@ -81,7 +84,8 @@ def test_worker_runs_a_job_and_the_broker_exports_the_metrics_of_the_autoscaler(
         assert client.returncode == 0, client.stderr
         eventually(lambda: 'fastcore_tasks_done_jobs_total{queue="default"} 1' in read_metrics(broker), "the job")
 
-        metrics, rule = read_metrics(broker), (manifests.KUBERNETES / "monitoring/adapter-values.yaml").read_text()
+        metrics = read_metrics(broker)
+        rule = (manifests.KUBERNETES / "monitoring/adapter-values.yaml").read_text()
         selectors = re.findall(r'(fastcore_\w+)\{(state="\w+")?', rule)
         assert selectors
         for name, state in selectors:

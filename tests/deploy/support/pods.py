@@ -36,7 +36,9 @@ class Namespaces:
 class Pod(LoggedProcess):
     def __init__(self, workload: str, index: int, directory: Path, namespaces: Namespaces, address: str):
         super().__init__()
-        self.workload, self.namespaces, self.address = workload, namespaces, address
+        self.workload = workload
+        self.namespaces = namespaces
+        self.address = address
         self.arguments, environment = manifests.prepare(workload, directory, index)
         self.environment = {"PATH": os.environ["PATH"], **environment}
 
@@ -65,7 +67,8 @@ class PodNetwork(contextlib.ExitStack):
 
     def __init__(self, directory: Path):
         super().__init__()
-        self._directory, self._hosts = directory, directory / "hosts"
+        self._directory = directory
+        self._hosts = directory / "hosts"
         self._hosts.touch()
         self._names = {"localhost": "127.0.0.1"}
         self._numbers = itertools.count(2)

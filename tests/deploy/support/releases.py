@@ -158,7 +158,8 @@ def check_postgres(data: Path) -> None:
 def _write_keys(client: "redis.Redis", prefix: str) -> None:
     """Write each type in its compact and in its large encoding."""
     for size in 3, 600:
-        key, members = f"{prefix}:{size}", [f"member {number}" for number in range(size)]
+        key = f"{prefix}:{size}"
+        members = [f"member {number}" for number in range(size)]
         client.set(f"{key}:string", "x" * size, pxat=YEAR_2100_MS)
         client.rpush(f"{key}:list", *members)
         client.sadd(f"{key}:set", *members)
@@ -178,7 +179,8 @@ def _check_keys(node: KvProcess, *prefixes: str) -> None:
         assert client.dbsize() == 14 * len(prefixes) and client.fcall("answer", 0) == 42
         for prefix in prefixes:
             for size in 3, 600:
-                key, members = f"{prefix}:{size}", [f"member {number}" for number in range(size)]
+                key = f"{prefix}:{size}"
+                members = [f"member {number}" for number in range(size)]
                 assert (client.get(f"{key}:string"), client.pexpiretime(f"{key}:string")) == ("x" * size, YEAR_2100_MS)
                 assert client.lrange(f"{key}:list", 0, -1) == client.zrange(f"{key}:scores", 0, -1) == members
                 assert client.smembers(f"{key}:set") == set(members) and client.scard(f"{key}:integers") == size

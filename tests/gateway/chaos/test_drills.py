@@ -113,7 +113,8 @@ def test_reload_during_downloads_and_websockets(
     start_gateway: Start, application: Make, nginx: Control, stack: contextlib.ExitStack, report: Report
 ) -> None:
     target = application()
-    gateway, peer = start_gateway(settings([target]), workers=2), nginx([target])
+    gateway = start_gateway(settings([target]), workers=2)
+    peer = nginx([target])
     old = eventually(lambda: len(found := children(gateway.process.pid)) == 2 and found)
     transfers = [
         stack.enter_context(begin_transfer(port, path))
@@ -164,7 +165,8 @@ def test_one_of_two_targets_that_stops_responding(
 
 def test_auth_server_that_pauses(start_gateway: Start, application: Make, nginx: Control, report: Report) -> None:
     """nginx gets the gateway's default timeout."""
-    target, auth = application(), application()
+    target = application()
+    auth = application()
     gateway = start_gateway(
         settings([target], "auth: sso") + "  - {path: /public, upstream: u}\n"
         f"auth: {{providers: {{sso: {{forward_auth: {{url: 'http://{auth.address}/'}}}}}}}}"
@@ -213,7 +215,8 @@ def test_redis_that_pauses(
 
 
 def test_200000_users_with_a_rate_limit_each(start_gateway: Start, application: Make, report: Report) -> None:
-    users, target = runs(200_000), application()
+    users = runs(200_000)
+    target = application()
     gateway = start_gateway(
         settings([target]) + "  - {path: /cached, upstream: u, cache: true, rate_limits: user}\n"
         "rate_limits: {user: {rate: 10, period: 1h, by: 'header:User'}}"
@@ -233,8 +236,10 @@ def test_200000_users_with_a_rate_limit_each(start_gateway: Start, application: 
 
 
 def test_parallel_large_uploads(start_gateway: Start, application: Make, nginx: Control, report: Report) -> None:
-    target, megabytes = application(), runs(96)
-    gateway, peer = start_gateway(settings([target])), nginx([target], "client_max_body_size 100m;")
+    target = application()
+    megabytes = runs(96)
+    gateway = start_gateway(settings([target]))
+    peer = nginx([target], "client_max_body_size 100m;")
 
     def upload(port: int) -> int:
         with connect(port) as client:
@@ -258,7 +263,8 @@ def test_parallel_large_uploads(start_gateway: Start, application: Make, nginx: 
 
 
 def test_100_rollouts_of_20_upstreams(start_gateway: Start, application: Make, report: Report) -> None:
-    target, rollouts = application("0.0.0.0"), runs(100)
+    target = application("0.0.0.0")
+    rollouts = runs(100)
 
     def release(number: int) -> str:
         addresses = [f"127.1.{number}.{i}:{target.port}" for i in (1, 2, 3)]
@@ -293,7 +299,8 @@ def test_cached_content_that_changes_ten_times(
     peer = nginx([target], "proxy_cache pages;", "proxy_cache_path cache keys_zone=pages:1m max_size=64m;")
 
     def drill(port: int, name: str) -> int:
-        target.requests, counts = 0, Traffic(port, "")
+        target.requests = 0
+        counts = Traffic(port, "")
         for release in range(10):
             for number in random.Random(release).sample(range(2400), 2400):
                 with connect(port) as client:
@@ -317,7 +324,8 @@ def test_three_times_the_capacity_and_then_normal_load(
 ) -> None:
     """Requests queue in the targets, and wait less than the timeouts. That is no failure, so nothing is logged."""
     targets = [application(seconds=0.04) for _ in range(4)]  # Each proxy has a capacity of 50 requests per second.
-    gateway, peer = start_gateway(settings(targets[:2]), workers=2), nginx(targets[2:])
+    gateway = start_gateway(settings(targets[:2]), workers=2)
+    peer = nginx(targets[2:])
     with traffic(gateway.port, 150, total=600) as ours, traffic(peer.port, 150, total=600) as control:
         eventually(lambda: ours.sent == control.sent == 600)
     add_rows(report, "three times the capacity", ours, control)

@@ -97,7 +97,9 @@ class Client(threading.Thread):
 
     def __init__(self, gateway: Gateway, seed: int, stop: threading.Event):
         super().__init__(daemon=True)
-        self.gateway, self.stop, self.rng = gateway, stop, random.Random(seed)
+        self.gateway = gateway
+        self.stop = stop
+        self.rng = random.Random(seed)
         self.seen: collections.Counter[tuple[str, str]] = collections.Counter()
         """Number of responses by route and status class."""
         self.lost: collections.Counter[str] = collections.Counter()
@@ -107,7 +109,8 @@ class Client(threading.Thread):
         self.error: BaseException | None = None
 
     def run(self) -> None:
-        wire, kind = None, ""
+        wire = None
+        kind = ""
         try:
             while not self.stop.is_set():
                 kind = self.rng.choice(KINDS)
@@ -224,7 +227,9 @@ def all_workers_ready(gateway: Gateway) -> bool:
 
 def kill_until(gateway: Gateway, seconds: float) -> int:
     """Kill one or two workers about every half second, and return the number of kills."""
-    rng, kills, stop = random.Random(7), 0, threading.Event()
+    rng = random.Random(7)
+    kills = 0
+    stop = threading.Event()
     timer = threading.Timer(seconds, stop.set)
     timer.start()
     while not stop.wait(rng.uniform(0.2, 0.8)):
@@ -266,7 +271,8 @@ def test_worker_kills_under_mixed_load_fail_only_in_flight_requests_and_leak_not
     lost: collections.Counter[str] = sum((client.lost for client in clients), collections.Counter())
     print(f"{kills} kills, {seen.total()} responses, {lost.total()} lost: {dict(seen)}")
     posted = set().union(*(client.posted for client in clients))
-    unsent, repeated = len(posted - set(received)), len(received) - len(set(received))
+    unsent = len(posted - set(received))
+    repeated = len(received) - len(set(received))
     report(FaultCounts("gateway", "workers killed", kills, len(posted), unsent, repeated))
     assert (unsent, repeated) == (0, 0), "the upstream must receive each POST request once"
     assert lost.total() <= CLIENTS * kills, "a kill must fail only in-flight requests"

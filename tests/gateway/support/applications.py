@@ -107,7 +107,9 @@ def _falcon() -> Any:
             parsed = ParsedRequest(req.method, req.forwarded_host, query, req.get_header("X-Role"), params)
             resp.set_headers(_result(req.uri_template.replace(":path", "*"), parsed))
 
-        on_head = on_post = on_delete = on_get
+        on_head = on_get
+        on_post = on_get
+        on_delete = on_get
 
     app = falcon.App()
     for pattern in HANDLERS:

@@ -114,7 +114,8 @@ def is_hit(response: Message) -> bool:
 @contextlib.contextmanager
 def in_flight(site: Site, origin: Origin, response: bytes, target: str = "/x") -> Iterator[list[Message]]:
     """Hold the upstream's response for `target` during the block. The list then holds what the client got."""
-    arrived, release = threading.Event(), threading.Event()
+    arrived = threading.Event()
+    release = threading.Event()
     received: list[Message] = []
 
     def hold(request: Message) -> bytes:

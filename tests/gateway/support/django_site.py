@@ -13,7 +13,8 @@ from django.http import HttpResponse, JsonResponse, StreamingHttpResponse
 from django.urls import path
 from django.views.decorators.csrf import csrf_exempt
 
-USER, PASSWORD = "admin", "correct horse"
+USER = "admin"
+PASSWORD = "correct horse"
 urlpatterns: list[Any] = []
 
 

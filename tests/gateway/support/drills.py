@@ -34,7 +34,8 @@ class Traffic:
 
     def request(self) -> tuple[bool, bool]:
         """Send one request, and return whether it failed and whether it was slow."""
-        began, status = time.monotonic(), 0
+        began = time.monotonic()
+        status = 0
         with contextlib.suppress(OSError, EndOfStreamError), connect(self.port) as client:
             client.sock.settimeout(3 * SECONDS)
             client.send(get(self.path))
@@ -49,7 +50,9 @@ class Traffic:
 @contextlib.contextmanager
 def traffic(port: int, per_second: float = 20, path: str = "/", total: float = math.inf) -> Iterator[Traffic]:
     """Send up to `total` GET requests at a steady rate. The counts are complete after the `with` block."""
-    counts, stop, results = Traffic(port, path), threading.Event(), []
+    counts = Traffic(port, path)
+    stop = threading.Event()
+    results = []
 
     def generate() -> None:
         while counts.sent < total and not stop.wait(1 / per_second):
@@ -71,10 +74,12 @@ class Application:
     """A target. It hangs while `running` is clear, and handles one request per `seconds` if that is set."""
 
     def __init__(self, host: str = "127.0.0.1", port: int = 0, seconds: float = 0):
-        self.running, self.transfers_end = threading.Event(), threading.Event()
+        self.running = threading.Event()
+        self.transfers_end = threading.Event()
         self.running.set()
         self.requests = 0
-        self._seconds, self._busy = seconds, threading.Lock()
+        self._seconds = seconds
+        self._busy = threading.Lock()
         self._server = RawUpstream(host, port=port).serve(self._serve)
         self.port = self._server.port
         self.address = f"127.0.0.1:{self.port}"

@@ -31,7 +31,8 @@ class Fleet(contextlib.ExitStack):
         super().__init__()
         self.directory = directory
         (directory / "secret").write_bytes(SECRET)
-        self.holding, self.release = threading.Event(), threading.Event()
+        self.holding = threading.Event()
+        self.release = threading.Event()
         self._serial = itertools.count()
         self._upstream = RawUpstream().serve(self._respond)
         self.callback(self._upstream.close)
@@ -45,7 +46,8 @@ class Fleet(contextlib.ExitStack):
                 self.release.wait(SECONDS)
             status = f"{request['X-Status'] or 200} OK"
             if request["X-Unmodified"]:
-                status, body = "304 Not Modified", b""
+                status = "304 Not Modified"
+                body = b""
             reply = build_response(body, f"Cache-Tag: {request.target}", *request.fields.all("X-Reply"), status=status)
             wire.send(reply.removesuffix(body) if request.start.startswith("HEAD") else reply)
 
@@ -125,7 +127,8 @@ def settle(*gateways: Gateway) -> None:
 def check_sharing(one: Gateway, other: Gateway) -> None:
     """Assert that an entry, a purge and a revocation get from `one` to `other`."""
     settle(one, other)
-    path, credential = new_path(), new_token()
+    path = new_path()
+    credential = new_token()
     body = store(one, path)
     assert fetch(other, path).body == body
     assert accepts(other, credential)

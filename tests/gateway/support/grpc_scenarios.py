@@ -59,7 +59,8 @@ def call(port: int, ca: bytes, path: str, script: str, seconds: float = SECONDS)
                 yield MEGABYTE if word == "megabyte" else word.encode()
 
     with grpc.secure_channel(f"127.0.0.1:{port}", grpc.ssl_channel_credentials(ca), KEEPALIVE) as channel:
-        replies, stream = [], channel.stream_stream(path)(messages(), timeout=seconds)
+        replies = []
+        stream = channel.stream_stream(path)(messages(), timeout=seconds)
         with contextlib.suppress(grpc.RpcError):
             for reply in stream:
                 replies.append(reply.decode())

@@ -15,7 +15,8 @@ def mark(request: Request) -> None:
 
 
 def move(request: Request) -> None:
-    request.path, request.query = "/moved" + request.path, "a=1&b=%20"
+    request.path = "/moved" + request.path
+    request.query = "a=1&b=%20"
 
 
 def set_tenant(request: Request) -> None:
@@ -24,7 +25,8 @@ def set_tenant(request: Request) -> None:
 
 
 def move_to_query(request: Request) -> None:
-    request.path, request.query = f"/files/{request.query}", None
+    request.path = f"/files/{request.query}"
+    request.query = None
 
 
 def noop(request: Request) -> None:

@@ -11,12 +11,19 @@ from tests.support.http1 import EndOfStreamError, Wire
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
-END_STREAM, ACK, END_HEADERS, PADDED = 0x1, 0x1, 0x4, 0x8
+END_STREAM = 0x1
+ACK = 0x1
+END_HEADERS = 0x4
+PADDED = 0x8
 
 NO_ERROR, PROTOCOL_ERROR, INTERNAL_ERROR, FLOW_CONTROL_ERROR, _, STREAM_CLOSED, FRAME_SIZE_ERROR = range(7)
-REFUSED_STREAM, CANCEL, COMPRESSION_ERROR, ENHANCE_YOUR_CALM = 0x7, 0x8, 0x9, 0xB
+REFUSED_STREAM = 0x7
+CANCEL = 0x8
+COMPRESSION_ERROR = 0x9
+ENHANCE_YOUR_CALM = 0xB
 
-MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE = 0x3, 0x4
+MAX_CONCURRENT_STREAMS = 0x3
+INITIAL_WINDOW_SIZE = 0x4
 
 FieldList = Iterable[tuple[str, str]]
 
@@ -69,9 +76,11 @@ class Client:
     """An HTTP/2 client that acknowledges SETTINGS and PING, and sends WINDOW_UPDATE unless `auto_window` is false."""
 
     def __init__(self, wire: Wire, *, auto_window: bool = True, settings: dict[int, int] | None = None):
-        self.wire, self.auto_window = wire, auto_window
+        self.wire = wire
+        self.auto_window = auto_window
         self.settings: dict[int, int] = {}  # The server's SETTINGS.
-        self._out, self._in = hpack.Encoder(), hpack.Decoder()
+        self._out = hpack.Encoder()
+        self._in = hpack.Decoder()
         self._ids = iter(range(1, 1 << 31, 2))
         self._skipped: list[Frame] = []
         self._granted: collections.Counter[int] = collections.Counter()
@@ -129,7 +138,8 @@ class Client:
 
     def _read(self) -> Frame:
         head = self.wire.read(9)
-        length, stream = int.from_bytes(head[:3], "big"), int.from_bytes(head[5:], "big") & 0x7FFFFFFF
+        length = int.from_bytes(head[:3], "big")
+        stream = int.from_bytes(head[5:], "big") & 0x7FFFFFFF
         frame = Frame(head[3], head[4], stream, self.wire.read(length))
         if frame.type == SETTINGS and not frame.flags & ACK:
             for offset in range(0, length, 6):

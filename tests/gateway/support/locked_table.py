@@ -9,7 +9,8 @@ class LockedTable:
     """Fails writes until `unlock` is called, as docs/toolkit/sharedcache.md specifies. Reads take no lock."""
 
     def __init__(self, table: SharedCache):
-        self._table, self._is_locked = table, True
+        self._table = table
+        self._is_locked = True
 
     def unlock(self) -> None:
         self._is_locked = False

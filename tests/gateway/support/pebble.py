@@ -28,8 +28,11 @@ class Pebble(LoggedProcess):
     def __init__(self, directory: Path, lifetime: int = 90 * 86400):
         super().__init__()
         self.http_port, port, admin, dns, self._dns_admin = free_ports(5)
-        self.url, self.ca_file = f"https://127.0.0.1:{port}/dir", directory / "pebble-ca.pem"
-        authority, pem, file = trustme.CA(), str(directory / "pebble.pem"), directory / "pebble.json"
+        self.url = f"https://127.0.0.1:{port}/dir"
+        self.ca_file = directory / "pebble-ca.pem"
+        authority = trustme.CA()
+        pem = str(directory / "pebble.pem")
+        file = directory / "pebble.json"
         authority.cert_pem.write_to_path(self.ca_file)
         authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
         settings = {

@@ -34,7 +34,8 @@ class Also:
     """A value that is valid only together with other keys of its section. A key with the value None is removed."""
 
     def __init__(self, value: Any, **others: Any):
-        self.value, self.others = value, others
+        self.value = value
+        self.others = others
 
 
 @dataclass(frozen=True)

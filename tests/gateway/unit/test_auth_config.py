@@ -178,7 +178,8 @@ def settings(text: str, **environ: str) -> Any:
 
 
 def test_key_files_are_read_when_settings_are_loaded(tmp_path: Path) -> None:
-    file, listed = tmp_path / "key.pem", tmp_path / "set.json"
+    file = tmp_path / "key.pem"
+    listed = tmp_path / "set.json"
     file.write_bytes(pem(private("RS256")))
     listed.write_text('{"keys": [' + str(jwk(private("ES256"), kid="e")).replace("'", '"') + "]}")
     keys = f"[{{alg: PS256, key: '${{file:{file}}}'}}, {{alg: HS256, key: '${{S}}', encoding: base64url, kid: h}}]"
@@ -242,7 +243,8 @@ def test_rsa_key_shorter_than_2048_bits_is_rejected() -> None:
 
 def test_loading_settings_does_not_import_ssl(tmp_path: Path) -> None:
     """The master loads the settings, and gevent can patch ssl in a worker only if it has not been imported yet."""
-    file, listed = tmp_path / "key.pem", tmp_path / "set.json"
+    file = tmp_path / "key.pem"
+    listed = tmp_path / "set.json"
     file.write_bytes(pem(private("RS256")))
     listed.write_text(json.dumps({"keys": [jwk(private("ES256"))]}))
     text = f"auth: {{providers: {{p: {{jwt: {{issuer: i, audience: a, keys: [{{alg: RS256, key: '${{file:{file}}}'}}], jwks_file: {listed}}}}}}}}}"

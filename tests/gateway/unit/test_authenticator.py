@@ -62,7 +62,8 @@ def service(region: Region | None = None, text: str = TEXT) -> tuple[AuthService
     assert loaded.settings is not None, loaded.problems
     region = region or Region()
     worker = AuthService(loaded.settings, region, Metrics(region), "test")
-    worker.authenticator = engine = StubEngine()  # type: ignore[assignment]
+    engine = StubEngine()
+    worker.authenticator = engine  # type: ignore[assignment]
     return worker, engine
 
 
@@ -102,7 +103,8 @@ class RacingTable:
     """A table wrapper that calls `revoke` right after the method named by `step`."""
 
     def __init__(self, table: Any, step: str, revoke: Callable[[], object]):
-        self.stamp, self.set = table.stamp, table.set
+        self.stamp = table.stamp
+        self.set = table.set
         setattr(self, step, call_then(getattr(table, step), revoke))
 
 
@@ -151,7 +153,8 @@ def test_consumer_changed_during_verification_is_not_cached(
     worker, engine = service(
         text=TEXT.replace(DIGEST, "0" * 64).replace("X-K,", "X-K, consumers: true,") + "plans: {a: {}}"
     )
-    store, verifier = worker.consumers, worker._by_number[0].verifier
+    store = worker.consumers
+    verifier = worker._by_number[0].verifier
     assert store is not None
     consumer = operations.NewConsumer(name="ann", plan="a", keys=(operations.NewKey(sha256=DIGEST),))
 
@@ -253,7 +256,8 @@ def save(path: Path, marks: list[bytes]) -> None:
 
 
 def verify_key(worker: AuthService) -> str:
-    worker.authenticator = engine = StubEngine()  # type: ignore[assignment]
+    engine = StubEngine()
+    worker.authenticator = engine  # type: ignore[assignment]
     worker._dispatch(0, KEY, 0)
     return reason(engine.settled[0][1])
 
@@ -263,7 +267,8 @@ def test_second_revocation_of_a_subject_survives_a_restart(tmp_path: Path) -> No
     first.revoke(sub="alice", seconds=600)
     issued = time.time()
     first.revoke(sub="alice", seconds=6000)
-    restarted, mark = with_revocation_file(tmp_path / "revoked"), tag("sub", "", "alice")
+    restarted = with_revocation_file(tmp_path / "revoked")
+    mark = tag("sub", "", "alice")
     assert restarted.revocations.covers([], [mark], issued)
     assert restarted.revocations._table.find(mark).ttl > 600
 
@@ -290,7 +295,8 @@ def test_revocations_from_the_file_are_enforced_even_if_the_in_memory_table_is_t
 
 
 def test_revocation_from_the_file_overrides_an_older_in_memory_one_for_the_same_subject(tmp_path: Path) -> None:
-    region, mark = Region(), tag("sub", "p", "alice")
+    region = Region()
+    mark = tag("sub", "p", "alice")
     service(region)[0].revocations.add(mark, 600, now=1000.0)
     save(tmp_path / "revoked", [mark])
     assert with_revocation_file(tmp_path / "revoked", region).revocations.covers([], [mark], 2000.0)
@@ -298,7 +304,8 @@ def test_revocation_from_the_file_overrides_an_older_in_memory_one_for_the_same_
 
 def test_revocation_waits_for_the_lock_of_the_revocation_table() -> None:
     worker, _ = service()
-    worker.revocations._table = table = LockedTable(worker.revocations._table)  # type: ignore[assignment]
+    table = LockedTable(worker.revocations._table)
+    worker.revocations._table = table  # type: ignore[assignment]
     gevent.spawn(table.unlock)
     worker.revoke(token="key")
     assert verify_key(worker) == "revoked"
@@ -326,7 +333,8 @@ def test_credentials_are_refused_if_the_directory_of_the_revocation_file_is_miss
 def test_existing_revocations_are_saved_without_duplicates_to_a_newly_configured_file(
     tmp_path: Path, had_file: bool
 ) -> None:
-    region, file = Region(), tmp_path / "new"
+    region = Region()
+    file = tmp_path / "new"
     first = with_revocation_file(tmp_path / "old", region) if had_file else service(region)[0]
     first.revoke(sub="alice", seconds=600)
     until = first.revoke(sub="alice", seconds=6000)
@@ -340,7 +348,8 @@ def test_existing_revocations_are_saved_without_duplicates_to_a_newly_configured
 
 
 def test_full_revocation_table_is_saved_completely_to_a_newly_configured_file(tmp_path: Path) -> None:
-    region, count = Region(), 0
+    region = Region()
+    count = 0
     first, _ = service(region, text=TEXT + "redis: redis://127.0.0.1:1")  # This has no file to sync 8,000 times.
     with pytest.raises(TableFullError):
         while True:

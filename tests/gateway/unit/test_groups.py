@@ -247,7 +247,8 @@ def test_restart_after_a_crash_uses_the_included_files_that_were_last_accepted(
 ) -> None:
     monkeypatch.setenv(accepted_files.VARIABLE, str(tmp_path / "accepted"))
     write(tmp_path, {"d/a.yaml": "- {path: /a, upstream: u}"})
-    text, file = "routes: [{include: d/*.yaml}]", tmp_path / "g.yaml"
+    text = "routes: [{include: d/*.yaml}]"
+    file = tmp_path / "g.yaml"
     accepted_files.save(load(text, file).included)
     (tmp_path / "d/a.yaml").rename(tmp_path / "d/b.yaml").write_text("[")
     with accepted_files.restoring():

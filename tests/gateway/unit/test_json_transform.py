@@ -225,7 +225,8 @@ def test_json_key_in_another_letter_case_is_accepted_if_it_is_removed_a_rename_t
 
 
 def test_transform_of_a_small_document_is_not_queued_behind_a_large_one() -> None:
-    threads, released = JsonThreads(), threading.Event()
+    threads = JsonThreads()
+    released = threading.Event()
     # Greenlets start in the order in which they were spawned.
     large = gevent.spawn(threads.run, lambda _: b"%d" % released.wait(SECONDS), bytes(1 << 20))
     small = gevent.spawn(threads.run, bytes.upper, b"a" * 2000)
@@ -246,7 +247,8 @@ ORDINARY_LINES = ['ETag: "é"', "X-Content-Type-Options: nosniff", "Content-Secu
 @pytest.mark.parametrize("framing", ["Content-Length: 9", "Transfer-Encoding: chunked\r\nExpect: 100-continue"])
 @pytest.mark.parametrize("start", ["HTTP/1.1 200 OK", "HTTP/1.1 206 ", "POST /a?b HTTP/1.1", "POST /é HTTP/1.1"])
 def test_inline_transform_gives_the_result_of_the_general_one_or_none(start: str, framing: str) -> None:
-    editor, is_response = JsonEditor(JsonTransforms.model_validate({"remove": "/a"})), start.startswith("HTTP")
+    editor = JsonEditor(JsonTransforms.model_validate({"remove": "/a"}))
+    is_response = start.startswith("HTTP")
     bodies = [b'{"a":1, "b":2}', b'\xef\xbb\xbf{"a":1}', b"[]", b"", b'{"A": 1}', b'{"a":1,"a":1}', b'["\xff"]']
     for lines in itertools.product(["", "content-type: application/json", *HEADER_LINES], repeat=2):
         head = "\r\n".join([start, *filter(None, lines), *ORDINARY_LINES, framing, "", ""]).encode("latin-1")
@@ -276,7 +278,8 @@ def test_transform_leaves_the_event_loop_if_the_document_is_large_grows_or_needs
     changes: dict[str, Any], elements: int, is_inline: bool
 ) -> None:
     run = Mock(side_effect=operator.call)
-    editor, body = JsonEditor(JsonTransforms.model_validate(changes), run), b"[%b{}]" % (b"{}," * elements)
+    editor = JsonEditor(JsonTransforms.model_validate(changes), run)
+    body = b"[%b{}]" % (b"{}," * elements)
     head = b"POST / HTTP/1.1\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % len(body)
     assert editor.request(Request(head, body)) is None
     assert (editor.edit_inline(head, body, False) is not None, not run.called) == (is_inline, is_inline)
@@ -311,7 +314,8 @@ def test_remove_deletes_exactly_the_addressed_value(value: Any, parts: list[str]
     if not lookup(before, parts):
         assert after == before or "[" in json.dumps(before), "only an array lets a pointer match more"
         return
-    (parent,), (shorter,) = lookup(before, parts[:-1]), lookup(after, parts[:-1])
+    (parent,) = lookup(before, parts[:-1])
+    (shorter,) = lookup(after, parts[:-1])
     assert len(shorter) == len(parent) - 1
     if isinstance(parent, list):
         del parent[int(parts[-1])]

@@ -83,10 +83,12 @@ def test_old_keys_stay_in_use_while_fetching_fails(issuer: Issuer, failure: Any)
     keys = issuer.keys()
     keys.fetch()
     for number in range(1, 4):
-        issuer.now, issuer.result = number * 10.0, failure
+        issuer.now = number * 10.0
+        issuer.result = failure
         assert keys.fetch()
         assert kids(keys) == ["a"] and keys.error and keys.failures == number
-    issuer.now, issuer.result = 40.0, [jwk(private("ES256"), kid="b")]
+    issuer.now = 40.0
+    issuer.result = [jwk(private("ES256"), kid="b")]
     keys.fetch()
     assert kids(keys) == ["b"] and keys.error == ""
 

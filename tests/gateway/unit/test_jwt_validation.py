@@ -30,7 +30,8 @@ def test_valid_token_is_accepted_for_every_algorithm(alg: str) -> None:
 
 # --- Malformed tokens -------------------------------------------------------------------------------------------------
 
-HEADER, PAYLOAD = b'{"alg":"HS256"}', json.dumps(claims()).encode()
+HEADER = b'{"alg":"HS256"}'
+PAYLOAD = json.dumps(claims()).encode()
 GOOD = raw(HEADER, PAYLOAD)
 
 

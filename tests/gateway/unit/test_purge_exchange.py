@@ -7,8 +7,11 @@ from fastcore_services.gateway.sharing.change_log import Cursor, Page
 
 
 def test_withdrawal_invalidates_no_local_tag() -> None:
-    changes, peers, tag = mock.Mock(), mock.Mock(outbox_end=0), bytes(24)
-    peers.stamp.return_value, peers.read_outbox.return_value = (0, 0), []
+    changes = mock.Mock()
+    peers = mock.Mock(outbox_end=0)
+    tag = bytes(24)
+    peers.stamp.return_value = (0, 0)
+    peers.read_outbox.return_value = []
     changes.exchange.side_effect = [
         Page(Cursor(), records, False, 0, 0) for records in ([purges.WITHDRAWN + bytes(16), purges.HARD + tag], [])
     ]

@@ -66,7 +66,9 @@ def test_file_is_compacted_when_expired_records_exceed_threshold(path: Path, mon
 
 
 def test_append_during_compaction_is_kept(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    file, write, flock = RevocationFile(str(path)), durable.write, fcntl.flock
+    file = RevocationFile(str(path))
+    write = durable.write
+    flock = fcntl.flock
     has_waited_or_finished = threading.Event()
 
     def observed_flock(lock: BinaryIO, operation: int) -> None:
@@ -123,7 +125,8 @@ def test_revocations_are_loaded_when_the_file_cannot_be_compacted(
 
 
 def test_revocations_are_loaded_when_the_lock_file_cannot_be_written(path: Path) -> None:
-    file, lock = RevocationFile(str(path)), path.with_name(".revoked.lock")
+    file = RevocationFile(str(path))
+    lock = path.with_name(".revoked.lock")
     file.append(b"\x01", 10, 20)
     lock.unlink()
     lock.mkdir()

@@ -33,7 +33,8 @@ def test_revoking_one_token_does_not_revoke_other_tokens() -> None:
 
 
 def test_subject_revocation_does_not_cover_tokens_issued_later() -> None:
-    revoked, subject = make_revocations(), tag("sub", "p", "alice")
+    revoked = make_revocations()
+    subject = tag("sub", "p", "alice")
     revoked.add(subject, 60, now=1000.5)
     assert revoked.covers([], [subject], 1000.0)
     assert revoked.covers([], [subject], None)

@@ -16,7 +16,8 @@ class Workers:
 
     def __init__(self) -> None:
         region = Region()
-        self.metrics, self.store = Metrics(region, slots_max=1), open_store(region, SERIES_MAX)
+        self.metrics = Metrics(region, slots_max=1)
+        self.store = open_store(region, SERIES_MAX)
         self.now = 3000.0
         self.leader = self.start()
 
@@ -54,7 +55,8 @@ def test_rates_and_percentiles_are_recorded_by_route_and_in_total(workers: Worke
     workers.tick()
     workers.serve("a", 6, "404")
     workers.tick(12)
-    total, b = series(workers.leader), series(workers.leader, route="b")
+    total = series(workers.leader)
+    b = series(workers.leader, route="b")
     assert (total["requests"], total["errors"], total["client_errors"]) == ([100, 0.5], [2, 0], [0, 0.5])
     assert 0.01 <= total["median"][0] == total["p95"][0] < 0.0125 and 2 <= total["p99"][0] < 2.5
     assert (b["requests"], b["median"]) == ([2, 0], [total["p99"][0], None])
@@ -68,7 +70,8 @@ def test_rates_of_the_shortest_span_cover_ten_seconds(workers: Workers) -> None:
 
 
 def test_new_leader_continues_the_history_without_losing_or_repeating_requests(workers: Workers) -> None:
-    first, follower = workers.leader, workers.start()
+    first = workers.leader
+    follower = workers.start()
     for leader in (first, workers.start(), first, workers.start()):
         workers.leader = leader
         workers.serve("a", 300)

@@ -154,7 +154,8 @@ def test_command_takes_ten_seconds(kind: str, tmp_path: Path, stack: contextlib.
     store = Store(kind, tmp_path, stack)
     with connect(store.ports[-1]) as client:
         arguments = make_slow_union(client, 10)
-        changes, slow = store.metric("leader_changes_total"), sum(store.metric("slow_commands_total"))
+        changes = store.metric("leader_changes_total")
+        slow = sum(store.metric("slow_commands_total"))
         with steady_traffic(store, "a ten-second command", report):
             assert len(client.execute_command("ZUNION", *arguments)) == 50_000
     assert store.metric("leader_changes_total") == changes

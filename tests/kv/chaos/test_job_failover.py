@@ -9,7 +9,8 @@ from perf.load.kv.job_failover import LIBRARIES, Result, run_trial
 from tests.support.chaos_report import FaultCounts, Report
 from tests.support.namespaces import require_namespaces
 
-JOBS, FAULTS = 400, 2
+JOBS = 400
+FAULTS = 2
 
 
 @pytest.fixture(scope="module")

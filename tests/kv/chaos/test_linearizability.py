@@ -47,7 +47,8 @@ def runs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         for item in request.session.items:
             if item.path == request.path:  # type: ignore[attr-defined]
                 params = item.callspec.params  # type: ignore[attr-defined]
-                seed, mode = params["seed"], params["mode"]
+                seed = params["seed"]
+                mode = params["mode"]
                 directory = tmp_path_factory.mktemp(f"kv{seed}-")
                 started[item.name] = directory, pool.submit(run, directory, seed, mode, rounds_of(seed), SECONDS)
         yield started

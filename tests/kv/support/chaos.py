@@ -30,9 +30,11 @@ from tests.support.models.linearizable import Operation, first_violation, non_li
 from tests.support.namespaces import UNSHARE
 from tests.support.waiting import SECONDS, eventually
 
-WRITERS, READERS = 8, 4
+WRITERS = 8
+READERS = 4
 SETTINGS = "snapshot: {log_size: 1MB}\nlimits: {request: 1MB}\nchecksum_interval: 3s\n"
-WIPE, CLOCK_JUMP = "disk wiped", "clocks jump"
+WIPE = "disk wiped"
+CLOCK_JUMP = "clocks jump"
 JUMPS = [-86_400, -3600, -5, 5, 3600, 86_400]
 """Offsets of clock jumps, in seconds."""
 REPLICATED_WITHIN = 90.0
@@ -62,9 +64,11 @@ class ChaosResult(msgspec.Struct):
 
 class Chaos:
     def __init__(self, directory: Path, seed: int, mode: str, rounds: Sequence[str]):
-        self._rng, self._directory = Random(seed), directory
+        self._rng = Random(seed)
+        self._directory = directory
         self._fault_log: list[tuple[float, str]] = []
-        count, groups = self._rng.choice([3, 5]), self._rng.choice([1, 8])
+        count = self._rng.choice([3, 5])
+        groups = self._rng.choice([1, 8])
         replicas = self._rng.choice([3, count])
         self._is_sharded = mode == "sharded"
         self._settings = SETTINGS + f"mode: {mode}\n" + chaos_leaderless.SETTINGS * self._is_sharded
@@ -188,7 +192,8 @@ class Chaos:
         writes.
         """
         with combine_faults([host.full() for host in self.hosts]):
-            before, deadline = self._refused(), time.monotonic() + FULL_WITHIN
+            before = self._refused()
+            deadline = time.monotonic() + FULL_WITHIN
             while self._refused() == before and time.monotonic() < deadline:
                 self._run_for(0.1)
             yield
@@ -320,7 +325,8 @@ class Chaos:
 
     def _final_reads(self) -> list[Operation]:
         """Read every key once more, so that a lost acknowledged write shows up in the history."""
-        caller, found = RetryingConnection(self.hosts, 0), list[Operation]()
+        caller = RetryingConnection(self.hosts, 0)
+        found = list[Operation]()
         for key in KEYS:
             called = time.monotonic()
             reply = caller.execute(lambda send, key=key: read(send, key))

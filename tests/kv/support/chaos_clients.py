@@ -22,7 +22,9 @@ READ_LEVELS = ["linearizable", "linearizable", "lease", "lease"]
 """Assigned by client number, so that each level occurs with each timeout. Both levels must be linearizable."""
 PAUSE_SECONDS = 0.01
 """Maximum delay between requests. It limits a run to some thousand operations, which the checker can handle."""
-REGISTERS, COUNTERS, LISTS = [f"r{n}" for n in range(4)], ["c0", "c1"], ["l0"]
+REGISTERS = [f"r{n}" for n in range(4)]
+COUNTERS = ["c0", "c1"]
+LISTS = ["l0"]
 KEYS = [*REGISTERS, *COUNTERS, *LISTS]
 KINDS = {
     "r": ["get", "get", "set", "swap", "cas", "cas"],
@@ -143,10 +145,14 @@ class Client(threading.Thread):
 
     def __init__(self, hosts: Sequence[Host], name: int, seed: int, padding: int, only_reads: bool):
         super().__init__(daemon=True)
-        self._rng, self._id, self._padding = Random(f"{seed} {name}"), name, "." * padding
-        self._count, self._only_reads = 0, only_reads
+        self._rng = Random(f"{seed} {name}")
+        self._id = name
+        self._padding = "." * padding
+        self._count = 0
+        self._only_reads = only_reads
         self._seen: dict[str, str] = {}
-        self.caller, self.history = RetryingConnection(hosts, name), list[Operation]()
+        self.caller = RetryingConnection(hosts, name)
+        self.history = list[Operation]()
         self.stop = threading.Event()
         self.error: Exception | None = None
 

@@ -19,7 +19,8 @@ leaderless:
 """Every node has a replica of the counter, so increments succeed in any partition. Commands on the other keys may be
 forwarded, and their replicas move when nodes join.
 """
-COUNTER, SET = "count:all", "tags:all"
+COUNTER = "count:all"
+SET = "tags:all"
 PAUSE_SECONDS = 0.2
 REJECTIONS = "CLUSTERDOWN", "MISCONF", "BUSY"
 
@@ -31,12 +32,15 @@ class LeaderlessWriter(threading.Thread):
 
     def __init__(self, host: Host):
         super().__init__(daemon=True)
-        self._host, self._client = host, host.client(3)
-        self.counted = self.unknown_increments = 0
+        self._host = host
+        self._client = host.client(3)
+        self.counted = 0
+        self.unknown_increments = 0
         self.members: dict[str, bool] = {}
         """Whether each member must exist at the end. Members with an unknown outcome are not listed."""
         self.keys: dict[str, bool] = {}
-        self.stop, self.pause = threading.Event(), threading.Lock()
+        self.stop = threading.Event()
+        self.pause = threading.Lock()
         self.error: Exception | None = None
 
     def run(self) -> None:
@@ -52,7 +56,8 @@ class LeaderlessWriter(threading.Thread):
         reply = self._send("INCR", COUNTER)
         self.counted += bool(reply)
         self.unknown_increments += reply is None
-        name, is_kept = f"last:{self._host.number}.{number}", number % 2 == 0
+        name = f"last:{self._host.number}.{number}"
+        is_kept = number % 2 == 0
         if self._send("SADD", SET, name) and (is_kept or self._send("SREM", SET, name)):
             self.members[name] = is_kept
         if self._send("SET", name, "x") and (is_kept or self._send("DEL", name)):

@@ -68,7 +68,8 @@ class CollectionCommands:
         return [number, *keys]
 
     def hash_command(self) -> list[Word]:
-        key, m = self.key("hash"), self.member
+        key = self.key("hash")
+        m = self.member
         pairs = [word for field in self.some(m) for word in (field, self.pick(self.number(), m(), 1.5, 2**63 - 5))]
         return self.random.choice([
             ["HSET", key, *pairs],
@@ -92,8 +93,12 @@ class CollectionCommands:
         ])  # fmt: skip
 
     def list_command(self) -> list[Word]:
-        key, other, m, n = self.key("list"), self.key("list"), self.member, self.number
-        side, end = self.pick("LEFT", "left", "RIGHT", "Right"), self.pick("LEFT", "RIGHT", "RIGHT", "UP")
+        key = self.key("list")
+        other = self.key("list")
+        m = self.member
+        n = self.number
+        side = self.pick("LEFT", "left", "RIGHT", "Right")
+        end = self.pick("LEFT", "RIGHT", "RIGHT", "UP")
         keys = [self.key("list") for _ in range(self.random.randint(1, 3))]
         timeout = self.pick(0, 0.1, 5, -1, "x") if self.random.random() < 0.1 else 0
         return self.random.choice([
@@ -119,7 +124,8 @@ class CollectionCommands:
         ])  # fmt: skip
 
     def set_command(self) -> list[Word]:
-        key, m = self.key("set"), self.member
+        key = self.key("set")
+        m = self.member
         keys = [self.key("set") for _ in range(self.random.randint(1, 3))]
         return self.random.choice([
             ["SADD", key, *self.some(m, 5)],
@@ -137,10 +143,16 @@ class CollectionCommands:
         ])  # fmt: skip
 
     def zset_command(self) -> list[Word]:
-        key, m, n, scores = self.key("zset"), self.member, self.number, self.maybe("WITHSCORES")
+        key = self.key("zset")
+        m = self.member
+        n = self.number
+        scores = self.maybe("WITHSCORES")
         pairs = [word for member in self.some(m) for word in (self.score(), member)]
         options = [w for w in ("NX", "xx", "GT", "LT", "CH", "INCR") if self.random.random() < 0.08]
-        s1, s2, n1, n2 = self.score_bound(), self.score_bound(), self.lex_bound(), self.lex_bound()
+        s1 = self.score_bound()
+        s2 = self.score_bound()
+        n1 = self.lex_bound()
+        n2 = self.lex_bound()
         sources = self.numkeys_and_keys("zset", "zset", "set")
         weights = self.maybe("WEIGHTS", *[self.score() for _ in sources[1:]])
         weights += self.maybe("AGGREGATE", self.pick("SUM", "min", "MAX", "avg"))
@@ -194,7 +206,10 @@ class CollectionCommands:
         return self.pick(self.newest, f"{self.newest}-*", f"{self.newest}-1", self.entry_id())
 
     def stream_command(self) -> list[Word]:
-        key, other, m, entry = self.key("stream"), self.key("stream"), self.member, self.entry_id
+        key = self.key("stream")
+        other = self.key("stream")
+        m = self.member
+        entry = self.entry_id
         pairs = [word for field in self.some(m) for word in (field, m())]
         trim = [self.pick("MAXLEN", "maxlen", "MINID"), *self.maybe("="), self.pick(entry(), 0, 40, 100, -1)]
         low, high = (self.pick(bound, entry(), entry(), f"({entry()}") for bound in "-+")

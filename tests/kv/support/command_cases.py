@@ -206,7 +206,8 @@ class CaseGenerator:
         by_lex = _is_lexical(command)
         for i, role in enumerate(command.roles):
             if role in ("key", "extra"):
-                key, scratch = command.words[i], b"{a}scratch%d" % self._random.randrange(40)
+                key = command.words[i]
+                scratch = b"{a}scratch%d" % self._random.randrange(40)
                 # Lexical ranges are defined only for equal scores.
                 copy: list[Word] = ["ZUNIONSTORE", scratch, 1, key, "WEIGHTS", 0] if by_lex else ["COPY", key, scratch]
                 requests += [["DEL", scratch], copy]
@@ -217,17 +218,18 @@ class CaseGenerator:
         requests: list[list[Word]] = [list(command.words) for command in commands]
         redis_requests = requests
         if wrapper == "multi":
-            requests = redis_requests = [["MULTI"], *requests, ["EXEC"]]
+            requests = [["MULTI"], *requests, ["EXEC"]]
+            redis_requests = requests
         elif wrapper == "script":
             call = self._random.choice([("EVAL", SCRIPT), ("FCALL", "run")])
-            requests = redis_requests = [
-                [*call, 1, "{a}", *(word for words in requests for word in (len(words), *words))]
-            ]
+            requests = [[*call, 1, "{a}", *(word for words in requests for word in (len(words), *words))]]
+            redis_requests = requests
         elif wrapper == "once":
             self._tokens += 1
             requests = [["ONCE", self._tokens, 10**10, *requests[0]]] * 2
         elif "blocking" in commands[0].spec.flags:  # Redis would round the timeout up to 100 ms.
-            wrapper, redis_requests = "blocking", [["MULTI"], *requests, ["EXEC"]]
+            wrapper = "blocking"
+            redis_requests = [["MULTI"], *requests, ["EXEC"]]
         has_reference = all(self._has_reference(command, wrapper) for command in commands)
         return Case(wrapper, commands, requests, redis_requests if has_reference else [])
 
@@ -294,7 +296,8 @@ def covered_command(case: Case, expected: list[Reply]) -> str | None:
     """Return the name of the case's command if Redis's reply shows that it has found or changed something."""
     if not expected or case.wrapper not in ("plain", "blocking"):
         return None
-    name, reply = case.commands[0].spec.name, expected[-1]
+    name = case.commands[0].spec.name
+    reply = expected[-1]
     return name if _has_content(reply) or (name, reply[0]) == ("object|idletime", ":") else None
 
 
@@ -332,7 +335,8 @@ def case_matches(case: Case, actual: list[Reply], expected: list[Reply], protoco
         return False
     if not expected or case.wrapper == "setup":
         return True
-    reply, reference = actual[-1], expected[-1]
+    reply = actual[-1]
+    reference = expected[-1]
     if case.wrapper == "once" and (protocol == 3 or b"'once'" in repr(reply).encode()):  # ONCE always replies in RESP2.
         return (reply[0] == "-") == (reference[0] == "-")
     if case.wrapper == "blocking":

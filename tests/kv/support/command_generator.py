@@ -139,7 +139,8 @@ class CommandGenerator:
 
     def generate(self, spec: Spec, may_block: bool = True) -> Command:
         """Return a command. Unless `may_block` is set, it waits for a millisecond at most."""
-        self._command, self._may_block = Command(spec), may_block
+        self._command = Command(spec)
+        self._may_block = may_block
         self._boundary_rate = self.random.choice([0, 0, 0.3, 0.8])
         self._repeats = 140 if self.random.random() < 0.01 else self.random.choice([1, 1, 2, 3])
         self._by_lex = "lex" in spec.name
@@ -147,7 +148,8 @@ class CommandGenerator:
         for word in spec.name.split("|"):
             self._command.add("name", word)
         self._add_all(spec.arguments)
-        command, mutation = self._command, self.random.random()
+        command = self._command
+        mutation = self.random.random()
         if mutation < 0.01 and len(command.words) > 1 and may_block:
             del command.words[-1], command.roles[-1]
         elif mutation < 0.02 and command.roles[-1] != "timeout":  # That would become a key of another slot.
@@ -179,7 +181,8 @@ class CommandGenerator:
                 self._command.add(argument["name"], self._value(argument["name"]))
 
     def _key(self) -> Word:
-        group, roll = self._command.spec.group, self.random.random()
+        group = self._command.spec.group
+        roll = self.random.random()
         # These values stay apart, because other commands would turn them into values for which Redis defines no result.
         if group in ("hyperloglog", "geo"):
             return f"{{a}}{group}{self.random.randrange(4)}"
@@ -189,7 +192,8 @@ class CommandGenerator:
         return b"{a}\x00\r\n" if roll > 0.99 else f"{{a}}{group}{self.random.randrange(4)}"
 
     def _value(self, name: str) -> Word:
-        spec, choice = self._command.spec, self.random.choice
+        spec = self._command.spec
+        choice = self.random.choice
         is_boundary = self.random.random() < self._boundary_rate and (self._repeats < 100 or name == "numkeys")
         if not self._may_block and "blocking" in spec.flags and name in ("timeout", "milliseconds"):
             return choice(SHORT_TIMEOUTS) if name == "timeout" else choice([1, -1, "x"])

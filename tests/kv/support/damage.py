@@ -71,7 +71,8 @@ def fail_second_replay(directory: Path, marker: bytes) -> None:
 
 def kv_command(*arguments: object) -> subprocess.CompletedProcess[str]:
     """Run `fastcore kv ...`. The result's `stdout` includes standard error."""
-    command, running = [*FASTCORE, "kv", *map(str, arguments)], LoggedProcess()
+    command = [*FASTCORE, "kv", *map(str, arguments)]
+    running = LoggedProcess()
     running.spawn(command)
     try:
         status = running.process.wait(120)
@@ -130,7 +131,8 @@ def forge_snapshots(directory: Path, old: bytes, new: bytes) -> None:
     """Replace bytes in snapshots and correct their CRCs, as if memory had been corrupted before they were written."""
     for file in directory.glob("*.copy"):
         data = bytearray(file.read_bytes().replace(old, new))
-        offset, crc = SNAPSHOT_HEADER, crc32c(data[:SNAPSHOT_HEADER])
+        offset = SNAPSHOT_HEADER
+        crc = crc32c(data[:SNAPSHOT_HEADER])
         while offset < len(data):
             (length,) = struct.unpack_from("<I", data, offset)
             crc = crc32c(data[offset + 8 : offset + 8 + length], crc)

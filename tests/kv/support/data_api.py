@@ -20,7 +20,8 @@ def call(node: KvProcess, path: str, headers: dict[str, str] | None = None, **bo
 
 def read_pages(node: KvProcess, path: str, **body: Any) -> list[Any]:
     """Follow the cursor to the end, and return all pages."""
-    pages, cursor = [], ""
+    pages = []
+    cursor = ""
     while cursor is not None:
         status, page = call(node, path, cursor=cursor, **body)
         assert status == 200, page

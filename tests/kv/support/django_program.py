@@ -35,7 +35,8 @@ def check_sessions() -> None:
 
 
 def main(port: str) -> None:
-    url, django_redis = f"redis://127.0.0.1:{port}", "django_redis.cache.RedisCache"
+    url = f"redis://127.0.0.1:{port}"
+    django_redis = "django_redis.cache.RedisCache"
     discovery = {"CLIENT_CLASS": "django_redis.client.SentinelClient", "SENTINELS": [("127.0.0.1", int(port))]}
     discovery["CONNECTION_FACTORY"] = "django_redis.pool.SentinelConnectionFactory"
     settings.configure(

@@ -20,7 +20,9 @@ from tests.support.chaos_report import FaultCounts, Report
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import eventually
 
-REDIS, ONE, THREE = "Redis", "one node", "three nodes"
+REDIS = "Redis"
+ONE = "one node"
+THREE = "three nodes"
 PATIENCE_SECONDS = 90
 SLOW_SECONDS = 2.5
 INCREMENT = "return redis.call('incr', KEYS[1])"
@@ -106,7 +108,8 @@ class Caller(threading.Thread):
 
     def __init__(self, ports: Sequence[int]) -> None:
         super().__init__(daemon=True)
-        self._ports, self.key = itertools.cycle(ports), f"counter:{ports[0]}"
+        self._ports = itertools.cycle(ports)
+        self.key = f"counter:{ports[0]}"
         self.stop = threading.Event()
         self.increments = 0
         self.unanswered = 0
@@ -177,7 +180,8 @@ def steady_traffic(store: Store, event: str, report: Report, restarts: int = 0) 
         surplus = [int(client.get(caller.key) or 0) - caller.increments for caller in callers]
     lost = sum(max(0, -count) for count in surplus)
     duplicated = sum(max(0, count - caller.unanswered) for count, caller in zip(surplus, callers, strict=True))
-    errors, closed = sum((caller.errors for caller in callers), Counter()), sum(one.unanswered for one in callers)
+    errors = sum((caller.errors for caller in callers), Counter())
+    closed = sum(one.unanswered for one in callers)
     seconds = [one for caller in callers for times in caller.seconds.values() for one in times]
     outcome = (
         f"{errors.total()} failed, {closed} closed, {sum(one > SLOW_SECONDS for one in seconds)} slow, "

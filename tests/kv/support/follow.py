@@ -20,7 +20,8 @@ from tests.support.redis_server import RedisServer
 from tests.support.waiting import eventually
 
 NO_DELAY = {"repl-diskless-sync-delay": "0"}
-SESSIONS, SESSION_MS = 20, 3000
+SESSIONS = 20
+SESSION_MS = 3000
 READS: dict[bytes, tuple[Any, ...]] = {
     b"string": ("GET",),
     b"list": ("LRANGE", 0, -1),
@@ -35,7 +36,8 @@ class Importer:
     """The command as a process, which is killed at the end of a `closing` block."""
 
     def __init__(self, directory: Path, url: str, *flags: object) -> None:
-        self._log, self._seen = directory / "import.log", 0
+        self._log = directory / "import.log"
+        self._seen = 0
         command = ["kv", "import", url, "--follow", "--work-dir", directory, *flags]
         with self._log.open("w") as log:
             self.process = subprocess.Popen(
@@ -72,7 +74,8 @@ def writing(source: RedisServer, keys: int) -> Iterator[None]:
     def write(client: redis.Redis, other: redis.Redis) -> None:
         choose = random.Random(1).randrange
         while not stopped.wait(0.005):
-            n, pipeline = choose(keys), client.pipeline(transaction=choose(2) == 0)
+            n = choose(keys)
+            pipeline = client.pipeline(transaction=choose(2) == 0)
             pipeline.append(f"string:{n}", "+").rpush(f"list:{n}", n).hincrby(f"hash:{n}", "n", 1).spop(f"set:{n}")
             pipeline.zincrby(f"zset:{n}", 1, "a").xadd(f"stream:{n}", {"n": n}).delete(f"string:{choose(keys)}")
             pipeline.incr("string:count").pexpire(f"hash:{choose(keys)}", 10**7)

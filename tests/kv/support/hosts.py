@@ -22,8 +22,11 @@ from fastcore_services.cli.kv.node_directory import bootstrap_nodes
 from tests.support.fake_clock import FakeClock
 from tests.support.waiting import SECONDS
 
-PORT, PEER_PORT, CONTROL_PORT = 6380, 6382, 6381
-PASSWORD, PEER_SECRET = "client password", "shared peer secret"
+PORT = 6380
+PEER_PORT = 6382
+CONTROL_PORT = 6381
+PASSWORD = "client password"
+PEER_SECRET = "shared peer secret"
 CONTROL_TOKEN = "token-of-the-control-plane"
 DISK_BYTES = 380 << 20
 """Fits the preallocated segments: three of 81 MB for the Raft log, and three of 16 MB for the leaderless store."""
@@ -50,13 +53,14 @@ class Host:
         self._process: subprocess.Popen[bytes] | None = None
         self._blocked_ips = Counter[str]()
         self._timeouts = itertools.islice(itertools.cycle(TIMEOUTS), number, None)
-        self.number, self.ip, self.name = number, f"10.0.0.{number}", f"n{number}"
-        self._disk, self.file, self.log = (
-            directory / self.name,
-            directory / f"{self.name}.yaml",
-            directory / f"{self.name}.log",
-        )
-        self._broken, self._shim = directory / f"{self.name}.broken", directory / SHIM
+        self.number = number
+        self.ip = f"10.0.0.{number}"
+        self.name = f"n{number}"
+        self._disk = directory / self.name
+        self.file = directory / f"{self.name}.yaml"
+        self.log = directory / f"{self.name}.log"
+        self._broken = directory / f"{self.name}.broken"
+        self._shim = directory / SHIM
         self._filler = self._disk / "filler"
         self.is_down = False
         """True while a fault keeps the node stopped. Otherwise `supervise` restarts it."""

@@ -59,7 +59,9 @@ class KeyCommands:
         return [word for option in options for word in option]
 
     def string_command(self) -> list[Word]:
-        key, text, number = self.key(), self.text, self.number
+        key = self.key()
+        text = self.text
+        number = self.number
         return self.random.choice([
             ["SET", key, text()],
             ["SET", key, text(), *self.options("NX", "xx", "GET", "KEEPTTL")],
@@ -98,7 +100,8 @@ class KeyCommands:
 
     def sort_command(self) -> list[Word]:
         """Return a SORT command that has no ties, because Redis leaves the order of equal weights undefined."""
-        items, n = self.pick("items", "members", "scored", "nothing", "weight_1"), self.random.randint(-1, 6)
+        items = self.pick("items", "members", "scored", "nothing", "weight_1")
+        n = self.random.randint(-1, 6)
         options: list[list[Word]] = [
             ["BY", self.pick("weight_*", "nosort", "object_*->weight", "none_*", "object_*->", "x*")],
             ["GET", self.pick("#", "weight_*", "object_*->weight", "object_*->none", "none")],
@@ -120,7 +123,8 @@ class KeyCommands:
         return [self.pick("SORT", "SORT", "SORT_RO"), items, *[word for option in chosen for word in option]]
 
     def generic_command(self) -> list[Word]:
-        key, other = self.key(), self.key()
+        key = self.key()
+        other = self.key()
         conditions = [w for w in ("NX", "xx", "GT", "lt", "no\r\n") if self.random.random() < 0.1]
         unit = self.pick("EXPIRE", "PEXPIRE", "EXPIREAT", "PEXPIREAT")
         pattern = self.pick("*", "?", "[a-c]", "[^a]*", "\\a", "{a}*", "*\n", "[b", "[c-a]", "**d", "", "\\", "*a*d*")

@@ -57,7 +57,8 @@ class PowerCluster:
     """Three nodes. `advance` replaces the oldest one step by step, so a fourth node exists most of the time."""
 
     def __init__(self, directory: Path):
-        self._directory, self._numbers = directory, itertools.count(1)
+        self._directory = directory
+        self._numbers = itertools.count(1)
         self._addresses: dict[PowerNode, str] = {}
         self.nodes: list[PowerNode] = []
         self.replacements = 0
@@ -125,7 +126,8 @@ class Writer:
     """
 
     def __init__(self, name: str, nodes: Callable[[], list[PowerNode]], seed: int):
-        self._nodes, self._random = nodes, Random(seed)
+        self._nodes = nodes
+        self._random = Random(seed)
         self._versions = itertools.count()
         self._possible: dict[str, set[str | None]] = {f"{name}:{n}": {None} for n in range(KEYS_PER_CLIENT)}
         self._leaders: dict[str, int] = {}
@@ -137,7 +139,8 @@ class Writer:
         """Write until the power is cut. This is a client for `power.Load`."""
         with contextlib.closing(self):
             while True:
-                key, value = self._random.choice(list(self._possible)), f"{next(self._versions):08} " * VALUE_REPEATS
+                key = self._random.choice(list(self._possible))
+                value = f"{next(self._versions):08} " * VALUE_REPEATS
                 before = set(self._possible[key])
                 self._possible[key].add(value)
                 reply = self._execute("SET", key, value, "GET")
@@ -163,7 +166,8 @@ class Writer:
             for key, possible in self._possible.items():
                 [value] = eventually(lambda key=key: self._execute("GET", key), f"a reply for {key}", 60)
                 self._settle(key, value, possible)
-            low, high = self.counts["acknowledged increments"], self.counts["sent increments"]
+            low = self.counts["acknowledged increments"]
+            high = self.counts["sent increments"]
             eventually(lambda: low <= self._read_counter() <= high, f"{self._counter} to be {low} to {high}", 60)
 
     def _read_counter(self) -> int:

@@ -49,10 +49,12 @@ def listpack(*items: bytes | int) -> bytes:
 
 def ziplist(*items: bytes) -> bytes:
     """Return a ziplist as an RDB string. Each item starts with its encoding byte."""
-    body, previous = b"", 0
+    body = b""
+    previous = 0
     for item in items:
         entry = (bytes([previous]) if previous < 254 else struct.pack("<BI", 254, previous)) + item
-        body, previous = body + entry, len(entry)
+        body = body + entry
+        previous = len(entry)
     return string(struct.pack("<IIH", len(body) + 11, len(body) + 10 - previous, len(items)) + body + b"\xff")
 
 

@@ -17,7 +17,9 @@ def read_reply(text: bytes, at: int = 0) -> tuple[Reply, int] | None:
     end = text.find(b"\r\n", at)
     if end < 0:
         return None
-    kind, line, at = chr(text[at]), text[at + 1 : end], end + 2
+    kind = chr(text[at])
+    line = text[at + 1 : end]
+    at = end + 2
     if (kind in "$*" and line == b"-1") or kind == "_":
         return (kind, None), at
     if kind in "$=":
@@ -75,13 +77,16 @@ class RedisTwin:
         wanted = len(self.requests)
         self.socket.sendall(b"".join(self.requests))
         self.requests.clear()
-        text, at, replies = b"", 0, list[Reply]()
+        text = b""
+        at = 0
+        replies = list[Reply]()
         while len(replies) < wanted:
             found = read_reply(text, at)
             if found is None:
                 more = self.socket.recv(1 << 20)
                 assert more, "Redis has closed the connection"
-                text, at = text[at:] + more, 0
+                text = text[at:] + more
+                at = 0
             else:
                 replies.append(found[0])
                 at = found[1]

@@ -71,7 +71,9 @@ def run_pipeline(port: int, commands: Sequence[Sequence[Word]], protocol: int = 
                 chunk = connection.recv(1 << 20)
                 assert chunk, f"the server on port {port} closed the connection"
                 received += chunk
-    text, offset, replies = bytes(received), 0, []
+    text = bytes(received)
+    offset = 0
+    replies = []
     while offset < len(text):
         found = read_reply(text, offset)
         assert found is not None, f"incomplete reply: {text[offset : offset + 200]!r}"

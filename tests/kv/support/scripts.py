@@ -70,5 +70,6 @@ def assert_same_replies(kv: KvProcess, real: RedisServer, protocol: int, command
         for command in commands:
             ours.send(command)
             theirs.send(command)
-            actual, expected = ours.reply(), theirs.reply()
+            actual = ours.reply()
+            expected = theirs.reply()
             assert actual == expected, f"{command}: {actual} instead of {expected}"

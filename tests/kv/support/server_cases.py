@@ -147,7 +147,8 @@ def run_session(port: int, requests: list[list[Word]], protocol: int) -> list[Re
         with contextlib.suppress(ConnectionResetError):
             while chunk := connection.recv(1 << 20):
                 received += chunk
-    replies, offset = [], 0
+    replies = []
+    offset = 0
     while offset < len(received):
         found = read_reply(received, offset)
         assert found is not None, f"incomplete reply: {received[offset : offset + 200]!r}"

@@ -65,7 +65,9 @@ def test_checksum_does_not_depend_on_the_in_memory_representation_or_on_expired_
 
 
 def test_checksum_ignores_writes_made_while_it_is_being_computed() -> None:
-    keys, collections, rng = KeyCommands(SEED), CollectionCommands(SEED), random.Random(SEED)
+    keys = KeyCommands(SEED)
+    collections = CollectionCommands(SEED)
+    rng = random.Random(SEED)
     large = [("RPUSH", "L", *MANY), ("SADD", "S", *MANY), ("HSET", "H", *PAIRS), ("ZADD", "Z", *PAIRS)]
 
     def change_large() -> list[Any]:
@@ -74,12 +76,15 @@ def test_checksum_ignores_writes_made_while_it_is_being_computed() -> None:
         return rng.choice([*edits, ["SADD", "S", MANY[0]], ["RENAME", "H", "H2"], ["RENAME", "H2", "H"]])
 
     draws = [keys.string_command, keys.generic_command, collections.command, change_large]
-    reference, stepped, now = Keyspace(), Keyspace(), NOW
+    reference = Keyspace()
+    stepped = Keyspace()
+    now = NOW
     for _ in range(30):
         for command in large:
             for keyspace in reference, stepped:
                 keyspace.run(*command, now=now)
-        expected, results = checksum(reference, now), []
+        expected = checksum(reference, now)
+        results = []
         for result in stepped.checksum(now, step_bytes=3000):
             results.append(result)
             words = [word if isinstance(word, bytes | int) else str(word) for word in rng.choice(draws)()]

@@ -54,6 +54,7 @@ def test_sort_command_rejects_a_key_of_type_stream(command: list[str]) -> None:
 
 
 def test_reverse_range_can_start_at_the_largest_stream_id() -> None:
-    keyspace, largest = Keyspace(), f"{2**64 - 1}-{2**64 - 1}"
+    keyspace = Keyspace()
+    largest = f"{2**64 - 1}-{2**64 - 1}"
     keyspace.run("XADD", "stream", largest, "field", "value")
     assert keyspace.run("XREVRANGE", "stream", "+", largest) == keyspace.run("XRANGE", "stream", "-", "+") != b"*0\r\n"

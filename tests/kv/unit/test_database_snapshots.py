@@ -32,8 +32,10 @@ def change(keyspace: Keyspace, rng: random.Random) -> None:
 
 @pytest.mark.parametrize("run", range(5))
 def test_snapshot_and_checksum_ignore_later_moves_swaps_and_flushes(run: int) -> None:
-    rng, expected = random.Random(SEED + run), checksum(filled())
-    keyspace, loaded = filled(), Keyspace()
+    rng = random.Random(SEED + run)
+    expected = checksum(filled())
+    keyspace = filled()
+    loaded = Keyspace()
     for chunk in keyspace.snapshot(chunk_bytes=2000):
         loaded.load(chunk)
         change(keyspace, rng)
@@ -50,7 +52,8 @@ def test_writes_that_change_nothing_do_not_enlarge_a_running_snapshot(command: s
         keyspace.run("XADD", "s", i, "field", "v" * 50, db=15, now=NOW)
     keyspace.run("XGROUP", "CREATE", "s", "g", "$", db=15, now=NOW)
     keyspace.run("SADD", "small", *range(50), db=15, now=NOW)
-    expected, size = len(b"".join(keyspace.snapshot(chunk_bytes=2000))), 0
+    expected = len(b"".join(keyspace.snapshot(chunk_bytes=2000)))
+    size = 0
     for chunk in keyspace.snapshot(chunk_bytes=2000):
         size += len(chunk)
         assert size < expected * 1.01

@@ -83,7 +83,8 @@ def test_sweep_frees_expired_fields_and_changes_the_version() -> None:
     keyspace = Keyspace()
     for field in range(1000):
         run(keyspace, "HSETEX", "h", "PXAT", 2000 + field, "FIELDS", 1, field, 1, now=1000)
-    version, size = keyspace.version("h"), keyspace.stats().bytes
+    version = keyspace.version("h")
+    size = keyspace.stats().bytes
     assert keyspace.sweep(2499, seconds=60) == 500
     assert keyspace.version("h") != version
     assert keyspace.stats().bytes < size
@@ -94,11 +95,15 @@ def test_sweep_frees_expired_fields_and_changes_the_version() -> None:
 @pytest.mark.parametrize("width", [5, 900])
 def test_replicas_agree_whenever_they_sweep_read_or_load_a_snapshot(width: int) -> None:
     """Commands run between the chunks of each snapshot, and are then replayed on the copy."""
-    draw, lazy, eager = random.Random(SEED), Keyspace(), Keyspace()
+    draw = random.Random(SEED)
+    lazy = Keyspace()
+    eager = Keyspace()
     now = 1000
 
     def command() -> list[Word]:
-        key, other, ttl = draw.choice("abc"), draw.choice("abc"), draw.choice([1, 30, 300, 5000])
+        key = draw.choice("abc")
+        other = draw.choice("abc")
+        ttl = draw.choice([1, 30, 300, 5000])
         fields = [draw.randrange(2 * width) for _ in range(draw.choice([1, 2, width]))]
         pairs = [word for field in fields for word in (field, "v" * 50)]
         if draw.random() < 0.05:
@@ -116,7 +121,8 @@ def test_replicas_agree_whenever_they_sweep_read_or_load_a_snapshot(width: int) 
         eager.sweep(now, seconds=60)
         lazy.run("SET", "time", 1, now=now, index=now), eager.run("SET", "time", 1, now=now, index=now)
         assert list(lazy.checksum(now))[-1] == list(eager.checksum(now))[-1], f"seed {SEED}"
-        eager, log = Keyspace(), []
+        eager = Keyspace()
+        log = []
         for chunk in lazy.snapshot(chunk_bytes=4000):
             eager.load(chunk)
             for _ in range(3 if width > 100 else 60):

@@ -38,7 +38,8 @@ def test_keys_expire_by_the_supplied_clock_and_their_version_is_the_log_index_of
 
 
 def test_snapshot_excludes_writes_made_after_its_first_chunk_was_read() -> None:
-    keys, other = Keyspace(), Keyspace()
+    keys = Keyspace()
+    other = Keyspace()
     for n in range(1000):
         keys.run("set", n, "before")
     chunks = keys.snapshot(chunk_bytes=1000)

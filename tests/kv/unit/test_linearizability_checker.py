@@ -118,7 +118,9 @@ def test_checker_finds_the_first_violation_in_a_long_history(seed: int) -> None:
     history = []
     state: dict[int, object] = {}
     for at, number in moments:
-        key, called, returned = rng.randrange(3), at - rng.uniform(0, 3), at + rng.uniform(0, 3)
+        key = rng.randrange(3)
+        called = at - rng.uniform(0, 3)
+        returned = at + rng.uniform(0, 3)
         if rng.random() < 0.5:
             history.append(Operation(key, "get", None, state.get(key), called, returned))
         else:

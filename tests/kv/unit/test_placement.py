@@ -117,7 +117,8 @@ class World:
     PLANNER_OPTIONS = PlannerOptions(max_moves=3, failure_timeout=10, down_timeout=2)
 
     def __init__(self, cluster: Cluster, seed: int):
-        self.cluster, self.random = cluster, random.Random(seed)
+        self.cluster = cluster
+        self.random = random.Random(seed)
         self.members = {i: (g.version, g.voters, g.learners) for i, g in cluster.groups.items()}
         self.leaders = {i: g.voters[0] for i, g in cluster.groups.items()}
         self.replicas = {i: set(g.voters) for i, g in cluster.groups.items()}
@@ -139,7 +140,8 @@ class World:
                 both = {*voters} | {*group.voters}
                 assert len(both) + len(group.learners) < 15  # FC_RAFT_MEMBERS
                 assert 2 * sum(i not in self.downtime for i in group.voters) > len(group.voters)
-                version, voters, learners = self.members[number] = (group.version, group.voters, group.learners)
+                self.members[number] = (group.version, group.voters, group.learners)
+                version, voters, learners = self.members[number]
             if self.leaders[number] not in set(voters) - set(self.downtime):
                 self.leaders[number] = self.random.choice([i for i in voters if i not in self.downtime] or up)
             reachable = {i for i in voters + learners if i not in self.downtime}

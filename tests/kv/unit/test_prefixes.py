@@ -29,14 +29,17 @@ def reconcile(me: Node, *others: Node) -> list[PrefixPolicy]:
 def test_key_prefix_is_refused_only_by_the_node_whose_config_differs_from_the_majority(
     own: tuple[Leaderless, ...], described: str
 ) -> None:
-    odd, two, three = make_node(1, *own), make_node(2, REGISTER), make_node(3, REGISTER)
+    odd = make_node(1, *own)
+    two = make_node(2, REGISTER)
+    three = make_node(3, REGISTER)
     [policy] = reconcile(odd, two, three)
     assert policy.refusal.endswith(f"'a:' is {described} on node 1, but {{kind: register, n: 3}} on node 2")
     assert reconcile(two, odd, three) == [PrefixPolicy("a:", 1, 1)]
 
 
 def test_two_nodes_that_configure_a_key_prefix_differently_both_refuse_to_serve_it() -> None:
-    one, two = make_node(1, REGISTER), make_node(2)
+    one = make_node(1, REGISTER)
+    two = make_node(2)
     assert reconcile(one, two)[0].refusal and reconcile(two, one)[0].refusal
 
 

@@ -15,7 +15,9 @@ IN_TABLE_ORDER = {"KEYS", "SCAN"}
 
 def test_same_commands_produce_the_same_keyspace_on_all_replicas() -> None:
     seed = SEED
-    keys, collections, rng = KeyCommands(seed), CollectionCommands(seed), random.Random(seed)
+    keys = KeyCommands(seed)
+    collections = CollectionCommands(seed)
+    rng = random.Random(seed)
     draws = [keys.string_command, keys.generic_command, keys.sort_command, collections.command, collections.command]
     replicas = [Keyspace(seed=bytes([n]) * 16) for n in range(2)]
     now = 1_000_000_000_000

@@ -115,7 +115,8 @@ INVALID = {
 
 @pytest.mark.parametrize("name", ENCODINGS)
 def test_encoding_restores_to_the_value_that_commands_create(name: str) -> None:
-    keyspace, (body, (command, *arguments)) = Keyspace(), ENCODINGS[name]
+    keyspace = Keyspace()
+    (body, (command, *arguments)) = ENCODINGS[name]
     assert run(keyspace, "RESTORE", "restored", 0, payload(body)) == b"OK"
     run(keyspace, command, "expected", *map(str, arguments))
     assert run(keyspace, "DUMP", "restored") == run(keyspace, "DUMP", "expected")
@@ -129,7 +130,8 @@ def test_stream_of_another_version_restores_with_its_group(version: str) -> None
 
 
 def test_stream_whose_counters_have_overflowed_restores_from_its_dump() -> None:
-    keyspace, most = Keyspace(), 2**63 - 1
+    keyspace = Keyspace()
+    most = 2**63 - 1
     run(keyspace, "XGROUP", "CREATE", "s", "g", 0, "MKSTREAM", "ENTRIESREAD", most)
     run(keyspace, "XSETID", "s", "1-0", "ENTRIESADDED", most)
     run(keyspace, "XADD", "s", "2-0", "f", "v")
@@ -140,7 +142,8 @@ def test_stream_whose_counters_have_overflowed_restores_from_its_dump() -> None:
 
 @pytest.mark.parametrize("reason", INVALID)
 def test_invalid_payload_is_rejected_with_key_and_offset_and_changes_nothing(reason: str) -> None:
-    keyspace, (body, offset) = Keyspace(), INVALID[reason]
+    keyspace = Keyspace()
+    (body, offset) = INVALID[reason]
     run(keyspace, "SET", "k", "old")
     error = str(run(keyspace, "RESTORE", "k", 0, payload(body), "REPLACE"))
     assert re.fullmatch(rf"ERR Bad data format: .*{re.escape(reason)}.* \(key 'k', offset {offset}\)", error)
@@ -156,7 +159,8 @@ def test_wrong_version_or_checksum_is_rejected_with_offset(data: bytes, offset: 
 
 
 def test_file_with_a_stream_that_expands_beyond_the_memory_limit_is_rejected() -> None:
-    name, count = b"n" * 100_000, 20_000
+    name = b"n" * 100_000
+    count = 20_000
     entries = b"".join(b"\2\1\xf1" + struct.pack("<h", i) + b"\3\0\1\0\1\4\1" for i in range(count))
     head = (
         b"\xf1" + struct.pack("<h", count) + b"\3\0\1\1\1\xf0" + struct.pack("<I", len(name)) + name + b"\6\x8d\xa5\0\1"
@@ -168,7 +172,8 @@ def test_file_with_a_stream_that_expands_beyond_the_memory_limit_is_rejected() -
 
 
 def test_restorefrom_consumes_its_list_only_on_success() -> None:
-    keyspace, data = Keyspace(), payload(b"\0\5hello")
+    keyspace = Keyspace()
+    data = payload(b"\0\5hello")
     run(keyspace, "RPUSH", "parts", data[:4], data[4:9])
     assert isinstance(run(keyspace, "RESTOREFROM", "k", 0, "parts"), ReplyError)
     run(keyspace, "RPUSH", "parts", data[9:])
@@ -178,7 +183,8 @@ def test_restorefrom_consumes_its_list_only_on_success() -> None:
 
 
 def read_file(data: bytes, memory_max: int = 1 << 20) -> Batcher:
-    reader, batcher = RdbReader(io.BytesIO(data), memory_max), Batcher(1 << 20, 1 << 20)
+    reader = RdbReader(io.BytesIO(data), memory_max)
+    batcher = Batcher(1 << 20, 1 << 20)
     while reader.read(batcher):
         pass
     return batcher

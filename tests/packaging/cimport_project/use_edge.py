@@ -18,7 +18,8 @@ assert server.serve(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")[1] is None
 assert sum(server.marked()) == server.counted() == 2
 assert server.region.section("marks").tobytes()[: len(nodes)] == bytes(server.marked())
 
-reactor, fired = Reactor(), []
+reactor = Reactor()
+fired = []
 reactor.call_later(0, fired.append, 1)
 while not fired:
     edge.run_iterations(reactor, 10)

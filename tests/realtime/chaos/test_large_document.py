@@ -32,10 +32,12 @@ def url(node: RealtimeProcess) -> str:
 
 def keep_typing(node: RealtimeProcess, is_done: threading.Event) -> dict[str, float]:
     """Type one word after another, and return the seconds that each took to be stored and sent back."""
-    typist, waits = Typist(), dict[str, float]()
+    typist = Typist()
+    waits = dict[str, float]()
     with connect(f"{url(node)}/board", max_size=None, compression=None) as connection:
         while not is_done.wait(0.005):
-            word, began = f"<{typist.doc.client_id}.{len(waits)}>", time.monotonic()
+            word = f"<{typist.doc.client_id}.{len(waits)}>"
+            began = time.monotonic()
             connection.send(sync_message(UPDATE, typist.write(f"{word} ")))
             while word.encode() not in connection.recv(SECONDS, decode=False):
                 pass
@@ -66,7 +68,8 @@ def test_20_mb_document_is_edited_without_losses_or_disconnections(tmp_path: Pat
         for editor in (ann, bob):
             editor.wait("sync", True)
 
-        is_done, threads = threading.Event(), stack.enter_context(ThreadPoolExecutor())
+        is_done = threading.Event()
+        threads = stack.enter_context(ThreadPoolExecutor())
         stack.callback(is_done.set)
         typists = [threads.submit(keep_typing, node, is_done) for node in (nodes[0], nodes[-1])]
         ann.do("drag", 100_000)

@@ -31,9 +31,12 @@ class Deployment:
     """An application that records its events, and the nodes that send them."""
 
     def __init__(self, stack: contextlib.ExitStack, directory: Path, engine: str):
-        self._stack, self._directory, self._settings = stack, directory, SETTINGS
+        self._stack = stack
+        self._directory = directory
+        self._settings = SETTINGS
         self.events: list[dict[str, Any]] = []
-        self.status, self.rejections = 200, 0
+        self.status = 200
+        self.rejections = 0
         """The application handles the events whatever it responds, as after a timeout."""
         backend = stack.enter_context(contextlib.closing(WebhookBackend()))
         backend.responses["/events"] = self._receive
@@ -99,7 +102,8 @@ def deployment(tmp_path: Path, engine: str) -> Iterator[Deployment]:
 
 @pytest.mark.parametrize("engine", [*ENGINES, "cluster", "kv", "kv-sharded"])
 def test_each_visit_is_reported_once_and_a_quick_reconnect_is_not(deployment: Deployment) -> None:
-    server, brief = deployment.start(), [f"brief-{number}" for number in range(120)]
+    server = deployment.start()
+    brief = [f"brief-{number}" for number in range(120)]
     deployment.join(server, "ann", "shared")
     bob = deployment.join(server, "bob", "shared", "own", "plain:a", meta={"plan": 1})
     deployment.join(server, "cat", *brief).close()
@@ -123,7 +127,8 @@ def test_each_visit_is_reported_once_and_a_quick_reconnect_is_not(deployment: De
 def test_deploy_reports_only_the_clients_that_do_not_return(deployment: Deployment, engine: str) -> None:
     old = deployment.start()
     new = deployment.start() if engine == "redis" else old
-    returning, _ = deployment.join(old, "ann", "kept"), deployment.join(old, "bob", "left")
+    returning = deployment.join(old, "ann", "kept")
+    _ = deployment.join(old, "bob", "left")
     deployment.await_last("left", "occupied")
     old.process.send_signal(signal.SIGHUP if new is old else signal.SIGTERM)
     assert closed_with(returning) == 3001
@@ -198,7 +203,8 @@ def test_vacated_follows_the_crash_of_a_worker(deployment: Deployment) -> None:
 @pytest.mark.parametrize("engine", ["redis"])
 def test_vacated_is_still_sent_after_redis_has_lost_its_data(deployment: Deployment) -> None:
     server = deployment.start(workers=1)
-    client, earlier = deployment.join(server, "ann", "room"), deployment.join(server, "bob", "left")
+    client = deployment.join(server, "ann", "room")
+    earlier = deployment.join(server, "bob", "left")
     deployment.await_last("room", "occupied")
     deployment.await_last("left", "occupied")
     earlier.close()
@@ -215,7 +221,8 @@ def test_vacated_is_still_sent_after_redis_has_lost_its_data(deployment: Deploym
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("engine", ["redis"])
 def test_vacated_follows_the_crash_of_a_node(deployment: Deployment, report: Report) -> None:
-    crashing, surviving = deployment.start(workers=1), deployment.start(workers=1)
+    crashing = deployment.start(workers=1)
+    surviving = deployment.start(workers=1)
     deployment.join(crashing, "ann", "kept", "left")
     deployment.await_last("left", "occupied")
     crashing.kill()

@@ -30,7 +30,8 @@ class Observer:
     """A client that follows the members of two channels with presence, and of one without, through their events."""
 
     def __init__(self, server: RealtimeProcess, name: str):
-        self._server, self.client = server, server.connect(token=signed(sub=f"observer-{name}"))
+        self._server = server
+        self.client = server.connect(token=signed(sub=f"observer-{name}"))
         self._name = name
         self.channels = [f"{name}-a", f"{name}-b", f"unlisted:{name}"]
         for channel in self.channels:
@@ -121,7 +122,9 @@ def join(server: RealtimeProcess, observer: Observer, user: str) -> Client:
 def test_presence_matches_the_sessions_after_redis_stalls_at_a_step(
     deployment: Deployment, step: str, fault: str, report: Report
 ) -> None:
-    server, user, stall = deployment.subject, f"bob-{step}-{fault}", getattr(deployment, fault)
+    server = deployment.subject
+    user = f"bob-{step}-{fault}"
+    stall = getattr(deployment, fault)
     observer = Observer(deployment.other, f"redis-{fault}-at-{step}")
     # This also opens the worker's subscriptions in Redis, so that the stall hits the changes of presence.
     with observer.client, join(server, observer, user) as client:
@@ -181,7 +184,8 @@ def test_clients_of_a_killed_worker_leave(
 @pytest.mark.timeout(180)
 def test_clients_of_a_killed_node_leave(deployment: Deployment, tmp_path: Path, report: Report) -> None:
     with contextlib.ExitStack() as stack:
-        server, observer = start(stack, tmp_path, deployment.redis.port), Observer(deployment.other, "node-killed")
+        server = start(stack, tmp_path, deployment.redis.port)
+        observer = Observer(deployment.other, "node-killed")
         stack.enter_context(observer.client)
         stack.enter_context(join(server, observer, "bob"))
         observer.expect("bob")

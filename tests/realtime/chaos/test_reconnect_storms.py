@@ -173,7 +173,8 @@ def total(node: RealtimeProcess, series: str) -> int:
 
 
 def check_calls(name: str, setup: Setup, moved: int, application: Application, began: float, report: Report) -> None:
-    necessary, calls = moved * setup.calls_per_client, len(application.requests)
+    necessary = moved * setup.calls_per_client
+    calls = len(application.requests)
     needed = necessary * setup.call_seconds / setup.app_workers
     print(
         f"\n{name}: {moved} clients returned in {time.monotonic() - began:.1f} s with {calls} calls; "
@@ -189,7 +190,8 @@ def test_clients_of_a_stopped_node_return_without_repeating_webhook_calls(
 ) -> None:
     number, setup = RESTARTS[name]
     with webhook_deployment(tmp_path, setup) as ((stopped, survivor), application, crowd):
-        moved, began = count_clients(stopped), time.monotonic()
+        moved = count_clients(stopped)
+        began = time.monotonic()
         if number == signal.SIGKILL:
             stopped.kill()
         else:
@@ -227,7 +229,8 @@ def test_webhooks_that_time_out_get_few_calls_and_spare_clients_with_tokens(tmp_
         with survivor.connect(token=signed(sub="ann", channels=["news"])) as client:
             assert "news" in client.connect_result["subs"]
         assert survivor.readiness()[0] == 200
-        application.call_seconds, began = setup.call_seconds, time.monotonic()
+        application.call_seconds = setup.call_seconds
+        began = time.monotonic()
         crowd.wait_for_return(moved)
         check_calls("slow webhooks", setup, moved, application, began, report)
 
@@ -266,7 +269,8 @@ def test_rolling_restart_with_tokens_loses_no_message_and_keeps_the_other_node_r
         clients.subscribe(count, per_client=2)
         with Publisher(nodes, per_second=4) as publisher:
             for restarted, other in nodes, reversed(nodes):
-                moved, began = count_clients(restarted), time.monotonic()
+                moved = count_clients(restarted)
+                began = time.monotonic()
                 with polled_readiness(other) as statuses:
                     restarted.terminate(number)
                     restarted.start()

@@ -17,7 +17,8 @@ from tests.support.chaos_report import FaultCounts, Report
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import SECONDS, eventually
 
-SUBSCRIBERS, EDITORS = 1000, 20
+SUBSCRIBERS = 1000
+EDITORS = 20
 ROOMS = [f"room-{number}" for number in range(4)]
 KINDS = ("websocket/json", "websocket/protobuf", "http_stream/json", "http_stream/protobuf", "sse/json")
 SETTINGS = """anonymous: true

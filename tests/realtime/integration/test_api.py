@@ -61,7 +61,8 @@ class TestRequestsThatCentrifugoAccepts:
         assert self.post(server, b'{"channel": "quiet:a", "data": 1}', **headers) == (200, {"result": {}})
 
     def test_chunked_body_is_read_up_to_the_size_limit(self, server: RealtimeProcess) -> None:
-        chunks, headers = [b'{"channel": "quiet:a",', b'"data": 1}'], {"Content-Type": "application/json"}
+        chunks = [b'{"channel": "quiet:a",', b'"data": 1}']
+        headers = {"Content-Type": "application/json"}
         assert self.post(server, iter(chunks), **headers) == (200, {"result": {}})
         assert self.post(server, iter([b"".join(chunks).ljust(BODY_BYTES + 1)]), **headers)[0] == 413
 

@@ -125,7 +125,8 @@ class TestTokens:
     def test_connection_and_subscription_tokens_are_not_interchangeable(
         self, server: RealtimeProcess, command: str
     ) -> None:
-        right, wrong = signed(sub="ann"), signed(sub="ann", channel="$news")
+        right = signed(sub="ann")
+        wrong = signed(sub="ann", channel="$news")
         if command in SUBSCRIPTION_COMMANDS:
             right, wrong = wrong, right
         assert token_outcome(server, command, right) == 0

@@ -125,7 +125,8 @@ def test_editors_beyond_their_share_receive_the_document_once_others_have_read_i
 
 @pytest.mark.full
 def test_crowd_of_slow_readers_does_not_block_another_user(start: Start) -> None:
-    server, news = start(), "x" * 1_000_000
+    server = start()
+    news = "x" * 1_000_000
     server.api("publish", channel="news", data=news)
     with Abuser() as crowd:
         for number in range(200):
@@ -160,7 +161,8 @@ def test_flood_stays_within_the_shipped_memory_limit(start: Start, attack: str) 
     count, parts = ATTACKS[attack]()
     with socket.create_server(("127.0.0.1", 0)) as backend, Abuser() as abuser:
         server = start(f"webhooks: {{rpc: 'http://127.0.0.1:{backend.getsockname()[1]}'}}", workers=2)
-        workers, news = server.workers(), "x" * 1_000_000
+        workers = server.workers()
+        news = "x" * 1_000_000
         edit(server, "a", 3_500_000)
         server.api("publish", channel="news", data=news)
         flood(abuser, server, count, *parts)

@@ -105,7 +105,8 @@ def page_origins(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str,
         shutil.copy(builds / script, root)
         flag = f"const isProtobuf = {str(encoding == 'protobuf').lower()}"
         (root / f"{encoding}.html").write_text(f'<script src="{script}"></script><script>{flag}</script>')
-    [tls_port], pem = free_ports(1), Pki(root).pem
+    [tls_port] = free_ports(1)
+    pem = Pki(root).pem
     tls = f"listen 127.0.0.1:{tls_port} ssl; ssl_certificate {pem}; ssl_certificate_key {pem};"
     with running_nginx(root, f'{tls} root {root}; add_header Set-Cookie "session=secret; HttpOnly";') as site:
         yield {"direct": f"http://127.0.0.1:{site.port}", "http2": f"https://127.0.0.1:{tls_port}"}

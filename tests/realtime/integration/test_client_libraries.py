@@ -41,7 +41,8 @@ namespaces:
   tagged: {{{ALLOWED}, force_recovery: true, allow_tags_filter: true}}
 """
 TEXT = {"text": "hé\n\u2028😀"}
-QUICK, SLOW = JS_DIRECT + PYTHON_INSTALLED, JS_GATEWAY + PYTHON_OLDER
+QUICK = JS_DIRECT + PYTHON_INSTALLED
+SLOW = JS_GATEWAY + PYTHON_OLDER
 NAMES = (f"name{number:04}" for number in itertools.count())
 
 each_group = pytest.mark.parametrize(
@@ -205,7 +206,8 @@ def test_clients_refresh_tokens_before_they_expire(
     channel = f"$closed:{name}"
 
     def start(variant: Variant) -> tuple[RemoteClient, RemoteClient, list[float], list[float]]:
-        lifetimes, channel_lifetimes = [-5, SHORT_TTL, SHORT_TTL, 600], [SHORT_TTL, 600]
+        lifetimes = [-5, SHORT_TTL, SHORT_TTL, 600]
+        channel_lifetimes = [SHORT_TTL, 600]
         client = deployment.idle_client(variant, getToken=lambda _: signed(take(lifetimes), sub="ann"))
         client.call("connect")
         assert client.wait("error")["error"]["code"] == 109  # The first token has already expired.
@@ -258,7 +260,9 @@ def test_client_reconnects_after_connection_expires(
 def test_server_side_subscriptions_deliver_publications_including_those_missed_while_offline(
     server: RealtimeProcess, deployment: Deployment, variant: Variant, name: str
 ) -> None:
-    kept, added, personal = f"kept:{name}", f"kept:{name}-added", f"personal#{name}"
+    kept = f"kept:{name}"
+    added = f"kept:{name}-added"
+    personal = f"personal#{name}"
     claims = {"channels": [name], "subs": {kept: {"info": {"role": "reader"}, "data": {"hi": 1}}}}
     relay = deployment.relay(variant)
     client = deployment.client(variant, relay.port, token=signed(sub=name, **claims))
@@ -375,7 +379,8 @@ def test_new_subscriber_receives_the_latest_publication_if_the_recovery_mode_is_
 def test_deltas_are_used_before_and_after_recovery(
     server: RealtimeProcess, deployment: Deployment, variant: Variant, name: str
 ) -> None:
-    channel, relay = f"delta:{name}", deployment.relay(variant)
+    channel = f"delta:{name}"
+    relay = deployment.relay(variant)
     server.api("publish", channel=channel, data=document(0))  # The client never sees this base.
     client = deployment.client(variant, relay.port)
     subscription = client.subscribe(channel, delta="fossil")
@@ -432,8 +437,10 @@ def test_deltas_are_used_only_where_the_namespace_and_the_publisher_ask_for_them
 def test_tag_filter_applies_to_live_and_recovered_publications(
     server: RealtimeProcess, deployment: Deployment, variant: Variant, name: str
 ) -> None:
-    channel, relay = f"tagged:{name}", deployment.relay(variant)
-    ticker, cheap = {"key": "t", "cmp": "in", "vals": ["a", "ä"]}, {"key": "price", "cmp": "lt", "val": "9.5"}
+    channel = f"tagged:{name}"
+    relay = deployment.relay(variant)
+    ticker = {"key": "t", "cmp": "in", "vals": ["a", "ä"]}
+    cheap = {"key": "price", "cmp": "lt", "val": "9.5"}
     client = deployment.client(variant, relay.port)
     subscription = client.subscribe(
         channel, tagsFilter={"op": "and", "nodes": [ticker, {"op": "not", "nodes": [cheap]}]}

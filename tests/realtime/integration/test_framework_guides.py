@@ -70,7 +70,8 @@ class Site:
     """The application of a guide, with free ports in place of the documented ones."""
 
     def __init__(self, framework: str, directory: Path, database: PostgresServer):
-        self.framework, self.directory = framework, directory
+        self.framework = framework
+        self.directory = directory
         names = ("app", "gateway", "gateway_control", "realtime", "realtime_control", "tasks", "tasks_control")
         self.ports = dict(zip(names, free_ports(len(names)), strict=True))
         self.origin = self.url("gateway")
@@ -222,7 +223,8 @@ def test_webhook_requires_the_secret_and_is_hidden_by_the_gateway(site: Site, we
     cookie = User(site, "ann").cookie
 
     def status(server: str, secret: str) -> int:
-        url, headers = site.url(server, f"/realtime/{webhook}"), {"Cookie": cookie, "X-Webhook-Secret": secret}
+        url = site.url(server, f"/realtime/{webhook}")
+        headers = {"Cookie": cookie, "X-Webhook-Secret": secret}
         return requests.post(url, json={"channel": "room:1"}, headers=headers, timeout=SECONDS).status_code
 
     assert [status("app", secret) for secret in (site.secret("webhook"), "", "wröng")] == [200, 400, 400]
@@ -230,7 +232,8 @@ def test_webhook_requires_the_secret_and_is_hidden_by_the_gateway(site: Site, we
 
 
 def test_logout_closes_only_the_connections_of_that_login(site: Site) -> None:
-    laptop, phone = User(site, "ann"), User(site, "ann")
+    laptop = User(site, "ann")
+    phone = User(site, "ann")
     with phone.connect() as staying, laptop.connect() as leaving:
         laptop.log_out()
         with pytest.raises(ConnectionClosed) as closed:

@@ -151,7 +151,8 @@ def mutate(rng: random.Random, data: bytes) -> bytes:
     for _ in range(rng.choice([0, 1, 1, 1, 2, 3])):
         # Length prefixes and field numbers are near the start.
         at = rng.randrange(min(len(data), rng.choice([8, 64, len(data)])) + 1)
-        head, tail = data[:at], data[at:]
+        head = data[:at]
+        tail = data[at:]
         data = head + rng.choice(
             [
                 b"",

@@ -136,7 +136,9 @@ def test_errors_have_http_statuses_if_the_caller_asks_for_them(tmp_path: Path, r
 
 def test_broadcast_that_is_larger_than_the_ring_reaches_every_subscriber(tmp_path: Path) -> None:
     server = RealtimeProcess(tmp_path, SETTINGS + "memory: {ring: 4MB}\ncompress: 512")
-    channels, data = room(1280), secrets.token_hex(15_000)  # Compression makes delivering slower than publishing.
+    # Compression makes delivering slower than publishing.
+    channels = room(1280)
+    data = secrets.token_hex(15_000)
     with contextlib.ExitStack() as stack:
         stack.callback(server.stop)
         clients = [

@@ -397,7 +397,8 @@ commands = st.tuples(st.sampled_from([*KINDS, "send", "ping"]), st.fixed_diction
 def test_random_commands_leave_no_presence_after_disconnect(
     server: RealtimeProcess, messages: list[list[tuple[str, dict[str, Any]]]]
 ) -> None:
-    connection, number = connected(server), itertools.count(2)
+    connection = connected(server)
+    number = itertools.count(2)
     for message in messages:
         connection.send(text("\n".join(json.dumps({"id": next(number), kind: fields}) for kind, fields in message)))
     connection.close()

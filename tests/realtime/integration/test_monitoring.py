@@ -69,7 +69,8 @@ def test_custom_close_codes_share_one_metric_series(server: RealtimeProcess) -> 
 
 
 def test_counters_survive_a_reload(server: RealtimeProcess) -> None:
-    before, workers = scrape(server), server.workers()
+    before = scrape(server)
+    workers = server.workers()
     server.process.send_signal(1)
     eventually(lambda: not server.workers() & workers, "new workers")
     eventually(lambda: scrape(server)["connects_total"] == before["connects_total"])

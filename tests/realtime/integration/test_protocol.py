@@ -179,7 +179,9 @@ class TestPings:
         """The test client replies to Ping frames as a browser would."""
 
         async def live() -> None:
-            pings, texts, finished = itertools.count(), [], asyncio.Event()
+            pings = itertools.count()
+            texts = []
+            finished = asyncio.Event()
 
             class Listener(picows.WSListener):  # type: ignore[misc]
                 def on_ws_connected(self, transport: picows.WSTransport) -> None:

@@ -324,7 +324,8 @@ class TestFinalOrTemporary:
                 client.call("disconnect")
                 assert readiness(server) == 200
 
-                issuer.mode, issuer.keys = "fail", [*issuer.keys, jwk(rsa_key(1), kid="b")]
+                issuer.mode = "fail"
+                issuer.keys = [*issuer.keys, jwk(rsa_key(1), kid="b")]
 
                 def is_degraded() -> bool:
                     assert outcome(server.url, login(issued(1, "b"))) == 100
@@ -414,7 +415,8 @@ class TestFinalOrTemporary:
 
     @pytest.mark.full
     def test_users_limit_spares_a_client_that_is_reading_a_backlog(self, server: RealtimeProcess) -> None:
-        token, sock = signed(sub="slow"), socket.socket()
+        token = signed(sub="slow")
+        sock = socket.socket()
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32 << 10)
         sock.connect(("127.0.0.1", server.port))
         with contextlib.ExitStack() as stack:

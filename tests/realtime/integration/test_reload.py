@@ -26,7 +26,8 @@ class Member:
     """A client that stays subscribed to one channel and records the time and code of each disconnect."""
 
     def __init__(self) -> None:
-        self.epoch, self.offset = "", 0
+        self.epoch = ""
+        self.offset = 0
         self.received: list[int] = []
         self.disconnects: list[tuple[float, int]] = []
         self.is_subscribed = asyncio.Event()
@@ -53,7 +54,8 @@ class Member:
         if reply := decoded.get("subscribe"):
             assert not self.epoch or reply["recovered"]
             if not self.epoch:
-                self.epoch, self.offset = reply["epoch"], reply.get("offset", 0)
+                self.epoch = reply["epoch"]
+                self.offset = reply.get("offset", 0)
                 self.is_subscribed.set()
             for publication in reply.get("publications", ()):
                 self.on_publication(publication)
@@ -69,7 +71,8 @@ class Member:
 def run_under_load(server: RealtimeProcess, action: Callable[[], None]) -> list[Member]:
     """Run `action` while publishing continuously, check that no subscriber missed anything, and return them."""
     members = [Member() for _ in range(CLIENTS)]
-    finished, is_counted = threading.Event(), threading.Event()
+    finished = threading.Event()
+    is_counted = threading.Event()
     sent = 0
 
     def publish() -> None:

@@ -127,7 +127,8 @@ def test_deepest_accepted_publication_reaches_every_client(
 ) -> None:
     reader = clients[1]
     reader.command("subscribe", channel=channel, delta="fossil")
-    low, high = 100, 30_000
+    low = 100
+    high = 30_000
     while low + 1 < high:
         depth = (low + high) // 2
         nested = b"[" * depth + b"]" * depth
@@ -279,7 +280,8 @@ def test_stream_endpoints_check_the_origin_and_send_cors_headers(server: Realtim
 @pytest.mark.parametrize("wire", STREAMS)
 def test_stream_from_a_forbidden_origin_holds_only_a_final_close_code(server: RealtimeProcess, wire: str) -> None:
     transport, _, encoding = wire.partition("/")
-    path, headers = f"/connection/{transport}", {"Origin": "https://evil.example"}
+    path = f"/connection/{transport}"
+    headers = {"Origin": "https://evil.example"}
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", server.port, timeout=SECONDS)) as connection:
         for method, status in (("OPTIONS", 204), ("POST", 200)):
             body = encode_command(encoding, 1, "connect") if method == "POST" else None

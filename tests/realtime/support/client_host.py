@@ -123,7 +123,9 @@ class RemoteClient:
     """A client in a `ClientHost`, or one of its subscriptions."""
 
     def __init__(self, clients: ClientHost, number: int, channel: str = ""):
-        self._clients, self._number, self._channel = clients, number, channel
+        self._clients = clients
+        self._number = number
+        self._channel = channel
 
     def start(self, method: str, *arguments: Any) -> None:
         self._clients.start(self._number, self._channel, method, arguments)

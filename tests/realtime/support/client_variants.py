@@ -59,7 +59,8 @@ class Deployment:
 
     def __init__(self, server: RealtimeProcess, directory: Path, gateway_settings: str = ""):
         self.server = server
-        self._directory, self._gateway_settings = directory, gateway_settings
+        self._directory = directory
+        self._gateway_settings = gateway_settings
         self._pki = Pki(directory)
         self._hosts: dict[str, ClientHost] = {}
         self.gateway: Gateway | None = None

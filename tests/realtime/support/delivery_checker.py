@@ -130,7 +130,9 @@ class Publisher(threading.Thread):
     def __init__(self, servers: list[RealtimeProcess], per_second: int = Plan.messages_per_second):
         super().__init__(daemon=True)
         self.sent: dict[str, dict[int, float]] = {channel: {} for channel in CHANNELS}
-        self._servers, self.count, self._stopping = servers, 0, threading.Event()
+        self._servers = servers
+        self.count = 0
+        self._stopping = threading.Event()
         self._interval = 1 / per_second
 
     def __enter__(self) -> "Publisher":
@@ -144,7 +146,8 @@ class Publisher(threading.Thread):
     def run(self) -> None:
         rng = random.Random(SEED)
         while not self._stopping.wait(self._interval):
-            number, channel = self.count, CHANNELS[self.count % len(CHANNELS)]
+            number = self.count
+            channel = CHANNELS[self.count % len(CHANNELS)]
             self.sent[channel][number] = time.time()
             while True:
                 with contextlib.suppress(OSError, http.client.HTTPException):
@@ -168,7 +171,8 @@ def check_subscriber(log: dict[str, Any], sent: dict[int, float]) -> None:
     """
     for run in log["runs"]:
         assert run == sorted(set(run)) and sent.keys() >= set(run), f"duplicated or out of order: {log}"
-    last, required = log["runs"][-1], _required(log, sent)
+    last = log["runs"][-1]
+    required = _required(log, sent)
     assert last == required, f"missed {sorted(set(required) - set(last))} without being told: {log}"
 
 

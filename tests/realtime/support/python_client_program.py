@@ -93,7 +93,8 @@ def keyword_arguments(options: dict[str, Any], source: dict[str, Any]) -> dict[s
         "tagsFilter": lambda value: centrifuge.FilterNode(value),
         **dict.fromkeys(DURATIONS, lambda milliseconds: milliseconds / 1000),
     }
-    events = forwarders[source["client"], source.get("channel", "")] = EventForwarder(source)
+    events = EventForwarder(source)
+    forwarders[source["client"], source.get("channel", "")] = events
     converted = {snake_case(name): converters.get(name, lambda same: same)(value) for name, value in options.items()}
     return {"events": events, **converted}
 
@@ -122,7 +123,8 @@ async def call(command: dict[str, Any]) -> None:
 
 
 def make(command: dict[str, Any]) -> None:
-    client, options = command["client"], command["make"]["options"]
+    client = command["client"]
+    options = command["make"]["options"]
     if channel := command.get("channel"):
         clients[client].new_subscription(channel, **keyword_arguments(options, {"client": client, "channel": channel}))
         return

@@ -93,7 +93,8 @@ class StreamSession:
     """An SSE or HTTP streaming connection whose request contains `opening`. Later commands go to /emulation."""
 
     def __init__(self, port: int, transport: str, encoding: str, opening: bytes):
-        self._port, self._encoding = port, encoding
+        self._port = port
+        self._encoding = encoding
         self._wire = Wire(socket.create_connection(("127.0.0.1", port), SECONDS))
         self.close = self._wire.close
         if transport == "sse":

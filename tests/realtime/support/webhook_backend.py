@@ -42,7 +42,8 @@ class WebhookBackend:
                     super().handle()
 
             def do_POST(self) -> None:
-                webhooks.last_body = received = self.rfile.read(int(self.headers["Content-Length"]))
+                received = self.rfile.read(int(self.headers["Content-Length"]))
+                webhooks.last_body = received
                 payload = json.loads(received)
                 webhooks.requests.append((self.path, payload, dict(self.headers)))
                 webhooks.released.wait(SECONDS)

@@ -28,9 +28,12 @@ class WireClient:
 
     def __init__(self, port: int, wire: str, *, emulation_port: int = 0, **request: Any):
         self.transport, _, protocol = wire.partition("/")
-        self.is_binary, self.emulation_port = protocol == "protobuf", emulation_port or port
+        self.is_binary = protocol == "protobuf"
+        self.emulation_port = emulation_port or port
         self.pushes: list[dict[str, Any]] = []
-        self._stack, self._last_id, self._received = contextlib.ExitStack(), 1, []  # type: ignore[var-annotated]
+        self._stack = contextlib.ExitStack()
+        self._last_id = 1
+        self._received = []  # type: ignore[var-annotated]
         first = self.encode({"id": 1, "connect": request})
         if self.transport == "websocket":
             url = f"ws://127.0.0.1:{port}/connection/websocket"

@@ -23,14 +23,17 @@ class Application:
     """Serves calls in order of arrival with `workers` workers. Each call takes `duration()` simulated seconds."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, workers: int, duration: Callable[[], float]):
-        self.now, self.duration = 0.0, duration
+        self.now = 0.0
+        self.duration = duration
         self.latencies: list[float] = []
-        self._free_at, self._numbers = [0.0] * workers, itertools.count()
+        self._free_at = [0.0] * workers
+        self._numbers = itertools.count()
         self._replies: list[tuple[float, int, gevent.event.Event]] = []
         monkeypatch.setattr(admission_module, "time", SimpleNamespace(monotonic=lambda: self.now))
 
     def call(self) -> None:
-        end, replied = max(self.now, heapq.heappop(self._free_at)) + self.duration(), gevent.event.Event()
+        end = max(self.now, heapq.heappop(self._free_at)) + self.duration()
+        replied = gevent.event.Event()
         heapq.heappush(self._free_at, end)
         heapq.heappush(self._replies, (end, next(self._numbers), replied))
         self.latencies.append(end - self.now)
@@ -68,7 +71,8 @@ def test_workers_keep_a_small_application_busy_without_letting_calls_time_out(
 def test_slow_but_concurrent_application_is_not_throttled_even_if_it_was_fast_before(
     monkeypatch: pytest.MonkeyPatch, mean: float, timeout: float
 ) -> None:
-    rng, admission = random.Random(SEED), Admission("it", LIMIT_MAX, timeout)
+    rng = random.Random(SEED)
+    admission = Admission("it", LIMIT_MAX, timeout)
     application = Application(monkeypatch, 1000, lambda: 0.005)
     application.serve([admission], 20)
     application.duration = lambda: mean * rng.uniform(0.2, 1.8)
@@ -76,7 +80,8 @@ def test_slow_but_concurrent_application_is_not_throttled_even_if_it_was_fast_be
 
 
 def test_calls_that_time_out_lower_the_limit_and_it_recovers(monkeypatch: pytest.MonkeyPatch) -> None:
-    admission, application = Admission("it", LIMIT_MAX, 1), Application(monkeypatch, 1000, lambda: 0.01)
+    admission = Admission("it", LIMIT_MAX, 1)
+    application = Application(monkeypatch, 1000, lambda: 0.01)
     application.serve([admission], 200)
     application.duration = lambda: 1
     assert application.serve([admission], 100) > 3 * 100 / LIMIT_INITIAL

@@ -52,7 +52,8 @@ def test_idempotency_keys_of_different_channels_do_not_collide() -> None:
 
 
 def test_full_idempotency_table_rejects_new_keys_without_evicting_old_ones() -> None:
-    table, accepted = Table(), 0
+    table = Table()
+    accepted = 0
     with pytest.raises(EngineError, match=r"memory\.idempotency"):
         for number in range(CAPACITY):
             accepted = table.publish(str(number))
@@ -89,7 +90,8 @@ def test_broadcasts_that_fill_the_table_leave_room_for_other_publications() -> N
 
 @pytest.mark.parametrize("has_died", [False, True])
 def test_retry_waits_until_the_first_attempt_has_finished_or_its_claim_has_expired(has_died: bool) -> None:
-    table, may_finish = Table(), gevent.event.Event()
+    table = Table()
+    may_finish = gevent.event.Event()
     first = gevent.spawn(table.broadcast, "a", ["news"], meanwhile=may_finish.wait)
     retry = gevent.spawn(table.publish, "a")
     gevent.idle()

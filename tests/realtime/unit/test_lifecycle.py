@@ -27,13 +27,17 @@ class Worker:
     """A `Lifecycle` whose loops the test runs by hand."""
 
     def __init__(self) -> None:
-        region, self.node = Region(1 << 23), MagicMock()
+        region = Region(1 << 23)
+        self.node = MagicMock()
         self.presence = EmbeddedPresence(PresenceTable(region, SIZE), PresenceCounts(region, SIZE), MagicMock())
         self.presence.start(MagicMock())
-        self.node.engine.presence, self.node.webhooks.notify = self.presence, self._receive
+        self.node.engine.presence = self.presence
+        self.node.webhooks.notify = self._receive
         self.lifecycle = Lifecycle(self.node, 1000)
         gevent.killall(self.lifecycle._greenlets)
-        self.now, self.outcome, self.during_call = 10**12, "succeeds", ""
+        self.now = 10**12
+        self.outcome = "succeeds"
+        self.during_call = ""
         self.events: dict[str, list[str]] = {}
 
     def _receive(self, name: str, payload: dict[str, Any]) -> bool:
@@ -85,7 +89,8 @@ def test_last_event_of_a_channel_matches_its_state_and_empty_channels_leave_no_e
             if channel:
                 worker.toggle(channel)
             worker.run(milliseconds)
-        worker.outcome, worker.during_call = "succeeds", ""
+        worker.outcome = "succeeds"
+        worker.during_call = ""
         for _ in range(3):
             worker.run(GRACE_MS)
         occupied = {channel for channel in "ab" if worker.presence.get(channel)}

@@ -45,7 +45,8 @@ def test_publication_rates_are_tracked_for_a_limited_number_of_channels(monkeypa
 
 
 def test_charted_publication_rate_is_the_sum_over_all_channel_namespaces() -> None:
-    clock, metrics = Clock(), Metrics()
+    clock = Clock()
+    metrics = Metrics()
     counted = RealtimeMetrics(metrics)
     history = History(metrics, CHART_COLUMNS, clock=clock)
     history.sample()

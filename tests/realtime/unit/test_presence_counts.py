@@ -75,7 +75,8 @@ def test_client_and_user_counts_per_channel_match_a_reference_implementation(
 
 @pytest.mark.parametrize("presence_bytes", [SIZE, 8 * SIZE], ids=["presence table", "counters"])
 def test_full_presence_table_rejects_the_client_and_stays_consistent(presence_bytes: int) -> None:
-    engine, count = new_engine(Region(1 << 20), presence_bytes), 0
+    engine = new_engine(Region(1 << 20), presence_bytes)
+    count = 0
     with pytest.raises(EngineError):
         while True:
             enter(engine, "x", "ann", str(count))
@@ -98,7 +99,8 @@ def test_presence_counters_allocated_for_one_worker_have_capacity_for_the_client
 
 
 def test_starting_worker_removes_presence_entries_left_by_crashed_workers() -> None:
-    region, on_orphan = Region(1 << 20), MagicMock()
+    region = Region(1 << 20)
+    on_orphan = MagicMock()
 
     def work(user: str, dies_while_counting: bool) -> EmbeddedPresence:
         engine = new_engine(region)

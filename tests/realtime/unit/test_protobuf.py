@@ -29,10 +29,8 @@ def field_paths(descriptor: Any, parents: tuple[str, ...] = ()) -> dict[tuple[st
 
 @pytest.mark.parametrize("name", ["Command", "Reply", "EmulationRequest"])
 def test_fields_match_the_official_schema(name: str) -> None:
-    ours, official = (
-        field_paths(protobuf.message_class(name).DESCRIPTOR),
-        field_paths(getattr(client_pb2, name).DESCRIPTOR),
-    )
+    ours = field_paths(protobuf.message_class(name).DESCRIPTOR)
+    official = field_paths(getattr(client_pb2, name).DESCRIPTOR)
     assert {path[-1] for path in ours.keys() - official.keys()} <= NEWER_FIELDS
     assert [path for path in ours.keys() & official.keys() if ours[path] != official[path]] == []
     if name != "Reply":
@@ -46,7 +44,8 @@ def test_every_json_field_of_a_result_has_a_protobuf_field(name: str) -> None:
 
 
 def test_descriptor_set_is_up_to_date(tmp_path: Path) -> None:
-    directory, fresh = protobuf.DESCRIPTORS.parent, tmp_path / "fresh"
+    directory = protobuf.DESCRIPTORS.parent
+    fresh = tmp_path / "fresh"
     command = [sys.executable, "-m", "grpc_tools.protoc", f"-I{directory}", f"--descriptor_set_out={fresh}"]
     subprocess.run([*command, "client_protocol.proto"], check=True)
     assert fresh.read_bytes() == protobuf.DESCRIPTORS.read_bytes()

@@ -32,8 +32,11 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     client = MagicMock()
     for _ in range(COUNT):
         session = Session(node, {}, 25)
-        session.client, session.awaits_connect, session.is_from_webhook = client, False, True
-        session.expires = session.next_expiry = 1000
+        session.client = client
+        session.awaits_connect = False
+        session.is_from_webhook = True
+        session.expires = 1000
+        session.next_expiry = 1000
         node.add_session(session)
     yield node
     node.stop()
@@ -48,7 +51,8 @@ def expire(node: Node, now: float) -> int:
 
 
 def test_simultaneous_expiries_cause_one_call_each_with_bounded_concurrency(node: Any) -> None:
-    released, later = gevent.event.Event(), int(time.time()) + 3600
+    released = gevent.event.Event()
+    later = int(time.time()) + 3600
     node.webhooks.call.side_effect = lambda name, session, parse, **_: released.wait() and parse({"expire_at": later})
     assert (expire(node, 999), node.webhooks.call.call_count) == (COUNT, 0)
     assert (expire(node, 1000), expire(node, 1001), node.webhooks.call.call_count) == (COUNT, COUNT, 4)
@@ -70,7 +74,8 @@ def test_retries_of_failed_calls_do_not_delay_another_clients_refresh(
 ) -> None:
     monkeypatch.setattr(refresher, "FAILURE_PAUSE_SECONDS", 0.05)
     *_, healthy = node.sessions.values()
-    healthy.expires = healthy.next_expiry = 1010
+    healthy.expires = 1010
+    healthy.next_expiry = 1010
     later = int(time.time()) + 3600
 
     def respond(name: str, session: Session, parse: Any, **_: object) -> Any:

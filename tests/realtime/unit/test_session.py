@@ -51,14 +51,17 @@ class Engine:
     address = ""
 
     def __init__(self, may_block: bool, fails: Iterable[bool]):
-        self.may_block, self._fails = may_block, iter(fails)
+        self.may_block = may_block
+        self._fails = iter(fails)
         self.subscribed: set[int] = set()
         self.present: dict[tuple[str, str], bytes] = {}
         self.announced: set[str] = set()
         self.slots: dict[str, int] = {}
         self.has_failed = False
         self.worker = "only"
-        self.broker = self.presence = self.control = self
+        self.broker = self
+        self.presence = self
+        self.control = self
 
     def _yield_or_fail(self, may_fail: bool = True) -> None:
         if self.may_block:
@@ -341,7 +344,8 @@ def test_user_with_too_many_waiting_lifecycle_events_is_refused_further_subscrip
     monkeypatch.setattr(event_shares, "WAITING_MAX", 2)
     harness = Harness(may_block=False)
     harness.node.engine = MagicMock()
-    lifecycle = harness.node.lifecycle = Lifecycle(harness.node, 1000)
+    lifecycle = Lifecycle(harness.node, 1000)
+    harness.node.lifecycle = lifecycle
     gevent.killall(lifecycle._greenlets)
     on_change = harness.node.engine.presence.on_change
     harness.node.engine = harness.engine  # type: ignore[assignment]
@@ -395,7 +399,8 @@ def test_expired_server_side_subscription_makes_the_client_reconnect() -> None:
 def test_refreshed_token_extends_the_subscriptions_that_it_lists() -> None:
     harness = Harness(may_block=False)
     harness.node.tokens = MagicMock(claims=lambda token: {"subs": {"a": {"expire_at": int(token)}}})
-    session = harness.session = Session(harness.node, {}, 25)
+    session = Session(harness.node, {}, 25)
+    harness.session = session
     session.client = harness.client  # type: ignore[assignment]
     session.message(b'{"id":1,"connect":{"token":"1000"}}\n{"id":2,"refresh":{"token":"3000"}}', False)
     harness.settle()
@@ -410,7 +415,8 @@ def test_refreshed_token_extends_the_subscriptions_that_it_lists() -> None:
 def test_connection_token_cannot_postpone_the_sub_refresh_webhook(first: int, second: int) -> None:
     harness = Harness(may_block=False)
     harness.node.tokens = MagicMock(claims=lambda token: {"subs": {"a": {"expire_at": int(token)}}})
-    session = harness.session = Session(harness.node, {}, 25)
+    session = Session(harness.node, {}, 25)
+    harness.session = session
     session.client = harness.client  # type: ignore[assignment]
     session.message(b'{"id":1,"connect":{"token":"%d"}}' % first, False)
     harness.settle()
@@ -433,7 +439,8 @@ def test_connect_timeout_is_not_final_if_the_server_is_still_authenticating_the_
 def test_socket_is_not_read_further_while_a_command_that_waited_for_the_webhook_is_completed() -> None:
     harness = Harness(may_block=True, uses_webhook=True)
     harness.settle()
-    harness.client.pause = pause = MagicMock()  # type: ignore[method-assign]
+    pause = MagicMock()
+    harness.client.pause = pause  # type: ignore[method-assign]
     harness.session.execute_pending()
     harness.unsubscribe("a")
     pause.assert_called()

@@ -10,7 +10,8 @@ from fastcore_services.realtime.core.messages import FilterNode
 from fastcore_services.realtime.core.tag_filter import NODES_MAX, compile_filter
 
 TAGS = {"name": "alice", "price": "10.50", "empty": "", "word": "NaN"}
-TRUE, FALSE = {"key": "name", "cmp": "ex"}, {"key": "name", "cmp": "nex"}
+TRUE = {"key": "name", "cmp": "ex"}
+FALSE = {"key": "name", "cmp": "nex"}
 
 
 def leaf(key: str, cmp: str, value: str | list[str]) -> dict[str, Any]:

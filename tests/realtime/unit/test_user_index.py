@@ -13,7 +13,8 @@ from fastcore_services.realtime.data.user_index import UserIndex
 def test_index_returns_each_users_sessions_after_random_adds_and_removes(numbers: list[int]) -> None:
     """Each number toggles one session in the index. Three sessions share each user."""
     sessions: list[Any] = [SessionLike(user=f"user {number // 3}") for number in range(6)]
-    users, added = UserIndex(), set[Any]()
+    users = UserIndex()
+    added = set[Any]()
     for number in numbers:
         session = sessions[number]
         if session in added:

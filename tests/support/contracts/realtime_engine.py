@@ -51,7 +51,8 @@ class Model:
     """A reference model of a channel that keeps HISTORY_SIZE publications."""
 
     def __init__(self) -> None:
-        self.top, self.kept = 0, list[tuple[int, int]]()
+        self.top = 0
+        self.kept = list[tuple[int, int]]()
         self.keys: dict[str, int] = {}
         self.version = (0, "")
 
@@ -91,7 +92,8 @@ class EngineContract:
         @settings(max_examples=runs(15))
         @given(st.lists(publications | history_queries, max_size=25))
         def check(steps: list[tuple[Any, ...]]) -> None:
-            channel, model = f"few:model-{next(names)}", Model()
+            channel = f"few:model-{next(names)}"
+            model = Model()
             for number, step, machine in zip(itertools.count(), steps, itertools.cycle(machines)):
                 if len(step) == 4:
                     fields = ("idempotency_key", "version", "version_epoch", "skip_history")
@@ -184,7 +186,8 @@ class EngineContract:
         eventually(has_first_expired, "the first publication has expired")
 
     def test_recovery_returns_all_missed_publications_or_reports_failure(self, machines: Machines) -> None:
-        first, last = machines[0], machines[-1]
+        first = machines[0]
+        last = machines[-1]
         with first.connect() as client:
             begin = client.subscribe("few:back", recoverable=True)
         for data in range(4):
@@ -222,7 +225,8 @@ class EngineContract:
         assert texts(machines[0].api("history", channel="retried", limit=-1)["publications"]) == ["short"]
 
     def test_history_remove_starts_a_new_epoch(self, machines: Machines) -> None:
-        first, last = machines[0], machines[-1]
+        first = machines[0]
+        last = machines[-1]
         with first.connect() as client:
             begin = client.subscribe("gone", recoverable=True)
             assert last.api("publish", channel="gone", data=1) == {"offset": 1, "epoch": begin["epoch"]}
@@ -259,7 +263,8 @@ class EngineContract:
                 assert client.push()["pub"]["data"] == "short"
 
     def test_presence_and_join_leave_events_are_shared_between_servers(self, machines: Machines) -> None:
-        first, last = machines[0], machines[-1]
+        first = machines[0]
+        last = machines[-1]
         with first.connect(token=signed(sub="ann")) as ann:
             ann.subscribe("room", join_leave=True)
             with last.connect(token=signed(sub="bob")) as bob:
@@ -296,7 +301,8 @@ class EngineContract:
             assert ended == {"assigned": 2000, "chosen": 2000}
 
     def test_server_api_subscribe_and_disconnect_reach_clients_on_all_workers(self, machines: Machines) -> None:
-        first, last = machines[0], machines[-1]
+        first = machines[0]
+        last = machines[-1]
         clients = [machine.connect(token=signed(sub="eve")) for machine in machines for _ in range(2)]
         for client in clients:
             client.subscribe("asked")

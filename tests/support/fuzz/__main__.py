@@ -36,7 +36,9 @@ class Run:
     """A sanitized target and the inputs that it has received most recently."""
 
     def __init__(self, name: str, reset_interval: int):
-        self.name, self.count, self._reset_interval = name, 0, reset_interval
+        self.name = name
+        self.count = 0
+        self._reset_interval = reset_interval
         self.corpus = OUTPUT / name
         self.corpus.mkdir(parents=True, exist_ok=True)
         self._recent = collections.deque[bytes](maxlen=2 * PROBE_INTERVAL)
@@ -46,7 +48,8 @@ class Run:
         """Run the target. After a finding, save it with the recent inputs, and raise AssertionError."""
         # In memory, a sync costs nothing.
         with tempfile.TemporaryDirectory(prefix="fuzz-", dir="/dev/shm") as name:
-            directory, failure = Path(name), ""
+            directory = Path(name)
+            failure = ""
             self.counters = Counters(directory / "counters")
             environment = sanitized_environment(directory) | {
                 "FUZZ_COUNTERS": f"{name}/counters",
@@ -108,7 +111,8 @@ def fuzz(run: Run, seconds: float) -> str:
     def cpu_seconds() -> tuple[float, float]:
         return time.process_time(), sum(server.cpu_seconds() for server in run.target.servers)
 
-    start, inputs = cpu_seconds(), generate_inputs(run.counters, run.corpus, dictionary(run.target, seeds))
+    start = cpu_seconds()
+    inputs = generate_inputs(run.counters, run.corpus, dictionary(run.target, seeds))
     while (used := sum(cpu_seconds()) - sum(start)) < seconds and not interrupted.is_set():
         if run.count % PROGRESS_INTERVAL == 0:
             print(f"{run.name}: {run.count} inputs, {used:.0f} of {seconds:.0f} CPU-seconds", flush=True)
@@ -126,7 +130,8 @@ def minimize(run: Run) -> None:
         return {match.start() for match in re.finditer(b"\1", run.counters.take())}
 
     covered = set().union(*map(reach, run.seeds()))
-    gains, kept = {data: reach(data) - covered for data in run.grown_inputs()}, []
+    gains = {data: reach(data) - covered for data in run.grown_inputs()}
+    kept = []
     while any(gains.values()) and len(kept) < KEPT_INPUTS:
         kept.append(best := max(gains, key=lambda data: len(gains[data])))
         gains = {data: rest for data, gain in gains.items() if (rest := gain - gains[best])}
@@ -149,7 +154,8 @@ def main() -> None:
     if options.cover:
         clear_coverage()
     for name in options.targets:
-        run, summary = Run(name, RESET_INTERVAL if options.seconds or options.replay else 1), ""
+        run = Run(name, RESET_INTERVAL if options.seconds or options.replay else 1)
+        summary = ""
         with run.started(measures_lines=options.cover, records_allocations=bool(options.replay)):
             if options.seconds:
                 summary = fuzz(run, options.seconds)

@@ -69,7 +69,9 @@ class Conversation:
     """Plays steps. `received` holds what the server has sent on all connections."""
 
     def __init__(self, endpoints: dict[str, Endpoint], wait_until_idle: Callable[[], None], identifier: bytes):
-        self._endpoints, self._wait_until_idle, self._identifier = endpoints, wait_until_idle, identifier
+        self._endpoints = endpoints
+        self._wait_until_idle = wait_until_idle
+        self._identifier = identifier
         self._sockets: dict[str, socket.socket] = {}
         self._held: dict[str, bytes] = {}
         self._stalled: set[str] = set()

@@ -30,7 +30,8 @@ def print_coverage() -> None:
     """Print a row for each file and directory, and then the totals of UNTRUSTED."""
     notes = [file for file in BUILD.rglob("*.gcno") if "modules" not in file.relative_to(BUILD).parts]
     summary = subprocess.run(["gcov", "-n", *notes], capture_output=True, text=True, check=True).stdout
-    executed, total = collections.Counter[str](), collections.Counter[str]()
+    executed = collections.Counter[str]()
+    total = collections.Counter[str]()
     for file, percent, lines in re.findall(r"File '(.+\.c)'\nLines executed:(.+)% of (\d+)", summary):
         if not (ROOT / "cext" / file).exists():  # The build directory keeps the objects of deleted files.
             continue

@@ -12,7 +12,8 @@ from tests.support.fuzz.target import SECRET
 UPGRADE = "Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", f"Sec-WebSocket-Key: {'A' * 22}=="
 CHUNKED = "Transfer-Encoding: chunked"
 CHUNKS = '3;a="b"\r\none\r\nA\r\n\ntwo\nthree\r\n0\r\nX-Sum: 1\r\n\r\n'
-JSON, GRPC = "Content-Type: application/json", "content-type: application/grpc"
+JSON = "Content-Type: application/json"
+GRPC = "content-type: application/grpc"
 SETTINGS_FRAME = h2.Client.bytes_of(h2.SETTINGS, 0, 0)
 PROXY_HEADERS = [
     b"PROXY TCP4 192.0.2.1 192.0.2.2 1000 80\r\n",
@@ -46,7 +47,8 @@ def frame(kind: int, content: str = "", flags: int = 0, stream: int = 1) -> str:
 
 def encode_http2(payload: bytes) -> bytes:
     """Encode the result of `frame`. The content of a header frame has a "name: value" on each line."""
-    (kind, flags, stream), content = payload[:3].ljust(3, b"\0"), payload[3:]
+    (kind, flags, stream) = payload[:3].ljust(3, b"\0")
+    content = payload[3:]
     if kind in (h2.HEADERS, h2.CONTINUATION):
         fields = [(*line.partition(b": ")[::2], True) for line in content.splitlines()]
         content = hpack.Encoder().encode(fields, huffman=False)

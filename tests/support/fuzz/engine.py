@@ -23,7 +23,8 @@ class Counters:
 
     def take(self) -> bytes:
         """Return and clear the counters."""
-        values, self._shared[:] = self._shared[:], bytes(COUNTERS)
+        values = self._shared[:]
+        self._shared[:] = bytes(COUNTERS)
         return values
 
 
@@ -34,7 +35,8 @@ def generate_inputs(counters: Counters, corpus: Path, words: Iterable[bytes]) ->
     library = ctypes.CDLL(str(BUILD / "libfuzzer.so"))
     observed = ctypes.create_string_buffer(COUNTERS)
     library["__sanitizer_cov_8bit_counters_init"](observed, ctypes.byref(observed, COUNTERS))
-    inputs, results = queue.SimpleQueue[bytes](), queue.SimpleQueue[bytes]()
+    inputs = queue.SimpleQueue[bytes]()
+    results = queue.SimpleQueue[bytes]()
 
     @ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_size_t)
     def test_one_input(data: int, size: int) -> int:

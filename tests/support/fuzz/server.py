@@ -67,7 +67,8 @@ class Server:
         environment: dict[str, str],
         tls: ssl.SSLContext | None,
     ):
-        self._http_port, self._tls = http_port, tls
+        self._http_port = http_port
+        self._tls = tls
         self.databases: list[int] = []
         """The process IDs of other servers, whose work counts as that of this one."""
         log = directory / f"{http_port}.log"
@@ -119,7 +120,8 @@ class Server:
 
     def wait_until_idle(self) -> None:
         """Wait until every thread sleeps. A write to a loopback socket wakes its reader before it returns."""
-        polls, deadline = 0, 0.0
+        polls = 0
+        deadline = 0.0
         while any(activity.is_busy() for activity in self._activities):
             polls += 1
             if polls < 10:

@@ -36,7 +36,8 @@ class Target:
     """A regular expression that finds the value of IDENTIFIER in the server's output."""
 
     def __init__(self, directory: Path, environment: dict[str, str], resources: contextlib.ExitStack):
-        self.directory, self.resources = directory, resources
+        self.directory = directory
+        self.resources = resources
         self.servers: list[Server] = []
         self._environment = {
             **os.environ,

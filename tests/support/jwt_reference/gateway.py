@@ -63,14 +63,16 @@ class JwtVerifier:
             raise CredentialError("claim", "exp")
         if now >= expires + self._leeway:
             raise CredentialError("expired")
-        not_before, issued = numeric_date(claims, "nbf"), numeric_date(claims, "iat")
+        not_before = numeric_date(claims, "nbf")
+        issued = numeric_date(claims, "iat")
         if max(not_before or 0.0, issued or 0.0) > now + self._leeway:
             raise CredentialError("early")
         if not settings.allow_bound_tokens:
             reject_bound_token(claims)
         check_required_claims(claims, settings.required_claims)
         reject_other_type(token)
-        subject, jti = get_claim(claims, settings.subject), claims.get("jti")
+        subject = get_claim(claims, settings.subject)
+        jti = claims.get("jti")
         if isinstance(subject, int) and not isinstance(subject, bool):
             subject = str(subject)
         if not isinstance(subject, str) or not subject or not isinstance(jti, str | None):

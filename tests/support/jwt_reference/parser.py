@@ -65,7 +65,9 @@ def parse(text: bytes) -> Token:
         raise CredentialError("critical", "the crit and b64 headers are not supported")
     if "enc" in header or "zip" in header:
         raise CredentialError("malformed", "encrypted or compressed tokens are not supported")
-    alg, kid, typ = header.get("alg"), header.get("kid"), header.get("typ")
+    alg = header.get("alg")
+    kid = header.get("kid")
+    typ = header.get("typ")
     if not isinstance(alg, str):
         raise CredentialError("malformed", "the alg header must be a string")
     if not isinstance(kid, str | None) or not isinstance(typ, str | None) or len(kid or "") > KID_MAX:

@@ -31,7 +31,8 @@ def verify(settings: Tokens, keys: KeySet, text: bytes, now: float) -> dict[str,
     reject_other_type(token)
     if claims.get("cnf"):
         raise CredentialError("claim")
-    leeway, expires = settings.leeway / 1000, numeric_date(claims, "exp")
+    leeway = settings.leeway / 1000
+    expires = numeric_date(claims, "exp")
     if expires is not None and now >= expires + leeway:
         raise CredentialError("expired")
     early = (numeric_date(claims, "nbf") or 0.0) - now

@@ -19,7 +19,8 @@ def fill(disk: SimDisk) -> Store:
     return store
 
 
-INTACT, EMPTY = SimDisk(1), SimDisk(2)
+INTACT = SimDisk(1)
+EMPTY = SimDisk(2)
 fill(INTACT).close()
 LIVE = fill(SimDisk(3))
 

@@ -17,9 +17,11 @@ from fastcore.websocket import (
 )
 from tests.support.leaks.registry import operation
 
-SERVER, CLIENT = FrameParser("server"), FrameParser("client")
+SERVER = FrameParser("server")
+CLIENT = FrameParser("client")
 OFFER = Deflate()
-DEFLATE_ENCODER, DEFLATE_PARSER = Encoder("client", deflate=OFFER), FrameParser("server", deflate=OFFER)
+DEFLATE_ENCODER = Encoder("client", deflate=OFFER)
+DEFLATE_PARSER = FrameParser("server", deflate=OFFER)
 MESSAGE = PreparedMessage("to everybody, again and again and again and again and again and again")
 
 

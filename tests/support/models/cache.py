@@ -18,7 +18,9 @@ class CacheModel:
     """Models TTLCache, and LRUCache when the TTL is infinite."""
 
     def __init__(self, maxsize: float, ttl: float = float("inf"), sized: bool = False) -> None:
-        self.maxsize, self.ttl, self.sized = maxsize, ttl, sized
+        self.maxsize = maxsize
+        self.ttl = ttl
+        self.sized = sized
         self.items: list[Item] = []
         self.now: float = 0
         self.steps = 0
@@ -65,7 +67,10 @@ class CacheModel:
         if item is None:
             self.items.append(Item(key, value, size, deadline, self.step(), self.step()))
         else:
-            item.value, item.size, item.deadline, item.used = value, size, deadline, self.step()
+            item.value = value
+            item.size = size
+            item.deadline = deadline
+            item.used = self.step()
 
     def pop(self, key: Any, default: Any) -> Any:
         item = self.find(key)

@@ -15,8 +15,11 @@ INBOX = 500
 
 class Network:
     def __init__(self, seed: int, *, loss: float = 0.0, options: Options = DEFAULT_OPTIONS):
-        self.random, self.loss, self.options = Random(seed), loss, options
-        self.now, self.order = 0.0, 0
+        self.random = Random(seed)
+        self.loss = loss
+        self.options = options
+        self.now = 0.0
+        self.order = 0
         self.events: list[tuple[float, int, Callable[[], None]]] = []
         self.members: dict[int, Membership] = {}
         self.inboxes: dict[int, deque[tuple[Message, tuple[str, int]]]] = defaultdict(lambda: deque(maxlen=INBOX))
@@ -35,7 +38,9 @@ class Network:
 
     def run(self, seconds: float, until: Callable[[], bool] = lambda: False) -> float:
         """Run for `seconds`, or until `until()` is true. Return the simulated time that has elapsed."""
-        begin, end, next_check = self.now, self.now + seconds, self.now
+        begin = self.now
+        end = self.now + seconds
+        next_check = self.now
         while self.events[0][0] <= end:
             self.now, _, action = heapq.heappop(self.events)
             action()
@@ -49,9 +54,10 @@ class Network:
     def start(self, node: int, *, seeds: Iterable[int] = (1,), incarnation: int = 0) -> None:
         addresses = [(f"h{seed}", 1) for seed in seeds]
         random = Random(self.random.random())
-        self.members[node] = member = Membership(
+        member = Membership(
             node, Profile(f"h{node}", 1), random, incarnation=incarnation, seeds=addresses, options=self.options
         )
+        self.members[node] = member
         self.at(self.random.random() * TICK, lambda: self._tick(node, member))
 
     def stop(self, node: int) -> None:

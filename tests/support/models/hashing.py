@@ -8,19 +8,25 @@ MASK = 2**64 - 1
 
 def siphash13(data: bytes, key: bytes = bytes(16)) -> int:
     k0, k1 = (int.from_bytes(key[i : i + 8], "little") for i in (0, 8))
-    v0, v1 = k0 ^ 0x736F6D6570736575, k1 ^ 0x646F72616E646F6D
-    v2, v3 = k0 ^ 0x6C7967656E657261, k1 ^ 0x7465646279746573
+    v0 = k0 ^ 0x736F6D6570736575
+    v1 = k1 ^ 0x646F72616E646F6D
+    v2 = k0 ^ 0x6C7967656E657261
+    v3 = k1 ^ 0x7465646279746573
 
     def rotated(x: int, by: int) -> int:
         return (x << by | x >> (64 - by)) & MASK
 
     def sip_round() -> None:
         nonlocal v0, v1, v2, v3
-        v0, v2 = (v0 + v1) & MASK, (v2 + v3) & MASK
-        v1, v3 = rotated(v1, 13) ^ v0, rotated(v3, 16) ^ v2
+        v0 = (v0 + v1) & MASK
+        v2 = (v2 + v3) & MASK
+        v1 = rotated(v1, 13) ^ v0
+        v3 = rotated(v3, 16) ^ v2
         v0 = rotated(v0, 32)
-        v2, v0 = (v2 + v1) & MASK, (v0 + v3) & MASK
-        v1, v3 = rotated(v1, 17) ^ v2, rotated(v3, 21) ^ v0
+        v2 = (v2 + v1) & MASK
+        v0 = (v0 + v3) & MASK
+        v1 = rotated(v1, 17) ^ v2
+        v3 = rotated(v3, 21) ^ v0
         v2 = rotated(v2, 32)
 
     padded = data + bytes(-(len(data) + 1) % 8) + bytes([len(data) & 0xFF])
@@ -79,11 +85,14 @@ class Rendezvous:
 
 class Maglev:
     def __init__(self, nodes: dict[bytes, int], size: int) -> None:
-        self.size, self.table = size, [None] * size
+        self.size = size
+        self.table = [None] * size
         self.rest = Rendezvous(nodes)
         names = sorted(nodes, key=siphash13)
         preferences = {name: self.preferences(siphash13(name)) for name in names}
-        credit, heaviest, left = dict.fromkeys(names, 0), max(nodes.values(), default=0), size if nodes else 0
+        credit = dict.fromkeys(names, 0)
+        heaviest = max(nodes.values(), default=0)
+        left = size if nodes else 0
         while left:
             for name in names:
                 credit[name] += nodes[name]
@@ -93,7 +102,8 @@ class Maglev:
                     left -= 1
 
     def preferences(self, number: int) -> Iterator[int]:
-        offset, skip = mix(number) % self.size, mix(number ^ MASK) % (self.size - 1) + 1
+        offset = mix(number) % self.size
+        skip = mix(number ^ MASK) % (self.size - 1) + 1
         return ((offset + i * skip) % self.size for i in range(self.size))
 
     def nodes_for(self, key: bytes) -> list[bytes]:

@@ -74,14 +74,16 @@ class ModelIndex:
         if not busy:
             return None
         if order == "strict":
-            name, lag = busy[0], self.queues[busy[0]].served
+            name = busy[0]
+            lag = self.queues[busy[0]].served
         else:
             # A queue that was idle lags the most served queue by at most one round.
             max_served = max(self.queues[name].served for name in busy)
             lags = {name: max(self.queues[name].served, max_served - self.ROUND) for name in busy}
             name = min(busy, key=lambda name: lags[name])
             lag = lags[name] + self.ROUND // self.queues[name].weight
-        queue, due = self.queues[name], self.due(name, now)
+        queue = self.queues[name]
+        due = self.due(name, now)
         if queue.claims_since_oldest + 1 == self.oldest_every:
             return min(due, key=lambda job: job.run_at), lag
         return due[0], lag

@@ -26,7 +26,8 @@ class InProcessCluster:
     """In-process nodes on a simulation that advances in real time."""
 
     def __init__(self, directory: Path):
-        self.directory, self.world = directory, World(1)
+        self.directory = directory
+        self.world = World(1)
         self.nodes: dict[int, ClusterRuntime] = {}
         self._ticked = Event()
         self._clock = gevent.spawn(self._tick)
@@ -59,7 +60,8 @@ class InProcessCluster:
             restart=lambda: None,
         )
         running.host = host  # type: ignore[attr-defined]
-        self.nodes[record.node] = self.world.running[record.node] = running
+        self.nodes[record.node] = running
+        self.world.running[record.node] = running
         running.start()
         return running
 

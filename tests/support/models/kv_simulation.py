@@ -30,10 +30,12 @@ PLANNER_OPTIONS = PlannerOptions(max_moves=4, failure_timeout=20, down_timeout=5
 class Group:
     def __init__(self, voters: set[int]):
         self.initial_voters = frozenset(voters)
-        self.voters, self.learners = voters, set[int]()
+        self.voters = voters
+        self.learners = set[int]()
         self.pending_change: tuple[set[int], set[int]] | None = None
         """The voters and learners of the membership change in progress."""
-        self.leader, self.term = 0, 0
+        self.leader = 0
+        self.term = 0
         self.progress: dict[int, int] = {}
         """Replication progress by node. Nodes without a replica are not listed."""
         self.log: list[bytes] = []
@@ -54,7 +56,8 @@ class Host:
     """The simulated `fastcore_services.kv.cluster.host.Host` of one node."""
 
     def __init__(self, world: "World", id: int):
-        self.world, self.id = world, id
+        self.world = world
+        self.id = id
         self.open: set[int] = set()
         self.known_leaders: dict[int, tuple[int, int]] = {}
         """The leader and term of each group, as last seen by this node."""
@@ -179,7 +182,8 @@ class Host:
 
     def call(self, number: int, args: Sequence[bytes], callback: Callable[[bytes], object]) -> None:
         """Run a command after a random delay. Some calls fail with TRYAGAIN, or take effect but reply UNKNOWN."""
-        group, rng = self.world.groups[number], self.world.random
+        group = self.world.groups[number]
+        rng = self.world.random
 
         def execute() -> None:
             reply = b"-MOVED 0 elsewhere\r\n"
@@ -234,7 +238,9 @@ class Process:
 
 class World:
     def __init__(self, seed: int, loss: float = 0.01):
-        self.random, self.loss, self.now = random.Random(seed), loss, 0.0
+        self.random = random.Random(seed)
+        self.loss = loss
+        self.now = 0.0
         self._events: list[tuple[float, int, Callable[[], object]]] = []
         self._count = count()
         self.groups: dict[int, Group] = {}
@@ -254,7 +260,8 @@ class World:
         heapq.heappush(self._events, (self.now + seconds, next(self._count), action))
 
     def run(self, seconds: float, until: Callable[[], bool] = lambda: False) -> bool:
-        end, next_check = self.now + seconds, self.now
+        end = self.now + seconds
+        next_check = self.now
         while self._events[0][0] <= end:
             self.now, _, action = heapq.heappop(self._events)
             action()
@@ -288,7 +295,8 @@ class World:
     def start(self, config: Node, plan: BootstrapPlan | None = None) -> None:
         self.node_configs[config.id] = config
         record = self.records.setdefault(config.id, Record(config.id, f"{self.random.getrandbits(64):x}"))
-        process = self.running[config.id] = Process(self, record, plan)
+        process = Process(self, record, plan)
+        self.running[config.id] = process
         self.at(self.random.random(), lambda: self._tick(process))
 
     def wipe(self, node: int) -> None:
@@ -359,7 +367,8 @@ class World:
     # --- groups ------------------------------------------------------------------------------------------------------
 
     def elect(self, group: Group, leader: int) -> None:
-        group.leader, group.term = leader, group.term + 1
+        group.leader = leader
+        group.term = group.term + 1
 
     def _step_groups(self) -> None:
         for number, group in self.groups.items():
@@ -395,7 +404,9 @@ class World:
         if group.pending_change and self.random.random() < 0.5:
             voters, learners = group.pending_change
             assert voters - group.voters <= set(group.progress), f"group {number}: a new voter has no replica"
-            group.voters, group.learners, group.pending_change = voters, learners, None
+            group.voters = voters
+            group.learners = learners
+            group.pending_change = None
             if group.leader not in voters:
                 self._run_election(group, followers)
 

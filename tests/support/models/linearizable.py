@@ -42,7 +42,9 @@ def register(value: State, operation: Operation) -> tuple[bool, State]:
     The kinds are `get`, `set`, `swap` (returns the old value), `cas` (takes (expected, new) and returns whether it
     succeeded) and `add` (returns the sum).
     """
-    kind, argument, known = operation.kind, operation.argument, operation.is_known
+    kind = operation.kind
+    argument = operation.argument
+    known = operation.is_known
     if kind == "get":
         return operation.reply == value, value
     if kind == "set":
@@ -64,7 +66,9 @@ def queue(value: State, operation: Operation) -> tuple[bool, State]:
     The kinds are `push` (returns the new length), `pop` (returns the first item) and `get` (returns all items as a
     tuple).
     """
-    kind, known, items = operation.kind, operation.is_known, value or ()
+    kind = operation.kind
+    known = operation.is_known
+    items = value or ()
     if kind == "push":
         items = (*items, operation.argument)
         return not known or operation.reply == len(items), items
@@ -107,9 +111,11 @@ def _events(operations: Sequence[Operation]) -> _Event:
         return_event = _Event(operation)
         ordered.append((operation.called, 0, number, _Event(operation, 1 << number, return_event)))
         ordered.append((operation.returned, 1, number, return_event))
-    head = last = _Event(Operation(None, ""))
+    head = _Event(Operation(None, ""))
+    last = head
     for *_, event in sorted(ordered, key=lambda entry: entry[:3]):
-        last.next, event.previous = event, last
+        last.next = event
+        event.previous = last
         last = event
     return head
 

@@ -40,7 +40,8 @@ class CursorModel:
     """A model of plyvel's iterator, whose cursor lies between two entries of a list."""
 
     def __init__(self, items: list[tuple[bytes, bytes]], reverse: bool = False) -> None:
-        self.items, self.reverse = items, reverse
+        self.items = items
+        self.reverse = reverse
         self.gap = len(items) if reverse else 0
 
     def move(self, forward: bool) -> tuple[bytes, bytes] | None:

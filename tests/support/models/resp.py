@@ -56,7 +56,8 @@ def _line(data: bytes, at: int) -> tuple[bytes, int]:
 
 def _blob(data: bytes, at: int) -> tuple[bytes, int]:
     found = _match(LENGTH, data, at)
-    begin, n = found.end(), int(found[1])
+    begin = found.end()
+    n = int(found[1])
     if n > 512 << 20:
         raise ProtocolError
     if len(data) < begin + n + 2:
@@ -103,7 +104,8 @@ def _elements(data: bytes, at: int, pairs: bool, streamable: bool) -> tuple[list
 def _value(data: bytes, at: int, end_allowed: bool = False) -> tuple[Any, int]:
     if at >= len(data):
         raise IncompleteError
-    kind, at = data[at : at + 1], at + 1
+    kind = data[at : at + 1]
+    at = at + 1
     if kind in b"$*" and data[at : at + 4] == b"-1\r\n":
         return None, at + 4
     if kind == b"$" and data[at : at + 3] == b"?\r\n":

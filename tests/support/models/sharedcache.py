@@ -57,7 +57,9 @@ class Model:
         if self.state(key, now) not in ("fresh", "stale"):
             return False
         entry = self.entries[key]
-        entry.fresh_until, entry.keep_until, entry.claimed = until, keep, 0.0
+        entry.fresh_until = until
+        entry.keep_until = keep
+        entry.claimed = 0.0
         return True
 
     def claim(self, key: bytes, until: float, now: float) -> bool:

@@ -49,7 +49,8 @@ class ReconnectingConnection:
 
     def __init__(self, connect: Callable[[], Stream], hello: Callable[[], dict[str, Any]]):
         """`connect` must block until a connection is established."""
-        self._connect, self._hello = connect, hello
+        self._connect = connect
+        self._hello = hello
         self._stream: Stream | None = None
 
     def call(self, command: str, argument: Any) -> Any:
@@ -79,7 +80,8 @@ def _read_reply(stream: Stream) -> Any:
     line = stream.readline()
     if not line.endswith(b"\r\n"):
         raise ConnectionLostError
-    kind, text = line[:1], line[1:-2].decode()
+    kind = line[:1]
+    text = line[1:-2].decode()
     if kind == b"-":
         raise ReplyError(*re.sub(r"^ERR (?=(FULL|IDINUSE|READONLY|TOOLARGE|UNAVAILABLE) )", "", text).split(" ", 1))
     if kind == b"+":
@@ -103,7 +105,10 @@ class Client:
         pause: Callable[[], None] = lambda: None,
     ):
         """`pause` is called between pushes, and between fetching a job and reporting it."""
-        self.name, self._recorder, self._rng, self._pause = name, recorder, rng, pause
+        self.name = name
+        self._recorder = recorder
+        self._rng = rng
+        self._pause = pause
         self._connection = ReconnectingConnection(connect, self.hello)
         self.stopping = False
         """Set to stop the client after its current step."""
@@ -158,7 +163,9 @@ class Producer(Client):
     def __init__(self, *args: Any, unique_keys: int = 5, padding: int = 0):
         """`unique_keys` is the number of distinct uniqueness keys, and `padding` the extra bytes per job."""
         super().__init__(*args)
-        self._number, self._unique_keys, self._padding = 0, unique_keys, "x" * padding
+        self._number = 0
+        self._unique_keys = unique_keys
+        self._padding = "x" * padding
         self.tracked: list[str] = []
 
     def step(self) -> None:
@@ -209,7 +216,8 @@ class Producer(Client):
         )
 
     def _unique(self) -> None:
-        key, until = f"u{self._rng.randrange(self._unique_keys)}", self._rng.choice(["success", "start", "end"])
+        key = f"u{self._rng.randrange(self._unique_keys)}"
+        until = self._rng.choice(["success", "start", "end"])
         seconds = 1 if until == "end" else self._rng.choice([1, 3, 60])
         custom = {"unique_for": seconds, "unique_until": until, "unique_key": key}
         fields = {} if until == "start" else {"unique": key, "unique_for": seconds, "unique_at_end": until == "end"}
@@ -288,7 +296,8 @@ class Worker(Client):
         except (ConnectionLostError, ReplyError):
             return
         for job in jobs:
-            jid, token = job["jid"], job["custom"]["fencing_token"]
+            jid = job["jid"]
+            token = job["custom"]["fencing_token"]
             self._recorder.sent("start", jid, at, replied_at=self._recorder.now(), wid=self.name, token=token)
             self._held[jid] = token
         for jid, token in list(self._held.items()):

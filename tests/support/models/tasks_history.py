@@ -56,7 +56,10 @@ class Recorder:
 
     def __init__(self, write: Callable[[bytes], object], clock: Callable[[], int], name: str):
         """`write` must write each line immediately, without buffering."""
-        self._write, self._clock, self._name, self._number = write, clock, name, 0
+        self._write = write
+        self._clock = clock
+        self._name = name
+        self._number = 0
 
     def sent(self, kind: Kind, jid: str, at: int | None = None, **fields: Any) -> str:
         """Record a request before it is sent, and return the step's name. `at` overrides the send time."""

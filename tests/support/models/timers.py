@@ -26,11 +26,13 @@ class ModelWheel:
         if timer not in self.timers:
             self.timers.append(timer)
         timer.at = max(at, self.now)
-        timer.order = self.orders = self.orders + 1
+        timer.order = self.orders + 1
+        self.orders = timer.order
         return True
 
     def cancel(self, timer: ModelTimer) -> bool:
-        was, timer.at = timer.at is not None, None
+        was = timer.at is not None
+        timer.at = None
         return was
 
     def advance(self, now: int, limit: int | None) -> list[object]:

@@ -38,7 +38,9 @@ def code_is_valid(code: int) -> bool:
 
 class Reader:
     def __init__(self, role: str, frame_max: int, message_max: int) -> None:
-        self.role, self.frame_max, self.message_max = role, frame_max, message_max
+        self.role = role
+        self.frame_max = frame_max
+        self.message_max = message_max
         self.opcode = 0
         self.message = b""
         self.offsets: list[int] = []  # Stream offset of each byte of the message.
@@ -62,7 +64,8 @@ class Reader:
 
     def frame(self, stream: bytes, begin: int) -> tuple[int, Event | None]:
         byte = stream[begin]
-        fin, opcode = byte >> 7, byte & 15
+        fin = byte >> 7
+        opcode = byte & 15
         if byte & 0x70:
             raise ProtocolError("bad_rsv", begin)
         if opcode not in (0, 1, 2, 8, 9, 10):
@@ -73,7 +76,8 @@ class Reader:
             raise ProtocolError("no_start", begin)
         if opcode in (1, 2) and self.opcode:
             raise ProtocolError("no_end", begin)
-        masked, length = stream[begin + 1] >> 7, stream[begin + 1] & 127
+        masked = stream[begin + 1] >> 7
+        length = stream[begin + 1] & 127
         if self.role == "server" and not masked:
             raise ProtocolError("not_masked", begin + 1)
         if self.role == "client" and masked:
@@ -120,7 +124,10 @@ class Reader:
 
     def data(self, opcode: int, payload: bytes, at: int, length: int, ends: bool) -> Event | None:
         if opcode:
-            self.opcode, self.message, self.offsets, self.declared = opcode, b"", [], 0
+            self.opcode = opcode
+            self.message = b""
+            self.offsets = []
+            self.declared = 0
         self.declared += length
         self.message += payload
         self.offsets += range(at, at + len(payload))
@@ -129,5 +136,6 @@ class Reader:
             raise ProtocolError("bad_text", self.offsets[bad] if bad < len(self.offsets) else at + length)
         if not ends:
             return None
-        kind, self.opcode = ("text" if self.opcode == 1 else "binary"), 0
+        kind = "text" if self.opcode == 1 else "binary"
+        self.opcode = 0
         return kind, self.message

@@ -37,7 +37,8 @@ def load(name: str) -> ModuleType:
 
 
 def _compile(name: str, path: Path) -> None:
-    source, staged = path.with_name(f"{name}.c"), path.with_name(f"{name}.staged")
+    source = path.with_name(f"{name}.c")
+    staged = path.with_name(f"{name}.staged")
     cython = [sys.executable, "-m", "cython", "-3", f"-I{ROOT}/src", "--module-name", name]
     subprocess.run([*cython, HERE / f"{name}.pyx", "-o", source], check=True)
     subprocess.run([*COMPILE, f"-I{sysconfig.get_path('include')}", source, LIBRARY, "-lm", "-o", staged], check=True)

@@ -7,7 +7,8 @@ import ctypes
 import os
 import sys
 
-runtime, preloaded = os.environ["SANITIZER_RUNTIME"], os.environ.pop("LD_PRELOAD", "")
+runtime = os.environ["SANITIZER_RUNTIME"]
+preloaded = os.environ.pop("LD_PRELOAD", "")
 if not preloaded.startswith(runtime) and not hasattr(ctypes.CDLL(None), "__asan_init"):
     # ASan cannot see individual objects inside CPython's own allocator.
     environment = {**os.environ, "LD_PRELOAD": f"{runtime} {preloaded}", "PYTHONMALLOC": "malloc"}

@@ -14,7 +14,8 @@ from tests.tasks.support import worker_jobs as jobs
 from tests.tasks.support.broker_process import BrokerProcess
 from tests.tasks.support.worker_process import WorkerProcess
 
-HOG_SECONDS, HEALTHY_SECONDS = 1.0, 3.0
+HOG_SECONDS = 1.0
+HEALTHY_SECONDS = 3.0
 
 
 class QuickBroker(BrokerProcess):

@@ -36,7 +36,8 @@ def runs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         started: dict[str, Run] = {}
         for item in request.session.items:
             if item.path == request.path:
-                store, seed = item.callspec.params["store"], item.callspec.params["seed"]  # type: ignore[attr-defined]
+                store = item.callspec.params["store"]  # type: ignore[attr-defined]
+                seed = item.callspec.params["seed"]  # type: ignore[attr-defined]
                 directory = tmp_path_factory.mktemp(f"{store}{seed}-")
                 started[item.name] = (
                     directory,

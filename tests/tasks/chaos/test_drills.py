@@ -100,7 +100,8 @@ def test_database_that_pauses_for_less_than_the_timeout_of_producers(
         counts = queue.recover("database pauses for 6 s", report)
         return counts.failed, counts.lost
 
-    celery, ours = Celery(tmp_path, stack), on_postgres(postgres, tmp_path, stack)
+    celery = Celery(tmp_path, stack)
+    ours = on_postgres(postgres, tmp_path, stack)
     assert pause(ours, postgres.process.pid) == (0, 0) <= pause(celery, celery.redis.process.pid)
     assert "it or its database may have stalled" in ours.log
 
@@ -179,7 +180,8 @@ def test_memory_levels_off_while_a_million_jobs_finish(
     tmp_path: Path, stack: contextlib.ExitStack, report: Report
 ) -> None:
     ours = Fastcore(tmp_path, stack)
-    worker, megabytes = ours.start_worker(), []
+    worker = ours.start_worker()
+    megabytes = []
     with ours.traffic():
         for _ in range(20):
             ours.fill("default", MILLION // 20)

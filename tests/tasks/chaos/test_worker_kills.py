@@ -28,7 +28,8 @@ POOLS = {"processes": 2, "threads": 4, "greenlets": 50, "asyncio": 50}
 class Chaos:
     def __init__(self, directory: Path, rng: random.Random):
         self.broker = BrokerProcess(directory / "data", "limits: {crashes: 1000}\n")
-        self._ran, self._rng = directory / "ran", rng
+        self._ran = directory / "ran"
+        self._rng = rng
         self._flags = [f"--queue={pool}={pool}:{n}" for pool, n in POOLS.items()]
         self.start_worker()
         self.done: Counter[str] = Counter()
@@ -95,6 +96,7 @@ def test_no_job_is_lost_when_workers_and_broker_are_killed(seed: int, tmp_path: 
     chaos.broker.stop()
     print(f"{sent} jobs, {dict(Counter(lines.values()))} by how often they ran; {dict(chaos.done)}")
     expected = {f"quick {n}" for n in range(sent)}
-    faults, repeated = chaos.done.total() - chaos.done["pause"], sum(count > 1 for count in lines.values())
+    faults = chaos.done.total() - chaos.done["pause"]
+    repeated = sum(count > 1 for count in lines.values())
     report(FaultCounts("tasks", "workers and broker killed", faults, sent, len(expected - set(lines)), repeated))
     assert set(lines) == expected

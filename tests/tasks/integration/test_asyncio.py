@@ -168,7 +168,8 @@ def test_waiters_use_no_threads_share_connections_and_do_not_block_an_enqueue(
     app: App, echo: Task[..., Any], worker: Client, count: int
 ) -> None:
     async def main() -> None:
-        threads, sockets = threading.active_count(), open_sockets()
+        threads = threading.active_count()
+        sockets = open_sockets()
         handles = await echo.aenqueue_many([(number,) for number in range(count)])
         results = asyncio.gather(*(handle.aget() for handle in handles))
         await until_waiting(app, count)
@@ -207,7 +208,8 @@ def test_results_of_many_jobs_are_fetched_in_bulk(
     handles += [chain(echo.job(1), echo.job()).enqueue(), echo.enqueue(2)]
     work(app, worker)
     assert asyncio.run(handles.aget(SECONDS)) == [*values, 1, 2]
-    call, commands = app.broker.call, []
+    call = app.broker.call
+    commands = []
     monkeypatch.setattr(app.broker, "call", lambda *request: commands.append(request[0]) or call(*request))
     assert handles.get(SECONDS) == [*values, 1, 2]
     assert len(commands) < 10
@@ -246,7 +248,8 @@ def test_waiter_is_woken_after_other_waiters_for_the_job_gave_up(
                 async with asyncio.timeout(0.02):
                     await handle.aget()
             assert asyncio.all_tasks() == {asyncio.current_task()}
-        patient, impatient = asyncio.create_task(handle.aget(SECONDS)), asyncio.create_task(handle.aget())
+        patient = asyncio.create_task(handle.aget(SECONDS))
+        impatient = asyncio.create_task(handle.aget())
         await until_waiting(app, 1)
         impatient.cancel()
         work(app, worker)
@@ -343,7 +346,8 @@ def test_watch_replies_when_a_job_ends_or_another_request_arrives(broker: Broker
 def test_oversized_job_is_rejected_on_every_path_without_closing_the_connection(
     app: Any, echo: Task[..., Any], broker: BrokerProcess
 ) -> None:
-    large, limit = "x" * (1 << 20), r"at most 1048576 \(limits.line_bytes\)"
+    large = "x" * (1 << 20)
+    limit = r"at most 1048576 \(limits.line_bytes\)"
     echo.enqueue(0)
     connection = app.broker._connection
     for send in (
@@ -368,7 +372,8 @@ def test_oversized_job_is_rejected_on_every_path_without_closing_the_connection(
 def test_result_of_several_megabytes_is_returned_and_a_larger_one_names_the_limit(app: App, worker: Client) -> None:
     make = app.task(name="make", track=True)(lambda size: "x" * size)
     measure = app.task(name="measure", track=True)(lambda text: len(text))
-    large, passed_on = make.enqueue(2_000_000), chain(make.job(5_000_000), measure.job()).enqueue()
+    large = make.enqueue(2_000_000)
+    passed_on = chain(make.job(5_000_000), measure.job()).enqueue()
     work(app, worker, batch_size=1)
     assert len(asyncio.run(large.aget(SECONDS))) == 2_000_000 and passed_on.get(SECONDS) == 5_000_000
     too_large = make.enqueue(5_500_000)

@@ -59,7 +59,8 @@ def next_token(data: Path) -> int:
 
 
 def test_backup_under_load_restores_a_prefix_with_every_acknowledged_job(broker: BrokerProcess, tmp_path: Path) -> None:
-    acknowledged, stop = list[int](), threading.Event()
+    acknowledged = list[int]()
+    stop = threading.Event()
 
     def produce() -> None:
         with broker.connect() as peer:
@@ -153,7 +154,9 @@ def test_restore_rejects_a_damaged_backup_and_an_occupied_directory(
 def test_interrupted_restore_cannot_be_opened_and_can_be_repeated(
     broker: BrokerProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    backups, data, rename = tmp_path / "backups", tmp_path / "data", Path.rename
+    backups = tmp_path / "backups"
+    data = tmp_path / "data"
+    rename = Path.rename
     assert back_up(broker, backups) == 0
 
     def interrupt_before_the_last_file(source: Path, target: Path) -> Path:

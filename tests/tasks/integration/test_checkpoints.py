@@ -84,7 +84,8 @@ def order_tasks(app: App, calls: Counter[str]) -> list[Any]:
     return [order, async_order]
 
 
-ORDER_RESULT, ORDER_CALLS = (("charge", Decimal(1)), ("ship", Decimal(2))), {"charge": 1, "ship": 2, "attempts": 3}
+ORDER_RESULT = (("charge", Decimal(1)), ("ship", Decimal(2)))
+ORDER_CALLS = {"charge": 1, "ship": 2, "attempts": 3}
 
 
 @pytest.mark.parametrize("codec", [None, "zip"])

@@ -275,7 +275,8 @@ def test_malicious_input_causes_no_internal_error_and_leaves_the_store_available
         for value in values:
             body = f'{{"jobtype":"t","queue":"hostile","args":[{value}]}}'.encode()
             try:
-                url, headers = f"http://127.0.0.1:{broker.control}/jobs", {"Content-Type": "application/json"}
+                url = f"http://127.0.0.1:{broker.control}/jobs"
+                headers = {"Content-Type": "application/json"}
                 urllib.request.urlopen(urllib.request.Request(url, body, headers), timeout=SECONDS).close()
             except urllib.error.HTTPError as error:
                 with error:
@@ -302,7 +303,8 @@ def test_status_queues_metrics_and_info_agree_about_rate_limited_jobs(broker: Br
         broker.post("/jobs", [{"jobtype": "t", "args": [], "queue": "q", "custom": limit}] * 51)
         [job] = json.loads(peer.call("FETCHB", {"queues": ["q"], "n": 5}))
         assert peer.call("ACK", {"jid": job["jid"]}) == "OK"
-        queue, info = broker.get("/queues/q"), json.loads(peer.call("INFO"))["faktory"]
+        queue = broker.get("/queues/q")
+        info = json.loads(peer.call("INFO"))["faktory"]
     assert broker.counts() == {"held_back": 50} and len(broker.get("/jobs?state=held_back")) == 50
     assert (queue["ready"], queue["delayed"], queue["held_back"]) == (0, 0, 50)
     assert (info["queues"]["q"], info["total_enqueued"], info["total_held_back"]) == (0, 0, 50)

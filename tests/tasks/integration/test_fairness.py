@@ -104,12 +104,14 @@ def test_broker_stops_executing_requests_of_a_client_that_does_not_read_its_repl
     with authenticated(broker) as greedy, authenticated(broker) as other:
         jobs = [{"jid": f"j{n}", "jobtype": "t", "args": [], "queue": f"{n:0200}"} for n in range(500)]
         assert other.call("PUSHB", jobs) == b"{}"
-        count = before = executed(other.call("INFO"))
+        count = executed(other.call("INFO"))
+        before = count
         greedy.sock.sendall(b"INFO\r\n" * 300)  # Each reply has 100 KB.
         greedy.read_reply()
         probes = 1
         while (latest := executed(other.call("INFO"))) != count + 1:
-            count, probes = latest, probes + 1
+            count = latest
+            probes = probes + 1
         assert latest - before - probes < 200
         for _ in range(299):
             greedy.read_reply()

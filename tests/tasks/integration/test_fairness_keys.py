@@ -120,7 +120,8 @@ def test_keys_use_no_space_once_their_jobs_have_run_or_were_removed(
 
 
 def test_brokers_on_one_database_share_the_turns(open_store: OpenStore) -> None:
-    one, two = StoreHarness(open_store, "one"), StoreHarness(open_store, "two")
+    one = StoreHarness(open_store, "one")
+    two = StoreHarness(open_store, "two")
     for key in "abc":
         push_keyed(one, key, 5)
     eventually(lambda: two.store.next_due(["default"], two.now))
@@ -131,7 +132,8 @@ def test_busy_broker_without_notifications_finds_another_tenants_job(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(wakeups, "is_direct", lambda connection: False)  # As behind a connection pooler.
-    busy, other = StoreHarness(open_store, "busy"), StoreHarness(open_store, "other")
+    busy = StoreHarness(open_store, "busy")
+    other = StoreHarness(open_store, "other")
     push_keyed(busy, "-", 20)
     assert run_jobs(busy, 1) == "-"
     push_keyed(other, "b", 1)

@@ -38,9 +38,11 @@ def url(broker: BrokerProcess) -> str:
 
 @pytest.fixture(params=["faktory", "pyfaktory", "faktory-worker"])
 def worker(request: pytest.FixtureRequest, broker: BrokerProcess, url: str) -> Iterator["subprocess.Popen[bytes]"]:
-    command, environment = [sys.executable, str(PROGRAM), request.param, url], dict(os.environ)
+    command = [sys.executable, str(PROGRAM), request.param, url]
+    environment = dict(os.environ)
     if request.param == "faktory-worker":
-        command, environment = node.command("faktory_worker.js", "work", url), node.environment()
+        command = node.command("faktory_worker.js", "work", url)
+        environment = node.environment()
     process = subprocess.Popen(command, env={**environment, "PYTHONWARNINGS": "ignore"}, start_new_session=True)
     yield process
     if process.poll() is None:

@@ -89,7 +89,8 @@ def queue_chosen_at_enqueue() -> Any:
 
 def duplicates() -> Any:
     unique = jobs.echo.options(unique_for=60, unique_until="end")
-    once, dead = jobs.echo.options(id="once", dedupe_for=60), jobs.give_up.options(id="dead")
+    once = jobs.echo.options(id="once", dedupe_for=60)
+    dead = jobs.give_up.options(id="dead")
     first = [result(handle) for handle in (unique.enqueue(1), once.enqueue(1), dead.enqueue("discard"))]
     return first, rejection(lambda: unique.enqueue(1)), once.enqueue(2).created, rejection(lambda: dead.enqueue(""))
 

@@ -344,7 +344,8 @@ def test_job_states_survive_kill_and_graceful_restart(start: Callable[..., Broke
         for jid in "abcd":
             peer.push(jid)
         peer.push("later", at=format_time(int(time.time() * 1000) + 3_600_000))
-        first, second = peer.fetch(), peer.fetch()
+        first = peer.fetch()
+        second = peer.fetch()
         assert first is not None and second is not None
         assert peer.call("ACK", {"jid": first["jid"]}) == "OK"
         assert peer.call("FAIL", {"jid": second["jid"]}) == "OK"
@@ -384,7 +385,8 @@ def test_all_jobs_of_concurrent_producers_are_stored(broker: BrokerProcess) -> N
 def test_tls_listener_accepts_tls_and_rejects_plaintext(start: Callable[..., BrokerProcess], tmp_path: Path) -> None:
     authority = trustme.CA()
     certificate = authority.issue_cert("localhost")
-    chain, key = tmp_path / "chain.pem", tmp_path / "key.pem"
+    chain = tmp_path / "chain.pem"
+    key = tmp_path / "key.pem"
     certificate.private_key_pem.write_to_path(str(key))
     for blob in certificate.cert_chain_pems:
         blob.write_to_path(str(chain), append=True)
@@ -408,7 +410,8 @@ def test_client_sockets_use_tcp_keepalive(start: Callable[..., BrokerProcess]) -
 
 def test_reload_changes_limits_and_passwords_without_reopening_the_store(start: Callable[..., BrokerProcess]) -> None:
     broker = start()
-    settings, workers = broker.file.read_text(), children(broker.process.pid)
+    settings = broker.file.read_text()
+    workers = children(broker.process.pid)
 
     def reload(changes: str) -> None:
         done = "".join(broker.log).count("reload complete")

@@ -256,7 +256,8 @@ def test_work_stream_respects_worker_capacity(client: Client) -> None:
     for jid in "abcde":
         client.enqueue(jid)
     work = client.work(capacity=2)
-    first, second = work.job(), work.job()
+    first = work.job()
+    second = work.job()
     work.send(released=[{**lease(first), "delay": {"seconds": 3600}}])
     assert [first["id"], second["id"], work.job()["id"]] == ["a", "b", "c"]
     work.send(capacity=0)

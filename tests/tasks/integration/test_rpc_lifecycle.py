@@ -84,7 +84,8 @@ def test_reconnecting_worker_keeps_held_jobs_after_broker_restart(
         for jid in "abc":
             client.enqueue(jid)
         work = client.work(capacity=2, id="w")
-        first, second = work.job(), work.job()
+        first = work.job()
+        second = work.job()
         end()
         with pytest.raises(RpcError, match="UNAVAILABLE"):
             work.next("jobs")

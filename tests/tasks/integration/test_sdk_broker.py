@@ -189,7 +189,8 @@ def test_workflows_pass_results_and_propagate_failures(app: App, worker: Client)
 
 @pytest.mark.parametrize("members", [100, pytest.param(10_000, marks=pytest.mark.full)])
 def test_workflow_larger_than_a_request_line_runs(app: App, worker: Client, members: int) -> None:
-    length, total = app.task(name="length")(lambda text: len(text)), app.task(name="total")(lambda sizes: sum(sizes))
+    length = app.task(name="length")(lambda text: len(text))
+    total = app.task(name="total")(lambda sizes: sum(sizes))
     workflow = chord([length.job("x" * (2_000_000 // members))] * members, total.job())
     assert workflow.enqueue().get(SECONDS) == 2_000_000
     [handle] = app.enqueue_many([workflow])

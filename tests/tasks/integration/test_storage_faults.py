@@ -85,7 +85,8 @@ def test_broker_warns_when_it_discards_a_corrupt_final_wal_record_after_a_crash(
 
 @pytest.mark.full
 def test_failed_fsync_makes_the_broker_read_only_and_a_restart_recovers_all_accepted_jobs(tmp_path: Path) -> None:
-    shim, flag = tmp_path / "failing_sync.so", tmp_path / "failing"
+    shim = tmp_path / "failing_sync.so"
+    flag = tmp_path / "failing"
     source = Path(support.__path__[0]) / "failing_sync.c"
     subprocess.run(["gcc", "-shared", "-fPIC", "-o", shim, source], check=True)
     environment = {"LD_PRELOAD": str(shim), "FASTCORE_FAILING_SYNC": str(flag)}

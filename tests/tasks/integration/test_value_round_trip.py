@@ -95,7 +95,8 @@ def test_async_task_under_an_ordinary_decorator_runs() -> None:
 def test_secrets_reach_the_task_but_not_the_log_or_the_api(
     broker: BrokerProcess, worker: WorkerProcess, codec: str | None
 ) -> None:
-    task, request = jobs.log_in.options(codec=codec), jobs.Request(userId=1, password="hunter2")
+    task = jobs.log_in.options(codec=codec)
+    request = jobs.Request(userId=1, password="hunter2")
     succeeded = task.enqueue(request, SecretStr("hunter2"))
     assert succeeded.get(SECONDS).get_secret_value() == "hunter2"
     failed = task.enqueue(request, SecretStr("hunter2"), fail=True)

@@ -53,7 +53,8 @@ class Peer:
         if not line:
             raise EOFError
         assert line.endswith(b"\r\n"), line
-        kind, text = line[:1], line[1:-2].decode()
+        kind = line[:1]
+        text = line[1:-2].decode()
         if kind == b"+":
             return text
         if kind == b"-":

@@ -64,8 +64,11 @@ class ClientProcess:
 
 class Chaos:
     def __init__(self, directory: Path, seed: int, store: str, faults: Sequence[str]):
-        self.rng, self._seed = Random(f"{seed} {store}"), seed
-        self._histories, self._no_sync, self._disk = directory / "histories", directory / "no-sync", directory / "disk"
+        self.rng = Random(f"{seed} {store}")
+        self._seed = seed
+        self._histories = directory / "histories"
+        self._no_sync = directory / "no-sync"
+        self._disk = directory / "disk"
         self._histories.mkdir()
         self._bytes = LARGE if "disk full" in faults else 0
         self._postgres = PostgresServer(durable=True) if store == "postgres" else None

@@ -43,7 +43,9 @@ class Socket:
         self._sock = socket.create_connection(("127.0.0.1", port), REPLY_SECONDS)
         self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         reader = self._sock.makefile("rb")
-        self.send, self.readline, self.read = self._sock.sendall, reader.readline, reader.read
+        self.send = self._sock.sendall
+        self.readline = reader.readline
+        self.read = reader.read
         self._reader = reader
 
     def close(self) -> None:

@@ -29,12 +29,12 @@ class ControlPlane:
         self.service = TaskService(loaded)
         self.disk = SimDisk(1)
         self.store = EmbeddedStore(self.disk, StoreRules(**rules), NOW, rng=lambda: 0.0, segment_bytes=1 << 20)
-        self.service.server = self.server = TaskServer(self.store, clock=lambda: self.now)
+        self.service.server = TaskServer(self.store, clock=lambda: self.now)
+        self.server = self.service.server
         self.service.metrics = Metrics()
         self.service.publisher = MetricsPublisher(self.store, self.server.demand, self.service.metrics, 5.0)
-        self.service.history = self.history = History(
-            self.store, self.server.demand, self.server.executor.lock, self.server.clock
-        )
+        self.service.history = History(self.store, self.server.demand, self.server.executor.lock, self.server.clock)
+        self.history = self.service.history
         self.client = falcon.testing.TestClient(create_app(self.service), headers={"Host": "localhost"})
 
     def request(self, method: str, path: str, sent: Any = None, **headers: str) -> falcon.testing.Result:

@@ -17,7 +17,8 @@ class Project:
     """A project in `directory`. Its processes get the additional environment `variables`."""
 
     def __init__(self, directory: Path, **variables: str):
-        self.directory, self.variables = directory, variables
+        self.directory = directory
+        self.variables = variables
 
     def with_variables(self, **variables: str) -> "Project":
         return Project(self.directory, **{**self.variables, **variables})

@@ -69,7 +69,8 @@ class Queue(ABC):
     name: str
 
     def __init__(self, directory: Path, stack: contextlib.ExitStack):
-        self.directory, self._stack = directory / self.name, stack
+        self.directory = directory / self.name
+        self._stack = stack
         self.directory.mkdir()
         (self.directory / "finished").touch()
         self._sent: dict[int, float] = {}
@@ -109,7 +110,8 @@ class Queue(ABC):
 
     def send(self, task: str, **kwargs: Any) -> int:
         """Enqueue a job, count it, and return its number."""
-        number, started = next(self._numbers), time.monotonic()
+        number = next(self._numbers)
+        started = time.monotonic()
         try:
             self._send(task, number, kwargs)
             self._sent[number] = started
@@ -148,9 +150,11 @@ class Queue(ABC):
         eventually(self.is_idle, f"{self.name} to work off its jobs", 5 * SECONDS)
         self.wait_for(self.send("work"))
         eventually(self.is_idle, f"{self.name} to become idle")
-        runs, ends = Counter(number for number, _ in self.finished()), dict(self.finished())
+        runs = Counter(number for number, _ in self.finished())
+        ends = dict(self.finished())
         slow = sum(ends.get(number, 0) - started > SLOW_SECONDS for number, started in self._sent.items())
-        lost, duplicated = len(self._sent.keys() - runs.keys()), sum(count > 1 for count in runs.values())
+        lost = len(self._sent.keys() - runs.keys())
+        duplicated = sum(count > 1 for count in runs.values())
         label = f"{scenario} ({self.name}: {self._failed} failed, {slow} slow)"
         report(FaultCounts("tasks", label, 1, len(self._sent), lost, duplicated))
         return Counts(len(self._sent), self._failed, slow, lost, duplicated)
@@ -234,7 +238,8 @@ def resident_megabytes(pid: int) -> list[int]:
 
 def sample(seconds: float, measure: Callable[[], float]) -> float:
     """Let an event last for `seconds`, and return the highest value that `measure` has meanwhile."""
-    until, highest = time.monotonic() + seconds, measure()
+    until = time.monotonic() + seconds
+    highest = measure()
     while time.monotonic() < until:
         time.sleep(0.05)
         highest = max(highest, measure())

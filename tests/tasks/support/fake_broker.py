@@ -22,7 +22,8 @@ class ServerConnection:
 
     def __init__(self, sock: socket.socket):
         sock.settimeout(SECONDS)
-        self.sock, self.reader = sock, sock.makefile("rb")
+        self.sock = sock
+        self.reader = sock.makefile("rb")
 
     def line(self) -> bytes:
         """Read one request. Return b"" at end of stream."""
@@ -55,7 +56,8 @@ class FakeBroker:
     """A scripted broker that calls `serve` for each connection on a new thread."""
 
     def __init__(self, serve: Callable[[ServerConnection], None], tls: ssl.SSLContext | None = None, path: str = ""):
-        self._serve, self._tls = serve, tls
+        self._serve = serve
+        self._tls = tls
         self._listener = socket.socket(socket.AF_UNIX) if path else socket.create_server(("127.0.0.1", 0))
         if path:
             self._listener.bind(path)

@@ -227,7 +227,8 @@ async def exit_in_fork_of_subtask() -> int:
 @app.task(track=True, retry=0)
 def print_in_fork(path: str) -> int:
     if not (pid := os.fork()):
-        sys.stdout = sys.stderr = Path(path).open("w")  # noqa: SIM115
+        sys.stdout = Path(path).open("w")  # noqa: SIM115
+        sys.stderr = sys.stdout
         print("output")
         sys.exit("message")
     return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])

@@ -27,7 +27,8 @@ class RpcError(Exception):
 
     def __init__(self, code: str, text: str, reason: str):
         super().__init__(f"{code} {reason}: {text}")
-        self.code, self.reason = code, reason
+        self.code = code
+        self.reason = reason
 
 
 class Client:

@@ -100,9 +100,10 @@ class Calls:
         self.send(number, "response", (sorted(database.get_services()), [kind.name for kind in file.service]))
 
     def work(self, number: int) -> None:
-        call = self.streams[number] = self.services["Queue"].Work(
+        call = self.services["Queue"].Work(
             iter(self.sent[number].get, None), metadata=self.metadata, wait_for_ready=True
         )
+        self.streams[number] = call
         try:
             for message in call:
                 self.send(number, "message", to_dict(message))

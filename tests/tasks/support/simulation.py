@@ -93,7 +93,9 @@ class ClientStream:
 
     def __init__(self, connection: SimulatedConnection):
         self.closed = False
-        self._connection, self._buffer, self._readable = connection, b"", gevent.event.Event()
+        self._connection = connection
+        self._buffer = b""
+        self._readable = gevent.event.Event()
 
     def feed(self, data: bytes) -> None:
         self._buffer += data
@@ -111,7 +113,8 @@ class ClientStream:
     def _take(self, size: Callable[[], int]) -> bytes:
         while not self.closed:
             if n := size():
-                taken, self._buffer = self._buffer[:n], self._buffer[n:]
+                taken = self._buffer[:n]
+                self._buffer = self._buffer[n:]
                 return taken
             self._readable.clear()
             self._readable.wait()
@@ -149,7 +152,8 @@ class Simulation:
         self._last_timestamp = 0
         self._clients: list[tuple[Client, Any]] = []
         """Each client and its greenlet."""
-        self._up, self._time_advanced = gevent.event.Event(), gevent.event.Event()
+        self._up = gevent.event.Event()
+        self._time_advanced = gevent.event.Event()
         """`_up` is set while the broker is reachable. `_time_advanced` is set and replaced whenever the clock moves."""
 
     def run(self) -> CheckResult:
@@ -255,7 +259,8 @@ class Simulation:
 
     def _advance(self, ms: int) -> None:
         self.now += ms
-        event, self._time_advanced = self._time_advanced, gevent.event.Event()
+        event = self._time_advanced
+        self._time_advanced = gevent.event.Event()
         event.set()
         self.server.executor.wake()
 

@@ -67,7 +67,8 @@ def requests(draw: st.DrawFn, values: st.SearchStrategy[Any]) -> jobs.Request:
 
 
 def _containers(inner: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
-    items, mappings = st.lists(inner, max_size=3), st.dictionaries(TEXT | KEYS, inner, max_size=3)
+    items = st.lists(inner, max_size=3)
+    mappings = st.dictionaries(TEXT | KEYS, inner, max_size=3)
     return st.one_of(
         items,
         items.map(tuple),

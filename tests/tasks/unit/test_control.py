@@ -256,7 +256,8 @@ def test_equals_sign_escapes_only_the_names_that_are_dot_segments(api: ControlPl
 
 
 def test_queue_can_be_inspected_paused_limited_and_deleted(api: ControlPlane) -> None:
-    name, path = "a/b é?", "/queues/a%2Fb%20%C3%A9%3F"
+    name = "a/b é?"
+    path = "/queues/a%2Fb%20%C3%A9%3F"
     api.push("a", queue=name)
     api.push("b", queue=name, custom={"limit": {"key": "k", "concurrency": 1}})
     api.push("c", queue=name, custom={"limit": {"key": "k", "concurrency": 1}})

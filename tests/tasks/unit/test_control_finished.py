@@ -112,7 +112,8 @@ def test_history_keeps_its_records_and_its_size_limit_if_a_write_is_rejected() -
 
 
 def test_busy_broker_writes_few_history_records(control: ControlPlane) -> None:
-    store, worker = control.store, control.store.hello("w", {}, NOW)
+    store = control.store
+    worker = control.store.hello("w", {}, NOW)
     with mock.patch.object(HistoryKeyspace, "write", autospec=True, side_effect=HistoryKeyspace.write) as write:
         for second in range(8):
             jobs = [{"jid": f"{second}-{number}", "jobtype": "t", "args": []} for number in range(1200)]

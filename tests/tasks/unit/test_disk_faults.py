@@ -41,7 +41,9 @@ def test_full_disk_rejects_pushes_but_lets_workers_drain(custom: bytes) -> None:
             while store._db.store.step():  # Background threads do this work on a real disk.
                 pass
 
-    pushed, argument = 0, random.Random(0).randbytes(4000).hex().encode()  # Random data cannot be compressed away.
+    # Random data cannot be compressed away.
+    pushed = 0
+    argument = random.Random(0).randbytes(4000).hex().encode()
     with pytest.raises(RejectedError, match="free some disk space") as refused:
         for pushed in range(10_000):
             store.push_text(b'{"jid":"j%d","jobtype":"t","args":["%b"]%b}' % (pushed, argument, custom), NOW)

@@ -84,7 +84,8 @@ class Resending:
     """Sends every push twice and returns the second reply, as the client does when it has lost the first."""
 
     def __init__(self, broker: Broker, runs_in_between: bool):
-        self._broker, self._runs_in_between = broker, runs_in_between
+        self._broker = broker
+        self._runs_in_between = runs_in_between
 
     def call(self, command: str, argument: bytes = b"") -> bytes | None:
         if command in ("PUSH", "PUSHB"):
@@ -171,7 +172,8 @@ def push(broker: Broker, command: str, jobs: Any) -> Any:
 
 
 def test_repeated_job_id_is_reported_as_a_duplicate_to_clients_with_protocol_extensions(broker: Broker) -> None:
-    a, b = {"jid": "a", **JOB}, {"jid": "b", **JOB}
+    a = {"jid": "a", **JOB}
+    b = {"jid": "b", **JOB}
     assert [push(broker, "PUSH", a) for _ in range(2)] == [b"OK", b"DUPLICATE"]
     assert push(broker, "PUSHB", [a, {"jid": "c", **JOB}]) == {"a": "DUPLICATE"}
     assert push(broker, "PUSHB", [b | {"args": [1]}, b]) == {"b": "DUPLICATE"}

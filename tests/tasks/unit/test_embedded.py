@@ -99,7 +99,8 @@ def test_dead_job_cleanup_is_scheduled_for_earliest_expiry(disk: SimDisk) -> Non
 
 
 def test_fencing_tokens_increase_across_power_cuts(disk: SimDisk) -> None:
-    harness, tokens = open_harness(disk), []
+    harness = open_harness(disk)
+    tokens = []
     for number in range(3):
         harness.push(str(number))
         got = harness.fetch()

@@ -31,7 +31,9 @@ class StoreMachine(RuleBasedStateMachine):
         self.now = NOW
         self.jobs: dict[str, dict[str, Any]] = {}
         self.synced: dict[str, dict[str, Any]] = {}
-        self.token = self.synced_token = 0  # The token of an unsynced lease may be reused after a crash.
+        # The token of an unsynced lease may be reused after a crash.
+        self.token = 0
+        self.synced_token = 0
         self._open()
 
     def _open(self) -> None:
@@ -107,7 +109,8 @@ class StoreMachine(RuleBasedStateMachine):
 
     def _report(self, jid: str, wid: str, report: Report) -> bool:
         """Send a report and return whether the worker held the lease."""
-        worker, job = self._worker(wid), self.jobs.get(jid)
+        worker = self._worker(wid)
+        job = self.jobs.get(jid)
         holds_lease = job is not None and job["state"] == "leased" and job["wid"] == wid
         refused = self.store.report(worker, report, self.now)
         if refused:
@@ -164,7 +167,8 @@ class StoreMachine(RuleBasedStateMachine):
                     self._released(jid, 0)
                     continue
                 job["lost_at"] = self.now
-                before, job["ran"] = job.get("ran", 0), self.now - job["claimed"]
+                before = job.get("ran", 0)
+                job["ran"] = self.now - job["claimed"]
                 job["crashes"] += job["crashes"] < 2 or job["ran"] <= before * 1.25 + 1000
                 if job.get("cancelled"):
                     del self.jobs[jid]
@@ -197,12 +201,14 @@ class StoreMachine(RuleBasedStateMachine):
     @rule()
     def sync(self) -> None:
         self.store.sync()
-        self.synced, self.synced_token = deepcopy(self.jobs), self.token
+        self.synced = deepcopy(self.jobs)
+        self.synced_token = self.token
 
     @rule()
     def crash(self) -> None:
         self.disk.crash()
-        self.jobs, self.token = deepcopy(self.synced), self.synced_token
+        self.jobs = deepcopy(self.synced)
+        self.token = self.synced_token
         leased = self._in("leased")
         newest = max((job["claimed"] for job in leased), default=0)
         for job in leased:  # The replies for the most recent leases may have been lost.

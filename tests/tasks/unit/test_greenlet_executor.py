@@ -22,8 +22,11 @@ class FakeConnection:
 
     def __init__(self) -> None:
         self.requests = deque([b"FETCHB"])
-        self.busy = self.ended = self.disconnect_recorded = False
-        self.authenticated, self.worker = True, "its worker"
+        self.busy = False
+        self.ended = False
+        self.disconnect_recorded = False
+        self.authenticated = True
+        self.worker = "its worker"
         self.replies: list[bytes] = []
 
     def send_replies(self, replies: list[bytes]) -> None:
@@ -78,7 +81,9 @@ class FakeDispatcher:
 
 class Broker:
     def __init__(self) -> None:
-        self.store, self.commands, self.peer = FakeStore(), FakeDispatcher(), FakeConnection()
+        self.store = FakeStore()
+        self.commands = FakeDispatcher()
+        self.peer = FakeConnection()
         self.executor = GreenletExecutor(self.store, self.commands, lambda: 1000)
 
     def disconnect_client(self) -> None:

@@ -23,8 +23,10 @@ class FakeConnection:
 
     def __init__(self) -> None:
         self.requests = deque([b"FETCHB"])
-        self.busy = self.ended = False
-        self.authenticated, self.worker = True, None
+        self.busy = False
+        self.ended = False
+        self.authenticated = True
+        self.worker = None
         self.replies: Any = gevent.event.AsyncResult()
 
     def send_replies(self, replies: list[bytes]) -> None:
@@ -63,7 +65,8 @@ class FakeDispatcher:
 
 
 def test_job_that_becomes_due_while_the_executor_is_handling_requests_is_still_delivered() -> None:
-    store, peer = FakeStore(), FakeConnection()
+    store = FakeStore()
+    peer = FakeConnection()
     executor = InlineExecutor(store, FakeDispatcher(), lambda: store.now)
     executor.start()
     try:
@@ -92,12 +95,14 @@ class SlowStore(FakeStore):
 
 @pytest.mark.parametrize(("error", "reply"), [(None, b"+OK"), (StoreUnavailableError("I/O error"), b"-READONLY")])
 def test_sole_client_gets_its_reply_only_after_a_slow_sync_has_ended(error: Exception | None, reply: bytes) -> None:
-    store, peer = SlowStore(), FakeConnection()
+    store = SlowStore()
+    peer = FakeConnection()
     executor = InlineExecutor(store, mock.Mock(watches=Watches(), execute=lambda *_: b"+OK"), lambda: store.now)
     executor.start()
     try:
         for outcome in (None, error):
-            peer.requests, peer.replies = deque([b"FETCHB"]), gevent.event.AsyncResult()
+            peer.requests = deque([b"FETCHB"])
+            peer.replies = gevent.event.AsyncResult()
             executor.on_requests(peer)
             gevent.idle()
             assert not peer.replies.ready()

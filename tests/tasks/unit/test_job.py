@@ -44,7 +44,8 @@ def test_job_fields_are_parsed_and_sent_to_worker() -> None:
     assert format_time(job.created) == "2027-01-01T00:00:00.000Z"
     assert format_time(job.expires or 0) == "2027-01-31T23:00:00.000Z"
     assert len(job.unique) == 16 and job.linked and job.options.unique_until == "start"
-    job.failure, job.failures = Failure(NOW, "E", "it broke", ["line"]), 1
+    job.failure = Failure(NOW, "E", "it broke", ["line"])
+    job.failures = 1
     got = json.loads(job.to_wire(7))
     assert got["custom"] == {**custom, "fencing_token": 7}
     assert got["failure"] == {

@@ -13,7 +13,9 @@ from fastcore_services.tasks.core.limits import SLICES, Usage, available, next_a
     steps=st.lists(st.tuples(st.integers(0, 5000), st.integers(0, 2 * SLICES)), max_size=60),
 )
 def test_job_starts_never_exceed_rate_in_any_window(rate: int, per: float, steps: list[tuple[int, int]]) -> None:
-    limit, usage, now = Limit("k", rate=rate, per=per), Usage(), 1_800_000_000_000
+    limit = Limit("k", rate=rate, per=per)
+    usage = Usage()
+    now = 1_800_000_000_000
     window = per * 1000
     late = 1 if rate <= SLICES else window / SLICES + 2  # Rounding tolerance in milliseconds.
     started: list[int] = []

@@ -29,7 +29,8 @@ class Harness:
     """An embedded store with two jobs and a simulated clock."""
 
     def __init__(self) -> None:
-        self.disk, self.now = SimDisk(1), NOW
+        self.disk = SimDisk(1)
+        self.now = NOW
         self.open()
         for jid in "ab":
             self.store.push_text(b'{"jid":"%b","jobtype":"t","args":[]}' % jid.encode(), self.now)
@@ -160,7 +161,8 @@ def test_job_is_requeued_if_the_connection_breaks_right_after_the_fetch_reply(
         run_until(lambda: connection.down)
         return connection.down[0]
 
-    broken, other = SimulatedConnection(server), SimulatedConnection(server)
+    broken = SimulatedConnection(server)
+    other = SimulatedConnection(server)
     assert call(broken, b'HELLO {"v":2,"wid":"w"%b}' % (b',"holds":[],"epoch":1' * sends_epoch)) == b"+OK\r\n"
     assert call(other, b'HELLO {"v":2,"wid":"w"}') == b"+OK\r\n"
     assert b'"jid":"a"' in call(broken, fetch)

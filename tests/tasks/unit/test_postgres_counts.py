@@ -16,8 +16,10 @@ class SlowDatabase:
     """Answers each query with `row`, after `seconds` on its own clock."""
 
     def __init__(self, row: tuple[object, ...], seconds: float):
-        self._row, self._seconds = row, seconds
-        self.now, self.queries = 0.0, 0
+        self._row = row
+        self._seconds = seconds
+        self.now = 0.0
+        self.queries = 0
 
     def monotonic(self) -> float:
         return self.now

@@ -21,17 +21,22 @@ class Fleet:
     """Simulates workers with `slots` concurrent jobs each, Poisson arrivals and exponential run times."""
 
     def __init__(self, load: Callable[[float], float], seconds: float, target: float, slots: int = 1, seed: int = 1):
-        self._load, self._seconds, self._target, self._slots = load, seconds, target, slots
+        self._load = load
+        self._seconds = seconds
+        self._target = target
+        self._slots = slots
         self._rng = random.Random(seed)
         self._estimate = Load()
         self._size = Stabilizer(0, 10_000)
         self._events: list[tuple[float, int, str]] = []
         self._order = itertools.count()
         self._waiting: deque[float] = deque()
-        self._ready = self._busy = 0
+        self._ready = 0
+        self._busy = 0
         self.worker_count = 0
         self.waits: list[float] = []
-        self.work = self.provisioned = 0.0
+        self.work = 0.0
+        self.provisioned = 0.0
         """Total job-seconds executed, and slot-seconds provisioned."""
 
     def run(self, until: float, max_rate: float) -> None:

@@ -41,7 +41,8 @@ def test_invalid_declaration_fails_at_import(fields: dict[str, Any], message: st
 
 @pytest.mark.parametrize("in_workflow", [False, True])
 def test_runs_expire_by_their_own_start_while_no_worker_takes_them(in_workflow: bool) -> None:
-    app, ran = App(), []
+    app = App()
+    ran = []
     job = app.task(name="t", expires=2.5)(lambda: ran.append(UUID(current().id))).job()
     app.declare_schedule("t", chain(job) if in_workflow else job, every=1)
     with Broker(app, datetime(2027, 1, 1, tzinfo=UTC), queues=[]) as broker:
@@ -58,7 +59,8 @@ def test_schedule_name_can_be_declared_only_once() -> None:
 
 
 def test_declared_schedule_runs_with_its_arguments_and_names_its_application() -> None:
-    app, calls = App(), list[str]()
+    app = App()
+    calls = list[str]()
 
     @app.task
     def report(kind: str) -> None:
@@ -123,7 +125,8 @@ def test_broker_rejects_a_job_with_an_option_that_fits_only_one_run(job: dict[st
 
 
 def test_length_of_a_name_is_limited_in_bytes() -> None:
-    api, path = ControlPlane(), "/schedules/" + quote("é" * 100)
+    api = ControlPlane()
+    path = "/schedules/" + quote("é" * 100)
     assert api.request("PUT", path, {"every": 60, "job": JOB}).status_code == 204
     assert api.request("POST", f"{path}/run", {}).status_code == 200
     response = api.request("PUT", path + quote("é" * 100), {"every": 60, "job": JOB})
@@ -159,7 +162,8 @@ def test_edit_of_a_periodic_task_is_rejected() -> None:
 def test_long_outage_does_not_compute_every_missed_run(
     cron: str, seconds: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    calls, compute = list[int](), Schedule.next
+    calls = list[int]()
+    compute = Schedule.next
 
     def record(schedule: Schedule, after: int) -> int | None:
         calls.append(after)

@@ -181,7 +181,8 @@ def test_recommended_worker_count_is_split_between_machines_in_proportion_to_the
 class TestJobTable:
     def test_supervisor_reads_the_jobs_that_a_child_records_in_shared_memory(self) -> None:
         fd = JobTable.create()
-        child, supervisor = JobTable(fd), JobTable(fd)
+        child = JobTable(fd)
+        supervisor = JobTable(fd)
         os.close(fd)
         child.write(CAPACITY - 1, "ä" * 127, (1 << 64) - 1, "t" * 255)
         child.write(0, "j", 1, "t")
@@ -214,10 +215,13 @@ class TestJobTable:
 def test_escalation_takes_each_step_once_and_spares_the_next_job(
     deadline: float, cancelled: list[str], grace: float | None, expected: dict[int, str]
 ) -> None:
-    table, shutdown, taken = JobTable(), Shutdown(), {}
+    table = JobTable()
+    shutdown = Shutdown()
+    taken = {}
     escalation = Escalation(table, 10, shutdown)
     table.write(0, "j", 1, "t")
-    table.deadlines[0], table.states[0] = deadline, RUNNING
+    table.deadlines[0] = deadline
+    table.states[0] = RUNNING
     if grace is not None:
         shutdown.request(0, grace, "SIGTERM")
     for now in range(30):
@@ -280,7 +284,8 @@ def test_file_watcher_detects_only_project_python_files(tmp_path: Path, monkeypa
 def test_file_watcher_detects_file_deleted_during_a_scan(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "a.py").touch()
-    files, stale_listing = FileWatcher(), list(os.walk(tmp_path))
+    files = FileWatcher()
+    stale_listing = list(os.walk(tmp_path))
     (tmp_path / "a.py").unlink()
     monkeypatch.setattr(os, "walk", lambda _: stale_listing)
     assert files.has_changes() and not files.has_changes()
@@ -313,7 +318,9 @@ def test_many_crash_reports_neither_get_lost_nor_displace_the_start_message() ->
 
 
 def test_asyncio_pool_closes_its_loop_after_jobs_that_end_in_consecutive_iterations() -> None:
-    app, background, outcomes = App(), [], []
+    app = App()
+    background = []
+    outcomes = []
 
     @app.task(name="pause")
     async def pause(iterations: int) -> None:

@@ -43,7 +43,8 @@ def work(cache: SharedCache, report: memoryview, seed: int) -> None:
     rng = random.Random(seed)
     done, read, refused, longest, corrupt = REPORT.unpack(report)
     while True:
-        key, roll = b"key%d" % rng.randrange(KEYS), rng.random()
+        key = b"key%d" % rng.randrange(KEYS)
+        roll = rng.random()
         begin = time.monotonic_ns()
         if roll < 0.6:
             value = cache.get(key)
@@ -99,7 +100,8 @@ def test_cache_stays_consistent_when_workers_are_killed_or_stopped() -> None:
     board = region.section("board", WORKERS * REPORT.size)
     reports = [board[i * REPORT.size : (i + 1) * REPORT.size] for i in range(WORKERS)]
     pids = [start(cache, report, i) for i, report in enumerate(reports)]
-    kills = stops = 0
+    kills = 0
+    stops = 0
     end = time.monotonic() + SOAK_SECONDS
     try:
         while time.monotonic() < end:

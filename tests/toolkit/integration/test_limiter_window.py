@@ -29,18 +29,22 @@ class ScriptWindow:
     )
 
     def __init__(self, client: redis.Redis, quota: Quota):
-        self._run, self._quota, self._prefix = client.register_script(self.SCRIPT), quota, uuid.uuid4().hex
+        self._run = client.register_script(self.SCRIPT)
+        self._quota = quota
+        self._prefix = uuid.uuid4().hex
 
     def hit(self, key: str, cost: int = 1, now: float = 0) -> list[Any]:
         units, wait_s, wait_n, used, _, _, _, oldest_s, oldest_n, _, _ = self._call(key, cost, cost, now)
-        reset_after, retry_after = oldest_s + oldest_n / 1e9, wait_s + (wait_n + 1) / 1e9
+        reset_after = oldest_s + oldest_n / 1e9
+        retry_after = wait_s + (wait_n + 1) / 1e9
         return [Result(units > 0, self._quota.rate - used, reset_after, retry_after)]
 
     def test(self, key: str, cost: int, now: float) -> bool:
         return self._call(key, 0, cost, now)[3] + cost <= self._quota.rate
 
     def _call(self, key: str, want: int, cost: int, now: float) -> tuple[float, ...]:
-        limit, period = int(self._quota.rate), int(self._quota.period)
+        limit = int(self._quota.rate)
+        period = int(self._quota.period)
         arguments = struct.pack("<12d", want, cost, limit, 0, 0, 3600, period, 0, 0, 0, 0, 0)
         return struct.unpack("<11d", self._run([self._prefix + key], [arguments, *divmod(round(now * 1e9), 10**9)]))
 
@@ -85,14 +89,17 @@ def test_window_makes_the_same_decisions_as_limits(create: Any, text: str, monke
     monkeypatch.setattr("limits.storage.memory.time", SimpleNamespace(time=lambda: now - early))
     monkeypatch.setattr(MemoryStorage, "_MemoryStorage__schedule_expiry", lambda _: None)
     monkeypatch.setattr(MemoryStorage, "_MemoryStorage__expire_events", lambda _: None)  # A timer calls it once.
-    rng, item, ours = random.Random(SEED), limits.parse(text), create(text)
+    rng = random.Random(SEED)
+    item = limits.parse(text)
+    ours = create(text)
     theirs = MovingWindowRateLimiter(MemoryStorage())
     period = item.get_expiry()
     for _ in range(250):
         now += rng.choice(
             [0, 0, 1 / 64, 1 / 64, period / 64, period / 16, period / 16, period * rng.choice([0, 0.5, 1])]
         )
-        key, cost = rng.choice("ab"), rng.choice([1, 1, 2, item.amount // 3 + 1, item.amount + 1])
+        key = rng.choice("ab")
+        cost = rng.choice([1, 1, 2, item.amount // 3 + 1, item.amount + 1])
         early = 1 / 1024
         assert ours.test(key, cost, now) == theirs.test(item, key, cost=cost)
         early = 0.0
@@ -110,7 +117,8 @@ def test_window_makes_the_same_decisions_as_limits(create: Any, text: str, monke
 @pytest.mark.full
 @pytest.mark.parametrize("create", ["process", "redis"], indirect=True)
 def test_large_window_is_strict_and_late_by_at_most_a_1024th_of_the_period(create: Any) -> None:
-    ours, admitted = create("1500/second"), []
+    ours = create("1500/second")
+    admitted = []
     for tick in range(4096):
         if ours.hit("k", now=1 + tick / 2048)[0].allowed:
             assert len(admitted) < 1500 or tick - admitted[-1500] > 2048

@@ -111,7 +111,8 @@ def test_logging_to_a_full_pipe_does_not_block_even_if_the_pipe_cannot_be_reopen
 @pytest.mark.full
 def test_logging_to_a_file_on_a_frozen_filesystem_does_not_block(start: Start, tmp_path: Path) -> None:
     with PowerDisk(tmp_path) as disk:
-        log, mount_point = disk.path / "log", disk.path.parent
+        log = disk.path / "log"
+        mount_point = disk.path.parent
         with log.open("wb") as file:
             subprocess.run(["fsfreeze", "--freeze", mount_point], check=True)
             try:

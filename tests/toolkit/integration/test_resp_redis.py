@@ -289,7 +289,8 @@ def test_real_server_replies_match_hiredis_at_any_read_size(server: int, tmp_pat
             while not data.endswith(b"finished\r\n"):
                 data += raw.recv(65536)
         for step in (1, 7, 1000, 100_000):
-            reader, reference = resp.Reader(notEnoughData=...), hiredis.Reader(notEnoughData=...)
+            reader = resp.Reader(notEnoughData=...)
+            reference = hiredis.Reader(notEnoughData=...)
             for begin in range(0, len(data), step):
                 reader.feed(data[begin : begin + step])
                 reference.feed(data[begin : begin + step])

@@ -47,7 +47,8 @@ def write_until_cut(disk: PowerDisk, path: Path, first: int, replies: int) -> in
 @pytest.mark.parametrize("file_system", FILE_SYSTEMS)
 def test_flushed_writes_survive_power_cuts(tmp_path: Path, file_system: str) -> None:
     with PowerDisk(tmp_path, file_system) as disk:
-        path, count = disk.path / "store", 0
+        path = disk.path / "store"
+        count = 0
         for replies in (1, *(Random(seed).randrange(150, 400) for seed in seeds(3))):
             durable = write_until_cut(disk, path, count, replies)
             assert verify(path).ok

@@ -471,7 +471,8 @@ def test_curl_can_upload_and_download(fastcore_server: Gunicorn, tmp_path: Path)
 
 @pytest.mark.full
 def test_wsgi_errors_stream_writes_to_the_new_file_after_log_rotation(tmp_path: Path) -> None:
-    log, address = tmp_path / "errors", ("127.0.0.1", free_ports(1)[0])
+    log = tmp_path / "errors"
+    address = ("127.0.0.1", free_ports(1)[0])
     server = Gunicorn(APP, "--error-logfile", str(log), bind="{}:{}".format(*address))
 
     def is_logged() -> bool:

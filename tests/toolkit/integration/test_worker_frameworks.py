@@ -162,7 +162,9 @@ def endpoint(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
     if request.param == "plain":
         yield request.getfixturevalue("servers")[0], None
         return
-    directory, authority, context = tmp_path_factory.mktemp("tls"), trustme.CA(), ssl.create_default_context()
+    directory = tmp_path_factory.mktemp("tls")
+    authority = trustme.CA()
+    context = ssl.create_default_context()
     authority.configure_trust(context)
     pem = directory / "server.pem"
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)

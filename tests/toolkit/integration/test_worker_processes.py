@@ -27,7 +27,9 @@ def test_blocked_worker_leaves_the_rest_of_the_backlog_to_another_worker(tmp_pat
             return client
 
         assert send(f"/blocks_on_pipe?{tmp_path}/first").head()
-        blocking, quick = send(f"/blocks_on_pipe?{tmp_path}/second"), send("/hello")  # Both wait in the backlog.
+        # Both wait in the backlog.
+        blocking = send(f"/blocks_on_pipe?{tmp_path}/second")
+        quick = send("/hello")
         (tmp_path / "first").write_bytes(b"")
         assert blocking.head()
         server.signal(signal.SIGTTIN)

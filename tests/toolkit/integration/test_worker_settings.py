@@ -323,7 +323,8 @@ class Certificates:
 
 
 def test_tls_connection_looks_the_same_as_on_the_gevent_worker(tmp_path: Path) -> None:
-    tls, cipher = Certificates(tmp_path), "ECDHE-ECDSA-CHACHA20-POLY1305"
+    tls = Certificates(tmp_path)
+    cipher = "ECDHE-ECDSA-CHACHA20-POLY1305"
     settings = tls.settings + f"ciphers, do_handshake_on_connect = '{cipher}', True"
     with configured(APP, tmp_path, settings, FASTCORE, "gevent") as (ours, theirs):
         assert b"['https', True, '127.0.0.1', 'TLSv1.3'" in tls.details(ours)

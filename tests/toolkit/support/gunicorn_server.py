@@ -144,7 +144,8 @@ class Client:
             pass
         end = self.pending.find(b"\r\n\r\n")
         end = len(self.pending) if end < 0 else end + 4
-        head, self.pending = self.pending[:end], self.pending[end:]
+        head = self.pending[:end]
+        self.pending = self.pending[end:]
         return head
 
     def take(self, n: int) -> bytes:
@@ -189,7 +190,8 @@ class Client:
         """Read until the connection closes."""
         while self._receive():
             pass
-        data, self.pending = self.pending, b""
+        data = self.pending
+        self.pending = b""
         return data
 
     def get(self, path: str, *fields: str) -> bytes:

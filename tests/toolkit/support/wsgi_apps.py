@@ -55,7 +55,10 @@ def echo(environ: Environ, start: Start) -> Iterable[bytes]:
 def digest(environ: Environ, start: Start) -> Iterable[bytes]:
     """Read the body in the block sizes from the query string, and respond with its length and SHA-256."""
     reads = [int(size) for size in environ["QUERY_STRING"].split(",")]
-    stream, hashed, total, i = environ["wsgi.input"], hashlib.sha256(), 0, 0
+    stream = environ["wsgi.input"]
+    hashed = hashlib.sha256()
+    total = 0
+    i = 0
     while block := stream.read(reads[i % len(reads)]):
         hashed.update(block)
         total += len(block)
@@ -317,7 +320,8 @@ class Visits:
     """Counts the requests of one greenlet, and records in CLOSED when it is freed."""
 
     def __init__(self, name: str) -> None:
-        self.name, self.count = name, 0
+        self.name = name
+        self.count = 0
 
     def __del__(self) -> None:
         CLOSED.append(self.name)

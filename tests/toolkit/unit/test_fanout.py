@@ -104,7 +104,8 @@ def disconnect(*clients: Peer) -> None:
 
 
 def test_publications_reach_subscribers(fanout: Fanout) -> None:
-    one, other = Peer(fanout), Peer(fanout)
+    one = Peer(fanout)
+    other = Peer(fanout)
     slot = one.subscribe("news")
     assert other.subscribe("news") == slot
     assert fanout.count(slot) == 2
@@ -150,7 +151,8 @@ def test_session_receives_messages_and_sends_replies(fanout: Fanout) -> None:
 
 @pytest.mark.parametrize("failure", ["reset", "reply", "publication"])
 def test_messages_of_a_broken_connection_are_delivered_before_it_closes(fanout: Fanout, failure: str) -> None:
-    peer, messages = Peer(fanout, ConnectionOptions(ping=0, reads_to_end=True)), [b"%d" % n * 20_000 for n in range(5)]
+    peer = Peer(fanout, ConnectionOptions(ping=0, reads_to_end=True))
+    messages = [b"%d" % n * 20_000 for n in range(5)]
     peer.subscribe("news")
     peer.session.on_message = lambda _: peer.client.pause()
     peer.sock.sendall(b"".join(peer.encoder.binary(message) for message in messages))
@@ -252,7 +254,8 @@ def test_messages_are_compressed_if_negotiated(fanout: Fanout) -> None:
     ]  # fmt: skip
     agreed = server_handshake("GET", headers, deflate=Deflate()).deflate
     assert agreed is not None
-    compressing, plain = Peer(fanout, deflate=agreed), Peer(fanout)
+    compressing = Peer(fanout, deflate=agreed)
+    plain = Peer(fanout)
     for peer in (compressing, plain):
         peer.subscribe("news")
     long = "long " * 1000
@@ -441,7 +444,8 @@ def test_message_is_encoded_and_examined_once_for_all_clients(fanout: Fanout) ->
 def test_filter_or_encoding_cannot_change_the_subscriptions_that_are_being_served(
     fanout: Fanout, callback: str
 ) -> None:
-    peer, errors = Peer(fanout), []
+    peer = Peer(fanout)
+    errors = []
     slot = peer.subscribe("news")
     actions = [lambda: peer.client.unsubscribe(slot), lambda: peer.client.customize(slot), peer.client.close]
 
@@ -462,7 +466,8 @@ def test_filter_or_encoding_cannot_change_the_subscriptions_that_are_being_serve
 
 def test_lagging_clients_take_turns_after_filtering_a_few_large_messages() -> None:
     fanout = Fanout(REACTOR, Channels(ring=1 << 24, channels=64))
-    peers, examined = [Peer(fanout), Peer(fanout)], list[int]()
+    peers = [Peer(fanout), Peer(fanout)]
+    examined = list[int]()
     start, _ = (peer.client.subscribe("news") for peer in peers)
     for _number in range(40):
         fanout.channels.publish("news", b"x" * 65_536)
@@ -523,7 +528,8 @@ def test_client_that_is_catching_up_uses_the_catch_up_function(fanout: Fanout) -
 def test_partial_frames_and_compression_context_are_kept_between_reads(
     fanout: Fanout, deflate: Deflate | None, step: int
 ) -> None:
-    peer, text = Peer(fanout, deflate=deflate), "the second message refers to the first one " * 9
+    peer = Peer(fanout, deflate=deflate)
+    text = "the second message refers to the first one " * 9
     for _ in range(2):
         frame = peer.encoder.text(text)
         for begin in range(0, len(frame), step):

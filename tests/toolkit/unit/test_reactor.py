@@ -31,7 +31,8 @@ class GeventHost:
 
     def run(self, scenario: Callable[["GeventHost"], Any]) -> None:
         hub = gevent.get_hub()
-        hub.handle_error, plain = lambda context, kind, value, tb: self.errors.append(value), hub.handle_error
+        plain = hub.handle_error
+        hub.handle_error = lambda context, kind, value, tb: self.errors.append(value)
         try:
             gevent.spawn(scenario, self).get(timeout=3 * TIMEOUT)
         finally:
@@ -207,7 +208,8 @@ def test_write_signals_backpressure_from_the_high_watermark_until_the_buffer_dra
         harness.host.until(lambda: harness.protocols)
         peer = harness.protocols[0]
         block = b"b" * 30_000
-        states, taken = [], 0
+        states = []
+        taken = 0
         while not states or states[-1] is not WriteState.FULL:
             states.append(peer.connection.write(block))
             taken += len(block) if states[-1] is not WriteState.FULL else 0

@@ -8,7 +8,8 @@ from opentelemetry import trace
 
 from fastcore_client._shared import logformat, trace_log
 
-TRACE, SPAN = "a" * 32, "b" * 16
+TRACE = "a" * 32
+SPAN = "b" * 16
 
 
 @pytest.mark.parametrize("value", [f"00-{TRACE}-{SPAN}-01", f"00-{TRACE}-{SPAN}-03", f"01-{TRACE}-{SPAN}-01-more"])
@@ -44,7 +45,8 @@ def test_excess_lines_are_only_counted(monkeypatch: pytest.MonkeyPatch, caplog: 
 
 
 def test_log_format_has_the_trace_id_of_the_current_span() -> None:
-    record, formatter = logging.makeLogRecord({"msg": "paid"}), logformat.LogFormatter()
+    record = logging.makeLogRecord({"msg": "paid"})
+    formatter = logformat.LogFormatter()
     with trace.use_span(trace.NonRecordingSpan(trace.SpanContext(int(TRACE, 16), 1, is_remote=False))):
         assert formatter.format(record).endswith(f"paid trace_id={TRACE}")
     assert formatter.format(record).endswith("paid")

@@ -76,7 +76,7 @@ class Run:
         # File watchers such as esbuild's exit at the end of their input, so a user's command gets a silent pipe.
         source = subprocess.PIPE if child.is_user_command else subprocess.DEVNULL
         try:
-            self.process = child.process = subprocess.Popen(
+            self.process = subprocess.Popen(
                 child.command,
                 cwd=child.directory,
                 env=environment,
@@ -89,6 +89,7 @@ class Run:
                 restore_signals=not child.is_forked,
                 preexec_fn=prepare,
             )
+            child.process = self.process
         except OSError as error:
             for fd in self._kill_pipe:
                 os.close(fd)

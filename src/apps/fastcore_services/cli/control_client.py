@@ -50,7 +50,8 @@ class ControlClient:
     """An HTTP client for a service's admin API. `noun` names the service in error messages."""
 
     def __init__(self, settings: _Settings, arguments: argparse.Namespace, noun: str):
-        self._address, self._noun = settings.control, noun
+        self._address = settings.control
+        self._noun = noun
         self._token = settings.control_token or getattr(settings, "password", None)
         tls = settings.control_tls
         self.uses_credentials = bool(self._token or arguments.cert or (tls and tls.requires_client_certificate()))

@@ -25,8 +25,10 @@ def find_other_owner(path: str | Path) -> tuple[int, int] | None:
     """
     if os.geteuid() != 0:
         return None
-    current, pending = Path("/"), list(Path(path).absolute().parts)
-    status, links = current.lstat(), list[tuple[Path, int]]()
+    current = Path("/")
+    pending = list(Path(path).absolute().parts)
+    status = current.lstat()
+    links = list[tuple[Path, int]]()
     while pending and len(links) <= LINKS_MAX:
         step = Path(os.path.normpath(current / pending.pop(0)))
         try:
@@ -35,7 +37,8 @@ def find_other_owner(path: str | Path) -> tuple[int, int] | None:
                 pending[:0] = step.readlink().parts
                 links.append((step, found.st_uid))
             else:
-                current, status = step, found
+                current = step
+                status = found
         except OSError:
             break
     for link, uid in links:
@@ -76,7 +79,8 @@ def acting_as_owner(path: str | Path) -> Iterator[None]:
     if (owner := find_other_owner(path)) is None:
         yield
         return
-    gids, groups = os.getresgid(), os.getgroups()
+    gids = os.getresgid()
+    groups = os.getgroups()
     _switch_user(path, owner, saved_uid=0)
     try:
         yield
@@ -92,9 +96,13 @@ def _switch_user(path: str | Path, owner: tuple[int, int], saved_uid: int) -> st
     try:
         entry = pwd.getpwuid(uid)
     except KeyError:  # The users of containers often have no entry.
-        name, gid, groups = str(uid), gid or NO_GROUP, []
+        name = str(uid)
+        gid = gid or NO_GROUP
+        groups = []
     else:
-        name, gid, groups = entry.pw_name, gid or entry.pw_gid, os.getgrouplist(entry.pw_name, entry.pw_gid)
+        name = entry.pw_name
+        gid = gid or entry.pw_gid
+        groups = os.getgrouplist(entry.pw_name, entry.pw_gid)
         os.environ["HOME"] = entry.pw_dir
     try:
         os.setgroups(groups)

@@ -11,7 +11,8 @@ import msgspec
 from fastcore._internal import durable
 from fastcore_client._shared.exits import NO_PERMISSION, CommandError
 
-FILE_NAME, LOCK_NAME = "processes.json", "up.lock"
+FILE_NAME = "processes.json"
+LOCK_NAME = "up.lock"
 VARIABLE = "FASTCORE_UP_PROCESSES"
 """Gives the gateway the absolute path of the file."""
 State = Literal["starting", "running", "not listening", "restarting", "exited"]

@@ -29,7 +29,8 @@ def back_up_for_root(
 
         def copy_files(target: Path) -> None:
             statuses = {name: os.fstat(file.fileno()) for name, file in files.items()}
-            done, total = 0, sum(status.st_size for status in statuses.values())
+            done = 0
+            total = sum(status.st_size for status in statuses.values())
             for name, status in statuses.items():
                 # Not durable: the files are temporary, and the backup syncs its own copies.
                 with (target / name).open("wb") as copy:

@@ -23,7 +23,8 @@ SIGNALS = (*STOP_SIGNALS, signal.SIGUSR1, signal.SIGCHLD)
 WATCH_SECONDS = 2.0
 POLL_SECONDS = 0.05
 # The delay before a restart doubles with each crash. It is reset once the child has run for the maximum delay.
-RESTART_SECONDS_MIN, RESTART_SECONDS_MAX = 0.25, 30.0
+RESTART_SECONDS_MIN = 0.25
+RESTART_SECONDS_MAX = 30.0
 
 log = logging.getLogger("fastcore")
 
@@ -53,12 +54,16 @@ class Supervisor:
         table: Path | None = None,
     ):
         self._table = table
-        self._start_seconds, self._stop_seconds, self._relay, self._reload = start_seconds, stop_seconds, relay, reload
+        self._start_seconds = start_seconds
+        self._stop_seconds = stop_seconds
+        self._relay = relay
+        self._reload = reload
         self._runs: dict[Child, Run] = {}
         self._restart_delays: dict[Child, float] = {}
         self.status = OK
         """The exit status of the main child, as a shell would report it. Ctrl-C counts as success."""
-        self._is_serving = self._is_reload_pending = False
+        self._is_serving = False
+        self._is_reload_pending = False
         self._stops_on_hangup = _has_terminal() and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN
 
     def __enter__(self) -> "Supervisor":
@@ -133,7 +138,8 @@ class Supervisor:
 
     def serve(self, watch: Callable[[], object] | None = None) -> None:
         """Restart each child that exits, until a stop signal arrives. Call `watch` every WATCH_SECONDS."""
-        self._is_serving, watch_at = True, 0.0
+        self._is_serving = True
+        watch_at = 0.0
         while True:
             if watch is not None and time.monotonic() >= watch_at:
                 watch()
@@ -148,12 +154,16 @@ class Supervisor:
 
     def record(self, child: Child, state: process_table.State) -> None:
         """Update the child's row in the process table."""
-        row, process = child.row, self._runs[child].process
+        row = child.row
+        process = self._runs[child].process
         if process.returncode is not None:
-            row.pid, row.last_exit = None, describe_exit(process.returncode)
+            row.pid = None
+            row.last_exit = describe_exit(process.returncode)
         elif row.pid != process.pid:
-            row.pid, row.started_at = process.pid, time.time()
-        row.name, row.state = child.name, state
+            row.pid = process.pid
+            row.started_at = time.time()
+        row.name = child.name
+        row.state = state
         if self._table is not None:
             process_table.write(self._table, (each.row for each in self._runs))
 
@@ -208,7 +218,8 @@ class Supervisor:
             raise CommandError(message, status if status > 0 else UNAVAILABLE)
 
     def _restart(self, child: Child, previous: Run) -> None:
-        delay = self._restart_delays[child] = min(2 * self._restart_delays[child], RESTART_SECONDS_MAX)
+        delay = min(2 * self._restart_delays[child], RESTART_SECONDS_MAX)
+        self._restart_delays[child] = delay
         try:
             self._runs[child] = Run(child, self._relay, self._original_mask)
             child.row.restarts += 1

@@ -16,10 +16,12 @@ from fastcore_services.demo.bodies import read
 from fastcore_services.demo.windows import Summary, Window, Windows
 
 CHANNEL = "stats:shop"
-STEP, PANES = 2, 30
+STEP = 2
+PANES = 30
 # A time window still accepts events for ALLOWED_LATENESS seconds after its end. An event's timestamp may be up to
 # MAX_CLOCK_SKEW seconds in the future.
-ALLOWED_LATENESS, MAX_CLOCK_SKEW = 2, 1
+ALLOWED_LATENESS = 2
+MAX_CLOCK_SKEW = 1
 BODY_BYTES = 1 << 20
 PENDING_MAX = 100  # Maximum number of windows buffered while the backend is unreachable.
 QUANTILES = 0.5, 0.95, 0.99
@@ -67,7 +69,8 @@ class Analytics:
         body: View | list[View] = read(req, View | list[View], BODY_BYTES)  # type: ignore[arg-type]
         views = body if isinstance(body, list) else [body]
         accepted = self.record(views)
-        resp.status, resp.media = falcon.HTTP_202, {"accepted": accepted, "rejected": len(views) - accepted}
+        resp.status = falcon.HTTP_202
+        resp.media = {"accepted": accepted, "rejected": len(views) - accepted}
 
     def start(self) -> None:
         """Start a thread that publishes the page view statistics of each time window when it closes."""
@@ -93,7 +96,8 @@ class Analytics:
                 is_healthy = True
 
     def _to_payload(self, window: Window) -> dict[str, Any]:
-        rejected, self._rejected = self._rejected, 0
+        rejected = self._rejected
+        self._rejected = 0
         sliding = _statistics(window.sliding) | {"seconds": STEP * PANES, "pages": window.sliding.top(TOP_PAGES)}
         tumbling = _statistics(window.tumbling) | {"seconds": STEP, "rejected": rejected}
         return {"at": int(window.end * 1000), "tumbling": tumbling, "sliding": sliding}

@@ -39,7 +39,8 @@ class Views:
     """Starts the analytics demo at its first request, because it loads NumPy and simulates traffic without pause."""
 
     def __init__(self, backend: Backend, settings: Settings):
-        self._backend, self._settings = backend, settings
+        self._backend = backend
+        self._settings = settings
         self._analytics: Any = None
 
     def on_post(self, req: falcon.Request, resp: falcon.Response) -> None:

@@ -81,7 +81,8 @@ def install(directory: Path) -> None:
     """
     if directory.exists() and any(directory.iterdir()) and not (directory / MARKER).exists():
         raise DownloadError(f"refusing to replace {directory}: it contains files that this command did not download")
-    pinned, registry = modules.pinned(), registry_url()
+    pinned = modules.pinned()
+    registry = registry_url()
     durable.make_directory(directory.parent, 0o777)
     with (
         tempfile.TemporaryDirectory(prefix=f".{directory.name}-", dir=directory.parent) as temporary,

@@ -14,7 +14,8 @@ from fastcore_services.demo import modules
 from fastcore_services.demo.settings import Settings
 
 PACKAGE = "fastcore_services.demo"
-FRAME, HOME = "frame.html", "home.html"
+FRAME = "frame.html"
+HOME = "home.html"
 
 
 class Demo(NamedTuple):
@@ -41,7 +42,8 @@ class DemoPage:
     """
 
     def __init__(self, settings: Settings, path: str):
-        self._demo, self._connect = DEMOS[path], settings.connect
+        self._demo = DEMOS[path]
+        self._connect = settings.connect
         imports, self._scripts = modules.import_map(settings.modules)
         self._text = Template(_text(FRAME))
         self._values = {
@@ -87,7 +89,8 @@ class StaticFiles:
     def on_get(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         if name not in self._files:
             raise falcon.HTTPNotFound
-        resp.content_type, resp.data = f"{pages.TYPES[pages.extension(name)]}; charset=utf-8", self._files[name]
+        resp.content_type = f"{pages.TYPES[pages.extension(name)]}; charset=utf-8"
+        resp.data = self._files[name]
         resp.cache_control = ["no-cache"]
 
 
@@ -110,7 +113,8 @@ def _link(path: str, is_current: bool) -> str:
 
 
 def _send_html(resp: falcon.Response, text: str, policy: str) -> None:
-    resp.content_type, resp.text = "text/html; charset=utf-8", text
+    resp.content_type = "text/html; charset=utf-8"
+    resp.text = text
     resp.set_header("Content-Security-Policy", policy)
 
 

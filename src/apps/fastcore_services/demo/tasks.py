@@ -25,7 +25,8 @@ def send_mail(to: str) -> str:
 @app.task(retry=3, timeout=30, track=True)
 def announce_ranking(room: str) -> str:
     """Read a chat room's most active users from the key-value store, and publish them to the room."""
-    settings, job_id = from_environment(os.environ), current().id
+    settings = from_environment(os.environ)
+    job_id = current().id
     text = f"Most messages: {ranking.top(settings.kv, room, 5)}"
     payload = {"id": job_id, "user": "worker", "name": "Task worker", "text": text, "at": int(time.time() * 1000)}
     Backend(settings).call("publish", channel=f"chat:{room}", data=payload, idempotency_key=job_id)

@@ -79,7 +79,10 @@ class Windows:
             late: Seconds for which a window still accepts events after its end.
             ahead: Seconds by which an event's time may be in the future, to allow for clock skew.
         """
-        self._step, self._panes, self._late, self._ahead = step, panes, late, ahead
+        self._step = step
+        self._panes = panes
+        self._late = late
+        self._ahead = ahead
         self._first = self._first_open_pane(now)
         self._summaries: dict[int, Summary] = {}
 
@@ -93,7 +96,8 @@ class Windows:
         if index < self._first or at > now + self._ahead:
             return False
         if (pane := self._summaries.get(index)) is None:
-            pane = self._summaries[index] = Summary()
+            pane = Summary()
+            self._summaries[index] = pane
         pane.add(key, user, value)
         return True
 

@@ -63,8 +63,10 @@ class EngineMetrics:
     """The proxy engine's metrics in one worker."""
 
     def __init__(self, proxy: Proxy, upstreams: UpstreamSet, metrics: Metrics, prefix: str):
-        self._proxy, self._upstreams = proxy, upstreams
-        self._metrics, self._prefix = metrics, prefix
+        self._proxy = proxy
+        self._upstreams = upstreams
+        self._metrics = metrics
+        self._prefix = prefix
         self._totals: dict[tuple[Upstream | None, str, str], int] = {}
         self._counters: dict[tuple[str, str, str], Counter] = {}
         self._endpoint_gauges: dict[tuple[str, str, str], Gauge] = {}

@@ -97,7 +97,8 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
 
 def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
     """Return the plan, settings and history. With `drops_root`, nothing that a worker can write is unpickled."""
-    file, flags = launch.file, launch.flags
+    file = launch.file
+    flags = launch.flags
     if launch.is_reload:
         forget_imports()
     versions = {file: file_version(file)} if file else {}

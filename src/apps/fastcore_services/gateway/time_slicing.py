@@ -17,7 +17,8 @@ class TimeSlicer:
     """
 
     def __init__(self, seconds: float) -> None:
-        self._seconds = self._seconds_min = seconds
+        self._seconds = seconds
+        self._seconds_min = seconds
         self._hub = gevent.get_hub()
         self._started = time.perf_counter()
 

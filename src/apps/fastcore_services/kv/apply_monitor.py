@@ -27,7 +27,8 @@ class ApplyMonitor:
         """The Raft group, log position and term of the entry being applied, or zeros between entries. The storage
         engine updates this buffer, which it receives as its `progress` argument.
         """
-        self._previous, self._pid = words[3:6], words[6:]
+        self._previous = words[3:6]
+        self._pid = words[6:]
         self._advice = advice
 
     def check_predecessor(self) -> None:
@@ -52,11 +53,13 @@ class ApplyMonitor:
 
     def watch_startup(self) -> None:
         """Warn whenever one log entry takes more than SLOW_SECONDS to replay on the loading thread. Runs forever."""
-        seen, since = self.current.tolist(), time.monotonic()
+        seen = self.current.tolist()
+        since = time.monotonic()
         while True:
             gevent.sleep(POLL_SECONDS)
             if self.current.tolist() != seen:
-                seen, since = self.current.tolist(), time.monotonic()
+                seen = self.current.tolist()
+                since = time.monotonic()
             elif any(seen) and time.monotonic() >= since + SLOW_SECONDS:
                 message = "still applying %s after %.0f s. If it does not finish, kill the node and run %s"
                 log.warning(message, self._describe(), SLOW_SECONDS, self._advice)

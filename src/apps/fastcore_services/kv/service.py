@@ -60,7 +60,9 @@ class KvService:
     exclusive = True
 
     def __init__(self, settings: Kv, file: str | None = None, flags: Flags | None = None):
-        self.settings, self.file, self.flags = settings, file, flags
+        self.settings = settings
+        self.file = file
+        self.flags = flags
         self.started = time.time()
         self.node: Node | None = None
         self.cluster: ClusterRuntime | None = None
@@ -79,7 +81,8 @@ class KvService:
         clients = [sock for sock, address in assigned.items() if address in self.settings.listen]
         clustered = self.settings.is_clustered
         peers = [sock for sock, address in assigned.items() if clustered and address == self.settings.peer_listen]
-        self.metrics, self._worker = worker.metrics, worker
+        self.metrics = worker.metrics
+        self._worker = worker
         failed_logins.export_to(worker.metrics)
         use_one_heap()
         tls = watched_context(self.settings.tls, worker.region)

@@ -49,10 +49,12 @@ class Admission:
 
     def __init__(self, dependency: str, limit_max: int, timeout: float | None = None):
         self._refusal = f"too many earlier calls to {dependency} have not finished"
-        self._limit_max, self._timeout = limit_max, timeout
+        self._limit_max = limit_max
+        self._timeout = timeout
         self._limit: float = limit_max if timeout is None else min(LIMIT_INITIAL, limit_max)
         self._permits = Permits(int(self._limit), WAITING_MAX)
-        self._latency = self._base_latency = 0.0
+        self._latency = 0.0
+        self._base_latency = 0.0
 
     @property
     def is_congested(self) -> bool:
@@ -75,7 +77,9 @@ class Admission:
             OverloadedError: The call was not made, because it was unlikely to finish in time.
         """
         self._acquire(key, since, seconds, is_urgent)
-        began, has_called, is_unloaded = time.monotonic(), True, self._permits.running.used <= UNLOADED_MAX
+        began = time.monotonic()
+        has_called = True
+        is_unloaded = self._permits.running.used <= UNLOADED_MAX
         try:
             return call()
         except ClientLeftError:

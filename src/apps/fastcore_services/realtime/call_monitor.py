@@ -14,8 +14,10 @@ class CallMonitor:
     """Reports the calls of one webhook. `name` labels its metrics, and `source` names it in the log."""
 
     def __init__(self, metrics: RealtimeMetrics, name: str, source: str):
-        self._outcomes, self._duration = metrics.backend_calls(name), metrics.backend_duration(name)
-        self._source, self._failures = source, FailureLog()
+        self._outcomes = metrics.backend_calls(name)
+        self._duration = metrics.backend_duration(name)
+        self._source = source
+        self._failures = FailureLog()
 
     def log_failure(self, failure: Exception) -> None:
         self._failures.record(self._source, failure)
@@ -23,7 +25,8 @@ class CallMonitor:
     @contextlib.contextmanager
     def observe(self) -> Iterator[None]:
         """Record the duration and the outcome of a call. Log overload, which would otherwise look like a refusal."""
-        began, outcome = time.monotonic(), "failed"
+        began = time.monotonic()
+        outcome = "failed"
         try:
             yield
             outcome = "succeeded"

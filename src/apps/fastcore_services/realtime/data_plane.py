@@ -31,7 +31,9 @@ class DataPlaneApp:
         self, node: Node, upgrade_handler: UpgradeHandler, tracer: ApiTracer, rooms: RoomManager | None = None
     ):
         """Create the app. `rooms` is None if collaborative editing is disabled."""
-        self._node, self._upgrade_handler, self._rooms = node, upgrade_handler, rooms
+        self._node = node
+        self._upgrade_handler = upgrade_handler
+        self._rooms = rooms
         self._origins = node.settings.origins
         self._api = ServerApi(node, tracer, rooms)
         self._streams = http_streams.HttpStreams(node, upgrade_handler)
@@ -45,7 +47,8 @@ class DataPlaneApp:
         headers = {name: environ[key] for key, name in self._forwarded_headers.items() if key in environ}
         address = client_address(environ, self._node.settings.trusted_proxies)
         cors: http_streams.Headers = []
-        origin, response = environ.get("HTTP_ORIGIN"), None
+        origin = environ.get("HTTP_ORIGIN")
+        response = None
         if self._rooms is not None and is_editor:
             self._rooms.backoff.wait(client_key(environ, address))
         try:
@@ -85,7 +88,8 @@ class DataPlaneApp:
             UpgradeRejectedError: The request cannot receive a close code.
         """
         reason = f"origin {environ['HTTP_ORIGIN']!r} is not allowed; it must be listed in the `origins` setting"
-        code, response = FORBIDDEN if is_editor else FORBIDDEN_ORIGIN.code, None
+        code = FORBIDDEN if is_editor else FORBIDDEN_ORIGIN.code
+        response = None
         if environ["PATH_INFO"] == http_streams.EMULATION_PATH:
             raise UpgradeRejectedError("403 Forbidden", reason)
         if environ["PATH_INFO"] in http_streams.STREAM_PATHS:
@@ -104,7 +108,8 @@ class DataPlaneApp:
         return response
 
     def _connect(self, environ: dict[str, Any], headers: Mapping[str, str], address: str) -> None:
-        node, query = self._node, parse_qs(environ["QUERY_STRING"]) if environ["QUERY_STRING"] else {}
+        node = self._node
+        query = parse_qs(environ["QUERY_STRING"]) if environ["QUERY_STRING"] else {}
         wire = _websocket_format(query, environ.get("HTTP_SEC_WEBSOCKET_PROTOCOL", ""))
         uses_ping_frames = query.get("cf_ws_frame_ping_pong") == ["true"]
         session = Session(node, headers, 0 if uses_ping_frames else node.ping, address, wire)

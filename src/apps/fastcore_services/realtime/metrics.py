@@ -69,7 +69,8 @@ class LabelledCounters(dict[str, Counter]):
         self._create = create
 
     def __missing__(self, value: str) -> Counter:
-        counter = self[value] = self._create(value)
+        counter = self._create(value)
+        self[value] = counter
         return counter
 
 
@@ -151,7 +152,8 @@ class RealtimeMetrics:
 
     def backend_calls(self, name: str) -> LabelledCounters:
         """Return the counters of a webhook by outcome. Those that alerts use are exported as 0 at once."""
-        metric, text = f"{PREFIX}_backend_calls", "Calls of webhooks, by outcome"
+        metric = f"{PREFIX}_backend_calls"
+        text = "Calls of webhooks, by outcome"
         counters = LabelledCounters(lambda value: self._metrics.counter(metric, text, name=name, outcome=value))
         for outcome in ("failed", "overloaded"):
             counters[outcome]
@@ -193,7 +195,8 @@ class RealtimeMetrics:
 
         Only one worker reports them. Metrics are summed across workers, so they would otherwise be counted repeatedly.
         """
-        is_reporter, history = self._metrics.is_leader(), channels.history
+        is_reporter = self._metrics.is_leader()
+        history = channels.history
         assert history is not None, "the service must create the channels with a history"
         stats = history.stats()
         size, written = channels.ring
@@ -232,7 +235,8 @@ class Rates:
         """
         elapsed = self._clock() - self._window_start
         if elapsed >= RATE_WINDOW_SECONDS:
-            self._previous, self._current = self._current if elapsed < 2 * RATE_WINDOW_SECONDS else {}, {}
+            self._previous = self._current if elapsed < 2 * RATE_WINDOW_SECONDS else {}
+            self._current = {}
             self._window_start = self._clock()
 
     def of(self, channel: str) -> float:

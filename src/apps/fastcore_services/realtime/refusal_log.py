@@ -58,7 +58,9 @@ class RefusalLog:
 
     def flush(self) -> None:
         """Log how many refusals were suppressed for each reason, and start a new window."""
-        window, self._counts, self._window_end = self._counts, {}, self._clock() + WINDOW_SECONDS
+        window = self._counts
+        self._counts = {}
+        self._window_end = self._clock() + WINDOW_SECONDS
         for (action, code), counts in window.items():
             for pattern, count in counts.items():
                 if (suppressed := count - LINES_PER_REASON) > 0:

@@ -69,7 +69,9 @@ class RealtimeService:
     exclusive = False
 
     def __init__(self, settings: Realtime, file: str | None = None, flags: Flags | None = None):
-        self.settings, self.file, self.flags = settings, file, flags
+        self.settings = settings
+        self.file = file
+        self.flags = flags
         self.started = time.time()
         self.node: Node | None = None
         self.history: History | None = None
@@ -83,7 +85,8 @@ class RealtimeService:
         Returns the sockets in `listeners` that belong to the `listen` setting. This service accepts connections on
         them, so the worker must not.
         """
-        settings, memory = self.settings, self.settings.memory
+        settings = self.settings
+        memory = self.settings.memory
         gc.set_threshold(GC_THRESHOLD)
         self.metrics = worker.metrics
         # During a reload, stock gunicorn stops the old workers before the new ones have started.
@@ -167,7 +170,8 @@ class RealtimeService:
 
     def _disconnect_clients(self) -> None:
         assert self.node is not None
-        serving, timeouts = self.node.metrics.serving_workers, self.settings.timeouts
+        serving = self.node.metrics.serving_workers
+        timeouts = self.settings.timeouts
         serving.set(0)
         self.node.stop_deadline = time.monotonic() + timeouts.drain / 1000 - CLOSING_SECONDS / 2
         # Let the master signal all exiting workers, so that clients do not reconnect to one of them.

@@ -42,7 +42,8 @@ class TokenVerifier:
     """
 
     def __init__(self, settings: Tokens, name: str):
-        self._settings, self._name = settings, name
+        self._settings = settings
+        self._name = name
         self._leeway = settings.leeway / 1000
         self._static_keys = KeySet(static_keys(settings))
         if settings.allow_short_secrets:
@@ -142,7 +143,8 @@ class TokenVerifier:
         if keys := _candidate_keys(remote.current, token):
             return keys
         digest = hash(token.signature)
-        earlier_fetches = self._first_seen[digest] = self._first_seen.get(digest, remote.fetches)
+        earlier_fetches = self._first_seen.get(digest, remote.fetches)
+        self._first_seen[digest] = earlier_fetches
         remote.fetch()
         keys = _candidate_keys(remote.current, token)
         if keys or (remote.fetches > earlier_fetches and not remote.error):

@@ -180,7 +180,9 @@ class _Endpoint:
     def __init__(
         self, name: str, webhook: Webhook, settings: Webhooks, metrics: RealtimeMetrics, shared: Admission | None
     ):
-        self._name, self.settings, self._refusal_statuses = name, webhook, settings.refusal_statuses
+        self._name = name
+        self.settings = webhook
+        self._refusal_statuses = settings.refusal_statuses
         tls = tls_context(webhook.url, settings.ca_file)
         self.connections = ConnectionPool(webhook.url, tls, is_idempotent=name not in NOT_IDEMPOTENT)
         timeout = webhook.timeout / 1000 if name == "collab" else None  # Editors also return all at once.

@@ -30,9 +30,8 @@ class DemandEstimator:
         """Update each queue's load with the arrivals, starts and completions since the previous sample."""
         samples = {}
         for queue in queues:
-            sample = samples[queue.name] = QueueSample(
-                queue.ready + queue.leased, queue.leased, queue.done + queue.failed
-            )
+            sample = QueueSample(queue.ready + queue.leased, queue.leased, queue.done + queue.failed)
+            samples[queue.name] = sample
             previous = self._samples.get(queue.name, sample)
             load = self._loads.setdefault(queue.name, Load())
             ended = sample.ended - previous.ended

@@ -142,4 +142,5 @@ def _validate(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
 
 
 _settings = ServiceSettings(Tasks, PREFIX, _validate, ("password", "password_alternate"))
-load_settings, checked = _settings.load, _settings.checked
+load_settings = _settings.load
+checked = _settings.checked

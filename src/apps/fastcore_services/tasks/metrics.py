@@ -28,7 +28,10 @@ class MetricsPublisher:
 
     def __init__(self, store: JobStore, demand: DemandEstimator, metrics: Metrics, wait: float):
         """Register the metrics. `wait` is the target queue wait time, in seconds."""
-        self._store, self._demand, self._metrics, self.wait = store, demand, metrics, wait
+        self._store = store
+        self._demand = demand
+        self._metrics = metrics
+        self.wait = wait
         store.counters.use_registry(metrics)
         self._published: Counter[tuple[str, str]] = Counter()
         self._labels: set[str] = set()

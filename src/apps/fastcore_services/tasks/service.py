@@ -60,7 +60,9 @@ class TaskService:
     """The task queue broker, as a `fastcore.worker.Service` that the gunicorn worker process starts after forking."""
 
     def __init__(self, settings: Tasks, file: str | None = None, flags: Flags | None = None):
-        self.settings, self.file, self.flags = settings, file, flags
+        self.settings = settings
+        self.file = file
+        self.flags = flags
         self.exclusive = settings.store is None
         self.started = time.time()
         self.server: TaskServer | None = None
@@ -74,7 +76,8 @@ class TaskService:
 
         If the store cannot be opened, the process exits with a boot error, which also stops the gunicorn master.
         """
-        settings, limits = self.settings, self.settings.limits
+        settings = self.settings
+        limits = self.settings.limits
         with worker.interruptible():
             self._store = self._open_store(_store_rules(settings), is_first=worker.age == 1)
         self.server = TaskServer(
@@ -105,7 +108,8 @@ class TaskService:
 
     def update(self, settings: Tasks) -> bool:
         """Apply reloaded settings without reopening the store. Return False if that needs a new process."""
-        server, store = self.server, self._store
+        server = self.server
+        store = self._store
         if server is None or server.executor.failed or self.draining or not isinstance(store, EmbeddedStore):
             return False
         if values_of(settings, FIXED_SETTINGS) != values_of(self.settings, FIXED_SETTINGS):
@@ -114,8 +118,10 @@ class TaskService:
             return False
         self.settings = settings
         store.set_rules(_store_rules(settings))
-        server.line_bytes, server.result_bytes = settings.limits.line_bytes, settings.limits.result_bytes
-        server.hello_seconds, self.publisher.wait = settings.timeouts.hello / 1000, settings.target_wait / 1000
+        server.line_bytes = settings.limits.line_bytes
+        server.result_bytes = settings.limits.result_bytes
+        server.hello_seconds = settings.timeouts.hello / 1000
+        self.publisher.wait = settings.target_wait / 1000
         server.set_passwords(accepted_values(settings, "password"))
         return True
 

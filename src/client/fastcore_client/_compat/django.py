@@ -72,7 +72,8 @@ def observe_blocks_in_tests(on_end: Callable[[Any, bool], None]) -> None:
 
 def take_commit_hooks(connection: Any, is_wanted: Callable[[Callable[[], None]], bool]) -> list[Callable[[], None]]:
     """Return the pending on-commit callbacks that `is_wanted` selects, and keep Django from calling them."""
-    taken, hooks = [], _find(connection, "run_on_commit")
+    taken = []
+    hooks = _find(connection, "run_on_commit")
     for index, (savepoints, callback, *others) in enumerate(hooks):
         if is_wanted(callback):
             taken.append(callback)

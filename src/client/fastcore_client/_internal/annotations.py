@@ -69,7 +69,8 @@ def _is_typed_dict(cls: Any) -> bool:
 
 def find_classes(annotations: Iterable[Any]) -> Iterator[type]:
     """Yield the classes that `annotations` name, directly or in the fields of such classes."""
-    pending, seen = list(annotations), {}
+    pending = list(annotations)
+    seen = {}
     while pending:
         annotation = _unwrap(pending.pop())
         if id(annotation) in seen:
@@ -90,7 +91,8 @@ def find_classes(annotations: Iterable[Any]) -> Iterator[type]:
 def is_json_type(annotation: Any, depth: int = 0) -> bool:
     """Return whether JSON has the annotated type, so that `convert` would never change a value."""
     annotation = _unwrap(annotation)
-    origin, args = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    args = get_args(annotation)
     if origin in (dict, Mapping) and args and args[0] not in (str, Any):
         return False
     is_json = origin in _UNIONS or (origin or annotation) in _JSON_CLASSES
@@ -127,7 +129,8 @@ def compile_check(annotation: Any, compiled: dict[int, tuple[Any, Check]] | None
 
 
 def _compile(annotation: Any, compile_inner: Callable[[Any], Check]) -> Check:
-    origin, args = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    args = get_args(annotation)
     cls = origin or annotation
     classes = dict if _is_typed_dict(cls) else _checked_class(cls)
 

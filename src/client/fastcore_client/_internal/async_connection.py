@@ -50,7 +50,9 @@ class AsyncConnection(BaseConnection):
         self._calls: deque[tuple[asyncio.Future[Any], float]] = deque()
         """The future of each unanswered request, and the seconds for which the broker may block on it."""
         self._out = bytearray()
-        self._is_flush_scheduled = self._is_check_scheduled = self._is_retired = False
+        self._is_flush_scheduled = False
+        self._is_check_scheduled = False
+        self._is_retired = False
         self._progress_at = 0.0
 
     async def request(self, request: bytes, wait: float = 0.0) -> Any:
@@ -117,7 +119,8 @@ class AsyncConnection(BaseConnection):
     # --- opening ---
 
     async def _open(self) -> None:
-        opening = self._opening = asyncio.Event()
+        opening = asyncio.Event()
+        self._opening = opening
         try:
             with self._recording_open_error():
                 sock = await self._connect()

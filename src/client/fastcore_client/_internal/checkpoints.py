@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 
 class Steps:
     def __init__(self, app: "App", job: ReceivedJob):
-        self._app, self._job, self._task = app, job, app.tasks[job.jobtype]
+        self._app = app
+        self._job = job
+        self._task = app.tasks[job.jobtype]
         self._results = {checkpoint.name: checkpoint.result for checkpoint in job.checkpoints}
         self._used: set[str] = set()
 

@@ -58,10 +58,12 @@ class Connection(BaseConnection):
 
     def __init__(self, address: Address, hello: Mapping[str, Any], timeout: float):
         super().__init__(address, hello, timeout)
-        self._opening, self._mutex = threading.Lock(), threading.Lock()
+        self._opening = threading.Lock()
+        self._mutex = threading.Lock()
         self._calls: deque[_Call] = deque()
         self._out: list[bytes] = []
-        self._writing = self._has_leader = False
+        self._writing = False
+        self._has_leader = False
         self._uploaded_at = -math.inf
         """Monotonic time at which a large, partly sent request last made progress. Progress postpones the reply
         timeout.
@@ -91,7 +93,8 @@ class Connection(BaseConnection):
             alone = not self._calls
             self._calls.append(call)
             self._out.append(request)
-            is_writer, self._writing = not self._writing, True
+            is_writer = not self._writing
+            self._writing = True
         try:
             if is_writer:
                 self._write(alone)
@@ -198,7 +201,8 @@ class Connection(BaseConnection):
             if call.reply is not PENDING:
                 return None
             if not self._has_leader:
-                self._has_leader = call.is_leader = True
+                self._has_leader = True
+                call.is_leader = True
                 return None
             call.wakeup = threading.Lock()
             call.wakeup.acquire()

@@ -67,7 +67,8 @@ def _load_datetime(cls: Any, state: Any) -> Any:
 
 
 def _dump_timezone(zone: timezone) -> list[Any]:
-    offset, name = zone.utcoffset(None), zone.tzname(None)
+    offset = zone.utcoffset(None)
+    name = zone.tzname(None)
     return [offset] if name == timezone(offset).tzname(None) else [offset, name]
 
 
@@ -339,7 +340,8 @@ def _dump_model(model: Any) -> dict[str, Any]:
 
 def _load_model(cls: Any, state: dict[str, Any]) -> Any:
     extra = state.pop("__extra__", {} if cls.model_config.get("extra") == "allow" else None)
-    private, others = state.pop("__private__", None), state.pop("__dict__", {})
+    private = state.pop("__private__", None)
+    others = state.pop("__dict__", {})
     fields_set = state.pop("__fields_set__", None)
     fields = cls.model_fields
     _check_fields(state, fields, [name for name, field in fields.items() if not field.is_required()])

@@ -13,7 +13,8 @@ _DBAPI = ("psycopg.Connection", "psycopg2.extensions.connection", "sqlalchemy.po
 _DJANGO = ("django.db.backends.base.base.BaseDatabaseWrapper", "django.utils.connection.ConnectionProxy")
 _SESSION = ("sqlalchemy.orm.Session", "sqlalchemy.orm.scoped_session")
 _ASYNC_SESSION = ("sqlalchemy.ext.asyncio.AsyncSession", "sqlalchemy.ext.asyncio.async_scoped_session")
-_CONNECTION, _ASYNC_CONNECTION = "sqlalchemy.engine.Connection", "sqlalchemy.ext.asyncio.AsyncConnection"
+_CONNECTION = "sqlalchemy.engine.Connection"
+_ASYNC_CONNECTION = "sqlalchemy.ext.asyncio.AsyncConnection"
 _BLOCKING = (*_DBAPI, *_DJANGO, *_SESSION, _CONNECTION)
 _ASYNC = ("psycopg.AsyncConnection", "asyncpg.Connection", *_ASYNC_SESSION, _ASYNC_CONNECTION)
 

@@ -102,7 +102,8 @@ def adopt(loop: asyncio.AbstractEventLoop) -> None:
     """Make `loop`, which the caller runs and closes, the shared loop."""
     global _loop, _thread
     stop()
-    _loop, _thread = loop, None
+    _loop = loop
+    _thread = None
 
 
 def get_loop() -> asyncio.AbstractEventLoop:
@@ -110,7 +111,8 @@ def get_loop() -> asyncio.AbstractEventLoop:
     global _loop, _thread
     with _mutex:
         if _loop is None:
-            loop = _loop = asyncio.new_event_loop()
+            loop = asyncio.new_event_loop()
+            _loop = loop
             _thread = threading.Thread(
                 target=run_until, args=(loop, lambda: _loop is not loop), name="fastcore_client event loop", daemon=True
             )
@@ -122,7 +124,10 @@ def stop() -> None:
     """Stop the loop if it is running. The next task starts a new one."""
     global _loop, _thread
     with _mutex:
-        loop, thread, _loop, _thread = _loop, _thread, None, None
+        loop = _loop
+        thread = _thread
+        _loop = None
+        _thread = None
     if loop is not None and thread is not None:
         loop.call_soon_threadsafe(loop.stop)
         thread.join()
@@ -132,7 +137,9 @@ def stop() -> None:
 def _after_fork() -> None:
     """Discard the parent's loop, whose thread does not exist in a forked child."""
     global _mutex, _loop, _thread
-    _mutex, _loop, _thread = threading.Lock(), None, None
+    _mutex = threading.Lock()
+    _loop = None
+    _thread = None
 
 
 after_fork(_after_fork)

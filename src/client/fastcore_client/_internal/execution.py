@@ -31,7 +31,10 @@ if TYPE_CHECKING:
 
 # Limits for reporting a failed job to the broker: the length of the exception's name, the length of its message, the
 # number of backtrace lines, and the length of each line.
-ERRTYPE_MAX, MESSAGE_MAX, BACKTRACE_MAX, LINE_MAX = 100, 1000, 50, 1000
+ERRTYPE_MAX = 100
+MESSAGE_MAX = 1000
+BACKTRACE_MAX = 50
+LINE_MAX = 1000
 
 # These exceptions signal a worker shutdown, not a task failure.
 _SHUTDOWN_EXCEPTIONS = (KeyboardInterrupt, SystemExit)
@@ -168,7 +171,8 @@ def run(task: Task[..., Any], context: Context) -> Any:
                 exit_process(sys.exception())
         if type(result) not in _COMMON_RESULTS and (inspect.isawaitable(result) or isinstance(result, _GENERATORS)):
             # A decorator has hidden that the task is async, so the async forms of the middleware have not run yet.
-            pending, result = result, None
+            pending = result
+            result = None
             result = eventloop.run(_call_async(lambda: pending, [m for m in middleware if m.has_two_forms], context))
     return result
 

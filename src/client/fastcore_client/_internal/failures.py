@@ -12,7 +12,9 @@ from fastcore_client.received_job import ReceivedJob
 log = logging.getLogger("fastcore.tasks.worker")
 
 DEFAULT_RETRIES = 25  # The broker's default.
-RETRIED, DEAD, CANCELLED = "will be retried", "is dead", "was cancelled"
+RETRIED = "will be retried"
+DEAD = "is dead"
+CANCELLED = "was cancelled"
 
 
 def log_failure(context: Context, outcome: Failed, error: BaseException) -> None:

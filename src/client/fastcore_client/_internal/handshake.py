@@ -51,11 +51,15 @@ def check_long_request(request: bytes, line_bytes: int, result_bytes: int) -> No
         if (size := len(request) - len(WORKFLOW_PUSH) - len(b"\r\n")) > WORKFLOW_BYTES_MAX:
             raise TooLargeError(f"a workflow must have at most {WORKFLOW_BYTES_MAX} bytes, not {size}")
         return
-    subject, setting, limit = "job" if request.startswith(b"PUSH") else "request", "line_bytes", line_bytes
+    subject = "job" if request.startswith(b"PUSH") else "request"
+    setting = "line_bytes"
+    limit = line_bytes
     if result_bytes and request.startswith(b"REPORT "):
         if len(request) <= line_bytes + result_bytes:
             return
-        subject, setting, limit = "result", "result_bytes", result_bytes
+        subject = "result"
+        setting = "result_bytes"
+        limit = result_bytes
     raise TooLargeError(
         f"the {subject} has {len(request)} bytes, but the broker accepts at most {limit} (limits.{setting}); store "
         "large data elsewhere and pass a reference to it, or raise the limit"
@@ -72,7 +76,8 @@ class BaseConnection:
         """The fields of HI, the greeting that the broker sends when a client connects."""
         self.responsive_until = -math.inf
         """The monotonic time before which no caller's deadline interrupts a request, because replies are arriving."""
-        self._hello, self._timeout = hello, timeout
+        self._hello = hello
+        self._timeout = timeout
         self._line_bytes = math.inf
         self._sock: socket.socket | None = None
         self._reset_stream()
@@ -175,7 +180,8 @@ class BaseConnection:
 
     def _password_hash(self) -> dict[str, str]:
         """Return HELLO's `pwdhash` field, the iterated SHA-256 of password and salt, if the broker requires it."""
-        salt, rounds = self.greeting.get("s"), int(self.greeting.get("i", 1))
+        salt = self.greeting.get("s")
+        rounds = int(self.greeting.get("i", 1))
         if salt is None:
             return {}
         if not self.address.password:

@@ -27,13 +27,15 @@ class ReplyReader:
         buffer = self._buffer
         if not buffer:
             return PENDING
-        kind, end = buffer[0], buffer.find(b"\r\n", 0, LINE_MAX)
+        kind = buffer[0]
+        end = buffer.find(b"\r\n", 0, LINE_MAX)
         if kind not in b"+-$" or (end < 0 and len(buffer) >= LINE_MAX):
             raise ProtocolError(f"a reply must be a line that starts with +, - or $, not {bytes(buffer[:40])!r}")
         if end < 0:
             return PENDING
         reply: Any
-        reply = line = bytes(buffer[1:end])
+        reply = bytes(buffer[1:end])
+        line = reply
         if kind in b"-":
             reply = RejectedError.from_reply(line.decode("utf-8", "replace"))
         elif kind in b"$" and line == b"-1":
@@ -41,7 +43,8 @@ class ReplyReader:
         elif kind in b"$":
             if not (line.isdigit() and len(line) <= 10 and int(line) <= BULK_MAX):
                 raise ProtocolError(f"the length of a bulk string must be from 0 to {BULK_MAX}, not {line[:40]!r}")
-            start, end = end + 2, end + 2 + int(line)
+            start = end + 2
+            end = end + 2 + int(line)
             if len(buffer) < end + 2:
                 return PENDING
             if not buffer.startswith(b"\r\n", end):

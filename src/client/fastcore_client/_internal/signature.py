@@ -50,7 +50,9 @@ class _Annotations(NamedTuple):
 
 class Signature:
     def __init__(self, app: "App", function: Callable[..., Any], name: str):
-        self._app, self._function, self._name = app, function, name
+        self._app = app
+        self._function = function
+        self._name = name
         self._signature = signature_of(function)
         self.is_async = inspect.iscoroutinefunction(function)
         parameters = self._signature.parameters.values()
@@ -123,10 +125,12 @@ class Signature:
 
     def decode(self, job: ReceivedJob, is_strict: bool) -> Arguments:
         """Return a job's (args, kwargs) for the task. Raises TypeError, or the codec's own errors."""
-        args, custom = job.args, job.custom
+        args = job.args
+        custom = job.custom
         if self._takes_json and not is_strict and _ENCODING_MEMBERS.isdisjoint(custom):
             return args, custom.get("kwargs") or _NO_KEYWORDS
-        annotations, kwargs = self._annotations, custom.get("kwargs") or {}
+        annotations = self._annotations
+        kwargs = custom.get("kwargs") or {}
         decoder = Decoder(annotations.types, self._app.codec)
         if "codec" in custom:
             own, kwargs = decoder.unpack(custom["codec"], args[-1])

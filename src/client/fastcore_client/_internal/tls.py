@@ -11,7 +11,8 @@ CHUNK = 1 << 16
 
 class TlsSession:
     def __init__(self, context: ssl.SSLContext, host: str):
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._session = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host or None)
 
     def continue_handshake(self, data: bytes) -> bool:

@@ -16,7 +16,8 @@ from fastcore_client.context import Retry, Snooze, running
 from fastcore_client.job import TRACE_FIELDS, Job, task_jobs
 from fastcore_client.received_job import ReceivedJob
 
-API, TRACER = "opentelemetry.trace", "fastcore.tasks"
+API = "opentelemetry.trace"
+TRACER = "fastcore.tasks"
 # The limit for the copies of `tracestate` and `baggage` in one request. Both may come from an untrusted client, which
 # could otherwise make a workflow too large to be accepted.
 COPIED_BYTES_MAX = 1 << 20

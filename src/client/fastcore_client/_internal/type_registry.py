@@ -60,7 +60,8 @@ class TypeRegistry:
             if ":" not in name:
                 raise ValueError(f"name must have the form 'module:Class', not {name!r}")
             converter = converter._replace(name=name)
-        self._by_class[cls] = self._by_name[converter.name] = converter
+        self._by_class[cls] = converter
+        self._by_name[converter.name] = converter
         self.add_annotations([cls])
 
     def add_annotations(self, annotations: Iterable[Any]) -> None:

@@ -93,7 +93,8 @@ class Watcher:
 
     def _next_request(self, connection: AsyncConnection) -> bytes:
         if connection is not self._connection:  # The broker forgets the watched jobs when a connection closes.
-            self._connection, self._unsent = connection, dict.fromkeys(self._waiters)
+            self._connection = connection
+            self._unsent = dict.fromkeys(self._waiters)
         jids = list(islice(self._unsent, REQUEST_JOBS))
         for jid in jids:
             del self._unsent[jid]

@@ -88,5 +88,8 @@ def _hide_credentials(record: logging.LogRecord) -> bool:
     if record.exc_info:
         text += "\n" + "".join(traceback.format_exception(*record.exc_info)).rstrip()
     text = _URL.sub(lambda word: urls.mask_url(word[0]), _HEADER_OR_PASSWORD.sub(rf"\1{urls.MASK}", text))
-    record.msg, record.args, record.exc_info, record.exc_text = text, (), None, None
+    record.msg = text
+    record.args = ()
+    record.exc_info = None
+    record.exc_text = None
     return True

@@ -30,7 +30,8 @@ class Cpus(NamedTuple):
 
 def available_cpus(root: Path = Path("/")) -> Cpus:
     """Read the affinity mask and the CPU quotas."""
-    usable = affinity = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    usable = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    affinity = usable
     for directory in _directories(root, "cpu"):
         quota, period, *_ = *_read_numbers(directory, "cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"), 0, 0
         if quota:

@@ -18,7 +18,9 @@ _SAMPLED = re.compile(
     r"(?!ff|00.{54})[0-9a-f]{2}-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-[0-9a-f][13579bdf](?:-[^,]*)?"
 )
 
-_second = _lines = _suppressed = 0
+_second = 0
+_lines = 0
+_suppressed = 0
 
 
 class Parent(NamedTuple):
@@ -41,17 +43,20 @@ def add_handler_if_requested() -> None:
         handler.setFormatter(logformat.FORMATTER)
         log.addHandler(handler)
         log.setLevel(log.level or logging.INFO)
-        log.propagate = log.disabled = False
+        log.propagate = False
+        log.disabled = False
 
 
 def log_step(trace_id: str, message: str, **fields: object) -> None:
     """Log `message` at level INFO, unless the limit is reached. The next line then has the field `suppressed`."""
     global _second, _lines, _suppressed  # A race between threads can only make the limit slightly inexact.
     if (second := int(time.monotonic())) != _second:
-        _second, _lines = second, 0
+        _second = second
+        _lines = 0
     if _lines >= LINES_PER_SECOND:
         _suppressed += 1
         return
     fields |= {"trace_id": trace_id, "suppressed": _suppressed or None}
-    _lines, _suppressed = _lines + 1, 0
+    _lines = _lines + 1
+    _suppressed = 0
     log.info("%s", message, extra={"fields": fields})

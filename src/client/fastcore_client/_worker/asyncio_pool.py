@@ -32,7 +32,8 @@ class AsyncioPool(Pool):
         """Table indexes of the `async def` jobs that have been cancelled in order to interrupt them."""
         self._busy_slots = 0
         """Jobs whose done callback has yet to run. A late callback would stop the loop again, during its cleanup."""
-        self._is_waiting = self._is_stopping = False
+        self._is_waiting = False
+        self._is_stopping = False
 
     @staticmethod
     @contextlib.contextmanager
@@ -101,7 +102,8 @@ class AsyncioPool(Pool):
         self._on_outcome(index, outcome, started)
 
     async def _in_thread(self, index: int, job: ReceivedJob) -> Outcome:
-        slot = self._in_threads[index] = ThreadSlot(self._app, self._inflight, self._on_outcome)
+        slot = ThreadSlot(self._app, self._inflight, self._on_outcome)
+        self._in_threads[index] = slot
         try:
             future = asyncio.wrap_future(self._executor.submit(slot.run_job, index, job))
             while not future.done():

@@ -39,7 +39,8 @@ class Autoscaler(threading.Thread):
 
     def __init__(self, process_group: ProcessGroup, wait: float):
         super().__init__(name="scaler", daemon=True)
-        self._process_group, self._wait = process_group, wait
+        self._process_group = process_group
+        self._wait = wait
         self._stabilizer = Stabilizer(process_group.group.min_children, process_group.group.max_children)
 
     def run(self) -> None:

@@ -19,7 +19,8 @@ RETRY_SECONDS = 2.0
 
 class Cancellations:
     def __init__(self, client: Client, inflight: InFlightJobs):
-        self._client, self._inflight = client, inflight
+        self._client = client
+        self._inflight = inflight
         self.marked: set[str] = set()
         """The ids of the running jobs that have been told. The caller removes those that have ended."""
 

@@ -124,19 +124,22 @@ class Child:
         broker: Client,
         pool_class: type[Pool],
     ):
-        self._config, self._tag, self._control = config, request.tag, control
+        self._config = config
+        self._tag = request.tag
+        self._control = control
         self._suspect = None if request.owner is None else read_suspect(fds[3])
-        settings, brokers = config.settings, broker.addresses
+        settings = config.settings
+        brokers = broker.addresses
         group = config.group if self._suspect is None else replace(config.group, slots=1)
         hello = {"beat_timeout": settings.heartbeat_timeout, "pid": request.owner or os.getpid()}
         self._memory_file = None if settings.max_memory is None else os.open("/proc/self/statm", os.O_RDONLY)
         self._is_retiring = self._suspect is not None
         wid = app.hooks.worker_id(request.wid) if self._suspect is None else request.wid
-        table, pipe = JobTable(fds[0]), JobPipe(fds[1], fds[2])
+        table = JobTable(fds[0])
+        pipe = JobPipe(fds[1], fds[2])
         signals.close_in_forks([pipe.fd])
-        self._runner = runner = Runner(
-            app, broker, group, wid, hello, table, pipe, settings.max_jobs, self._on_max_jobs
-        )
+        runner = Runner(app, broker, group, wid, hello, table, pipe, settings.max_jobs, self._on_max_jobs)
+        self._runner = runner
         self._inflight = runner.inflight
         if group.slots > 1:
             runner.fetcher.divert = Suspects(runner.inflight, self._control, runner.reporter).divert
@@ -155,7 +158,9 @@ class Child:
     def _on_outcome(self, index: int, outcome: Outcome, started: float) -> None:
         if slots.is_fork:  # Middleware has forked.
             exit_process(None)
-        runner, table, seconds = self._runner, self._inflight.table, time.monotonic() - started
+        runner = self._runner
+        table = self._inflight.table
+        seconds = time.monotonic() - started
         if Context.stopping and isinstance(outcome, Released) and outcome.interrupted:
             runner.reporter.put_steps(outcome)
             table.states[index] = INTERRUPTED
@@ -176,9 +181,11 @@ class Child:
         if (own := process_tree.find(os.getpid())) is None:
             return
         if self._inflight.slots == 1:
-            roots, tag = [own] if process_tree.has_subprocesses(own, self._tag) else [], self._tag
+            roots = [own] if process_tree.has_subprocesses(own, self._tag) else []
+            tag = self._tag
         elif self._config.group.pool == "threads":
-            roots, tag = process_tree.children_of_thread(started), None
+            roots = process_tree.children_of_thread(started)
+            tag = None
         else:
             return
         if roots:

@@ -88,7 +88,8 @@ class ChildHandle(ProcessHandle):
         self, settings: Settings, template: TemplateHandle, shutdown: Shutdown, isolation: Isolation | None = None
     ):
         super().__init__(template.group)
-        self.template, self.isolation = template, isolation
+        self.template = template
+        self.isolation = isolation
         self.wid: str = (
             isolation.owner.wid if isolation else f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
         )
@@ -101,8 +102,10 @@ class ChildHandle(ProcessHandle):
         self.stop_requested = isolation is not None
         self.heartbeat: Heartbeat | None = None
         self._timeout = settings.heartbeat_timeout
-        memory, (read, self._write) = JobTable.create(), os.pipe()
-        self.table, self._pipe = JobTable(memory), JobPipe(read, self._write)
+        memory = JobTable.create()
+        (read, self._write) = os.pipe()
+        self.table = JobTable(memory)
+        self._pipe = JobPipe(read, self._write)
         self._escalation = Escalation(self.table, settings.cleanup_timeout, shutdown)
         fds = [*self._child_fds, memory, read]
         request = Fork(self.wid, self.tag, isolation.owner.pid if isolation else None)
@@ -226,7 +229,8 @@ class ChildHandle(ProcessHandle):
     def _final_report(self, cause: ExitCause, running: list[Entry], others: list[str | None]) -> Report:
         """Return the report for an exited child. `others` has the isolated job of each process with its worker id."""
         done = [Done(job.jid, job.token) for job in map(self.table.read, self.table.indexes(DONE))]
-        tail, shared = self.tail.lines(), cause.crash and len(running) > 1
+        tail = self.tail.lines()
+        shared = cause.crash and len(running) > 1
         failed = [
             Failed(
                 job.jid, job.token, cause.errtype, cause.reason, tail, crash=cause.crash, isolate=True, shared=shared

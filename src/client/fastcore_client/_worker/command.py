@@ -299,9 +299,11 @@ def _group(
     if pool == "processes":
         if workers is not None:
             raise CommandError("--workers does not apply to the processes pool; use --concurrency N", USAGE)
-        slots, workers = 1, jobs or available_cpus().usable
+        slots = 1
+        workers = jobs or available_cpus().usable
     else:
-        slots, workers = jobs or SLOTS[pool], workers or 1
+        slots = jobs or SLOTS[pool]
+        workers = workers or 1
     if slots > SLOTS_MAX:
         raise CommandError(
             f"concurrency must be at most {SLOTS_MAX} per process; use --workers to add processes", USAGE

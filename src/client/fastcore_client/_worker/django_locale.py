@@ -11,7 +11,8 @@ from fastcore_client.context import Context
 
 def restore_locale(_: Context) -> Iterator[None]:
     """Execution middleware that restores Django's active language and time zone after each job."""
-    language, zone = translation.get_language(), _current_zone()
+    language = translation.get_language()
+    zone = _current_zone()
     try:
         yield
     finally:

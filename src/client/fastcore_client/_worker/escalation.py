@@ -31,7 +31,8 @@ class Shutdown:
     """The monotonic times at which a shutdown interrupts the remaining jobs, and at which it kills them."""
 
     def __init__(self) -> None:
-        self.raise_at = self.kill_at = math.inf
+        self.raise_at = math.inf
+        self.kill_at = math.inf
 
     @property
     def has_begun(self) -> bool:
@@ -40,10 +41,12 @@ class Shutdown:
     def request(self, now: float, grace: float, cause: str) -> None:
         """Begin the shutdown, with `grace` seconds until the kill. If it has begun already, skip the wait."""
         if self.has_begun:
-            self.raise_at, self.kill_at = now, min(self.kill_at, now + HURRIED_CLEANUP_SECONDS)
+            self.raise_at = now
+            self.kill_at = min(self.kill_at, now + HURRIED_CLEANUP_SECONDS)
             return
         wait = grace - min(SHUTDOWN_CLEANUP_SECONDS, grace / 2)
-        self.raise_at, self.kill_at = now + wait, now + grace
+        self.raise_at = now + wait
+        self.kill_at = now + grace
         log.info("%s: shutting down; running jobs have %g s to finish, and a second signal ends them", cause, wait)
 
 
@@ -51,7 +54,9 @@ class Escalation:
     """Watches the jobs of one process. `cleanup` is the time from the exception to the kill, in seconds."""
 
     def __init__(self, table: JobTable, cleanup: float, shutdown: Shutdown):
-        self._table, self._cleanup, self._shutdown = table, cleanup, shutdown
+        self._table = table
+        self._cleanup = cleanup
+        self._shutdown = shutdown
         self._cancelled: Collection[str] = ()
         self._plans: dict[tuple[int, float], tuple[type[BaseException], list[tuple[float, Step]]]] = {}
         """The exception and the remaining steps of each job that is being ended, by its index and deadline."""
@@ -60,24 +65,30 @@ class Escalation:
         """Yield the steps that are due at monotonic time `now`. `cancelled` is the last heartbeat's list of jobs."""
         # Each list is used once, because a new job may reuse the id of a cancelled one.
         cancelled, self._cancelled = () if cancelled is self._cancelled else cancelled, cancelled
-        table, plans = self._table, self._plans
+        table = self._table
+        plans = self._plans
         self._plans = {}
         for index in table.indexes(RUNNING):
             deadline = table.deadlines[index]
             if (index, deadline) in plans:
                 error, steps = plans[index, deadline]
             elif now >= deadline:
-                error, steps = SoftTimeLimitError, self._steps_from(now, self.cleanup(index, SoftTimeLimitError))
+                error = SoftTimeLimitError
+                steps = self._steps_from(now, self.cleanup(index, SoftTimeLimitError))
             elif now >= self._shutdown.raise_at:
-                error, steps = WorkerShutdown, [(now, Step.RAISE)]  # The whole worker is killed at `kill_at`.
+                # The whole worker is killed at `kill_at`.
+                error = WorkerShutdown
+                steps = [(now, Step.RAISE)]
             elif cancelled and table.read(index).jid in cancelled:
                 raise_at = min(now + NOTICE_SECONDS, deadline, self._shutdown.raise_at)
-                error, steps = JobCancelled, [(now, Step.NOTIFY), *self._steps_from(raise_at, self._cleanup)]
+                error = JobCancelled
+                steps = [(now, Step.NOTIFY), *self._steps_from(raise_at, self._cleanup)]
             else:
                 continue
             self._plans[index, deadline] = error, steps
             if steps and now >= steps[0][0]:
-                step, job = steps.pop(0)[1], table.read(index)
+                step = steps.pop(0)[1]
+                job = table.read(index)
                 if step is Step.RAISE:
                     table.interrupt(index, deadline, error)
                     if error is not SoftTimeLimitError:  # That is logged as the job's failure.

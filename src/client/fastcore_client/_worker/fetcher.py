@@ -64,9 +64,15 @@ class Fetcher:
         max_jobs: int | None,
         on_max_jobs: Callable[[], None],
     ):
-        self._hello, self._queues, self._weights, self._epoch = hello, queues, weights, 0
-        self._inflight, self._prefetch, self._reject = inflight, prefetch, reject
-        self._remaining, self._on_max_jobs = max_jobs, on_max_jobs
+        self._hello = hello
+        self._queues = queues
+        self._weights = weights
+        self._epoch = 0
+        self._inflight = inflight
+        self._prefetch = prefetch
+        self._reject = reject
+        self._remaining = max_jobs
+        self._on_max_jobs = on_max_jobs
         self._client = Client(brokers, wid=wid, hello=self._next_hello)
         self.divert: Callable[[list[ReceivedJob]], list[ReceivedJob]] = lambda jobs: jobs
         """Receives the fetched jobs, and returns those that run in this process."""
@@ -141,7 +147,8 @@ class Fetcher:
         started = time.monotonic()
         request = {"n": n, "queues": self._queues, "weights": self._weights, "wait": WAIT}
         jobs = self._read(self._client.call("FETCHB", to_json(request)) or b"[]")
-        now = self._inflight.table.times[FETCHED] = time.monotonic()
+        now = time.monotonic()
+        self._inflight.table.times[FETCHED] = now
         if self._stopped:
             return
         if jobs:

@@ -13,13 +13,15 @@ class FileWatcher:
 
     def has_changes(self) -> bool:
         """Return whether any file has changed since the previous call."""
-        before, self._fingerprint = self._fingerprint, [_scan(root) for root in self._roots]
+        before = self._fingerprint
+        self._fingerprint = [_scan(root) for root in self._roots]
         return before != self._fingerprint
 
 
 def _scan(root: Path) -> tuple[int, int]:
     """Return the latest modification time and the number of Python files under `root`."""
-    latest = count = 0
+    latest = 0
+    count = 0
     for directory, subdirectories, names in os.walk(root):
         subdirectories[:] = [
             name for name in subdirectories if not name.startswith((".", "__")) and name != "node_modules"

@@ -27,7 +27,8 @@ class Guardian:
     def update(self, children: Iterable[tuple[Process, str]]) -> None:
         """Send the current children and their tags to the guardian. Replace it if it is dead or stuck."""
         current = {f"{process.pid}:{process.started}:{tag}".encode(): process for process, tag in children}
-        added, removed = current.keys() - self._kill_pipes.keys(), self._kill_pipes.keys() - current.keys()
+        added = current.keys() - self._kill_pipes.keys()
+        removed = self._kill_pipes.keys() - current.keys()
         for entry in removed:
             for fd in self._kill_pipes.pop(entry):
                 os.close(fd)

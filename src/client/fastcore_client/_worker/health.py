@@ -31,7 +31,8 @@ class Health:
 
     def liveness_failure(self) -> str:
         """Return why the liveness check fails, or "" if it passes."""
-        now, supervisor = time.monotonic(), self._supervisor
+        now = time.monotonic()
+        supervisor = self._supervisor
         if now - supervisor.last_poll_at > STALL_SECONDS:
             return "the supervisor loop is stalled"
         working = [child for child in supervisor.children if child.is_active]
@@ -53,7 +54,8 @@ class Health:
 
     def metrics(self) -> str:
         """Return the metrics in Prometheus's text format."""
-        supervisor, children = self._supervisor, list(self._supervisor.children)
+        supervisor = self._supervisor
+        children = list(self._supervisor.children)
         for number, total in enumerate(supervisor.counts):  # The sum dips while a child is being reaped.
             self._jobs[number] = max(self._jobs[number], total + sum(child.table.counts[number] for child in children))
         jobs = {f'{{outcome="{name}"}}': count for name, count in zip(OUTCOMES, self._jobs, strict=True)}
@@ -110,11 +112,13 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 class _Server(socketserver.ThreadingTCPServer):
-    daemon_threads = allow_reuse_address = True
+    daemon_threads = True
+    allow_reuse_address = True
     request_queue_size = 128
 
     def __init__(self, health: Health, host: str, port: int, pem: str | None):
-        self.health, self._pem = health, pem
+        self.health = health
+        self._pem = pem
         self._tls: ssl.SSLContext | None = None
         self._pem_time = 0
         self._load_certificate()
@@ -127,7 +131,8 @@ class _Server(socketserver.ThreadingTCPServer):
         if self._pem is not None and (modified := Path(self._pem).stat().st_mtime_ns) != self._pem_time:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             context.load_cert_chain(self._pem)
-            self._tls, self._pem_time = context, modified
+            self._tls = context
+            self._pem_time = modified
 
     def get_request(self) -> tuple[socket.socket, Any]:
         connection, address = self.socket.accept()

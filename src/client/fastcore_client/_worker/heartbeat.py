@@ -88,7 +88,8 @@ class Heartbeat(threading.Thread):
         """The error message of the last failed heartbeat."""
         self.last_reply_at: float | None = None
         """Monotonic time of the last successful heartbeat."""
-        self._queued = self._sent = 0
+        self._queued = 0
+        self._sent = 0
         """The numbers of queued and sent reports that have jobs. Each counter is written by only one thread."""
         self._started_at = time.monotonic()
         self.start()

@@ -25,7 +25,10 @@ class InFlightJobs:
     """
 
     def __init__(self, table: JobTable, pipe: JobPipe, slots: int, idle: Callable[[], None]):
-        self.table, self.pipe, self.slots, self._idle = table, pipe, slots, idle
+        self.table = table
+        self.pipe = pipe
+        self.slots = slots
+        self._idle = idle
         self.next = functools.partial(pipe.next, idle)
         """Blocks until a job is queued, claims it, and returns its index. Returns END at shutdown."""
         self.jobs: list[ReceivedJob | None] = [None] * CAPACITY

@@ -23,7 +23,9 @@ REQUEUE_SECONDS = 2.0  # Delay of a suspect for which no process can be started 
 
 class Suspects:
     def __init__(self, inflight: InFlightJobs, control: socket.socket, reporter: Reporter):
-        self._inflight, self._control, self._reporter = inflight, control, reporter
+        self._inflight = inflight
+        self._control = control
+        self._reporter = reporter
 
     def divert(self, jobs: list[ReceivedJob]) -> list[ReceivedJob]:
         """Pass the suspects among `jobs` to the supervisor, and return the other jobs."""

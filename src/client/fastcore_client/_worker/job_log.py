@@ -19,7 +19,9 @@ class JobLog:
 
     def __init__(self, jobs: Sequence[ReceivedJob | None]):
         self._jobs = jobs
-        self._second = self._lines = self.omitted = 0
+        self._second = 0
+        self._lines = 0
+        self.omitted = 0
 
     def write(self, finished: Sequence[tuple[int, Outcome, float]]) -> None:
         """Log jobs, given as table index, outcome and run time in seconds, which is 0 if the job has not run."""
@@ -27,7 +29,8 @@ class JobLog:
             return
         if (second := int(time.monotonic())) != self._second:
             self.flush()
-            self._second, self._lines = second, 0
+            self._second = second
+            self._lines = 0
         allowed = len(finished) if log.isEnabledFor(logging.DEBUG) else max(0, LINES_PER_SECOND - self._lines)
         self._lines += len(finished)
         self.omitted += len(finished[allowed:])

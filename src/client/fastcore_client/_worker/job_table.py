@@ -126,7 +126,8 @@ class JobPipe:
 
     def __init__(self, read: int, write: int):
         self.fd = os.open(f"/proc/self/fd/{read}", os.O_RDONLY | os.O_NONBLOCK)
-        self._read, self._write = read, write
+        self._read = read
+        self._write = write
 
     def put(self, indexes: Sequence[int]) -> None:
         """Write the table indexes of jobs to the pipe. Pass at most 2048, so that the write is atomic (PIPE_BUF)."""

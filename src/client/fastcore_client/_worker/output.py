@@ -53,7 +53,9 @@ class Output:
                 self._writing_since = None
                 self._changed.notify_all()
                 self._changed.wait_for(lambda: self._buffer)
-                data, self._buffer, self._writing_since = self._buffer, bytearray(), time.monotonic()
+                data = self._buffer
+                self._buffer = bytearray()
+                self._writing_since = time.monotonic()
                 self._changed.notify_all()
             if self._write_all(data) and (dropped := self.dropped) > reported:
                 log.warning("dropped %d log lines: the output did not accept them", dropped - reported)

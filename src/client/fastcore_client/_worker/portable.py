@@ -61,7 +61,8 @@ class _JobQueue(JobPipe):
 
 def serve(settings: Settings) -> int:
     """Run jobs in this process until SIGINT or SIGTERM, and return the exit status. All queues share the threads."""
-    main, groups = settings.groups[0], settings.groups
+    main = settings.groups[0]
+    groups = settings.groups
     threads = min(SLOTS_MAX, sum(group.slots * group.max_children for group in groups))
     app, broker, manifest = load(settings, replace(main, pool="threads"))
     log.warning(
@@ -72,7 +73,8 @@ def serve(settings: Settings) -> int:
         return FAILED
     queues = tuple(dict.fromkeys([*(main.queues or app.queues), *main.excluded_queues]))
     wid = app.hooks.worker_id(f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}")
-    hello, table = {"beat_timeout": settings.heartbeat_timeout}, JobTable()
+    hello = {"beat_timeout": settings.heartbeat_timeout}
+    table = JobTable()
     runner = Runner(app, broker, replace(main, queues=queues, slots=threads), wid, hello, table, _JobQueue())
     heartbeat = Heartbeat(broker.addresses, wid, os.getpid(), settings.heartbeat_timeout, lambda: 0)
     announcer = ScheduleAnnouncer(settings.app)
@@ -95,7 +97,9 @@ def serve(settings: Settings) -> int:
 
 def _run(settings: Settings, runner: Runner, slots: list[ThreadSlot], heartbeat: Heartbeat) -> bool:
     """Run the slots until a shutdown is over. Return whether all jobs have ended and been reported."""
-    shutdown, table, received = Shutdown(), runner.inflight.table, list[int]()
+    shutdown = Shutdown()
+    table = runner.inflight.table
+    received = list[int]()
     escalation = Escalation(table, settings.cleanup_timeout, shutdown)
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, _: received.append(number))
@@ -109,7 +113,8 @@ def _run(settings: Settings, runner: Runner, slots: list[ThreadSlot], heartbeat:
     finisher = threading.Thread(target=finish, daemon=True)
     for thread in (*threads, finisher):
         thread.start()
-    is_fetching, logged = False, ""
+    is_fetching = False
+    logged = ""
     while finisher.is_alive() and (now := time.monotonic()) < shutdown.kill_at:
         if not is_fetching and heartbeat.last_reply_at is not None:
             is_fetching = True

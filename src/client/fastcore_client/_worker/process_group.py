@@ -15,7 +15,8 @@ FORKS_MAX = 16  # Maximum number of requests that wait for the template. Each ho
 
 class Backoff:
     def __init__(self) -> None:
-        self._pause = self.until = 0.0
+        self._pause = 0.0
+        self.until = 0.0
 
     def fail(self) -> None:
         self._pause = min(max(RETRY_DELAYS[0], 2 * self._pause), RETRY_DELAYS[1])
@@ -41,7 +42,8 @@ class ProcessGroup:
         """The template that replaces it once it has loaded the App."""
         self.load_reason = "start"
         """Why a new template is needed. Empty if none is."""
-        self.load_backoff, self.fork_backoff = Backoff(), Backoff()
+        self.load_backoff = Backoff()
+        self.fork_backoff = Backoff()
 
     @property
     def name(self) -> str:

@@ -56,7 +56,8 @@ class ProcessHandle:
         """Record the process's id. It is safe to signal until `wait` reaps the process."""
         with contextlib.suppress(ChildProcessError):  # It has died and been reaped as an unknown orphan.
             os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-            self.pid, self.process = pid, process_tree.find(pid) or process_tree.Process(pid, 0)
+            self.pid = pid
+            self.process = process_tree.find(pid) or process_tree.Process(pid, 0)
 
     def receive(self) -> tuple[messages.FromChild | None, list[int]]:
         """Read one message and its file descriptors. It is None at end of file. Raises BlockingIOError."""
@@ -97,5 +98,6 @@ class ProcessHandle:
             return 1, self.killed or ExitCause("NotStarted", "the process could not be started")
         process_tree.kill_tree([self.process], self.tag, self.process.started)
         _, code, usage = os.wait4(self.pid, 0)
-        status, kills = os.waitstatus_to_exitcode(code), crash_report.oom_kills() - self._oom_kills
+        status = os.waitstatus_to_exitcode(code)
+        kills = crash_report.oom_kills() - self._oom_kills
         return status, self.killed or ExitCause(*crash_report.describe_exit(status, usage.ru_maxrss, kills), crash=True)

@@ -72,7 +72,8 @@ def _started_since(ticks: float) -> list[_Status]:
 
 def children_of_thread(since: float) -> list[Process]:
     """Return the live processes that the calling thread has started since a monotonic time."""
-    found, suspended = [], time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
+    found = []
+    suspended = time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
     for status in _started_since((since + suspended) * os.sysconf("SC_CLK_TCK") - 1):
         with contextlib.suppress(OSError):  # The process is not a child of this thread.
             if not os.waitid(os.P_PID, status.process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT | WNOTHREAD):
@@ -116,7 +117,8 @@ def kill_tree(roots: Collection[Process], tag: str | None, since: int, spare: in
         spare: The id of a process that is not killed.
     """
     deadline = time.monotonic() + KILL_SECONDS
-    roots, forbidden = set(roots), set[Process]()
+    roots = set(roots)
+    forbidden = set[Process]()
     while members := {one for one in _members(roots, tag, since) if one.pid != spare} - forbidden:
         roots |= members
         for process in members:

@@ -39,13 +39,17 @@ class Reporter:
     """Reports outcomes in batches, and calls `on_reported` after freeing their job table entries."""
 
     def __init__(self, client: Client, inflight: InFlightJobs, prefetch: Prefetch, on_reported: Callable[[], None]):
-        self._client, self._inflight, self._prefetch, self._on_reported = client, inflight, prefetch, on_reported
+        self._client = client
+        self._inflight = inflight
+        self._prefetch = prefetch
+        self._on_reported = on_reported
         self._states = inflight.table.states
         self._log = JobLog(inflight.jobs)
         self._pending: deque[FinishedJob] = deque()
         self._steps: deque[step_delivery.StepKey] = deque()
         self._wake = threading.Event()
-        self._waiting = self._stopping = False
+        self._waiting = False
+        self._stopping = False
         self._thread = critical_thread(self._run, "reporter")
         self._thread.start()
 

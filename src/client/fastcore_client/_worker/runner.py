@@ -34,8 +34,10 @@ class Runner:
     ):
         own_queues = tuple(queue for queue in app.queues if queue not in group.excluded_queues)
         self.queues = group.queues or own_queues or ("default",)
-        self.inflight = inflight = InFlightJobs(table, pipe, group.slots, self._wake_fetcher)
-        self._prefetch = prefetch = Prefetch(group.slots)
+        inflight = InFlightJobs(table, pipe, group.slots, self._wake_fetcher)
+        self.inflight = inflight
+        prefetch = Prefetch(group.slots)
+        self._prefetch = prefetch
         brokers = broker.addresses
         self.cancellations = Cancellations(Client(brokers, wid=wid, hello=hello), inflight)
         self.reporter = Reporter(Client(brokers, wid=wid, hello=hello), inflight, prefetch, self._wake_fetcher)

@@ -31,7 +31,8 @@ class ScheduleAnnouncer:
     def update(self, brokers: Brokers, manifest: str, queues: Iterable[str]) -> None:
         """Announce `manifest`, the JSON from the child that loaded the App last, for a worker that serves `queues`."""
         self._manifest = from_json(manifest) | {"entry": self._entry, "queues": sorted(set(queues))}
-        previous, self._client = self._client, Client(brokers, timeout=ANNOUNCE_SECONDS)
+        previous = self._client
+        self._client = Client(brokers, timeout=ANNOUNCE_SECONDS)
         if previous is None:
             threading.Thread(target=self._run, name="schedules", daemon=True).start()
 
@@ -39,7 +40,8 @@ class ScheduleAnnouncer:
         self._stopped.set()
 
     def _run(self) -> None:
-        client, last_error = self._client, ""
+        client = self._client
+        last_error = ""
         while client is not None and not self._stopped.is_set():
             try:
                 with contextlib.suppress(UnavailableError):  # The supervisor logs outages.

@@ -31,7 +31,9 @@ def fail_job(app: App, job: ReceivedJob, error: BaseException) -> Outcome:
 
 class Slot:
     def __init__(self, app: App, inflight: InFlightJobs, on_outcome: OutcomeCallback):
-        self._app, self._inflight, self._on_outcome = app, inflight, on_outcome
+        self._app = app
+        self._inflight = inflight
+        self._on_outcome = on_outcome
         self._index = END
         self._interrupted = False
         """Whether the current job has been interrupted."""

@@ -9,7 +9,8 @@ class Stabilizer:
     """Scales up immediately, but down only after demand has stayed low for SCALE_DOWN_SECONDS, to avoid flapping."""
 
     def __init__(self, min_children: int, max_children: int):
-        self.min_children, self.max_children = min_children, max_children
+        self.min_children = min_children
+        self.max_children = max_children
         self._window: deque[tuple[float, int]] = deque()
 
     def update(self, now: float, recommended: int) -> int:

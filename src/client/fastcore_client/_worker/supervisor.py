@@ -31,7 +31,8 @@ from fastcore_client._worker.template_handle import TemplateHandle
 
 log = logging.getLogger("fastcore.tasks.worker")
 
-BUSY_TICK, IDLE_TICK = 0.02, 0.2
+BUSY_TICK = 0.02
+IDLE_TICK = 0.2
 """Seconds between checks of the child processes: BUSY_TICK if any has recently fetched jobs, otherwise IDLE_TICK."""
 CHECK_SECONDS = 1.0  # Interval between checks of memory use and broker reachability.
 EXIT_TIMEOUT_SECONDS = 10.0  # Time that a stopping child without jobs gets to exit.
@@ -85,7 +86,8 @@ class Supervisor:
         """Supervise the children until shutdown, and return the exit status."""
         self._install_signals()
         while not self._shutdown.has_begun or self._processes:
-            now = self.last_poll_at = time.monotonic()
+            now = time.monotonic()
+            self.last_poll_at = now
             if now >= self._next_check:
                 self._next_check = now + CHECK_SECONDS
                 self._run_checks(now)
@@ -127,7 +129,8 @@ class Supervisor:
         log.info("%s: replacing all child processes", reason)
         for process_group in self.process_groups:
             self._abandon_loading(process_group)
-            process_group.load_reason, process_group.load_backoff = reason, Backoff()
+            process_group.load_reason = reason
+            process_group.load_backoff = Backoff()
 
     def _abandon_loading(self, process_group: ProcessGroup) -> None:
         if process_group.loading is not None:
@@ -188,7 +191,9 @@ class Supervisor:
         elif isinstance(message, Loaded) and process is (process_group := self._group_of(process)).loading:
             for child in self._members(process_group):
                 child.retire_reason = child.retire_reason or process_group.load_reason
-            process_group.template, process_group.loading, process_group.load_reason = process_group.loading, None, ""
+            process_group.template = process_group.loading
+            process_group.loading = None
+            process_group.load_reason = ""
             process_group.fork_backoff = Backoff()
         return message is not None
 
@@ -202,12 +207,14 @@ class Supervisor:
         elif isinstance(message, Suspect):
             self._isolate(child, message, fds)
         elif isinstance(message, Ready):
-            process_group, template = self._group_of(child), child.template
+            process_group = self._group_of(child)
+            template = child.template
             process_group.brokers = [
                 Address(host, port, path, password, self._tls if tls else None)
                 for host, port, path, password, tls in message.brokers
             ]
-            process_group.queues, process_group.fork_backoff = message.queues, Backoff()
+            process_group.queues = message.queues
+            process_group.fork_backoff = Backoff()
             self._heartbeats.append(child.start_heartbeat(process_group.brokers, message.wid))
             self._forward_crashes()
             if template.manifest and template is process_group.template:
@@ -215,11 +222,9 @@ class Supervisor:
                 self._announcer.update(process_group.brokers, template.manifest, queues)
                 template.manifest = ""
         elif isinstance(message, Retiring):
-            child.retire_reason, child.is_over_memory, child.stop_requested = (
-                message.reason,
-                message.is_over_memory,
-                True,
-            )
+            child.retire_reason = message.reason
+            child.is_over_memory = message.is_over_memory
+            child.stop_requested = True
 
     def _isolate(self, owner: ChildHandle, suspect: Suspect, fds: list[int]) -> None:
         """Start a process for a job that `owner` has fetched, or requeue the job if that is not possible now."""
@@ -267,10 +272,12 @@ class Supervisor:
 
     def _reap_template(self, template: TemplateHandle) -> None:
         self._templates.remove(template)
-        (status, cause), process_group = template.wait(), self._group_of(template)
+        (status, cause) = template.wait()
+        process_group = self._group_of(template)
         if template is process_group.template:
             log.warning("the template process %d has ended, so the App is loaded again: %s", template.pid, cause.reason)
-            process_group.template, process_group.load_reason = None, "its template has ended"
+            process_group.template = None
+            process_group.load_reason = "its template has ended"
             process_group.load_backoff.fail()
         elif template is process_group.loading:
             process_group.loading = None
@@ -325,7 +332,8 @@ class Supervisor:
             self._templates.append(process_group.loading)
             self._update_guardian()
             self._watch(process_group.loading)
-        members, template = self._members(process_group), process_group.template
+        members = self._members(process_group)
+        template = process_group.template
         while template and process_group.needs_child(members) and len(self.children) < self._children_max:
             members.append(self._start(template))
         process_group.retire(members)

@@ -15,7 +15,9 @@ SIGNAL_CHECK_SECONDS = 0.2
 
 class Pool(ABC):
     def __init__(self, app: App, inflight: InFlightJobs, on_outcome: OutcomeCallback):
-        self._app, self._inflight, self._on_outcome = app, inflight, on_outcome
+        self._app = app
+        self._inflight = inflight
+        self._on_outcome = on_outcome
 
     @staticmethod
     def prepare_process() -> AbstractContextManager[object]:

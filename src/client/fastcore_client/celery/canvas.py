@@ -29,7 +29,8 @@ class Signature(dict[str, Any]):
         immutable: Ignore further arguments, such as the previous result in a chain.
     """
 
-    task = name = _item("task")
+    task = _item("task")
+    name = task
     args, kwargs, options, immutable = map(_item, ("args", "kwargs", "options", "immutable"))
 
     def __init__(
@@ -202,7 +203,8 @@ class chain(_Composite):
     def apply(self, args: Any = None, kwargs: Any = None, **options: Any) -> Any:
         result = None
         for step in self.clone(args, kwargs, **options)._steps():
-            parent, result = result, step.apply(() if result is None else (result.get(),))
+            parent = result
+            result = step.apply(() if result is None else (result.get(),))
             result.parent = parent
         return result
 

@@ -29,7 +29,9 @@ class Retry(TaskPredicate):
             message
             or (f"Retry in {when}s" if isinstance(when, int | float) else "Retry") + (f": {exc!r}" if exc else "")
         )
-        self.message, self.exc, self.when = message, exc, when
+        self.message = message
+        self.exc = exc
+        self.when = when
 
 
 class Ignore(TaskPredicate):
@@ -41,7 +43,8 @@ class Reject(TaskPredicate):
 
     def __init__(self, reason: Any = None, requeue: bool = False):
         super().__init__(reason, requeue)
-        self.reason, self.requeue = reason, requeue
+        self.reason = reason
+        self.requeue = requeue
 
 
 class TaskError(CeleryError):

@@ -66,8 +66,10 @@ class AsyncResult:
     def __init__(self, id: Any, backend: Any = None, task_name: Any = None, app: Any = None, parent: Any = None):
         if id is None:
             raise ValueError("the id of a result must not be None")
-        self.id = self.task_id = id
-        self.app, self.parent = app or (backend.app if backend else get_current_app()), parent
+        self.id = id
+        self.task_id = id
+        self.app = app or (backend.app if backend else get_current_app())
+        self.parent = parent
         self._final: dict[str, Any] | None = None
 
     def __class_getitem__(cls, _: Any) -> Any:
@@ -100,8 +102,10 @@ class AsyncResult:
             self._final = meta
         return meta
 
-    state = status = property(lambda self: self._get_task_meta()["status"])
-    result = info = property(lambda self: self._get_task_meta()["result"])
+    state = property(lambda self: self._get_task_meta()["status"])
+    status = state
+    result = property(lambda self: self._get_task_meta()["result"])
+    info = result
     traceback = property(lambda self: self._get_task_meta()["traceback"])
     date_done = property(lambda self: self._get_task_meta()["date_done"])
 
@@ -170,7 +174,8 @@ class ResultSet:
     """Several results, in order."""
 
     def __init__(self, results: Iterable[Any] | None = None, app: Any = None):
-        self.results = self.children = list(results or ())
+        self.results = list(results or ())
+        self.children = self.results
 
     def __iter__(self) -> Iterator[Any]:
         return iter(self.results)
@@ -211,7 +216,8 @@ class ResultSet:
                 callback(result.id, value)
         return values
 
-    join = join_native = get
+    join = get
+    join_native = get
 
     def revoke(self, terminate: bool = False, **_: Any) -> None:
         for result in self:
@@ -226,7 +232,8 @@ class GroupResult(ResultSet):
 
     def __init__(self, id: Any = None, results: Iterable[Any] | None = None, parent: Any = None, app: Any = None):
         super().__init__(results)
-        self.id, self.parent = id, parent
+        self.id = id
+        self.parent = parent
 
     def __bool__(self) -> bool:
         return bool(self.id or self.results)

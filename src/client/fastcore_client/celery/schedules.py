@@ -33,7 +33,8 @@ class crontab:
         month_of_year: Field = "*",
         **_: Any,
     ):
-        self.minute, self.hour = _expand(minute, range(60), []), _expand(hour, range(24), [])
+        self.minute = _expand(minute, range(60), [])
+        self.hour = _expand(hour, range(24), [])
         self.day_of_week = _expand(day_of_week, range(7), _DAYS)
         self.day_of_month = _expand(day_of_month, range(1, 32), [])
         self.month_of_year = _expand(month_of_year, range(1, 13), _MONTHS)

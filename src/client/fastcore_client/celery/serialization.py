@@ -37,7 +37,8 @@ def register_type(
     Args:
         marker: Names the type in jobs. If it is None, the value arrives as `encoder` has returned it.
     """
-    _encoders[t], _decoders[marker] = (marker, encoder), decoder
+    _encoders[t] = (marker, encoder)
+    _decoders[marker] = decoder
 
 
 register_type(datetime, "datetime", datetime.isoformat, datetime.fromisoformat)  # Before its base class.
@@ -103,7 +104,8 @@ def attach_arguments(error: BaseException, chord_member: str | None) -> None:
     with contextlib.suppress(Exception):  # The exception's own methods may fail.
         notes = [note for note in getattr(error, "__notes__", ()) if not note.startswith(NOTE)]
         if chord_member or error.args != (str(error)[:LINE_MAX],):
-            text, size = _to_text([[_encode_or_repr(item) for item in error.args], chord_member]), LINE_MAX - len(NOTE)
+            text = _to_text([[_encode_or_repr(item) for item in error.args], chord_member])
+            size = LINE_MAX - len(NOTE)
             if len(text) <= size * NOTE_LINES_MAX:
                 notes += [NOTE + text[start : start + size] for start in range(0, len(text), size)]
         error.__notes__ = notes
@@ -118,7 +120,8 @@ def _encode_or_repr(value: Any) -> Any:
 
 def restore_exception(failure: Mapping[str, Any], task_id: str) -> BaseException:
     """Return the exception for the failure that the broker reports for the job `task_id`."""
-    args, member = [failure.get("message", "")], None
+    args = [failure.get("message", "")]
+    member = None
     with contextlib.suppress(ValueError, TypeError):
         lines = failure.get("backtrace", [])
         args, member = decode(json.loads("".join(line[len(NOTE) :] for line in lines if line.startswith(NOTE))))

@@ -109,14 +109,16 @@ class Record(Struct):
         record = cls(job.jobtype, call, list(args), dict(kwargs), job.created_at, failure=job.failure)
         if job.failure is not None:
             record.worker_ids = [UNKNOWN_WORKER] * (job.attempt - 1)
-            record.started_at = record.last_attempted_at = job.failure.failed_at
+            record.started_at = job.failure.failed_at
+            record.last_attempted_at = record.started_at
             if notes := _NOTE_PATTERN.findall("\n".join(job.failure.backtrace)):
                 record.last_attempted_at, record.worker_ids[-1], record.started_at = notes[-1]
         return record
 
     def add_attempt(self, worker_id: str, started_at: str) -> None:
         self.worker_ids.append(worker_id)
-        self.started_at, self.last_attempted_at = self.started_at or started_at, started_at
+        self.started_at = self.started_at or started_at
+        self.last_attempted_at = started_at
 
     def to_result(self, jid: str, status: str, task: Any = None) -> Any:
         """Return the API's TaskResult. `status` is the name of a TaskResultStatus."""
@@ -258,14 +260,16 @@ class _Attempt:
     """One attempt of the running job."""
 
     def __init__(self) -> None:
-        self._context = context = current()
+        context = current()
+        self._context = context
         self.record = Record.of_job(context.job)
         self.record.add_attempt(f"{socket.gethostname()}:{os.getpid()}", format_time(context.started))
         self.result = self.record.to_result(context.id, "RUNNING")
         self._task = self.result.task
         api = _api_of_task(self._task)
         assert api is not None
-        self.api, self.sender = api, type(self._task.get_backend())
+        self.api = api
+        self.sender = type(self._task.get_backend())
 
     def call(self) -> Any:
         first = [self.api.base.TaskContext(task_result=self.result)] if self._task.takes_context else []
@@ -285,7 +289,8 @@ class _Attempt:
             return False
         if isinstance(error, asyncio.CancelledError) and self._context.stopping:
             return False
-        job, record = self._context.job, self.record
+        job = self._context.job
+        record = self.record
         recorded = (error.__cause__ or error) if isinstance(error, Retry) else error
         if (module := type(recorded).__module__) != "builtins":
             path = f"{module}.{type(recorded).__qualname__}"

@@ -87,14 +87,16 @@ class DjangoApp(App):
                 return self._settings
             settings = read_settings()
             self.name = settings.name or os.environ.get("DJANGO_SETTINGS_MODULE", "django").partition(".")[0]
-            self.timeout, self._schema = settings.timeout, configured_schema(settings.schema)
+            self.timeout = settings.timeout
+            self._schema = configured_schema(settings.schema)
             self._codecs = {"msgpack": MSGPACK, **settings.codecs}
             for name, task in self.tasks.items():
                 try:
                     task._set_options(_merge_options(settings, name, self._declared_options[name]))
                 except ValueError as error:
                     raise ImproperlyConfigured(f"{NAME} conflicts with the options of {name}: {error}") from None
-            other, self._other_broker = self._other_broker, None
+            other = self._other_broker
+            self._other_broker = None
             self._resources.close()
             tls = None if settings.tls is None else settings.tls.context()
             client = Client(settings.url, timeout=settings.timeout, tls=tls)

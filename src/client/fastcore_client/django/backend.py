@@ -74,7 +74,10 @@ class FastcoreBackend:
     therefore inherits from neither base class, and uses the classes of the implementation that has created it.
     """
 
-    supports_defer = supports_async_task = supports_get_result = supports_priority = True
+    supports_defer = True
+    supports_async_task = True
+    supports_get_result = True
+    supports_priority = True
 
     def __init__(self, alias: str, params: Mapping[str, Any]):
         callers = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_stack(inspect.currentframe()))
@@ -82,8 +85,10 @@ class FastcoreBackend:
         if api is None:
             raise TypeError("FastcoreBackend must be created by the Tasks API; use task_backends[alias]")
         api.base_backend.register(type(self))
-        self._api, self.task_class = api, api.base.Task
-        self.alias, self._params = alias, params
+        self._api = api
+        self.task_class = api.base.Task
+        self.alias = alias
+        self._params = params
         self.queues = set(params.get("QUEUES", ["default"]))
         self.options = params.get("OPTIONS", {})
 

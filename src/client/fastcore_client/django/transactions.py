@@ -96,7 +96,8 @@ class Uncommitted:
         transactions: Sequence[BaseDatabaseWrapper],
         caller: int,
     ):
-        self.jobs, self._delivery = jobs, delivery
+        self.jobs = jobs
+        self._delivery = delivery
         self._threads = caller, threading.get_ident()
         self._remaining = len(transactions)
         _defer_failures()

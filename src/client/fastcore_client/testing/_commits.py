@@ -79,7 +79,8 @@ class _Savepoints:
         self._deliveries = [(min(level, self._level), delivery) for level, delivery in kept]
 
     def end_transaction(self, is_committed: bool) -> None:
-        deliveries, self._deliveries = self._deliveries, []
+        deliveries = self._deliveries
+        self._deliveries = []
         if is_committed:
             _run_in_sqlalchemy(_deliver_op([delivery for _, delivery in deliveries]))
 
@@ -130,7 +131,8 @@ def _observe_session(session: Any) -> _Savepoints:
 
     def on_end(_: Any, transaction: Any) -> None:
         nonlocal has_committed
-        is_committed, has_committed = has_committed, False
+        is_committed = has_committed
+        has_committed = False
         if transaction.nested:
             savepoints.end(is_committed)
         elif transaction.parent is None:

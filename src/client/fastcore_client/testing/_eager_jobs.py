@@ -41,7 +41,8 @@ class EagerWorkflow:
         self.jobs = [step for step in self.steps if step.job is not job]
         """The steps that are not joins."""
         for step in self.jobs:
-            step.job.custom["workflow_id"] = step.status.workflow = job.jid
+            step.job.custom["workflow_id"] = job.jid
+            step.status.workflow = step.job.custom["workflow_id"]
 
     def advance(self) -> Iterator[EagerJob]:
         """Update the statuses of the workflow and its waiting steps, and yield the jobs that must be enqueued."""
@@ -51,9 +52,11 @@ class EagerWorkflow:
             trigger = edges.get("on_end", edges.get("on_failure"))
             if not step.is_started:
                 inputs = [self.steps[number] for number in needs]
-                step.cause, step.status = None, JobStatus("pending", workflow=self.whole.job.jid)
+                step.cause = None
+                step.status = JobStatus("pending", workflow=self.whole.job.jid)
                 if blocker := next((each for each in inputs if each.status.state in UNSUCCESSFUL), None):
-                    step.cause, step.status = blocker.cause or blocker, blocker.status
+                    step.cause = blocker.cause or blocker
+                    step.status = blocker.status
                 elif self.whole.is_cancelled or step.is_cancelled:
                     step.status.state = "cancelled"
                 elif any(each.status.state != "success" for each in inputs) or not (

@@ -47,7 +47,8 @@ def _interrupt_after(seconds: float) -> Iterator[None]:
     """Interrupt the calling thread as the worker's pools do. Only on the main thread does that end a system call."""
     thread = threading.get_ident()
     is_main = threading.current_thread() is threading.main_thread() and hasattr(signal, "pthread_kill")
-    expired, is_armed = threading.Event(), True
+    expired = threading.Event()
+    is_armed = True
 
     def on_signal(*_: object) -> None:
         if is_armed and expired.is_set():

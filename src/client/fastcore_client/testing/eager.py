@@ -33,9 +33,11 @@ if TYPE_CHECKING:
     from fastcore_client.app import App
 
 # Limits that end loops. They apply to one line of descent: a job, its later attempts, and the jobs that it enqueues.
-DELAYS_MAX, GENERATIONS_MAX = 100, 10_000
+DELAYS_MAX = 100
+GENERATIONS_MAX = 10_000
 # Limits on memory use, for development servers that stay in eager mode.
-HISTORY_JOBS_MAX, HISTORY_BYTES_MAX = 10_000, 32 << 20
+HISTORY_JOBS_MAX = 10_000
+HISTORY_BYTES_MAX = 32 << 20
 LINE_BYTES = 1 << 20  # The broker's default limit for a job.
 
 
@@ -57,7 +59,8 @@ class EagerMode(LocalBroker):
 
     def __init__(self, app: "App", run: bool, raises: bool):
         super().__init__(app)
-        self._runs_jobs, self._raises = run, raises
+        self._runs_jobs = run
+        self._raises = raises
         self.jobs: list[ReceivedJob] = []
         """The enqueued jobs, in order. At most the last 10,000 jobs or 32 MiB are kept."""
         self._history: deque[tuple[EagerJob, int]] = deque()
@@ -105,7 +108,8 @@ class EagerMode(LocalBroker):
             case ["TRACK", "SET", text]:
                 update = from_json(text)
                 status = self._status(update["jid"])
-                status.percent, status.desc = update["percent"], update["desc"]
+                status.percent = update["percent"]
+                status.desc = update["desc"]
             case ["CHECKPOINT", text]:
                 if self._status(jid := from_json(text)["jid"]).state != "working":
                     raise RejectedError.from_reply(f"STALE job {jid} is not running")
@@ -174,7 +178,8 @@ class EagerMode(LocalBroker):
         if (unique_for := _read_options(new.job).unique_for) is None:
             return
         holder, expires = self._unique.get(key := _unique_key(new.job), (new, 0.0))
-        until, state = _read_options(holder.job).unique_until, holder.status.state
+        until = _read_options(holder.job).unique_until
+        state = holder.status.state
         has_started = state not in ("scheduled", "enqueued")
         is_released = has_started if until == "start" else until == "success" and state in ("success", "cancelled")
         if time.time() < expires and not is_released:
@@ -184,7 +189,8 @@ class EagerMode(LocalBroker):
         self._unique[key] = new, time.time() + unique_for
 
     def _cancel(self, target: EagerJob | None) -> str:
-        workflow, outcome = target.workflow if target else None, "cancelled"
+        workflow = target.workflow if target else None
+        outcome = "cancelled"
         steps = workflow.jobs if workflow and target is workflow.whole else []
         ended = ("success", "cancelled") if steps else ("success", "cancelled", "dead")
         if target is None or target.status.state in ended:
@@ -192,7 +198,8 @@ class EagerMode(LocalBroker):
         for each in (target, *steps):
             each.is_cancelled = True
             if (context := active_contexts.get(each.job.jid)) is not None:
-                context.cancelled, outcome = True, "told"
+                context.cancelled = True
+                outcome = "told"
             elif each.status.state not in ended:
                 each.status.state = "cancelled"
         self._advance(workflow)
@@ -203,7 +210,8 @@ class EagerMode(LocalBroker):
             raise RejectedError(f"workflow {id} is unknown or was cancelled")
         failed = [step for step in workflow.jobs if step.status.state in ("dead", "cancelled") and not step.cause]
         for step in failed:
-            step.is_cancelled, step.job.failure = False, None
+            step.is_cancelled = False
+            step.job.failure = None
             step.job.custom.pop("expires_at", None)
             if step.is_started:
                 self._enqueue(step, 0.0)
@@ -220,7 +228,8 @@ class EagerMode(LocalBroker):
 
     def _start(self, new: EagerJob, start: float) -> None:
         """Enqueue a job for the first time, and forget the oldest ones."""
-        new.is_started, new.job.created_at = True, format_time(time.time())
+        new.is_started = True
+        new.job.created_at = format_time(time.time())
         self._enqueue(new, start if start > time.time() else 0.0)
         text = to_json(new.job)
         self.jobs.append(from_json(text, type=ReceivedJob))
@@ -242,7 +251,8 @@ class EagerMode(LocalBroker):
 
     def _enqueue(self, waiting: EagerJob, start: float, state: str = "") -> None:
         parent = _parent.get() or waiting
-        waiting.generations, waiting.delays = parent.generations + 1, parent.delays + bool(start)
+        waiting.generations = parent.generations + 1
+        waiting.delays = parent.delays + bool(start)
         waiting.status.state = state or ("scheduled" if start else "enqueued")
         waiting.job.enqueued_at = format_time(time.time())
         if self._has_task(waiting.job.jobtype):  # Another program's job keeps waiting.
@@ -268,7 +278,8 @@ class EagerMode(LocalBroker):
         if (run := self._run()) is not None:
             return self._run_jobs(run)
         with self._mutex:
-            run, self._held = self._held, _Run()
+            run = self._held
+            self._held = _Run()
             self._runs.add(run)
         _current_run.set(run)
         try:
@@ -328,13 +339,17 @@ class EagerMode(LocalBroker):
 
     def _finish(self, ended: EagerJob, outcome: Outcome | None, error: BaseException | None) -> None:
         """Apply the outcome of an attempt. It is None if the job has expired."""
-        job, status = ended.job, ended.status
-        now = ended.ended_at = time.time()
+        job = ended.job
+        status = ended.status
+        now = time.time()
+        ended.ended_at = now
         status.updated_at = format_time(now)
         if outcome is None or ended.is_cancelled:
             status.state = "cancelled"
         elif isinstance(outcome, Done):
-            status.state, status.percent, status.failure = "success", 100, None
+            status.state = "success"
+            status.percent = 100
+            status.failure = None
             status.result = outcome.result and from_json(outcome.result)
         elif isinstance(outcome, Failed):
             # Unless the test asks for retries, a bug would be repeated 25 times before the test sees it.
@@ -352,7 +367,8 @@ class EagerMode(LocalBroker):
                 outcome.backtrace,
                 uncounted=not failures,
             )
-            status.state, status.failure = "dead", msgspec.to_builtins(job.failure)
+            status.state = "dead"
+            status.failure = msgspec.to_builtins(job.failure)
             if resumes:
                 self._enqueue(ended, 0.0)
             elif is_retried:

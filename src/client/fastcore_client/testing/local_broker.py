@@ -36,7 +36,8 @@ class LocalBroker(Commands):
     """Chooses the thread on which jobs run, and holds back the jobs of open transactions. Subclasses store the jobs."""
 
     def __init__(self, app: "App"):
-        self._app, self._is_closed = app, False
+        self._app = app
+        self._is_closed = False
         self._uncommitted: weakref.WeakValueDictionary[str, _UncommittedId] = weakref.WeakValueDictionary()
         """The ids of the jobs that wait for a transaction to commit. A rollback drops the strong references."""
         django_commits.observe_atomic_blocks(self)
@@ -68,7 +69,8 @@ class LocalBroker(Commands):
 
     def push_with_op(self, connection: Any, jobs: Sequence[Job], schema: str | None) -> Operation[list[bool]]:
         """Enqueue jobs when the transaction of `connection` commits, and return whether each will be created."""
-        created, pending = [], []
+        created = []
+        pending = []
         for job, is_duplicate in [(job, self._is_duplicate(job)) for job in jobs]:
             created.append(not is_duplicate and job.jid not in self._uncommitted)
             if not is_duplicate:

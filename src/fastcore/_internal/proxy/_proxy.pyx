@@ -285,7 +285,8 @@ cdef class Proxy:
         if adaptive is not None:
             adapt = FC_ADAPTIVE_OPTIONS
             adapt.maximum = _count(adaptive.maximum, "maximum")
-            adapt.initial, adapt.minimum = min(adapt.initial, adapt.maximum), min(adapt.minimum, adapt.maximum)
+            adapt.initial = min(adapt.initial, adapt.maximum)
+            adapt.minimum = min(adapt.minimum, adapt.maximum)
             adapt.tolerance = LATENCY_TOLERANCE
             adapt.window_ns = <uint64_t>_ms(adaptive.window, "window") * 1000000
             adapt.probe_ns = 0
@@ -336,7 +337,8 @@ cdef class Proxy:
         """Record metrics with names that begin with `prefix`. Call this in the serving process, before `set_routes`."""
         cdef uint32_t i
         cdef Counter counter
-        self.metrics, self.prefix = metrics, prefix
+        self.metrics = metrics
+        self.prefix = prefix
         for i, (name, text) in enumerate(CELLS):
             counter = metrics.counter(f"{prefix}_{name}", text)
             self.handle.metrics.cell[i] = counter.cell
@@ -480,7 +482,8 @@ cdef class Proxy:
             proxy_protocol: Accept only trusted peers, and take the client's address from their PROXY header.
         """
         cdef _Listener listener = _Listener()
-        listener.tls, listener.name = tls, (name or "").encode()
+        listener.tls = tls
+        listener.name = (name or "").encode()
         listener.settings.securer = &tls.slot.securer if tls is not None else NULL
         listener.settings.name.p = listener.name
         listener.settings.name.n = len(listener.name)
@@ -494,7 +497,8 @@ cdef class Proxy:
 
     def serve_acme_challenges(self, domains, str thumbprint):
         """Respond to ACME HTTP-01 challenges for `domains` before routing, as the account with this key thumbprint."""
-        self.acme_domains, self.acme_thumbprint = ",".join(domains).encode(), thumbprint.encode()
+        self.acme_domains = ",".join(domains).encode()
+        self.acme_thumbprint = thumbprint.encode()
         self.handle.acme_domains = fc_slice(<const char *>self.acme_domains, len(self.acme_domains))
         self.handle.acme_thumbprint = fc_slice(<const char *>self.acme_thumbprint, len(self.acme_thumbprint))
 
@@ -540,7 +544,8 @@ cdef class Proxy:
     def take_recent(self, *, bint slow):
         """Remove and return the last 100 requests that failed, or else were slow, as JSON objects in no order."""
         cdef fc_recent *ring = &self.handle.recent[slow]
-        count, ring.count = min(ring.count, <uint64_t>FC_RECENT_LINES), 0
+        count = min(ring.count, <uint64_t>FC_RECENT_LINES)
+        ring.count = 0
         return [<bytes>ring.lines[i] for i in range(count) if ring.lines[i][0]]
 
     def log_stats(self):

@@ -78,13 +78,17 @@ cdef const fc_forward_auth *_service(_Memory memory, object credential, Upstream
     memory.references.append(upstream)
     route.name = memory.slice(upstream.name)
     route.upstream = upstream.handle
-    route.first_byte_ms = route.between_bytes_ms = route.total_ms = _ms(spec.timeout / 1000, "timeout")
+    route.first_byte_ms = _ms(spec.timeout / 1000, "timeout")
+    route.between_bytes_ms = route.first_byte_ms
+    route.total_ms = route.first_byte_ms
     route.attempts = 2
     route.retry.on = FC_RETRY_RESET
     service.route = route
-    service.host, service.target = memory.slice(spec.host), memory.slice(spec.target)
+    service.host = memory.slice(spec.host)
+    service.target = memory.slice(spec.target)
     service.login_url = memory.slice(spec.login_prefix)
-    service.headers, service.headers_len = memory.slices(credential.headers), len(credential.headers)
+    service.headers = memory.slices(credential.headers)
+    service.headers_len = len(credential.headers)
     return service
 
 
@@ -118,7 +122,9 @@ cdef const fc_auth_provider *_provider(_Memory memory, object credential, object
     provider.forward = credential.forward
     if credential.verify is not None:
         memory.references.append(credential.verify)
-        provider.verify, provider.verifier, provider.is_costly = _verify, <void *>credential.verify, credential.is_costly
+        provider.verify = _verify
+        provider.verifier = <void *>credential.verify
+        provider.is_costly = credential.is_costly
     if credential.service is not None:
         provider.service = _service(memory, credential, source.upstream(credential.upstream))
     memory.shared[credential] = <size_t>provider
@@ -172,7 +178,9 @@ def pack_auth_result(reason, uint64_t expires=0, bytes subject=b"", bytes grants
         )
     v.reason = 0 if reason == "ok" else REASONS.index(reason)
     v.expires_s = expires
-    v.grants_len, v.claims_len, v.plan = len(grants), len(claims), plan
+    v.grants_len = len(grants)
+    v.claims_len = len(claims)
+    v.plan = plan
     if len(user_id) not in (0, <Py_ssize_t>sizeof(v.user_id)):
         raise ValueError(f"user_id must be empty or have 16 bytes, not {len(user_id)}")
     memcpy(v.user_id, PyBytes_AS_STRING(user_id), len(user_id))
@@ -217,7 +225,10 @@ cdef class Authenticator:
     def __init__(self, Reactor reactor, SharedCache verified, SharedCache refused, wake, *, pending=1024):
         if self.owned is not NULL:
             raise RuntimeError("Authenticator is already initialized")
-        self.reactor, self.verified, self.refused, self.wake = reactor, verified, refused, wake
+        self.reactor = reactor
+        self.verified = verified
+        self.refused = refused
+        self.wake = wake
         self.owned = <owned_auth *>calloc(1, sizeof(owned_auth))
         if self.owned is NULL or fc_auth_init(&self.owned.auth, reactor.loop, &verified.c, &refused.c,
                                               <const fc_hash_key *>&verified.c.options.key,

@@ -44,7 +44,9 @@ cdef class CachePeers:
             raise RuntimeError("CachePeers requires a proxy that has a cache and no other CachePeers")
         # The cache keeps the region mapped.
         outbox = proxy.cache.region.section("proxy.purge_outbox", sizeof(fc_purge_outbox))
-        self.proxy, self.cache, proxy.peers = proxy, proxy.cache, self
+        self.proxy = proxy
+        self.cache = proxy.cache
+        proxy.peers = self
         self.c = &proxy.handle.peers
         self.c.outbox = <fc_purge_outbox *>PyMemoryView_GET_BUFFER(outbox).buf
 
@@ -84,8 +86,10 @@ cdef class CachePeers:
                 the second is the pair that `set_position` last received before the upstream request. An entry
                 without tags withdraws its key.
         """
-        self.on_miss, self.on_store = on_miss, on_store
-        self.c.wait_ms, self.c.body_max = _ms(wait, "wait"), body_max
+        self.on_miss = on_miss
+        self.on_store = on_store
+        self.c.wait_ms = _ms(wait, "wait")
+        self.c.body_max = body_max
         self.c.owner = <void *>self
         self.c.on_miss = _report_miss
         self.c.on_store = _report_store

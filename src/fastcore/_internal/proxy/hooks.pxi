@@ -51,7 +51,8 @@ cdef struct owned_hooks:
 cdef void _start_hook(fc_hook_call *call) noexcept with gil:
     cdef Hooks owner = <Hooks>(<owned_hooks *>call.hooks).owner
     cdef HookCall wrapper = HookCall.__new__(HookCall)
-    wrapper.call, wrapper.hooks = call, owner
+    wrapper.call = call
+    wrapper.hooks = owner
     try:
         owner.start(wrapper)
     except BaseException:
@@ -190,8 +191,10 @@ cdef class Hooks:
         self.owned = <owned_hooks *>calloc(1, sizeof(owned_hooks))
         if self.owned is NULL:
             raise MemoryError
-        self.reactor, self.start = reactor, start
-        self.owned.hooks.loop, self.owned.hooks.waiting_max = reactor.loop, _count(max_pending, "max_pending")
+        self.reactor = reactor
+        self.start = start
+        self.owned.hooks.loop = reactor.loop
+        self.owned.hooks.waiting_max = _count(max_pending, "max_pending")
         self.owned.owner = <PyObject *>self
         self.owned.hooks.start = _start_hook
 

@@ -31,8 +31,10 @@ def compile_ip_filter(allow: Collection[str] = (), deny: Collection[str] = ()) -
     Raises:
         ValueError: An entry is not valid for `address_range`.
     """
-    allow_edges, deny_edges = _count_edges(allow), _count_edges(deny)
-    allowing, denying = 0 if allow else 1, 0
+    allow_edges = _count_edges(allow)
+    deny_edges = _count_edges(deny)
+    allowing = 0 if allow else 1
+    denying = 0
     boundaries: list[bytes] = []
     for key in sorted({0, *allow_edges, *deny_edges}):
         allowing += allow_edges[key]

@@ -260,7 +260,9 @@ cdef class Limits:
                  str prefix="", plans=(), bytes hash_key=None):
         self.region = region
         self.specs = tuple(specs)
-        self.indexes, self.routes, self.references = {}, {}, []
+        self.indexes = {}
+        self.routes = {}
+        self.references = []
         self.has_shared = any(spec.shared for spec in self.specs)
         self.pinned = open_tables(&self.held, region, capacity, self.has_shared, hash_key or os.urandom(16))
         self.has_quotas = any(spec.period >= QUOTA_SECONDS for spec in self.specs)
@@ -343,8 +345,10 @@ cdef class Limits:
             limit.parts[i].by = <fc_limit_by><int>BY[kind]
             limit.parts[i].name = self.slice(name)
         limit.parts_len = len(spec.by)
-        limit.ipv4_bits, limit.ipv6_bits = 32, spec.ipv6_prefix
-        limit.dry_run, limit.send_headers = spec.dry_run, spec.send_headers
+        limit.ipv4_bits = 32
+        limit.ipv6_bits = spec.ipv6_prefix
+        limit.dry_run = spec.dry_run
+        limit.send_headers = spec.send_headers
         limit.reject_when_full = spec.on_table_full == "refuse"
         if spec.max_concurrent:
             if not 0 < spec.max_concurrent <= FC_INFLIGHT_WAYS:
@@ -370,7 +374,8 @@ cdef class Limits:
         if not quota.burst:
             limit.windows = &self.held.windows
             limit.window.limit, limit.window.period_ns = quota.as_window()
-            limit.window.monotonic, limit.window.admit_when_full = True, not limit.reject_when_full
+            limit.window.monotonic = True
+            limit.window.admit_when_full = not limit.reject_when_full
             limit.window.coarse = spec.period >= QUOTA_SECONDS
             return 0
         if not (period_ns <= FC_GCRA_TIME_MAX and rate < 1 << 64 and quota.burst < 1 << 64
@@ -414,7 +419,8 @@ cdef class Limits:
             listed[i] = &self.limits[<uint32_t>number]
         route_limits.limits = listed
         route_limits.len = len(names)
-        route_limits.plans, route_limits.plans_len = self.plans, self.plans_len if with_plans else 0
+        route_limits.plans = self.plans
+        route_limits.plans_len = self.plans_len if with_plans else 0
         self.routes[names, with_plans] = <size_t>route_limits
         return route_limits
 

@@ -28,7 +28,8 @@ def normalise(bytes path not None, *, bint merge_slashes=False, bint refuse_enco
     Raises:
         ValueError: The path has an invalid escape or a NUL, or does not begin with "/". The message has the offset.
     """
-    cdef size_t n = len(path), at = 0
+    cdef size_t n = len(path)
+    cdef size_t at = 0
     cdef uint32_t flags = 0
     if merge_slashes:
         flags |= FC_PATH_MERGE_SLASHES

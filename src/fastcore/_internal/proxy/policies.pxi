@@ -115,9 +115,11 @@ cdef const fc_cache_policy *_cache(_Memory memory, object spec, bytes route_id) 
     for i, status in enumerate(sorted(spec.default_ttl)):  # A code sorts before its class.
         ttls[i].statuses = _status_range(status)
         ttls[i].seconds = _count(spec.default_ttl[status] // 1000, "default_ttl")
-    p.ttls, p.ttls_len = ttls, len(spec.default_ttl)
+    p.ttls = ttls
+    p.ttls_len = len(spec.default_ttl)
     p.overrides = spec.override
-    p.session_cookies, p.session_cookies_len = memory.slices(spec.session_cookies), len(spec.session_cookies)
+    p.session_cookies = memory.slices(spec.session_cookies)
+    p.session_cookies_len = len(spec.session_cookies)
     p.heuristic_max_s = _count(spec.heuristic_max // 1000, "heuristic_max")
     p.while_revalidate_s = _count(spec.stale_while_revalidate // 1000, "stale_while_revalidate")
     p.if_error_s = _count(spec.stale_if_error // 1000, "stale_if_error")

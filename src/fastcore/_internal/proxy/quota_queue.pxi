@@ -29,7 +29,8 @@ cpdef uint64_t validity_ns(uint64_t wait, uint64_t lease, uint64_t timeout) noex
 
 
 cdef inline void put_time(double *pair, uint64_t ns) noexcept:
-    pair[0], pair[1] = ns // NS, ns % NS
+    pair[0] = ns // NS
+    pair[1] = ns % NS
 
 
 cdef inline uint64_t get_time(const double *pair) noexcept:
@@ -41,14 +42,18 @@ cdef uint64_t _later(uint64_t word, void *tat) noexcept nogil:
 
 
 cdef void record_debt(tables *held, const fc_quota_request *request, uint64_t now, uint64_t debt) noexcept:
-    cdef uint64_t tat = now + debt, key = request.fingerprint, interval = request.quota.interval
+    cdef uint64_t tat = now + debt
+    cdef uint64_t key = request.fingerprint
+    cdef uint64_t interval = request.quota.interval
     cdef fc_limiter *table = &held.rates[1 if request.reject_when_full else 0]
     cdef fc_window_usage usage
     if fc_limiter_update(table, key, now, _later, &tat) or request.reject_when_full or not debt:
         return
     # The table is full, so the key is counted in a sliding window; see fc_limiter_limit.overflow.
     usage.used = (debt - 1) // interval + 1
-    usage.oldest_units, usage.oldest_ns, usage.newest_ns = 1, (debt - 1) % interval + 1, debt
+    usage.oldest_units = 1
+    usage.oldest_ns = (debt - 1) % interval + 1
+    usage.newest_ns = debt
     fc_windows_set(&held.windows, key, now, &usage)
 
 
@@ -92,7 +97,8 @@ cdef class Batch:
         cdef fc_quota_request *request
         cdef script_call **link
         while wait is not NULL:
-            size, wait = size + wait.n, wait.next
+            size = size + wait.n
+            wait = wait.next
         self.calls = <script_call *>calloc(size, sizeof(script_call))
         if self.calls is NULL:
             raise MemoryError
@@ -118,7 +124,8 @@ cdef class Batch:
         cdef script_call *call = &self.calls[self.count]
         if self.queue.held.windows.head is NULL and (request.window_ns or not request.reject_when_full):
             self.queue.pinned += open_windows(&self.queue.held, self.queue.region)
-        call.request, call.text = request, wait.text.p
+        call.request = request
+        call.text = wait.text.p
         self.count += 1
         return call
 
@@ -133,17 +140,20 @@ cdef class Batch:
         cdef const fc_quota_request *request
         cdef recent_key *recent
         cdef uint32_t i
-        self.started, self.timeout = fc_monotonic_ns(), timeout
+        self.started = fc_monotonic_ns()
+        self.timeout = timeout
         try:
             for i in range(self.count):
-                call, request = &self.calls[i], self.calls[i].request
+                call = &self.calls[i]
+                request = self.calls[i].request
                 recent = &self.queue.owned.recent[request.fingerprint % RECENT_KEYS]
                 if recent.fingerprint != request.fingerprint:
                     digits = redis_digest(call.text[request.text_at:request.text_at + request.text_len])
                     memcpy(recent.digits, <char *>digits, 32)
                     # An internal redirect may have changed the text since a refunded request got its fingerprint.
                     recent.fingerprint = 0 if request.refund else request.fingerprint
-                    recent.lease_until = recent.leased = 0
+                    recent.lease_until = 0
+                    recent.leased = 0
                 fc_resp_put_raw(&out, b"*5\r\n$7\r\nEVALSHA\r\n", 17)
                 script = window_script if request.window_ns else bucket_script
                 fc_resp_put_blob(&out, script, len(script))
@@ -154,7 +164,8 @@ cdef class Batch:
                 fc_resp_put_raw(&out, b":", 1)
                 fc_resp_put_raw(&out, recent.digits, 32)
                 fc_resp_put_raw(&out, b"\r\n", 2)
-                arguments[0], arguments[1] = (call.waiting + self.plan_lease(call, recent)) * request.cost, request.cost
+                arguments[0] = (call.waiting + self.plan_lease(call, recent)) * request.cost
+                arguments[1] = request.cost
                 fc_resp_put_blob(&out, <char *>arguments, 8 * self.describe_usage(request, arguments))
             if out.failed:
                 raise MemoryError
@@ -180,7 +191,9 @@ cdef class Batch:
         cdef fc_window_usage usage
         if request.window_ns:
             fc_windows_get(&held.windows, request.fingerprint, self.started, &usage)
-            arguments[2], arguments[3], arguments[4] = request.window_limit, usage.used, usage.charged
+            arguments[2] = request.window_limit
+            arguments[3] = usage.used
+            arguments[4] = usage.charged
             # The key outlives this machine's summary of it, so that it is missing only if Redis has lost it.
             arguments[5] = self.timeout // NS + 2
             put_time(arguments + 6, request.window_ns)
@@ -212,14 +225,18 @@ cdef class Batch:
     cdef void record_reply(self, script_call *call, const double *reply, uint64_t now) noexcept:
         cdef tables *held = &self.queue.held
         cdef const fc_quota_request *request = call.request
-        cdef uint64_t key = request.fingerprint, units = <uint64_t>reply[0], wait = get_time(reply + 1)
+        cdef uint64_t key = request.fingerprint
+        cdef uint64_t units = <uint64_t>reply[0]
+        cdef uint64_t wait = get_time(reply + 1)
         cdef uint64_t until = self.started + validity_ns(wait, request.lease_ns, self.timeout)
         cdef fc_window_usage usage
         call.admitted = min(units // request.cost, call.waiting)
         if request.window_ns:
-            usage.used, usage.oldest_units = <uint64_t>reply[3], <uint64_t>reply[4]
+            usage.used = <uint64_t>reply[3]
+            usage.oldest_units = <uint64_t>reply[4]
             call.charged_ns = get_time(reply + 5)
-            usage.oldest_ns, usage.newest_ns = get_time(reply + 7), get_time(reply + 9)
+            usage.oldest_ns = get_time(reply + 7)
+            usage.newest_ns = get_time(reply + 9)
             fc_windows_set(&held.windows, key, now, &usage)
         else:
             record_debt(held, request, now, get_time(reply + 3))
@@ -236,15 +253,18 @@ cdef class Batch:
         cdef script_call *call
         cdef uint32_t i
         while self.waits is not NULL:
-            wait, self.waits = self.waits, self.waits.next
+            wait = self.waits
+            self.waits = self.waits.next
             for i in range(wait.n if wait.owner is not NULL else 0):
                 call = <script_call *>wait.requests[i].call
                 if call is not NULL and call.admitted:
                     call.admitted -= 1
-                    wait.requests[i].granted, wait.requests[i].charged_ns = True, call.charged_ns
+                    wait.requests[i].granted = True
+                    wait.requests[i].charged_ns = call.charged_ns
             fc_quota_complete(wait)
         free(self.calls)
-        self.calls, self.count = NULL, 0
+        self.calls = NULL
+        self.count = 0
 
 
 @cython.final
@@ -268,7 +288,9 @@ cdef class QuotaQueue:
             raise RuntimeError("QuotaQueue is already initialized")
         if not 0 < max_pending < 1 << 31:
             raise ValueError(f"max_pending must be between 1 and {(1 << 31) - 1}, not {max_pending}")
-        self.region, self.reactor, self.wake = region, reactor, wake
+        self.region = region
+        self.reactor = reactor
+        self.wake = wake
         self.pinned = open_tables(&self.held, region, capacity, True, os.urandom(16))
         self.owned = <owned_queue *>calloc(1, sizeof(owned_queue))
         if self.owned is NULL:
@@ -292,7 +314,8 @@ cdef class QuotaQueue:
     def take(self):
         """Dequeue all HTTP requests that are waiting for rate limit quota from Redis, and return them as a Batch."""
         cdef Batch batch = Batch.__new__(Batch)
-        batch.queue, batch.waits = self, fc_quota_dequeue_all(&self.owned.queue)
+        batch.queue = self
+        batch.waits = fc_quota_dequeue_all(&self.owned.queue)
         batch.group_requests()
         return batch
 

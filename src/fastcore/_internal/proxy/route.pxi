@@ -17,7 +17,8 @@ cdef int _fill_route(_Memory memory, fc_route *r, object route, object source) e
     r.internal = route.internal
     r.intercepts_errors = route.intercept_errors
     if route.error_pages:
-        r.error_pages, r.error_pages_len = _error_pages(memory, route.error_pages), len(route.error_pages)
+        r.error_pages = _error_pages(memory, route.error_pages)
+        r.error_pages_len = len(route.error_pages)
     r.allows_http = route.scheme == "http"
     r.ignore_client_abort = route.ignore_client_abort
     r.body_bytes_max = route.limits.body_bytes
@@ -40,7 +41,8 @@ cdef int _fill_route(_Memory memory, fc_route *r, object route, object source) e
     r.request_edits = _edits(memory, source.request_edits(route), FC_EDIT_REQUEST_HEADERS)
     r.query_edits = _edits(memory, route.request_query.edits() if route.request_query else (), FC_EDIT_QUERY)
     r.hooks = _hooks(memory, source.hooks(route))
-    r.first_byte_ms = r.between_bytes_ms = 60_000
+    r.first_byte_ms = 60_000
+    r.between_bytes_ms = 60_000
     r.tunnel_idle_ms = TUNNEL_IDLE_MS
     r.share_percent = IMPORTANCE_PERCENT[route.importance]
     r.attempts = 1

@@ -19,7 +19,8 @@ cdef class _RouteSeries:
     cdef object __weakref__
 
     def __cinit__(self, str name):
-        self.name, self.instruments = name, {}
+        self.name = name
+        self.instruments = {}
         self.owned.owner = <PyObject *>self
 
     cdef uint32_t keep(self, Instrument instrument, uint32_t fallback):
@@ -37,7 +38,9 @@ cdef class _RouteMetrics:
     cdef _RouteSeries unrouted, other
 
     def __init__(self, Metrics metrics, str prefix):
-        self.metrics, self.prefix, self.routes = metrics, prefix, weakref.WeakValueDictionary()
+        self.metrics = metrics
+        self.prefix = prefix
+        self.routes = weakref.WeakValueDictionary()
         self.other = _RouteSeries("#other")
         self.other.owned.cells.duration_us = self.other.keep(self.histogram("#other"), 0)
         for status_class in range(6):
@@ -61,7 +64,8 @@ cdef class _RouteMetrics:
             histogram = self.histogram(route)
             if histogram.overflowed:
                 return self.other
-            series = self.routes[route] = _RouteSeries(route)
+            series = _RouteSeries(route)
+            self.routes[route] = series
             series.owned.cells.duration_us = series.keep(histogram, 0)
             self.add_status(series, usual_status)
         return series

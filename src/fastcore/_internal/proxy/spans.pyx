@@ -92,15 +92,23 @@ cdef int copy_text(char *field, size_t capacity, str value) except -1:
 
 
 cdef int fill_span(fc_trace_span *s, object span) except -1:
-    cdef bytes trace = span.trace.to_bytes(16, "big"), version = span.protocol.encode("ascii").ljust(3)
+    cdef bytes trace = span.trace.to_bytes(16, "big")
+    cdef bytes version = span.protocol.encode("ascii").ljust(3)
     memset(s, 0, sizeof(fc_trace_span))
     memcpy(s.trace, <const char *>trace, 16)
     memcpy(s.version, <const char *>version, 3)
-    s.span, s.parent, s.client = span.span, span.parent, span.client
-    s.start_ns, s.end_ns = span.start, span.end
-    s.upstream_start_ns, s.upstream_response_ns = span.upstream_start, span.upstream_response
-    s.sent_bytes, s.status, s.tries = span.sent_bytes, span.status, span.tries
-    s.secure, s.cached = span.scheme == "https", span.cached
+    s.span = span.span
+    s.parent = span.parent
+    s.client = span.client
+    s.start_ns = span.start
+    s.end_ns = span.end
+    s.upstream_start_ns = span.upstream_start
+    s.upstream_response_ns = span.upstream_response
+    s.sent_bytes = span.sent_bytes
+    s.status = span.status
+    s.tries = span.tries
+    s.secure = span.scheme == "https"
+    s.cached = span.cached
     s.grpc_status = 0 if span.grpc_status is None else span.grpc_status + 1
     copy_text(s.method, sizeof(s.method), span.method)
     copy_text(s.error, sizeof(s.error), span.error)
@@ -116,7 +124,9 @@ cdef int fill_span(fc_trace_span *s, object span) except -1:
 cdef size_t put_varint(char *out, uint64_t number) noexcept:
     cdef size_t n = 0
     while number >= 0x80:
-        out[n], number, n = <char>(number | 0x80), number >> 7, n + 1
+        out[n] = <char>(number | 0x80)
+        number = number >> 7
+        n = n + 1
     out[n] = <char>number
     return n + 1
 

@@ -57,7 +57,8 @@ cdef class _Table:
         self.table.routes = <fc_route *>self.memory.allocate(capacity * sizeof(fc_route))
         self.table.routes_len = len(routes)
         for i, route in enumerate(routes):
-            r, name = &self.table.routes[<size_t>i], source.name(i)
+            r = &self.table.routes[<size_t>i]
+            name = source.name(i)
             if route.mirror:
                 r.mirror = self.mirror(route.mirror, self.append(name, source.mirrored(route), source, proxy, limits))
             if route.split:
@@ -98,7 +99,8 @@ cdef class _Table:
             split.total += branches[i].weight
         # The phases that run before a branch is chosen need the same policies.
         r[0] = branches[0].route[0]
-        r.upstream, r.location.enabled = NULL, False
+        r.upstream = NULL
+        r.location.enabled = False
         r.split = split
         return 0
 

@@ -301,7 +301,8 @@ cdef class WSGIServer:
         for l in self.listeners:
             if l.running:
                 return
-        callback, self.drained_callback = self.drained_callback, None
+        callback = self.drained_callback
+        self.drained_callback = None
         if callback is not None:
             try:
                 callback()

@@ -62,7 +62,8 @@ cdef class RawConnection:
             raise OSError(errno.EBUSY, "the request body must be read before the socket of a TLS connection is used")
         if r.input is not None:
             r.input.request = None
-        self.tunnel = r.input = Input.__new__(Input)
+        self.tunnel = Input.__new__(Input)
+        r.input = self.tunnel
         self.tunnel.request = r
         self.tunnel.chunks = []
         r.must_close = True

@@ -23,7 +23,8 @@ cdef class ConnectionState:
         self.server.greenlets.add(self.greenlet)
         try:
             while keep and self.await_request():
-                r, self.pending = self.pending, None
+                r = self.pending
+                self.pending = None
                 if self.await_capacity(r):
                     try:
                         r.run()

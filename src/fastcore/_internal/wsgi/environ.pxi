@@ -66,7 +66,9 @@ cdef class NameTable:
             e.name = <char *>malloc(n)
             if e.name is not NULL:
                 memcpy(e.name, p, n)
-                e.hash, e.len, e.kind = h, n, kind[0]
+                e.hash = h
+                e.len = n
+                e.kind = kind[0]
                 Py_INCREF(key)
                 e.key = <PyObject *>key
                 self.used += 1
@@ -103,11 +105,13 @@ cdef str percent_decode(const char *p, uint32_t n):
     cdef char *out = <char *>malloc(n)
     if out is NULL:
         raise MemoryError
-    cdef uint32_t i = 0, m = 0
+    cdef uint32_t i = 0
+    cdef uint32_t m = 0
     cdef int high, low
     while i < n:
         if p[i] == c'%' and i + 2 < n:
-            high, low = fc_hex_value(p[i + 1]), fc_hex_value(p[i + 2])
+            high = fc_hex_value(p[i + 1])
+            low = fc_hex_value(p[i + 2])
             if high >= 0 and low >= 0:
                 out[m] = <char>(high * 16 + low)
                 m += 1
@@ -199,7 +203,8 @@ cdef dict build_environ(Listener l, Request r, fc_http_req *req):
     if head.method_id != FC_METHOD_OTHER:
         env["REQUEST_METHOD"] = METHODS[head.method_id]
     else:
-        method = env["REQUEST_METHOD"] = latin1(base, head.method)
+        method = latin1(base, head.method)
+        env["REQUEST_METHOD"] = method
         if not server.any_method and (not 3 <= len(method) <= 20 or method != method.upper() or "#" in method):
             raise InvalidRequestError(400, f"Invalid Method 'Invalid HTTP method: {method!r}'")
     set_peer_keys(server, env, &req.conn.peer)
@@ -237,7 +242,8 @@ cdef dict build_environ(Listener l, Request r, fc_http_req *req):
         env["wsgi.url_scheme"] = scheme
     if l.by_host:
         set_server_keys(env)
-    uri = env["RAW_URI"] = latin1(base, head.target)
+    uri = latin1(base, head.target)
+    env["RAW_URI"] = uri
     env["QUERY_STRING"] = latin1(base, head.query)
     env["SERVER_PROTOCOL"] = "HTTP/1.1" if head.minor else "HTTP/1.0"
     if script_name:

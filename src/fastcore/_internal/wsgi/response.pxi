@@ -264,7 +264,9 @@ cdef class Request:
                 raise StopIteration
             self.respond(result, observer)
         except StopIteration:   # This is how WebSocket libraries tell gunicorn that they have used the connection.
-            self.finished, self.keep, has_response = True, False, self.head_sent
+            self.finished = True
+            self.keep = False
+            has_response = self.head_sent
         except ClientDisconnectedError as error:
             # If this request's client is still connected, the exception is about some other connection. Treat it as an
             # ordinary application error.
@@ -300,7 +302,8 @@ cdef class Request:
             self.abort()
         if self.input is not None:
             self.input.request = None
-        self.input = self.socket = None
+        self.input = None
+        self.socket = None
 
     cdef int respond(self, result, observer) except -1:
         """Send the application's result, and then close it."""
@@ -327,7 +330,8 @@ cdef class Request:
             page = error_page(500, "")
             self.error_status = 500
             fc_http_send_copy(self.req, PyBytes_AS_STRING(page), PyBytes_GET_SIZE(page))
-            self.finished, self.keep = True, False
+            self.finished = True
+            self.keep = False
         return 0
 
     cdef void truncate(self) noexcept:
@@ -536,7 +540,8 @@ cdef class Request:
         self.flush()
         if self.req is NULL or not self.req.conn.conn.out.len:
             return 0
-        self.req.conn.conn.out_high, self.req.conn.conn.out_low = 1, 0
+        self.req.conn.conn.out_high = 1
+        self.req.conn.conn.out_low = 0
         try:
             self.wait_until_writable()
         finally:
@@ -568,11 +573,13 @@ cdef class Request:
             self.socket.flush()
         size = HEAD_FIXED + len(server.server_field) + PyUnicode_GET_LENGTH(self.status) + self.headers_bytes
         if size <= FC_BUF_LARGE:
-            start = at = self.reserve(size + extra if size + extra <= FC_BUF_LARGE else size)
+            start = self.reserve(size + extra if size + extra <= FC_BUF_LARGE else size)
+            at = start
         else:
             self.require_active()
             large_head = PyBytes_FromStringAndSize(NULL, size)
-            start = at = PyBytes_AS_STRING(large_head)
+            start = PyBytes_AS_STRING(large_head)
+            at = start
         self.keep = (server.keepalive and not self.must_close and fc_http_can_keep_alive(self.req)
                      and (not server.idle_max or self.req.server.stats.idle < server.idle_max)
                      and self.req.head.method_id != FC_METHOD_CONNECT

@@ -15,7 +15,8 @@ from tests.realtime.support.recording_clients import RecordingClients
 from tests.support.waiting import eventually
 
 PORT = 8080
-CUSTOMERS, SUBSCRIBERS = 4, 10
+CUSTOMERS = 4
+SUBSCRIBERS = 10
 KINDS = ("websocket/json", "websocket/protobuf", "http_stream/json", "sse/json")
 RECOVERY_SECONDS = 120.0
 KEEP_EVERY = 50
@@ -45,7 +46,8 @@ class Orders:
     """Places about `per_second` orders through the gateway at `host`, and verifies and deletes them once shipped."""
 
     def __init__(self, host: str, per_second: float):
-        self._host, self._interval = host, CUSTOMERS / per_second
+        self._host = host
+        self._interval = CUSTOMERS / per_second
         self._numbers = itertools.count()
         self._acknowledged: list[int] = []
         self._unverified = deque[int]()
@@ -53,7 +55,8 @@ class Orders:
         self._missing: list[int] = []
         self._kept: list[int] = []
         self._longest_wait = 0.0
-        self._stopping, self._finished = threading.Event(), threading.Event()
+        self._stopping = threading.Event()
+        self._finished = threading.Event()
         self.errors = Counter[str]()
         _, body = self._request(self._connection(), "GET", "/token")
         self._subscribers = RecordingClients(PORT, host, json.loads(body)["token"])
@@ -86,9 +89,11 @@ class Orders:
             time.sleep(0.2)
 
     def _place(self) -> None:
-        connection, due = self._connection(), time.monotonic()
+        connection = self._connection()
+        due = time.monotonic()
         while not self._stopping.wait(due - time.monotonic()):
-            number, began = next(self._numbers), time.monotonic()
+            number = next(self._numbers)
+            began = time.monotonic()
             due = began + self._interval
             status, body = self._request(connection, "PUT", f"/orders/{number}")
             assert status == 202, (status, body)
@@ -150,7 +155,8 @@ class Orders:
                 self._missing.append(number)
 
     def result(self, worker_logs: Iterable[str]) -> OrderResult:
-        logs, acknowledged = self._subscribers.do("logs"), set(self._acknowledged)
+        logs = self._subscribers.do("logs")
+        acknowledged = set(self._acknowledged)
         received = [[number for run in log["runs"] for number in run] for log in logs]
         runs = Counter(number for log in worker_logs for number in SHIPPED.findall(log))
         assert runs, "the workers must log their jobs"

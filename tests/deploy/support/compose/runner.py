@@ -64,7 +64,8 @@ class Service:
     """One service of the Compose file, and its process while it runs."""
 
     def __init__(self, name: str, definition: dict[str, Any], directory: Path):
-        self.name, self.definition = name, definition
+        self.name = name
+        self.definition = definition
         self.image = IMAGES[definition["image"].partition(":")[0]]
         self.log = directory / f"{name}.log"
         self.network: dict[str, Any] = definition["networks"]["default"] or {}
@@ -91,7 +92,8 @@ class Deployment:
     """A Compose project whose volumes, logs and secrets are in `directory`."""
 
     def __init__(self, name: str, directory: Path):
-        self._directory, self.volumes = directory, directory / "volumes"
+        self._directory = directory
+        self.volumes = directory / "volumes"
         self.secrets = project.create_secrets(directory)
         self._project = project.load(name, directory / ".env")
         self.services = {
@@ -171,7 +173,8 @@ class Deployment:
         status = service.process.wait(seconds)
         _ip("-n", service.name, "link", "delete", "eth0")
         _ip("netns", "delete", service.name)
-        service.process, service.address = None, ""
+        service.process = None
+        service.address = ""
         self._publish_names()
         return status
 

@@ -54,7 +54,9 @@ SMALL_BUFFERS = {
 """With their default size of 64 MB, these buffers would still be filling at the end, which looks like a leak."""
 VOLUMES = {"buffers": "buffers", "kv-3": "kv-3", "postgres": "postgres/base"}
 """The directories whose size is sampled. PostgreSQL's own log is left out, because max_wal_size bounds it."""
-TCP_ESTABLISHED, TCP_LISTEN = "01", "0A"  # in /proc/net/tcp
+# in /proc/net/tcp
+TCP_ESTABLISHED = "01"
+TCP_LISTEN = "0A"
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -89,7 +91,8 @@ class Scenario:
     """Starts a project as its guide describes, on `earlier_build` if there is one, and puts load on it."""
 
     def __init__(self, name: str, directory: Path, seed: int, earlier_build: Path | None):
-        self.deployment, self.rng = Deployment(name, directory), Random(seed)
+        self.deployment = Deployment(name, directory)
+        self.rng = Random(seed)
         self.services = self.deployment.services
         self.faults: list[str] = []
         self.problems: list[str] = []
@@ -97,7 +100,8 @@ class Scenario:
         self._disk_samples: dict[str, list[float]] = defaultdict(list)
         self._pids: dict[str, set[int]] = {}
         for instance, service in self.services.items():
-            kind, environment = instance.partition("-")[0], service.definition.setdefault("environment", {})
+            kind = instance.partition("-")[0]
+            environment = service.definition.setdefault("environment", {})
             environment.update(SMALL_BUFFERS.get(kind, {}) | (turnover.SETTINGS if kind == "realtime" else {}))
             service.build = earlier_build
         self.deployment.up()

@@ -29,7 +29,8 @@ class Turnover:
     """Runs PER_SECOND visits, page views and cache writes. Failures are only counted, because instances get killed."""
 
     def __init__(self, deployment: Deployment, front: str):
-        self._deployment, self._front = deployment, front
+        self._deployment = deployment
+        self._front = front
         self._stopping = threading.Event()
         self.counts = Counter[str]()
         steps = self._visit, self._view_page, self._write_key
@@ -38,7 +39,8 @@ class Turnover:
             thread.start()
 
     def _repeat(self, step: Callable[[int], None]) -> None:
-        name, due = step.__name__.lstrip("_"), time.monotonic()
+        name = step.__name__.lstrip("_")
+        due = time.monotonic()
         for number in itertools.count():
             if self._stopping.wait(due - time.monotonic()):
                 return

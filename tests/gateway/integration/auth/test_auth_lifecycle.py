@@ -168,8 +168,10 @@ def test_cached_token_is_rejected_after_it_expires(gateway: Gateway) -> None:
 
 @pytest.mark.parametrize("kind", ["token", "jti", "sub"])
 def test_revoked_token_is_immediately_rejected_by_all_workers(gateway: Gateway, kind: str) -> None:
-    jti, subject = f"id-{kind}", f"user-{kind}"
-    credential, other = make_token(jti=jti, sub=subject, iat=time.time() - 5), make_token(jti="2", sub="bob")
+    jti = f"id-{kind}"
+    subject = f"user-{kind}"
+    credential = make_token(jti=jti, sub=subject, iat=time.time() - 5)
+    other = make_token(jti="2", sub="bob")
     for known in (credential, other):
         assert send_tagged(gateway, "/token", bearer(known)).status == 200
     status, response = revoke(gateway, **{kind: {"token": credential, "jti": jti, "sub": subject}[kind]})
@@ -225,7 +227,8 @@ def test_revocations_survive_restart(
     state = tmp_path / "state"
     file = state / "revocations" if is_default else tmp_path / "revoked"
     text = settings(issuer, upstream) if is_default else settings(issuer, upstream, auth=f"revocations: {file}")
-    revoked, kept = make_token(sub="gone", iat=time.time() - 10), make_token(sub="kept", jti="7")
+    revoked = make_token(sub="gone", iat=time.time() - 10)
+    kept = make_token(sub="kept", jti="7")
     gateway = start_gateway(text, workers=2, state=state)
     assert {send_tagged(gateway, "/token", bearer(each)).status for each in (revoked, kept)} == {200}
     assert not state.exists()
@@ -255,7 +258,8 @@ def test_worker_accepts_no_credentials_until_it_can_read_the_revocations(
     """The master's check of the file does not cover a replacement worker, or one that runs as another user."""
     file = tmp_path / "revoked"
     gateway = start_gateway(settings(issuer, upstream, auth=f"revocations: {file}"), workers=1)
-    revoked, valid = bearer(make_token(jti="revoked")), bearer(make_token(jti="valid"))
+    revoked = bearer(make_token(jti="revoked"))
+    valid = bearer(make_token(jti="valid"))
     RevocationFile(str(tmp_path / "saved")).append(tag("jti", "main", "revoked"), time.time(), time.time() + 600)
     file.symlink_to(tmp_path)  # Unlike missing permissions, a directory also stops root.
     os.kill(gateway.worker, signal.SIGKILL)
@@ -271,7 +275,8 @@ def test_worker_accepts_no_credentials_until_it_can_read_the_revocations(
 def test_saved_revocations_are_enforced_even_if_they_exceed_the_table_capacity(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
 ) -> None:
-    file, times = tmp_path / "revoked", {"at": time.time(), "until": time.time() + 3600}
+    file = tmp_path / "revoked"
+    times = {"at": time.time(), "until": time.time() + 3600}
     marks = [tag("jti", "main", str(number)).hex() for number in range(10_000)]
     file.write_text("".join(json.dumps({"mark": mark, **times}) + "\n" for mark in marks))
     gateway = start_gateway(settings(issuer, upstream, auth=f"revocations: {file}"), workers=2)

@@ -15,7 +15,8 @@ from tests.support.upstream import RawUpstream
 @pytest.fixture(scope="module")
 def shared(start_shared_gateway: Callable[..., Gateway]) -> Iterator[tuple[Gateway, RawUpstream]]:
     """Yield a gateway and its upstream, for tests that neither check counters nor change state."""
-    issuer, upstream = Issuer(), RawUpstream().serve()
+    issuer = Issuer()
+    upstream = RawUpstream().serve()
     yield (
         start_shared_gateway("defaults: {buffering: {requests: false}}\n" + settings(issuer, upstream), workers=2),
         upstream,

@@ -114,7 +114,8 @@ def test_flood_of_wrong_passwords_does_not_lock_others_out(gateway: Gateway) -> 
 
 
 def test_queued_password_is_not_hashed_after_client_has_left(gateway: Gateway) -> None:
-    pid, before = hasher_pid(gateway), gateway.metrics()
+    pid = hasher_pid(gateway)
+    before = gateway.metrics()
     os.kill(pid, signal.SIGSTOP)
     try:
         # The first client leaves last. Otherwise its own password could be skipped, and the second would not be queued.
@@ -213,7 +214,8 @@ def test_invalid_line_in_an_edit_locks_out_exactly_its_user(tmp_path: Path, line
 def test_edit_applies_while_another_file_cannot_be_read(
     start_gateway: Callable[..., Gateway], tmp_path: Path, obstacle: str
 ) -> None:
-    blocked, edited = tmp_path / "blocked", tmp_path / "edited"
+    blocked = tmp_path / "blocked"
+    edited = tmp_path / "edited"
     for file in blocked, edited:
         file.write_text(htpasswd("ann"))
     gateway = start_gateway(

@@ -155,12 +155,14 @@ def test_quotas_survive_edits_and_a_restart_and_a_missing_plan_is_refused(start_
 def test_consumers_and_saved_quotas_survive_a_kill(start_gateway, tmp_path):
     gateway = Gateway(tmp_path, SETTINGS, state=tmp_path / "state", token=True)
     try:
-        key, file = create(gateway, "free", "free"), tmp_path / "state/quotas"
+        key = create(gateway, "free", "free")
+        file = tmp_path / "state/quotas"
         eventually(file.exists, "an empty snapshot")
         empty = file.stat().st_size
         assert use(gateway, key) == 200
         eventually(lambda: file.stat().st_size > empty, "the usage is saved")
-        last, worker = create(gateway, "last"), gateway.worker
+        last = create(gateway, "last")
+        worker = gateway.worker
         os.kill(worker, signal.SIGSTOP)
     finally:
         gateway.process.kill()
@@ -217,7 +219,8 @@ def test_key_works_on_another_gateway_until_it_is_revoked(redis, start_gateway):
 def test_changes_reach_other_gateways_and_outlast_the_loss_of_redis(redis, start_gateway):
     one, two = (start_gateway(sharing(redis), token=True) for _ in range(2))
     assert use(two, "imported-key") == 401
-    imported, unused = create(one, "ann", keys=[{"key": "imported-key"}]), create(one, "bob")
+    imported = create(one, "ann", keys=[{"key": "imported-key"}])
+    unused = create(one, "bob")
     assert call(two, "PUT", "/ann", {"groups": ["admin"]})[0] == 200
     assert use(two, "imported-key") == 200
     eventually(lambda: use(one, "imported-key", "/staff") == 200, "the change")
@@ -242,7 +245,8 @@ def test_changes_reach_other_gateways_and_outlast_the_loss_of_redis(redis, start
 @pytest.mark.full
 def test_restarted_gateway_applies_the_revocations_that_it_missed(redis, start_gateway, tmp_path):
     alone = start_gateway(SETTINGS, state=tmp_path / "state", token=True)
-    revoked, kept = create(alone, "ann"), create(alone, "bob")
+    revoked = create(alone, "ann")
+    kept = create(alone, "bob")
     alone.stop()
     start_gateway(sharing(redis), state=tmp_path / "state").stop()
     other = start_gateway(sharing(redis), token=True)
@@ -255,7 +259,8 @@ def test_restarted_gateway_applies_the_revocations_that_it_missed(redis, start_g
 @pytest.mark.timeout(600)
 def test_changes_reach_two_gateways_with_100000_consumers(redis, start_gateway):
     """Run it with -s to see the propagation times."""
-    gateways = one, two = [start_gateway(sharing(redis), token=True) for _ in range(2)]
+    gateways = [start_gateway(sharing(redis), token=True) for _ in range(2)]
+    one, two = gateways
     batches = [range(start, start + 1000) for start in range(0, 100_000, 1000)]
     for batch in batches:
         consumers = [{"name": f"c{n}", "plan": "paid", "keys": [{"key": f"key-{n:08}"}]} for n in batch]

@@ -10,7 +10,8 @@ from tests.gateway.support import http2_frames as h2
 from tests.gateway.support.process import Gateway
 from tests.support.tokens import AUDIENCE, ISSUER, SECRET, pem, private, token
 
-ATTACKER, OTHER = "192.0.2.1", "192.0.2.2"
+ATTACKER = "192.0.2.1"
+OTHER = "192.0.2.2"
 FLOOD = 100
 
 Request = tuple[str, bytes]  # The client's address and its token.
@@ -64,7 +65,8 @@ def statuses(client: h2.Client, streams: list[int]) -> dict[int, int]:
 @pytest.mark.parametrize("repeats", [False, True], ids=["distinct", "repeated"])
 def test_valid_user_overtakes_a_flood_and_nobody_is_refused(client: h2.Client, alg: str, repeats: bool) -> None:
     flood = forged(alg, 1) * FLOOD if repeats else forged(alg)
-    *attack, other, neighbour = streams = send(client, f"/{alg}", [*flood, (OTHER, valid(alg)), (ATTACKER, valid(alg))])
+    streams = send(client, f"/{alg}", [*flood, (OTHER, valid(alg)), (ATTACKER, valid(alg))])
+    *attack, other, neighbour = streams
     seen = statuses(client, streams)
     assert seen == dict.fromkeys(attack, 401) | {other: 200, neighbour: 200}
     order = list(seen)

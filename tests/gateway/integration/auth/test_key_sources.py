@@ -28,7 +28,8 @@ def test_jwks_rotation_accepts_new_key_and_rejects_removed_key(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream
 ) -> None:
     gateway = start_gateway(settings(issuer, upstream, jwt="jwks_refresh: 200ms"), workers=2)
-    old, new = bearer(make_token()), bearer(make_token(1, "b"))
+    old = bearer(make_token())
+    new = bearer(make_token(1, "b"))
     assert send_tagged(gateway, "/token", old).status == 200
     assert send_tagged(gateway, "/token", new).status == 401
     issuer.keys = [jwk(rsa_key(0), kid="a"), jwk(rsa_key(1), kid="b")]
@@ -139,7 +140,8 @@ def test_introspection_results_are_cached_but_server_errors_are_not(
     assert len(issuer.introspection_requests) == 2
     issuer.mode = "fail"
     assert send_tagged(gateway, "/opaque", bearer("third")).status == 503
-    issuer.mode, issuer.introspection_response = "ok", {"active": True, "sub": "bob"}
+    issuer.mode = "ok"
+    issuer.introspection_response = {"active": True, "sub": "bob"}
     assert send_tagged(gateway, "/opaque", bearer("third")).status == 403  # The earlier 503 was not cached.
     assert revoke(gateway, token="opaque+token/1==")[0] == 200
     assert send_tagged(gateway, "/opaque", bearer("opaque+token/1==")).status == 401

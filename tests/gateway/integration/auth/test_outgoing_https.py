@@ -26,7 +26,9 @@ def fetch(request):
 
 @pytest.fixture
 def settings(tmp_path: Path, make_upstream: Callable[..., RawUpstream]) -> str:
-    ca, context, ca_file = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), str(tmp_path / "ca.pem")
+    ca = trustme.CA()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    ca_file = str(tmp_path / "ca.pem")
     ca.issue_cert("127.0.0.1").configure_cert(context)
     ca.cert_pem.write_to_path(ca_file)
     url = f"https://{make_upstream(tls=context).serve().address}/"

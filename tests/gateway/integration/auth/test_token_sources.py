@@ -56,7 +56,8 @@ routes:
 @pytest.mark.parametrize("count", [60, 280])
 def test_long_group_list_is_forwarded_and_cached(gateway: Gateway, count: int) -> None:
     groups = [str(uuid.UUID(int=number)) for number in range(count)]
-    request, hits = get("/main", bearer(make_token(groups=groups))), gateway.metrics()["auth_cache_hits_total"]
+    request = get("/main", bearer(make_token(groups=groups)))
+    hits = gateway.metrics()["auth_cache_hits_total"]
     for _ in range(2):
         assert echoed(gateway.request(request))["x-groups"] == ",".join(groups)
     assert gateway.metrics()["auth_cache_hits_total"] == hits + 1
@@ -180,7 +181,8 @@ def test_background_refresh_is_stored_for_its_own_user(gateway: Gateway) -> None
 
 def test_discovery_recovers_once_issuer_serves_trustworthy_metadata(start_gateway: Callable[..., Gateway]) -> None:
     with contextlib.closing(Issuer()) as issuer:
-        issuer.mode, good = "fail", issuer.metadata
+        issuer.mode = "fail"
+        good = issuer.metadata
         gateway = start_gateway(f"""
 auth: {{providers: {{p: {{jwt: {{issuer: '{good["issuer"]}', discovery: true, audience: api, jwks_refresh: 3s}}}}}}}}
 routes: [{{path: /, respond: ok, auth: p}}]
@@ -192,7 +194,8 @@ routes: [{{path: /, respond: ok, auth: p}}]
             ({"jwks_uri": "http://other.test/keys"}, "must use https"),
             ({"jwks_uri": "file:///etc/passwd"}, "must have the form"),
         ]:
-            issuer.metadata, issuer.mode = good | change, "ok"
+            issuer.metadata = good | change
+            issuer.mode = "ok"
             eventually(lambda error=error: error in str(gateway.get("/auth")[1]))
             assert gateway.request(request).status == 503
         issuer.metadata = good

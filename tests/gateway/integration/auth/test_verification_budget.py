@@ -47,7 +47,8 @@ class Site:
 
 @pytest.fixture
 def site(start_gateway: Callable[..., Gateway]) -> Iterator[Site]:
-    released, has_sent_keys = threading.Event(), threading.Event()
+    released = threading.Event()
+    has_sent_keys = threading.Event()
     reply = json.dumps({"active": True, "sub": "ann", "keys": [jwk(rsa_key(0), kid="a")]}).encode()
 
     def serve(wire: Wire) -> None:

@@ -92,7 +92,8 @@ def hold_first_response(origin: Origin, path: str) -> tuple[threading.Event, thr
     Returns:
         An event that is set when the first request arrives, and an event that the caller sets to release the response.
     """
-    began, release = threading.Event(), threading.Event()
+    began = threading.Event()
+    release = threading.Event()
 
     def respond(request: Message) -> bytes:
         if not began.is_set():
@@ -109,7 +110,8 @@ def test_cached_response_is_served_as_a_hit_by_every_worker(gateway: Gateway, or
     first = fetch(gateway, "/hit")
     assert first["Cache-Status"] == "fastcore; fwd=uri-miss; stored"
     hits = [fetch(gateway, "/hit") for _ in range(20)]
-    (stored_date,), (first_date,) = hits[0].fields.all("Date"), first.fields.all("Date")
+    (stored_date,) = hits[0].fields.all("Date")
+    (first_date,) = first.fields.all("Date")
     # The gateway reads the clock separately for the entry and for the first response, and a second can end in between.
     assert abs(parsedate_to_datetime(first_date) - parsedate_to_datetime(stored_date)).total_seconds() <= 1
     for again in hits:
@@ -410,7 +412,8 @@ def test_purge_by_url_prefix_or_tag_removes_only_matching_entries(gateway: Gatew
 
 
 def test_response_in_flight_during_purge_is_not_stored(gateway: Gateway, origin: Origin) -> None:
-    began, release = threading.Event(), threading.Event()
+    began = threading.Event()
+    release = threading.Event()
 
     def respond(request: Message) -> bytes:
         began.set()

@@ -84,11 +84,17 @@ class Origin:
         used += ["Cookie"] if resource in PERSONAL else []
         body = repr([name, request.target, *(request[header] for header in used)]).encode() * 30
         if resource in DATED:
-            validator, condition, value = "Last-Modified", "If-Modified-Since", LAST_MODIFIED
+            validator = "Last-Modified"
+            condition = "If-Modified-Since"
+            value = LAST_MODIFIED
         elif resource in VERSIONED:
-            validator, condition, value = "ETag", "If-None-Match", '"1"'
+            validator = "ETag"
+            condition = "If-None-Match"
+            value = '"1"'
         else:
-            validator, condition, value = "ETag", "If-None-Match", f'"{hashlib.sha256(body).hexdigest()}"'
+            validator = "ETag"
+            condition = "If-None-Match"
+            value = f'"{hashlib.sha256(body).hexdigest()}"'
         # Per-user keys must separate the users without help from the upstream.
         vary = [header for header in VARY if header != "X-User" or not request.target.startswith("/user/")]
         lines = [RESOURCES[resource], f"Vary: {', '.join(vary)}", f"{validator}: {value}"]
@@ -100,7 +106,8 @@ class Origin:
     def _not_modified(self, lines: list[str]) -> bytes:
         """Return a 304 in which each of the 200's headers is kept, omitted, or replaced by a middleware's default."""
         defaults = {"Vary": "Accept-Language", "Content-Type": "text/html", "Cache-Tag": "middleware"}
-        rng, head = random.Random(SEED + self.step), ["HTTP/1.1 304 Not Modified"]
+        rng = random.Random(SEED + self.step)
+        head = ["HTTP/1.1 304 Not Modified"]
         for line in lines:
             name = line.partition(":")[0]
             head += rng.choice([[line], [], [f"{name}: {defaults[name]}" if name in defaults else line]])
@@ -136,7 +143,8 @@ def random_request(rng: random.Random, path: str, method: str) -> Request:
     lines += sometimes("X-Version: 2", "X-User: ann", "X-Session: ann", "Authorization: Basic YTpi")
     lines += sometimes("Accept-Encoding: gzip") + sometimes("Origin: https://o.test", "Origin: https://evil.test")
     lines += sometimes("Cache-Control: no-cache", "Cache-Control: max-stale", "Range: bytes=0-199")
-    source, origin = "", "http://a.test"
+    source = ""
+    origin = "http://a.test"
     if rng.random() < 0.25:
         scheme, host = rng.choice([("http", "a.test"), ("https", "a.test"), ("https", "b.test")])
         lines += [f"X-Forwarded-Proto: {scheme}", f"X-Forwarded-Host: {host}"]
@@ -158,7 +166,9 @@ def observed(response: Message) -> tuple[object, ...]:
 
 class Model:
     def __init__(self, cached: Gateway, uncached: Gateway, origin: Origin):
-        self.cached, self.uncached, self.origin = cached, uncached, origin
+        self.cached = cached
+        self.uncached = uncached
+        self.origin = origin
         self.purged: dict[str, int] = {}
         """The last step at which each URL, prefix and tag was purged."""
         self.outcomes: collections.Counter[str] = collections.Counter()
@@ -209,7 +219,8 @@ class Model:
 def test_responses_through_the_cache_are_indistinguishable_from_upstream_responses(
     start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream], steps: int
 ) -> None:
-    rng, origin = random.Random(SEED + steps), Origin()
+    rng = random.Random(SEED + steps)
+    origin = Origin()
     a, b = (make_upstream().serve(origin.handler(name)).address for name in "ab")
     settings = (
         f"trusted_proxies: [{PROXY}]\nhooks: {{directory: '{HOOKS_DIRECTORY}'}}\ndefaults: {{compress: true}}\n{AUTH}"
@@ -227,7 +238,8 @@ def test_responses_through_the_cache_are_indistinguishable_from_upstream_respons
     paths = [f"/{route}/1/2/3/4/5/6/7/{resource}" for route in ROUTES for resource in RESOURCES]
     for _ in range(steps):
         origin.step += 1
-        path, action = rng.choice(paths), rng.random()
+        path = rng.choice(paths)
+        action = rng.random()
         if action < 0.7:
             methods = rng.choices(["GET", "HEAD"], [9, 1], k=rng.randint(1, 5))
             model.read([random_request(rng, path, method) for method in methods], failing=action < 0.1)

@@ -18,7 +18,8 @@ def shared_origin() -> Iterator[Origin]:
 
 @pytest.fixture(autouse=True)
 def origin(shared_origin: Origin) -> Origin:
-    shared_origin.headers, shared_origin.handler = (SHARED,), None
+    shared_origin.headers = (SHARED,)
+    shared_origin.handler = None
     return shared_origin
 
 

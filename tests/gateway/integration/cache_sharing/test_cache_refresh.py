@@ -158,7 +158,8 @@ def test_large_compressed_response_is_stored(site: Site, manual: ManualUpstream)
 def test_failed_refresh_keeps_the_entry_and_is_reported(
     site: Site, manual: ManualUpstream, name: str, response: bytes
 ) -> None:
-    gateway, path = site.gateway, f"/{name}"
+    gateway = site.gateway
+    path = f"/{name}"
     before = gateway.metrics()["cache_refreshes_failed_total"]
     with manual.refresh(site, path) as wire:
         wire.send(response)
@@ -228,8 +229,10 @@ def test_refresh_works_with_http2_and_tls_on_both_sides(
     start_gateway: Callable[..., Gateway], manual: ManualUpstream, tmp_path: Path
 ) -> None:
     """The gateway is its own HTTP/2 upstream."""
-    authority, (port,) = trustme.CA(), free_ports(1)
-    ca, pem = tmp_path / "ca.pem", tmp_path / "server.pem"
+    authority = trustme.CA()
+    (port,) = free_ports(1)
+    ca = tmp_path / "ca.pem"
+    pem = tmp_path / "server.pem"
     authority.cert_pem.write_to_path(ca)
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
     gateway = start_gateway(f"""\

@@ -25,7 +25,8 @@ def fetch(gateway: Gateway, path: str) -> tuple[int, str | None]:
 def test_included_files_are_watched_explained_and_rolled_back(start_gateway: Callable[..., Gateway]) -> None:
     gateway = start_gateway("routes: []\n", token=True)
     (directory := gateway.file.parent / "routes.d").mkdir()
-    first, second = directory / "a.yaml", directory / "b.yaml"
+    first = directory / "a.yaml"
+    second = directory / "b.yaml"
     write(first, "- {path: /a, respnd: a}")
     text = "defaults: {response_headers: {set: {X-Team: all}}}\nroutes: [{include: routes.d/*.yaml}]\n"
     write(gateway.file, gateway.text(text))

@@ -196,14 +196,16 @@ def test_put_config_replaces_workers_when_a_setting_requires_it(gateway: Gateway
 def test_put_config_returns_422_and_restores_the_config_file_if_the_reload_fails(
     start_gateway: Callable[..., Gateway], targets: dict[str, str], tmp_path: Path, setting: str, reason: str
 ) -> None:
-    base, token = "control_token: secret\n", {"Authorization": "Bearer secret"}
+    base = "control_token: secret\n"
+    token = {"Authorization": "Bearer secret"}
     gateway = start_gateway(base + ROUTES.format(**targets))
     # A hook that passes validation, but ends any worker that loads it.
     (tmp_path / "picky.py").write_text(
         "import os, sys\ndef __getattr__(name):\n    if 'fastcore.worker' in sys.modules:\n"
         "        os._exit(1)\n    return lambda request: None\n"
     )
-    text, workers = gateway.file.read_text(), children(gateway.process.pid)
+    text = gateway.file.read_text()
+    workers = children(gateway.process.pid)
     changed = f"{base}upstreams: {{a: {{targets: ['{targets['c']}']}}}}\n" + setting % {"directory": tmp_path}
     status, result = put(gateway, changed, **token)
     assert status == 422 and reason in result["detail"]

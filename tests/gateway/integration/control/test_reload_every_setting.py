@@ -71,7 +71,8 @@ def echo(name: str, wire: Wire) -> None:
 @pytest.fixture(scope="module")
 def placeholders(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
     """The files and upstreams that the test values name."""
-    directory, authority = tmp_path_factory.mktemp("files"), trustme.CA()
+    directory = tmp_path_factory.mktemp("files")
+    authority = trustme.CA()
     authority.cert_pem.write_to_path(directory / "ca.pem")
     for name in "ab":
         certificate = authority.issue_cert("a.test", "b.test")
@@ -114,7 +115,8 @@ class Instance(ServiceProcess):
 
     def __init__(self, directory: Path, placeholders: dict[str, str], method: str):
         directory.mkdir()
-        self.placeholders, self.method = {**placeholders, **addresses(), "own": str(directory)}, method
+        self.placeholders = {**placeholders, **addresses(), "own": str(directory)}
+        self.method = method
         self.settings = BASE
         (file := directory / "gateway.yaml").write_text(self.text(BASE))
         super().__init__("gateway", file, self.port("$control"))
@@ -147,7 +149,8 @@ class Instance(ServiceProcess):
 
     def reload(self, settings: Settings) -> bool:
         """Change to `settings`. Return True once every worker serves them, or False once they have been refused."""
-        before, logged = self.admin(self.settings, "GET", "/config/history")[1]["active"], len(self.log)
+        before = self.admin(self.settings, "GET", "/config/history")[1]["active"]
+        logged = len(self.log)
 
         def outcome() -> str:
             with contextlib.suppress(OSError, json.JSONDecodeError):  # Old workers may still require HTTPS.
@@ -276,7 +279,8 @@ def test_reload_test_cases_are_valid_configs_and_cover_every_gateway_setting(pla
 
 @pytest.mark.full
 def test_every_setting_can_be_shown_and_explained_if_it_comes_from_a_reference(placeholders: dict[str, str]) -> None:
-    values, environ = {**placeholders, **addresses(), "own": placeholders["dir"]}, {}
+    values = {**placeholders, **addresses(), "own": placeholders["dir"]}
+    environ = {}
 
     def with_references(node: Any) -> Any:
         if isinstance(node, dict):

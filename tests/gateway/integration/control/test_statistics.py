@@ -79,7 +79,9 @@ def test_status_lists_all_workers_whichever_one_responds(gateway: Gateway) -> No
 
 
 def test_totals_of_late_routes_agree_with_metrics(gateway: Gateway) -> None:
-    cached, limited, metrics = totals(gateway, "cached"), totals(gateway, "limited"), gateway.metrics()
+    cached = totals(gateway, "cached")
+    limited = totals(gateway, "limited")
+    metrics = gateway.metrics()
     assert (cached["requests"], cached["cache_hits"], cached["cache_misses"]) == (3, 2, 1)
     assert (limited["requests"], limited["client_errors"], limited["rate_limited"]) == (2, 1, 1)
     assert totals(gateway, f"#{ROUTES - 1}")["errors"] == 1
@@ -168,7 +170,8 @@ def test_history_survives_a_reload_and_killed_workers(start_gateway: Callable[..
     eventually(lambda: len(workers()) == 2 and gateway.get("/statistics")[1]["at"], "the first step")
     recorded = record_request()
     for is_reload in (True, False):
-        old, uptime = workers(), gateway.get("/status")[1]["uptime_seconds"]
+        old = workers()
+        uptime = gateway.get("/status")[1]["uptime_seconds"]
         for pid in [gateway.process.pid] if is_reload else old:
             os.kill(pid, signal.SIGHUP if is_reload else signal.SIGKILL)
         eventually(lambda old=old: len(new := workers()) == 2 and not new & old, "two new workers")

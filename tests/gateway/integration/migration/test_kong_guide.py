@@ -12,7 +12,8 @@ from tests.support.ports import free_ports
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS
 
-SHOP, SECRET = "https://shop.example.com", "s" * 32
+SHOP = "https://shop.example.com"
+SECRET = "s" * 32
 
 
 def echo(wire):

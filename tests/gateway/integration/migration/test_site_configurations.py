@@ -138,7 +138,8 @@ def application() -> Callable[[Wire], None]:
     headers = {"/book": ["Cache-Control: private, no-cache"], "/login": ["Set-Cookie: sessionid=1; HttpOnly"]}
 
     def respond(request: Message) -> bytes:
-        path, cookies = request.target, request["cookie"] or ""
+        path = request.target
+        cookies = request["cookie"] or ""
         if path == "/check":
             return build_response(b"", status="200 OK" if "human" in cookies else "403 Forbidden")
         if path.startswith("/private/") and "sessionid" not in cookies:
@@ -185,7 +186,8 @@ def test_gateway_responds_like_nginx(
     )
     with running_nginx(tmp_path, fill(site.nginx), "proxy_cache_path cache keys_zone=pages:1m;") as nginx:
         for request, status, body in site.steps:
-            theirs, ours = nginx.request(request), gateway.request(request)
+            theirs = nginx.request(request)
+            ours = gateway.request(request)
             assert (theirs.status, ours.status) == (status, status), request
             if body is not None:
                 assert (theirs.body.decode(), ours.body.decode()) == (body, body), request

@@ -66,7 +66,8 @@ class BurstReader(Wire):
     """A connection that reads in bursts with pauses and discards the data."""
 
     def discard(self, size: int) -> None:
-        pause, buffer = threading.Event(), bytearray(MB)
+        pause = threading.Event()
+        buffer = bytearray(MB)
         while size:
             burst = min(size, BURST)
             size -= burst
@@ -89,8 +90,10 @@ class MemoryMonitor:
     """Tracks the worker's peak memory while sending requests on another connection."""
 
     def __init__(self, gateway: Gateway):
-        self.gateway, self.worker = gateway, gateway.worker
-        self.before = self.peak = gateway.resident(self.worker)
+        self.gateway = gateway
+        self.worker = gateway.worker
+        self.before = gateway.resident(self.worker)
+        self.peak = self.before
         self.served = 0
 
     def peak_growth_until(self, done: threading.Thread) -> int:

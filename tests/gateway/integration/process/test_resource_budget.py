@@ -119,7 +119,8 @@ def check_others_are_served(gateway: Gateway, *more: tuple[str, str]) -> None:
 def test_one_address_gets_a_fraction_of_the_default_memory_total(
     start: Start, stack: contextlib.ExitStack, attack: str
 ) -> None:
-    gateway, (connections, abuse) = start(), ATTACKS[attack]
+    gateway = start()
+    (connections, abuse) = ATTACKS[attack]
     before = gateway.resident(gateway.worker)
     for _ in range(connections):
         with contextlib.suppress(ConnectionError):

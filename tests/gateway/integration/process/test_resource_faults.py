@@ -155,7 +155,8 @@ def test_sighup_with_invalid_settings_keeps_running_config(
 
 
 def test_reload_finishes_in_flight_requests(start_gateway: Start, make_upstream: Make) -> None:
-    old, new = make_upstream(), make_upstream().serve(respond_ok_forever)
+    old = make_upstream()
+    new = make_upstream().serve(respond_ok_forever)
     gateway = start_gateway(settings(old.address))
     worker = gateway.worker
     with gateway.connect() as client, gateway.connect() as idle:

@@ -56,7 +56,12 @@ def test_stalled_downloads_leave_descriptors_for_others(start_gateway: Callable[
 
 def block_openat2() -> None:
     """Install a seccomp filter under which openat2 fails with ENOSYS."""
-    load_number, jump_if_equal, return_, openat2, fail, allow = 0x20, 0x15, 0x06, 437, 0x50000, 0x7FFF0000
+    load_number = 0x20
+    jump_if_equal = 0x15
+    return_ = 0x06
+    openat2 = 437
+    fail = 0x50000
+    allow = 0x7FFF0000
     program = [
         (load_number, 0, 0, 0),
         (jump_if_equal, 0, 1, openat2),
@@ -64,7 +69,9 @@ def block_openat2() -> None:
         (return_, 0, 0, allow),
     ]
     code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *instruction) for instruction in program))
-    set_no_new_privs, set_seccomp, filter_mode = 38, 22, 2
+    set_no_new_privs = 38
+    set_seccomp = 22
+    filter_mode = 2
     prctl = ctypes.CDLL(None).prctl
     assert prctl(set_no_new_privs, 1, 0, 0, 0) == 0
     assert prctl(set_seccomp, filter_mode, struct.pack("HP", len(program), ctypes.addressof(code))) == 0

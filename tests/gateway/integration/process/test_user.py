@@ -46,7 +46,8 @@ def running(directory: Path, settings: str, **options: Any) -> Iterator[Gateway]
 
 def put(gateway: Gateway, settings: str, query: str = "?save=false") -> int:
     headers = {"Content-Type": "application/yaml", "Authorization": "Bearer secret"}
-    url, body = f"http://127.0.0.1:{gateway.control}/config{query}", gateway.text(settings).encode()
+    url = f"http://127.0.0.1:{gateway.control}/config{query}"
+    body = gateway.text(settings).encode()
     try:
         response = urllib.request.urlopen(urllib.request.Request(url, body, headers, method="PUT"), timeout=SECONDS)
     except urllib.error.HTTPError as error:
@@ -67,7 +68,9 @@ def count_rejected(gateway: Gateway) -> int:
 
 
 def test_workers_and_helpers_drop_root_and_root_only_files_still_reload(home: Path) -> None:
-    (port,), pem, log = free_ports(1), home / "private/site.pem", home / "own/access.log"
+    (port,) = free_ports(1)
+    pem = home / "private/site.pem"
+    log = home / "own/access.log"
     first = issue(pem)
     settings = (
         f"user: nobody\ncontrol_token: '${{file:{home}/private/secret}}'\naccess_log: {log}\npid_file: {home}/pid\n"
@@ -216,7 +219,8 @@ def test_large_upload_is_buffered_although_tmpdir_belongs_to_root(
 
 @pytest.mark.full
 def test_user_removed_from_htpasswd_file_loses_access(home: Path) -> None:
-    file, request = home / "users", get("/", "Authorization: Basic YTpi")
+    file = home / "users"
+    request = get("/", "Authorization: Basic YTpi")
     subprocess.run(["htpasswd", "-cb", file, "a", "b"], check=True)
     auth = f"auth: {{providers: {{p: {{basic: {{file: {file}}}}}}}}}"
     with running(home, f"user: nobody\n{auth}\nroutes: [{{path: /, respond: ok, auth: p}}]") as gateway:

@@ -92,7 +92,8 @@ def test_first_start_orders_once_despite_a_failing_domain_and_a_restart_reuses_i
 def test_old_certificate_serves_until_renewal_succeeds_and_connections_stay_open(
     start_gateway: Start, pebble: Pebble, tmp_path: Path
 ) -> None:
-    acme, file = pebble.settings(tmp_path, "old.test"), tmp_path / "file.pem"
+    acme = pebble.settings(tmp_path, "old.test")
+    file = tmp_path / "file.pem"
     stored = Acme.model_validate(acme).account_directory() / "old.test.pem"
     old = write_certificate(stored, "old.test", not_after=datetime.datetime.now(datetime.UTC) + datetime.timedelta(1))
     from_file = write_certificate(file, "file.test")
@@ -131,7 +132,8 @@ def test_gateways_with_one_storage_share_the_order_even_if_a_worker_is_killed(
 
 @pytest.mark.full
 def test_short_lived_certificate_is_renewed_under_stock_gunicorn(tmp_path: Path) -> None:
-    (port, control), file = free_ports(2), tmp_path / "gateway.yaml"
+    (port, control) = free_ports(2)
+    file = tmp_path / "gateway.yaml"
     with contextlib.closing(Pebble(tmp_path, lifetime=6)) as pebble:
         pebble.client.verify_flags |= X509_V_FLAG_NO_CHECK_TIME  # On a slow machine, the certificates expire.
         tls = {"listen": f"127.0.0.1:{port}", "acme": pebble.settings(tmp_path, "a.test")}

@@ -36,7 +36,8 @@ def test_close_delimited_response_is_reset_when_the_worker_stops_before_its_end(
     number: int,
 ) -> None:
     """See RFC 9112, section 9.8."""
-    upstream, [port] = make_upstream(), free_ports(1)
+    upstream = make_upstream()
+    [port] = free_ports(1)
     gateway = start_gateway(settings(tmp_path, upstream, port, "timeouts: {drain: 100ms}"), workers=1)
     url = f"https://127.0.0.1:{port}/" if secure else f"http://127.0.0.1:{gateway.port}/"
     with subprocess.Popen([*CURL, "--http1.0", "--no-alpn", "--no-buffer", url], stdout=subprocess.PIPE) as curl:
@@ -51,7 +52,8 @@ def test_close_delimited_response_is_reset_when_the_worker_stops_before_its_end(
 def test_http2_upload_receives_an_early_error_response(
     start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream], tmp_path: Path
 ) -> None:
-    [port], body = free_ports(1), tmp_path / "body"
+    [port] = free_ports(1)
+    body = tmp_path / "body"
     start_gateway(settings(tmp_path, make_upstream(), port, "defaults: {limits: {body_bytes: 1KB}}"))
     body.write_bytes(bytes(2_000_000))
     command = [*CURL, "--http2", "-o", "/dev/null", "-w", "%{http_code}", "--data-binary", f"@{body}"]

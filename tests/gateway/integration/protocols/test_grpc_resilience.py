@@ -45,7 +45,8 @@ def stall(request: ReceivedRequest) -> None:
 
 @pytest.fixture(scope="module")
 def site(start_shared_gateway: Callable[..., Gateway], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    pki, [port] = Pki(tmp_path_factory.mktemp("pki")), free_ports(1)
+    pki = Pki(tmp_path_factory.mktemp("pki"))
+    [port] = free_ports(1)
     with (
         ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process,
         contextlib.closing(RawUpstream()) as http1,

@@ -425,7 +425,8 @@ def test_stream_above_concurrency_limit_is_refused(start_gateway: Callable[..., 
     upstream = make_upstream()
     gateway = start_gateway(ROUTES % upstream.address)
     with Client(gateway.connect()) as client, contextlib.ExitStack() as stack:
-        streams, targets = [], []
+        streams = []
+        targets = []
         for number in range(128):
             streams.append(client.send_request(request(f"/{number}")))
             targets.append(stack.enter_context(upstream.accept()))
@@ -527,7 +528,8 @@ def run(*command: str) -> str:
 
 
 def test_curl_round_trips_large_body(shared: Gateway, tmp_path: Path) -> None:
-    sent, back = tmp_path / "sent", tmp_path / "back"
+    sent = tmp_path / "sent"
+    back = tmp_path / "back"
     sent.write_bytes(os.urandom(3_000_000))
     url = f"http://127.0.0.1:{shared.port}/"
     output = run(

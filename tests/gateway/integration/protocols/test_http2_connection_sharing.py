@@ -53,7 +53,8 @@ def held() -> Iterator[RawUpstream]:
 
 @pytest.fixture(scope="module")
 def nginx(held: RawUpstream, tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    directory, [port] = tmp_path_factory.mktemp("nginx"), free_ports(1)
+    directory = tmp_path_factory.mktemp("nginx")
+    [port] = free_ports(1)
     with (directory / "large").open("wb") as large:
         large.truncate(100_000_000)
     with contextlib.closing(RawUpstream().serve(echo)) as application:
@@ -178,7 +179,8 @@ def test_post_that_the_upstream_did_not_process_is_retried(
         while sock.recv(65536):
             pass
 
-    script.handler, body = refuse, os.urandom(50_000)
+    script.handler = refuse
+    body = os.urandom(50_000)
     assert gateway.request(post("/script", body, chunked)).body == body
 
 

@@ -72,7 +72,8 @@ def parse_responses(received: bytes) -> list[Message]:
         def _receive(self) -> bool:
             return False
 
-    wire, found = Replay(), []
+    wire = Replay()
+    found = []
     with contextlib.suppress(EndOfStreamError):
         while True:
             found.append(wire.read_response())

@@ -41,7 +41,8 @@ class Pki:
     def issue(self, stem: str, *names: str, ca: trustme.CA | None = None, **options: Any) -> str:
         """Issue a certificate and return its `{file, key}` setting as YAML. Files with the same stem are replaced."""
         cert = (ca or self.ca).issue_cert(*names, **options)
-        chain, key = self.directory / f"{stem}.pem", self.directory / f"{stem}.key"
+        chain = self.directory / f"{stem}.pem"
+        key = self.directory / f"{stem}.key"
         for path, blobs in ((chain, cert.cert_chain_pems), (key, [cert.private_key_pem])):
             fresh = path.with_suffix(".new")
             fresh.write_bytes(b"".join(blob.bytes() for blob in blobs))
@@ -249,7 +250,8 @@ def test_client_certificate_authenticates_every_http2_stream(start_gateway: Call
 
 
 def test_sni_selects_certificate(start_gateway: Callable[..., Gateway], pki: Pki, serving: RawUpstream) -> None:
-    first, second = pki.issue("first", "api.test"), pki.issue("second", "shop.test", "*.shop.test")
+    first = pki.issue("first", "api.test")
+    second = pki.issue("second", "shop.test", "*.shop.test")
     start_gateway(settings(pki, serving, first, second))
 
     def presented(name: str) -> set[str]:
@@ -271,7 +273,8 @@ def test_sessions_are_resumed_in_any_worker(
     start_gateway: Callable[..., Gateway], pki: Pki, serving: RawUpstream
 ) -> None:
     start_gateway(settings(pki, serving), workers=3)
-    context, reused = pki.client(), 0
+    context = pki.client()
+    reused = 0
     # With TLS 1.2, the ssl module can reuse one session object many times.
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     with pki.connect(context=context) as wire:

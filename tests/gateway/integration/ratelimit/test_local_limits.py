@@ -362,7 +362,8 @@ def test_reload_keeps_consumed_quota_only_for_rate_limits_whose_settings_are_unc
 def test_unnamed_route_keeps_its_usage_when_a_route_is_inserted_before_it(
     start_gateway: Callable[..., Gateway], serving: RawUpstream
 ) -> None:
-    limit, route = "  k: {rate: 1, period: 1h, by: route}", "  - {path: /%s, upstream: u, rate_limits: k}\n"
+    limit = "  k: {rate: 1, period: 1h, by: route}"
+    route = "  - {path: /%s, upstream: u, rate_limits: k}\n"
     gateway = start_gateway(settings(serving, limit, route % "login"), workers=1)
     assert statuses(gateway, get("/login"), get("/login")) == [200, 429]
     gateway.write(settings(serving, limit, route % "new" + route % "login"))
@@ -429,7 +430,10 @@ def test_full_rate_limit_table_admits_or_rejects_requests_with_new_keys_as_confi
 def test_four_workers_together_never_exceed_rate_limit(
     start_gateway: Callable[..., Gateway], serving: RawUpstream
 ) -> None:
-    rate, burst, keys = 50, 20, 3  # The clients must exceed this rate even on a busy machine.
+    # The clients must exceed this rate even on a busy machine.
+    rate = 50
+    burst = 20
+    keys = 3
     gateway = start_gateway(
         f'upstreams: {{u: {{targets: ["{serving.address}"]}}}}\n'
         f"rate_limits: {{k: {{rate: {rate}, burst: {burst}, by: 'header:k', send_headers: always}}}}\n"

@@ -73,7 +73,8 @@ def redis_unreachable(gateway: Gateway) -> bool:
 @pytest.mark.parametrize(("burst", "wait"), [("", 3600), pytest.param("burst: 5", 720, marks=pytest.mark.full)])
 def test_two_gateways_share_one_quota(gateways: Callable[..., Gateway], burst: str, wait: int) -> None:
     limits = f"k: {{rate: 5, period: 1h, by: 'header:k', send_headers: always, shared: true, {burst}}}"
-    one, other = gateways(limits), gateways(limits)
+    one = gateways(limits)
+    other = gateways(limits)
     remaining = []
     for gateway in (one, other, one, other, one):
         response = gateway.request(get("/", "k: a"))
@@ -113,7 +114,8 @@ def test_limit_is_kept_without_a_failure_if_redis_forgets_its_scripts_or_closes_
     gateways: Callable[..., Gateway], redis_server: RedisServer, burst: str
 ) -> None:
     limit = f"k: {{rate: 3, period: 1h, shared: true, on_redis_error: refuse, {burst}}}"
-    gateway, client = gateways(limit, workers=1), redis_server.client()
+    gateway = gateways(limit, workers=1)
+    client = redis_server.client()
     assert statuses(gateway, get("/")) == [200]
     client.script_flush()
     assert statuses(gateway, get("/")) == [200]
@@ -128,7 +130,8 @@ def test_each_key_in_a_batch_of_checks_gets_exactly_its_own_quota(
     gateways: Callable[..., Gateway], redis_server: RedisServer, burst: str
 ) -> None:
     limits = f"k: {{rate: 3, period: 1h, by: 'header:k', shared: true, {burst}}}, all: {{rate: 999, shared: true}}"
-    gateway, keys = gateways(limits, "k, all", workers=1), [key for key in range(10) for _ in range(key)]
+    gateway = gateways(limits, "k, all", workers=1)
+    keys = [key for key in range(10) for _ in range(key)]
     redis_server.freeze()
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(gateway.connect()) for _ in keys]
@@ -213,7 +216,8 @@ def test_shared_limit_in_dry_run_rejects_nothing(gateways: Callable[..., Gateway
 @pytest.mark.full
 def test_limit_reset_reaches_all_gateways(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
     limits = "k: {rate: 2, period: 1h, by: ['header:k', ip], shared: true}"
-    one, other = gateways(limits), gateways(limits)
+    one = gateways(limits)
+    other = gateways(limits)
     secret = get("/", "k: secret")
     assert statuses(one, secret, secret, secret) == [200, 200, 429]
     assert other.request(secret).status == 429
@@ -331,7 +335,10 @@ def test_client_disconnect_while_waiting_for_redis_leaves_no_pending_request(
 def test_shared_limit_is_not_exceeded_across_redis_restarts(
     gateways: Callable[..., Gateway], redis_server: RedisServer, policy: str
 ) -> None:
-    rate, burst, keys = 60, 20, 3  # The clients must exceed this rate even on a busy machine.
+    # The clients must exceed this rate even on a busy machine.
+    rate = 60
+    burst = 20
+    keys = 3
     gateway = gateways(
         f"k: {{rate: {rate}, burst: {burst}, by: 'header:k', send_headers: always, shared: true, "
         f"on_redis_error: {policy}}}",
@@ -370,7 +377,8 @@ def test_shared_limit_is_not_exceeded_across_redis_restarts(
     threads = [threading.Thread(target=hammer, args=(seed,)) for seed in range(8)]
     for thread in threads:
         thread.start()
-    rng, restarts = random.Random(1), 0
+    rng = random.Random(1)
+    restarts = 0
     until = time.monotonic() + SOAK_SECONDS
     outages: list[tuple[int, int]] = []
     while time.monotonic() < until:

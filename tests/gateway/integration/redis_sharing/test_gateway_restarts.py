@@ -54,13 +54,15 @@ def status_for(gateway: Gateway, credential: str) -> int:
 
 
 def revoke_subjects_in_redis(server: RedisServer, subjects: list[str]) -> None:
-    settings, marks = RedisConnection(url=server.url), [tag("sub", ALL_PROVIDERS, each).hex() for each in subjects]
+    settings = RedisConnection(url=server.url)
+    marks = [tag("sub", ALL_PROVIDERS, each).hex() for each in subjects]
     records = [_encode(RevocationRecord(mark, time.time(), time.time() + 3600 + n)) for n, mark in enumerate(marks)]
     ChangeLog(Client(Deployment(settings), SECONDS), settings, "revocations", is_state=True).exchange(Cursor(), records)
 
 
 def expire_heartbeats(server: RedisServer) -> None:
-    client, key = server.client(), "fastcore:{purges}:meta"
+    client = server.client()
+    key = "fastcore:{purges}:meta"
     for name, _ in client.hscan_iter(key, "writer:*"):
         client.hset(key, name, "0")
 
@@ -68,7 +70,8 @@ def expire_heartbeats(server: RedisServer) -> None:
 def test_unsent_purge_applies_everywhere_after_a_restart_during_the_outage(
     fleet: Fleet, server: RedisServer, relay: Relay
 ) -> None:
-    a, path = fleet.start({"url": server.url}), new_path()
+    a = fleet.start({"url": server.url})
+    path = new_path()
     body = store(a, path)
     relay.cut()
     b = fleet.start(through(relay), ready=False)
@@ -83,7 +86,8 @@ def test_unsent_purge_applies_everywhere_after_a_restart_during_the_outage(
 def test_unsent_purge_applies_if_the_gateway_starts_after_the_outage(
     fleet: Fleet, server: RedisServer, relay: Relay
 ) -> None:
-    a, path = fleet.start(through(relay)), new_path()
+    a = fleet.start(through(relay))
+    path = new_path()
     body = store(a, path)
     relay.cut()
     purge(a, tag=path, shared=False)
@@ -94,7 +98,8 @@ def test_unsent_purge_applies_if_the_gateway_starts_after_the_outage(
 
 
 def test_restart_without_an_outage_keeps_the_shared_cache(fleet: Fleet, server: RedisServer) -> None:
-    a, path = fleet.start({"url": server.url}, workers=2), new_path()
+    a = fleet.start({"url": server.url}, workers=2)
+    path = new_path()
     body = store(a, path)
     a.stop()
     expire_heartbeats(server)
@@ -102,7 +107,9 @@ def test_restart_without_an_outage_keeps_the_shared_cache(fleet: Fleet, server: 
 
 
 def test_credentials_are_refused_until_the_revocations_are_loaded(fleet: Fleet, relay: Relay) -> None:
-    a, revoked, valid = fleet.start(through(relay)), new_token(), new_token()
+    a = fleet.start(through(relay))
+    revoked = new_token()
+    valid = new_token()
     revoke(a, token=revoked)
     relay.cut()
     _, unshared = post_control(a, "/tokens/revoke", {"sub": "ann"})
@@ -125,7 +132,8 @@ def test_credentials_are_refused_until_the_revocations_are_loaded(fleet: Fleet, 
 
 def test_gateway_with_a_revocation_file_starts_without_redis(fleet: Fleet, relay: Relay) -> None:
     auth = f"revocations: {fleet.directory}/revoked"
-    a, revoked = fleet.start(through(relay), auth=auth), new_token()
+    a = fleet.start(through(relay), auth=auth)
+    revoked = new_token()
     relay.cut()
     revoke(a, token=revoked, shared=False)
     a.stop()
@@ -156,7 +164,8 @@ def test_new_worker_refuses_credentials_if_revocations_did_not_fit_in_shared_mem
 
 
 def test_repeated_revocations_do_not_displace_others_from_redis(fleet: Fleet, server: RedisServer) -> None:
-    a, revoked = fleet.start({"url": server.url}), new_token()
+    a = fleet.start({"url": server.url})
+    revoked = new_token()
     revoke(a, token=revoked)
     for batch in range(11):
         revoke_subjects_in_redis(server, [*["ann"] * (RECORDS_MAX // 10), str(batch)])
@@ -181,7 +190,9 @@ def test_gateway_that_starts_with_an_empty_redis_waits_for_the_refill(fleet: Fle
 
 
 def test_sweep_keeps_a_revocation_that_no_single_other_one_covers(fleet: Fleet, server: RedisServer) -> None:
-    now, mark, settings = time.time(), tag("sub", ALL_PROVIDERS, "ann").hex(), RedisConnection(url=server.url)
+    now = time.time()
+    mark = tag("sub", ALL_PROVIDERS, "ann").hex()
+    settings = RedisConnection(url=server.url)
     records = [_encode(RevocationRecord(mark, now - hours * 3600, now + hours * 3600)) for hours in (3, 2, 1)]
     changes = ChangeLog(Client(Deployment(settings), SECONDS), settings, "revocations", is_state=True)
     changes.exchange(Cursor(), records)

@@ -41,7 +41,8 @@ pytestmark = pytest.mark.full
 @contextlib.contextmanager
 def traffic(*gateways: Gateway) -> Iterator[None]:
     """Send authenticated, rate-limited cache misses during the `with` block. All must succeed."""
-    done, header = threading.Event(), f"Authorization: Bearer {new_token()}"
+    done = threading.Event()
+    header = f"Authorization: Bearer {new_token()}"
 
     def send(gateway: Gateway) -> None:
         while not done.wait(0.01):
@@ -59,7 +60,8 @@ def traffic(*gateways: Gateway) -> Iterator[None]:
 @pytest.mark.parametrize("kind", KINDS)
 def test_every_feature_works_on_each_kind_of_deployment(tmp_path: Path, kind: str) -> None:
     with deployment(kind, tmp_path) as redis, Fleet(tmp_path) as fleet:
-        a, b = fleet.start(redis), fleet.start(redis)
+        a = fleet.start(redis)
+        b = fleet.start(redis)
         check_sharing(a, b)
         assert [each.request(get("/limited")).status for each in (a, b, a, b)] == [200, 200, 429, 429]
         assert "pass,word" not in f"{a.log}{a.get('/config')}"
@@ -73,7 +75,8 @@ def test_untrusted_redis_certificate_is_refused(tmp_path: Path) -> None:
 @pytest.mark.parametrize("crash", [True, pytest.param(False, marks=pytest.mark.full)])
 def test_no_request_fails_during_a_sentinel_failover(tmp_path: Path, crash: bool) -> None:
     with contextlib.closing(RedisSentinel(tmp_path)) as redis, Fleet(tmp_path) as fleet:
-        a, b = fleet.start(redis.settings), fleet.start(redis.settings)
+        a = fleet.start(redis.settings)
+        b = fleet.start(redis.settings)
         check_sharing(a, b)
         resets = {each: each.metrics()["cache_resets_total"] for each in (a, b)}
         with traffic(a, b):
@@ -121,7 +124,8 @@ def test_cluster_counts_as_unavailable_while_any_primary_is_down(tmp_path: Path)
 
 def test_script_calls_run_once_and_in_order_on_their_nodes_before_and_after_a_slot_has_moved(tmp_path: Path) -> None:
     script = "return {KEYS[1], redis.call('INCR', KEYS[1])}"
-    keys, scripts = [b"%d" % number for number in range(3000)], {script_hash(script): script}
+    keys = [b"%d" % number for number in range(3000)]
+    scripts = {script_hash(script): script}
     calls = pack_many(("EVALSHA", *scripts, 1, key) for key in keys)
     with contextlib.closing(RedisCluster(tmp_path)) as cluster:
         client = Client(Deployment(RedisConnection(url=cluster.url, cluster=True)), SECONDS)
@@ -144,7 +148,9 @@ def test_deadline_ends_a_call_to_an_unresponsive_cluster(tmp_path: Path, monkeyp
 
 def test_purged_entry_does_not_return_with_an_old_snapshot_of_redis(tmp_path: Path) -> None:
     with contextlib.closing(RedisServer(tmp_path)) as server, Fleet(tmp_path) as fleet:
-        a, path, credential = fleet.start({"url": server.url}), new_path(), new_token()
+        a = fleet.start({"url": server.url})
+        path = new_path()
+        credential = new_token()
         body = store(a, path)
         server.client().save()
         purge(a, tag=path)
@@ -159,7 +165,8 @@ def test_purged_entry_does_not_return_with_an_old_snapshot_of_redis(tmp_path: Pa
 def test_gateway_works_locally_during_each_kind_of_outage(tmp_path: Path) -> None:
     with contextlib.closing(RedisServer(tmp_path)) as server, Fleet(tmp_path) as fleet:
         a, b = (fleet.start({"url": server.url, "timeout": "1s"}) for _ in range(2))
-        client, credential = server.client(), new_token()
+        client = server.client()
+        credential = new_token()
         revoke(b, token=credential)
         eventually(lambda: not accepts(a, credential))
         for begin, end, carries_purges in (
@@ -172,7 +179,8 @@ def test_gateway_works_locally_during_each_kind_of_outage(tmp_path: Path) -> Non
             expected = {f"Redis is unavailable for {feature}" for feature in ("cache", "rate limits")}
             with traffic(a):
                 eventually(lambda names=expected: names <= set(a.get("/status")[1].get("degraded", ())), "the outage")
-            path, skipped = new_path(), operations(a, "skipped")
+            path = new_path()
+            skipped = operations(a, "skipped")
             assert fetch(a, path).body == fetch(a, path).body
             assert operations(a, "skipped") == skipped + 2, "neither the lookup nor the store may wait for Redis"
             assert not accepts(a, credential) and a.get("/readyz")[0] == 200
@@ -188,7 +196,9 @@ def test_stock_gunicorn_starts_during_an_outage_and_keeps_unshared_changes_acros
         contextlib.closing(Relay(server.port)) as relay,
         Fleet(tmp_path) as fleet,
     ):
-        a, path, credential = fleet.start({"url": server.url}), new_path(), new_token()
+        a = fleet.start({"url": server.url})
+        path = new_path()
+        credential = new_token()
         relay.cut()
         b = Gateway(tmp_path, fleet.settings({"url": f"redis://127.0.0.1:{relay.port}", "wait_for_revocations": False}))
         b.stop()  # From here on, `b` is only a client for the ports of its config file.
@@ -208,7 +218,9 @@ def test_stock_gunicorn_starts_during_an_outage_and_keeps_unshared_changes_acros
 
 def test_purge_is_shared_after_reloads_have_removed_and_restored_redis(tmp_path: Path) -> None:
     with contextlib.closing(RedisServer(tmp_path)) as server, Fleet(tmp_path) as fleet:
-        a, path, settings = fleet.start({"url": server.url}), new_path(), fleet.settings({"url": server.url})
+        a = fleet.start({"url": server.url})
+        path = new_path()
+        settings = fleet.settings({"url": server.url})
 
         def reload(text: str) -> None:
             worker = a.worker

@@ -88,7 +88,8 @@ def test_response_fetched_through_one_gateway_is_a_hit_on_the_other(a: Gateway, 
 
 
 def test_response_with_a_status_above_599_is_shared(a: Gateway, b: Gateway) -> None:
-    request, stored = get(new_path(), "X-Status: 999", "X-Reply: Cache-Control: max-age=600"), operations(a, "stored")
+    request = get(new_path(), "X-Status: 999", "X-Reply: Cache-Control: max-age=600")
+    stored = operations(a, "stored")
     body = a.request(request).body
     eventually(lambda: operations(a, "stored") > stored)
     response = b.request(request)
@@ -103,7 +104,8 @@ def test_age_includes_the_time_in_redis(a: Gateway, b: Gateway) -> None:
 
 
 def test_variants_stay_apart(a: Gateway, b: Gateway) -> None:
-    path, vary = new_path(), "X-Reply: Vary: X-Language"
+    path = new_path()
+    vary = "X-Reply: Vary: X-Language"
     bodies = {name: store(a, path, vary, f"X-Language: {name}") for name in ("de", "fr")}
     assert {name: fetch(b, path, f"X-Language: {name}").body for name in bodies} == bodies
     assert store(b, path, vary) not in bodies.values()
@@ -132,7 +134,8 @@ def test_response_that_the_upstream_has_withdrawn_does_not_return_from_redis(a: 
 
 
 def test_withdrawn_response_is_not_loaded_before_redis_has_deleted_it(a: Gateway, server: RedisServer) -> None:
-    path, redis = new_path(), server.client()
+    path = new_path()
+    redis = server.client()
     body = store(a, path, 'X-Reply: ETag: "1"')
     entries = {key: value for key in redis.keys("fastcore:cache:*") if (value := redis.get(key))}
     store(a, path, "X-Unmodified: 1", "Cache-Control: no-cache", "X-Reply: Cache-Control: private")
@@ -175,7 +178,9 @@ def test_withdrawal_after_a_head_request_survives_an_outage(a: Gateway, b: Gatew
 
 
 def test_withdrawal_of_a_stale_response_adds_no_purge_record(b: Gateway, server: RedisServer) -> None:
-    path, redis, log = new_path(), server.client(), "fastcore:{purges}:log"
+    path = new_path()
+    redis = server.client()
+    log = "fastcore:{purges}:log"
     before = redis.zcard(log)
     body = fetch(b, path, 'X-Reply: ETag: "1"', "X-Reply: Cache-Control: no-cache").body
     assert store(b, path, "X-Unmodified: 1", "X-Reply: Set-Cookie: session=1") == body
@@ -193,7 +198,8 @@ def test_replacement_that_cannot_be_shared_removes_the_copy_in_redis(a: Gateway,
 
 def test_response_that_a_head_request_found_outdated_does_not_return_from_redis(a: Gateway, b: Gateway) -> None:
     path = new_path()
-    body, stored = store(a, path, 'X-Reply: ETag: "1"'), operations(a, "stored")
+    body = store(a, path, 'X-Reply: ETag: "1"')
+    stored = operations(a, "stored")
     a.request(get(path, "Cache-Control: no-cache", 'X-Reply: ETag: "2"', method="HEAD"), "HEAD")
     assert fetch(a, path).body != body
     eventually(lambda: operations(a, "stored") > stored, "the new response is in Redis")
@@ -224,8 +230,10 @@ KINDS = ["url", "prefix", "tag", "all", "soft", "method"]
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_purge_applies_to_both_gateways_and_to_redis(a: Gateway, b: Gateway, kind: str) -> None:
-    path, other = new_path(), new_path()
-    body, unrelated = store(a, path), store(a, other)
+    path = new_path()
+    other = new_path()
+    body = store(a, path)
+    unrelated = store(a, other)
     assert fetch(b, path).body == body
     invalidate(a, kind, path)
     uncacheable = "X-Reply: Cache-Control: no-store"  # This leaves the purged entry in Redis.
@@ -239,7 +247,8 @@ def test_purge_applies_to_both_gateways_and_to_redis(a: Gateway, b: Gateway, kin
 def test_store_that_reaches_redis_after_a_purge_is_not_served(
     a: Gateway, b: Gateway, server: RedisServer, kind: str
 ) -> None:
-    path, client = new_path(), server.client()
+    path = new_path()
+    client = server.client()
     body = store(a, path)
     value = client.getdel(key := key_of(server, path))
     invalidate(a, kind, path)
@@ -271,8 +280,11 @@ def test_revocation_applies_to_both_gateways(a: Gateway, b: Gateway, kind: str) 
 
 def test_disconnected_gateway_catches_up_and_keeps_its_other_entries(a: Gateway, b: Gateway, relay: Relay) -> None:
     disconnect(relay, b)
-    path, other, credential = new_path(), new_path(), new_token()
-    body, unrelated = fetch(b, path).body, fetch(b, other).body
+    path = new_path()
+    other = new_path()
+    credential = new_token()
+    body = fetch(b, path).body
+    unrelated = fetch(b, other).body
     purge(a, tag=path)
     revoke(a, token=credential)
     assert accepts(b, credential) and fetch(b, path).body == body
@@ -286,7 +298,8 @@ def test_disconnected_gateway_catches_up_and_keeps_its_other_entries(a: Gateway,
 
 
 def test_unshared_changes_survive_their_worker_and_are_shared_later(a: Gateway, b: Gateway, relay: Relay) -> None:
-    path, credential = new_path(), new_token()
+    path = new_path()
+    credential = new_token()
     body = store(a, path)
     disconnect(relay, b)
     purge(b, tag=path, shared=False)
@@ -309,7 +322,8 @@ def test_overflow_of_unshared_purges_clears_the_other_caches(a: Gateway, b: Gate
 
 
 def test_changes_that_redis_lost_still_apply(a: Gateway, b: Gateway, relay: Relay, server: RedisServer) -> None:
-    path, credential = new_path(), new_token()
+    path = new_path()
+    credential = new_token()
     body = store(b, path)
     disconnect(relay, b)
     purge(a, tag=path)
@@ -323,7 +337,8 @@ def test_changes_that_redis_lost_still_apply(a: Gateway, b: Gateway, relay: Rela
 def test_purge_that_was_trimmed_from_the_log_still_applies(
     a: Gateway, b: Gateway, relay: Relay, server: RedisServer
 ) -> None:
-    path, resets = new_path(), b.metrics()["cache_resets_total"]
+    path = new_path()
+    resets = b.metrics()["cache_resets_total"]
     body = store(b, path)
     disconnect(relay, b)
     purge(a, tag=path)
@@ -339,12 +354,15 @@ def test_purge_that_was_trimmed_from_the_log_still_applies(
 def test_new_gateway_without_shared_cache_gets_earlier_revocations_and_later_purges(
     a: Gateway, fleet: Fleet, server: RedisServer
 ) -> None:
-    path, credential, file = new_path(), new_token(), fleet.directory / "revoked"
+    path = new_path()
+    credential = new_token()
+    file = fleet.directory / "revoked"
     revoke(a, token=credential)
     late = fleet.start({"url": server.url}, shared=False, auth=f"revocations: {file}")
     assert not accepts(late, credential)
     eventually(lambda: file.exists() and file.read_text(), "the revocation is saved")
-    shared, body = store(a, path), fetch(late, path).body
+    shared = store(a, path)
+    body = fetch(late, path).body
     assert shared != body
     purge(a, tag=path)
     eventually(lambda: fetch(late, path).body != body, "the purge")
@@ -363,7 +381,8 @@ def test_invalid_entries_in_redis_are_ignored(a: Gateway, b: Gateway, server: Re
         lambda key, entry: encode(key, entry._replace(meta=entry.meta.replace(b"Cache-Tag:", b"Cache-Tag\0"))),
         None,
     ):
-        path, before = new_path(), operations(b, "invalid")
+        path = new_path()
+        before = operations(b, "invalid")
         body = store(a, path)
         name = key_of(server, path)
         key = bytes.fromhex(name.decode().rpartition(":")[2])
@@ -378,7 +397,10 @@ def test_invalid_entries_in_redis_are_ignored(a: Gateway, b: Gateway, server: Re
 
 @pytest.mark.full
 def test_random_metadata_in_redis_never_breaks_a_response(a: Gateway, b: Gateway, server: RedisServer) -> None:
-    client, path, rng, worker = server.client(), new_path(), random.Random(SEED), b.worker
+    client = server.client()
+    path = new_path()
+    rng = random.Random(SEED)
+    worker = b.worker
     store(a, path, 'X-Reply: ETag: "1"', "X-Reply: Last-Modified: Mon, 01 Jan 2024 00:00:00 GMT")
     name = key_of(server, path)
     key = bytes.fromhex(name.decode().rpartition(":")[2])

@@ -59,7 +59,8 @@ def test_documented_example(tmp_path):
 
 def test_request_and_statuses_equal_those_of_a_running_gateway(explain, start_gateway, upstream):
     gateway = start_gateway(ROUTES.replace("PORT", str(upstream.port)))
-    target, headers = "/x/../api/a%20b?d%65bug=1&q=2", ["X_Tenant: evil", "Content-Length: 2", "X-Forwarded-For: ::1"]
+    target = "/x/../api/a%20b?d%65bug=1&q=2"
+    headers = ["X_Tenant: evil", "Content-Length: 2", "X-Forwarded-For: ::1"]
     shown = explain("POST", f"http://a.test{target}", *(f"-H{line}" for line in headers))["Request to upstream app"]
     with gateway.connect() as client:
         client.send(get(target, *headers, method="POST") + b"hi")

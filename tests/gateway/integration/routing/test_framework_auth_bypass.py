@@ -194,7 +194,8 @@ def send(gateway: Gateway, framework: str, request: Request, form: str = "origin
         return (reply.status, reply["x-handler"]) if reply.heads else (400, None)
     host = request.host
     if form == "absolute":
-        target, host = f"http://{host}{target}", "public.test"
+        target = f"http://{host}{target}"
+        host = "public.test"
     lines = [f"{name}: {value}" for name, value in (("Host", host), *headers)]
     with gateway.connect() as wire:
         wire.send(get(target, *lines, method=request.method))

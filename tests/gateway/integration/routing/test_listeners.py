@@ -37,7 +37,8 @@ class Site:
         self.upstream = upstream
         self.ports = dict(zip(("tls", "inner", "offloaded", "proxied", "proxied_tls"), free_ports(5), strict=True))
         at = {name: f"address: '127.0.0.1:{port}'" for name, port in self.ports.items()}
-        authority, pem = trustme.CA(), directory / "site.pem"
+        authority = trustme.CA()
+        pem = directory / "site.pem"
         authority.issue_cert("a.test").private_key_and_cert_chain_pem.write_to_path(pem)
         self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         authority.configure_trust(self.context)
@@ -220,7 +221,8 @@ def test_untrusted_peer_or_invalid_proxy_header_is_disconnected(site: Site, sour
 @pytest.mark.parametrize("option", ["send-proxy", "send-proxy-v2 proxy-v2-options crc32c"])
 @pytest.mark.parametrize(("listener", "scheme"), [("proxied", "http"), ("proxied_tls", "https")])
 def test_haproxy_passes_the_client_address(site: Site, tmp_path: Path, option: str, listener: str, scheme: str) -> None:
-    haproxy, file = LoggedProcess(), tmp_path / "haproxy.cfg"
+    haproxy = LoggedProcess()
+    file = tmp_path / "haproxy.cfg"
     with socket.create_server(("127.0.0.1", 0)) as front:
         server = f"127.0.0.1:{site.ports[listener]} source {BALANCER} {option}"
         file.write_text(f"global\n maxconn 10\nlisten a\n bind fd@{front.fileno()}\n server a {server}\n")

@@ -108,7 +108,8 @@ def route(unused_routes: list[Route]) -> Route:
 
 
 def test_mirrored_request_equals_original(route: Route) -> None:
-    primary, shadow = Recorder(route.primary, build_response(b"served")), Recorder(route.shadow)
+    primary = Recorder(route.primary, build_response(b"served"))
+    shadow = Recorder(route.shadow)
     body = os.urandom(300_000)
     chunked = b"4\r\nwiki\r\n5\r\npedia\r\n0\r\n\r\n"
     requests = [
@@ -197,7 +198,9 @@ def test_mirrored_request_is_dropped_when_mirror_stops_reading(
 
 
 def test_client_disconnect_cancels_mirroring_only_if_the_request_was_not_fully_received(route: Route) -> None:
-    gateway, primary, shadow = route.gateway, route.primary, Recorder(route.shadow)
+    gateway = route.gateway
+    primary = route.primary
+    shadow = Recorder(route.shadow)
     aborts = gateway.metrics()["client_aborts_total"]
     with gateway.connect() as wire:
         wire.send(get(route.path, "Content-Length: 100", method="POST") + b"half")

@@ -45,7 +45,8 @@ def gateway(start_shared_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
         return serve
 
     issuer = Issuer()
-    old, new = RawUpstream().serve(named(b"old")), RawUpstream().serve(named(b"new"))
+    old = RawUpstream().serve(named(b"old"))
+    new = RawUpstream().serve(named(b"new"))
     yield start_shared_gateway(
         SETTINGS.format(issuer=ISSUER, url=issuer.url, old=old.address, new=new.address, dead=free_ports(1)[0])
     )
@@ -123,7 +124,8 @@ def test_traffic_split_serves_responses_from_both_upstreams_when_caching_is_enab
 def test_clients_assigned_to_an_upstream_stay_on_it_when_its_weight_is_raised(
     start_gateway: Callable[..., Gateway],
 ) -> None:
-    old, new = RawUpstream(), RawUpstream()
+    old = RawUpstream()
+    new = RawUpstream()
     for upstream, name in ((old, b"old"), (new, b"new")):
 
         def serve(wire: Wire, name: bytes = name) -> None:

@@ -26,7 +26,8 @@ from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
 
-TRACE, PARENT = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
+TRACE = "0af7651916cd43dd8448eb211c80319c"
+PARENT = "b7ad6b7169203331"
 TRACEPARENT = f"traceparent: 00-{TRACE}-{PARENT}-01"
 TRACEPARENT_PATTERN = re.compile(r"00-([0-9a-f]{32})-([0-9a-f]{16})-0([01])")
 
@@ -334,7 +335,8 @@ def test_span_exporter_moves_to_the_worker_that_becomes_the_leader(
 ) -> None:
     """The worker in the lowest slot is the leader, and a new worker takes the lowest free slot."""
     gateway = start_gateway(make_settings(target, f"export: '{collector.url}', export_interval: 20ms, sample: 1"))
-    master, first = gateway.process.pid, gateway.worker
+    master = gateway.process.pid
+    first = gateway.worker
     os.kill(master, signal.SIGTTIN)
     eventually(lambda: len(gateway.get("/config")[1]["workers"]) == 2, "the second worker has started")
     (second,) = set(children(master)) - {first}

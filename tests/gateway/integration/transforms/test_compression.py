@@ -173,7 +173,8 @@ def test_cached_response_without_vary_is_served_only_if_the_client_accepts_its_c
 def test_stale_response_is_not_served_to_a_client_that_does_not_accept_its_coding(
     gateway: Gateway, origin: Origin, status: str
 ) -> None:
-    path, stale = f"/cached/stale-{status[:3]}", ("Cache-Control: max-age=1, stale-if-error=600", "Age: 5", 'ETag: "1"')
+    path = f"/cached/stale-{status[:3]}"
+    stale = ("Cache-Control: max-age=1, stale-if-error=600", "Age: 5", 'ETag: "1"')
     origin.response = build_response(b"coded", "Content-Encoding: gzip", *stale)
     fetch(gateway, "gzip", path)
     origin.response = build_response(b"", *stale, status=status)
@@ -337,7 +338,8 @@ def test_slow_client_applies_backpressure_to_compression(
         threading.Event().wait(0.5)  # Without backpressure, the gateway would read the whole body in this time.
         assert sum(sent) < size
         assert gateway.resident(gateway.worker) - before < 16 << 20
-        inflater, received = zlib.decompressobj(31), 0
+        inflater = zlib.decompressobj(31)
+        received = 0
         wire.sock.settimeout(SECONDS)
         while piece := int(wire.read_until(b"\r\n"), 16):
             received += len(inflater.decompress(wire.read(piece)))

@@ -70,7 +70,8 @@ def gateway(start_shared_gateway: Callable[..., Gateway], origin: Origin) -> Gat
 
 def forwarded(gateway: Gateway, origin: Origin, body: bytes, *headers: str, path: str = "/request") -> bytes | int:
     """Return the body that the upstream received, or the gateway's status if it refused the request."""
-    origin.request, origin.response = None, build_response()
+    origin.request = None
+    origin.response = build_response()
     response = gateway.request(get(path, f"Content-Length: {len(body)}", *headers, method="POST") + body)
     return response.status if origin.request is None else origin.request.body
 
@@ -186,7 +187,8 @@ def test_large_upload_of_another_type_is_forwarded(gateway: Gateway, origin: Ori
 @pytest.mark.parametrize("media_type", ["image/png", "application/octet-stream", "text/html"])
 @pytest.mark.parametrize("size", [(1 << 20) + 1, 3_000_000])
 def test_large_response_without_json_is_streamed(gateway: Gateway, origin: Origin, media_type: str, size: int) -> None:
-    body, header = random.Random(1).randbytes(size), f"Content-Type: {media_type}"
+    body = random.Random(1).randbytes(size)
+    header = f"Content-Type: {media_type}"
     chunked = f"HTTP/1.1 200 OK\r\n{header}\r\nTransfer-Encoding: chunked\r\n\r\n{size:x}\r\n".encode()
     for response in build_response(body, header), chunked + body + b"\r\n0\r\n\r\n":
         assert returned(gateway, origin, response) == body

@@ -106,7 +106,9 @@ def chunk(data: bytes) -> bytes:
 
 @pytest.fixture(scope="module")
 def shared(start_shared_gateway: Callable[..., Gateway], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    manual, directory, pki = RawUpstream(), tmp_path_factory.mktemp("spool"), Pki(tmp_path_factory.mktemp("pki"))
+    manual = RawUpstream()
+    directory = tmp_path_factory.mktemp("spool")
+    pki = Pki(tmp_path_factory.mktemp("pki"))
     targets: dict[str, RawUpstream | Http2Target] = {
         "manual": manual,
         "echo": RawUpstream().serve(echo),

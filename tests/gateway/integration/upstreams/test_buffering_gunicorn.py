@@ -80,7 +80,8 @@ def test_django_receives_bodies_without_declared_length(gateway: Gateway, size: 
 @pytest.mark.parametrize("clients", [4, pytest.param(200, marks=pytest.mark.full)])
 def test_slow_clients_do_not_occupy_the_workers(gateway: Gateway, clients: int) -> None:
     """G14: other requests are served, memory is bounded, and the slow clients finish too."""
-    body, before = os.urandom(MB), gateway.resident(gateway.worker)
+    body = os.urandom(MB)
+    before = gateway.resident(gateway.worker)
     with contextlib.ExitStack() as stack:
         uploaders = [stack.enter_context(gateway.connect()) for _ in range(clients)]
         readers = [stack.enter_context(gateway.connect(receive_buffer=65536)) for _ in range(clients)]

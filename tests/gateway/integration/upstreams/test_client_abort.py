@@ -59,7 +59,8 @@ def send_close_notify(sock: ssl.SSLSocket) -> None:
 @pytest.fixture(scope="module")
 def site(start_shared_gateway: Callable[..., Gateway], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     """Yield a gateway whose breaker would fail the remaining tests if a cancellation counted as a failure."""
-    pki, [port] = Pki(tmp_path_factory.mktemp("pki")), free_ports(1)
+    pki = Pki(tmp_path_factory.mktemp("pki"))
+    [port] = free_ports(1)
     with contextlib.closing(RawUpstream()) as upstream:
         gateway = start_shared_gateway(f"""
 access_log: '-'

@@ -202,7 +202,9 @@ PROTECTIONS = """
 @pytest.fixture(scope="module")
 def gateway(start_shared_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
     """Each behaviour has a route and an upstream of its own name."""
-    first, second, stalled = RawUpstream().serve(serve), RawUpstream().serve(serve), RawUpstream()
+    first = RawUpstream().serve(serve)
+    second = RawUpstream().serve(serve)
+    stalled = RawUpstream()
     closing = RawUpstream().serve(lambda wire: None)  # Simulate a TCP proxy whose backend is down.
     upstreams = {
         **{each.__name__: f"[{first.address}, {second.address}]{PROTECTIONS}" for each in CLIENT_FAULTS},
@@ -239,7 +241,8 @@ def test_failure_caused_by_the_client_is_not_counted_as_an_upstream_failure(
     name = misbehave.__name__
     misbehave(gateway, f"/{name}")
     gateway.wait_idle()
-    state, metrics = state_of(gateway, name), gateway.metrics()
+    state = state_of(gateway, name)
+    metrics = gateway.metrics()
     assert state["breaker"] == "closed" and state["adaptive"]["limit"] >= 20
     assert [target["health"] for target in state["targets"]] == ["up"] * 2
     assert (

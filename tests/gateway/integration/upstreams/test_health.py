@@ -36,8 +36,11 @@ class Target:
     """
 
     def __init__(self, make: Make, port: int = 0):
-        self.status = self.check = "200 OK"
-        self.hold = self.stale = self.drops = False
+        self.status = "200 OK"
+        self.check = "200 OK"
+        self.hold = False
+        self.stale = False
+        self.drops = False
         self.requests: list[Message] = []
         self.checks = 0
         self.released = threading.Event()
@@ -120,7 +123,8 @@ def send_requests(gateway: Gateway, n: int) -> list[int]:
 
 
 def test_target_returning_500_is_ejected_and_later_restored(start_gateway: Start, targets: Any) -> None:
-    good, other, bad = group = targets(3)
+    group = targets(3)
+    good, other, bad = group
     bad.status = "500 No"
     gateway = start_gateway(settings(group, "outlier: {failures: 4, ejection: 3s}"), workers=2)
     statuses: list[int] = []
@@ -205,7 +209,8 @@ def test_half_open_breaker_allows_a_new_trial_request_after_the_worker_handling_
         for pid in workers:
             os.kill(pid, signal.SIGKILL)
         client.ended()
-    target.hold, target.status = False, "200 OK"
+    target.hold = False
+    target.status = "200 OK"
     eventually(lambda: not (worker_views(gateway).keys() & workers), "new workers")
     statuses: list[int] = []
     eventually(lambda: statuses.append(gateway.request(get()).status) or statuses[-1] == 200, "another trial")
@@ -228,7 +233,8 @@ def test_client_disconnect_releases_half_open_trial_request_slot(start_gateway: 
         # The other worker publishes its metrics periodically, so `wait_idle` could see those from before the trial.
         eventually(lambda: gateway.metrics()["active_requests"] == 1)
         client.reset()
-    target.hold, target.status = False, "200 OK"
+    target.hold = False
+    target.status = "200 OK"
     gateway.wait_idle()
     assert gateway.request(get()).status == 200, "the next trial must not wait for the first one to expire"
 
@@ -252,7 +258,8 @@ def test_trial_request_of_a_half_open_breaker_is_retried_if_the_target_closes_th
 
 @pytest.mark.full
 def test_ejections_and_health_checks_survive_reload(start_gateway: Start, targets: Any) -> None:
-    _, bad = group = targets(2)
+    group = targets(2)
+    _, bad = group
     more = CHECKS + "\n    outlier: {failures: 1, ejection: 10m}\n    breaker: {failures: 0, percent: 100}"
     gateway = start_gateway(settings(group, more), workers=2)
     bad.status = "500 No"
@@ -300,7 +307,8 @@ def fail_by_closing(target: Target) -> str:
 def test_failing_target_is_ejected_and_logged_by_default_and_no_request_fails(
     start_gateway: Start, targets: Any, fail: Callable[[Target], str]
 ) -> None:
-    _, bad = group = targets(2)
+    group = targets(2)
+    _, bad = group
     cause = fail(bad)
     gateway = start_gateway(settings(group, "", ", timeouts: {first_byte: 1s}"), workers=2)
     assert set(send_requests(gateway, 10)) == {200}
@@ -317,7 +325,8 @@ def test_failing_target_is_ejected_and_logged_by_default_and_no_request_fails(
 def test_all_requests_in_flight_on_a_failed_target_are_retried(
     start_gateway: Start, targets: Any, crashes: bool
 ) -> None:
-    _, bad = group = targets(2)
+    group = targets(2)
+    _, bad = group
     bad.hold = True
     gateway = start_gateway(settings(group, "", "" if crashes else ", timeouts: {first_byte: 5s}"))
     with contextlib.ExitStack() as stack:
@@ -366,7 +375,8 @@ def test_only_target_receives_requests_while_it_is_ejected(
 
 
 def test_only_the_one_healthy_target_gets_requests_even_as_retries(start_gateway: Start, targets: Any) -> None:
-    good, *others = group = targets(4)
+    group = targets(4)
+    good, *others = group
     for target in others:
         target.check = "503 No"
     gateway = start_gateway(settings(group, f"health_check: {{path: {CHECK_PATH}}}\n    retries: {{on: [500]}}"))
@@ -398,14 +408,16 @@ def test_health_check_with_a_port_does_not_use_the_port_of_the_target(targets: A
 
 
 def test_failed_health_check_removes_target_until_it_recovers(start_gateway: Start, targets: Any) -> None:
-    good, bad = group = targets(2)
+    group = targets(2)
+    good, bad = group
     # The timeout must not exceed the interval, and must outlast a pause of this process, which runs the targets.
     checks = f"health_check: {{path: {CHECK_PATH}, interval: 700ms, timeout: 700ms, healthy: 1, unhealthy: 2}}"
     gateway = start_gateway(settings(group, checks), workers=2)
     assert all(target_of(view, bad)["check"] == "healthy" for view in worker_views(gateway).values()), (
         "targets must be checked before the gateway is ready"
     )
-    bad.check, bad.status = "503 No", "500 No"
+    bad.check = "503 No"
+    bad.status = "500 No"
     wait_in_all_workers(
         gateway, lambda view: target_of(view, bad)["check"] == "unhealthy", "both workers see the target as unhealthy"
     )
@@ -415,7 +427,8 @@ def test_failed_health_check_removes_target_until_it_recovers(start_gateway: Sta
     eventually(lambda: gateway.metrics()["endpoint_unhealthy"] == 1)
     metrics = gateway.metrics()
     assert metrics[f'health_checks_total{{endpoint="{bad.address}",result="failed",upstream="u"}}'] >= 2
-    bad.check = bad.status = "200 OK"
+    bad.check = "200 OK"
+    bad.status = "200 OK"
     wait_in_all_workers(gateway, lambda view: target_of(view, bad)["check"] == "healthy", "the target is healthy again")
     assert set(send_requests(gateway, 20)) == {200}
     assert bad.requests and good.requests
@@ -423,7 +436,8 @@ def test_failed_health_check_removes_target_until_it_recovers(start_gateway: Sta
 
 
 def test_tcp_health_check_detects_closed_port(start_gateway: Start, targets: Any) -> None:
-    _, closed = group = targets(2)
+    group = targets(2)
+    _, closed = group
     more = "health_check: {type: tcp, interval: 100ms, timeout: 100ms, unhealthy: 1}"
     gateway = start_gateway(settings(group, more), workers=2)
     closed.close()
@@ -437,7 +451,8 @@ def test_tcp_health_check_detects_closed_port(start_gateway: Start, targets: Any
 def test_another_worker_takes_over_health_checks_when_the_worker_running_them_is_killed(
     start_gateway: Start, targets: Any
 ) -> None:
-    _, bad = group = targets(2)
+    group = targets(2)
+    _, bad = group
     gateway = start_gateway(settings(group, CHECKS), workers=2)
     leader = next(iter(worker_views(gateway).values()))["checker_pid"]
     assert leader in worker_views(gateway)
@@ -459,7 +474,8 @@ def test_requests_go_to_unhealthy_targets_if_none_is_healthy(start_gateway: Star
 
 
 def test_post_is_retried_on_503_only_with_retry_any_method(start_gateway: Start, targets: Any) -> None:
-    good, bad = group = targets(2)
+    group = targets(2)
+    good, bad = group
     bad.status = "503 No"
     more = "retries: {attempts: 1, on: [reset, 503]}"
     gateway = start_gateway(settings(group, more), workers=2)
@@ -498,7 +514,8 @@ def test_all_retry_attempts_are_made_at_a_low_request_rate(start_gateway: Start,
 
 @pytest.mark.full
 def test_slow_start_reduces_traffic_to_restored_target(start_gateway: Start, targets: Any) -> None:
-    _, restored = group = targets(2)
+    group = targets(2)
+    _, restored = group
     restored.status = "500 No"
     gateway = start_gateway(settings(group, "slow_start: 10m\n    outlier: {failures: 2, ejection: 100ms}"), workers=2)
     while not any(target_of(view, restored)["ejected_for"] for view in worker_views(gateway).values()):

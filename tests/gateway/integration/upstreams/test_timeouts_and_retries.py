@@ -21,8 +21,17 @@ from tests.support.processes import stopped_children
 from tests.support.upstream import OK_RESPONSE, RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
-HEADER, IDLE, BODY, WRITE, CONNECT, FIRST, BETWEEN, POOLED = 0.2, 0.3, 0.8, 0.3, 0.2, 0.2, 0.2, 0.2
-TOTAL = PAUSE = 0.8  # Like BODY, these must not expire when the test is descheduled for half a second.
+HEADER = 0.2
+IDLE = 0.3
+BODY = 0.8
+WRITE = 0.3
+CONNECT = 0.2
+FIRST = 0.2
+BETWEEN = 0.2
+POOLED = 0.2
+# Like BODY, these must not expire when the test is descheduled for half a second.
+TOTAL = 0.8
+PAUSE = 0.8
 SHORT_TIMEOUTS = f"""
 defaults: {{buffering: false, timeouts: {{first_byte: {FIRST}, between_bytes: {BETWEEN}}}}}
 timeouts: {{header: {HEADER}, idle: {IDLE}, body: {BODY}, write: {WRITE}, connect: {CONNECT}, upstream_idle: {POOLED}}}"""

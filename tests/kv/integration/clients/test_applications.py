@@ -108,7 +108,9 @@ def test_dramatiq_runs_plain_delayed_and_retried_messages_and_stores_results(url
     from dramatiq.results import Results
     from dramatiq.results.backends import RedisBackend
 
-    broker, backend, attempts = RedisBroker(url=url), RedisBackend(url=url), []
+    broker = RedisBroker(url=url)
+    backend = RedisBackend(url=url)
+    attempts = []
     broker.add_middleware(Results(backend=backend))
 
     @dramatiq.actor(broker=broker, store_results=True, min_backoff=10)
@@ -165,7 +167,8 @@ def test_channels_redis_delivers_to_channels_and_groups_and_flushes(url: str) ->
 def test_limits_counts_with_every_strategy_and_resets(url: str) -> None:
     import limits
 
-    storage, rate = limits.storage.storage_from_string(url), limits.parse("3 per 100 years")
+    storage = limits.storage.storage_from_string(url)
+    rate = limits.parse("3 per 100 years")
     try:
         for name, strategy in limits.strategies.STRATEGIES.items():
             limiter = strategy(storage)
@@ -189,7 +192,8 @@ def test_redis_py_lock_excludes_other_clients_until_it_is_released(url: str) -> 
 
 def test_gateways_share_responses_purges_revocations_and_rate_limits(url: str, tmp_path: Path) -> None:
     with Fleet(tmp_path) as fleet:
-        a, b = fleet.start({"url": url}), fleet.start({"url": url, "sentinel": "mymaster"})
+        a = fleet.start({"url": url})
+        b = fleet.start({"url": url, "sentinel": "mymaster"})
         check_sharing(a, b)
         assert [each.request(get("/limited")).status for each in (a, b, a, b)] == [200, 200, 429, 429]
 

@@ -155,7 +155,8 @@ def test_commands_and_errors_are_counted(client: "redis.Redis") -> None:
     for command in (("INCR", "k"), ("LPUSH", "k", "x"), ("INCR",), ("NOSUCH",)):
         with pytest.raises(redis.ResponseError):
             client.execute_command(*command)
-    counts, errors = client.info("commandstats"), client.info("errorstats")
+    counts = client.info("commandstats")
+    errors = client.info("errorstats")
     assert [counts["cmdstat_incr"][field] for field in ("calls", "failed_calls", "rejected_calls")] == [1, 1, 1]
     assert counts["cmdstat_set"]["calls"] == 1
     assert errors == {"errorstat_ERR": {"count": 3}, "errorstat_WRONGTYPE": {"count": 1}}

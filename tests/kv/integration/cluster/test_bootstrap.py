@@ -146,8 +146,10 @@ def test_majority_of_nodes_with_wiped_disks_does_not_bootstrap_a_second_cluster(
 
 @pytest.mark.full
 def test_node_of_another_cluster_is_refused_and_keeps_its_data(make_cluster: Callable[..., KvCluster]) -> None:
-    cluster, other_cluster = make_cluster(), make_cluster()
-    new, old = write_keys(cluster, "new", 60), write_keys(other_cluster, "old", 20)
+    cluster = make_cluster()
+    other_cluster = make_cluster()
+    new = write_keys(cluster, "new", 60)
+    old = write_keys(other_cluster, "old", 20)
     other_cluster.stop()
     misplaced = cluster.nodes[3]
     misplaced.kill()
@@ -177,7 +179,8 @@ def test_node_whose_cluster_id_differs_from_that_of_its_peers_refuses_reads_and_
     make_cluster: Callable[..., KvCluster],
 ) -> None:
     cluster = make_cluster(settings=SMALL + LEADERLESS)
-    keys, node = write_keys(cluster, "key", 5), cluster.nodes[1]
+    keys = write_keys(cluster, "key", 5)
+    node = cluster.nodes[1]
     node.kill()
     shutil.rmtree(node.data)
     single_node_cluster(node.data, 1)

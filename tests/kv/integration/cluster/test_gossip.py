@@ -109,7 +109,8 @@ def test_node_outside_any_cluster_responds_only_to_probes_with_the_right_secret(
 def test_gossip_from_another_cluster_does_not_change_membership(started):
     started.append(member := ObservedGossip(1, []))
     started.append(outsider := ObservedGossip(2, [member.port]))
-    member.cluster_id, outsider.cluster_id = "a" * 32, "b" * 32
+    member.cluster_id = "a" * 32
+    outsider.cluster_id = "b" * 32
     assert member.outsiders.get(timeout=20).cluster_id == "b" * 32
     assert set(member.member.members) == {1} and set(outsider.member.members) == {2}
 

@@ -87,11 +87,14 @@ def test_deposed_leader_serves_no_stale_data_after_followers_restart_with_a_shor
     scenario: Scenario, restart: str
 ) -> None:
     number = scenario.find_leader([1, 2, 3], "SET", "x", 1)
-    leader, followers = scenario.cluster.nodes[number], [other for other in (1, 2, 3) if other != number]
+    leader = scenario.cluster.nodes[number]
+    followers = [other for other in (1, 2, 3) if other != number]
     if restart == "before_the_pause":
         for follower in followers:
             eventually(scenario.relaunch(follower, "750ms").ready, "the follower is ready", 60)
-    reader, backup, probe = connect(leader), connect(leader), connect(leader)
+    reader = connect(leader)
+    backup = connect(leader)
+    probe = connect(leader)
 
     os.killpg(leader.process.pid, signal.SIGSTOP)
     scenario.reachable[number].clear()

@@ -26,7 +26,8 @@ def cluster(tmp_path: Path) -> Iterator[KvCluster]:
 
 def test_replica_checksums_match_while_keys_expire_and_writes_continue(cluster: KvCluster) -> None:
     cluster.wait_until_balanced()
-    leader, stop = cluster.leader(), threading.Event()
+    leader = cluster.leader()
+    stop = threading.Event()
 
     def write() -> None:
         with leader.client() as client:
@@ -64,7 +65,8 @@ def test_replica_with_diverged_data_is_reported_until_it_is_replaced(cluster: Kv
     call = RedirectingClient(cluster)
     call("SET", "key", "original value")
     call.close()
-    healthy, diverged = cluster.nodes[1], cluster.nodes[3]
+    healthy = cluster.nodes[1]
+    diverged = cluster.nodes[3]
     take_snapshot(diverged, b"original value")
     diverged.stop()
     forge_snapshots(diverged.data, b"original value", b"modified value")

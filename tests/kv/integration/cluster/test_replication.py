@@ -37,13 +37,17 @@ class Worker(threading.Thread):
 
     def __init__(self, cluster: KvCluster, seed: int, stop: threading.Event):
         super().__init__(daemon=True)
-        self.send, self.stop, self.rng = RedirectingClient(cluster), stop, random.Random(seed)
-        self.seed, self.count = seed, 0
+        self.send = RedirectingClient(cluster)
+        self.stop = stop
+        self.rng = random.Random(seed)
+        self.seed = seed
+        self.count = 0
         self.history: list[Operation] = []
 
     def run(self) -> None:
         while not self.stop.is_set():
-            key, kind = self.rng.choice(KEYS), self.rng.choice(["get", "get", "set", "swap"])
+            key = self.rng.choice(KEYS)
+            kind = self.rng.choice(["get", "get", "set", "swap"])
             self.count += 1
             value = f"{self.seed}.{self.count}"
             command = {"get": ("GET", key), "set": ("SET", key, value), "swap": ("GETSET", key, value)}[kind]
@@ -105,7 +109,8 @@ def test_status_reports_a_dead_node_as_degraded(cluster: KvCluster, capsys: pyte
 
 def test_deposed_leader_serves_no_stale_read_after_a_pause(cluster: KvCluster) -> None:
     """The read is already waiting when the old leader resumes, before it has learned of the new leader."""
-    paused, others = cluster.leader(), cluster.followers()
+    paused = cluster.leader()
+    others = cluster.followers()
     with paused.client() as client, ThreadPoolExecutor() as pool:
         client.set("k", "old")
         os.killpg(paused.process.pid, signal.SIGSTOP)
@@ -128,7 +133,8 @@ def is_leader(node: KvProcess) -> bool:
 @pytest.mark.full
 def test_cluster_client_sees_no_errors_during_graceful_restarts(cluster: KvCluster) -> None:
     with RedisCluster(host="127.0.0.1", port=cluster.leader().port, decode_responses=True) as client:
-        stop, done = threading.Event(), [0]
+        stop = threading.Event()
+        done = [0]
         failed: list[Exception] = []
 
         def count() -> None:
@@ -154,7 +160,8 @@ def test_cluster_client_sees_no_errors_during_graceful_restarts(cluster: KvClust
 
 
 def test_redirects_transactions_pubsub_and_blocking_commands_work_in_a_cluster(cluster: KvCluster) -> None:
-    leader, follower = cluster.leader(), cluster.followers()[0]
+    leader = cluster.leader()
+    follower = cluster.followers()[0]
     with leader.client() as client, follower.client() as other, ThreadPoolExecutor() as pool:
         with pytest.raises(redis.exceptions.MovedError) as moved:
             other.set("k", 1)
@@ -231,7 +238,8 @@ def test_restarted_follower_catches_up_by_snapshot_and_minority_rejects_commands
 
 def test_wait_command_does_not_count_replicas_that_missed_a_write(cluster: KvCluster) -> None:
     cluster.start()
-    leader, followers = cluster.leader(), cluster.followers()
+    leader = cluster.leader()
+    followers = cluster.followers()
     with leader.client() as client:
         client.set("replicated", 1)
         assert client.wait(2, int(SECONDS * 1000)) == 2
@@ -244,7 +252,8 @@ def test_wait_command_does_not_count_replicas_that_missed_a_write(cluster: KvClu
 
 def test_write_that_only_the_leader_has_logged_is_discarded_after_failover(cluster: KvCluster) -> None:
     cluster.start()
-    leader, followers = cluster.leader(), cluster.followers()
+    leader = cluster.leader()
+    followers = cluster.followers()
     with leader.client() as client:
         client.set("kept", "replicated")
         assert client.wait(2, int(SECONDS * 1000)) == 2

@@ -27,7 +27,9 @@ class CounterClient(threading.Thread):
     def __init__(self, port: int, stop: threading.Event):
         super().__init__(daemon=True)
         self.client = RedisCluster(host="127.0.0.1", port=port, decode_responses=True)
-        self.stop, self.counted, self.unknown = stop, Counter[str](), Counter[str]()
+        self.stop = stop
+        self.counted = Counter[str]()
+        self.unknown = Counter[str]()
         self.failed: list[Exception] = []
 
     def run(self) -> None:
@@ -77,7 +79,8 @@ def test_counters_stay_exact_while_nodes_join_and_leave(tmp_path: Path) -> None:
         client.start()
     eventually(lambda: is_balanced(first, 3), "a balanced cluster")
 
-    cluster.nodes[4] = fourth = join_node(tmp_path, cluster)
+    fourth = join_node(tmp_path, cluster)
+    cluster.nodes[4] = fourth
     eventually(lambda: is_balanced(first, 4), "replicas to move to node 4", 60)
     assert fourth.get("/status")["groups"] >= GROUPS // 2
 

@@ -106,7 +106,8 @@ def test_script_writes_never_become_visible_if_the_leader_is_replaced_before_the
     script = "redis.call('set', KEYS[1], 'lost') redis.call('publish', 'news', 'lost') return 1"
     call("SET", "contested", "committed")
     wait_for_replicas(cluster, "contested", "committed")
-    leader, followers = cluster.leader(), cluster.followers()
+    leader = cluster.leader()
+    followers = cluster.followers()
     with Pending(leader, ("SUBSCRIBE", "news")) as subscriber:
         subscriber.reply()
         for node in followers:
@@ -133,7 +134,8 @@ def test_a_busy_script_is_rolled_back_and_not_redirected_when_the_leadership_is_
     cluster: KvCluster, call: RedirectingClient
 ) -> None:
     call("SET", "looping", "committed")
-    leader, followers = cluster.leader(), cluster.followers()
+    leader = cluster.leader()
+    followers = cluster.followers()
     with (
         leader.client() as client,
         Pending(leader, ("EVAL", "redis.call('del', KEYS[1]) while 1 do end", 1, "looping")) as sent,

@@ -15,7 +15,8 @@ from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]  # Ten restarts in sequence.
 
-OLD, NEW = "a secret of all nodes", "the next secret of all nodes"
+OLD = "a secret of all nodes"
+NEW = "the next secret of all nodes"
 SETTINGS = "limits: {request: 1MB}\nleaderless: [{prefix: 'a:', kind: register, n: 3, r: 1, w: 3}]\n"
 
 

@@ -169,7 +169,8 @@ def test_rpush_wakes_a_blocked_client_in_a_sharded_cluster(cluster: KvCluster, c
 
 def test_all_writes_succeed_while_a_node_shuts_down_gracefully(cluster: KvCluster) -> None:
     """The node transfers its leaderships, and keeps running until it has redirected its writers."""
-    stop, counts = threading.Event(), dict[str, int]()
+    stop = threading.Event()
+    counts = dict[str, int]()
 
     def write(key: str) -> None:
         # Switching nodes without a redirect could reach the node at the moment when it exits.

@@ -183,7 +183,8 @@ def connect(kv: KvProcess, reference: RedisServer) -> Iterator[Connect]:
 
 def log_in(connect: Connect, rules: str, *arguments: Any) -> tuple[Session, Session]:
     """Return sessions of the default user and of a user `u` with the given rules."""
-    admin, user = connect(*arguments), connect(*arguments)
+    admin = connect(*arguments)
+    user = connect(*arguments)
     assert admin(f"ACL SETUSER u on nopass {rules}") == "OK"
     assert user("AUTH u x") == "OK"
     return admin, user
@@ -193,7 +194,8 @@ def log_in(connect: Connect, rules: str, *arguments: Any) -> tuple[Session, Sess
 @pytest.mark.parametrize("name", SESSIONS)
 def test_replies_match_redis(connect: Connect, kv: KvProcess, reference: RedisServer, name: str, protocol: int) -> None:
     lines = SESSIONS[name].strip().splitlines()
-    ours, theirs = connect(kv.port, protocol), connect(reference.port, protocol)
+    ours = connect(kv.port, protocol)
+    theirs = connect(reference.port, protocol)
     ours.send(*lines)
     for line in lines:
         assert ours.receive() == theirs.typed(line), line
@@ -207,7 +209,8 @@ def test_random_rules_allow_the_same_requests_as_in_redis(connect: Connect, refe
     rules += [access + pattern for access in ("~", "%R~", "%W~") for pattern in ("a*", "b", "?b")]
     requests = ["GET a", "GET b", "SET ab 1", "SET b 1 GET", "COPY a b", "EXISTS b", "CONFIG GET a", "CONFIG SET a b"]
     requests += ["SELECT 1", "SELECT 2", "PUBLISH ab x", "SUBSCRIBE a b", "PSUBSCRIBE a*", "PSUBSCRIBE ab", "AUTH x"]
-    ours, theirs = connect(), connect(reference.port)
+    ours = connect()
+    theirs = connect(reference.port)
     for _ in range(100):
         selectors = [f"({' '.join(rng.choices(rules, k=4))})" for _ in range(rng.randrange(3))]
         lines = ["ACL SETUSER u reset", *(f"ACL SETUSER u {rule}" for rule in [*rng.choices(rules, k=6), *selectors])]
@@ -290,7 +293,8 @@ def test_log_and_revocation_during_a_transaction_match_redis(
         for line in ("MULTI", "SET a1 1", "INCR a2", "GET a1"):
             user(line)
         admin("ACL SETUSER u -incr")
-        executed, log = user.typed("EXEC"), admin("ACL LOG")
+        executed = user.typed("EXEC")
+        log = admin("ACL LOG")
         assert all(" user=u " in entry.pop("client-info") and entry.pop("age-seconds") >= 0 for entry in log)
         for entry in log if port == kv.port else ():  # Redis 7.2 added these.
             assert entry.pop("entry-id") >= 0 < entry.pop("timestamp-created") <= entry.pop("timestamp-last-updated")
@@ -403,7 +407,8 @@ def test_user_that_deletes_itself_receives_the_reply(connect: Connect) -> None:
 
 
 def test_passwords_reach_neither_the_disk_nor_slowlog_nor_monitors(connect: Connect, kv: KvProcess) -> None:
-    admin, monitor = connect(), connect()
+    admin = connect()
+    monitor = connect()
     monitor("MONITOR")
     admin("CONFIG SET slowlog-log-slower-than 0")
     for line in (

@@ -146,7 +146,8 @@ def command_table(session: Session) -> dict[str, Any]:
 
 
 def test_flags_categories_and_key_specifications_match_redis(ours: Session, theirs: Session) -> None:
-    table, expected = command_table(ours), command_table(theirs)
+    table = command_table(ours)
+    expected = command_table(theirs)
     for name in BLOCKING_POPS | {"wait"}:  # Redis 7.2 has allowed these in scripts.
         flags = expected[name][1][2][1]
         flags[:] = [flag for flag in flags if flag[1] != b"noscript"]
@@ -156,7 +157,8 @@ def test_flags_categories_and_key_specifications_match_redis(ours: Session, thei
 
 def test_every_implemented_command_has_a_specification(ours: Session) -> None:
     """Without one, it would be missing from COMMAND and denied to restricted users."""
-    documented, listed = ours("COMMAND DOCS"), set(ours("COMMAND LIST"))
+    documented = ours("COMMAND DOCS")
+    listed = set(ours("COMMAND LIST"))
     assert documented.keys() == {name for name in listed if "|" not in name}
     assert len(documented) == ours("COMMAND COUNT")
     for name, doc in documented.items():

@@ -36,7 +36,8 @@ def test_bit_ranges_match_redis(twin: RedisTwin) -> None:
     values = {"empty": b"", "zeros": bytes(40), "ones": b"\xff" * 40, "mixed": bytes(17) + rng.randbytes(23)}
     commands: list[list[Word]] = [["SET", key, value] for key, value in values.items()]
     for _ in range(600):
-        key, unit = rng.choice([*values, "missing"]), rng.choice(["BYTE", "BIT", "WORD"])
+        key = rng.choice([*values, "missing"])
+        unit = rng.choice(["BYTE", "BIT", "WORD"])
         bounds = [rng.choice([rng.randint(-50, 50), rng.randint(-400, 400)]) for _ in range(2)]
         options: list[Word] = [*bounds, unit]
         options = options[: rng.choice([0, 1, 2, 3, 3])]
@@ -53,7 +54,8 @@ def test_bitfield_overflow_matches_redis(twin: RedisTwin) -> None:
         width = rng.choice([1, 2, 7, 8, 9, 31, 32, 33, 62, 63, 64])
         operand = rng.choice([-1, 1]) * (rng.choice([0, 2 ** (width - 1), 2**width]) + rng.randint(-2, 2))
         field: list[Word] = [rng.choice("iu") + str(width), rng.choice([rng.randrange(20), "#1"])]
-        action, overflow = rng.choice(["SET", "INCRBY"]), rng.choice(["WRAP", "SAT", "FAIL"])
+        action = rng.choice(["SET", "INCRBY"])
+        overflow = rng.choice(["WRAP", "SAT", "FAIL"])
         if action == "SET" and operand < -(2**62):  # The overflow check of Redis itself overflows.
             continue
         commands.append(["BITFIELD", "k", "OVERFLOW", overflow, action, *field, operand, "GET", *field])
@@ -109,14 +111,16 @@ def test_geo_searches_match_redis(twin: RedisTwin, longitude: float, latitude: f
 
 
 def test_geo_search_finds_every_point_near_the_poles_and_the_antimeridian() -> None:
-    rng, keyspace = random.Random(SEED), Keyspace()
+    rng = random.Random(SEED)
+    keyspace = Keyspace()
     points = [(rng.choice([-180, 180, rng.uniform(-180, 180)]), rng.uniform(60, 85.05112878)) for _ in range(300)]
     points += [(180, 85.05112878), (-180, 85.05112878)]
     for i, point in enumerate(points):
         keyspace.run(*words_of(("GEOADD", "k", *point, i)))
 
     def metres(a: tuple[float, float], b: tuple[float, float]) -> float:
-        (x1, y1), (x2, y2) = map(math.radians, a), map(math.radians, b)
+        (x1, y1) = map(math.radians, a)
+        (x2, y2) = map(math.radians, b)
         haversine = math.sin((y2 - y1) / 2) ** 2 + math.cos(y1) * math.cos(y2) * math.sin((x2 - x1) / 2) ** 2
         return 2 * 6372797.560856 * math.asin(math.sqrt(haversine))
 

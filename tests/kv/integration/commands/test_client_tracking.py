@@ -39,7 +39,8 @@ def exchange(connection: socket.socket, commands: str) -> bytes:
 def transcript(port: int, steps: list[str]) -> list[bytes]:
     """Run each step on the connection that it names: `a` and `b` use RESP3, `old` and `subscriber` use RESP2."""
     with ExitStack() as stack:
-        connections, ids = {}, {}
+        connections = {}
+        ids = {}
         for name in ("a", "b", "old", "subscriber"):
             connections[name] = stack.enter_context(socket.create_connection(("127.0.0.1", port), SECONDS))
             ids[name] = int(exchange(connections[name], "CLIENT ID; FLUSHALL").split()[0][1:])

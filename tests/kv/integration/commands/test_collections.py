@@ -39,7 +39,8 @@ def test_replicas_give_identical_replies_to_collection_commands() -> None:
     """The replicas have different hash seeds, and one of them is repeatedly rebuilt from a snapshot."""
     seed = SEED
     words = CollectionCommands(seed)
-    first, second = Keyspace(), Keyspace()
+    first = Keyspace()
+    second = Keyspace()
     for number in range(1, 10_001):
         command = words.command() if words.random.random() < 0.8 else words.random_member_or_scan()
         call = {"now": 1_000_000 + number, "index": number, "seed": words.random.getrandbits(64)}
@@ -109,11 +110,13 @@ def test_random_members_are_uniformly_distributed(draw: str, with_values: list[W
 def test_scan_returns_every_member_that_exists_throughout_the_scan(
     draw: str, with_values: list[Word], add: Any, scan: str, size: int
 ) -> None:
-    keyspace, rng = Keyspace(), random.Random(size)
+    keyspace = Keyspace()
+    rng = random.Random(size)
     remove = {"SSCAN": "SREM", "HSCAN": "HDEL", "ZSCAN": "ZREM"}[scan]
     for i in range(size):
         keyspace.run(*add(i))
-    cursor, seen = b"0", set[bytes]()
+    cursor = b"0"
+    seen = set[bytes]()
     while True:
         (_, cursor), (_, items) = reply_of(keyspace, scan, "k", cursor, "COUNT", 7)[1]
         seen.update(item for _, item in items[:: 2 if with_values else 1])
@@ -150,7 +153,8 @@ def test_set_encoding_changes_from_intset_to_listpack_to_hashtable() -> None:
 def test_snapshot_of_large_collections_ignores_concurrent_writes() -> None:
     """The collections change between the chunks of the snapshot, and one is deleted before the snapshot is complete."""
     rng = random.Random(1)
-    keyspace, restored = Keyspace(), Keyspace()
+    keyspace = Keyspace()
+    restored = Keyspace()
     for i in range(5000):
         for command in (["RPUSH", "l", i], ["SADD", "s", i], ["HSET", "h", i, i], ["ZADD", "z", i % 7, i]):
             keyspace.run(*command)
@@ -183,7 +187,8 @@ def test_snapshot_of_large_collections_ignores_concurrent_writes() -> None:
 @pytest.mark.parametrize(("largest", "redis_bytes"), [(2**15, 1100), (10**7, 2100), (2**63, 4100)])
 def test_set_of_integers_is_sorted_and_about_as_small_as_in_redis(largest: int, redis_bytes: int) -> None:
     draw = random.Random(SEED)
-    keyspace, members = Keyspace(), list({draw.randrange(-largest, largest) for _ in range(499)} | {0})
+    keyspace = Keyspace()
+    members = list({draw.randrange(-largest, largest) for _ in range(499)} | {0})
     for member in sorted(members, key=abs):
         keyspace.run("SADD", "k", member)
     assert reply_of(keyspace, "MEMORY", "USAGE", "k")[1] < 1.2 * redis_bytes

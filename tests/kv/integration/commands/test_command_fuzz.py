@@ -82,7 +82,8 @@ class Servers:
 @pytest.fixture(scope="module", params=["replicated", pytest.param("sharded", marks=pytest.mark.full)])
 def servers(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
     build_node()
-    directory, peer_ports = tmp_path_factory.mktemp("fuzz"), free_ports(3)
+    directory = tmp_path_factory.mktemp("fuzz")
+    peer_ports = free_ports(3)
     with contextlib.ExitStack() as stack:
         redis = stack.enter_context(contextlib.closing(RedisServer(directory)))
         nodes = []
@@ -150,7 +151,8 @@ def check_data(servers: Servers, victim: SanitizedNode) -> None:
 
     victim.crash_and_restart()
     marker = os.urandom(8).hex().encode()
-    write, read = [["SET", "{a}scratch-marker", marker]], [READ_LOCALLY, ["GET", "{a}scratch-marker"]]
+    write = [["SET", "{a}scratch-marker", marker]]
+    read = [READ_LOCALLY, ["GET", "{a}scratch-marker"]]
     eventually(lambda: run_pipeline(servers.leader().port, write)[0][0] == "+", "a write")
     eventually(lambda: all(run_pipeline(n.port, read)[1][1] == marker for n in servers.cluster), "the replicas")
     replicas = [dump(node.port, limit) for node in servers.cluster]
@@ -176,12 +178,11 @@ def run_cases(servers: Servers, cases: list[Case], protocol: int, covered: set[s
         servers.redis.port, [request for case in cases for request in case.redis_requests], protocol
     )
     for server, replies in results.items():
-        remaining_actual, remaining_expected = iter(replies), iter(reference)
+        remaining_actual = iter(replies)
+        remaining_expected = iter(reference)
         for case in cases:
-            actual, expected = (
-                list(islice(remaining_actual, len(case.requests))),
-                list(islice(remaining_expected, len(case.redis_requests))),
-            )
+            actual = list(islice(remaining_actual, len(case.requests)))
+            expected = list(islice(remaining_expected, len(case.redis_requests)))
             assert case_matches(case, actual, expected, protocol), (
                 f"seed {SEED}, {server}, RESP{protocol}, {case.wrapper}: {[c.words for c in case.commands]!r:.2000}\n"
                 f"fastcore: {actual!r:.2000}\nRedis: {expected!r:.2000}"
@@ -224,7 +225,10 @@ def cover_remaining_commands(
 def test_commands_match_redis_on_all_replicas_and_after_crashes(servers: Servers) -> None:
     generator = case_generator(servers)
     covered: dict[int, set[str | None]] = {2: set(), 3: set()}
-    sent = pipelines = restarts = interruptions = 0
+    sent = 0
+    pipelines = 0
+    restarts = 0
+    interruptions = 0
     flush(servers)
     while sent < COMMANDS:
         cases = [case for _ in range(CASES_PER_PIPELINE) for case in generator.generate()]

@@ -67,7 +67,8 @@ def random_command(rng: random.Random, newest: int) -> list[Word]:
     def maybe(*words: Word) -> tuple[Word, ...]:
         return words if rng.random() < 0.4 else ()
 
-    group, consumer = rng.choice(["g", "gg", ""]), rng.choice(["a", "ab", "b", ""])
+    group = rng.choice(["g", "gg", ""])
+    consumer = rng.choice(["a", "ab", "b", ""])
     count = maybe("COUNT", rng.randrange(9))
     rare: list[list[Word]] = [
         ["XGROUP", "DESTROY", "s", group],
@@ -104,7 +105,8 @@ def test_long_history_of_one_stream_matches_redis(reference: RedisServer, protoc
             for command in commands:
                 twin.queue_for_redis(*command)
             for command, expected in zip(commands, twin.redis_replies(), strict=True):
-                name, actual = str(command[0]).lower(), twin.run(*command)
+                name = str(command[0]).lower()
+                actual = twin.run(*command)
                 assert actual is not None
                 assert normalize(name, actual) == normalize(name, expected), f"seed {SEED}: {command}"
 

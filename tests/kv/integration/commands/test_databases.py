@@ -41,7 +41,8 @@ def values(port: int, *commands: list[Word]) -> list[Any]:
 
 
 def test_clearing_a_cache_database_keeps_the_other_databases(connect: Connect) -> None:
-    jobs, cache = connect(0), connect(1)
+    jobs = connect(0)
+    cache = connect(1)
     jobs.rpush("name", "job")
     cache.set("name", "page", ex=1000)
     assert cache.client_info()["db"] == 1
@@ -85,7 +86,8 @@ def test_select_lasts_until_reset_but_not_beyond_a_script_or_an_aborted_transact
     ],
 )
 def test_watch_applies_to_the_database_in_which_it_was_sent(connect: Connect, change: list[Word], aborts: bool) -> None:
-    other, watcher = connect(0), connect(1)
+    other = connect(0)
+    watcher = connect(1)
     other.set("k", 1)
     watcher.set("k", 1)
     watcher.execute_command("WATCH", "k")
@@ -151,7 +153,8 @@ def test_sharded_cluster_has_one_database_and_publishes_each_event_on_one_node(t
 
 
 def test_event_flags_are_validated_and_reported_in_canonical_order(connect: Connect) -> None:
-    client, name = connect(0), "notify-keyspace-events"
+    client = connect(0)
+    name = "notify-keyspace-events"
     assert client.config_get(name) == {name: "$xE"}
     with pytest.raises(redis.ResponseError, match="Invalid event class character"):
         client.config_set(name, "Eq")
@@ -216,7 +219,8 @@ def test_every_replicated_node_publishes_each_event_once_across_a_failover(tmp_p
     with contextlib.ExitStack() as stack:
         cluster = KvCluster(tmp_path, settings="notify_keyspace_events: Ex$m\n", replicated=True)
         stack.callback(cluster.kill)
-        leader, followers = cluster.leader(), cluster.followers()
+        leader = cluster.leader()
+        followers = cluster.followers()
         subscribers = [stack.enter_context(EventSubscriber(one.port)) for one in followers]
         client = stack.enter_context(followers[0].client(2, db=1, socket_timeout=3 * SECONDS))
 

@@ -89,7 +89,8 @@ def test_function_commands_match_redis(kv: KvProcess, real: RedisServer, protoco
     malformed += ",stats x,restore x,restore x y,restore x y z"
     commands += [("FUNCTION", *words.split()) for words in malformed.split(",")]
     for _ in range(400):
-        name, function = rng.choice("abc"), rng.choice("fFgh")
+        name = rng.choice("abc")
+        function = rng.choice("fFgh")
         code = library(name, function, rng.choice(BODIES), rng.choice(FLAGS))
         call = (rng.choice(["FCALL", "FCALL_RO"]), function, rng.choice([0, 1, 1, 2, 3, -1, "x"]), "k", "v")
         choices: list[tuple[Word, ...]] = [

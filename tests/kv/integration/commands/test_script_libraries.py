@@ -37,7 +37,9 @@ FRACTIONS = [0.5, -0.1, 1e-310, 3.5e38, 1e300, 2.0**63, -(2.0**63), 2.0**64]
 
 class Servers:
     def __init__(self, kv: KvProcess, real: RedisServer) -> None:
-        self.kv, self.ours, self.real = kv, redis.Redis(port=kv.port), real.client()
+        self.kv = kv
+        self.ours = redis.Redis(port=kv.port)
+        self.real = real.client()
 
     def compare(self, script: str, *args: Any) -> None:
         actual, expected = (side.eval(f"{TRY} {script} return results", 0, *args) for side in (self.ours, self.real))

@@ -108,7 +108,8 @@ def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator["redis.Redis"]:
 
 def test_script_results_match_redis(client: "redis.Redis", real: "redis.Redis") -> None:
     for script in SCRIPTS:
-        actual, expected = outcome(client, script), outcome(real, script)
+        actual = outcome(client, script)
+        expected = outcome(real, script)
         if script.startswith("syntax"):  # The wording differs between Redis versions.
             assert type(actual) is type(expected) is str
         else:

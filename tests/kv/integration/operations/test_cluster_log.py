@@ -12,7 +12,8 @@ from tests.support.waiting import eventually
 def test_failure_and_return_of_a_node_are_logged(tmp_path: Path) -> None:
     cluster = KvCluster(tmp_path, 4, "limits: {request: 1MB}\n", groups=16)
     try:
-        survivor, victim = cluster.nodes[1], cluster.nodes[4]
+        survivor = cluster.nodes[1]
+        victim = cluster.nodes[4]
         survivor.wait_for_line(r"INFO groups? .*: this node was elected leader")
         victim.kill()
         survivor.wait_for_line("WARNING lost the connection to node 4")

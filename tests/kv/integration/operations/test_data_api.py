@@ -193,7 +193,8 @@ def test_console_parses_and_prints_like_redis_cli(node: KvProcess, client: redis
     ours = [run(node, line) for line in lines]
     assert {call(node, "/commands", command=line)[0] for line in [*invalid, " "]} == {400}
     client.flushall()
-    command, text = ["redis-cli", "--no-raw", "-p", str(node.port)], "\n".join(lines + invalid)
+    command = ["redis-cli", "--no-raw", "-p", str(node.port)]
+    text = "\n".join(lines + invalid)
     theirs = subprocess.run(command, input=text, capture_output=True, text=True, check=True, timeout=SECONDS).stdout
     printed = [line for line in theirs.splitlines() if not line.endswith("s)") or not line[1].isdigit()]  # No timings.
     assert printed == "\n".join(ours).splitlines() + ["Invalid argument(s)"] * len(invalid)
@@ -299,7 +300,8 @@ def test_store_without_a_password_is_closed_to_web_pages_and_proxied_callers(nod
 def test_runaway_script_can_be_killed_by_a_user_with_a_password(node: KvProcess, client: redis.Redis) -> None:
     client.execute_command("ACL", "SETUSER", "operator", "on", ">pw", "+@all")
     client.config_set("busy-reply-threshold", 1)
-    proxied, login = {"Forwarded": "for=192.0.2.1"}, {"username": "operator", "password": "pw"}
+    proxied = {"Forwarded": "for=192.0.2.1"}
+    login = {"username": "operator", "password": "pw"}
     with socket.create_connection(("127.0.0.1", node.port), SECONDS) as script:
         script.sendall(b"EVAL 'while true do end' 0\r\n")
         try:

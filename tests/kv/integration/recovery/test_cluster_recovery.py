@@ -41,7 +41,8 @@ def kv(node: KvProcess, *arguments: str) -> int:
 
 
 def join(member: KvProcess, directory: Path) -> KvProcess:
-    [port], seed = free_ports(1), member.get("/cluster")["nodes"][0]["address"]
+    [port] = free_ports(1)
+    seed = member.get("/cluster")["nodes"][0]["address"]
     settings = (
         f"mode: sharded\njoin: ['{seed}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a secret of all nodes\n{SMALL}"
     )
@@ -68,20 +69,23 @@ def test_rolling_restart_waits_while_the_cluster_is_degraded(cluster: KvCluster)
     [script] = re.findall(r"```sh\n(wait_until_healthy.*?)```", (ROOT / "docs/kv/operations.md").read_text(), re.DOTALL)
     cluster.nodes[3].kill()
     wait_for_advice(cluster.nodes[1], "Node 3 is down", "Start it again")
-    restarted, checks = list[int](), 0
+    restarted = list[int]()
+    checks = 0
     with subprocess.Popen(["bash", "-c", FAKE_SSH + script], stdin=PIPE, stdout=PIPE, text=True, bufsize=1) as shell:
         try:
             assert shell.stdin and shell.stdout
             for line in shell.stdout:
                 host, program, *_ = line.split()
-                node, status = cluster.nodes[int(host[-1])], 0
+                node = cluster.nodes[int(host[-1])]
+                status = 0
                 if program == "systemctl":
                     assert len(cluster.running) == 3, "a node was restarted while another one was down"
                     node.stop()
                     node.launch()
                     restarted.append(int(host[-1]))
                 else:
-                    status, checks = kv(node, "status"), checks + 1
+                    status = kv(node, "status")
+                    checks = checks + 1
                     assert checks < 120, "the cluster does not become healthy"
                     if checks == 2:
                         cluster.nodes[3].launch()
@@ -102,7 +106,8 @@ def test_cluster_that_lost_its_quorum_recovers_when_the_nodes_restart(cluster: K
 
 
 def test_node_with_a_failed_disk_recovers_after_a_restart(cluster: KvCluster) -> None:
-    first, failing = cluster.nodes[1], cluster.nodes[3]
+    first = cluster.nodes[1]
+    failing = cluster.nodes[3]
     assert_recovers(cluster, first)
     worker = re.findall(r"Booting worker with pid: (\d+)", "".join(failing.log))[-1]
     resource.prlimit(int(worker), resource.RLIMIT_FSIZE, (1, 1))
@@ -116,7 +121,8 @@ def test_node_with_a_failed_disk_recovers_after_a_restart(cluster: KvCluster) ->
 
 
 def test_drained_node_can_be_resumed(cluster: KvCluster) -> None:
-    first, third = cluster.nodes[1], cluster.nodes[3]
+    first = cluster.nodes[1]
+    third = cluster.nodes[3]
     assert_recovers(cluster, first)
     first.post("/cluster/replicas", {"replicas": 2})
     first.post("/cluster/nodes/3/drain", {})
@@ -165,7 +171,8 @@ def test_lost_machine_is_replaced_by_joining_a_new_node_and_removing_the_old_one
 
 
 def test_removed_node_rejoins_when_restarted_without_its_old_data_directory(cluster: KvCluster, tmp_path: Path) -> None:
-    first, third = cluster.nodes[1], cluster.nodes[3]
+    first = cluster.nodes[1]
+    third = cluster.nodes[3]
     assert_recovers(cluster, first)
     assert kv(first, "remove", "3") == 1, "the number of replicas must be lowered first"
     first.post("/cluster/replicas", {"replicas": 2})
@@ -218,7 +225,8 @@ def test_cluster_survives_and_reports_clocks_that_are_a_day_off(tmp_path: Path, 
 
 
 def test_node_marked_as_failed_rejoins_when_it_is_started(cluster: KvCluster) -> None:
-    first, third = cluster.nodes[1], cluster.nodes[3]
+    first = cluster.nodes[1]
+    third = cluster.nodes[3]
     assert_recovers(cluster, first)
     third.stop()
     eventually(lambda: first.get("/cluster")["leader"] in (1, 2), "a leader of group 0")
@@ -233,11 +241,13 @@ def test_node_joins_only_after_its_wrong_peer_secret_is_corrected(cluster: KvClu
     first = cluster.nodes[1]
     first.post("/cluster/replicas", {"replicas": 4})
     wait_for_advice(first, "only 3 usable node(s)", "Add nodes")
-    [port], seed = free_ports(1), first.get("/cluster")["nodes"][0]["address"]
+    [port] = free_ports(1)
+    seed = first.get("/cluster")["nodes"][0]["address"]
     settings = (
         f"mode: sharded\njoin: ['{seed}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a typo of all nodes\n{SMALL}"
     )
-    new = cluster.nodes[4] = KvProcess(tmp_path, settings, start=False)
+    new = KvProcess(tmp_path, settings, start=False)
+    cluster.nodes[4] = new
     new.launch()
     new.wait_for_line("waiting for a cluster")
     wait_for_advice(new, "no member has responded", "the same peer_secret")

@@ -201,7 +201,8 @@ def test_repair_refuses_the_skip_entry_flag_if_the_replica_can_apply_that_log_en
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = start(groups=1)
-    healthy, faulty = cluster.nodes[1], cluster.nodes[3]
+    healthy = cluster.nodes[1]
+    faulty = cluster.nodes[3]
     with contextlib.closing(RedirectingClient(cluster)) as call:
         call("SET", "poison", damage.POISON)
     assert_replicas_match(cluster)

@@ -130,7 +130,8 @@ def test_merging_an_outdated_replica_does_not_restore_a_deleted_key_after_tombst
 
 def test_key_that_a_damaged_store_lost_is_not_deleted_on_the_other_nodes(start: Start) -> None:
     cluster = start(WRITE_TO_ALL + "replicas: 1\n")
-    values, damaged = write_old_keys(cluster), cluster.nodes[cluster.nodes[1].get("/cluster")["groups"][1]["leader"]]
+    values = write_old_keys(cluster)
+    damaged = cluster.nodes[cluster.nodes[1].get("/cluster")["groups"][1]["leader"]]
     damaged.stop()
     flip_byte(damaged.data / "available", "*.wal", b"value-1-")
     log = failed_start(damaged)
@@ -144,8 +145,10 @@ def test_key_that_a_damaged_store_lost_is_not_deleted_on_the_other_nodes(start: 
 def test_no_leaderless_keys_are_lost_when_a_node_rejoins_with_a_repaired_directory_from_another_cluster(
     start: Start, tmp_path: Path
 ) -> None:
-    cluster, other_cluster = start(WRITE_TO_ALL), start(WRITE_TO_ALL)
-    values, misplaced = write_old_keys(cluster), cluster.nodes[3]
+    cluster = start(WRITE_TO_ALL)
+    other_cluster = start(WRITE_TO_ALL)
+    values = write_old_keys(cluster)
+    misplaced = cluster.nodes[3]
     advance_horizons(other_cluster, "cart:{part}deleted")
     other_cluster.stop()
     misplaced.stop()

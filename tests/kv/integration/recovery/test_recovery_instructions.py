@@ -66,8 +66,10 @@ def test_switching_between_standalone_and_cluster_mode_requires_backup_and_resto
         client.set("key", "kept")
     standalone.stop()
     settings = new_cluster_settings(tmp_path / "new")
-    mistaken, before = make(settings, data=standalone.data, start=False), contents(standalone.data)
-    log, repaired = failed_start(mistaken), kv_command("repair", "-c", mistaken.file)
+    mistaken = make(settings, data=standalone.data, start=False)
+    before = contents(standalone.data)
+    log = failed_start(mistaken)
+    repaired = kv_command("repair", "-c", mistaken.file)
     assert "start it without `peers` and `join`" in log and "kv repair" not in log
     assert repaired.returncode == 1 and "belongs to a standalone node" in repaired.stdout
     assert contents(standalone.data) == before
@@ -88,7 +90,8 @@ def test_switching_between_standalone_and_cluster_mode_requires_backup_and_resto
 
 
 def test_interrupted_restore_can_be_run_again(make: Make, tmp_path: Path, capsys: Any) -> None:
-    source, backup = make(SMALL + COUNTERS, sharded=True), tmp_path / "backup"
+    source = make(SMALL + COUNTERS, sharded=True)
+    backup = tmp_path / "backup"
     with source.client() as client:
         for number in range(50):
             client.set(f"key{number}", FILLER)

@@ -87,7 +87,8 @@ def append_entry(path: Path, *commands: bytes) -> int:
 
 def test_repair_command_printed_for_a_damaged_log_recovers_all_undamaged_writes(node: KvProcess) -> None:
     segment = flip_byte(node.data, "*.wal", b"value-15-")
-    log, before = failed_start(node), contents(node.data)
+    log = failed_start(node)
+    before = contents(node.data)
     repaired = follow_advice(log)
     assert repaired.returncode == 0 and f"problem: {segment.name}, byte " in repaired.stdout, repaired.stdout
     backup = contents(node.data / "repair-backup-1")
@@ -192,10 +193,12 @@ def test_repair_can_be_interrupted_at_any_step(
     remove(node.data, "*.tmp")
     [segment] = node.data.glob("*.wal")
     os.truncate(segment, 8192)
-    before, pending = contents(node.data), 0
+    before = contents(node.data)
+    pending = 0
     del before["wal.lock"], before[".gitignore"]
     for step in itertools.count():
-        path, calls = shutil.copytree(node.data, tmp_path / str(step)), itertools.count()
+        path = shutil.copytree(node.data, tmp_path / str(step))
+        calls = itertools.count()
 
         def interrupting(function: Any, step: int = step, calls: Iterator[int] = calls) -> Any:
             def call(*arguments: Any, **options: Any) -> Any:

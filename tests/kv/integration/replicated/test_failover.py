@@ -93,7 +93,8 @@ def counting(nodes: list[KvProcess], with_scripts: bool = True) -> Iterator[None
     started = threading.Barrier(len(kinds) * len(nodes) + 1)
 
     def count(node: KvProcess, scripted: bool) -> None:
-        key, value = f"counter {node.port} {scripted}", 0
+        key = f"counter {node.port} {scripted}"
+        value = 0
         with node.client() as client:
             client.ping()
             started.wait(SECONDS)
@@ -117,10 +118,12 @@ def counting(nodes: list[KvProcess], with_scripts: bool = True) -> Iterator[None
 
 
 def test_clients_of_the_followers_notice_nothing_when_the_leader_is_killed(network: Network) -> None:
-    leader, (first, second) = network.cluster.leader(), network.cluster.followers()
+    leader = network.cluster.leader()
+    (first, second) = network.cluster.followers()
     with leader.client() as client:
         script = client.script_load("redis.call('rpush', 'jobs', 'job') return redis.call('publish', 'news', 'text')")
-    subscriber, worker = network.send(first, "SUBSCRIBE", "news"), network.send(first, "BLPOP", "jobs", 0)
+    subscriber = network.send(first, "SUBSCRIBE", "news")
+    worker = network.send(first, "BLPOP", "jobs", 0)
     subscriber.read_response()
     wait_for_blocked(first, 1)
     with counting([first, second], with_scripts=False):  # A script that is running would not be repeated.
@@ -164,7 +167,8 @@ def test_node_that_is_stopped_replies_to_every_write_that_it_has_forwarded(netwo
     node, other = network.cluster.followers()
 
     def count_replies() -> int:
-        connection, replies = network.send(node, "PING"), 0
+        connection = network.send(node, "PING")
+        replies = 0
         connection.read_response()
         with contextlib.suppress(redis.ConnectionError):
             while True:
@@ -185,7 +189,8 @@ def test_node_that_is_stopped_replies_to_every_write_that_it_has_forwarded(netwo
 
 
 def test_deposed_leader_completes_its_clients_writes_exactly_once(network: Network) -> None:
-    leader, followers = network.cluster.leader(), network.cluster.followers()
+    leader = network.cluster.leader()
+    followers = network.cluster.followers()
     with counting([leader, *followers]):
         network.deafen(leader)
         eventually(lambda: any(node.get("/status")["led_groups"] for node in followers), "a new leader")
@@ -201,7 +206,8 @@ def test_lost_messages_between_nodes_neither_repeat_nor_reorder_writes(network: 
 
 
 def test_held_requests_of_clients_that_have_left_are_discarded(network: Network) -> None:
-    leader, (node, other) = network.cluster.leader(), network.cluster.followers()
+    leader = network.cluster.leader()
+    (node, other) = network.cluster.followers()
     requests = [
         [("BLPOP", "jobs", 0)],
         [("MULTI",), ("INCR", "n"), ("PING",), ("EXEC",)],
@@ -225,7 +231,8 @@ def test_held_requests_of_clients_that_have_left_are_discarded(network: Network)
 
 
 def test_script_whose_follower_has_died_can_be_killed_through_another_node(network: Network) -> None:
-    leader, (first, second) = network.cluster.leader(), network.cluster.followers()
+    leader = network.cluster.leader()
+    (first, second) = network.cluster.followers()
     network.send(first, "EVAL", "redis.call('set', 'k', 100) while true do end", 0)
     eventually(lambda: not network.send(leader, "INCR", "probe").can_read(0.5), "a waiting write")
     first.kill()
@@ -234,8 +241,10 @@ def test_script_whose_follower_has_died_can_be_killed_through_another_node(netwo
 
 
 def test_follower_that_needs_a_snapshot_closes_only_the_clients_that_missed_something(network: Network) -> None:
-    leader, (node, _) = network.cluster.leader(), network.cluster.followers()
-    subscriber, worker = network.send(node, "SUBSCRIBE", "missed"), network.send(node, "BLPOP", "jobs", 0)
+    leader = network.cluster.leader()
+    (node, _) = network.cluster.followers()
+    subscriber = network.send(node, "SUBSCRIBE", "missed")
+    worker = network.send(node, "BLPOP", "jobs", 0)
     subscriber.read_response()
     wait_for_blocked(node, 1)
     writer = network.send(node, "PING")
@@ -258,11 +267,13 @@ def test_follower_that_needs_a_snapshot_closes_only_the_clients_that_missed_some
 
 
 def test_node_that_is_cut_off_releases_its_clients_and_recovers(network: Network) -> None:
-    leader, (node, _) = network.cluster.leader(), network.cluster.followers()
+    leader = network.cluster.leader()
+    (node, _) = network.cluster.followers()
     node.kill()
     with mock.patch.dict(network.environment, {FAILOVER: "1s"}):
         node.start()
-    subscriber, worker = network.send(node, "SUBSCRIBE", "alerts"), network.send(node, "BLPOP", "jobs", 0)
+    subscriber = network.send(node, "SUBSCRIBE", "alerts")
+    worker = network.send(node, "BLPOP", "jobs", 0)
     subscriber.read_response()
     wait_for_blocked(node, 1)
     writer = network.send(node, "PING")

@@ -74,7 +74,9 @@ def test_every_node_accepts_commands_on_several_keys_and_on_all_keys(nodes: Node
 
 def test_pipeline_of_reads_writes_and_scripts_runs_in_order_on_all_nodes_at_once(nodes: Nodes) -> None:
     def run(number: int) -> None:
-        key, pipeline, expected = f"k{number}", nodes[number % 3].pipeline(transaction=False), list[Any]()
+        key = f"k{number}"
+        pipeline = nodes[number % 3].pipeline(transaction=False)
+        expected = list[Any]()
         for i in range(0, 600, 2):
             pipeline.incr(key).get(key).eval("redis.call('incr', 'all') return redis.call('incr', KEYS[1])", 1, key)
             expected += [i + 1, str(i + 1), i + 2]
@@ -118,7 +120,8 @@ def test_scan_cursor_is_valid_on_every_node(nodes: Nodes) -> None:
     nodes[1].mset(dict.fromkeys(keys, 1))
     nodes[2].sadd("set", *keys)
     for command, expected in ((["SCAN"], {*keys, "set"}), (["SSCAN", "set"], keys)):
-        cursor, found = 0, []
+        cursor = 0
+        found = []
         for node in itertools.cycle(nodes):
             cursor, page = node.execute_command(*command, cursor, "COUNT", 50)
             found += page
@@ -195,7 +198,8 @@ def test_key_that_has_expired_on_one_node_has_expired_on_all(nodes: Nodes) -> No
 
 
 def test_client_of_a_follower_is_told_when_another_node_changes_a_tracked_key(nodes: Nodes, connect: Connect) -> None:
-    subscriber, reader = connect(nodes[1]), connect(nodes[1])
+    subscriber = connect(nodes[1])
+    reader = connect(nodes[1])
     subscriber.send_command("CLIENT", "ID")
     reader.send_command("CLIENT", "TRACKING", "ON", "REDIRECT", subscriber.read_response())
     subscriber.send_command("SUBSCRIBE", "__redis__:invalidate")

@@ -102,7 +102,8 @@ def test_cluster_grows_to_five_replicas_and_shrinks_again(
 
     for number in range(4):
         monkeypatch.setattr("fastcore_services.cli.kv.setup.PORTS", tuple(free_ports(3)))
-        directory, secrets = tmp_path / str(number), str(first.file.parent)
+        directory = tmp_path / str(number)
+        secrets = str(first.file.parent)
         assert main(["kv", "join", str(first.settings.peer_listen), "--secrets", secrets, "--dir", str(directory)]) == 0
         nodes.append(start(directory))
     eventually(lambda: voters() == 5 and main(["kv", "status", "-c", str(first.file)]) == 0, "five replicas", 90)

@@ -65,10 +65,12 @@ def agreed_replication_id(cluster: KvCluster) -> str:
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_every_node_reports_the_same_master_and_replicas(cluster: KvCluster, protocol: int) -> None:
     def agrees(node: KvProcess) -> bool:
-        leader, followers = cluster.leader(), cluster.followers()
+        leader = cluster.leader()
+        followers = cluster.followers()
         with sentinel_at(node, protocol) as sentinel, node.client(protocol) as client:
             others = {each["port"] for each in sentinel.sentinels[0].sentinel_sentinels(NAME, return_responses=True)}
-            role, info = client.role(), client.info("replication")
+            role = client.role()
+            info = client.info("replication")
             return (
                 sentinel.discover_master(NAME) == ("127.0.0.1", leader.port)
                 and sorted(sentinel.discover_slaves(NAME)) == sorted(("127.0.0.1", each.port) for each in followers)
@@ -112,7 +114,8 @@ def test_failover_is_announced_and_keeps_the_replication_id_which_changes_once_a
     cluster: KvCluster,
 ) -> None:
     before = agreed_replication_id(cluster)
-    old, (observer, _) = cluster.leader(), cluster.followers()
+    old = cluster.leader()
+    (observer, _) = cluster.followers()
     with observer.client() as client, client.pubsub() as messages, sentinel_at(observer) as sentinel:
         messages.subscribe("+switch-master")
         assert messages.get_message(timeout=SECONDS)["type"] == "subscribe"

@@ -39,7 +39,8 @@ def test_a_change_through_one_follower_is_visible_at_once_on_the_other(network: 
 @pytest.mark.parametrize("change", ["ACL SETUSER u resetkeys", "ACL DELUSER u"])
 @pytest.mark.parametrize("line", ["SET k stolen", "GET k", """EVAL "return redis.call('getset', KEYS[1], 1)" 1 k"""])
 def test_lagging_follower_does_not_use_a_revoked_permission(network: Network, change: str, line: str) -> None:
-    leader, follower = network.cluster.leader(), network.cluster.followers()[0]
+    leader = network.cluster.leader()
+    follower = network.cluster.followers()[0]
     with Session(leader.port) as admin, Session(follower.port) as user, Session(follower.port) as other:
         admin("SET k secret")
         admin("ACL SETUSER u on nopass ~k +@all")
@@ -72,7 +73,8 @@ def test_monitor_sees_the_commands_of_all_nodes(network: Network) -> None:
 def test_settings_survive_a_failover_and_bind_a_node_that_was_down(tmp_path: Path) -> None:
     cluster = KvCluster(tmp_path, replicated=True)
     try:
-        leader, (absent, survivor) = cluster.leader(), cluster.followers()
+        leader = cluster.leader()
+        (absent, survivor) = cluster.followers()
         absent.kill()
         with Session(survivor.port) as admin:
             assert [admin("SET k value"), admin("CONFIG SET requirepass secret timeout 500")] == ["OK", "OK"]

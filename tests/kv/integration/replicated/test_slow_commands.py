@@ -46,11 +46,13 @@ def make_slow_command(node: KvProcess, name: str) -> list[object]:
 )
 def test_slow_command_causes_no_election_and_no_errors(cluster: KvCluster, role: str, name: str) -> None:
     """One node is down, so the leader also depends on the other follower for its quorum."""
-    leader, (follower, absent) = cluster.leader(), cluster.followers()
+    leader = cluster.leader()
+    (follower, absent) = cluster.followers()
     absent.kill()
     busy, other = (leader, follower) if role == "leader" else (follower, leader)
     command = make_slow_command(busy, name)
-    before, writes = count_leader_changes([leader, follower]), 0
+    before = count_leader_changes([leader, follower])
+    writes = 0
     logs = [(node.log, len(node.log)) for node in (leader, follower)]
     with (
         busy.client(socket_timeout=90) as slow,
@@ -67,7 +69,8 @@ def test_slow_command_causes_no_election_and_no_errors(cluster: KvCluster, role:
 
 
 def test_leader_that_is_stopped_during_a_slow_command_is_replaced(cluster: KvCluster) -> None:
-    leader, followers = cluster.leader(), cluster.followers()
+    leader = cluster.leader()
+    followers = cluster.followers()
     command = make_slow_command(leader, "ZUNION")
     before = count_leader_changes(followers)
     with leader.client() as client:

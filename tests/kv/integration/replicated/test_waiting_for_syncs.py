@@ -43,7 +43,8 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def cluster(directory: Path) -> Iterator[KvCluster]:
-    source, library = Path(hosts.__file__).with_name("failing_disk.c"), directory / hosts.SHIM
+    source = Path(hosts.__file__).with_name("failing_disk.c")
+    library = directory / hosts.SHIM
     subprocess.run(["gcc", "-shared", "-fPIC", "-o", library, source], check=True)
     preload = f"{os.environ.get('LD_PRELOAD', '')} {library}"
     environments = {i: {"LD_PRELOAD": preload, "FASTCORE_FAILING_DISK": f"{directory}/disk-{i}"} for i in (1, 2, 3)}
@@ -99,7 +100,8 @@ def test_pipeline_shares_its_log_entries_whatever_it_mixes(
 
 
 def test_reads_and_messages_do_not_wait_for_the_writes_of_other_clients(cluster: KvCluster) -> None:
-    leader, nodes = cluster.leader(), cluster.running
+    leader = cluster.leader()
+    nodes = cluster.running
     assert replies_to(leader, [("SET", "b", "old"), ("SET", "a", 0)]) == [("+", b"OK")] * 2
     with contextlib.ExitStack() as stack:
         with held_syncs(cluster, *nodes):
@@ -120,7 +122,8 @@ def test_reads_and_messages_do_not_wait_for_the_writes_of_other_clients(cluster:
 
 
 def test_scripts_through_a_follower_do_not_wait_for_its_disk(cluster: KvCluster) -> None:
-    leader, follower = cluster.leader(), cluster.followers()[0]
+    leader = cluster.leader()
+    follower = cluster.followers()[0]
     with held_syncs(cluster, follower), follower.client() as client, leader.client() as other:
         client.delete("n")
         for count in range(0, 20, 2):

@@ -16,7 +16,8 @@ from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.full
 
-HOUR, DAY = 3600, 86_400
+HOUR = 3600
+DAY = 86_400
 LEADERLESS = "leaderless: [{prefix: 'free:', kind: register}]\n"
 
 

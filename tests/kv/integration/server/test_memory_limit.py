@@ -86,7 +86,8 @@ def test_log_replay_keeps_accepted_writes_after_limits_are_lowered(node: KvProce
 
 
 def test_requests_that_only_read_or_delete_work_at_the_memory_limit(node: KvProcess) -> None:
-    delete, write = "return redis.call('del', KEYS[1])", "return redis.call('set', KEYS[1], 1)"
+    delete = "return redis.call('del', KEYS[1])"
+    write = "return redis.call('set', KEYS[1], 1)"
     with node.client(2) as client:
         client.mset({"a": 1, "b": 1, "c": 1, "d": 1})
         client.rpush("list", 2, 1)

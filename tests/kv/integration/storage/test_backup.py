@@ -140,7 +140,8 @@ def test_backup_under_load_is_consistent_and_has_all_earlier_writes(standalone: 
             writer.join()
         client.flushall()
         run_checked("restore", tmp_path / "backup", "--port", standalone.port)
-        count, numbers = int(client.get("count")), client.lrange("numbers", 0, -1)
+        count = int(client.get("count"))
+        numbers = client.lrange("numbers", 0, -1)
     assert count >= before
     assert [*map(int, numbers)] in ([*range(1, count + 1)], [*range(1, count)])
 

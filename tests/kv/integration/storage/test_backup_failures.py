@@ -114,7 +114,8 @@ def cluster(nodes: KvCluster) -> KvCluster:
 def test_restore_that_is_cut_off_at_any_write_can_be_run_again(
     node: KvProcess, backup: Path, client: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    send, writes = Connection.send, 0
+    send = Connection.send
+    writes = 0
     monkeypatch.setattr("fastcore_services.kv.transfer.writer.VALUE_BYTES_MAX", 1 << 20)
 
     def send_and_fail(connection: Connection, requests: bytes) -> None:
@@ -138,7 +139,8 @@ def test_restore_that_is_cut_off_at_any_write_can_be_run_again(
 def test_delayed_write_of_an_interrupted_restore_has_no_effect(
     node: KvProcess, backup: Path, client: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    send, delayed = Connection.send, list[tuple[Connection, bytes]]()
+    send = Connection.send
+    delayed = list[tuple[Connection, bytes]]()
 
     def delay_keys(connection: Connection, requests: bytes) -> None:
         if b"RESTORE" in requests:
@@ -210,7 +212,8 @@ def test_restore_fails_if_its_last_write_exceeds_the_limit(
 ) -> None:
     for number in range(20):  # These need more memory than their commands suggest, so eviction starts late.
         client.zadd(f"ranks:{number}", dict.fromkeys(range(400), 0))
-    needed, directory = client.info("memory")["used_memory"], back_up(node, tmp_path / "backup")
+    needed = client.info("memory")["used_memory"]
+    directory = back_up(node, tmp_path / "backup")
     client.flushall()
     client.config_set("maxmemory", needed * percent // 100, "maxmemory-policy", "allkeys-lru")
     try:
@@ -230,7 +233,8 @@ def test_items_larger_than_the_request_limit_are_restored(
         source.xadd("stream", {"field": "x" * 100_000})
         source.xgroup_create("stream", "g", 0)
         source.set("small", 1)
-        expected, directory = read_all(source), back_up(node, tmp_path / "backup")
+        expected = read_all(source)
+        directory = back_up(node, tmp_path / "backup")
     target = KvProcess(tmp_path, "limits: {request: 64KB}")
     try:
         with target.client(2, db=2, decode_responses=False) as restored:
@@ -250,7 +254,8 @@ def test_items_larger_than_the_request_limit_are_restored(
 def test_second_run_does_not_repeat_increments_or_siblings(tmp_path: Path) -> None:
     settings = "leaderless: [{prefix: 'views:', kind: counter}, {prefix: 'cart:', kind: siblings}]"
     with contextlib.ExitStack() as stack:
-        source, target = sharded_node(tmp_path, settings), sharded_node(tmp_path, settings)
+        source = sharded_node(tmp_path, settings)
+        target = sharded_node(tmp_path, settings)
         stack.callback(source.kill)
         stack.callback(target.kill)
         with source.client() as client:
@@ -296,7 +301,8 @@ def test_databases_are_restored_unless_the_cluster_is_sharded(
     for db in (0, 7):
         with node.client(db=db) as source:
             source.rpush("list", db)
-    directory, target = back_up(node, tmp_path / "backup"), cluster.nodes[1]
+    directory = back_up(node, tmp_path / "backup")
+    target = cluster.nodes[1]
     with connect(target) as store:
         if store.is_sharded:
             with pytest.raises(OSError, match="keys in database 7"):
@@ -314,7 +320,8 @@ LIBRARY = "#!lua name=library\nredis.register_function('first', function(keys) r
 
 @pytest.mark.full
 def test_functions_users_and_parameters_are_restored(cluster: KvCluster, tmp_path: Path) -> None:
-    source, target = KvProcess(tmp_path), cluster.nodes[2]
+    source = KvProcess(tmp_path)
+    target = cluster.nodes[2]
     try:
         with source.client() as client:
             fill(client)

@@ -32,7 +32,8 @@ class Writer(threading.Thread):
 
     def __init__(self, kv: KvProcess, name: str, begin: int):
         super().__init__(daemon=True)
-        self.kv, self.key = kv, name
+        self.kv = kv
+        self.key = name
         self.acknowledged = begin
         self.sent = begin
 
@@ -133,7 +134,8 @@ def test_transaction_is_atomic_across_a_crash(kv: KvProcess) -> None:
                 try:
                     with client.pipeline() as pipe:
                         pipe.watch("a", "b")
-                        a, b = int(pipe.get("a")), int(pipe.get("b"))
+                        a = int(pipe.get("a"))
+                        b = int(pipe.get("b"))
                         pipe.multi()
                         pipe.set("a", a - 1)
                         pipe.set("b", b + 1)

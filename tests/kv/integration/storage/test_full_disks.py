@@ -310,7 +310,8 @@ def test_full_followers_cause_errors_instead_of_hanging_clients(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with contextlib.ExitStack() as stack:
-        cluster, disks = KvCluster(tmp_path, settings=SMALL, replicated=True, start=False), {}
+        cluster = KvCluster(tmp_path, settings=SMALL, replicated=True, start=False)
+        disks = {}
         for number, node in cluster.nodes.items():
             disks[node] = stack.enter_context(SmallDisk(tmp_path / f"disk-{number}", 32 << 20))
             node.file.write_text(node.file.read_text().replace(str(node.data), str(disks[node].path)))
@@ -319,7 +320,8 @@ def test_full_followers_cause_errors_instead_of_hanging_clients(
         stack.callback(cluster.kill)
         eventually(lambda: all(node.ready() for node in disks), "the cluster is ready")
         cluster.wait_until_balanced()
-        leader, (first, second) = cluster.leader(), cluster.followers()
+        leader = cluster.leader()
+        (first, second) = cluster.followers()
         client = stack.enter_context(leader.client())
         client.mset({"kept": 1, "deleted": 1})
 

@@ -84,7 +84,8 @@ def read_databases(port: int, *numbers: int) -> list[dict[bytes, Any]]:
 
 def interrupt_after(monkeypatch: pytest.MonkeyPatch, name: str, calls: int) -> None:
     """Make one call of a method of Writer fail, after it has succeeded `calls` times."""
-    method, remaining = getattr(Writer, name), iter(range(calls, -(10**6), -1))
+    method = getattr(Writer, name)
+    remaining = iter(range(calls, -(10**6), -1))
 
     def failing(*arguments: Any) -> Any:
         if next(remaining) == 0:
@@ -256,7 +257,9 @@ def test_resumed_import_follows_a_changed_source_but_reports_keys_that_it_lacks(
 def test_repeated_requests_after_lost_replies_create_no_duplicates(
     source: RedisServer, node: KvProcess, fastcore: Fastcore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    theirs, send, seen = source.client(db=2), Connection.send, set()
+    theirs = source.client(db=2)
+    send = Connection.send
+    seen = set()
     theirs.rpush("small", 1, 2), theirs.rpush("large", random.Random(1).randbytes(100_000))
 
     def lose_first_reply(connection: Connection, requests: bytes) -> None:
@@ -274,7 +277,8 @@ def test_repeated_requests_after_lost_replies_create_no_duplicates(
 def test_write_during_the_import_is_reported(
     source: RedisServer, fastcore: Fastcore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    theirs, finish = source.client(), Writer.finish
+    theirs = source.client()
+    finish = Writer.finish
     monkeypatch.setattr(Writer, "finish", lambda writer: (theirs.incr("a"), theirs.incr("a"), finish(writer)))
     status, output = fastcore("import", source.url)
     assert status == 0 and "the source executed 2 write commands during the import" in output
@@ -308,7 +312,8 @@ def test_examples_of_the_migration_guide_produce_documented_output(source: Redis
 @pytest.mark.full
 def test_redis_cluster_is_imported_into_a_sharded_cluster(fastcore: Fastcore, tmp_path: Path) -> None:
     with ExitStack() as stack:
-        servers, bus_ports = [], free_ports(2)
+        servers = []
+        bus_ports = free_ports(2)
         for number, slots in enumerate([(0, 8000), (8001, 16383)]):
             (directory := tmp_path / f"redis-{number}").mkdir()
             settings = {"cluster-enabled": "yes", "cluster-port": str(bus_ports[number]), **NO_DELAY}
@@ -340,7 +345,8 @@ def test_import_through_a_follower_survives_the_loss_of_the_leader(
     with ExitStack() as stack:
         cluster = KvCluster(tmp_path, settings="limits: {request: 64KB}\n", replicated=True)
         stack.callback(cluster.stop)
-        leader, send = cluster.leader(), Connection.send
+        leader = cluster.leader()
+        send = Connection.send
         follower = next(node for node in cluster.running if node is not leader)
 
         def kill_leader_during_upload(connection: Connection, requests: bytes) -> None:

@@ -98,7 +98,8 @@ def test_keys_move_under_constant_writes_through_a_dropped_link(source: RedisSer
 
 
 def test_stream_returns_whole_transactions_with_their_offset_and_database() -> None:
-    first, second = pack("INCR", "a"), [pack("SELECT", 2), pack("INCR", "b")]
+    first = pack("INCR", "a")
+    second = [pack("SELECT", 2), pack("INCR", "b")]
     data = b"".join([first, pack("PING"), pack("MULTI"), *second, pack("EXEC")])
     for cut in range(data.index(b"MULTI"), len(data)):
         stream = Stream(100, 1)
@@ -172,7 +173,8 @@ def test_propagated_commands_have_the_same_effect(
 def test_second_run_resumes_and_keeps_a_key_whose_ttl_was_extended_meanwhile(
     source: RedisServer, ours: redis.Redis, follow: Follow
 ) -> None:
-    theirs, other = source.client(protocol=2), source.client(db=2)
+    theirs = source.client(protocol=2)
+    other = source.client(db=2)
     importer = follow(source.url)
     importer.wait_for("caught up")
     theirs.set("session", 1, px=3000), other.incr("n")

@@ -69,7 +69,8 @@ def test_large_value_is_forwarded_and_survives_restarts_and_snapshot_transfer(tm
     cluster = KvCluster(tmp_path, settings="limits: {request: 512MB}\n", replicated=True)
     try:
         cluster.wait_until_balanced()
-        leader, (follower, absent) = cluster.leader(), cluster.followers()
+        leader = cluster.leader()
+        (follower, absent) = cluster.followers()
         absent.stop()
         changes = follower.count_leader_changes()
         with follower.client(decode_responses=False) as client:

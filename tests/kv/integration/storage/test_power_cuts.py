@@ -45,7 +45,9 @@ def test_standalone_node_keeps_acknowledged_writes_after_a_power_cut(tmp_path: P
 @pytest.mark.timeout(300 + 60 * CLUSTER_CUTS)
 def test_cluster_keeps_acknowledged_writes_when_all_nodes_lose_power(tmp_path: Path) -> None:
     """The cuts interrupt log rotation, snapshots, the replacement of nodes, and the recovery from earlier cuts."""
-    random, steps, files = Random(SEED), Counter[str](), set[Path]()
+    random = Random(SEED)
+    steps = Counter[str]()
+    files = set[Path]()
     with contextlib.closing(PowerCluster(tmp_path)) as cluster:
         cluster.bootstrap()
         writers = [Writer(f"w{number}", lambda: cluster.nodes, SEED + number) for number in range(WRITERS)]

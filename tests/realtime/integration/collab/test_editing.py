@@ -118,7 +118,8 @@ def test_editors_converge_despite_disconnects_and_worker_crashes(default_server:
     with editors(default_server, "soak", 3) as all_editors:
         for editor in all_editors:
             editor.do("type", 20)
-        end, iteration = time.monotonic() + SOAK_SECONDS, 0
+        end = time.monotonic() + SOAK_SECONDS
+        iteration = 0
         while time.monotonic() < end:
             time.sleep(0.2)
             all_editors[iteration % 3].do("cut")
@@ -244,7 +245,8 @@ def test_shutdown_stores_unread_updates_of_an_editor_that_disconnected_under_bac
 @pytest.mark.full
 def test_large_updates_are_rejected_temporarily_while_too_many_await_storage(start: Start) -> None:
     server = start("", workers=1)
-    short, long = Typist().write("a"), update_of(b"\4" + IN_ROOT + block(b"x" * 1_000_000))
+    short = Typist().write("a")
+    long = update_of(b"\4" + IN_ROOT + block(b"x" * 1_000_000))
     with contextlib.ExitStack() as stack:
         all_editors = [stack.enter_context(connect(f"{url(server)}/flood")) for _ in range(110)]
         with writes_blocked(server, "flood"):
@@ -367,7 +369,8 @@ def test_collab_webhook_decides_room_access(start: Start) -> None:
 def test_editor_that_the_webhook_accepted_is_closed_when_its_token_or_the_result_expires(start: Start) -> None:
     with contextlib.closing(WebhookBackend()) as webhooks, contextlib.ExitStack() as stack:
         server = start(f"webhooks: {{collab: '{webhooks.url}/collab'}}\n", workers=1)
-        soon, editors = int(time.time()) + 4, []
+        soon = int(time.time()) + 4
+        editors = []
         for exp, expire_at in ((soon, 0), (soon, soon + 3600), (soon + 3600, soon)):
             webhooks.responses["/collab"] = {"result": {"access": "write", "expire_at": expire_at}}
             editor = stack.enter_context(connect(f"{url(server)}/plans?token={token(sub='7', exp=exp)}"))
@@ -420,7 +423,8 @@ def test_api_reads_writes_lists_and_removes_documents(server: RealtimeProcess) -
 @pytest.mark.full
 def test_large_document_opens_on_a_slow_connection(default_server: RealtimeProcess) -> None:
     """The state vector is sent first and fills the socket buffer, so the document has to be queued."""
-    clients, text = range(2**31 + 20_000, 2**31, -1), b"\4" + IN_ROOT + block(b"x" * 100)
+    clients = range(2**31 + 20_000, 2**31, -1)
+    text = b"\4" + IN_ROOT + block(b"x" * 100)
     update = number(len(clients)) + b"".join(update_of(text, client=client)[1:-1] for client in clients) + b"\0"
     with connect(f"{url(default_server)}/slow", max_size=None) as author:
         author.send(sync_message(UPDATE, update))
@@ -485,7 +489,8 @@ def test_pasted_screenshots_fit_into_a_document_by_default(default_server: Realt
 
 @pytest.mark.full
 def test_largest_update_reaches_more_editors_than_the_buffer_memory_holds_copies(start: Start) -> None:
-    server, update = start("", workers=1), update_of(b"\4" + IN_ROOT + block(b"x" * 33_500_000))
+    server = start("", workers=1)
+    update = update_of(b"\4" + IN_ROOT + block(b"x" * 33_500_000))
     with contextlib.ExitStack() as stack:
         all_editors = [stack.enter_context(connect(f"{url(server)}/large", max_size=None)) for _ in range(8)]
         all_editors[0].send(sync_message(UPDATE, update))
@@ -493,7 +498,8 @@ def test_largest_update_reaches_more_editors_than_the_buffer_memory_holds_copies
 
 
 def test_unusual_awareness_states_do_not_stop_an_editor_from_syncing(server: RealtimeProcess) -> None:
-    cut_emoji, avatar = {"name": "Ann \ud83d"}, {"avatar": "x" * 20_000}
+    cut_emoji = {"name": "Ann \ud83d"}
+    avatar = {"avatar": "x" * 20_000}
     with editors(server, "avatars", 2) as (ann, bob):
         ann.do("setAwareness", cut_emoji)
         eventually(lambda: cut_emoji in bob.do("awareness").values(), "the name with half a surrogate pair")
@@ -538,7 +544,8 @@ def test_awareness_state_that_grows_in_its_echo_does_not_disconnect_other_editor
 
 def test_editor_can_send_back_all_awareness_states_in_one_message(default_server: RealtimeProcess) -> None:
     """A second browser tab does that with the states that it gets from the first one."""
-    state, echoed = b"[%s0]" % (b"1e20," * 3270), b"[%s0]" % (b"%d," % 10**20 * 3270)
+    state = b"[%s0]" % (b"1e20," * 3270)
+    echoed = b"[%s0]" % (b"%d," % 10**20 * 3270)
     with contextlib.ExitStack() as stack:
         editor, *others = [
             stack.enter_context(connect(f"{url(default_server)}/tabs", compression=None, max_queue=None))
@@ -646,7 +653,9 @@ OVERSIZED = {
 
 @pytest.mark.parametrize("name", OVERSIZED)
 def test_oversized_yjs_structure_disconnects_only_its_sender(default_server: RealtimeProcess, name: str) -> None:
-    workers, room, ann = default_server.workers(), f"{url(default_server)}/{name.replace(' ', '-')}", Typist()
+    workers = default_server.workers()
+    room = f"{url(default_server)}/{name.replace(' ', '-')}"
+    ann = Typist()
     with connect(room) as witness, connect(f"{room}?hostile") as hostile:
         hostile.send(OVERSIZED[name]())
         with pytest.raises(ConnectionClosed) as closed:

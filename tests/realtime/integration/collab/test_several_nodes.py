@@ -221,7 +221,8 @@ def test_one_node_calls_the_change_webhook_and_retries_after_an_error(cluster: C
 
 
 def test_writes_that_wait_for_locked_rooms_do_not_block_their_worker(cluster: Cluster) -> None:
-    rooms, node = [f"held {number}" for number in range(CONNECTIONS_MAX - 1)], cluster.nodes[0]
+    rooms = [f"held {number}" for number in range(CONNECTIONS_MAX - 1)]
+    node = cluster.nodes[0]
     write(node, "free", Typist().write("a"))
     with ThreadPoolExecutor(len(rooms)) as pool:
         with psycopg.connect(cluster.database.dsn) as frozen_node:

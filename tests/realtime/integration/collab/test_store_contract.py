@@ -59,10 +59,12 @@ def url(port: int) -> str:
 def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Open]:
     """Return a function that opens the same store as another worker."""
     if request.param == "local":
-        kind, base = LocalStore, Collab(directory=str(tmp_path))
+        kind = LocalStore
+        base = Collab(directory=str(tmp_path))
     else:
         port = request.getfixturevalue(request.param).port
-        kind, base = PostgresStore, Collab(store=url(port), store_schema=f"s{uuid.uuid4().hex}")
+        kind = PostgresStore
+        base = Collab(store=url(port), store_schema=f"s{uuid.uuid4().hex}")
     with contextlib.ExitStack() as stack:
 
         def open_store(notifies: bool = False, **settings: Any) -> Store:
@@ -87,10 +89,12 @@ def names(store: Store, prefix: str = "", after: str = "", limit: int = 100) -> 
 
 
 def test_reader_gets_only_the_updates_after_its_version_until_a_compaction(open_store: Open) -> None:
-    one, other = open_store(), open_store()
+    one = open_store()
+    other = open_store()
     missing = other.read("room", None)
     assert (missing.version.id, missing.snapshot, missing.updates) == (0, b"", [])
-    first, second = append(one, "room", b"a"), append(other, "room", b"\0b", b"c")
+    first = append(one, "room", b"a")
+    second = append(other, "room", b"\0b", b"c")
     assert (second.id, second.last, second.bytes) == (first.id, 3, 4)
     assert one.read("room", missing.version) == (second, b"", [b"a", b"\0b", b"c"])
     assert one.read("room", first) == (second, None, [b"\0b", b"c"])
@@ -127,7 +131,8 @@ def test_rooms_are_listed_in_byte_order_and_limited_in_number(open_store: Open) 
 
 
 def test_unused_documents_are_removed_unless_a_notification_is_outstanding(open_store: Open) -> None:
-    store, notifying = open_store(), open_store(notifies=True)
+    store = open_store()
+    notifying = open_store(notifies=True)
     append(store, "left", b"x")
     append(store, "open", b"x")
     append(notifying, "unreported", b"x")
@@ -140,7 +145,8 @@ def test_unused_documents_are_removed_unless_a_notification_is_outstanding(open_
 
 
 def test_changes_produce_one_notification_that_only_one_worker_claims(open_store: Open) -> None:
-    one, other = open_store(notifies=True), open_store(notifies=True)
+    one = open_store(notifies=True)
+    other = open_store(notifies=True)
     append(open_store(), "silent", b"x")
     append(one, "removed", b"x")
     remove(one, "removed")
@@ -189,7 +195,9 @@ def test_notifier_retries_until_the_backend_accepts(open_store: Open, monkeypatc
 
     monkeypatch.setattr(change_notifier, "POLL_SECONDS", 0.01)
     monkeypatch.setattr(change_notifier, "RETRY_SECONDS", 0)
-    store, calls, results = open_store(notifies=True), gevent.queue.Queue[str](), iter([False, False, True])
+    store = open_store(notifies=True)
+    calls = gevent.queue.Queue[str]()
+    results = iter([False, False, True])
     append(store, "room", b"x")
     notifier = ChangeNotifier(store, send, HOUR)
     try:
@@ -201,14 +209,17 @@ def test_notifier_retries_until_the_backend_accepts(open_store: Open, monkeypatc
 
 
 def test_workers_converge_across_each_others_compactions(open_store: Open) -> None:
-    ann, workers = Typist(), [DocumentCache(Collab(compact_after=3), open_store()) for _ in range(2)]
-    position, received = workers[0].store.positions(["room"])[0], []
+    ann = Typist()
+    workers = [DocumentCache(Collab(compact_after=3), open_store()) for _ in range(2)]
+    position = workers[0].store.positions(["room"])[0]
+    received = []
     for index, letter in enumerate("abcdefghijklmnop"):
         workers[index % 3 % 2].write("room", ann.write(letter) if index % 5 < 4 else ann.delete(0, 1))
         if index % 4 != 1:
             changes = workers[0].changes_since("room", position)
             assert changes is not None
-            position, received = changes.position, received + changes.updates
+            position = changes.position
+            received = received + changes.updates
             assert text_of(*received) == str(ann.text)
     assert {text_of(worker.diff("room", b"\0")[1]) for worker in workers} == {str(ann.text)}
     for worker in workers:
@@ -350,9 +361,11 @@ def test_lock_is_released_when_its_holder_stops_receiving_a_large_document(
 def test_migrate_merges_the_local_documents_of_several_nodes(
     database: PostgresServer, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    config, cat = tmp_path / "realtime.yaml", Typist()
+    config = tmp_path / "realtime.yaml"
+    cat = Typist()
     config.write_text(f"collab: {{store: '{url(database.port)}'}}")
-    first, pending = cat.write("c"), cat.write("d")
+    first = cat.write("c")
+    pending = cat.write("d")
     for node in "ab":
         settings = Collab(directory=str(tmp_path / node))
         with contextlib.closing(LocalStore(settings)) as local:

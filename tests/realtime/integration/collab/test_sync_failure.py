@@ -17,7 +17,8 @@ from tests.tasks import support
 @pytest.mark.full
 @pytest.mark.parametrize("writer", ["backend", "editor"])
 def test_document_writes_are_rejected_after_a_failed_fsync_until_restart(tmp_path: Path, writer: str) -> None:
-    shim, flag = tmp_path / "failing_sync.so", tmp_path / "failing"
+    shim = tmp_path / "failing_sync.so"
+    flag = tmp_path / "failing"
     subprocess.run(["gcc", "-shared", "-fPIC", "-o", shim, Path(support.__path__[0]) / "failing_sync.c"], check=True)
     environment = {"LD_PRELOAD": str(shim), "FASTCORE_FAILING_SYNC": str(flag)}
     settings = f"anonymous: true\ncollab: {{directory: {tmp_path}/documents, anonymous: write}}"

@@ -30,7 +30,8 @@ def histories() -> list[list[bytes]]:
 
 def serve(updates: list[bytes], rng: random.Random) -> tuple[list[bytes], list[bytes]]:
     """Feed updates to a document that is sometimes compacted. Return the relayed updates, and a late joiner's."""
-    document, relayed = Document(), []
+    document = Document()
+    relayed = []
     for update in updates:
         with contextlib.suppress(MalformedError):
             before = document.diff(), set(document.pending)
@@ -38,7 +39,9 @@ def serve(updates: list[bytes], rng: random.Random) -> tuple[list[bytes], list[b
             assert (document.diff(), document.pending) == before
             relayed += filter(None, [document.apply(update).integrated])
         if rng.random() < 0.1:
-            snapshot, summary, document = document.snapshot(1 << 20), document.summary(), Document()
+            snapshot = document.snapshot(1 << 20)
+            summary = document.summary()
+            document = Document()
             document.load(snapshot)
             assert document.summary() == summary
     return relayed, [document.diff()]
@@ -62,10 +65,12 @@ def test_yjs_can_still_load_a_document_after_the_server_receives_corrupted_updat
 ) -> None:
     documents = []
     for seed, updates in zip(SEEDS, histories, strict=True):
-        rng, hostile = random.Random(seed), []
+        rng = random.Random(seed)
+        hostile = []
         for update in updates:
             for _ in range(3):
-                corrupted, at = bytearray(update), rng.randrange(len(update))
+                corrupted = bytearray(update)
+                at = rng.randrange(len(update))
                 corrupted[at] = rng.choice([rng.randrange(11), rng.randrange(256), update[at] ^ 1 << rng.randrange(8)])
                 hostile.append(bytes(corrupted))
             hostile.append(update)

@@ -71,7 +71,9 @@ def primaries(server: RedisServer) -> list[redis.Redis]:
 
 def test_revocation_on_a_replaced_primary_is_executed_once_by_every_worker(primaries: list[redis.Redis]) -> None:
     old, new = primaries
-    sender, late, early = Worker(old), Worker(old), Worker(new)
+    sender = Worker(old)
+    late = Worker(old)
+    early = Worker(new)
     sender.send("subscribe")
     sender.send("disconnect")
     assert late.poll() == ["subscribe", "disconnect"]
@@ -89,7 +91,8 @@ def test_worker_that_leaves_a_replaced_primary_executes_the_earlier_revocations_
     primaries: list[redis.Redis],
 ) -> None:
     old, new = primaries
-    late, early = Worker(old), Worker(new)
+    late = Worker(old)
+    early = Worker(new)
     for order in ["subscribe"] * control.PAGE_COMMANDS + ["disconnect", "subscribe"]:
         early.send(order)
     time.sleep(0.002)  # IDs have a resolution of one millisecond.

@@ -186,7 +186,8 @@ def test_clients_of_killed_worker_are_removed_from_presence(deployment: Deployme
 
 
 def test_presence_entries_of_dead_machine_expire(deployment: Deployment) -> None:
-    ghost, info = "7d3f", b'{"user":"dan","client":"7d3f"}'
+    ghost = "7d3f"
+    info = b'{"user":"dan","client":"7d3f"}'
     with deployment.relayed.connect() as ann:
         ann.subscribe("house", join_leave=True)
         assert ann.push()["join"]
@@ -266,7 +267,8 @@ def test_subscriptions_that_keep_failing_do_not_delay_the_restoration_of_others(
     with contextlib.closing(RedisServer(tmp_path)) as redis, contextlib.ExitStack() as stack:
         machine = RealtimeProcess(tmp_path, f"{OPEN}redis: {{url: '{redis.url}', timeout: 60s}}\n", workers=1)
         stack.callback(machine.stop)
-        client, admin = stack.enter_context(machine.connect()), redis.client()
+        client = stack.enter_context(machine.connect())
+        admin = redis.client()
         for number in range(20):
             client.subscribe(f"failing-{number}")
             client.subscribe(f"working-{number}")

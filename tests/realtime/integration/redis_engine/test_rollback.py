@@ -78,7 +78,8 @@ def test_history_recovery_fails_after_redis_loses_recent_writes(
     redis.client().config_set("repl-backlog-ttl", 0)
     with failover_and_back(redis, tmp_path):
         pass  # The first replica changes the replication ID. That must not be what ends the epochs below.
-    busy, quiet = f"{rollback.__name__}-busy", f"{rollback.__name__}-quiet"
+    busy = f"{rollback.__name__}-busy"
+    quiet = f"{rollback.__name__}-quiet"
     publish_with_retry(server, busy, "kept")
     before_the_loss = publish_with_retry(server, quiet, "kept")
     with rollback(redis, tmp_path):

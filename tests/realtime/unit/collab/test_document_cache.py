@@ -73,7 +73,8 @@ def start(tmp_path: Path) -> Iterator[Start]:
 
 
 def test_workers_see_the_same_document_after_each_others_updates_and_compactions(start: Start) -> None:
-    ann, workers = Typist(), [start(compact_after=3), start(compact_after=3, memory=1)]
+    ann = Typist()
+    workers = [start(compact_after=3), start(compact_after=3, memory=1)]
     for index, letter in enumerate("abcdefghijklmnop"):
         workers[index % 3 % 2].write("room", ann.write(letter))
         workers[0].write("other", ann.updates[0])
@@ -83,8 +84,11 @@ def test_workers_see_the_same_document_after_each_others_updates_and_compactions
 
 
 def test_out_of_order_update_survives_compaction_and_is_broadcast_once_its_predecessor_arrives(start: Start) -> None:
-    ann, bob, worker = Typist(), Typist(), start(compact_after=2)
-    first, second = ann.write("a"), ann.write("b")
+    ann = Typist()
+    bob = Typist()
+    worker = start(compact_after=2)
+    first = ann.write("a")
+    second = ann.write("b")
     worker.write("room", second)
     for letter in "12345":
         worker.write("room", bob.write(letter))
@@ -97,7 +101,8 @@ def test_out_of_order_update_survives_compaction_and_is_broadcast_once_its_prede
 
 
 def test_resyncing_an_editor_that_has_no_new_edits_stores_and_broadcasts_nothing(start: Start) -> None:
-    ann, worker = Typist(), start()
+    ann = Typist()
+    worker = start()
     for update in (ann.write("hello"), ann.delete(1, 3)):
         worker.write("room", update)
     before = worker.store.listing("", "", 1)
@@ -108,7 +113,8 @@ def test_resyncing_an_editor_that_has_no_new_edits_stores_and_broadcasts_nothing
 
 
 def test_stored_update_whose_broadcast_failed_is_broadcast_by_another_worker(start: Start) -> None:
-    ann, worker = Typist(), start()
+    ann = Typist()
+    worker = start()
     worker.write("room", ann.write("a"))
     (position,) = worker.store.positions(["room"])
     worker.broken_room = "room"
@@ -120,7 +126,9 @@ def test_stored_update_whose_broadcast_failed_is_broadcast_by_another_worker(sta
 
 
 def test_update_whose_broadcast_failed_still_reaches_editors_after_the_document_is_compacted(start: Start) -> None:
-    ann, worker, compactor = Typist(), start(), start(compact_after=1)
+    ann = Typist()
+    worker = start()
+    compactor = start(compact_after=1)
     (position,) = worker.store.positions(["room"])
     worker.broken_room = "room"
     with pytest.raises(TimeoutError):
@@ -130,7 +138,9 @@ def test_update_whose_broadcast_failed_still_reaches_editors_after_the_document_
 
 
 def test_missed_updates_do_not_include_pending_structs(start: Start) -> None:
-    ann, bob, worker = Typist(), Typist(), start()
+    ann = Typist()
+    bob = Typist()
+    worker = start()
     (position,) = worker.store.positions(["room"])
     ann.write("a")
     for update in (ann.write("b"), bob.write("c")):
@@ -157,7 +167,8 @@ def test_update_that_could_not_be_stored_is_not_served(start: Start, monkeypatch
     def fail(*_: object) -> None:
         raise sqlite3.OperationalError("database or disk is full")
 
-    ann, worker = Typist(), start()
+    ann = Typist()
+    worker = start()
     worker.write("room", ann.write("a"))
     with monkeypatch.context() as patch, pytest.raises(sqlite3.OperationalError):
         patch.setattr(Database, "append", fail)
@@ -171,7 +182,8 @@ def test_original_updates_are_kept_if_the_snapshot_fails_verification(
     start: Start, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(compaction, "load", lambda *_: Mock(snapshot=lambda size_max: b"\0\0"))
-    ann, worker = Typist(), start(compact_after=1)
+    ann = Typist()
+    worker = start(compact_after=1)
     worker.write("room", ann.write("hello"))
     assert worker.text() == start().text() == "hello"
     assert "keeping the original updates" in caplog.text
@@ -183,9 +195,12 @@ def test_room_is_edited_on_all_workers_during_its_compaction(start: Start, monke
         may_finish.wait()
         return compaction.compact(room, stored, size_max)
 
-    has_begun, may_finish = gevent.event.Event(), gevent.event.Event()
+    has_begun = gevent.event.Event()
+    may_finish = gevent.event.Event()
     monkeypatch.setattr(document_cache, "compact", compact_slowly)
-    ann, worker, other = Typist(), start(compact_after=2), start()
+    ann = Typist()
+    worker = start(compact_after=2)
+    other = start()
     other.write("room", ann.write("a secret"))
     idle = start()
     try:
@@ -210,7 +225,8 @@ def test_write_waits_for_room_lock_until_holding_process_dies(start: Start, tmp_
         "import sys; from fastcore_services.realtime.collab.store.room_locks import RoomLocks\n"
         "with RoomLocks(sys.argv[1]).holding('room'): print(flush=True); input()"
     )
-    worker, command = start(), [sys.executable, "-c", script, str(tmp_path)]
+    worker = start()
+    command = [sys.executable, "-c", script, str(tmp_path)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdout and holder.stdout.readline()
         blocked = gevent.spawn(worker.write, "room", Typist().write("a"))
@@ -230,8 +246,10 @@ def test_concurrent_parsing_of_large_updates_is_limited_without_blocking_small_o
             may_finish.wait()
         return apply(self, entry, batch)
 
-    long, may_finish = update_of(b"\4" + IN_ROOT + block(b"x" * 100_000)), gevent.event.Event()
-    started, apply = list[str](), DocumentCache._apply
+    long = update_of(b"\4" + IN_ROOT + block(b"x" * 100_000))
+    may_finish = gevent.event.Event()
+    started = list[str]()
+    apply = DocumentCache._apply
     monkeypatch.setattr(DocumentCache, "_apply", apply_slowly)
     worker = start()
     writers = [gevent.spawn(worker.write, f"room {number % 10}", long) for number in range(20)]
@@ -246,7 +264,8 @@ def test_concurrent_parsing_of_large_updates_is_limited_without_blocking_small_o
 
 
 def test_documents_are_evicted_at_the_cache_memory_limit_even_while_in_use(start: Start) -> None:
-    worker, update = start(memory=250_000), Typist().write("x" * 100_000)
+    worker = start(memory=250_000)
+    update = Typist().write("x" * 100_000)
     with contextlib.ExitStack() as stack:
         for room in "abcdefgh":
             stack.enter_context(worker._using(room))
@@ -256,7 +275,8 @@ def test_documents_are_evicted_at_the_cache_memory_limit_even_while_in_use(start
 
 
 def test_document_at_size_limit_accepts_only_deletions(start: Start) -> None:
-    ann, worker = Typist(), start({"document": 2000})
+    ann = Typist()
+    worker = start({"document": 2000})
     worker.write("room", ann.write("a" * 1970))
     with pytest.raises(StorageLimitError, match=r"limits\.document"):
         worker.write("room", Typist().write("b" * 600))
@@ -268,7 +288,8 @@ def test_document_at_size_limit_accepts_only_deletions(start: Start) -> None:
 
 
 def test_replacing_text_is_accepted_if_the_document_stays_within_its_size_limit(start: Start) -> None:
-    ann, worker = Typist(), start({"document": 2000})
+    ann = Typist()
+    worker = start({"document": 2000})
     worker.write("room", ann.write("a" * 1500))
 
     def replace(text: str) -> bytes:
@@ -286,7 +307,8 @@ def test_replacing_text_is_accepted_if_the_document_stays_within_its_size_limit(
 
 
 def test_repeatedly_inserting_and_deleting_text_does_not_hit_the_document_size_limit(start: Start) -> None:
-    ann, worker = Typist(), start({"document": 2000})
+    ann = Typist()
+    worker = start({"document": 2000})
     for _ in range(50):
         worker.write("room", ann.write("x" * 500))
         worker.write("room", ann.delete(0, 500))
@@ -294,21 +316,24 @@ def test_repeatedly_inserting_and_deleting_text_does_not_hit_the_document_size_l
 
 
 def test_one_write_can_make_space_in_a_full_document_and_use_it(start: Start) -> None:
-    ann, worker = Typist(), start({"document": 2000})
+    ann = Typist()
+    worker = start({"document": 2000})
     worker.write("room", ann.write("a" * 1970))
     worker.write("room", ann.delete(0, 1500), ann.write("b" * 1000))
     assert start().text() == "a" * 470 + "b" * 1000
 
 
 def test_write_stores_only_the_updates_before_an_invalid_one(start: Start) -> None:
-    ann, worker = Typist(), start()
+    ann = Typist()
+    worker = start()
     with pytest.raises(MalformedError):
         worker.write("room", ann.write("a"), b"\1", ann.write("b"))
     assert (start().text(), worker.relayed) == ("a", ann.updates[:1])
 
 
 def test_number_of_rooms_is_limited(start: Start) -> None:
-    update, worker = Typist().write("a"), start({"rooms": 1})
+    update = Typist().write("a")
+    worker = start({"rooms": 1})
     worker.write("one", update)
     with pytest.raises(StorageLimitError, match=r"limits\.rooms"):
         worker.write("two", update)
@@ -319,7 +344,8 @@ def test_update_rejected_by_a_full_reorder_buffer_can_be_resent_after_the_earlie
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(document_cache, "PENDING_MAX", 1)
-    ann, worker = Typist(), start()
+    ann = Typist()
+    worker = start()
     first, second, third = map(ann.write, "abc")
     worker.write("room", second)
     with pytest.raises(StorageLimitError, match="send those first"):
@@ -339,7 +365,8 @@ def test_number_of_yjs_client_ids_is_limited(start: Start, monkeypatch: pytest.M
 
 
 def test_update_in_progress_does_not_bring_back_a_removed_document(start: Start) -> None:
-    worker, editors = start(), {"ann"}
+    worker = start()
+    editors = {"ann"}
     writer = gevent.spawn(worker.write, "room", Typist().write("a"), is_allowed=lambda: "ann" in editors)
     gevent.sleep(0)
     editors.clear()

@@ -71,7 +71,8 @@ def test_varints_are_limited_to_javascript_safe_integers() -> None:
 
 # --- awareness ---
 
-ANN, BOB = "Ann's editor", "Bob's editor"
+ANN = "Ann's editor"
+BOB = "Bob's editor"
 
 
 def test_awareness_state_echoed_back_by_another_editor_is_ignored() -> None:
@@ -122,7 +123,8 @@ def test_invalid_awareness_state_rejects_the_whole_update(state: bytes) -> None:
 
 
 def test_oversized_awareness_state_is_dropped_without_the_others() -> None:
-    small, large = Entry(1, 1, b"{}"), Entry(2, 1, b'"' + b"x" * 3000 + b'"')
+    small = Entry(1, 1, b"{}")
+    large = Entry(2, 1, b'"' + b"x" * 3000 + b'"')
     assert Awareness(3000).drop_oversized(editor_entries(small, large)) == [small]
 
 
@@ -150,7 +152,8 @@ def test_editor_can_report_that_all_awareness_states_of_a_room_have_expired() ->
 
 
 def test_awareness_states_fit_again_after_others_shrink_leave_or_expire() -> None:
-    awareness, large = Awareness(1000, 1500), b'"%s"' % (b"x" * 900)
+    awareness = Awareness(1000, 1500)
+    large = b'"%s"' % (b"x" * 900)
     assert awareness.apply([Entry(1, 1, large), Entry(2, 1, large)], ANN, 0) == [Entry(1, 1, large)]
     assert awareness.apply([Entry(1, 2, large)], ANN, 0)
     assert len(awareness.apply([Entry(1, 3, b"{}"), Entry(2, 1, large)], ANN, 0)) == 2
@@ -163,7 +166,8 @@ def test_awareness_states_fit_again_after_others_shrink_leave_or_expire() -> Non
 
 @pytest.mark.parametrize("are_ids_taken", [False, True])
 def test_one_connection_cannot_fill_the_space_for_awareness_states(are_ids_taken: bool) -> None:
-    awareness, large = Awareness(16 << 10), b'"%s"' % (b"x" * 16_300)
+    awareness = Awareness(16 << 10)
+    large = b'"%s"' % (b"x" * 16_300)
     if are_ids_taken:
         awareness.apply([Entry(client_id, 1, b"{}") for client_id in range(64)], None, 0)
     for now, clock in ((0, 2), (0, 3), (60, 4)):
@@ -174,7 +178,8 @@ def test_one_connection_cannot_fill_the_space_for_awareness_states(are_ids_taken
 
 
 def test_joining_editor_gets_only_as_many_awareness_states_as_fit_in_its_output_queue() -> None:
-    awareness, small = Awareness(16 << 10, 32 << 20), Entry(1000, 1, b"{}")
+    awareness = Awareness(16 << 10, 32 << 20)
+    small = Entry(1000, 1, b"{}")
     large = b'"%s"' % (b"x" * 16_000)
     for entry in [*(Entry(client_id, 1, large) for client_id in range(1000)), small]:
         awareness.apply([entry], object(), 0)

@@ -24,7 +24,10 @@ from tests.support.waiting import SECONDS
 def test_large_update_of_another_worker_is_not_copied_to_the_shared_ring_buffer(tmp_path: Path) -> None:
     """One copy per worker could overrun the ring buffer, which disconnects the subscribers of all channels."""
     sent = gevent.queue.Queue[tuple[str, bytes]]()
-    fanout, editor, ann, settings = Mock(), Mock(), Typist(), Collab(directory=str(tmp_path))
+    fanout = Mock()
+    editor = Mock()
+    ann = Typist()
+    settings = Collab(directory=str(tmp_path))
     fanout.channels.frame_max = 8 << 20
     fanout.channels.publish = lambda channel, message, binary: sent.put(("ring", message))
     editor.client.send = lambda message, binary: sent.put(("direct", message))
@@ -45,7 +48,8 @@ def test_large_update_of_another_worker_is_not_copied_to_the_shared_ring_buffer(
 
 def join(room: Room) -> tuple[Mock, gevent.queue.Queue[Entry]]:
     """Add an editor that keeps up, and return it with the awareness entries that it is sent."""
-    editor, received = Mock(), gevent.queue.Queue[Entry]()
+    editor = Mock()
+    received = gevent.queue.Queue[Entry]()
 
     def send(data: bytes, binary: bool) -> None:
         for message in read_messages(data):
@@ -62,7 +66,8 @@ def test_awareness_states_that_the_room_already_has_are_not_sent_again() -> None
     relay = Mock()
     _, received = join(Room("room", Mock(), relay, Mock(), awareness.Awareness(1024)))
     _, receive = relay.listen.call_args.args
-    ann, bob = Entry(1, 1, b'"Ann"'), Entry(2, 1, b'"Bob"')
+    ann = Entry(1, 1, b'"Ann"')
+    bob = Entry(2, 1, b'"Bob"')
     for entries in ([ann], [ann, bob]):
         receive(AwarenessUpdate(awareness.message(entries)))
         assert received.get(timeout=SECONDS) == entries[-1]
@@ -72,11 +77,14 @@ def test_awareness_states_that_the_room_already_has_are_not_sent_again() -> None
 def test_awareness_flood_is_paced_and_does_not_starve_other_clients(
     is_relayed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    fanout, relay, pauses = Mock(), Mock(), list[float]()
+    fanout = Mock()
+    relay = Mock()
+    pauses = list[float]()
     room = Room("room", fanout, relay, Mock(), awareness.Awareness(16 << 10))
     _, received = join(room)
     _, receive = relay.listen.call_args.args
-    state, ann = b'"%s"' % (b"x" * 16_000), Entry(99, 1, b'"Ann"')
+    state = b'"%s"' % (b"x" * 16_000)
+    ann = Entry(99, 1, b'"Ann"')
 
     def flood(seconds: float) -> None:
         """Replace every state during each of the first 100 pauses."""
@@ -103,7 +111,8 @@ def test_awareness_flood_is_paced_and_does_not_starve_other_clients(
 @pytest.mark.parametrize("backlog", [{"unread": 1 << 20}, {"lagging": True}], ids=["queue", "ring"])
 def test_slow_editor_skips_awareness_changes_and_then_gets_the_latest_ones(backlog: dict[str, int]) -> None:
     room = Room("room", Mock(), Mock(), Mock(), awareness.Awareness(1024))
-    (slow, received), (_, witnessed) = join(room), join(room)
+    (slow, received) = join(room)
+    (_, witnessed) = join(room)
     slow.client.configure_mock(**backlog)
     changes = [Entry(1, 1, b"1"), Entry(2, 1, b"1"), Entry(1, 2, b"2"), Entry(2, 2, b"null")]
     for entry in changes:
@@ -118,7 +127,8 @@ def test_slow_editor_skips_awareness_changes_and_then_gets_the_latest_ones(backl
 
 def test_repeated_queries_of_other_workers_are_answered_together() -> None:
     """An editor causes a query each time that it connects to a worker on which the room is not open."""
-    relay, ann = Mock(), Entry(1, 1, b'"Ann"')
+    relay = Mock()
+    ann = Entry(1, 1, b'"Ann"')
     room = Room("room", Mock(), relay, Mock(), awareness.Awareness(1024))
     room.awareness.apply([ann], Mock(), math.inf)
     _, receive = relay.listen.call_args.args

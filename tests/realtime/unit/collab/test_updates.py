@@ -75,7 +75,8 @@ def test_check_json_accepts_the_same_inputs_as_json_loads(text: str) -> None:
 @st.composite
 def hostile_updates(draw: st.DrawFn) -> bytes:
     """Draw an update whose IDs are so small that they often overlap those of others. One byte may be corrupted."""
-    small, client = st.integers(0, 6), draw(st.integers(1, 2))
+    small = st.integers(0, 6)
+    client = draw(st.integers(1, 2))
     positions = st.sampled_from([(0, IN_ROOT), (0x20, IN_ROOT + block(b"key"))]) | st.builds(
         lambda kind, *target: (kind[0], kind[1] + bytes(target)),
         st.sampled_from([(0x80, b""), (0x40, b""), (0xC0, b"\1\0"), (0, b"\0")]),
@@ -96,7 +97,8 @@ def hostile_updates(draw: st.DrawFn) -> bytes:
 
 @given(st.lists(hostile_updates(), max_size=8))
 def test_accepted_updates_can_be_undone_reloaded_and_compacted(updates: list[bytes]) -> None:
-    document, reloaded = Document(), Document()
+    document = Document()
+    reloaded = Document()
     for data in updates:
         before = document.diff(), set(document.pending)
         with contextlib.suppress(MalformedError):
@@ -120,7 +122,8 @@ def test_yjs_update_keeps_its_original_bytes_if_none_of_its_changes_were_applied
 
 
 def test_already_applied_insertions_and_deletions_are_stripped_from_a_yjs_update() -> None:
-    ann, document = Typist(), Document()
+    ann = Typist()
+    document = Document()
     known = [ann.write("hello"), ann.delete(0, 1)]
     for update in known:
         apply(document, update)
@@ -130,7 +133,8 @@ def test_already_applied_insertions_and_deletions_are_stripped_from_a_yjs_update
 
 
 def test_diff_contains_only_the_changes_that_an_editor_lacks() -> None:
-    ann, document = Typist(), Document()
+    ann = Typist()
+    document = Document()
     first = ann.write("hello")
     state_vector = ann.doc.get_state()
     second = ann.write(" world")
@@ -141,8 +145,10 @@ def test_diff_contains_only_the_changes_that_an_editor_lacks() -> None:
 
 
 def test_out_of_order_update_is_buffered_until_the_preceding_update_arrives() -> None:
-    ann, document = Typist(), Document()
-    first, second = ann.write("a"), ann.write("b")
+    ann = Typist()
+    document = Document()
+    first = ann.write("a")
+    second = ann.write("b")
     assert apply(document, second) == (b"", [second])
     assert apply(document, second) == (b"", [])
     assert document.state_vector() == b"\0"
@@ -151,7 +157,8 @@ def test_out_of_order_update_is_buffered_until_the_preceding_update_arrives() ->
 
 
 def test_yjs_nesting_limit_cannot_be_bypassed_by_sending_several_updates() -> None:
-    document, chain = Document(), nested_types(DEPTH_MAX + 2)
+    document = Document()
+    chain = nested_types(DEPTH_MAX + 2)
     apply(document, update_of(*chain[:500]))
     before = document.diff()
     with pytest.raises(MalformedError, match="nested"):
@@ -160,15 +167,18 @@ def test_yjs_nesting_limit_cannot_be_bypassed_by_sending_several_updates() -> No
 
 
 def test_out_of_order_yjs_items_beyond_the_nesting_limit_are_dropped_when_their_parent_arrives() -> None:
-    document, chain = Document(), nested_types(3 * DEPTH_MAX)
+    document = Document()
+    chain = nested_types(3 * DEPTH_MAX)
     assert document.apply(update_of(*chain[1:], clock=1)).integrated == b""
     assert document.apply(update_of(chain[0])).integrated == update_of(*chain[: DEPTH_MAX + 1])
     assert document.pending == set()
 
 
 def test_buffered_update_stays_buffered_if_applying_its_predecessor_is_rolled_back() -> None:
-    ann, document = Typist(), Document()
-    first, second = ann.write("a"), ann.write("b")
+    ann = Typist()
+    document = Document()
+    first = ann.write("a")
+    second = ann.write("b")
     apply(document, second)
     document.undo(document.apply(first))
     assert (document.diff(), document.pending) == (b"\0\0", {second})
@@ -182,7 +192,8 @@ def test_buffered_out_of_order_update_that_overlaps_applied_content_does_not_pre
 
 
 def test_compaction_joins_keystrokes_and_removes_deleted_text() -> None:
-    ann, document = Typist(), Document()
+    ann = Typist()
+    document = Document()
     for update in [*map(ann.write, "a secret text"), ann.delete(2, 9)]:
         apply(document, update)
     assert document.snapshot(1000) == ann.doc.get_update()
@@ -195,14 +206,16 @@ def test_compaction_garbage_collects_the_content_of_deleted_yjs_containers() -> 
 
 
 def test_compaction_leaves_the_document_unchanged_if_a_yjs_items_neighbors_have_different_parents() -> None:
-    document, between_two_types = Document(), b"\xc4\1\2\1\1" + block(b"x")
+    document = Document()
+    between_two_types = b"\xc4\1\2\1\1" + block(b"x")
     update = update_of(*nested_types(2), TEXT, between_two_types, deleted=deletion(1, 0, 1))
     apply(document, update)
     assert document.snapshot(1000) == update
 
 
 def test_compaction_leaves_the_document_unchanged_if_tombstones_would_exceed_the_size_limit() -> None:
-    document, every_other = Document(), b"".join(bytes((clock, 1)) for clock in range(0, 100, 2))
+    document = Document()
+    every_other = b"".join(bytes((clock, 1)) for clock in range(0, 100, 2))
     update = update_of(b"\4" + IN_ROOT + block(b"x" * 100), deleted=b"\1\1\x32" + every_other)
     apply(document, update)
     assert document.snapshot(len(update)) == update

@@ -17,7 +17,8 @@ def test_paginated_history_read_fails_if_the_history_is_removed_between_pages(
     reverse: bool, second_epoch: bytes
 ) -> None:
     broker = RedisBroker.__new__(RedisBroker)
-    broker._topics = topics = MagicMock()
+    topics = MagicMock()
+    broker._topics = topics
     first_page = [b"9", b"old", [bytes(PAGE_BYTES)], b"9" if reverse else b"1"]
     topics.execute.side_effect = [first_page, [b"9", second_epoch, [], b"0"]]
     with pytest.raises(EngineError, match="removed while it was being read"):

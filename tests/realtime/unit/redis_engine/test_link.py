@@ -31,7 +31,8 @@ def test_slot_migration_during_sunsubscribe_does_not_shift_later_replies(is_redi
 
 
 def test_command_times_out_only_once_redis_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
-    now, replies = [0.0], list(range(8))
+    now = [0.0]
+    replies = list(range(8))
     monkeypatch.setattr(f"{Link.__module__}.time", SimpleNamespace(monotonic=lambda: now[0]))
     link = Link("here", dict, 4, 100, MagicMock(), needs_primary=False)
     link.close()

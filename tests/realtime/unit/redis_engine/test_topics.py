@@ -46,10 +46,14 @@ class Ring:
 class Link(link_module.Link):
     """A fake Redis connection whose replies the test supplies."""
 
-    name, is_up, is_busy = "here", True, False
+    name = "here"
+    is_up = True
+    is_busy = False
 
     def __init__(self) -> None:
-        self._timeout, self.last_reply_time, self._reads = 3.0, 0.0, gevent.lock.Semaphore()
+        self._timeout = 3.0
+        self.last_reply_time = 0.0
+        self._reads = gevent.lock.Semaphore()
         self.sent: list[tuple[Callable[[Any], object], tuple[Any, ...]]] = []
 
     def await_connection(self) -> None:
@@ -204,7 +208,8 @@ def test_unused_redis_subscriptions_are_dropped_when_too_many_channels_are_open(
 ) -> None:
     monkeypatch.setattr(module, "OPENED_MAX", 10)
     monkeypatch.setattr(link, "send", lambda *command, on_reply=bool: gevent.spawn(on_reply, 1))
-    topics._topics_max, ring.clients = 10, 0
+    topics._topics_max = 10
+    ring.clients = 0
     for number in range(200):
         assert topics.open(f"invented-{number}").key in topics._topics
         assert len(topics._topics) < 30
@@ -222,7 +227,8 @@ def test_history_metadata_of_an_idle_channel_does_not_expire_while_it_has_subscr
 
 
 def test_lock_timeout_during_subscribe_is_raised_as_engine_error() -> None:
-    broker, client = RedisBroker.__new__(RedisBroker), MagicMock()
+    broker = RedisBroker.__new__(RedisBroker)
+    client = MagicMock()
     broker._topics = MagicMock()
     client.subscribe.side_effect = TimeoutError("the lock is held")
     with pytest.raises(EngineError, match="the lock is held"):

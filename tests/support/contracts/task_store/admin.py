@@ -130,12 +130,15 @@ class Admin(Contract):
         backwards: list[tuple[State, list[str], Filter]] = [("dead", expected["dead"][::-1], Filter(newest_first=True))]
         for state, jids, job_filter in [*((state, jids, Filter()) for state, jids in expected.items()), *backwards]:
             for limit in (2, 5, 100):
-                found, after, pages = [], None, 0
+                found = []
+                after = None
+                pages = 0
                 while pages == 0 or after is not None:
                     page = harness.store.jobs(state, job_filter, harness.now, after, limit)
                     assert len(page.jobs) <= limit
                     found += [job.jid for job in page.jobs]
-                    after, pages = page.after, pages + 1
+                    after = page.after
+                    pages = pages + 1
                     assert pages < 10
                 assert found == jids, (state, limit)
         first = harness.store.jobs("dead", Filter(newest_first=True), harness.now, None, 2)

@@ -52,7 +52,8 @@ class DeclaredSchedules(Contract):
     def test_rolling_deploy_and_rollback_change_each_schedule_once(self, harness: StoreHarness) -> None:
         old = worker(declared("kept", 2), declared("changed", 100), declared("removed"))
         new = worker(declared("kept", 2), declared("changed", 200), declared("added"))
-        before, after = {"kept": 2, "changed": 100, "removed": 3600}, {"kept": 2, "changed": 200, "added": 3600}
+        before = {"kept": 2, "changed": 100, "removed": 3600}
+        after = {"kept": 2, "changed": 200, "added": 3600}
         assert run(harness, 2, old) == [before]
         assert run(harness, 2 * GRACE, new, old) == [before | after]
         assert run(harness, GRACE, new) == [before | after, after]
@@ -61,12 +62,14 @@ class DeclaredSchedules(Contract):
         assert harness.jids("ready") == ticks
 
     def test_abandoned_canary_is_rolled_back(self, harness: StoreHarness) -> None:
-        old, canary = worker(declared("a", 100)), worker(declared("a", 200), declared("b"))
+        old = worker(declared("a", 100))
+        canary = worker(declared("a", 200), declared("b"))
         run(harness, 2, old, canary)
         assert run(harness, GRACE, old) == [{"a": 200, "b": 3600}, {"a": 100}]
 
     def test_old_worker_that_reconnects_first_after_an_outage_removes_nothing(self, harness: StoreHarness) -> None:
-        old, new = worker(), worker(declared("added"))
+        old = worker()
+        new = worker(declared("added"))
         run(harness, 2, new, old)
         harness.now += 60 * S
         harness.restart()

@@ -24,7 +24,9 @@ class StoreHarness:
     """Runs store operations sequentially and syncs after each one."""
 
     def __init__(self, open_store: OpenStore, wid: str = "w", **rules: Any):
-        self.open_store, self.wid, self.rules = open_store, wid, StoreRules(**rules)
+        self.open_store = open_store
+        self.wid = wid
+        self.rules = StoreRules(**rules)
         self.now = NOW
         self.rng = lambda: 0.0
         self.start()

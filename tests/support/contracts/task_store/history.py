@@ -86,7 +86,8 @@ class History(Contract):
         harness.ack("a", result=5)
         harness.store.cancel(["w"], harness.now)
         harness.restart()
-        first, second = finished(harness, "a"), finished(harness, "b")
+        first = finished(harness, "a")
+        second = finished(harness, "b")
         assert first is not None and (first.outcome, first.workflow, first.run_ms) == ("success", "w", S)
         assert second is not None and (second.outcome, second.attempts) == ("cancelled", 0) and "[7]" in second.members
 
@@ -100,10 +101,12 @@ class History(Contract):
         harness.store.kill("dead", harness.now)
         assert history(harness, "discarded") == []
         harness.store.discard("dead", harness.now)
-        listed, after = list[str](), None
+        listed = list[str]()
+        after = None
         while not listed or after:
             page = harness.store.history(Filter(), None, harness.now, after, 50)
-            listed, after = listed + [job.jid for job in page.jobs], page.after
+            listed = listed + [job.jid for job in page.jobs]
+            after = page.after
         assert listed == ["dead", *jids[:30:-1]] and finished(harness, "old4") is None
         assert history(harness, "discarded") == history(harness, jobtype="other") == ["dead"]
         assert history(harness, text="*needle*") == ["dead"] and history(harness, queue="other") == []
@@ -129,7 +132,8 @@ class History(Contract):
 
 class JobCounts(Contract):
     def test_totals_queues_and_listings_agree_for_every_reason_to_wait(self, harness: StoreHarness) -> None:
-        rate, one = {"limit": {"key": "r", "rate": 1, "per": 60}}, {"limit": {"key": "c", "concurrency": 1}}
+        rate = {"limit": {"key": "r", "rate": 1, "per": 60}}
+        one = {"limit": {"key": "c", "concurrency": 1}}
         harness.push("retry", queue="mixed", custom={"limit": {"key": "other", "concurrency": 1}})
         harness.fetch("mixed")
         harness.fail("retry", retry_in=100)
@@ -141,7 +145,8 @@ class JobCounts(Contract):
         harness.store.pause(["paused"], True)
         assert len(harness.fetch_many(20, "rate", "concurrency", "paused")) == 2
         for _ in range(2):
-            queues, counts = harness.store.queues(harness.now), harness.store.counts(harness.now)
+            queues = harness.store.queues(harness.now)
+            counts = harness.store.counts(harness.now)
             assert counts == {"ready": 6, "held_back": 8, "scheduled": 2, "retries": 1, "leased": 2, "dead": 0}
             assert counts == count_states(queues, 0) == {state: len(harness.jids(state)) for state in STATES}
             for queue in queues:

@@ -24,7 +24,8 @@ class RandomWorkflow:
     """A workflow whose jobs return their number and a checksum of the result that they have received."""
 
     def __init__(self, seed: int, depth: int = 4):
-        self.rng, self.jobs = random.Random(seed), 0
+        self.rng = random.Random(seed)
+        self.jobs = 0
         self._task = App().external_task("step", retry=0)
         self.calls: dict[int, list[Any]] = {}
         """The input that each job must receive."""
@@ -60,7 +61,8 @@ class RandomWorkflow:
         return workflow, lambda given: evaluate_callback([evaluate_members(given)])
 
     def _job(self) -> tuple[Part[Any], Evaluate]:
-        number, takes_result = self.jobs, self.rng.random() < 0.9
+        number = self.jobs
+        takes_result = self.rng.random() < 0.9
         self.jobs += 1
 
         def evaluate(given: list[Any]) -> Any:
@@ -86,11 +88,14 @@ class NestedWorkflows(Contract):
     ) -> None:
         monkeypatch.setattr(workflow_changes, "BUDGET_BYTES", 10_000)
         workflow = RandomWorkflow(seed)
-        rng, id, successes = workflow.rng, workflow.job.jid, Counter[str]()
+        rng = workflow.rng
+        id = workflow.job.jid
+        successes = Counter[str]()
         harness.store.push_text(to_json(workflow.job), harness.now)
         while (info := harness.store.workflow(id, harness.now, limit=0)) and (info.active or info.state != "success"):
             jobs = harness.fetch_many(rng.randint(1, 6))
-            done, failed = [], []
+            done = []
+            failed = []
             for job in rng.sample(jobs, len(jobs)):
                 *given, number = job["args"]
                 if number == "callback":

@@ -53,7 +53,8 @@ class Redelivery(Contract):
 
     def test_delay_after_a_lost_worker_is_random_and_grows(self, harness: StoreHarness) -> None:
         harness.push("a")
-        harness.rng, delays = lambda: 0.5, []
+        harness.rng = lambda: 0.5
+        delays = []
         for number in range(4):
             harness.fetch_jid(worker=(victim := harness.connect(f"v{number}")))
             harness.advance(1)
@@ -80,7 +81,8 @@ class Redelivery(Contract):
         harness.rng = cycle([0.1, 0.2, 0.9]).__next__  # The healthy jobs start first, so the hog kills them again.
         for jid in ("a", "b", "hog"):
             harness.push(jid, reserve_for=7200)
-        running, number = {}, 0
+        running = {}
+        number = 0
         while harness.counts().keys() - {"dead"}:
             while harness.counts().get("ready"):
                 number += 1

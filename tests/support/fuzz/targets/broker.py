@@ -32,7 +32,8 @@ OPTIONS: list[dict[str, Any]] = [
     {"backoff": {"kind": "linear", "step": 1}},
     {"backoff": {"kind": "list", "delays": [0, 1]}},
 ]
-WORKER, PRODUCER = b'HELLO {"v":2,"wid":"w","fastcore":1}\r\n', b'HELLO {"v":2}\r\n'
+WORKER = b'HELLO {"v":2,"wid":"w","fastcore":1}\r\n'
+PRODUCER = b'HELLO {"v":2}\r\n'
 GRPC_JOB = {
     "id": "a", "job_type": "add", "args_list": [1, "a", {"k": [None]}], "reserve_for": "60s", "retries": 1, "priority": 9,
     "backoff": {"exponential": {"first": "1s", "base": 2}, "max_age": "60s"}, "expires_at": FUTURE, "track": "60s",
@@ -50,7 +51,8 @@ def job(jid: str = "a", **fields: Any) -> dict[str, Any]:
 
 def call(method: str, *messages: dict[str, Any], stream: int = 1) -> bytes:
     """Return the steps of a call to the Queue service. Only a `Work` stream stays open."""
-    flags, kind = h2.END_STREAM * (method != "Work"), getattr(pb, f"{method}Request")
+    flags = h2.END_STREAM * (method != "Work")
+    kind = getattr(pb, f"{method}Request")
     head = request2(f"/fastcore.tasks.v1.Queue/{method}", GRPC, "te: trailers", method="POST", stream=stream)
     contents = (ParseDict(message, kind()).SerializeToString().decode("latin-1") for message in messages)
     return steps("g", head, *(frame(h2.DATA, content, flags, stream) for content in contents))
@@ -79,7 +81,8 @@ class Broker(Target):
         tls = f"tls: {{certificate: {pki.pem}, key: {pki.pem}}}"
         self.launch_service("tasks", f"listen: 127.0.0.1:{protected}\ndata: protected\npassword: {SECRET}\n{tls}")
         eventually(lambda: accepts(grpc), "the gRPC server to listen", WAIT_SECONDS)
-        self._port, self._used = port, set[int]()
+        self._port = port
+        self._used = set[int]()
 
         def connect_shared(hello: bytes) -> socket.socket:
             self._used.add(shared)  # A flush of PostgreSQL takes too long to follow the other inputs too.
@@ -116,10 +119,8 @@ class Broker(Target):
 
     def _grpc(self) -> Iterator[Seed]:
         step = {"job_type": "step", "takes_result": True}
-        enqueue, worker = (
-            call("Enqueue", {"job": GRPC_JOB}),
-            {"worker": {"id": "g", "queues": ["default"]}, "capacity": 2},
-        )
+        enqueue = call("Enqueue", {"job": GRPC_JOB})
+        worker = {"worker": {"id": "g", "queues": ["default"]}, "capacity": 2}
         failed = {"id": "a", "error_type": "E", "backtrace": ["b"], "retry_in": "0s"}
         for report in ({"done": [{"id": "a", "result": "MQ=="}]}, {"failed": [failed]}, {"released": [{"id": "a"}]}):
             yield enqueue + call("Work", worker, {"progress": [{"id": "a", "percent": 5}]}, report, stream=3), b"add"
@@ -154,9 +155,11 @@ class Broker(Target):
             yield steps("m", request(path, JSON, body=json.dumps(body), method=method)), b"1.1 20"
 
     def _job_protocol(self) -> Iterator[Seed]:
-        push, ack = command("PUSH", job(custom={"track": 60})), command("ACK", jid="a")
+        push = command("PUSH", job(custom={"track": 60}))
+        ack = command("ACK", jid="a")
         error = {"jid": "a", "errtype": "E", "message": "m", "backtrace": ["b"]}
-        fail, fetched = command("FAIL", error), b"fencing_token"
+        fail = command("FAIL", error)
+        fetched = b"fencing_token"
         hello = command("HELLO", v=2, wid="x", hostname="h", pid=1, labels=["l"], holds=["a"], epoch=1, beat_timeout=15)
         yield steps("p", command("HELLO", v=2, pwdhash="00"), action=SPLIT), b"-ERR"
         yield steps("p", "INFO") + steps("P", "$FILL", action=FIN), b"-ERR"

@@ -84,7 +84,8 @@ class Gateway(Target):
     identifier = rb'(?i)etag: ("[^"]*")'
 
     def start(self) -> None:
-        self._pki = pki = Pki(self.directory)
+        pki = Pki(self.directory)
+        self._pki = pki
         (self.directory / "site/sub").mkdir(parents=True)
         for name, text in {
             "index.html": "index",
@@ -94,7 +95,8 @@ class Gateway(Target):
         }.items():
             (self.directory / "site" / name).write_text(text, "latin-1")
         plain, proxied, secure, closed = free_ports(4)
-        (http1, accept_http1), (side, accept_side) = self.listen(), self.listen()
+        (http1, accept_http1) = self.listen()
+        (side, accept_side) = self.listen()
         http2, accept_http2 = self.listen(SETTINGS_FRAME)
         self._guarded = self.resources.enter_context(contextlib.closing(GuardedUpstream()))
         issuer = self.resources.enter_context(contextlib.closing(Issuer()))
@@ -224,7 +226,8 @@ class Gateway(Target):
             yield steps("p", header) + exchange(request("/"), client="p"), b"hello"
 
     def _http2(self) -> Iterator[Seed]:
-        data, trailers = frame(h2.DATA, "\0\0\0\0\2hi"), headers("grpc-status: 0", "grpc-message: m", ends=True)
+        data = frame(h2.DATA, "\0\0\0\0\2hi")
+        trailers = headers("grpc-status: 0", "grpc-message: m", ends=True)
         answer = headers(":status: 200", GRPC), frame(h2.DATA, "\0\0\0\0\5hello"), trailers
         call = (
             request2("/grpc/Call", GRPC, "te: trailers", "grpc-timeout: 99S", method="POST"),
@@ -280,10 +283,8 @@ class Gateway(Target):
             yield exchange(accept, response(TEXT, CHUNKED, 'ETag: "a"', body=None) + CHUNKS), f": {coding}\r".encode()
         encoded = "Content-Encoding: gzip"
         yield exchange(request("/compress"), response(TEXT, encoded, body=GZIPPED)), encoded.encode()
-        origin, asks = (
-            "Origin: https://b.a.test",
-            ("Access-Control-Request-Method: GET", "Access-Control-Request-Headers: x-a"),
-        )
+        origin = "Origin: https://b.a.test"
+        asks = ("Access-Control-Request-Method: GET", "Access-Control-Request-Headers: x-a")
         yield steps("c", request("/cors", origin, *asks, method="OPTIONS")) + exchange(request("/cors", origin)), b"X-A"
         moved = response("Location: http://localhost/edited/a", "Refresh: 1; url=/edited", "X-B: b", status=302)
         yield exchange(request("/edit/1/a%20b?b=1&c=%41", "X-A: a", "X-B: b", "X-C: c"), moved), b"X-E: c"

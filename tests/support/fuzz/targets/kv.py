@@ -82,7 +82,8 @@ SESSIONS = [
 ]
 """Commands of two clients. In this table, spaces separate words, `;` separates commands, and `~` stands for a space."""
 HOST = "127.0.0.77"
-HELLO_BYTES, PROOF_BYTES = 72, 32
+HELLO_BYTES = 72
+PROOF_BYTES = 32
 COSTLY_OFFSETS = {b"SETRANGE": range(2**23, 2**29), b"SETBIT": range(2**26, 2**32), b"BITFIELD": range(2**26, 2**32)}
 """These pad a string to between 8 and 512 MB. Greater offsets are errors, which cost nothing."""
 
@@ -177,7 +178,8 @@ class Kv(Target):
 
         They use TLS between them, and the second also uses it for its clients.
         """
-        ports, peers = free_ports(2), dict(enumerate(free_ports(2), 1))
+        ports = free_ports(2)
+        peers = dict(enumerate(free_ports(2), 1))
         nodes = {self.directory / f"replica{n}": self._node(n, peer) for n, peer in peers.items()}
         bootstrap_directories(nodes, groups=1, replicas=2)
         addresses = [f"{n}=127.0.0.1:{peer}" for n, peer in peers.items()]
@@ -249,7 +251,8 @@ class Kv(Target):
 
     def _command_seeds(self) -> Iterator[Seed]:
         table = read_table(self._admin.typed("COMMAND"), self._admin.typed("COMMAND DOCS"))
-        cases, sessions = CaseGenerator(0, table, []), SessionGenerator(0, [s for s in table if not is_data_command(s)])
+        cases = CaseGenerator(0, table, [])
+        sessions = SessionGenerator(0, [s for s in table if not is_data_command(s)])
         for spec in table:
             if is_data_command(spec):
                 requests = [each for _ in range(3) for case in cases.generate(spec) for each in case.requests]

@@ -39,7 +39,8 @@ namespaces:
   hook: {{subscribe_webhook: true, publish_webhook: true}}
 """
 DEFLATE = "Sec-WebSocket-Extensions: permessage-deflate; client_max_window_bits=15; server_no_context_takeover"
-TEXT, BINARY = "\x81", "\x82"
+TEXT = "\x81"
+BINARY = "\x82"
 TOKEN = "<<{'sub':'user','exp':9999999999,'info':{},'channels':['b'],'subs':{'c':{'data':1}},'meta':{}}>>"
 compact = partial(json.dumps, separators=(",", ":"))
 
@@ -70,13 +71,15 @@ class Realtime(Target):
     identifier = rb'"session":"[^"]*","node":"[^"]*"|"node":"[^"]*","session":"[^"]*"|"epoch":"[^"]*"'
 
     def start(self) -> None:
-        [port], (backend, accept) = free_ports(1), self.listen()
+        [port] = free_ports(1)
+        (backend, accept) = self.listen()
         hooks = {
             name: {"url": f"http://127.0.0.1:{backend}/", "timeout": "4s"} for name in ("subscribe", "publish", "rpc")
         }
         control = self.launch_service("realtime", f"listen: 127.0.0.1:{port}\nwebhooks: {hooks}{SETTINGS}")
         # These servers have the settings that exclude those of the first: Redis, PostgreSQL, TLS, and logins by webhook.
-        (secure, guarded), pki = free_ports(2), Pki(self.directory)
+        (secure, guarded) = free_ports(2)
+        pki = Pki(self.directory)
         self.launch_service(
             "realtime",
             f"listen: 127.0.0.1:{secure}\ntls: {{certificate: {pki.pem}, key: {pki.pem}}}\n"
@@ -112,14 +115,10 @@ class Realtime(Target):
         self._room += 1
 
     def seeds(self) -> Iterator[Seed]:
-        login, subscribe = (
-            command("connect", token=TOKEN, name="js"),
-            command("subscribe", channel="a", join_leave=True),
-        )
-        subscribed, publish = (
-            steps("w", login, subscribe),
-            command("publish", channel="a", data={"text": "hello " * 20}),
-        )
+        login = command("connect", token=TOKEN, name="js")
+        subscribe = command("subscribe", channel="a", join_leave=True)
+        subscribed = steps("w", login, subscribe)
+        publish = command("publish", channel="a", data={"text": "hello " * 20})
         yield subscribed + steps("z", login, subscribe, "\xc1" + publish[1:], action=SPLIT), b"hello"
         yield steps("w", '\1{"id":1,', "\x89ping", '\x80"connect":{}}\n{}', "\x8a", "\x88\3\xe8bye"), b"\x8a\4ping"
         for name in ("presence", "presence_stats", "history", "unsubscribe"):
@@ -181,7 +180,8 @@ class Realtime(Target):
         yield subscribed + steps("p", *(BINARY + each for each in binary)), b"\xffpb"
         yield from self._http_seeds(subscribe[1:], tagged)
         yield from self._api_seeds(subscribed)
-        update, awareness = b"\x82" + create_update_message(yjs_update()), BINARY + '\1\x0b\1\1\1\7{"a":1}'
+        update = b"\x82" + create_update_message(yjs_update())
+        awareness = BINARY + '\1\x0b\1\1\1\7{"a":1}'
         yield (
             steps("Y", BINARY + "\0\0\1\0") + steps("y", update, awareness, BINARY + "\3", BINARY + "\0\0\3\1\1\2"),
             b"bold",
@@ -206,7 +206,8 @@ class Realtime(Target):
         )
 
     def _http_seeds(self, subscribe: str, publication: bytes) -> Iterator[Seed]:
-        login, origin = command("connect")[1:], "Origin: https://b.a.test"
+        login = command("connect")[1:]
+        origin = "Origin: https://b.a.test"
         emulation = steps("c", request("/emulation", origin, body=f'{{$ID,"data":{compact(subscribe)}}}'))
         for stream in (
             request("/connection/http_stream", origin, body=login),

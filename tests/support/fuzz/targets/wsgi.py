@@ -16,7 +16,8 @@ OPTIONS = "-k fastcore.worker.FastcoreWorker --no-control-socket --timeout 0 --a
 
 class Wsgi(Target):
     def start(self) -> None:
-        (port, secure), pki = free_ports(2), Pki(self.directory)
+        (port, secure) = free_ports(2)
+        pki = Pki(self.directory)
         gunicorn = [sys.executable, "-m", "gunicorn", *OPTIONS.split(), "tests.support.fuzz.targets.wsgi_app:app"]
         self.launch([*gunicorn, "-b", f"127.0.0.1:{port}", "--proxy-protocol", "auto"], port)
         self.launch([*gunicorn, "-b", f"127.0.0.1:{secure}", "--certfile", str(pki.pem)], secure, pki.client())

@@ -62,7 +62,8 @@ def test_client_reconnects_after_broker_closes_connection(serve: Callable[..., F
 
 
 def test_call_retries_until_broker_starts(monkeypatch: pytest.MonkeyPatch) -> None:
-    refused, sleep = threading.Event(), time.sleep
+    refused = threading.Event()
+    sleep = time.sleep
 
     def pause(seconds: float) -> None:
         refused.set()
@@ -201,7 +202,8 @@ def test_invalid_url_is_rejected_without_showing_password(url: str) -> None:
 def test_blocking_command_does_not_wait_twice_the_timeout_for_a_silent_broker(
     serve: Callable[..., FakeBroker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    recv, timeouts = socket.socket.recv, []
+    recv = socket.socket.recv
+    timeouts = []
 
     def counting_recv(sock: socket.socket, size: int) -> bytes:
         try:

@@ -51,7 +51,8 @@ os._exit(0)
 
 
 def test_forked_child_does_not_keep_dead_parents_connection_open(serve: Callable[..., FakeBroker]) -> None:
-    fetching, ended = threading.Event(), threading.Event()
+    fetching = threading.Event()
+    ended = threading.Event()
 
     def never_reply(connection: ServerConnection) -> None:
         connection.greet()

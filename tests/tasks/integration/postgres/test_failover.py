@@ -36,7 +36,9 @@ class Deployment:
     """Starts processes, and stops them when `stack` closes."""
 
     def __init__(self, database: PostgresServer, directory: Path, stack: ExitStack):
-        self._database, self._directory, self._stack = database, directory, stack
+        self._database = database
+        self._directory = directory
+        self._stack = stack
 
     def broker(self) -> BrokerProcess:
         store = f"store: postgresql://tester@127.0.0.1:{self._database.port}/postgres\n"
@@ -83,7 +85,8 @@ def deployment(database: PostgresServer, tmp_path: Path) -> Iterator[Deployment]
 
 
 def test_cancellation_wakes_a_worker_that_waits_on_another_broker(deployment: Deployment) -> None:
-    first, second = deployment.broker(), deployment.broker()
+    first = deployment.broker()
+    second = deployment.broker()
     with first.connect("w") as worker, second.connect() as producer:
         worker.push("a")
         assert worker.fetch() is not None
@@ -94,7 +97,8 @@ def test_cancellation_wakes_a_worker_that_waits_on_another_broker(deployment: De
 
 
 def test_faktory_worker_uses_both_brokers_and_keeps_its_job_when_one_stops(deployment: Deployment) -> None:
-    first, second = deployment.broker(), deployment.broker()
+    first = deployment.broker()
+    second = deployment.broker()
     with first.connect("w") as fetches, second.connect() as producer:
         fetches.push("a")
         assert fetches.fetch() is not None
@@ -136,7 +140,8 @@ def test_calls_wait_during_a_database_outage_and_errors_hide_database_details(
 
 
 def test_job_state_is_never_unknown_when_producer_and_worker_use_different_brokers(deployment: Deployment) -> None:
-    first, second = deployment.broker(), deployment.broker()
+    first = deployment.broker()
+    second = deployment.broker()
     deployment.worker(first.port, "--concurrency", "2")
     deployment.enqueue_to(second.port)
     for number in range(100):

@@ -37,7 +37,8 @@ class Application:
 
     def __init__(self, server: PostgresServer, schema: str):
         self._dsn = f"{server.dsn} user=app_{schema}"
-        self.schema, self._server = schema, server
+        self.schema = schema
+        self._server = server
         server.run(f"CREATE ROLE app_{schema} LOGIN")
         server.run(f"GRANT EXECUTE ON FUNCTION {schema}.push(text[]) TO app_{schema}")
         self.connections: list[psycopg.Connection[Any]] = []
@@ -166,7 +167,8 @@ def test_backlog_keeps_the_order_of_a_batch_that_collects_results(
 def test_backlog_is_read_without_the_imported_rows_that_a_long_transaction_retains(
     server: PostgresServer, schema: str, harness: StoreHarness, application: Application
 ) -> None:
-    long, connection = application.connect(), application.connect()
+    long = application.connect()
+    connection = application.connect()
     application.push(long, "late")
     application.push(connection, *map(str, range(400)), args=["x" * 1500])  # They fill 100 pages.
     connection.commit()

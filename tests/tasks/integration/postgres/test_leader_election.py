@@ -43,7 +43,8 @@ class SuspendedLeader:
     """Suspends a leader just before it executes the statement that enqueues a tick."""
 
     def __init__(self, harness: StoreHarness):
-        self._db, self._run = harness.store._db, harness.store._db.run  # type: ignore[attr-defined]
+        self._db = harness.store._db  # type: ignore[attr-defined]
+        self._run = harness.store._db.run  # type: ignore[attr-defined]
         self._held_back: tuple[Any, ...] = ()
         self._db.run = self._hold_back
         with pytest.raises(StoreUnavailableError, match="stopped"):

@@ -22,7 +22,8 @@ class Workload:
     """Runs plain, transactional and limited jobs in equal parts, with the periodic work of a broker."""
 
     def __init__(self, server: PostgresServer):
-        self._server, self._numbers = server, count()
+        self._server = server
+        self._numbers = count()
         self.application = psycopg.connect(server.dsn, autocommit=True)
         self.harness = StoreHarness(lambda rules, clock: PostgresStore(server.dsn, rules, clock=clock))
 

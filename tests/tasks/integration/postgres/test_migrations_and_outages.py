@@ -81,7 +81,8 @@ def test_schema_with_another_version_table_is_refused_untouched(server: Postgres
 def test_functions_are_replaced_only_together_with_a_migration(
     server: PostgresServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    db, known = ConnectionPool(server.dsn, "replaced"), known_migrations()
+    db = ConnectionPool(server.dsn, "replaced")
+    known = known_migrations()
     migrations.migrate(db)
     server.run("CREATE OR REPLACE FUNCTION replaced.lock_key() RETURNS integer LANGUAGE sql AS 'SELECT 0'")
     migrations.migrate(db)

@@ -36,7 +36,8 @@ class Brokers:
     """Creates harnesses that share one schema. Each has its own store, worker and clock."""
 
     def __init__(self, server: PostgresServer):
-        self._server, self.schema = server, f"brokers{next(numbers)}"
+        self._server = server
+        self.schema = f"brokers{next(numbers)}"
         self.opened: list[PostgresStore] = []
 
     def _open(self, rules: StoreRules, clock: Callable[[], int]) -> JobStore:
@@ -82,7 +83,8 @@ def wait_for_jid(harness: StoreHarness, *queues: str) -> str:
 
 
 def test_job_pushed_to_one_broker_is_fetched_from_another(brokers: Brokers) -> None:
-    one, other = brokers.new("one"), brokers.new("other")
+    one = brokers.new("one")
+    other = brokers.new("other")
     assert other.fetch("new") is None
     one.push("a", queue="new")
     assert wait_for_jid(other, "new") == "a" and one.fetch("new") is None
@@ -93,7 +95,8 @@ def test_job_pushed_to_one_broker_is_fetched_from_another(brokers: Brokers) -> N
 
 
 def test_push_and_ack_notify_other_brokers(brokers: Brokers) -> None:
-    one, other = brokers.new("one"), brokers.new("other")
+    one = brokers.new("one")
+    other = brokers.new("other")
     for harness in (one, other):
         harness.advance(LEASE / 2)  # The brokers discover each other.
     eventually(lambda: other.store.health()["is_notified"], "the notification listener")
@@ -108,7 +111,8 @@ def test_push_and_ack_notify_other_brokers(brokers: Brokers) -> None:
 
 @pytest.mark.parametrize("skew", [-5 * S, 0, 5 * S])
 def test_flush_discards_the_buffered_history_of_other_brokers(brokers: Brokers, skew: int) -> None:
-    one, other = brokers.new("w1"), brokers.new("w2")
+    one = brokers.new("w1")
+    other = brokers.new("w2")
     other.now += skew
 
     def finish(prefix: str) -> None:
@@ -124,7 +128,8 @@ def test_flush_discards_the_buffered_history_of_other_brokers(brokers: Brokers, 
 
 
 def test_queue_pause_and_limit_apply_to_all_brokers(brokers: Brokers) -> None:
-    one, other = brokers.new("one"), brokers.new("other")
+    one = brokers.new("one")
+    other = brokers.new("other")
     for jid in "abcd":
         one.push(jid)
     one.store.pause(["default"], True)
@@ -138,7 +143,8 @@ def test_queue_pause_and_limit_apply_to_all_brokers(brokers: Brokers) -> None:
 
 
 def test_cancellation_reaches_worker_on_another_broker(brokers: Brokers) -> None:
-    one, other = brokers.new("one"), brokers.new("other")
+    one = brokers.new("one")
+    other = brokers.new("other")
     one.push("a")
     assert wait_for_jid(other) == "a"
     assert one.store.cancel(["a"], one.now) == {"a": "told"}
@@ -158,7 +164,8 @@ def pass_time(seconds: int, *harnesses: StoreHarness, beating: StoreHarness | No
 
 
 def test_worker_can_use_different_brokers_for_fetching_heartbeats_and_acknowledging(brokers: Brokers) -> None:
-    fetches, beats, acks = harnesses = [brokers.new("w") for _ in range(3)]
+    harnesses = [brokers.new("w") for _ in range(3)]
+    fetches, beats, acks = harnesses
     fetches.push("a", custom={"limit": {"key": "k", "concurrency": 1}})
     fetches.push("b", custom={"limit": {"key": "k", "concurrency": 1}})
     assert fetches.fetch_jids() == ["a"]
@@ -171,7 +178,8 @@ def test_worker_can_use_different_brokers_for_fetching_heartbeats_and_acknowledg
 
 @pytest.mark.parametrize("event", ["stopped", "killed", "connection-closed"])
 def test_live_worker_keeps_its_job_without_the_connection_that_fetched_it(brokers: Brokers, event: str) -> None:
-    first, second = brokers.new("w"), brokers.new("w")
+    first = brokers.new("w")
+    second = brokers.new("w")
     first.push("a")
     assert first.fetch_jid() == "a"
     if event == "stopped":
@@ -185,7 +193,8 @@ def test_live_worker_keeps_its_job_without_the_connection_that_fetched_it(broker
 
 
 def test_disconnected_worker_keeps_its_jobs_if_it_reconnects_within_the_grace_period(brokers: Brokers) -> None:
-    first, second = brokers.new("first"), brokers.new("second")
+    first = brokers.new("first")
+    second = brokers.new("second")
     first.push_all({"jid": "kept"}, {"jid": "lost"})
     for wid in ("returns", "dead"):
         worker = first.connect(wid)
@@ -199,7 +208,8 @@ def test_disconnected_worker_keeps_its_jobs_if_it_reconnects_within_the_grace_pe
 
 
 def test_jobs_are_requeued_when_worker_and_broker_die_together(brokers: Brokers) -> None:
-    killed, other = brokers.new("killed"), brokers.new("other")
+    killed = brokers.new("killed")
+    other = brokers.new("other")
     killed.push("a")
     killed.fetch_jid()
     pass_time(55, other)
@@ -238,7 +248,9 @@ def test_job_lease_can_be_extended_and_expired_by_other_brokers(brokers: Brokers
 
 
 def test_worker_signals_and_worker_list_are_shared_between_brokers(brokers: Brokers) -> None:
-    fetches, beats, operator = brokers.new("w"), brokers.new("w"), brokers.new("other")
+    fetches = brokers.new("w")
+    beats = brokers.new("w")
+    operator = brokers.new("other")
     fetches.push_all({"jid": "a"}, {"jid": "b"})
     fetches.fetch_jid()
     fetches.advance(1)
@@ -259,7 +271,8 @@ def test_terminate_request_does_not_apply_to_a_new_process_that_reuses_the_worke
 
 
 def test_reconnecting_worker_releases_only_the_jobs_it_never_received(brokers: Brokers) -> None:
-    killed, other = brokers.new("w"), brokers.new("w")
+    killed = brokers.new("w")
+    other = brokers.new("w")
     killed.push_all({"jid": "received"}, {"jid": "lost"})
     killed.fetch_jids()
     assert other.store.release_unheld(other.worker, {"received"}, 2, other.now)
@@ -267,8 +280,10 @@ def test_reconnecting_worker_releases_only_the_jobs_it_never_received(brokers: B
 
 
 def test_broker_cannot_lease_or_release_jobs_for_a_worker_that_moved_to_another_broker(brokers: Brokers) -> None:
-    stalled, other = brokers.new("w"), brokers.new("w")
-    stalled.worker.epoch, other.worker.epoch = 1, 2
+    stalled = brokers.new("w")
+    other = brokers.new("w")
+    stalled.worker.epoch = 1
+    other.worker.epoch = 2
     stalled.push_all({"jid": "a"}, {"jid": "b"})
     assert other.store.release_unheld(other.worker, (), 2, other.now)
     assert wait_for_jid(other) == "a"
@@ -278,7 +293,8 @@ def test_broker_cannot_lease_or_release_jobs_for_a_worker_that_moved_to_another_
 
 
 def test_job_that_finishes_during_a_state_lookup_is_never_reported_as_unknown(brokers: Brokers) -> None:
-    reader, worker = brokers.new("reader"), brokers.new("worker")
+    reader = brokers.new("reader")
+    worker = brokers.new("worker")
     worker.push("a", custom={"track": 60})
     worker.fetch_jid()
     connections = reader.store._db  # type: ignore[attr-defined]
@@ -295,7 +311,8 @@ def test_job_that_finishes_during_a_state_lookup_is_never_reported_as_unknown(br
 
 
 def test_newly_joined_broker_is_notified_when_a_job_fails_permanently(brokers: Brokers) -> None:
-    first, second = brokers.new("first"), brokers.new("second")
+    first = brokers.new("first")
+    second = brokers.new("second")
     eventually(lambda: first.store.health()["brokers"] == 2, "the first broker to learn of the second")
     first.push("a", retry=-1, custom={"track": 60})
     first.fail(first.fetch_jid())
@@ -303,7 +320,8 @@ def test_newly_joined_broker_is_notified_when_a_job_fails_permanently(brokers: B
 
 
 def test_leader_failover_enqueues_each_schedule_tick_once(brokers: Brokers) -> None:
-    first, second = brokers.new("first"), brokers.new("second")
+    first = brokers.new("first")
+    second = brokers.new("second")
     first.store.set_schedule(Schedule("s", msgspec.Raw(b'{"jobtype":"t","args":[]}'), every=1, missed=100), first.now)
     assert (first.store.health()["leads"], second.store.health()["leads"]) == (True, False)
     for _ in range(3):
@@ -323,7 +341,8 @@ def test_leader_failover_enqueues_each_schedule_tick_once(brokers: Brokers) -> N
 
 @pytest.mark.parametrize("change", ["pause", "replace"])
 def test_schedule_change_on_another_broker_applies_to_the_next_run(brokers: Brokers, change: str) -> None:
-    leader, other = brokers.new("leader"), brokers.new("other")
+    leader = brokers.new("leader")
+    other = brokers.new("other")
     other.store.set_schedule(Schedule("s", msgspec.Raw(b'{"jobtype":"old","args":[]}'), every=2), other.now)
     leader.advance(1.5)  # The leader next polls the schedules after the run is due.
     if change == "pause":
@@ -348,7 +367,8 @@ def test_concurrency_limits_hold_across_brokers(brokers: Brokers) -> None:
     harnesses = [brokers.new(f"w{number}") for number in range(3)]
     lock = threading.Lock()
     running: set[str] = set()
-    peak, done = 0, 0
+    peak = 0
+    done = 0
     finished = threading.Event()
     custom = {"limit": {"key": "k", "concurrency": 5}}
     harnesses[0].store.limit_queue("narrow", Limit("narrow", concurrency=2))
@@ -419,7 +439,8 @@ def test_uniqueness_holds_for_concurrent_pushes_to_different_brokers(brokers: Br
     harnesses = [brokers.new(f"w{number}") for number in range(3)]
 
     def offer(number: int) -> int:
-        harness, accepted = harnesses[number % 3], 0
+        harness = harnesses[number % 3]
+        accepted = 0
         for attempt in range(40):
             jid = f"{number}-{attempt}"
             custom = {"unique_for": 3600, "unique_key": "k"}

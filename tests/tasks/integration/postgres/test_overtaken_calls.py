@@ -43,7 +43,8 @@ def test_overtaken_call_admits_no_more_jobs_than_the_limit_allows(harness: Store
 def test_job_that_a_delayed_sweep_admits_does_not_count_as_ready_earlier(
     harness: StoreHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    started, harness.now = harness.now, harness.now + 5
+    started = harness.now
+    harness.now = harness.now + 5
     with monkeypatch.context() as patch:
         patch.setattr(Limits, "reopen", lambda self, names, now: [])  # The sweep comes first.
         harness.ack("a")

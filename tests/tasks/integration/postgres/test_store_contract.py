@@ -73,7 +73,8 @@ class TestPostgresStore(StoreContract):
 
     def test_pipelined_pushes_share_one_transaction(self, harness: StoreHarness, server: PostgresServer) -> None:
         requests = deque(b'PUSH {"jid":"%d","jobtype":"t","args":[]}' % number for number in range(5))
-        client, replies = mock.Mock(requests=requests, busy=False, ended=False), AsyncResult()
+        client = mock.Mock(requests=requests, busy=False, ended=False)
+        replies = AsyncResult()
         client.send_replies = replies.set
         GreenletExecutor(harness.store, Dispatcher(harness.store, mock.Mock()), lambda: harness.now).on_requests(client)
         assert replies.get(timeout=10) == [b"+OK\r\n"] * 5

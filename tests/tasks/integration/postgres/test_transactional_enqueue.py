@@ -70,8 +70,12 @@ class Unreachable:
 def test_job_is_inserted_into_the_postgres_schema_that_the_apps_broker_uses(
     server: PostgresServer, harness: StoreHarness, staging: BrokerProcess, connection: Any
 ) -> None:
-    url, ran = f"tcp://127.0.0.1:{staging.port}", []
-    app, async_app, offline, configured = App(url), App(url), App(), App(schema="Staging")
+    url = f"tcp://127.0.0.1:{staging.port}"
+    ran = []
+    app = App(url)
+    async_app = App(url)
+    offline = App()
+    configured = App(schema="Staging")
     value = (Decimal("9.50"), "\0", "\ud800", {1: float("inf")})
     make_task(app, ran).enqueue_with(connection, value)
 
@@ -140,7 +144,8 @@ def test_duplicates_are_reported_inside_the_transaction(harness: StoreHarness, c
 def test_only_one_concurrent_transaction_with_the_same_job_id_creates_the_job(
     server: PostgresServer, harness: StoreHarness
 ) -> None:
-    task, barrier = make_task(App(schema="fastcore")).options(id="a"), threading.Barrier(4)
+    task = make_task(App(schema="fastcore")).options(id="a")
+    barrier = threading.Barrier(4)
 
     def enqueue(_: int) -> bool:
         with psycopg.connect(server.dsn) as connection:
@@ -185,7 +190,8 @@ def test_expired_deduplication_records_and_idempotency_keys_are_deleted(
 def test_schema_upgrade_keeps_grants_on_the_push_function(
     server: PostgresServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    db, known = ConnectionPool(server.dsn, "granted"), migrations.known_migrations()
+    db = ConnectionPool(server.dsn, "granted")
+    known = migrations.known_migrations()
     migrations.migrate(db)
     monkeypatch.setattr(migrations, "known_migrations", lambda: [*known, "-- A function has changed."])
     server.run('CREATE ROLE "Shop" LOGIN; GRANT EXECUTE ON FUNCTION granted.push(text[]) TO "Shop"')
@@ -199,7 +205,8 @@ def test_schema_upgrade_keeps_grants_on_the_push_function(
 def test_schema_upgrade_that_waits_for_a_transaction_does_not_block_other_pushes(
     server: PostgresServer, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    db, known = ConnectionPool(server.dsn, "busy"), migrations.known_migrations()
+    db = ConnectionPool(server.dsn, "busy")
+    known = migrations.known_migrations()
     migrations.migrate(db)
     monkeypatch.setattr(migrations, "known_migrations", lambda: [*known, "ALTER TABLE fastcore.inbox ADD note text"])
     monkeypatch.setattr("fastcore_services.common.clients.postgres.migrations.LOCK_WAIT_MS", 100)

@@ -55,7 +55,8 @@ def moving_store(server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> Ite
     """Open an embedded store at first. A restart moves its contents to PostgreSQL, and opens that."""
     # Workers expire by the database's clock, which does not follow the simulated one across a restart.
     monkeypatch.setattr(Membership, "at", lambda self, now: now)
-    disk, opened = SimDisk(1), list[JobStore]()
+    disk = SimDisk(1)
+    opened = list[JobStore]()
 
     def open_store(rules: StoreRules, clock: Callable[[], int]) -> JobStore:
         if len(opened) == 1:
@@ -98,7 +99,8 @@ def test_every_column_of_the_postgres_store_is_filled_or_known_to_need_no_data(s
 
 def fill(harness: StoreHarness) -> None:
     """Put something into every keyspace."""
-    store, tracked = harness.store, {"track": 3600}
+    store = harness.store
+    tracked = {"track": 3600}
     for jid in ("z", "m", "a"):  # They have the same due time, so only their arrival orders them.
         harness.push(jid)
     for jid in ("big 1", "big 2", "big 3", "small 1"):
@@ -144,7 +146,8 @@ def fill(harness: StoreHarness) -> None:
 
 def observe(harness: StoreHarness) -> list[Any]:
     """Return what clients see of a filled store, and then while its jobs run."""
-    store, queues = harness.store, ("default", "setup", "paused", "slow", "rated", "tenants")
+    store = harness.store
+    queues = ("default", "setup", "paused", "slow", "rated", "tenants")
     ids = ["z", "retrying", "dead", "done", "running", "cancelled", "callback", "w", "w1", "w2", "old"]
     counts = harness.counts()
     counts["ready"] += counts.pop("held_back", 0)  # In PostgreSQL, jobs are ready until a fetch finds their limit.

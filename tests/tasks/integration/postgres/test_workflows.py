@@ -96,7 +96,8 @@ def test_end_of_a_workflow_wakes_the_clients_of_another_broker(brokers: list[Sto
 def test_workflow_from_a_transaction_can_be_polled_before_it_is_imported(
     brokers: list[StoreHarness], server: PostgresServer, schema: str
 ) -> None:
-    harness, workflow = brokers[0], envelope(job("a"), job("b", 0, padding="x" * 2_000_000))
+    harness = brokers[0]
+    workflow = envelope(job("a"), job("b", 0, padding="x" * 2_000_000))
     assert push_in_transaction(server, schema, workflow) == "created"
     assert [harness.store.track(id, harness.now).state for id in "wab"] == ["pending"] * 3
     harness.advance(1)
@@ -116,7 +117,8 @@ def test_workflow_from_a_transaction_can_be_cancelled_before_it_is_imported(
 def test_refused_workflow_from_a_transaction_is_stored_as_failed_and_can_be_resumed(
     brokers: list[StoreHarness], server: PostgresServer, schema: str
 ) -> None:
-    harness, workflow = brokers[0], envelope(job("a"), job("b", unique_for=60), join(0, 1))
+    harness = brokers[0]
+    workflow = envelope(job("a"), job("b", unique_for=60), join(0, 1))
     harness.push("holder", custom={"unique_for": 60})
     push_in_transaction(server, schema, workflow)
     info = describe(harness)
@@ -141,7 +143,9 @@ def test_malformed_workflow_from_a_transaction_is_dead_lettered(
 def test_blocking_and_resuming_a_long_chain_does_not_query_each_step(
     brokers: list[StoreHarness], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    harness, queries, run = brokers[0], count(), ConnectionPool.run
+    harness = brokers[0]
+    queries = count()
+    run = ConnectionPool.run
     submit(harness, job("a"), *(job(None, number) for number in range(500)))
     monkeypatch.setattr(ConnectionPool, "run", lambda *args, **kwargs: (next(queries), run(*args, **kwargs))[1])
     harness.fail(harness.fetch_jid())
@@ -162,7 +166,8 @@ def test_chord_of_ten_thousand_members_collects_every_result(brokers: list[Store
 def test_job_in_a_transaction_cannot_take_the_id_of_a_workflow(
     server: PostgresServer, schema: str, brokers: list[StoreHarness]
 ) -> None:
-    harness, plain = brokers[0], {"jid": "w", "jobtype": "t", "args": []}
+    harness = brokers[0]
+    plain = {"jid": "w", "jobtype": "t", "args": []}
     submit(harness, job("a"), dedupe_for=60)
     with pytest.raises(psycopg.errors.UniqueViolation, match="the id w belongs to a workflow"):
         push_in_transaction(server, schema, plain)

@@ -226,7 +226,9 @@ def test_autoscaling_starts_more_child_processes_when_many_jobs_are_waiting(
 
 
 def test_health_port_serves_tls_and_reloads_its_certificate(tmp_path: Path, start: Start) -> None:
-    authority, context, [port] = trustme.CA(), ssl.create_default_context(), free_ports(1)
+    authority = trustme.CA()
+    context = ssl.create_default_context()
+    [port] = free_ports(1)
     authority.configure_trust(context)
 
     def renew() -> None:

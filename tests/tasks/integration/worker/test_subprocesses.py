@@ -88,7 +88,8 @@ def test_cancelled_job_in_the_threads_pool_loses_the_processes_that_its_thread_h
     worker = start("--pool", "threads", "--concurrency", "2", app=APP)
     jobs.delay_process_lookups.enqueue().get(30)
     cancelled = jobs.keep_family.options(track=True).enqueue()
-    ended, kept = family(worker, cancelled.id), family(worker, jobs.keep_family.enqueue().id)
+    ended = family(worker, cancelled.id)
+    kept = family(worker, jobs.keep_family.enqueue().id)
     orphans = [*ended[1:3], ended[-1]]  # Nothing connects these to the thread.
     cancelled.cancel()
     eventually(lambda: cancelled.state == "cancelled", "the job to end")
@@ -193,7 +194,8 @@ def test_task_cannot_stop_the_shared_event_loop(pool: str, start: Start) -> None
 
 def test_cancelling_asyncio_tasks_disturbs_neither_the_pool_nor_time_limits(start: Start, tmp_path: Path) -> None:
     gate = tmp_path / "gate"
-    in_thread, in_loop = jobs.wait_for_file.enqueue(str(gate)), jobs.sleep_async.enqueue()
+    in_thread = jobs.wait_for_file.enqueue(str(gate))
+    in_loop = jobs.sleep_async.enqueue()
     worker = start("--pool", "asyncio", "--concurrency", "3", app=APP)
     eventually(lambda: len(worker.lines()) == 2, "both jobs to start")
     jobs.cancel_other_tasks.enqueue().get(30)

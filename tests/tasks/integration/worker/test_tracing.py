@@ -41,7 +41,8 @@ def test_spans_are_exported_at_shutdown(
     broker: BrokerProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pool: str
 ) -> None:
     (tmp_path / "jobs.py").write_text(JOBS)
-    sampled, unsampled = secrets.token_hex(16), secrets.token_hex(16)
+    sampled = secrets.token_hex(16)
+    unsampled = secrets.token_hex(16)
     with contextlib.closing(broker.connect()) as producer:
         for trace, flags in ((unsampled, "00"), (sampled, "01")):
             custom = {"traceparent": f"00-{trace}-{PARENT}-{flags}"}

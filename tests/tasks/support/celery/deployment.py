@@ -26,7 +26,9 @@ class Deployment(contextlib.ExitStack):
 
     def __init__(self, queue: str, directory: Path, python: str = sys.executable):
         super().__init__()
-        self.queue, self.directory, self._python = queue, directory, python
+        self.queue = queue
+        self.directory = directory
+        self._python = python
         self.environment = dict(os.environ)
         self._processes: list[LoggedProcess] = []
         if queue == "celery":

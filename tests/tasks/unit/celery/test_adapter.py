@@ -115,7 +115,8 @@ def test_memory_broker_accepts_tasks_without_running_them() -> None:
 
 
 def test_unserializable_result_fails_only_the_step_that_takes_it(app: Celery) -> None:
-    source, sink = declare(app, lambda: object(), name="source", ignore_result=True), declare(app)
+    source = declare(app, lambda: object(), name="source", ignore_result=True)
+    sink = declare(app)
     with Broker(app.load_for_worker()):
         assert (source.s() | sink.si(1)).delay().get() == [1]
         with pytest.raises(exceptions.EncodeError, match="source: the result cannot be sent"):
@@ -209,7 +210,8 @@ def test_step_that_splits_into_several_retries_fails_instead_of_losing_later_ste
             with contextlib.suppress(Exception):
                 self.retry(([item],), countdown=0)
 
-    task, later = declare(app, split, bind=True), declare(app, name="later")
+    task = declare(app, split, bind=True)
+    later = declare(app, name="later")
     with Broker(app.load_for_worker()):
         with pytest.raises(NotImplementedError, match="later steps"):
             (task.s([1, 2]) | later.s())().get()

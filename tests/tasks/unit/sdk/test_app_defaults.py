@@ -11,7 +11,8 @@ from fastcore_services.tasks.testing import Broker
 
 def test_defaults_apply_unless_the_decorator_or_the_call_overrides_them() -> None:
     app = App(defaults={"queue": "slow", "priority": 5})
-    plain, urgent = app.task(name="plain")(lambda: None), app.task(name="urgent", priority=200)(lambda: None)
+    plain = app.task(name="plain")(lambda: None)
+    urgent = app.task(name="urgent", priority=200)(lambda: None)
     with app.eager(run=False) as broker:
         for task in (plain, urgent, plain.options(queue="fast")):
             task.enqueue()

@@ -211,7 +211,8 @@ class TestBothBrokers:
         assert "SoftTimeLimitError" in repr(caught.value)
 
     def test_fastapi_endpoints_run_sync_tasks_off_their_loop_and_async_tasks_on_it(self, app: App, mode: Any) -> None:
-        api, seen = FastAPI(), []
+        api = FastAPI()
+        seen = []
 
         @app.task(track=True)
         def sync() -> bool:

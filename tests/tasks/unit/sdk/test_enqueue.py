@@ -314,7 +314,8 @@ def test_annotated_arguments_keep_their_types(app: App) -> None:
         got.append((when, delay, price, id, data, colour, point, order, days, *pairs, tags, more))
         return tuple(days.values())
 
-    when, day = datetime(2026, 1, 2, 3, 4, 5, 678, UTC), date(2026, 1, 2)
+    when = datetime(2026, 1, 2, 3, 4, 5, 678, UTC)
+    day = date(2026, 1, 2)
     values = (
         when,
         None,

@@ -193,7 +193,8 @@ def test_progress_reports_are_throttled_and_failing_to_send_them_does_not_fail_t
 
 
 def test_reporting_job_progress_does_not_block_the_event_loop(app: App) -> None:
-    replied, requested = threading.Event(), threading.Event()
+    replied = threading.Event()
+    requested = threading.Event()
     task_continued = []
 
     class Broker:

@@ -22,12 +22,14 @@ def deploy(app: App, function: Callable[..., Any], **options: Any) -> Task[..., 
 
 @pytest.mark.parametrize("codec", [None, "msgpack"])
 def test_waiting_jobs_keep_their_meaning_when_parameters_move(codec: str | None) -> None:
-    app, calls = App(), []
+    app = App()
+    calls = []
 
     def after(user: int, hard: bool = False, day: date | None = None, dry_run: bool = False) -> None:
         calls.append((user, hard, day, dry_run))
 
-    purge, find_user = deploy(app, before, codec=codec), app.task(name="find_user")(lambda: 4)
+    purge = deploy(app, before, codec=codec)
+    find_user = app.task(name="find_user")(lambda: 4)
     with Broker(app) as broker:
         purge.enqueue(user=1, dry_run=True, day=DAY)
         purge.enqueue_in(30, 2, dry_run=True, day=DAY)

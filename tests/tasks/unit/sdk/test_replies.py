@@ -10,7 +10,8 @@ STREAM = b"+OK\r\n$4\r\na\r\nb\r\n$-1\r\n$0\r\n\r\n-NOTUNIQUE held\r\n"
 
 @pytest.mark.parametrize("size", [1, 2, 5, len(STREAM)])
 def test_replies_are_the_same_however_the_stream_is_split(size: int) -> None:
-    reader, replies = ReplyReader(), []
+    reader = ReplyReader()
+    replies = []
     for start in range(0, len(STREAM), size):
         reader.feed(STREAM[start : start + size])
         replies += iter(reader.next_reply, PENDING)

@@ -26,7 +26,8 @@ from fastcore_services.tasks.testing import Broker
 def test_only_listed_exceptions_and_explicit_retries_are_retried(
     retry_for: Any, error: type[Exception], attempts: int
 ) -> None:
-    app, calls = App(), []
+    app = App()
+    calls = []
 
     @app.task(retry=2, retry_for=retry_for, track=True)
     def fail() -> None:

@@ -28,7 +28,8 @@ def test_task_declared_before_the_app_can_be_enqueued_once_one_exists() -> None:
 
 
 def test_task_is_registered_with_every_app_and_enqueued_through_the_latest() -> None:
-    first, second = App(), App()
+    first = App()
+    second = App()
 
     @shared_task
     def noop() -> None: ...

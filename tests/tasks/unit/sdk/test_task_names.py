@@ -17,7 +17,8 @@ def register_cleanup(app: App, module: str) -> Task[..., Any]:
 
 def test_functions_with_the_same_name_in_different_modules_are_different_tasks() -> None:
     app = App()
-    shop, crm = register_cleanup(app, "shop.tasks"), register_cleanup(app, "crm.tasks")
+    shop = register_cleanup(app, "shop.tasks")
+    crm = register_cleanup(app, "crm.tasks")
     assert app.tasks == {"shop.tasks.cleanup": shop, "crm.tasks.cleanup": crm}
 
 

@@ -44,7 +44,8 @@ def retry_and_fail() -> None:
 
 @pytest.fixture
 def exporter(monkeypatch: pytest.MonkeyPatch) -> Iterator[InMemorySpanExporter]:
-    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    exporter = InMemorySpanExporter()
+    provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
     seen.clear()
@@ -77,7 +78,8 @@ def test_each_job_runs_in_a_child_of_its_producer_span(
     run_in_request(enqueue)
     assert sum(message.startswith("enqueued ") for message in caplog.messages) == 1
     assert seen == [(TRACE_ID, "vendor=1", "acme")] * count
-    producer, *consumers = spans = exporter.get_finished_spans()
+    spans = exporter.get_finished_spans()
+    producer, *consumers = spans
     assert [span.kind for span in spans] == [SpanKind.PRODUCER] + [SpanKind.CONSUMER] * count
     assert {(span.name, span.parent and span.parent.span_id) for span in consumers} == {
         ("process q", producer.context.span_id)

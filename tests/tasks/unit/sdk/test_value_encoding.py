@@ -46,7 +46,8 @@ class Receiver:
     """An App with one task, whose parameter `value` has the given annotation."""
 
     def __init__(self, annotation: Any = Any, app: App | None = None, **options: Any):
-        self.app, self.received = app or App(), []
+        self.app = app or App()
+        self.received = []
 
         def take(value: Any) -> None:
             self.received.append(value)
@@ -269,7 +270,8 @@ def test_unsupported_type_is_accepted_after_registration() -> None:
 
 def test_value_is_refused_rather_than_decoded_as_another_class_with_the_same_name() -> None:
     first, second = (create_model("Twin", number=(int, ...)) for _ in range(2))
-    receiver, outcomes = Receiver(first | second), set()
+    receiver = Receiver(first | second)
+    outcomes = set()
     for cls in (first, second):
         try:
             outcomes.add(type(receiver.send(cls(number=1))) is cls)
@@ -301,7 +303,8 @@ def test_task_result_is_not_coerced_to_the_parameter_type_of_the_next_chain_step
     def first() -> tuple[jobs.Point]:
         return (jobs.Point(1.0),)
 
-    wants_list, unannotated = Receiver(list[jobs.Point], app, strict=True), Receiver(Any, app, name="unannotated")
+    wants_list = Receiver(list[jobs.Point], app, strict=True)
+    unannotated = Receiver(Any, app, name="unannotated")
     with app.eager():
         chain(first.job(), unannotated.task.job()).enqueue()
         with pytest.raises(TypeError, match="take: argument 'value': must be list"):
@@ -409,7 +412,8 @@ def test_queued_argument_decodes_after_a_class_change_unless_a_field_was_removed
         specs = [(name, int) if default is ... else (name, int, default) for name, default in fields.items()]
         return dataclasses.make_dataclass("Order", specs)
 
-    old, extended = version(a=...), version(a=..., b=2)
+    old = version(a=...)
+    extended = version(a=..., b=2)
     job = Receiver(old).wire(old(a=1))
     assert Receiver(extended).run(job) == extended(a=1)
     assert "the required field 'b' is missing" in Receiver(version(a=..., b=...)).run(job).message
@@ -418,8 +422,10 @@ def test_queued_argument_decodes_after_a_class_change_unless_a_field_was_removed
 
 @pytest.mark.parametrize(("module", "name"), [("shop", "Kind"), ("old", "Sort")], ids=["moved", "renamed"])
 def test_job_queued_before_a_class_rename_decodes_once_the_old_name_is_registered(module: str, name: str) -> None:
-    old, new = enum.Enum("Kind", "A", module="old"), enum.Enum(name, "A", module=module)  # type: ignore[misc]
-    job, receiver = Receiver(old).wire(old.A), Receiver(new)
+    old = enum.Enum("Kind", "A", module="old")  # type: ignore[misc]
+    new = enum.Enum(name, "A", module=module)  # type: ignore[misc]
+    job = Receiver(old).wire(old.A)
+    receiver = Receiver(new)
     assert "does not know" in receiver.run(job).message
     receiver.app.register_type(new, name="old:Kind")
     assert receiver.run(job) is new.A

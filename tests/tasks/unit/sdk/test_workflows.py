@@ -214,7 +214,8 @@ def test_middleware_and_options_apply_to_every_step(app: App, step: Any, broker:
         seen.append((context.job.custom["tenant"], context.job.queue, context.job.custom.get("priority")))
         yield
 
-    urgent, other = step.options(priority=200), step.options(queue="other")
+    urgent = step.options(priority=200)
+    other = step.options(queue="other")
     chain(step.job("a"), chord([urgent.job("b")], other.job("c"), complete=step.job("d"))).enqueue()
     broker.run_until_idle()
     assert sorted(seen) == [("a", "default", None), ("b", "default", 200), ("c", "other", None), ("d", "default", None)]

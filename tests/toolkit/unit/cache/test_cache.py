@@ -323,7 +323,9 @@ class Key:
     """A key with a configurable hash and a hook that runs on each comparison."""
 
     def __init__(self, name, hashed=1, hook=None):
-        self.name, self.hashed, self.hook = name, hashed, hook
+        self.name = name
+        self.hashed = hashed
+        self.hook = hook
 
     def __hash__(self):
         return self.hashed() if callable(self.hashed) else self.hashed
@@ -686,7 +688,8 @@ def test_operations_do_not_leak_references(make):
     class Thing:
         pass
 
-    key, value = Thing(), Thing()
+    key = Thing()
+    value = Thing()
     cache = make(3)
     held = sys.getrefcount(key), sys.getrefcount(value)
     for _ in range(5):

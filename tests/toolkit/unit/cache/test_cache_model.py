@@ -127,7 +127,8 @@ class CacheMachine(RuleBasedStateMachine):
     @rule()
     def expire(self):
         if self.timed:
-            real, model = self.cache.expire(), self.model.expire()
+            real = self.cache.expire()
+            model = self.model.expire()
             assert Counter(real) == Counter(model)
 
     @rule()

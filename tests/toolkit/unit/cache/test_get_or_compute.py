@@ -96,7 +96,9 @@ class Work:
     """An async function that counts its calls and waits until `go` is set."""
 
     def __init__(self, error=None):
-        self.calls, self.go, self.error = 0, asyncio.Event(), error
+        self.calls = 0
+        self.go = asyncio.Event()
+        self.error = error
 
     async def __call__(self):
         self.calls += 1
@@ -115,7 +117,8 @@ async def start(cache, work, count):
 @pytest.mark.parametrize(("cancelled", "calls"), [([], 1), ([0], 2), ([1], 1), ([0, 1], 2)])
 def test_tasks_share_one_call_and_survive_the_cancellation_of_others(cancelled, calls):
     async def main():
-        cache, work = LRUCache(5), Work()
+        cache = LRUCache(5)
+        work = Work()
         tasks = await start(cache, work, 4)
         for index in cancelled:
             tasks[index].cancel()
@@ -130,7 +133,8 @@ def test_tasks_share_one_call_and_survive_the_cancellation_of_others(cancelled, 
 
 def test_exception_reaches_all_tasks_and_is_not_cached():
     async def main():
-        cache, work = LRUCache(5), Work(LookupError())
+        cache = LRUCache(5)
+        work = Work(LookupError())
         tasks = await start(cache, work, 3)
         work.go.set()
         assert await asyncio.gather(*tasks, return_exceptions=True) == [work.error] * 3
@@ -146,7 +150,8 @@ def test_aget_or_compute_applies_per_item_ttl():
 
 
 def test_task_waits_for_a_computation_in_another_event_loop():
-    cache, waiting = LRUCache(5), threading.Event()
+    cache = LRUCache(5)
+    waiting = threading.Event()
 
     async def wait():
         [task] = await start(cache, None, 1)
@@ -166,7 +171,8 @@ def test_task_waits_for_a_computation_in_another_event_loop():
 
 
 def test_caller_does_not_wait_for_a_task_of_a_closed_event_loop():
-    cache, loop = LRUCache(5), asyncio.new_event_loop()
+    cache = LRUCache(5)
+    loop = asyncio.new_event_loop()
     loop.set_exception_handler(lambda *args: None)
     tasks = loop.run_until_complete(start(cache, Work(), 2))
     loop.close()
@@ -178,7 +184,8 @@ def test_caller_does_not_wait_for_a_task_of_a_closed_event_loop():
 
 def test_synchronous_caller_does_not_block_the_event_loop_of_the_computation():
     async def main():
-        cache, work = LRUCache(5), Work()
+        cache = LRUCache(5)
+        work = Work()
         [task] = await start(cache, work, 1)
         assert cache.get_or_compute("a", lambda: "new") == "new"
         work.go.set()
@@ -207,7 +214,8 @@ def test_cycle_of_async_computations_raises(wrap, keys):
 
 @pytest.mark.parametrize("wrap", [lambda coroutine: coroutine, asyncio.gather], ids=["await", "gather"])
 def test_background_task_of_the_function_receives_its_result(wrap):
-    cache, tasks = LRUCache(5), []
+    cache = LRUCache(5)
+    tasks = []
 
     async def request():
         return await wrap(cache.aget_or_compute("a", compute))
@@ -227,7 +235,8 @@ def test_background_task_of_the_function_receives_its_result(wrap):
 
 
 def test_background_task_may_wait_for_a_computation_that_waits_for_its_creator():
-    cache, tasks = LRUCache(5), []
+    cache = LRUCache(5)
+    tasks = []
 
     async def compute_a():
         tasks.append(asyncio.create_task(cache.aget_or_compute("b", compute_b)))
@@ -266,7 +275,9 @@ def test_get_or_compute_rejects_an_async_function():
 
 @USES_GREENLETS
 def test_greenlet_in_forked_child_takes_over_from_a_thread_of_the_parent():
-    cache, begun, go = LRUCache(5), threading.Event(), threading.Event()
+    cache = LRUCache(5)
+    begun = threading.Event()
+    go = threading.Event()
 
     def child():
         gevent.reinit()

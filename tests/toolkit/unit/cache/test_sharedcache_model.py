@@ -30,8 +30,10 @@ steps = st.one_of(
 def test_cache_matches_model_without_eviction(history: list[tuple]) -> None:
     with fixed_hash_keys():
         cache = SharedCache(capacity=2 << 20, shards=2, item_max=40_000, tag_slots=1 << 16)
-    model, now = Model(), 100.0
-    stamp, model_stamp = cache.stamp(TAGS), model.stamp(TAGS)
+    model = Model()
+    now = 100.0
+    stamp = cache.stamp(TAGS)
+    model_stamp = model.stamp(TAGS)
     for kind, *arguments in history:
         if kind in ("set", "add", "stream"):
             key, value, ttl, stale, names, old = arguments
@@ -66,12 +68,14 @@ def test_cache_matches_model_without_eviction(history: list[tuple]) -> None:
             assert cache.expire(now=now) == model.expire(now)
             assert len(cache) == len(model.entries)
         elif kind == "stamp":
-            stamp, model_stamp = cache.stamp(TAGS), model.stamp(TAGS)
+            stamp = cache.stamp(TAGS)
+            model_stamp = model.stamp(TAGS)
         else:
             now += arguments[0]
         for key in (b"", b"a", b"bb", b"k" * 300, bytes(range(256)) * 3):
             assert cache.get(key, now=now) == model.get(key, now)
-            found, state = cache.find(key, now=now), model.state(key, now)
+            found = cache.find(key, now=now)
+            state = model.state(key, now)
             assert (found is not None) == (state in ("fresh", "stale"))
             if found is not None:
                 entry = model.entries[key]

@@ -33,7 +33,8 @@ class BlockingCall:
 
     def __init__(self, event=threading.Event, error=None):
         self.calls = 0
-        self.begun, self.go = event(), event()
+        self.begun = event()
+        self.go = event()
         self.error = error
 
     def __call__(self):
@@ -56,7 +57,8 @@ def test_sequential_calls_each_run_the_function():
 
 
 def test_concurrent_threads_share_one_call():
-    flights, work = SingleFlight(), BlockingCall()
+    flights = SingleFlight()
+    work = BlockingCall()
     with ThreadPoolExecutor(N) as pool:
         results = [pool.submit(flights.run, "a", work) for _ in range(N)]
         wait_for_waiters(flights, N - 1)
@@ -68,7 +70,8 @@ def test_concurrent_threads_share_one_call():
 
 @USES_GREENLETS
 def test_greenlets_requesting_the_same_key_share_one_call_without_blocking_the_event_loop():
-    flights, work = SingleFlight(), BlockingCall(Event)
+    flights = SingleFlight()
+    work = BlockingCall(Event)
     greenlets = [gevent.spawn(flights.run, "a", work) for _ in range(N)]
     work.begun.wait(10)
     gevent.sleep(0)
@@ -84,7 +87,8 @@ def test_greenlets_requesting_the_same_key_share_one_call_without_blocking_the_e
 
 @USES_GREENLETS
 def test_greenlets_receive_result_computed_in_another_thread():
-    flights, work = SingleFlight(), BlockingCall()
+    flights = SingleFlight()
+    work = BlockingCall()
     with ThreadPoolExecutor(N) as pool:
         first = pool.submit(flights.run, "a", work)
         assert work.begun.wait(10)
@@ -100,7 +104,8 @@ def test_greenlets_receive_result_computed_in_another_thread():
 
 @USES_GREENLETS
 def test_threads_receive_result_computed_in_greenlet():
-    flights, work = SingleFlight(), BlockingCall(Event)
+    flights = SingleFlight()
+    work = BlockingCall(Event)
     greenlet = gevent.spawn(flights.run, "a", work)
     work.begun.wait(10)
     with ThreadPoolExecutor(3) as pool:
@@ -112,7 +117,8 @@ def test_threads_receive_result_computed_in_greenlet():
 
 
 def test_exception_propagates_to_all_waiters():
-    flights, work = SingleFlight(), BlockingCall(error=LookupError("mine"))
+    flights = SingleFlight()
+    work = BlockingCall(error=LookupError("mine"))
     with ThreadPoolExecutor(N) as pool:
         results = [pool.submit(flights.run, "a", work) for _ in range(N)]
         wait_for_waiters(flights, N - 1)
@@ -124,7 +130,8 @@ def test_exception_propagates_to_all_waiters():
 
 @USES_GREENLETS
 def test_waiter_takes_over_when_computing_greenlet_is_killed():
-    flights, work = SingleFlight(), BlockingCall(Event)
+    flights = SingleFlight()
+    work = BlockingCall(Event)
     first = gevent.spawn(flights.run, "a", work)
     work.begun.wait(10)
     others = [gevent.spawn(flights.run, "a", work) for _ in range(3)]
@@ -139,7 +146,8 @@ def test_waiter_takes_over_when_computing_greenlet_is_killed():
 
 @USES_GREENLETS
 def test_waiter_timeout_does_not_affect_computation():
-    flights, work = SingleFlight(), BlockingCall(Event)
+    flights = SingleFlight()
+    work = BlockingCall(Event)
     first = gevent.spawn(flights.run, "a", work)
     work.begun.wait(10)
 
@@ -199,8 +207,10 @@ def pool():
 @pytest.mark.parametrize("kind", ["threads", pytest.param("greenlets", marks=USES_GREENLETS)])
 def test_deadlock_between_two_computations_raises(kind, pool):
     event, spawn = (threading.Event, pool.submit) if kind == "threads" else (Event, gevent.spawn)
-    one, two = SingleFlight(), SingleFlight()
-    first, second = event(), event()
+    one = SingleFlight()
+    two = SingleFlight()
+    first = event()
+    second = event()
 
     def outer(own, other, started, other_started):
         def inner():
@@ -217,7 +227,8 @@ def test_deadlock_between_two_computations_raises(kind, pool):
 
 
 def test_forked_child_does_not_wait_for_parents_computation():
-    flights, work = SingleFlight(), BlockingCall()
+    flights = SingleFlight()
+    work = BlockingCall()
     thread = threading.Thread(target=flights.run, args=("a", work))
     thread.start()
     assert work.begun.wait(10)
@@ -262,7 +273,8 @@ both_cache_types = pytest.mark.parametrize(
 
 @both_cache_types
 def test_get_or_compute_calls_function_once_for_concurrent_threads(make):
-    cache, work = make(4), BlockingCall()
+    cache = make(4)
+    work = BlockingCall()
     with ThreadPoolExecutor(N) as pool:
         results = [pool.submit(cache.get_or_compute, "a", work) for _ in range(N)]
         assert work.begun.wait(10)
@@ -275,7 +287,8 @@ def test_get_or_compute_calls_function_once_for_concurrent_threads(make):
 @USES_GREENLETS
 @both_cache_types
 def test_get_or_compute_calls_function_once_for_concurrent_greenlets(make):
-    cache, work = make(4), BlockingCall(Event)
+    cache = make(4)
+    work = BlockingCall(Event)
     pool = Pool(N)
     results = [pool.spawn(cache.get_or_compute, "a", work) for _ in range(N)]
     work.begun.wait(10)
@@ -364,7 +377,8 @@ def test_concurrent_reads_writes_and_deletes_from_threads_do_not_corrupt_the_cac
         number = seed
         while time.monotonic() < stop:
             number = (number * 1103515245 + 12345) & 0x7FFFFFFF
-            key, kind = Key(number >> 8 & 63), number >> 16 & 7
+            key = Key(number >> 8 & 63)
+            kind = number >> 16 & 7
             if kind < 2:
                 cache[key] = number
             elif kind == 2:

@@ -59,7 +59,8 @@ def test_combining_rate_limit_results_returns_the_most_restrictive_one() -> None
         return RateLimitResults(found)
 
     limiter = RateLimiter(1, 1.0, 5)
-    most, least = limiter.hit("most", 1, now=0), limiter.hit("least", 4, now=0)
+    most = limiter.hit("most", 1, now=0)
+    least = limiter.hit("least", 4, now=0)
     limiter.hit("empty", 5, now=0)
     soon, late, never = (limiter.peek("empty", cost, now=0) for cost in (1, 4, 6))
     assert results(most, least).worst == least == results(least, most).worst
@@ -333,7 +334,8 @@ def test_limiter_exposes_repr_name_and_docstring() -> None:
 
 @NOT_SANITIZED
 def test_operations_do_not_leak_memory() -> None:
-    limiter, limits = RateLimiter(10, 1.0, capacity=1000), RateLimits.parse("10/s; 20/m", capacity=1000)
+    limiter = RateLimiter(10, 1.0, capacity=1000)
+    limits = RateLimits.parse("10/s; 20/m", capacity=1000)
 
     def use(operations: int) -> None:
         for i in range(operations // 10):

@@ -156,7 +156,8 @@ def test_keys_are_distinguished_by_type_and_value(store: Any) -> None:
     ],
 )
 def test_invalid_arguments_do_not_consume_quota(store: Any, cost: Any, now: Any, error: type[Exception]) -> None:
-    limiter, limits = store.limiter(1, 3600, 2), store.limits(Quota(1, 3600, 2), Quota(1, 60, 2))
+    limiter = store.limiter(1, 3600, 2)
+    limits = store.limits(Quota(1, 3600, 2), Quota(1, 60, 2))
     for one in (limiter, limits):
         with pytest.raises(error):
             one.hit("k", cost, now)
@@ -164,7 +165,9 @@ def test_invalid_arguments_do_not_consume_quota(store: Any, cost: Any, now: Any,
 
 
 def test_limiters_with_different_quota_or_name_are_independent(store: Any) -> None:
-    first, second, third = store.limiter(1, 60), store.limiter(2, 60), store.limiter(1, 60, name="named")
+    first = store.limiter(1, 60)
+    second = store.limiter(2, 60)
+    third = store.limiter(1, 60, name="named")
     for limiter in (first, second, third):
         assert limiter.hit("k", now=5)
     assert not first.hit("k", now=5) and second.hit("k", now=5) and not third.hit("k", now=5)

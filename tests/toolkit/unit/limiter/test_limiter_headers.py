@@ -57,7 +57,8 @@ def test_policy_header_includes_burst_if_it_differs_from_quota() -> None:
 
 
 def test_headers_report_remaining_quota_and_wait_time() -> None:
-    limiter, policy = RateLimiter(10, 60, 3), Policy("default", Quota(10, 60, 3))
+    limiter = RateLimiter(10, 60, 3)
+    policy = Policy("default", Quota(10, 60, 3))
     results = [limiter.hit("k", now=100) for _ in range(4)]
     assert [ratelimit([(policy, result)]) for result in results] == [
         '"default";r=2;t=6',
@@ -78,7 +79,8 @@ def test_headers_report_remaining_quota_and_wait_time() -> None:
 def test_retry_after_is_the_longest_wait_and_is_omitted_if_the_request_is_allowed_now_or_never() -> None:
     limiter = RateLimiter(1, 60, 2)
     allowed = limiter.hit("empty", 2, now=0)
-    soon, late = limiter.peek("empty", 1, now=59.999999999), limiter.peek("empty", 2, now=0)
+    soon = limiter.peek("empty", 1, now=59.999999999)
+    late = limiter.peek("empty", 2, now=0)
     never = limiter.peek("full", 3, now=0)
     assert retry_after([allowed]) is None and retry_after([]) is None
     assert retry_after([soon]) == "1" and retry_after([soon, allowed, late]) == "120"

@@ -66,7 +66,8 @@ def test_requests_allowed_in_any_interval_never_exceed_burst_plus_rate_times_dur
 ) -> None:
     exact = quota_of(*quota)
     limiter = RateLimiter(exact.rate, exact.period, exact.burst, capacity=100)
-    now, log = BEGIN, []
+    now = BEGIN
+    log = []
     for _, _, cost, step in script:
         now += abs(step)
         if limiter.hit("k", cost, now=now / NS) and cost:

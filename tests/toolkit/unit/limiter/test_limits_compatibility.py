@@ -41,7 +41,8 @@ def test_first_minute_admits_no_more_than_the_rate(rate: float, admitted: int) -
 
 
 def test_headers_of_a_window_never_report_more_than_its_period() -> None:
-    limiter, policy = RateLimiter(1, 60), Policy("p", Quota(1, 60))
+    limiter = RateLimiter(1, 60)
+    policy = Policy("p", Quota(1, 60))
     assert headers([(policy, limiter.hit("k", now=5))])[1] == ("RateLimit", '"p";r=0;t=60')
     assert dict(headers([(policy, limiter.hit("k", now=5))])) == {
         "RateLimit-Policy": '"p";q=1;w=60',
@@ -117,7 +118,8 @@ def test_forked_child_continues_with_its_own_copy_of_a_private_window() -> None:
 
 @pytest.mark.parametrize("parse", [RateLimiter.parse, RateLimits.parse])
 def test_wait_returns_once_the_request_is_allowed_or_cannot_be_in_time(parse: Any) -> None:
-    fast, slow = parse("1/20ms"), parse("1/hour")
+    fast = parse("1/20ms")
+    slow = parse("1/hour")
     assert fast.wait("k") and fast.wait("k") and asyncio.run(fast.wait_async("k"))
     assert slow.wait("k") and not slow.wait("k", timeout=3000) and not slow.wait("k", 2)
     assert not asyncio.run(slow.wait_async("k", timeout=3000))

@@ -230,7 +230,8 @@ def test_series_beyond_limit_are_counted_in_overflow_series() -> None:
 def test_forked_child_records_metrics_separately_and_they_add_to_the_totals() -> None:
     region = Region()
     metrics = Metrics(region)
-    counter, gauge = metrics.counter("hits"), metrics.gauge("busy")
+    counter = metrics.counter("hits")
+    gauge = metrics.gauge("busy")
     counter.inc(1)
     gauge.inc()
     pid = os.fork()
@@ -254,7 +255,8 @@ def test_per_process_metric_slots_are_limited_and_reused_after_a_process_exits()
     metrics = Metrics(slots_max=2)
     counter = metrics.counter("hits")
     counter.inc()
-    ready, go = os.pipe(), os.pipe()
+    ready = os.pipe()
+    go = os.pipe()
     first = os.fork()
     if first == 0:
         counter.inc()
@@ -285,7 +287,8 @@ def test_per_process_metric_slots_are_limited_and_reused_after_a_process_exits()
 def test_another_process_takes_over_metrics_reporting_when_the_reporting_process_exits() -> None:
     metrics = Metrics()
     assert not metrics.is_leader()
-    ready, go = os.pipe(), os.pipe()
+    ready = os.pipe()
+    go = os.pipe()
     pid = os.fork()
     if pid == 0:
         metrics.claim()
@@ -327,10 +330,12 @@ def test_50000_series_are_exported_with_correct_values() -> None:
 def test_counters_lose_no_increments_when_workers_are_killed() -> None:
     """Scrape while four workers record values and define series. Kill workers for 3 s and at least 21 times."""
     rng = random.Random(11)
-    workers_max, names = 4, 200
+    workers_max = 4
+    names = 200
     metrics = Metrics(series_max=300, slots_max=workers_max + 1)
     metrics.claim()
-    hits, busy = metrics.counter("hits"), metrics.gauge("busy")
+    hits = metrics.counter("hits")
+    busy = metrics.gauge("busy")
     # Assignment is a single store, whereas struct.pack_into zeroes the bytes first.
     confirmed = memoryview(mmap.mmap(-1, 8 * 4096)).cast("Q")
 
@@ -347,7 +352,9 @@ def test_counters_lose_no_increments_when_workers_are_killed() -> None:
 
     workers: list[int] = []
     unreleased: list[int] = []
-    deaths, before, until = 0, {}, time.monotonic() + 3
+    deaths = 0
+    before = {}
+    until = time.monotonic() + 3
     slowest = 0.0
     while time.monotonic() < until or deaths <= 20:  # Forking is slow under sanitizers.
         while len(workers) < workers_max:

@@ -100,6 +100,7 @@ def test_histogram_quantile_never_underestimates_and_overestimates_by_at_most_th
     for value in values:
         histogram.observe(value)
     rank = max(1, -int(-q * len(values) // 1))
-    exact, estimate = sorted(values)[rank - 1], histogram.value.quantile(q)
+    exact = sorted(values)[rank - 1]
+    estimate = histogram.value.quantile(q)
     step = 2 ** (max(min_log2, sub) - sub)
     assert exact <= estimate <= exact + exact / 2**sub + step

@@ -123,7 +123,8 @@ def test_full_registry_fits_in_the_shared_totals() -> None:
 def test_process_that_is_killed_during_a_flush_neither_loses_nor_repeats_counts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    metrics, region = Metrics(), Region()
+    metrics = Metrics()
+    region = Region()
     counter = metrics.counter("hits")
     if (pid := os.fork()) == 0:
         try:

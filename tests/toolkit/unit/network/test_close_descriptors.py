@@ -39,7 +39,8 @@ def fill(store: lsm.Store) -> None:
 def test_store_close_releases_descriptors_despite_open_iterator_and_snapshot(tmp_path: Path) -> None:
     with assert_no_descriptor_leak(), lsm.Store(tmp_path, segment_bytes=1 << 20) as store:
         fill(store)
-        iterator, snapshot = store.iterator(), store.snapshot()
+        iterator = store.iterator()
+        snapshot = store.snapshot()
         next(iterator)
     with pytest.raises(lsm.ClosedError):
         list(iterator)

@@ -64,7 +64,8 @@ def parse_with_fastcore(data: bytes) -> ParsedRequest | str | None:
     try:
         events = RequestParser().feed(data)
     except RemoteProtocolError as caught:
-        events, error = caught.events, caught.code
+        events = caught.events
+        error = caught.code
     for event in events:
         if isinstance(event, Request):
             if parsed is not None:
@@ -312,7 +313,8 @@ def test_mutated_requests_parse_identically_when_split(data: bytes, draws: st.Da
             try:
                 events = parser.feed(piece)
             except RemoteProtocolError as caught:
-                events, error = caught.events, f"{caught.code}"
+                events = caught.events
+                error = f"{caught.code}"
             for event in events:
                 if isinstance(event, Data) and out and isinstance(out[-1], bytes):
                     out[-1] += event.data

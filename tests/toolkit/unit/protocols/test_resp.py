@@ -466,7 +466,8 @@ def test_parsing_and_encoding_do_not_leak_memory(kind: str) -> None:
     rounds = LEAK_OPERATIONS // 20
     for _ in range(rounds // 4):
         leak_round(kind)
-    before, blocks = resident_bytes(), sys.getallocatedblocks()
+    before = resident_bytes()
+    blocks = sys.getallocatedblocks()
     for _ in range(rounds):
         leak_round(kind)
     grown = resident_bytes() - before
@@ -490,7 +491,8 @@ def test_reader_in_reference_cycle_is_collected() -> None:
 
 
 def test_concurrent_use_of_reader_raises_runtime_error() -> None:
-    inside, go = threading.Event(), threading.Event()
+    inside = threading.Event()
+    go = threading.Event()
 
     def slow(text: str) -> str:
         inside.set()

@@ -126,7 +126,8 @@ def test_valid_replies_match_model(data: bytes, offsets: list[int]) -> None:
 def test_valid_replies_match_hiredis(data: bytes, offsets: list[int]) -> None:
     pieces = split(data, offsets)
     reference = hiredis.Reader(notEnoughData=NOTHING, replyError=model.Error)
-    (found, failed), (expected, broken) = read_all(make_reader(), pieces), read_all(reference, pieces)
+    (found, failed) = read_all(make_reader(), pieces)
+    (expected, broken) = read_all(reference, pieces)
     assert not failed
     assert not broken
     assert strictly_equal(found, expected)
@@ -178,7 +179,8 @@ def test_reader_rejects_the_same_invalid_replies_as_the_reference_model(data: by
         expected, broken = model.replies(data)
     except (TypeError, RecursionError):  # An unhashable map key is not a protocol error.
         return
-    whole, pieces = make_reader(), make_reader()
+    whole = make_reader()
+    pieces = make_reader()
     try:
         first = read_all(whole, [data])
     except TypeError:

@@ -54,7 +54,8 @@ def feed(stream, cut="whole", parser=None):
 def assert_fails(stream, name, code, offset, *, events=(), **options):
     """Assert that the stream yields `events` and then error `name` at `offset`, fed whole or byte by byte."""
     for cut in CUTS:
-        parser, found = FrameParser(**options), []
+        parser = FrameParser(**options)
+        found = []
         with pytest.raises(RemoteProtocolError) as caught:
             for piece in [stream] if cut == "whole" else [bytes([byte]) for byte in stream]:
                 found += parser.feed(piece)
@@ -282,7 +283,8 @@ def test_oversized_frame_or_message_fails_with_1009():
 
 
 def test_client_frames_must_be_masked_and_server_frames_must_not():
-    masked, plain = client_frame(1, "x"), build_frame(1, "x")
+    masked = client_frame(1, "x")
+    plain = build_frame(1, "x")
     assert_fails(plain, "not_masked", 1002, 1)
     assert_fails(masked, "masked", 1002, 1, role="client")
     assert feed(plain, parser=FrameParser("client")) == [Text("x")]
@@ -331,7 +333,8 @@ def test_autobahn_13_messages_round_trip_with_all_deflate_parameters(deflate, ro
 
 
 def test_compressed_and_uncompressed_messages_can_alternate():
-    parser, d = FrameParser(deflate=Deflate()), deflate_payload(b"Hello")
+    parser = FrameParser(deflate=Deflate())
+    d = deflate_payload(b"Hello")
     assert feed(client_frame(1, d, rsv1=True) + client_frame(1, "plain") + client_frame(2, d, rsv1=True), parser=parser) == [
         Text("Hello"), Text("plain"), Binary(b"Hello"),
     ]  # fmt: skip
@@ -417,10 +420,8 @@ def test_streamed_text_is_split_at_character_boundaries(rsv1):
 
 def test_text_event_holding_a_str_equals_one_holding_the_same_text_as_utf8_bytes():
     for text in ("plain", GREEK, "é"):
-        as_str, as_bytes = (
-            feed(client_frame(1, text))[0],
-            feed(client_frame(1, text), parser=FrameParser(decode_text=False))[0],
-        )
+        as_str = feed(client_frame(1, text))[0]
+        as_bytes = feed(client_frame(1, text), parser=FrameParser(decode_text=False))[0]
         assert as_str == as_bytes == Text(text) == Text(text.encode())
         assert as_str.text == as_bytes.text == text and as_str.data == as_bytes.data == text.encode()
         assert repr(as_str) == f"Text({text!r})" and repr(as_bytes) == f"Text({text.encode()!r})"
@@ -604,7 +605,8 @@ def test_batched_messages_round_trip():
 
 def test_failed_batch_does_not_corrupt_compression_context():
     deflate = Deflate()
-    encoder, parser = Encoder("client", deflate=deflate), FrameParser(deflate=deflate)
+    encoder = Encoder("client", deflate=deflate)
+    parser = FrameParser(deflate=deflate)
     text = "once upon a time " * 9
     assert parser.feed(encoder.text(text)) == [Text(text)]
     with pytest.raises(TypeError):

@@ -40,7 +40,8 @@ KEYS = st.binary(min_size=4, max_size=4)
 @st.composite
 def streams(draw: st.DrawFn) -> bytes:
     """Generate a stream of mostly valid frames, sometimes corrupted or truncated."""
-    out, inside = [], False
+    out = []
+    inside = False
     for _ in range(draw(st.integers(1, 8))):
         opcode = draw(st.sampled_from([0, 0, 9] if inside else [1, 1, 2, 9, 10, 8]))
         if draw(st.integers(0, 30)) == 0:
@@ -86,7 +87,8 @@ def split(stream: bytes, offsets: list[int]) -> Iterator[bytes]:
 
 
 def parse_with_fastcore(pieces, **options) -> tuple[list[tuple], tuple[str, int] | None]:
-    parser, events = FrameParser(**options), []
+    parser = FrameParser(**options)
+    events = []
     try:
         for piece in pieces:
             events += map(as_tuple, parser.feed(piece))
@@ -115,7 +117,9 @@ def test_parser_gives_the_same_events_and_errors_as_the_reference_model_however_
 def test_joining_partial_message_events_gives_the_same_messages_as_reassembly_by_the_parser(stream, offsets):
     want, _ = parse_with_fastcore([stream], role="either")
     for decode in (False, True):
-        parser, joined, message = FrameParser("either", assemble=False, decode_text=decode), [], b""
+        parser = FrameParser("either", assemble=False, decode_text=decode)
+        joined = []
+        message = b""
         try:
             for piece in split(stream, offsets):
                 for event in parser.feed(piece):
@@ -262,7 +266,8 @@ def parse_with_websockets(stream: bytes, *, mask: bool, extensions=()) -> tuple[
     reader = StreamReader()
     reader.feed_data(stream)
     events: list[tuple] = []
-    kind, message = "", b""
+    kind = ""
+    message = b""
     while len(reader.buffer) > 0:
         parsing = Frame.parse(reader.read_exact, mask=mask, max_size=1 << 24, extensions=list(extensions))
         try:
@@ -301,7 +306,8 @@ def websockets_extension(deflate: Deflate, role: str) -> WebsocketsDeflate:
         "client": (deflate.client_no_context_takeover, deflate.client_max_window_bits),
         "server": (deflate.server_no_context_takeover, deflate.server_max_window_bits),
     }
-    local, remote = ends[role], ends["server" if role == "client" else "client"]
+    local = ends[role]
+    remote = ends["server" if role == "client" else "client"]
     return WebsocketsDeflate(remote[0], local[0], remote[1], local[1])
 
 

@@ -19,7 +19,8 @@ def named(weights):
 
 @given(weights)
 def test_round_robin_matches_weights_exactly_and_interleaves_picks(weights):
-    balancer, total = Balancer("round_robin", named(weights)), sum(weights)
+    balancer = Balancer("round_robin", named(weights))
+    total = sum(weights)
     picks = [balancer.pick() for _ in range(2 * total)]
     for start in (0, total // 2, total):
         assert Counter(picks[start : start + total]) == dict(enumerate(weights))
@@ -103,8 +104,10 @@ def test_only_the_keys_of_an_unavailable_target_are_remapped(weights, data):
 
 def moved(before, after):
     """Return the fraction of keys that moved between targets that are in both sets."""
-    old, new = list(before), list(after)
-    one, two = Balancer("consistent_hash", before), Balancer("consistent_hash", after)
+    old = list(before)
+    new = list(after)
+    one = Balancer("consistent_hash", before)
+    two = Balancer("consistent_hash", after)
     pairs = [(old[one.pick(key_hash=key)], new[two.pick(key_hash=key)]) for key in KEYS]
     return sum(a != b and a in after and b in before for a, b in pairs) / len(KEYS)
 

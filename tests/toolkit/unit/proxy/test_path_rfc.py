@@ -56,7 +56,8 @@ def remove_dot_segments(path):
             path = b""
         else:
             segment = re.match(rb"/?[^/]*", path)[0]
-            output, path = output + segment, path[len(segment) :]
+            output = output + segment
+            path = path[len(segment) :]
     return output
 
 

@@ -29,8 +29,10 @@ def checks(tracked) -> list[str]:
 
 def test_health_check_results_are_shared_through_shared_memory() -> None:
     with_region = Region(1 << 22)
-    one, other = upstream(with_region), upstream(with_region)
-    other_name, unshared = upstream(with_region, name="v"), upstream(None)
+    one = upstream(with_region)
+    other = upstream(with_region)
+    other_name = upstream(with_region, name="v")
+    unshared = upstream(None)
     assert checks(one) == ["unknown"] * 3
     assert one.record_check("[::1]:2", False) == "unhealthy"
     assert one.record_check("unix:/run/a.sock", True) == "healthy"

@@ -69,7 +69,8 @@ def exported(span: Span) -> Any:
 
 @pytest.mark.parametrize("is_client", [False, True])
 def test_span_is_encoded_as_by_the_sdk(is_client: bool) -> None:
-    resource, (own, parent) = Resource({"service.name": "é", "ids": [1, 2]}), (3, 1) if is_client else (1, 2)
+    resource = Resource({"service.name": "é", "ids": [1, 2]})
+    (own, parent) = (3, 1) if is_client else (1, 2)
     attributes: Any = {"short": "é", "long": "x" * 20_000, "zero": 0, "edge": 128, "large": 1 << 62, "flag": True}
     expected = ReadableSpan(
         "GET é",

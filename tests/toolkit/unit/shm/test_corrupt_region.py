@@ -14,13 +14,15 @@ LINE = 64
 
 @pytest.mark.parametrize("value", [1, 0x7FFFFFFF])
 def test_releasing_a_worker_survives_corrupt_metric_indexes(value: int) -> None:
-    region, worker = Region(), os.getppid()
+    region = Region()
+    worker = os.getppid()
     metrics = Metrics(region, slots_max=1)
     metrics.gauge("level", "A gauge")
     words = region.section("metrics").cast("I")
     # The range covers the counts, the only slot, the families and the first series.
     for index in range(LINE // 4, 4096):
-        saved, words[index] = words[index], value
+        saved = words[index]
+        words[index] = value
         words[2 * LINE // 4] = worker
         metrics.release(worker)
         assert words[2 * LINE // 4] == 0

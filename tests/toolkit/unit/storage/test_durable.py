@@ -17,7 +17,8 @@ from tests.support.forks import run_in_child
 from tests.support.namespaces import UNSHARE, require_namespaces
 
 NOBODY = 65534
-ACCESS_ACL, DEFAULT_ACL = "system.posix_acl_access", "system.posix_acl_default"
+ACCESS_ACL = "system.posix_acl_access"
+DEFAULT_ACL = "system.posix_acl_default"
 # The owner may read and write, and user 12345 may read. Each entry is a tag, permissions and an ID.
 ACL = struct.pack("<I" + "HHi" * 5, 2, 1, 6, -1, 2, 4, 12345, 4, 0, -1, 16, 4, -1, 32, 0, -1)
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to change owners")

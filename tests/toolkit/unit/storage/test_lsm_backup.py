@@ -228,7 +228,8 @@ def test_backup_can_be_restored_into_a_mount_point_that_contains_only_lost_and_f
 def test_partly_restored_store_does_not_open_and_restore_can_be_run_again(store, root, tmp_path, monkeypatch):
     fill(store, 0, 10)
     backup(store, root)
-    target, rename = tmp_path / "target", Path.rename
+    target = tmp_path / "target"
+    rename = Path.rename
     crashed: list[Path] = []
 
     def copy_then_rename(source: Path, destination: Path) -> Path:

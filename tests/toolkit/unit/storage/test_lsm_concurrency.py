@@ -299,7 +299,8 @@ def test_write_throttling_delays_add_up_whether_there_is_one_writer_or_many(gree
         gevent.joinall([gevent.spawn(work, 13000 // greenlets) for _ in range(greenlets)], raise_error=True)
     else:
         in_thread(lambda: work(13000))
-    seconds, stats = time.monotonic() - begin, store.stats()
+    seconds = time.monotonic() - begin
+    stats = store.stats()
     disk.faults()
     store.close()
     delayed_seconds = stats.delayed_seconds - before.delayed_seconds
@@ -398,7 +399,9 @@ with Store(sys.argv[1], segment_bytes=1 << 16) as store:
 def test_store_raises_forked_error_in_child(tmp_path: Path) -> None:
     store = Store(tmp_path, **SMALL)
     fill(store, 1000)
-    iterator, snapshot, batch = iter(store), store.snapshot(), store.write_batch()
+    iterator = iter(store)
+    snapshot = store.snapshot()
+    batch = store.write_batch()
     for call in (
         lambda: store.get(b"a"),
         lambda: store.put(b"a", b""),

@@ -20,10 +20,8 @@ def fill(store: Store, seed: int) -> dict[bytes, bytes]:
     expected = {}
     for iteration in range(6):
         for _ in range(300):
-            key, value = (
-                b"key%04d" % rng.randrange(2000),
-                b"%d" % rng.randrange(1 << 60) * rng.randrange(1, 12),
-            )
+            key = b"key%04d" % rng.randrange(2000)
+            value = b"%d" % rng.randrange(1 << 60) * rng.randrange(1, 12)
             expected[key] = value
             store.put(key, value)
         if iteration < 5:

@@ -195,7 +195,10 @@ def test_invalid_store_options_are_rejected() -> None:
 def test_closed_store_raises_closed_error(tmp_path: Path) -> None:
     store = Store(tmp_path, **SMALL)
     fill(store, 10)
-    batch, snapshot, iterator, users = store.write_batch(), store.snapshot(), iter(store), store.keyspace("users")
+    batch = store.write_batch()
+    snapshot = store.snapshot()
+    iterator = iter(store)
+    users = store.keyspace("users")
     next(iterator)
     store.close()
     store.close()
@@ -295,7 +298,8 @@ def test_write_rejected_by_a_full_disk_succeeds_when_retried_with_the_urgent_fla
 
 def test_idle_keyspace_does_not_prevent_log_truncation() -> None:
     store = Store(SimDisk(1, capacity=1_000_000), segment_bytes=64 << 10, memtable_bytes=128 << 10)
-    seldom, often = store.keyspace("seldom"), store.keyspace("often")
+    seldom = store.keyspace("seldom")
+    often = store.keyspace("often")
     seldom.put(b"a", b"1")
     refused = 0
     for i in range(3000):

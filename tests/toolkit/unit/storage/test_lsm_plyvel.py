@@ -65,12 +65,16 @@ def derive(pair: Pair, action: Callable[[Any], Any]) -> Any:
 
 
 class PlyvelMachine(RuleBasedStateMachine):
-    writers, snapshots, batches = Bundle[Pair]("writers"), Bundle[Pair]("snapshots"), Bundle[Pair]("batches")
-    iterators, raw_iterators = Bundle[Pair]("iterators"), Bundle[Pair]("raw_iterators")
+    writers = Bundle[Pair]("writers")
+    snapshots = Bundle[Pair]("snapshots")
+    batches = Bundle[Pair]("batches")
+    iterators = Bundle[Pair]("iterators")
+    raw_iterators = Bundle[Pair]("raw_iterators")
 
     def __init__(self) -> None:
         super().__init__()
-        self.directory, self.disk = tempfile.TemporaryDirectory(), SimDisk()
+        self.directory = tempfile.TemporaryDirectory()
+        self.disk = SimDisk()
         self.stores: Pair = (Store(self.disk, **OPTIONS), plyvel.DB(self.directory.name, **OPTIONS))
 
     def teardown(self) -> None:

@@ -120,7 +120,8 @@ def test_iterator_movement_matches_plyvel(seed: int, tmp_path: Path) -> None:
                 store.flush()
         items = list(reference)
         for iteration in range(20):
-            reverse, bounded = rng.random() < 0.5, iteration % 2 == 1
+            reverse = rng.random() < 0.5
+            bounded = iteration % 2 == 1
             start, stop = sorted(rng.choices(keys, k=2)) if bounded else (None, None)
             inclusive = {"include_start": rng.random() < 0.5, "include_stop": rng.random() < 0.5}
             inside = [

@@ -85,7 +85,8 @@ def test_append_many_keeps_order_and_validates_before_appending(tmp_path: Path) 
 def test_log_iterators_are_independent(tmp_path: Path) -> None:
     with Log(tmp_path, segment_bytes=1 << 20) as log:
         log.append_many([b"x" * 500] * 3000, sync=True)
-        one, two = log.read_from(), log.read_from()
+        one = log.read_from()
+        two = log.read_from()
         assert isinstance(one, Records)
         assert sum(a == b for a, b in zip(one, two, strict=True)) == 3000
         assert list(one) == []
@@ -155,13 +156,15 @@ def test_waiting_thread_releases_gil() -> None:
 @pytest.mark.full
 def test_append_succeeds_if_the_full_buffer_drains_before_it_waits() -> None:
     """A large append releases the GIL. While another thread holds it, the log thread can make everything durable."""
-    size, stop = 1 << 20, threading.Event()
+    size = 1 << 20
+    stop = threading.Event()
 
     def hold_gil() -> None:
         while not stop.is_set():
             sum(range(500_000))
 
-    thread, interval = threading.Thread(target=hold_gil), sys.getswitchinterval()
+    thread = threading.Thread(target=hold_gil)
+    interval = sys.getswitchinterval()
     with Log(SimDisk(sync_stall=0.001), threaded=True, record_bytes_max=size, buffer_bytes_max=size) as log:
         sys.setswitchinterval(1e-5)  # The other thread requests the GIL during the small appends.
         thread.start()
@@ -224,7 +227,8 @@ def test_waiters_wake_in_log_position_order() -> None:
 
     first = log.append(b"first")
     gevent.sleep(0.01)  # Let the first record's sync start.
-    second, third = log.append(b"second"), log.append(b"third")
+    second = log.append(b"second")
+    third = log.append(b"third")
     waiting = [gevent.spawn(wait, position) for position in (third, first, second, first)]
     all_started = gevent.spawn(lambda: None)
     gevent.joinall(waiting, raise_error=True)

@@ -119,7 +119,8 @@ def test_siphash_matches_golden_values():
 
 def test_node_order_does_not_affect_placement():
     keys = [f"k{i}" for i in range(500)]
-    one, other = Rendezvous(NODES), Rendezvous(NODES[::-1])
+    one = Rendezvous(NODES)
+    other = Rendezvous(NODES[::-1])
     same = [one.lookup_n(key, 3) == other.lookup_n(key, 3) for key in keys]
     assert all(same)
 
@@ -206,17 +207,16 @@ def test_out_of_range_arguments_raise_descriptive_errors():
 
 def test_different_hash_seed_maps_keys_to_different_nodes():
     keys = [f"k{i}" for i in range(200)]
-    one, other = Rendezvous(NODES), Rendezvous(NODES, key=bytes(range(16)))
+    one = Rendezvous(NODES)
+    other = Rendezvous(NODES, key=bytes(range(16)))
     assert [one.lookup(key) for key in keys] != [other.lookup(key) for key in keys]
 
 
 def test_consistent_hash_load_balancer_agrees_with_the_maglev_model():
     names = sorted(NODES, key=lambda name: hash64(name.encode()))
     encoded = [name.encode() for name in names]
-    balancer, table = (
-        Balancer("consistent_hash", dict.fromkeys(names, 1)),
-        model.Maglev(dict.fromkeys(encoded, 1), 65537),
-    )
+    balancer = Balancer("consistent_hash", dict.fromkeys(names, 1))
+    table = model.Maglev(dict.fromkeys(encoded, 1), 65537)
     for i in range(2000):
         first, second, *_ = table.nodes_for(b"k%d" % i)
         assert encoded[balancer.pick(key_hash=hash64(b"k%d" % i))] == first
@@ -238,7 +238,9 @@ def test_table_is_not_corrupted_if_user_code_changes_its_nodes_in_the_middle_of_
 
 
 def test_lookups_are_thread_safe_during_node_changes():
-    placement, stop, wrong = Rendezvous(NODES), threading.Event(), []
+    placement = Rendezvous(NODES)
+    stop = threading.Event()
+    wrong = []
 
     def look_up_repeatedly():
         while not stop.is_set():

@@ -29,7 +29,8 @@ def test_crc16_slot_matches_model(key):
 @settings(max_examples=runs(150))
 @given(weighted, st.lists(st.binary(max_size=40), min_size=1, max_size=20))
 def test_key_placement_matches_model(nodes, keys):
-    placement, plain = Rendezvous(nodes), model.Rendezvous(nodes)
+    placement = Rendezvous(nodes)
+    plain = model.Rendezvous(nodes)
     for key in keys:
         expected = plain.nodes_for(key)
         assert placement.lookup(key) == expected[0]

@@ -549,7 +549,8 @@ def test_operations_do_not_leak_memory():
         index.clear()
 
     work(50_000)
-    before, blocks = resident_bytes(), sys.getallocatedblocks()
+    before = resident_bytes()
+    blocks = sys.getallocatedblocks()
     work(LEAK_OPERATIONS)
     grown = resident_bytes() - before
     assert sys.getallocatedblocks() - blocks < 1000

@@ -110,7 +110,8 @@ class JobIndexMachine(RuleBasedStateMachine):
 
     @rule(queue=queues, now=nows, due=st.booleans())
     def pages_filtered_by_due_time(self, queue, now, due):
-        listed, cursor = [], None
+        listed = []
+        cursor = None
         while True:
             jobs, cursor = self.index.page(queue, after=cursor, limit=2, **{"due" if due else "not_due": now})
             listed += jobs

@@ -177,7 +177,8 @@ def test_declared_key_type_is_enforced() -> None:
     with pytest.raises(TypeError, match="key must be float"):
         s["a"] = 1
     t = SkipList(key=(int, str))
-    t[1, "a"] = t[1,] = 0
+    t[1, "a"] = 0
+    t[1,] = 0
     assert t.key == (int, str) and list(t) == [(1,), (1, "a")] and t.copy().key == (int, str)
     with pytest.raises(TypeError, match="at most 2 elements, not 3"):
         t[1, "a", 2] = 0
@@ -292,7 +293,8 @@ def test_operations_do_not_leak_memory(region: Region) -> None:
         for n in range(operations // 10):
             key = f"key {n % 1000}", n % 77
             s[key] = [n]
-            s[key] = shared[key] = b"x" * (n % 100)
+            s[key] = b"x" * (n % 100)
+            shared[key] = s[key]
             assert shared[key] == s.get(key) and s.floor(key) and shared.ceiling(key)
             if n % 3 == 0:
                 s.pop_min(), shared.pop_min()

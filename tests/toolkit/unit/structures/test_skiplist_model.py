@@ -136,7 +136,8 @@ def test_skiplist_matches_sortedcontainers(operations: list[tuple[int, bool]]) -
     reference = SortedDict()
     for key, put in operations:
         if put:
-            skiplist[key] = reference[key] = key
+            skiplist[key] = key
+            reference[key] = key
         else:
             assert skiplist.pop(key, None) == reference.pop(key, None)
         assert len(skiplist) == len(reference)

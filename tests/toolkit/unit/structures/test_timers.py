@@ -414,7 +414,8 @@ def test_operations_do_not_leak_memory():
 
 def test_cancelled_or_fired_timer_cannot_be_reset_after_its_wheel_is_freed():
     wheel = TimerWheel()
-    cancelled, fired = wheel.set(1, "cancelled"), wheel.set(1, "fired")
+    cancelled = wheel.set(1, "cancelled")
+    fired = wheel.set(1, "fired")
     cancelled.cancel()
     assert wheel.advance(2) == ["fired"]
     del wheel

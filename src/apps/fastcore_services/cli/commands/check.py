@@ -48,7 +48,8 @@ def run(arguments: argparse.Namespace) -> int:
     if not file:
         raise CommandError("a config file is required: fastcore check -c FILE", USAGE)
     loaded = _load(service, file)
-    detected = hint = ""
+    detected = ""
+    hint = ""
     if loaded.settings is None and arguments.service is None:
         candidates = _better_matches(loaded, file)
         valid = [name for name, other in candidates.items() if other.settings is not None]
@@ -57,7 +58,8 @@ def run(arguments: argparse.Namespace) -> int:
         is_for_gateway = not arguments.config or "gateway" in Path(file).name.lower()
         if len(valid) == 1 and _unknown_keys(loaded) and not is_for_gateway:
             [service] = valid
-            loaded, detected = candidates[service], f" as a {service} config"
+            loaded = candidates[service]
+            detected = f" as a {service} config"
         elif candidates:
             options = " or ".join(f"--service {name}" for name in candidates)
             hint = f" as a gateway config; if it is for another service, use {options}"

@@ -101,7 +101,8 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _request(arguments: argparse.Namespace) -> tuple[str, str, Any]:
-    given, path = vars(arguments), "/" + quote(arguments.name, safe="")
+    given = vars(arguments)
+    path = "/" + quote(arguments.name, safe="")
     fields = {field: given[field] for field in ("plan", "groups", "scopes") if given.get(field) is not None}
     key = {"key": sys.stdin.readline().rstrip("\r\n")} if given.get("from_stdin") else {}
     return {

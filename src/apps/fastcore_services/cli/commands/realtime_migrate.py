@@ -59,7 +59,8 @@ def run(arguments: argparse.Namespace) -> int:
 def _copy(directory: str, settings: Collab) -> tuple[int, int]:
     from fastcore_services.realtime.collab.store.postgres import PostgresStore  # psycopg is an optional dependency.
 
-    copied = failed = 0
+    copied = 0
+    failed = 0
     with closing(LocalStore(Collab(directory=directory))) as source, closing(PostgresStore(settings)) as destination:
         for name, error in copy_documents(source, destination, settings):
             if error is None:

@@ -31,7 +31,8 @@ def run(arguments: argparse.Namespace) -> int:
     directory = Path(arguments.var).absolute()
     if not (rows := process_table.read(directory)):
         raise CommandError(f"`fastcore up` is not running in {directory}; start it, or pass its --var", UNAVAILABLE)
-    table, status = [list(HEADINGS)], OK
+    table = [list(HEADINGS)]
+    status = OK
     for row in rows:
         if not (is_ready := _is_ready(row)):
             status = FAILED

@@ -125,7 +125,8 @@ def run(arguments: argparse.Namespace) -> int:
 
 def _read_commands(arguments: argparse.Namespace) -> dict[str, str]:
     """Check the user's command, and return the entries of the Procfile, if one applies."""
-    words, file = arguments.command, arguments.procfile
+    words = arguments.command
+    file = arguments.procfile
     if words and arguments.app:
         raise CommandError(f"pass either --app or a command, but not both --app and `{shlex.join(words)}`", USAGE)
     if words and not shutil.which(words[0]):

@@ -27,7 +27,8 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 def run(arguments: argparse.Namespace) -> int:
     """Run `fastcore kv bootstrap` and return its exit status."""
-    control, deadline = ControlClient(arguments), time.monotonic() + arguments.wait
+    control = ControlClient(arguments)
+    deadline = time.monotonic() + arguments.wait
     while True:
         try:
             cluster_id = control.request("POST", "/cluster/bootstrap")["cluster_id"]

@@ -73,7 +73,8 @@ def _check_majority_remains(cluster: ClusterView, node: NodeView) -> None:
 
 def _wait_until_empty(control: ControlClient, name: str) -> None:
     """Wait until the node has no data left, and print the progress."""
-    shown, moved = "", time.monotonic()
+    shown = ""
+    moved = time.monotonic()
     while (
         (node := _fetch_node(control, name)).replicas
         or node.incoming_replicas
@@ -83,7 +84,8 @@ def _wait_until_empty(control: ControlClient, name: str) -> None:
             f" and {node.leaderless_keys:,} leaderless keys" if node.leaderless_keys else ""
         )
         if left != shown:
-            shown, moved = left, time.monotonic()
+            shown = left
+            moved = time.monotonic()
             print(f"node {name}: {left} left", end="\033[K\r" if sys.stderr.isatty() else "\n", file=sys.stderr)
         if not node.outgoing_replicas and time.monotonic() > moved + STUCK_SECONDS:
             _check_can_drain(control, node)

@@ -75,7 +75,8 @@ def init(arguments: argparse.Namespace) -> int:
     """Run `fastcore kv init` and return its exit status."""
     address = Address(arguments.host, 0)
     with _new_directory(arguments.dir) as directory:
-        secret, file = write_secret(directory / PEERS_SECRET), directory / CONFIG_FILE
+        secret = write_secret(directory / PEERS_SECRET)
+        file = directory / CONFIG_FILE
         if not address.is_loopback:
             write_secret(directory / CLIENTS_SECRET)
         membership = {"mode": choose_mode(arguments), "node": 1}

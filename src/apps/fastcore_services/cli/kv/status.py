@@ -151,7 +151,8 @@ def describe_move(group: GroupView) -> str:
 
     It has the form "from <old nodes> to <new nodes> (<stage>)", where the stage is, for example, "queued".
     """
-    added, removed = sorted(set(group.goal) - set(group.voters)), sorted(set(group.voters) - set(group.goal))
+    added = sorted(set(group.goal) - set(group.voters))
+    removed = sorted(set(group.voters) - set(group.goal))
     to = f"to {_names(added)}" if added else ""
     source = f"from {_names(removed)}" if removed else ""
     learning = [node for node in group.learners if node in group.goal]

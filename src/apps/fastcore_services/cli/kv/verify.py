@@ -73,7 +73,8 @@ def collect_checksums(call: Callable[..., Any], timeout: float) -> tuple[Results
     results: Results = {}
     # Checksums are accumulated across polls by (group, log index), because the nodes report them at different times.
     seen: dict[tuple[int, int], dict[int, str]] = {}
-    started, retry_after = time.monotonic(), RETRY_SECONDS
+    started = time.monotonic()
+    retry_after = RETRY_SECONDS
     while pending and (elapsed := time.monotonic() - started) < timeout:
         time.sleep(POLL_SECONDS)
         for group in msgspec.convert(call("GET", "/cluster"), ClusterView, str_keys=True).groups:

@@ -38,7 +38,8 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 def run(arguments: argparse.Namespace) -> int:
     """Run `fastcore tasks migrate` and return its exit status."""
-    settings, now = read_settings(arguments), now_ms()
+    settings = read_settings(arguments)
+    now = now_ms()
     if settings.store is None and not arguments.unlock:
         raise CommandError("the destination is missing; pass --store postgresql://user@host/database", USAGE)
     become_owner(settings.data)

@@ -56,7 +56,8 @@ class AppInfo:
 
 def probe() -> AppInfo:
     """Import the application that the command line names, with the user's gunicorn settings."""
-    environment, path = dict(os.environ), list(sys.path)
+    environment = dict(os.environ)
+    path = list(sys.path)
     # gunicorn's `chdir` would change the meaning of relative entries.
     inherited = [str(Path(entry).absolute()) for entry in os.environ.get("PYTHONPATH", "").split(os.pathsep) if entry]
     server = AppServer("wsgi")
@@ -68,7 +69,8 @@ def probe() -> AppInfo:
     info = AppInfo(interface="asgi" if _is_asgi(app) else "wsgi", task_apps=sorted(find_task_apps()))
     if info.interface == "wsgi" and _is_factory(app):
         return AppInfo(error=f"It is not a WSGI or ASGI application. If it is a factory, pass '{server.app_uri}()'.")
-    info.is_preloaded, info.graceful_seconds = server.cfg.preload_app, server.cfg.graceful_timeout
+    info.is_preloaded = server.cfg.preload_app
+    info.graceful_seconds = server.cfg.graceful_timeout
     info.directory = server.cfg.chdir
     info.has_otel_sdk = SDK_MODULE in sys.modules
     if (settings := django_settings()) is not None:

@@ -101,7 +101,8 @@ class Application:
             command.append(f"--health={health}")
         # The probe does not support the TLS that the other health options enable.
         if "--health-" not in target and not any(name.startswith(f"{HEALTH_VARIABLE}_") for name in os.environ):
-            child.is_ready, child.row.health = functools.partial(passes_readyz, health), str(health)
+            child.is_ready = functools.partial(passes_readyz, health)
+            child.row.health = str(health)
         return child
 
     def web(self, command: list[str] | str, address: Address) -> Child:

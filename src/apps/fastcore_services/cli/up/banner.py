@@ -53,7 +53,8 @@ class Banner:
         return f"{separator}token={quote(token.get_secret_value())}" if self.gateway.control_token == token else ""
 
     def _demo_examples(self) -> list[str]:
-        services, console = self.services, self._console()
+        services = self.services
+        console = self._console()
         front = next((url(each.address) for each in self.gateway.listen if not each.address.path), "")
         queue = services.tasks and url(services.tasks.settings.control)
         examples = [f"source {shlex.quote(str(self.files.environment))}"]

@@ -61,7 +61,8 @@ def demo_routes(demo: Address, realtime: Address | None, tasks: Address | None) 
 
 def web_routes(realtime: Address | None, *, with_web: bool) -> str:
     """Return the gateway's settings for the user's own commands. Without `with_web`, none of them serves requests."""
-    upstreams, routes = _upstreams(realtime=realtime), APP_REALTIME_ROUTES if realtime else ""
+    upstreams = _upstreams(realtime=realtime)
+    routes = APP_REALTIME_ROUTES if realtime else ""
     if not with_web:
         return _settings(upstreams, routes)
     # The console lists requests with their trace IDs. The application follows the gateway's sampling decision.

@@ -91,7 +91,8 @@ class Service:
     """
 
     def __init__(self, name: str, file: str | None, *, awaits_token: bool = False):
-        self.name, self._prefix = name, f"FASTCORE_{name.upper()}_"
+        self.name = name
+        self._prefix = f"FASTCORE_{name.upper()}_"
         self.file = file or os.environ.get(f"{self._prefix}CONFIG")
         self.variables: dict[str, str] = {}
         self._default_keys: set[str] = set()
@@ -160,7 +161,8 @@ class Service:
         return Child(self.name, command, [control], environment, is_ready, is_forked=True, row=row)
 
     def _load(self) -> Loaded[Any]:
-        load, environ = functools.partial(LOADERS[self.name], self.file), {**os.environ, **self.variables}
+        load = functools.partial(LOADERS[self.name], self.file)
+        environ = {**os.environ, **self.variables}
         return load_awaiting_token(load, self._prefix, environ) if self._awaits_token else load(environ=environ)
 
 
@@ -182,7 +184,8 @@ class Services:
         with_demo: bool,
         in_development: bool = False,
     ):
-        self._taken, self._in_development = list(taken), in_development
+        self._taken = list(taken)
+        self._in_development = in_development
         self.warnings: list[str] = []
         self.all = [Service(name, config_files[name], awaits_token=True) for name in config_files]
         self.tasks, self.realtime, self.kv = map({each.name: each for each in self.all}.get, LOADERS)
@@ -259,7 +262,8 @@ class Services:
                 "set it for one service only, and `fastcore up` applies it to all",
                 CONFIG,
             )
-        self._token = token = next(iter(tokens), None) or self.generated_token
+        token = next(iter(tokens), None) or self.generated_token
+        self._token = token
         for service in self.all:
             service.add_defaults(control_token=token.get_secret_value())
             service.validate()

@@ -51,7 +51,8 @@ from fastcore_services.gateway.config.model import Gateway
 START_SECONDS = 60.0
 LISTEN_SECONDS = 10.0  # How long the start of the gateway waits for the web process to open its port.
 STOP_SECONDS_MIN = 35.0  # By default, gunicorn waits 30 s for requests, and a task worker waits 25 s for jobs.
-APP_VARIABLE, REALTIME_VARIABLE = "FASTCORE_UP_APP_ADDRESS", "FASTCORE_UP_REALTIME_ADDRESS"
+APP_VARIABLE = "FASTCORE_UP_APP_ADDRESS"
+REALTIME_VARIABLE = "FASTCORE_UP_REALTIME_ADDRESS"
 EXPORTED_VARIABLE = "FASTCORE_UP_EXPORTED"
 """Has a digest of each variable in var/env, so that the next start can tell them from the user's own settings."""
 NOWHERE = "127.0.0.1:1"  # A port that the web process has not opened may belong to another project.
@@ -70,7 +71,9 @@ class Stack:
     """
 
     def __init__(self, arguments: argparse.Namespace, config: str | None, files: Files, procfile: Mapping[str, str]):
-        self._arguments, self._config, self._files = arguments, config, files
+        self._arguments = arguments
+        self._config = config
+        self._files = files
         self._with_demo = not (config or arguments.app or arguments.command or procfile)
         self._other_commands = dict(procfile)
         web = self._other_commands.pop("web", None)
@@ -142,10 +145,8 @@ class Stack:
     def _load_gateway(self, variables: Mapping[str, str]) -> tuple[Gateway, str]:
         """Return the gateway's settings, and the `token_source` of its config file."""
         file = self._config or self._files.find_modified_gateway()
-        load, environ = (
-            functools.partial(load_settings, file, flags=flags(self._arguments)),
-            {**os.environ, **variables},
-        )
+        load = functools.partial(load_settings, file, flags=flags(self._arguments))
+        environ = {**os.environ, **variables}
         is_final = up_environment.VARIABLE in variables
         loaded = load(environ=environ) if is_final else load_awaiting_token(load, PREFIX, environ)
         if loaded.settings is None:
@@ -153,7 +154,8 @@ class Stack:
         return loaded.settings, up_environment.token_source(loaded.document.data)
 
     def _configure_gateway(self) -> None:
-        variables, services = self._gateway_variables, self._services
+        variables = self._gateway_variables
+        services = self._services
         variables[APP_VARIABLE] = str(self._app_address)
         if self._realtime:
             variables[REALTIME_VARIABLE] = str(self._realtime)
@@ -195,8 +197,12 @@ class Stack:
 
     def _start_application(self) -> dict[str, str]:
         """Start the application and its worker, and return their descriptions for the banner."""
-        application, arguments = self._application, self._arguments
-        info, target, children, rows = AppInfo(), arguments.worker, [], {}
+        application = self._application
+        arguments = self._arguments
+        info = AppInfo()
+        target = arguments.worker
+        children = []
+        rows = {}
         if self._with_demo:
             children.append(application.demo(self._app_address))
             target = target or DEMO_WORKER
@@ -238,7 +244,8 @@ class Stack:
 
     def _start_web(self, command: list[str] | str, *, is_address_fixed: bool) -> dict[str, str]:
         """Start the web process, wait briefly for its port, and return its description for the banner."""
-        self._web = web = self._application.web(command, self._app_address)
+        web = self._application.web(command, self._app_address)
+        self._web = web
         self._web_address = WebAddress(self._app_address, is_fixed=is_address_fixed)
         self._supervisor.start(web)
         self._supervisor.wait_for(self._follow_web, LISTEN_SECONDS)
@@ -246,7 +253,8 @@ class Stack:
 
     def _follow_web(self) -> bool:
         """Point the gateway at the address where the web process listens, and return whether it does."""
-        web, gateway = self._web, self._gateway_child
+        web = self._web
+        gateway = self._gateway_child
         assert web.process is not None
         is_listening = self._web_address.update(web.process.pid)
         state: process_table.State = "running" if is_listening else "not listening"
@@ -293,7 +301,8 @@ class Stack:
         # Wait for /readyz only with the generated config, because a user's upstreams may not be running. The probe does
         # not support TLS.
         if self._config is None and gateway.control_tls is None:
-            child.is_ready, child.row.health = functools.partial(passes_readyz, gateway.control), str(gateway.control)
+            child.is_ready = functools.partial(passes_readyz, gateway.control)
+            child.row.health = str(gateway.control)
         return child
 
     def _prepare_service(self, child: Child, lock: int) -> None:

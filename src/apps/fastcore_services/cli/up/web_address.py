@@ -24,8 +24,10 @@ class WebAddress:
     """
 
     def __init__(self, offered: Address, *, is_fixed: bool = False):
-        self._offered, self._is_fixed = offered, is_fixed
-        self._link = self._target = ""
+        self._offered = offered
+        self._is_fixed = is_fixed
+        self._link = ""
+        self._target = ""
         """The descriptor in /proc of the chosen socket, and what it points to."""
         self._settled_at = time.monotonic() + SETTLE_SECONDS
         self._passed_over: set[int] = set()
@@ -40,10 +42,13 @@ class WebAddress:
         with contextlib.suppress(OSError):
             if time.monotonic() > self._settled_at and os.readlink(self._link) == self._target:  # noqa: PTH115
                 return True
-        everyone, links = list(_listening()), dict(_open_sockets(group))
+        everyone = list(_listening())
+        links = dict(_open_sockets(group))
         if listening := {each: name for each, name in everyone if name in links and each.port not in self._passed_over}:
-            self.found = best = min(listening, key=self._rank)
-            self._link, self._target = links[listening[best]], listening[best]
+            best = min(listening, key=self._rank)
+            self.found = best
+            self._link = links[listening[best]]
+            self._target = listening[best]
             self._passed_over |= {each.port for each in listening} - {best.port}
             if best.port in (self._offered.port, *USUAL_PORTS):
                 self._settled_at = 0

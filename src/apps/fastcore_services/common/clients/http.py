@@ -76,8 +76,11 @@ class Connection(io.RawIOBase):
         server_name: str | None = None,
         wire_bytes_max: float = WIRE_BYTES_MAX,
     ):
-        self._parser, self._unread = h11.Connection(h11.CLIENT, HEAD_BYTES_MAX), memoryview(b"")
-        self._is_tcp, self._received, self._wire_bytes_max = not address.path, 0, wire_bytes_max
+        self._parser = h11.Connection(h11.CLIENT, HEAD_BYTES_MAX)
+        self._unread = memoryview(b"")
+        self._is_tcp = not address.path
+        self._received = 0
+        self._wire_bytes_max = wire_bytes_max
         self._socket = _open_socket(address, timeout, tls, server_name)
         self.peer: str = self._socket.getpeername()[0] if self._is_tcp else ""
         """The server's IP address."""
@@ -112,7 +115,8 @@ class Connection(io.RawIOBase):
             if isinstance(event := self._next_event(), h11.Data):
                 self._unread = memoryview(event.data)
         count = min(len(buffer), len(self._unread))
-        buffer[:count], self._unread = self._unread[:count], self._unread[count:]
+        buffer[:count] = self._unread[:count]
+        self._unread = self._unread[count:]
         return count
 
     def is_reusable(self) -> bool:
@@ -203,7 +207,8 @@ class ConnectionPool:
         self._address = Address(parts.hostname or "", parts.port or (443 if self._tls else 80))
         self._current = HostAddresses(self._address)
         self._target = urlunsplit(("", "", parts.path or "/", parts.query, ""))
-        self._authority, self._is_idempotent = parts.netloc, is_idempotent
+        self._authority = parts.netloc
+        self._is_idempotent = is_idempotent
         self._idle: deque[tuple[float, Connection]] = deque()
         """The unused connections and the times of their last use, oldest first."""
 
@@ -252,7 +257,8 @@ class ConnectionPool:
         self, connection: Connection, method: str, headers: HeaderList, body: bytes, bytes_max: int
     ) -> Response:
         try:
-            response, data = connection.request(method, self._target, headers, body), bytearray()
+            response = connection.request(method, self._target, headers, body)
+            data = bytearray()
             while chunk := connection.read(io.DEFAULT_BUFFER_SIZE):
                 data += chunk
                 if len(data) > bytes_max:

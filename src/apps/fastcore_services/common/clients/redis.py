@@ -75,7 +75,8 @@ class Deployment:
     """
 
     def __init__(self, settings: RedisConnection, on_failover: Callable[[], object] = bool):
-        self.settings, self._on_failover = settings, on_failover
+        self.settings = settings
+        self._on_failover = on_failover
         self.seeds = [_parse(url.get_secret_value(), settings) for url in settings.url]
         self._primary = None if settings.sentinel else self.seeds[0]
         self._has_polled = gevent.event.Event()
@@ -116,7 +117,8 @@ class Deployment:
             gevent.sleep(SENTINEL_POLL_SECONDS)
 
     def _set_primary(self, host: str, port: int) -> None:
-        before, self._primary = self._primary, self.seeds[0] | {"host": host, "port": port}
+        before = self._primary
+        self._primary = self.seeds[0] | {"host": host, "port": port}
         if before is not None and before != self._primary:
             log.warning("Sentinel reports a new Redis primary at %s", address(self._primary))
             self._on_failover()
@@ -140,7 +142,8 @@ class Client:
     """
 
     def __init__(self, deployment: Deployment, timeout: float):
-        self._deployment, self._timeout = deployment, timeout
+        self._deployment = deployment
+        self._timeout = timeout
         self._connecting = gevent.lock.Semaphore()
         self._redis: Any = None
         self._options: Options = {}
@@ -193,7 +196,8 @@ class Client:
             options = self._deployment.primary()
             if self._has_failed or options != self._options:
                 self._reconnect(options)
-                self._has_failed, self._options = False, options
+                self._has_failed = False
+                self._options = options
             return self._redis
 
     def _reconnect(self, options: Options) -> None:

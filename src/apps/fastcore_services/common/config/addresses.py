@@ -34,7 +34,8 @@ def collide(first: Address, second: Address) -> bool:
     """Return whether two addresses cannot both be bound: they are equal, or share a port and one is a wildcard."""
     if first.path or second.path:
         return first.path == second.path
-    first, second = _unmapped(first), _unmapped(second)
+    first = _unmapped(first)
+    second = _unmapped(second)
     return first.port == second.port and (_covers(first, second) or _covers(second, first))
 
 

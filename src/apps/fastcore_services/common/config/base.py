@@ -50,7 +50,8 @@ class Section(MaskableModel):
     # the set of field names to make equal settings pickle identically. Unset fields are omitted, which makes a typical
     # route several times smaller, and lets all unpickled sections share their default values.
     def __getstate__(self) -> dict[Any, Any]:
-        state, defaults = super().__getstate__(), _defaults(type(self))
+        state = super().__getstate__()
+        defaults = _defaults(type(self))
         given = state["__pydantic_fields_set__"]
         values = {name: value for name, value in self.__dict__.items() if name in given or value != defaults[name]}
         return {**state, "__dict__": values, "__pydantic_fields_set__": sorted(given)}

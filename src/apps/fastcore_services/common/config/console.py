@@ -55,7 +55,8 @@ class Instance(Section):
 
 def instance_names(instances: Sequence[Instance]) -> Iterator[str]:
     """Yield the configured or default name of each instance."""
-    totals, seen = Counter(instance.service for instance in instances), Counter[str]()
+    totals = Counter(instance.service for instance in instances)
+    seen = Counter[str]()
     for instance in instances:
         service = instance.service
         seen[service] += 1

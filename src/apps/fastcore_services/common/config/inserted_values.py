@@ -44,11 +44,13 @@ class _Location(NamedTuple):
     sections: tuple[tuple[MaskableModel, int], ...] = ()
 
     def child(self, key: str | int) -> "_Location | None":
-        value, path = self.value, (*self.path, key)
+        value = self.value
+        path = (*self.path, key)
         if isinstance(value, MaskableModel):
             if (name := value.field_name(key)) not in value.model_fields_set:
                 return None
-            annotation, sections = type(value).model_fields[name].annotation, (*self.sections, (value, len(self.path)))
+            annotation = type(value).model_fields[name].annotation
+            sections = (*self.sections, (value, len(self.path)))
             return _Location(getattr(value, name), path, f"{self.setting}.{key}", annotation, sections)
         return self._replace(value=value[key], path=path) if key in self._keys() else None
 
@@ -99,7 +101,8 @@ def mask_message(message: str, text: Expanded) -> str:
 
 
 def _accepts_any_text(annotation: Any) -> bool:
-    origin, arguments = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
     if origin is Literal:
         return False
     return annotation in (str, Any) or any(map(_accepts_any_text, arguments[:1] if origin is Annotated else arguments))

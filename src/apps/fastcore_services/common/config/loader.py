@@ -251,7 +251,8 @@ def _put(data: dict[str, Any], path: Path, value: Any) -> None:
     for step in path[:-1]:
         inner = data.get(str(step))
         if not isinstance(inner, dict):
-            inner = data[str(step)] = {}
+            inner = {}
+            data[str(step)] = inner
         data = inner
     data[str(path[-1])] = value
 
@@ -292,7 +293,8 @@ def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, s
 
 
 def _apply_otel_environment(loaded: Loaded[Any], environ: Mapping[str, str]) -> None:
-    model, section = model_at(loaded.model, ("tracing",)), loaded.data.get("tracing")
+    model = model_at(loaded.model, ("tracing",))
+    section = loaded.data.get("tracing")
     if model is None or ("tracing" in loaded.data and not isinstance(section, dict)):
         return
     for name, (variable, value) in tracing_defaults(model, section, environ, loaded.warnings.append).items():
@@ -331,7 +333,8 @@ def model_at(annotation: Any, path: Path) -> type[BaseModel] | None:
             return annotation
         info = annotation.model_fields.get(str(path[0]))
         return model_at(info.annotation, path[1:]) if info else None
-    origin, arguments = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
     if origin in (Union, types.UnionType):
         return next((found for option in arguments if (found := model_at(option, path))), None)
     if origin is None or not arguments:

@@ -15,7 +15,8 @@ from pydantic import BaseModel, ValidationError
 from fastcore_services.common.config.tracing import NO_LIBRARY, is_exporter_installed
 
 PROTOCOL = "http/protobuf"
-SAMPLER, SAMPLER_ARGUMENT = "OTEL_TRACES_SAMPLER", "OTEL_TRACES_SAMPLER_ARG"
+SAMPLER = "OTEL_TRACES_SAMPLER"
+SAMPLER_ARGUMENT = "OTEL_TRACES_SAMPLER_ARG"
 
 Warn = Callable[[str], None]
 
@@ -29,7 +30,8 @@ def tracing_defaults(
         section: The unvalidated `tracing` section, or None if there is none. An endpoint then enables tracing.
     """
     variables = {name: value.strip() for name, value in environ.items() if name.startswith("OTEL_") and value.strip()}
-    explicit, defaults = section or {}, {}
+    explicit = section or {}
+    defaults = {}
 
     def add(setting: str, variable: str, value: Any) -> None:
         if setting in model.model_fields and setting not in explicit:

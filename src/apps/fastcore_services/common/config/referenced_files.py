@@ -58,7 +58,8 @@ def sync_files(files: Iterable[str]) -> None:
     Editors and deployment tools rarely call fsync. The directories and symbolic links that lead to a file are synced
     too. Errors are ignored, because the files can be on read-only media.
     """
-    pending, seen = list(map(Path, files)), set()
+    pending = list(map(Path, files))
+    seen = set()
     while pending:
         with contextlib.suppress(OSError):
             path = pending.pop().absolute()

@@ -76,7 +76,8 @@ class Expander:
             return [self.expand(value, (*path, index)) for index, value in enumerate(data)]
         if isinstance(data, str) and "${" in data:
             try:
-                data = self.expanded[path] = self._expand_text(data)
+                data = self._expand_text(data)
+                self.expanded[path] = data
             except (OSError, ValueError) as error:
                 self.errors.append((path, describe_error(error)))
         return data

@@ -82,8 +82,11 @@ class ServiceSettings(Generic[Model]):
         partial_findings: Callable[[Loaded[Model], Mapping[str, str]], Iterable[Finding]] = lambda loaded, environ: (),
         layout: Callable[[Loaded[Model]], Layout] | None = None,
     ):
-        self._partial_findings, self._layout = partial_findings, layout
-        self._model, self._prefix, self._findings = model, prefix, findings
+        self._partial_findings = partial_findings
+        self._layout = layout
+        self._model = model
+        self._prefix = prefix
+        self._findings = findings
         self._secrets = "control_token", "control_token_alternate", "metrics_token", *secrets
 
     def load(

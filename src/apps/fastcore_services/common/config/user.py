@@ -24,7 +24,8 @@ class _AccountSettings(Section):
 
 def account_of(data: Mapping[str, Any]) -> Account | None:
     """Return the account that the unvalidated settings name, if any. Raises ValueError if it does not exist."""
-    user, group = data.get("user"), data.get("group")
+    user = data.get("user")
+    group = data.get("group")
     if user is None and group is not None:
         raise ValueError("group requires user")
     return None if user is None else Account.look_up(str(user), None if group is None else str(group))

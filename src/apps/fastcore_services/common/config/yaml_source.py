@@ -198,7 +198,8 @@ class _Reader:
         else:
             if not top.skip and top.key is not None:
                 top.value[top.key] = value
-            top.key, top.skip = None, False
+            top.key = None
+            top.skip = False
 
     def reject_tag(self, event: Any, path: Path) -> None:
         if event.tag is not None and str(event.tag) not in ("!", "tag:yaml.org,2002:str"):
@@ -249,7 +250,8 @@ class _Reader:
         """Apply a merge key (yaml.org/type/merge). The mapping's own keys win, and then the earlier merged ones."""
         if not container.merges or not isinstance(container.value, dict):
             return
-        at, merged = (*container.path, "<<"), container.value.pop("<<")
+        at = (*container.path, "<<")
+        merged = container.value.pop("<<")
         for index, mapping in enumerate(merged if isinstance(merged, list) else [merged]):
             if not isinstance(mapping, dict):
                 message = "<< must be a mapping or a list of mappings, as in `<<: *name`"
@@ -292,7 +294,8 @@ class _Reader:
 
 def count_values(value: Any, limit: int) -> int:
     """Count the values in `value`, with aliases expanded. Stop once the count exceeds `limit`."""
-    count, pending = 0, [value]
+    count = 0
+    pending = [value]
     while pending and count <= limit:
         item = pending.pop()
         count += 1

@@ -73,7 +73,8 @@ def create_control_app(
         resp.media = {"status": "alive"}
 
     def readyz(req: falcon.Request, resp: falcon.Response) -> None:
-        reasons, warnings = not_ready(), degraded()
+        reasons = not_ready()
+        warnings = degraded()
         resp.media = {"status": "not ready" if reasons else "ready"}
         if warnings:
             resp.media["degraded"] = True
@@ -128,7 +129,8 @@ def create_control_app(
         console.endpoint,
         Endpoint("/openapi.json", "Get this OpenAPI document.", describe),
     )
-    tokens, metrics_tokens = accepted_values(settings, "control_token"), accepted_values(settings, "metrics_token")
+    tokens = accepted_values(settings, "control_token")
+    metrics_tokens = accepted_values(settings, "metrics_token")
     open_paths = [endpoint.path for endpoint in table if not endpoint.needs_token] + console.open_paths
     guard = Guard(tokens, settings.control, settings.control_hosts, open_paths, data_plane, metrics_tokens)
     app: falcon.App[Any, Any] = falcon.App(middleware=[*outer, guard])

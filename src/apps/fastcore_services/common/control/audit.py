@@ -42,7 +42,8 @@ def details(req: falcon.Request) -> dict[str, Any]:
 
 def record_failed_login(req: falcon.Request) -> None:
     """Mark the request's audit entry as a failed login, and write it even if the endpoint is excluded."""
-    details(req)["login_failed"] = req.context.login_failed = True
+    details(req)["login_failed"] = True
+    req.context.login_failed = True
 
 
 def forwarded_for(req: falcon.Request) -> str:
@@ -63,7 +64,8 @@ class AuditTrail:
     """
 
     def __init__(self, path: str, exclude: Collection[str] = ()):
-        self._path, self._exclude = path, exclude
+        self._path = path
+        self._exclude = exclude
         # Allow only one write at a time, so that a hung disk cannot block every thread of the pool.
         self._writing = gevent.lock.Semaphore()
         self._overdue = gevent.pool.Group()

@@ -66,7 +66,9 @@ class Guard:
         data_plane: DataPlaneAuth | None = None,
         metrics_tokens: Sequence[str] = (),
     ):
-        self._tokens, self._data_plane, self._metrics_tokens = tokens, data_plane, metrics_tokens
+        self._tokens = tokens
+        self._data_plane = data_plane
+        self._metrics_tokens = metrics_tokens
         self._local = address.is_loopback
         self._hosts = LOCAL_NAMES | {host.lower() for host in hosts} | ({address.host} if address.host else set())
         self._open = frozenset(open_paths)

@@ -53,7 +53,9 @@ class History(Recorder[Sample]):
     ):
         """Create an empty history. `publish` is called before each sample to update metrics that are set on demand."""
         super().__init__(clock)
-        self._metrics, self._columns, self._publish = metrics, columns, publish
+        self._metrics = metrics
+        self._columns = columns
+        self._publish = publish
 
     def sample(self) -> None:
         """Read the metrics and add them to each time series."""

@@ -32,7 +32,8 @@ class TimeSeries:
     """A ring buffer of the last `length` rows of metric values, recorded every `step` seconds."""
 
     def __init__(self, step: int, length: int, labels_max: int | None = None):
-        self.step, self._labels_max = step, labels_max
+        self.step = step
+        self._labels_max = labels_max
         self.times: deque[float] = deque(maxlen=length)
         self.rows: deque[array[float]] = deque(maxlen=length)
         self.labelled: dict[str, deque[array[float]]] = {}

@@ -94,7 +94,8 @@ def parse_set(data: bytes, allowed: Collection[str] = ()) -> tuple[list[Key], li
         raise ValueError("invalid JWK Set: `keys` is missing")
     if len(entries) > SET_KEYS_MAX:
         raise ValueError(f"the JWK Set has {len(entries)} keys; at most {SET_KEYS_MAX} are allowed")
-    keys, skipped = [], []
+    keys = []
+    skipped = []
     for index, raw in enumerate(entries):
         try:
             keys.append(_from_jwk(raw, tuple(allowed) or PUBLIC))
@@ -106,7 +107,9 @@ def parse_set(data: bytes, allowed: Collection[str] = ()) -> tuple[list[Key], li
 def _from_jwk(raw: Any, allowed: tuple[str, ...]) -> Key:
     if not isinstance(raw, dict):
         raise ValueError("a JWK must be a JSON object")
-    kid, kty, alg = raw.get("kid"), raw.get("kty"), raw.get("alg")
+    kid = raw.get("kid")
+    kty = raw.get("kty")
+    alg = raw.get("alg")
     if not isinstance(kid, str | None) or len(kid or "") > KID_MAX:
         raise ValueError(f"the key ID (`kid`) must be a string of at most {KID_MAX} characters")
     operations = raw.get("key_ops", ["verify"])

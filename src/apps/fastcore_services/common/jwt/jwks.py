@@ -48,7 +48,8 @@ class RemoteKeys:
         self.name = name
         self.current: KeySet | None = None
         self.error = ""
-        self.fetches = self.failures = 0
+        self.fetches = 0
+        self.failures = 0
         self.fetched: float | None = None
         """The time of the last successful fetch, according to `clock`."""
         self._fetch = fetch
@@ -56,7 +57,8 @@ class RemoteKeys:
         self._static = tuple(static)
         self._on_fetch = on_fetch
         self._clock = clock
-        self._refresh, self._interval = refresh, interval
+        self._refresh = refresh
+        self._interval = interval
         self._last_attempt: float | None = None
         self._in_flight: gevent.Greenlet[[], None] | None = None
         self._loop: gevent.Greenlet[[], None] | None = None

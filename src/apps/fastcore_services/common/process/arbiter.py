@@ -206,7 +206,9 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         live_update.request(None)
         pending.awaits_update = False
         if state is live_update.Update.APPLIED:
-            self.app.cfg, pending.old_workers = pending.cfg, set()  # The old options have the running worker's hooks.
+            # The old options have the running worker's hooks.
+            self.app.cfg = pending.cfg
+            pending.old_workers = set()
             self.setup(self.app)
         else:
             with self._rolling_back_on_error(pending):
@@ -314,10 +316,14 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
 
     def _roll_back(self, pending: PendingReload, reason: str) -> None:
         unsaved_data.set_save_state(unsaved_data.Save.FAILED)
-        listeners, pidfile = self.LISTENERS, self.pidfile
-        self.app.plan, self.app.cfg = pending.plan, pending.cfg
+        listeners = self.LISTENERS
+        pidfile = self.pidfile
+        self.app.plan = pending.plan
+        self.app.cfg = pending.cfg
         self.setup(self.app)
-        self.num_workers, self.LISTENERS, self.pidfile = pending.num_workers, pending.listeners, pending.pidfile
+        self.num_workers = pending.num_workers
+        self.LISTENERS = pending.listeners
+        self.pidfile = pending.pidfile
         self._abandon_generation(pending)
         self._finish(pending, pending.new_workers, listeners, pidfile)
         pending.plan.refuse_reload(reason)

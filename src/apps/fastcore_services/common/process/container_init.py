@@ -74,7 +74,8 @@ def _supervise(command: int) -> int:
 
     If a USR2 upgrade has replaced that process with a new gunicorn master, supervise the new master instead.
     """
-    successor = stop_signal = 0
+    successor = 0
+    stop_signal = 0
     while True:
         received = signal.sigwaitinfo(signal.valid_signals())
         if received.si_signo == signal.SIGCHLD:
@@ -87,7 +88,8 @@ def _supervise(command: int) -> int:
                     if child.si_status == signal.SIGTSTP and (group := os.getpgid(command)):
                         _send(-group, signal.SIGCONT)
                 elif _parent_of(successor) == 1:
-                    command, successor = successor, 0
+                    command = successor
+                    successor = 0
                 elif child.si_code == os.CLD_EXITED:
                     _stop_remaining_processes()
                     return child.si_status

@@ -40,7 +40,8 @@ _doorbell = -1
 def share_with_workers() -> None:
     """Allow requests to the workers that this master forks from now on."""
     global _shared, _doorbell
-    _shared, _doorbell = mmap.mmap(-1, BYTES_MAX), os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+    _shared = mmap.mmap(-1, BYTES_MAX)
+    _doorbell = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
 
 
 def state() -> Update:

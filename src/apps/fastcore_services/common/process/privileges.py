@@ -140,7 +140,9 @@ def find_writable(path: str | Path, *, allow_sticky: bool = False) -> Path | Non
     Raises:
         OSError: The path does not exist, and the user cannot create it.
     """
-    current, pending, links = Path("/"), list(Path(path).absolute().parts), 0
+    current = Path("/")
+    pending = list(Path(path).absolute().parts)
+    links = 0
     with _effective_root():
         while pending:
             step = Path(os.path.normpath(current / pending.pop(0)))

@@ -15,7 +15,8 @@ class ServiceApp(Generic[Service]):
     """
 
     def __init__(self, service: Service, create_app: Callable[[Service], Any]):
-        self.fastcore_service = self.service = service
+        self.fastcore_service = service
+        self.service = service
         self._create_app = create_app
         self._app: Any = None
 

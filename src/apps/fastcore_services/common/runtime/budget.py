@@ -28,7 +28,9 @@ class Budget:
     """Counts what each client holds. `total` may change at any time, and no share exceeds `share_max`."""
 
     def __init__(self, total: int, share_max: int = sys.maxsize):
-        self.total, self.used, self._share_max = total, 0, share_max
+        self.total = total
+        self.used = 0
+        self._share_max = share_max
         self._held: Counter[Hashable] = Counter()
 
     def available(self, client: Hashable) -> int:
@@ -60,7 +62,8 @@ class Permits:
     """
 
     def __init__(self, total: int, max_waiting: int = sys.maxsize):
-        self.running, self.waiting = Budget(total), Budget(max_waiting)
+        self.running = Budget(total)
+        self.waiting = Budget(max_waiting)
         self._urgent: _Waiters = OrderedDict()
         self._ordinary: _Waiters = OrderedDict()
         self._turn = 0
@@ -71,7 +74,8 @@ class Permits:
             return True
         if not self.waiting.acquire(client):
             return False
-        granted, waiters = gevent.event.Event(), self._urgent if is_urgent else self._ordinary
+        granted = gevent.event.Event()
+        waiters = self._urgent if is_urgent else self._ordinary
         waiters.setdefault(client, deque()).append(granted)
         granted.wait(timeout)
         if not granted.is_set():

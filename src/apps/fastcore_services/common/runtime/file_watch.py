@@ -29,7 +29,8 @@ class WriterCheck:
 
     def find_incomplete(self, files: Iterable[str]) -> set[str]:
         """Return the files that are being written."""
-        previous, self._awaited = self._awaited, set(filter(_has_writer, files))
+        previous = self._awaited
+        self._awaited = set(filter(_has_writer, files))
         for file in self._awaited - previous:
             log.info("%s may be open for writing; reloading when it is complete", file)
         return self._awaited
@@ -52,8 +53,10 @@ class MasterWatch:
         propose: Callable[[set[str]], bool] = lambda changed: False,
         has_proposal: Callable[[], bool] = lambda: False,
     ):
-        self._versions, self._trusted = versions, set(trusted)
-        self._propose, self._has_proposal = propose, has_proposal
+        self._versions = versions
+        self._trusted = set(trusted)
+        self._propose = propose
+        self._has_proposal = has_proposal
         self._deadline: float | None = None
         self._writers = WriterCheck()
 

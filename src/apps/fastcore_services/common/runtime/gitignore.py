@@ -17,6 +17,7 @@ def make_ignored_directory(path: str | Path, mode: int = 0o700) -> None:
 
 def ignore_file(path: Path) -> None:
     """Add `path` to the .gitignore of its directory, unless that already lists it. Raises OSError."""
-    rules, rule = path.with_name(GITIGNORE), f"/{path.name}".encode()
+    rules = path.with_name(GITIGNORE)
+    rule = f"/{path.name}".encode()
     if not rules.exists() or {b"*", rule}.isdisjoint(rules.read_bytes().splitlines()):
         durable.append_line(rules, rule)

@@ -21,7 +21,9 @@ log = logging.getLogger("fastcore")
 
 STOP_SECONDS = 2.0  # The longest time that the last flush may delay a worker's exit.
 STATE_SECTION = "statsd.state"
-ENABLED, FAILING = 0, 1  # Offsets of the flags in STATE_SECTION.
+# Offsets of the flags in STATE_SECTION.
+ENABLED = 0
+FAILING = 1
 
 
 class StatsdExporter:
@@ -41,7 +43,9 @@ class StatsdExporter:
             return
         from fastcore.metrics.statsd import Flusher
 
-        self._settings, self._worker, self._refresh = settings, worker, refresh
+        self._settings = settings
+        self._worker = worker
+        self._refresh = refresh
         self._stopping = gevent.event.Event()
         prefix = [part for part in settings.prefix.split(".") if part]
         try:

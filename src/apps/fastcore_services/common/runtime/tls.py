@@ -37,7 +37,9 @@ class TlsWatcher:
     """
 
     def __init__(self, settings: Tls, region: Region, name: str = "tls", protocols: Sequence[str] = ()):
-        self.settings, self._name, self._protocols = settings, name, protocols
+        self.settings = settings
+        self._name = name
+        self._protocols = protocols
         self._secret = _ticket_secret(region, name)
         self.failing = False
         """Whether the last attempt to reload failed."""
@@ -53,7 +55,8 @@ class TlsWatcher:
     def follow(self, settings: Tls) -> None:
         """Apply new TLS `settings` to future connections. If loading them fails, log it and keep the old settings."""
         if settings != self.settings:
-            before, self.settings = self.settings, settings
+            before = self.settings
+            self.settings = settings
             if not self._reload():
                 self.settings = before
 
@@ -78,7 +81,8 @@ class TlsWatcher:
             # Retry a failed reload even if the files are unchanged, because its cause may have been wrong permissions
             # or a lack of file descriptors.
             if versions != self._versions or self.failing:
-                changed, self._versions = versions != self._versions, versions
+                changed = versions != self._versions
+                self._versions = versions
                 self._reload(quiet=not changed)
 
     def _reload(self, quiet: bool = False) -> bool:

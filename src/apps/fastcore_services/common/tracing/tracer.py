@@ -36,7 +36,10 @@ class Tracer:
     """
 
     def __init__(self, settings: SpanExport, region: Region, metrics: Metrics, prefix: str, exporter: str):
-        self._settings, self._region, self._metrics, self._exporter = settings, region, metrics, exporter
+        self._settings = settings
+        self._region = region
+        self._metrics = metrics
+        self._exporter = exporter
         self._process: Any = None
         self._reader: Any = None
         self._greenlet: Any = None

@@ -47,7 +47,10 @@ class Forwarder:
     """
 
     def __init__(self, name: str, instance: Instance, prefix: str, has_token: bool):
-        self._name, self._instance, self._prefix, self._has_token = name, instance, prefix, has_token
+        self._name = name
+        self._instance = instance
+        self._prefix = prefix
+        self._has_token = has_token
         self._address = instance.address
         self._permits = gevent.lock.BoundedSemaphore(CONCURRENT_MAX)
         self._tls: ssl.SSLContext | None = None
@@ -141,7 +144,8 @@ class Forwarder:
                 f"the console passes on only JSON and text, but the response has status {response.status} and type "
                 f"{media_type!r:.60}; check the instance's url, or send this request to it directly"
             )
-        resp.status, resp.data = response.status, body.readall()
+        resp.status = response.status
+        resp.data = body.readall()
         if media_type in DATA_TYPES:
             # The instance's parameters are dropped, because a browser would use a second type that follows them.
             resp.content_type = f"{media_type}; charset=utf-8"

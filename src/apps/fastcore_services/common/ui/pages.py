@@ -71,7 +71,8 @@ def _files(service: str) -> list[Endpoint]:
 
 def _endpoint(path: str, summary: str, text: bytes, media_type: str) -> Endpoint:
     def respond(req: falcon.Request, resp: falcon.Response) -> None:
-        resp.content_type, resp.data = f"{media_type}; charset=utf-8", text
+        resp.content_type = f"{media_type}; charset=utf-8"
+        resp.data = text
         resp.set_header("Content-Security-Policy", policy())
 
     return Endpoint(path, summary, respond, media_type, {"type": "string"}, needs_token=False)

@@ -33,7 +33,10 @@ class AcmeManager:
     """Keeps the certificates of `settings.domains` valid. Errors are logged, and never stop the worker."""
 
     def __init__(self, settings: Acme, proxy: Proxy, metrics: Metrics, prefix: str):
-        self._settings, self._proxy, self._metrics, self._prefix = settings, proxy, metrics, prefix
+        self._settings = settings
+        self._proxy = proxy
+        self._metrics = metrics
+        self._prefix = prefix
         self._storage = Storage(settings)
         self._poll_seconds = min(POLL_SECONDS, settings.RETRY_SECONDS)
         self._permits = gevent.lock.Semaphore(CONCURRENT_ORDERS)
@@ -64,7 +67,8 @@ class AcmeManager:
         try:
             yield
         except (OSError, ValueError) as error:
-            self._storage_errors[subject] = reason = describe_error(error)
+            reason = describe_error(error)
+            self._storage_errors[subject] = reason
             if reason != previous:
                 log.error("acme: cannot use the storage for %s: %s", subject, reason)
 
@@ -86,7 +90,8 @@ class AcmeManager:
         )
         while True:
             # Gauges are summed over the workers, so only the leader sets them.
-            is_leader, certificate = self._metrics.is_leader(), self._storage.last_valid.get(domain)
+            is_leader = self._metrics.is_leader()
+            certificate = self._storage.last_valid.get(domain)
             due.set(is_leader and (certificate is None or certificate.renew_at <= time.time()))
             expiry.set(int(certificate.expires) if is_leader and certificate else 0)
             # BlockingIOError means that another process is ordering this certificate.

@@ -36,7 +36,8 @@ def _log_in(settings: Acme, storage: Storage, key: JWK) -> client.ClientV2:
 def order_certificate(settings: Acme, domain: str) -> None:
     """Order a certificate with a new private key, and store both."""
     storage = Storage(settings)
-    account_key, (_, key) = storage.account_key(), generate_key()
+    account_key = storage.account_key()
+    (_, key) = generate_key()
     authority = _log_in(settings, storage, account_key)
     order = authority.new_order(crypto_util.make_csr(key, [domain]))
     for authorization in order.authorizations:

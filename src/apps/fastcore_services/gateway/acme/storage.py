@@ -46,7 +46,8 @@ class Certificate:
         """Parse a key and its chain. Raises ValueError if a listener could not use them."""
         ServerContext([(pem, pem)])
         leaf = x509.load_pem_x509_certificate(pem)
-        start, end = leaf.not_valid_before_utc.timestamp(), leaf.not_valid_after_utc.timestamp()
+        start = leaf.not_valid_before_utc.timestamp()
+        end = leaf.not_valid_after_utc.timestamp()
         return cls(pem, end, end - (end - start) / 3)
 
 
@@ -54,7 +55,8 @@ class Storage:
     """Reads and writes the account's directory. Methods raise OSError if it is unusable."""
 
     def __init__(self, settings: Acme):
-        self._settings, self._directory = settings, settings.account_directory()
+        self._settings = settings
+        self._directory = settings.account_directory()
         self._settings_digest = hashlib.sha256(
             settings.model_dump_json(exclude={"storage", "domains"}).encode()
         ).hexdigest()

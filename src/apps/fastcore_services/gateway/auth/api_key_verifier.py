@@ -13,7 +13,8 @@ class ApiKeyVerifier:
     """Verifies API keys by their SHA-256 hashes. `owner_of` finds the consumer of a hash that is not configured."""
 
     def __init__(self, settings: ApiKeys, owner_of: Callable[[str], Record | None] = lambda digest: None):
-        self._by_digest, self._owner_of = {key.sha256: key for key in settings.keys}, owner_of
+        self._by_digest = {key.sha256: key for key in settings.keys}
+        self._owner_of = owner_of
 
     def verify(self, credential: bytes, now: float) -> Identity:
         # An attacker cannot choose the hash, so the timing of the lookups reveals nothing about valid keys.

@@ -117,7 +117,8 @@ class AuthService:
     """The auth providers, result caches and revocations of one worker."""
 
     def __init__(self, settings: Gateway, region: Region, metrics: Metrics, prefix: str):
-        self._metrics, self._prefix = metrics, prefix
+        self._metrics = metrics
+        self._prefix = prefix
         self._max_pending = settings.auth.PENDING_MAX
         self._hasher = PasswordHasher()
         memory = settings.auth.memory
@@ -129,7 +130,8 @@ class AuthService:
             _open_cache(region, "gateway.auth.revoked", MEMORY, tag_slots=1, shards=1),
             _open_cache(region, "gateway.auth.revoked.index", INDEX_MEMORY, tag_slots=1, shards=1),
         )
-        path, default = settings.auth.revocations, DefaultRevocationFile()
+        path = settings.auth.revocations
+        default = DefaultRevocationFile()
         self.has_revocation_file = bool(path) or settings.redis is None
         """Whether the file is complete. Otherwise Redis is, and an existing default file only adds to it."""
         self._file = RevocationFile(path) if path else default if settings.redis is None or default.exists() else None
@@ -176,8 +178,10 @@ class AuthService:
         Unchanged providers keep their keys and cached results.
         """
         self._previous = self._providers, self._by_number
-        demands = self._demands = demands_of(settings)
-        before, self._providers = self._providers, {}
+        demands = demands_of(settings)
+        self._demands = demands
+        before = self._providers
+        self._providers = {}
         for name, provider in settings.auth.providers.items():
             self._providers[name] = self._build_state(name, provider, demands, before.get(name))
         # Keep the previous configuration's providers too, because credentials that are queued for verification may
@@ -190,7 +194,8 @@ class AuthService:
 
     def cancel(self) -> None:
         """Undo `prepare` after a failed config reload: discard the new auth providers and restore the old ones."""
-        staged, (self._providers, self._by_number) = self._providers, self._previous
+        staged = self._providers
+        (self._providers, self._by_number) = self._previous
         self._stop_unused_key_fetchers(staged, self._providers)
 
     def _stop_unused_key_fetchers(self, replaced: dict[str, ProviderState], kept: dict[str, ProviderState]) -> None:
@@ -203,7 +208,9 @@ class AuthService:
         if old is not None and old.provider == provider and old.demands == demands:
             return old
         if old is not None and old.provider == provider:
-            verifier, remote, permits = old.verifier, old.remote, old.permits
+            verifier = old.verifier
+            remote = old.remote
+            permits = old.permits
             key_set = old.key_set
         else:
             key_set = None
@@ -521,7 +528,8 @@ def _locate_credential(number: int, fingerprint: bytes, name: str, provider: Pro
             headers=ForwardVerifier(provider).headers,
         )
     if tokens := provider.jwt or provider.introspection:
-        cookie, query = tokens.cookie or "", tokens.query or ""
+        cookie = tokens.cookie or ""
+        query = tokens.query or ""
         return Credential(number, fingerprint, "bearer", forward=provider.forward, cookie=cookie, query=query)
     assert provider.api_keys is not None
     if provider.api_keys.query:

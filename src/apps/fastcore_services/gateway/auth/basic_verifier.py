@@ -40,7 +40,8 @@ class PasswordHasher:
                 if self._is_stopped:
                     break
                 log.error("the process that verifies passwords failed and will be restarted: %s", error)
-                process, self._process = self._process, None
+                process = self._process
+                self._process = None
                 if process is not None:
                     process.stop()
                     process.stdout.close()
@@ -69,7 +70,8 @@ class BasicVerifier:
     """
 
     def __init__(self, settings: BasicAuth, hasher: PasswordHasher):
-        self._hashes, self._hasher = settings._hashes, hasher
+        self._hashes = settings._hashes
+        self._hasher = hasher
         self._decoys = dict(self._hashes.values())
 
     def verify(self, credential: bytes, now: float) -> Identity:

@@ -26,8 +26,14 @@ cdef class Identity:
     cdef readonly bytes request_lines
 
     def __cinit__(self, subject, scopes, claims, expires, jti=None, issued=None, plan=None, request_lines=b""):
-        self.subject, self.scope_claim, self.claims, self.expires, self.jti = subject, scopes, claims, expires, jti
-        self.issued, self.plan, self.request_lines = issued, plan, request_lines
+        self.subject = subject
+        self.scope_claim = scopes
+        self.claims = claims
+        self.expires = expires
+        self.jti = jti
+        self.issued = issued
+        self.plan = plan
+        self.request_lines = request_lines
 
     @property
     def scopes(self):

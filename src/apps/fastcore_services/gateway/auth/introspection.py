@@ -39,14 +39,16 @@ class Introspector:
         if document.get("active") is not True:
             raise CredentialError("inactive")
         check_token_parties(document, settings.issuer, settings.audience)
-        expires, not_before = numeric_date(document, "exp"), numeric_date(document, "nbf")
+        expires = numeric_date(document, "exp")
+        not_before = numeric_date(document, "nbf")
         if expires is not None and expires <= now:
             raise CredentialError("expired")
         if not_before is not None and not_before > now:
             raise CredentialError("early")
         check_token_claims(document, settings.required_claims, settings.allow_bound_tokens)
         check_kind(None, document, settings.required_claims)  # RFC 7662 also reports refresh tokens as active.
-        subject, jti = get_claim(document, settings.subject), document.get("jti")
+        subject = get_claim(document, settings.subject)
+        jti = document.get("jti")
         if not isinstance(subject, str) or not subject or not isinstance(jti, str | None):
             raise CredentialError("claim", settings.subject)
         until = now + settings.cache_ttl / 1000

@@ -20,9 +20,14 @@ cdef class JwtVerifier:
     cdef bint allow_bound, is_remote
 
     def __cinit__(self, settings, keys):
-        self.keys, self.is_remote = keys, not isinstance(keys, KeySet)
-        self.issuers, self.audiences, self.leeway = settings.issuer, settings.audience, settings.leeway / 1000
-        self.subject, self.scopes, self.required = settings.subject, settings.scopes, settings.required_claims
+        self.keys = keys
+        self.is_remote = not isinstance(keys, KeySet)
+        self.issuers = settings.issuer
+        self.audiences = settings.audience
+        self.leeway = settings.leeway / 1000
+        self.subject = settings.subject
+        self.scopes = settings.scopes
+        self.required = settings.required_claims
         self.allow_bound = settings.allow_bound_tokens
         self.media_type = None if settings.type is None else _media_type(settings.type)
 
@@ -37,12 +42,14 @@ cdef class JwtVerifier:
         check_token_parties(claims, self.issuers, self.audiences)
         if (expires := check_expiry(claims, now, self.leeway)) is None:
             raise CredentialError("claim", "exp")
-        not_before, issued = numeric_date(claims, "nbf"), numeric_date(claims, "iat")
+        not_before = numeric_date(claims, "nbf")
+        issued = numeric_date(claims, "iat")
         if max(<double>(not_before or 0.0), <double>(issued or 0.0)) > now + self.leeway:
             raise CredentialError("early")
         check_token_claims(claims, self.required, self.allow_bound)
         check_kind(token.typ, claims, self.required, self.media_type is not None)
-        subject, jti = get_claim(claims, self.subject), claims.get("jti")
+        subject = get_claim(claims, self.subject)
+        jti = claims.get("jti")
         if type(subject) is int:
             subject = str(subject)
         if not isinstance(subject, str) or not subject or not (jti is None or isinstance(jti, str)):

@@ -35,13 +35,22 @@ cdef class CachingVerifier:
     cdef bint forwards_credential, has_header_claims, needs_user_id
 
     def __cinit__(self, name, provider, demands, verifier, *, remote, verified, refused, revocations, counter):
-        self.name, self.verifier, self.remote, self.counter, self.logged = name, verifier, remote, counter, {}
-        self.verified, self.refused, self.revocations = verified, refused, revocations
-        self.headers, self.forwards_credential = provider.headers, provider.forward
+        self.name = name
+        self.verifier = verifier
+        self.remote = remote
+        self.counter = counter
+        self.logged = {}
+        self.verified = verified
+        self.refused = refused
+        self.revocations = revocations
+        self.headers = provider.headers
+        self.forwards_credential = provider.forward
         self.scope_claim = provider.jwt.scopes if provider.jwt else "scope"
         self.has_header_claims = provider.forward_auth is not None
-        self.claims, self.plans = {path: path for path in demands.claims}, demands.plans
-        self.scope_bits, self.rules = dict(demands.scopes), tuple(demands.rules.values())
+        self.claims = {path: path for path in demands.claims}
+        self.plans = demands.plans
+        self.scope_bits = dict(demands.scopes)
+        self.rules = tuple(demands.rules.values())
         self.needs_user_id = demands.user_ids
 
     def verify(self, bytes key, bytes presented, bint may_fetch=True):

@@ -40,7 +40,8 @@ cdef class RevocationCheck:
     cdef public str problem
 
     def __init__(self, SharedCache table not None):
-        self.table, self._saved = table, {}
+        self.table = table
+        self._saved = {}
 
     def covers(self, marks, subjects, issued):
         """Return whether a token is revoked, either directly or because its subject was revoked after it was issued.

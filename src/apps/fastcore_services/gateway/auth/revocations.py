@@ -52,7 +52,8 @@ class Revocations(RevocationCheck):
             index: Holds the keys of `table` in numbered slots, because a SharedCache cannot list its keys.
         """
         super().__init__(table)
-        self._table, self._index = table, index
+        self._table = table
+        self._index = index
         self._incomplete_until = 0.0
         """The Unix time until which `_saved` may hold revocations that the table lacks."""
 
@@ -82,7 +83,8 @@ class Revocations(RevocationCheck):
                 self._require_capacity()
                 is_stored = self._add_to_index(mark, seconds) and self._table.add(mark, _ISSUED.pack(now), ttl=seconds)
             else:
-                now, seconds = max(now, _ISSUED.unpack(earlier.value)[0]), max(seconds, earlier.ttl or 0.0)
+                now = max(now, _ISSUED.unpack(earlier.value)[0])
+                seconds = max(seconds, earlier.ttl or 0.0)
                 # This revocation already exists, so update it. The table is a cache, whose `set` invalidates the old
                 # entry if the table is locked. That would lose the revocation, so call `touch` first, which fails
                 # harmlessly on a locked table.
@@ -128,7 +130,8 @@ class Revocations(RevocationCheck):
 
         Returns the revocations that were not already enforced.
         """
-        new, now = [], time.time()
+        new = []
+        now = time.time()
         for line in unexpired(lines, now):
             mark = bytes.fromhex(line.mark)
             own = [self._saved[mark]] if mark in self._saved else []

@@ -52,7 +52,8 @@ def load_users(at: Path, settings: BasicAuth) -> Iterator[Finding]:
     except (OSError, ValueError) as error:
         settings._version = None
         yield (*at, "file"), describe_error(error)
-    settings._hashes = hashes = {}
+    hashes: dict[str, tuple[str, str]] = {}
+    settings._hashes = hashes
     seen: set[str] = set()  # As in nginx, the first line of a user decides, even if its hash is invalid.
     for key, location, user, hashed in entries:
         try:

@@ -25,7 +25,8 @@ def _attributes(given: Any) -> dict[str, bool | str]:
     for name, value in given.items():
         if name not in ATTRIBUTES:
             raise ValueError(f"unknown cookie attribute {name!r}: must be one of {', '.join(ATTRIBUTES)}")
-        pattern, text = ATTRIBUTES[name], str(value)
+        pattern = ATTRIBUTES[name]
+        text = str(value)
         if text.lower() == "false" or (text.lower() == "true" and not pattern):
             attributes[name] = text.lower() == "true"
         elif pattern and text.lower() != "true" and re.fullmatch(pattern, text):

@@ -49,7 +49,8 @@ class RouteTree(Layout):
         Includes(loaded).insert()
 
     def flatten(self) -> None:
-        loaded, data = self._loaded, self._loaded.data
+        loaded = self._loaded
+        data = self._loaded.data
         self._findings += _misplaced_defaults(data)
         policies = Policies()
         if isinstance(defaults := data.get("defaults"), dict):
@@ -67,7 +68,8 @@ class RouteTree(Layout):
     def written_path(self, path: Path) -> Path:
         if len(path) < 2 or path[0] != "routes" or not isinstance(path[1], int) or path[1] >= len(self._places):
             return path
-        (at, origins), inner = self._places[path[1]], path[2:]
+        (at, origins) = self._places[path[1]]
+        inner = path[2:]
         for end in range(len(inner), 0, -1):
             if origin := origins.get(inner[:end]):
                 return (*origin, *inner[end:])
@@ -180,9 +182,11 @@ class RouteTree(Layout):
                     self._findings.append(((*at, key), "a regex must match the whole path after the group's prefix"))
                     value = respell_regex(value)
                 value = _under_prefix(prefix, key, value)
-            result.values[key], result.origins[key,] = value, (*at, key)
+            result.values[key] = value
+            result.origins[key,] = (*at, key)
         for key in CONDITIONS:
-            value, inherited = entry.get(key), outer.values.get(key)
+            value = entry.get(key)
+            inherited = outer.values.get(key)
             if value is None or (inherited and value in ([], {})):
                 continue
             if inherited and not _is_within(key, value, inherited):
@@ -193,7 +197,8 @@ class RouteTree(Layout):
                 result.values[key] = inherited | value
                 result.origins |= {(key, name): (*at, key, name) for name in value}
             else:
-                result.values[key], result.origins[key,] = value, (*at, key)
+                result.values[key] = value
+                result.origins[key,] = (*at, key)
         return result
 
 

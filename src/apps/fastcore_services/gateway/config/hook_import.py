@@ -59,7 +59,8 @@ def find_import_errors(names: Iterable[str], directory: str | None) -> dict[str,
     try:
         output, failure = _run_helper(request)
     except OSError as error:
-        output, failure = b"", f"cannot start a process to try the import: {error.strerror}"
+        output = b""
+        failure = f"cannot start a process to try the import: {error.strerror}"
     results = dict(zip(untried, map(json.loads, output.splitlines()), strict=False))
     if stuck := next((name for name in untried if name not in results), None):
         results[stuck] = f"{stuck}: {failure}"

@@ -29,8 +29,11 @@ class Includes:
     """
 
     def __init__(self, loaded: Loaded[Any]):
-        self._loaded, self._document = loaded, loaded.document
-        self._bytes = self._files = self._values = 0
+        self._loaded = loaded
+        self._document = loaded.document
+        self._bytes = 0
+        self._files = 0
+        self._values = 0
 
     def insert(self) -> None:
         data = self._document.data
@@ -80,7 +83,8 @@ class Includes:
 
     def _read(self, file: str) -> bytes:
         self._files += 1
-        data = self._loaded.included[file] = read_prefix(file, max(0, Bounds().file_bytes - self._bytes) + 1)
+        data = read_prefix(file, max(0, Bounds().file_bytes - self._bytes) + 1)
+        self._loaded.included[file] = data
         self._bytes += len(data)
         if self._bytes > Bounds().file_bytes or self._files > FILES_MAX:
             raise ValueError(f"at most {FILES_MAX} files with a total of {Bounds().file_bytes} bytes can be included")

@@ -46,12 +46,14 @@ class Policies:
                 result.drop(key)
                 result.origins[key,] = (*at, key)
             elif key in result.values:
-                outer, inner = _expanded(key, result.values[key]), _expanded(key, value)
+                outer = _expanded(key, result.values[key])
+                inner = _expanded(key, value)
                 if isinstance(outer, dict) and isinstance(inner, dict):
                     outer, inner = _without_conflicts(key, outer, inner)
                 result.values[key] = result._merge(outer, inner, (key,), at)
             else:
-                result.values[key], result.origins[key,] = value, (*at, key)
+                result.values[key] = value
+                result.origins[key,] = (*at, key)
         return result
 
     def drop(self, *keys: str) -> None:
@@ -61,7 +63,8 @@ class Policies:
 
     def drop_inapplicable(self, own: dict[str, Any]) -> None:
         """Remove the inherited policies that make no sense for a route. `own` is the route as it is written."""
-        values, unused = self.values, set()
+        values = self.values
+        unused = set()
         hooks, cache = (value if isinstance(value := values.get(key), dict) else {} for key in ("hooks", "cache"))
         if "static" in values and not hooks.get("on_request"):
             unused.add("hooks")
@@ -94,7 +97,8 @@ class Policies:
             }
             return outer | nearer
         if len(path) == 2 and path[1] in ACCUMULATED:
-            first, second = listed(outer), listed(inner)
+            first = listed(outer)
+            second = listed(inner)
             if isinstance(first, list) and isinstance(second, list) and second:
                 self._split_origin(path, range(len(first)))
                 added = [index for index, item in enumerate(second) if item not in first]
@@ -138,7 +142,8 @@ def _without_same_names(
             return {name: value for name, value in group.items() if is_kept(fold(name), value)}
         return [name for name in group if is_kept(fold(str(name)), name)] if isinstance(group, list) else group
 
-    inherited, own = names(outer), names(inner)
+    inherited = names(outer)
+    own = names(inner)
     return (
         {action: kept(group, lambda name, _: name not in own) for action, group in outer.items()},
         {

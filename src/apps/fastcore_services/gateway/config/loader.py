@@ -88,13 +88,18 @@ def _findings(
     Sections that failed schema validation are skipped, because their errors have already been reported.
     """
     data = loaded.data
-    raw_upstreams, raw_routes = _as_dict(data.get("upstreams")), _as_list(data.get("routes"))
+    raw_upstreams = _as_dict(data.get("upstreams"))
+    raw_routes = _as_list(data.get("routes"))
     raw_providers = _as_dict(_as_dict(data.get("auth")).get("providers"))
     control: Address | None
     if settings := loaded.settings:
         # Use the loaded auth providers instead of copies, because the keys read during validation are stored on them.
-        upstreams, routes, providers = settings.upstreams, dict(enumerate(settings.routes)), settings.auth.providers
-        listen, control, tls = tuple(each.address for each in settings.listen), settings.control, settings.tls
+        upstreams = settings.upstreams
+        routes = dict(enumerate(settings.routes))
+        providers = settings.auth.providers
+        listen = tuple(each.address for each in settings.listen)
+        control = settings.control
+        tls = settings.tls
     else:
         upstreams = _valid_sections(Upstream, raw_upstreams.items())
         routes = _valid_sections(Route, enumerate(raw_routes))
@@ -203,4 +208,5 @@ def _address(value: Any) -> Address | None:
 
 
 _settings = ServiceSettings(Gateway, PREFIX, partial_findings=_located_findings, layout=RouteTree)
-load_settings, checked = _settings.load, _settings.checked
+load_settings = _settings.load
+checked = _settings.checked

@@ -55,7 +55,8 @@ def find_overlaps(
 def _find_request(own: RoutePaths, other: RoutePaths, other_index: int, router: Router) -> str | None:
     if not (own.literal.startswith(other.literal) or other.literal.startswith(own.literal)):
         return None
-    first, second = own.route, other.route
+    first = own.route
+    second = other.route
     if second.priority < first.priority or not other.may_enter(own):
         return None
     hosts = [
@@ -68,8 +69,10 @@ def _find_request(own: RoutePaths, other: RoutePaths, other_index: int, router: 
         return None
     # Where both routes have a condition, the request meets that of the protected one. The router checks the other.
     methods = [method for method in first.methods or second.methods or ("GET",) if method != "OPTIONS"]
-    headers, query = sample_values(second.headers | first.headers), urlencode(sample_values(second.query | first.query))
-    scheme, listeners = first.scheme or second.scheme or "http", first.listeners or second.listeners or (None,)
+    headers = sample_values(second.headers | first.headers)
+    query = urlencode(sample_values(second.query | first.query))
+    scheme = first.scheme or second.scheme or "http"
+    listeners = first.listeners or second.listeners or (None,)
     for method, host, path, listener in product(methods, hosts, map(quote, own.common(other)), listeners):
         name = host.replace("*", "www")
         if router.match(method, name, path, query, headers, scheme=scheme, listener=listener).index == other_index:

@@ -81,7 +81,9 @@ def respell_regex(pattern: str) -> str:
     The evidence is an alternative that has only one of its two anchors, or that cannot start with a slash.
     """
     body = re.sub(r"^\(\?[a-z]+\)", "", pattern)
-    branches, depth = [[""]], 0  # Each alternative is a list of characters, classes and whole groups.
+    # Each alternative is a list of characters, classes and whole groups.
+    branches = [[""]]
+    depth = 0
     for token in _REGEX_TOKEN.findall(body):
         if depth:
             branches[-1][-1] += token
@@ -97,7 +99,8 @@ def _respell_branch(items: list[str]) -> str:
     text = "".join(items)
     if re.fullmatch(r"(?:[\w/-]|\\\W)+", text) and ("/\\." in text or text.endswith("/")) and text != "/":
         return f".*{text}.*"  # The name of a directory or a hidden file.
-    has_start, has_end = items[0] in ("^", r"\A"), items[-1] in ("$", r"\z")
+    has_start = items[0] in ("^", r"\A")
+    has_end = items[-1] in ("$", r"\z")
     first, following, *_ = *items[has_start:], "", ""
     lacks_slash = following not in ("?", "*", "{") and not re.search(r"/|(?<![\\[])\.|\[\^|\\[SWDx]|[?*|]\)", first)
     if lacks_slash and has_start:

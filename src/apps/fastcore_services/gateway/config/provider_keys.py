@@ -79,7 +79,8 @@ def check_forward_auth_routes(settings: Gateway) -> Iterator[Finding]:
     for index, route in enumerate(settings.routes):
         if route.auth is None:
             continue
-        at, (*others, last) = ("routes", index, "auth"), route.auth.providers
+        at = ("routes", index, "auth")
+        (*others, last) = route.auth.providers
         if services.keys() & others:
             yield at, "a forward_auth provider must be the last in the list, because it handles every request"
         if last not in services:

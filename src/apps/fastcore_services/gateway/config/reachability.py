@@ -66,7 +66,8 @@ def find_fallbacks(routes: Mapping[int, Route], router: Router, settings: Gatewa
     """Yield (route, fallback) if a more general route to the same upstream takes the schemes or listeners that a route
     excludes. Both are positions in the config file.
     """
-    pairs, redirects = sorted(schemes_by_listener(settings), key=str), https_redirect_of(settings) is not None
+    pairs = sorted(schemes_by_listener(settings), key=str)
+    redirects = https_redirect_of(settings) is not None
     for index, route in routes.items():
         for listener, scheme in (pair for pair in pairs if not _accepts(route, *pair)):
             if (found := next(match_samples(route, router, listener, scheme))) is None:
@@ -85,7 +86,8 @@ def _accepts(route: Route, listener: str | None, scheme: str) -> bool:
 
 def match_samples(route: Route, router: Router, listener: str | None, scheme: str) -> Iterator[int | None]:
     """Match sample requests that are meant for `route`, and yield for each the index of its route, or None."""
-    headers, query = sample_values(route.headers), urlencode(sample_values(route.query))
+    headers = sample_values(route.headers)
+    query = urlencode(sample_values(route.query))
     for host in route.host or (f"{_WORD}.invalid",):
         for method in route.methods or (_WORD.upper(),):
             for path in _paths(route):

@@ -76,7 +76,8 @@ def check_table(
     they are invalid. `remainders` are those of `RouteTree`.
     """
     builder = RouterBuilder()
-    added, protected = {}, set()
+    added = {}
+    protected = set()
     for index, route in routes.items():
         if sum(matcher is not None for matcher in (route.path, route.exact, route.template, route.regex)) != 1:
             continue  # Skip a route that does not have exactly one path matcher. check_route_shape reports that error.
@@ -96,18 +97,21 @@ def check_table(
         yield ("routes",), str(error)
         return
     for index, fallback in find_fallbacks(added, router, settings) if settings else ():
-        route, guards = routes[index], access_guards_of(routes[fallback])
+        route = routes[index]
+        guards = access_guards_of(routes[fallback])
         if not access_guards_of(route) <= guards or (route.listeners and not guards):
             warn(
                 ("routes", index),
                 f"with another scheme or listener, its requests reach the same upstream through routes[{fallback}]; "
                 "to prevent that, add a route for the same path with `respond: {status: 404}`",
             )
-    advice, reported = "give this route a higher priority", set()
+    advice = "give this route a higher priority"
+    reported = set()
     for shadow in find_shadows(added, router, settings):
         if shadow.index in remainders:
             continue
-        at, route = ("routes", shadow.index), routes[shadow.index]
+        at = ("routes", shadow.index)
+        route = routes[shadow.index]
         guards = protections_of(route)
         unprotected = any(not guards <= protections_of(routes[index]) for index in shadow.winners)
         winners = " or ".join(f"routes[{index}]" for index in sorted(shadow.winners))

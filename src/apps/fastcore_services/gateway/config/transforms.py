@@ -63,7 +63,8 @@ def parse_template(text: str) -> tuple[Part, ...]:
     if any((ord(c) < 32 and c != "\t") or ord(c) == 127 for c in text):
         raise ValueError("the template must not contain control characters other than tab")
     parts: list[Part] = []
-    literal, last = "", 0
+    literal = ""
+    last = 0
     for match in _PLACEHOLDERS.finditer(text):
         literal += text[last : match.start()]
         last = match.end()

@@ -29,7 +29,8 @@ class _Connection:
     """Runs functions on a database connection in its own thread. Raises OSError if the database fails."""
 
     def __init__(self, path: Path):
-        self._path, self._thread = path, ThreadPool(1)
+        self._path = path
+        self._thread = ThreadPool(1)
         self._database: Database | None = None
 
     def __call__(self, function: Callable[[Database], T]) -> T:
@@ -47,10 +48,12 @@ class ConsumerStore:
     """Looks up keys, and removes the cached results of consumers that any process has changed."""
 
     def __init__(self, verified: SharedCache, refused: SharedCache, *, is_replica: bool):
-        self._verified, self._refused = verified, refused
+        self._verified = verified
+        self._refused = refused
         path = state_directory() / "consumers.db"
         # Lookups have their own connection, so that they wait for neither writes nor searches.
-        self._read, self.execute = _Connection(path), _Connection(path)
+        self._read = _Connection(path)
+        self.execute = _Connection(path)
         self.is_loading = is_replica
         self._error = ""
         self.refresh()

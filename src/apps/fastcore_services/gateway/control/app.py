@@ -100,8 +100,10 @@ class DrainableService:
     """Adapts a `Service` for the common control endpoints, and reports it as not ready after POST /drain."""
 
     def __init__(self, service: Service, configuration: Configuration):
-        self._service, self._configuration = service, configuration
-        self.settings, self.started = service.settings, service.started
+        self._service = service
+        self._configuration = configuration
+        self.settings = service.settings
+        self.started = service.started
         self.exposition = service.exposition
 
     def status(self) -> dict[str, Any]:
@@ -190,6 +192,7 @@ class _Control:
         resp.media = {"name": name, "key": key, "had_usage": had_usage}
 
     def drain(self, req: falcon.Request, resp: falcon.Response) -> None:
-        details(req)["on"] = on = decode_body(req, Drain).on
+        on = decode_body(req, Drain).on
+        details(req)["on"] = on
         self._configuration.drain(on)
         resp.media = {"draining": self._configuration.draining}

@@ -119,4 +119,5 @@ class AuthViews:
         resp.media = {"revoked": kinds[0], "until": datetime.fromtimestamp(until, UTC).isoformat(timespec="seconds")}
         share_and_report(self._service, "revocations", req, resp, REVOCATION_NOT_SHARED)
         if unsaved:
-            resp.status, resp.media["detail"] = falcon.HTTP_202, f"{NOT_SAVED}: {unsaved}"
+            resp.status = falcon.HTTP_202
+            resp.media["detail"] = f"{NOT_SAVED}: {unsaved}"

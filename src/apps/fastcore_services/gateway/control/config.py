@@ -164,8 +164,10 @@ class ConfigViews:
         _respond_to_change(req, resp, lambda: self._configuration.put(text, by=by, save=save, expect=expect))
 
     def roll_back(self, req: falcon.Request, resp: falcon.Response, save: bool) -> None:
-        body, by = decode_body(req, Rollback), _author(req)
-        number, save = body.number, body.save and save
+        body = decode_body(req, Rollback)
+        by = _author(req)
+        number = body.number
+        save = body.save and save
         expect = _expected_number(req)
         details(req).update(to=number, save=save, before=self._configuration.number)
         _respond_to_change(req, resp, lambda: self._configuration.roll_back(number, by=by, save=save, expect=expect))

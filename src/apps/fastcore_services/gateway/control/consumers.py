@@ -77,7 +77,8 @@ class ConsumerViews:
         resp.media = self._run(lambda db: operations.describe(db, operations.find(db, name)))
 
     def create(self, req: falcon.Request, resp: falcon.Response) -> None:
-        given, plans = decode_body(req, NewConsumer), self._service.settings.plans
+        given = decode_body(req, NewConsumer)
+        plans = self._service.settings.plans
         details(req)["consumer"] = given.name
         self._write(req, resp, lambda db: operations.save(db, given, plans, "$", merge=False))
 
@@ -126,7 +127,8 @@ class ConsumerViews:
         self._service.share("consumers")  # The operation must see what other gateways have acknowledged.
         if store.problem:
             raise falcon.HTTPServiceUnavailable(description=store.problem)
-        resp.media = result = self._run(transact)
+        result = self._run(transact)
+        resp.media = result
         details(req).update({field: result[field] for field in ("plan", "groups", "scopes", "id") if field in result})
         store.refresh()
         share_and_report(self._service, "consumers", req, resp)

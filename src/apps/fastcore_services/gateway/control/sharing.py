@@ -26,7 +26,8 @@ def share_and_report(
     """Share the change that `req` has made, and add the result to the response and the audit log."""
     if (error := service.share(feature)) is None:
         return
-    resp.media["shared"] = details(req)["shared"] = not error
+    resp.media["shared"] = not error
+    details(req)["shared"] = resp.media["shared"]
     if error:
         resp.status = falcon.HTTP_202
         resp.media["detail"] = f"{not_shared}: {error}"

@@ -23,7 +23,8 @@ from fastcore_services.gateway.statistics.recent_requests import KEPT, Kind, Rec
 DIGITS = 6
 KINDS: dict[Kind, str] = {"failed": "failed with a server error", "slow": "took at least 500 ms"}
 PATH_KEYS = ("path", "exact", "template", "regex")
-PAGE_SIZE, PAGE_SIZE_MAX = 50, 200
+PAGE_SIZE = 50
+PAGE_SIZE_MAX = 200
 SERIES_QUERY = SPAN | {"route": Parameter("the name of a route (default: all requests)")}
 ROUTES_QUERY = {
     "name": Parameter("only the route with this name"),
@@ -90,7 +91,9 @@ class StatisticsViews:
 
     def series(self, req: falcon.Request, resp: falcon.Response, span: str, route: str | None) -> None:
         history = self._service.history
-        series, label, unknown = requested_span(span, history), None, set[str]()
+        series = requested_span(span, history)
+        label = None
+        unknown = set[str]()
         if route is not None:
             settings = self._service.settings
             found = settings.routes[_find_route(settings, route)]
@@ -100,8 +103,10 @@ class StatisticsViews:
         resp.media = columns | {column: [None] * len(columns["at"]) for column in unknown}
 
     def routes(self, req: falcon.Request, resp: falcon.Response, offset: int, limit: int, **query: Any) -> None:
-        settings, history = self._service.settings, self._service.history
-        counts, latest = history.counts.read(), history.latest()
+        settings = self._service.settings
+        history = self._service.history
+        counts = history.counts.read()
+        latest = history.latest()
 
         def totals(values: Counts | None) -> dict[str, float | None]:
             row = dict(zip(COLUMNS, history.counts.row(values or history.counts.zero), strict=True))

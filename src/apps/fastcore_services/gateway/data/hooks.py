@@ -85,10 +85,13 @@ class HookRunner:
 
         Returns None if the route has neither. Raises ValueError if a hook cannot be imported.
         """
-        hooks, requests, responses = route.hooks or Hooks(), route.request_json, route.response_json
+        hooks = route.hooks or Hooks()
+        requests = route.request_json
+        responses = route.response_json
         request_json: list[Step] = [("request_json", self._editor(requests))] if requests else []
         response_json: list[Step] = [("response_json", self._editor(responses))] if responses else []
-        first, last = self._steps(hooks.on_request) + request_json, response_json + self._steps(hooks.on_response)
+        first = self._steps(hooks.on_request) + request_json
+        last = response_json + self._steps(hooks.on_response)
         if not first and not last:
             return None
         # With `on_failure: pass`, a request or response is forwarded even if its hook fails. The route's JSON

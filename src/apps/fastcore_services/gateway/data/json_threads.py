@@ -17,7 +17,8 @@ class JsonThreads:
     """
 
     def __init__(self) -> None:
-        self._small, self._large = ThreadPool(1), ThreadPool(1)
+        self._small = ThreadPool(1)
+        self._large = ThreadPool(1)
 
     def run(self, transform: Callable[[bytes], bytes], document: bytes) -> bytes:
         """Return `transform(document)`, computed on a thread. Other greenlets keep running meanwhile."""

@@ -144,7 +144,8 @@ cdef class Tree:
     cdef Node *parse(self, str text) except NULL:
         cdef size_t length = len(text)
         cdef Node *root
-        self.start = self.at = <uint32_t *>PyUnicode_AsUCS4(text, self.allocate(length + 1, 4), length + 1, True)
+        self.start = <uint32_t *>PyUnicode_AsUCS4(text, self.allocate(length + 1, 4), length + 1, True)
+        self.at = self.start
         self.length += length
         with nogil:
             root = self.parse_value(0)
@@ -237,7 +238,8 @@ cdef class Tree:
         name.quoted.start = self.at
         cdef bint has_escapes = self.skip_string()
         name.quoted.length = self.at - name.quoted.start
-        name.decoded.start, name.decoded.length = name.quoted.start + 1, name.quoted.length - 2
+        name.decoded.start = name.quoted.start + 1
+        name.decoded.length = name.quoted.length - 2
         if has_escapes:
             name.decoded = unescape(name.decoded, <uint32_t *>self.allocate(name.decoded.length, 4))
         return name
@@ -343,13 +345,16 @@ cdef class Tree:
     cdef int copy_value(self, Node *target, const Node *source) except -1 nogil:
         """Deep-copy the JSON value `source` into `target`, so that later edits of `target` do not affect `source`."""
         cdef Node **link = &target.first
-        target.kind, target.text, target.first = source.kind, source.text, NULL
+        target.kind = source.kind
+        target.text = source.text
+        target.first = NULL
         source = source.first
         while source != NULL:
             link[0] = <Node *>self.allocate(1, sizeof(Node))
             link[0].name = source.name
             self.copy_value(link[0], source)
-            link, source = &link[0].next, source.next
+            link = &link[0].next
+            source = source.next
         return 0
 
     cdef Node *add_node(self, const Name *name, size_t value_length) except NULL nogil:
@@ -426,17 +431,21 @@ cdef Text unescape(Text text, uint32_t *decoded) noexcept nogil:
     cdef uint32_t character
     while at < text.start + text.length:
         if at[0] != c'\\':
-            character, at = at[0], at + 1
+            character = at[0]
+            at = at + 1
         elif at[1] != c'u':
-            character, at = short_escape(at[1]), at + 2
+            character = short_escape(at[1])
+            at = at + 2
         else:
-            character, at = read_hex(at + 2), at + 6
+            character = read_hex(at + 2)
+            at = at + 6
         if 0xDC00 <= character <= 0xDFFF and length and 0xD800 <= decoded[length - 1] <= 0xDBFF:
             length -= 1
             character = 0x10000 + ((decoded[length] - 0xD800) << 10) + character - 0xDC00
         decoded[length] = character
         length += 1
-    text.start, text.length = decoded, length
+    text.start = decoded
+    text.length = length
     return text
 
 
@@ -540,11 +549,13 @@ cdef class JsonTransform:
                 spellings[tokens[:len(tokens) - 1]][argument] = 0
 
         self._settings = Tree()
-        self._count, self._projections = len(steps), len(project)
+        self._count = len(steps)
+        self._projections = len(project)
         self._operations = <Operation *>self._settings.allocate(self._count, sizeof(Operation))
         cdef Operation *operation = self._operations
         for action, tokens, argument in steps:
-            operation.action, operation.length = action, len(tokens)
+            operation.action = action
+            operation.length = len(tokens)
             operation.tokens = <Token *>self._settings.allocate(operation.length, sizeof(Token))
             for position, token in enumerate(tokens):
                 names = spellings[tokens[:position]] if refuse_other_case and action != PROJECT else None
@@ -602,7 +613,8 @@ cdef class JsonTransform:
                 if i + 1 == self._projections:
                     prune(root)
             output = <uint32_t *>tree.allocate(tree.length, 4)
-            result.start, result.length = output, write_value(output, root) - output
+            result.start = output
+            result.length = write_value(output, root) - output
         text = to_str(result)
         with nogil:
             fc_arena_free(&tree.arena)

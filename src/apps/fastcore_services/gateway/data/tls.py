@@ -25,7 +25,8 @@ class ListenerTls(TlsWatcher):
         acme: "AcmeManager | None",
     ):
         self._acme = acme
-        self._metrics, self._prefix = metrics, prefix
+        self._metrics = metrics
+        self._prefix = prefix
         self._counters = {
             "handshakes": metrics.counter(f"{prefix}_tls_handshakes", "TLS handshakes with clients that succeeded"),
             "resumed": metrics.counter(f"{prefix}_tls_resumed", "TLS handshakes that resumed a session"),

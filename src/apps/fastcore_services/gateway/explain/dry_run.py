@@ -58,7 +58,8 @@ class DryRun(contextlib.ExitStack):
 
     def __init__(self, settings: Gateway, request: Request):
         super().__init__()
-        self._settings, self._request = settings, request
+        self._settings = settings
+        self._request = request
         directory = os.open(self.enter_context(tempfile.TemporaryDirectory()), os.O_PATH)
         self.callback(os.close, directory)
         self._directory = Path(f"/proc/self/fd/{directory}")  # TMPDIR may exceed the 107 bytes of a socket address.
@@ -145,10 +146,12 @@ class DryRun(contextlib.ExitStack):
             address = ip_address(self._request.client.packed)  # The PROXY protocol has no IPv6 zones.
             head = f"PROXY TCP{address.version} {address} {address} 1 1\r\n".encode() + head
         with contextlib.ExitStack() as sockets:
-            source = client = sockets.enter_context(socket.socket(socket.AF_UNIX))
+            source = sockets.enter_context(socket.socket(socket.AF_UNIX))
+            client = source
             client.connect(str(self._directory / "gateway"))
             client.sendall(head)
-            message, deadline = b"", time.monotonic() + TIMEOUT_SECONDS
+            message = b""
+            deadline = time.monotonic() + TIMEOUT_SECONDS
             while b"\r\n\r\n" not in message:
                 self._step(deadline)
                 with contextlib.suppress(BlockingIOError):

@@ -119,7 +119,8 @@ def _with_mask(value: Any, path: Path) -> Any:
     """Return a copy of `value` with a mask at `path`. The mask of a URL or path keeps its leading "/" and its "?"."""
     if not path:
         return "/" * value.startswith("/") + masking.MASK + f"?{masking.MASK}" * ("?" in value)
-    key, rest = path[0], path[1:]
+    key = path[0]
+    rest = path[1:]
     if isinstance(value, Section):
         name = value.field_name(key)
         return value.model_copy(update={name: _with_mask(getattr(value, name), rest)})

@@ -70,7 +70,8 @@ class RouteLimits:
             settings.rate_limits,
             settings.plans,
         ):
-            self.engine, self._seen_full = previous.engine, previous._seen_full
+            self.engine = previous.engine
+            self._seen_full = previous._seen_full
         if self.engine is None:
             specs = [limit.limit(name) for name, limit in settings.rate_limits.items()]
             plans = [settings.plans[name].rate_limits for name in sorted(settings.plans)]

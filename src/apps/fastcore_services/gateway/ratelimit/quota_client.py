@@ -28,7 +28,8 @@ log = logging.getLogger("fastcore.gateway")
 
 CONNECT_SECONDS = 1.0
 FORMAT = 2  # The version of the values in Redis. It is part of their keys, so that scripts never read another one.
-BUCKET_HASH, WINDOW_HASH = script_hash(GRANT), script_hash(GRANT_WINDOW)
+BUCKET_HASH = script_hash(GRANT)
+WINDOW_HASH = script_hash(GRANT_WINDOW)
 SCRIPTS = {BUCKET_HASH: GRANT, WINDOW_HASH: GRANT_WINDOW}
 
 

@@ -58,7 +58,8 @@ class QuotaFile:
                 if (checksum := zlib.crc32(records, 1)) != self._checksum:
                     data = _HEAD.pack(_MAGIC, limits.hash_key, _clock_offset()) + records
                     durable.write(self._path, zlib.crc32(data).to_bytes(4, "little") + data)
-            self._checksum, self._has_failed = checksum, False
+            self._checksum = checksum
+            self._has_failed = False
         except OSError as error:
             if not self._has_failed:
                 log.error("cannot write %s: %s; a restart will reset quotas", self._path, describe_error(error))

@@ -75,7 +75,9 @@ class Compiled:
         by_bytes = {}
         for data in self.routes:
             route = route_cache.get(data)
-            by_bytes[data] = route = pickle.loads(data) if route is None else route  # noqa: S301
+            if route is None:
+                route = pickle.loads(data)  # noqa: S301
+            by_bytes[data] = route
             routes.append(route)
             maybe_yield()
         return self.general_settings().model_copy(update={"routes": tuple(routes)}), by_bytes

@@ -48,7 +48,8 @@ class Compiler:
     """
 
     def __init__(self, file: str | None, flags: Flags | None = None):
-        self._file, self._flags = file, flags
+        self._file = file
+        self._flags = flags
         self._process: Any = None
         self._lock = gevent.lock.RLock()
         self._idle_timer: Any = None
@@ -152,7 +153,8 @@ class Compiler:
             raise OSError("the config validation process died; see the server log for the cause") from None
 
     def _kill_process(self) -> None:
-        process, self._process = self._process, None
+        process = self._process
+        self._process = None
         if process is not None:
             _stop(process)
 
@@ -185,7 +187,8 @@ def _describe(launch: _Launch, compiled: Compiled) -> dict[str, Any]:
 
 
 def _compare(launch: _Launch, before: Compiled, after: Compiled) -> dict[str, dict[str, Any]]:
-    old, new = _describe(launch, before), _describe(launch, after)
+    old = _describe(launch, before)
+    new = _describe(launch, after)
     absent: dict[str, Any] = {"value": None}
     changes = {
         path: {"from": old.get(path, absent)["value"], "to": new.get(path, absent)["value"]} for path in {**old, **new}
@@ -222,7 +225,8 @@ def main() -> None:
     # Use the worker's sys.path, so that hooks resolve to the same modules. It is set only after this module's imports,
     # because user modules could shadow them.
     sys.path[:] = sys.argv[1:]
-    requests, responses = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
+    requests = sys.stdin.buffer
+    responses = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # Redirect stdout to the log, so that printed text cannot corrupt the pickled responses.
     configure_helper_logging()
     # Either pipe ends if the worker is killed.

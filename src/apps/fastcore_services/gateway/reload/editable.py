@@ -22,7 +22,9 @@ _REFERENCE = re.compile(r"\$\{(\w+|file:[^{}]+)\}")
 def hide_secrets(loaded: Loaded[Gateway], text: str, digest: str) -> Any:
     """Return the data of the config file `text`, with a placeholder for each value that /config does not show."""
     assert loaded.settings is not None
-    shown, public, secret = masking.dump(loaded.settings), set[Any](), set[Any]()
+    shown = masking.dump(loaded.settings)
+    public = set[Any]()
+    secret = set[Any]()
     for path, value in leaves(loaded.data):
         (secret if _is_masked(shown, path) else public).add(getattr(value, "written", value))
     public -= secret
@@ -56,7 +58,8 @@ def restore_secrets(text: str, active_text: str, digest: str) -> str:
     document = yaml_source.parse(text, "")
     if document.problems:
         return text  # Validation reports them.
-    writer, output = YAML(), io.StringIO()
+    writer = YAML()
+    output = io.StringIO()
     writer.width = 4096
     writer.dump(_replace_leaves(document.data, restore), output)
     return output.getvalue()

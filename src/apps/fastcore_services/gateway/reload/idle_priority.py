@@ -31,11 +31,14 @@ def idle_priority(pid: int) -> Iterator[None]:
     """
     with contextlib.suppress(OSError):  # Some sandboxes do not support scheduling policies.
         os.sched_setscheduler(pid, os.SCHED_IDLE, os.sched_param(0))
-    waiter, used, deadline = gevent.getcurrent(), _cpu_seconds(pid), time.monotonic() + SECONDS_MAX
+    waiter = gevent.getcurrent()
+    used = _cpu_seconds(pid)
+    deadline = time.monotonic() + SECONDS_MAX
 
     def check() -> None:
         nonlocal used
-        before, used = used, _cpu_seconds(pid)
+        before = used
+        used = _cpu_seconds(pid)
         if used - before < CPU_SHARE_MIN * CHECK_SECONDS or time.monotonic() > deadline:
             waiter.throw(StarvedError())
 

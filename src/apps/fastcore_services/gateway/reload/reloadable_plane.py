@@ -19,7 +19,8 @@ class ReloadablePlane(DataPlane):
     """
 
     def __init__(self, config_source: ConfigSource, on_control_change: Callable[[], None]):
-        self._config_source, self._on_control_change = config_source.newest(), on_control_change
+        self._config_source = config_source.newest()
+        self._on_control_change = on_control_change
         super().__init__(refresh_users(self._config_source.settings))
         self.reloader: Reloader | None = None
 

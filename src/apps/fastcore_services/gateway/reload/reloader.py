@@ -85,7 +85,9 @@ class Reloader:
     def __init__(
         self, config_source: ConfigSource, plane: DataPlane, metrics: Metrics, on_control_change: Callable[[], None]
     ):
-        self._config_source, self._plane, self._metrics = config_source, plane, metrics
+        self._config_source = config_source
+        self._plane = plane
+        self._metrics = metrics
         self._on_control_change = on_control_change
         self._history = config_source.history
         self._compiler = Compiler(config_source.file, config_source.flags)
@@ -280,7 +282,8 @@ class Reloader:
         failing here avoids a refused reload, which can block the master for a long time when run by the `gunicorn`
         command.
         """
-        old, new = self._active().general_settings(), compiled.general_settings()
+        old = self._active().general_settings()
+        new = compiled.general_settings()
         restart_keys = changes_needing_new_workers(old, new)
         if restart_keys:
             verify_unchanged(values_of(old, RESTART_ONLY), values_of(new, RESTART_ONLY))
@@ -556,7 +559,8 @@ class Reloader:
         return True
 
     def _record_applied(self, entry: Entry) -> None:
-        self.number = self._last_attempted = entry.number
+        self.number = entry.number
+        self._last_attempted = self.number
         self._changes.inc()
         self._audit.request()
         if self._is_following:

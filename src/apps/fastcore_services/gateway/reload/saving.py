@@ -14,7 +14,8 @@ def contents_to_save(file: Path, text: str, included: dict[str, bytes]) -> dict[
             contents[Path(name).resolve()] = data
             continue
         for added in set(files_of(name)) - included.keys():
-            contents[Path(f"{added}.removed")], contents[Path(added)] = Path(added).read_bytes(), None
+            contents[Path(f"{added}.removed")] = Path(added).read_bytes()
+            contents[Path(added)] = None
     return contents | {file: text.encode()}
 
 

@@ -91,12 +91,17 @@ class CacheTier:
         metrics: Metrics,
         prefix: str,
     ):
-        self._settings, self._client, self._peers, self._purges, self._outage = settings, client, peers, purges, outage
+        self._settings = settings
+        self._client = client
+        self._peers = peers
+        self._purges = purges
+        self._outage = outage
         self._changes = ChangeLog(client, settings, "purges")
         self._lookups: deque[tuple[int, bytes]] = deque()
         self._unsent: deque[Command] = deque()
         self._unsent_bytes = 0
-        self._has_lookups, self._has_unsent = gevent.event.Event(), gevent.event.Event()
+        self._has_lookups = gevent.event.Event()
+        self._has_unsent = gevent.event.Event()
         self._clock_offset: float | None = None
         """Redis's time minus the monotonic time, or None before the first reply."""
         self._counts = {
@@ -184,7 +189,8 @@ class CacheTier:
 
     def _load(self, keys: list[bytes]) -> None:
         """Copy the entries with these keys to the local cache, if they are valid, fresh and not purged."""
-        progress, deadline = self._purges.progress(), self._settings.timeout / 1000
+        progress = self._purges.progress()
+        deadline = self._settings.timeout / 1000
         reads = [("GETRANGE", self._redis_key(key), 0, ENTRY_BYTES_MAX) for key in keys]
         entries = {}
         for key, value in zip(keys, self._client.execute(*reads, deadline=deadline, wrong_type=b""), strict=True):

@@ -138,7 +138,9 @@ class ChangeLog:
         records_max: int = RECORDS_MAX,
     ):
         self._records_max = records_max
-        self._client, self._detects_rollbacks, self._is_state = client, int(settings.detect_rollbacks), is_state
+        self._client = client
+        self._detects_rollbacks = int(settings.detect_rollbacks)
+        self._is_state = is_state
         self._meta, self._log = (f"{settings.prefix}:{{{name}}}:{part}" for part in ("meta", "log"))
 
     def exchange(

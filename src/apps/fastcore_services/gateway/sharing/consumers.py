@@ -24,7 +24,9 @@ class ConsumerExchange:
     """One worker's part in the replication. The workers of a gateway share their position in the log."""
 
     def __init__(self, changes: ChangeLog, store: ConsumerStore, outage: Outage):
-        self._changes, self._store, self._outage = changes, store, outage
+        self._changes = changes
+        self._store = store
+        self._outage = outage
         self._lock = gevent.lock.Semaphore()
         self._was_loaded = False
 
@@ -58,7 +60,8 @@ class ConsumerExchange:
         sent = unsent if may_send else []
         cursor = msgspec.msgpack.decode(old, type=Cursor) if old else Cursor()
         page = self._changes.exchange(cursor, [data.encode() for data in sent])
-        new, at_end = msgspec.msgpack.encode(page.cursor), len(page.records) < PAGE
+        new = msgspec.msgpack.encode(page.cursor)
+        at_end = len(page.records) < PAGE
         if new == old and self._was_loaded:
             return True if unsent else None
         found = [data for packed in page.records if (data := _valid(packed))] + sent

@@ -30,7 +30,9 @@ class Coordinator:
     """Shares this worker's purges, revocations, consumers and cached responses with other gateways."""
 
     def __init__(self, settings: Redis, metrics: Metrics, prefix: str):
-        self._settings, self._metrics, self._prefix = settings, metrics, prefix
+        self._settings = settings
+        self._metrics = metrics
+        self._prefix = prefix
         self.deployment = Deployment(settings)
         self._outages = {feature: Outage(feature, metrics, prefix) for feature in CONSEQUENCES}
         self._exchanges: dict[str, PurgeExchange | RevocationExchange | ConsumerExchange] = {}
@@ -38,9 +40,11 @@ class Coordinator:
 
     def share_cache(self, proxy: Proxy, *, entries: bool) -> None:
         """Start sharing the purges of the proxy's cache, and with `entries` also its responses."""
-        settings, metrics, peers = self._settings, self._metrics, CachePeers(proxy)
+        settings = self._settings
+        metrics = self._metrics
+        peers = CachePeers(proxy)
         identity = [settings.prefix, settings.sentinel, *(url.get_secret_value() for url in settings.url)]
-        self._exchanges["purges"] = purges = PurgeExchange(
+        purges = PurgeExchange(
             ChangeLog(self._client(), settings, "purges"),
             peers,
             hashlib.sha256(repr(identity).encode()).digest(),
@@ -49,6 +53,7 @@ class Coordinator:
                 f"{self._prefix}_cache_resets", "Times that the purge log made the gateway clear its cache"
             ),
         )
+        self._exchanges["purges"] = purges
         error = self.flush("purges")
         self._spawn(purges.run)
         if entries:
@@ -60,7 +65,8 @@ class Coordinator:
     def share_revocations(self, auth: AuthService) -> None:
         """Load the revocations of other gateways, and keep exchanging them."""
         changes = ChangeLog(self._client(), self._settings, "revocations", is_state=True)
-        self._exchanges["revocations"] = exchange = RevocationExchange(changes, auth, self._outages["revocations"])
+        exchange = RevocationExchange(changes, auth, self._outages["revocations"])
+        self._exchanges["revocations"] = exchange
         auth.on_revoke = exchange.add
         knows_revocations = auth.has_revocation_file or auth.revocations.is_table_complete()
         if self._settings.wait_for_revocations and not knows_revocations:
@@ -76,7 +82,8 @@ class Coordinator:
         """Load the consumers and keep replicating them, unless that has begun already."""
         if "consumers" not in self._exchanges:
             changes = ChangeLog(self._client(), self._settings, "consumers", is_state=True, records_max=1 << 40)
-            self._exchanges["consumers"] = exchange = ConsumerExchange(changes, store, self._outages["consumers"])
+            exchange = ConsumerExchange(changes, store, self._outages["consumers"])
+            self._exchanges["consumers"] = exchange
             self.flush("consumers")
             self._spawn(exchange.run)
 

@@ -30,7 +30,10 @@ POLL_SECONDS = 0.05
 RETRY_SECONDS = 0.25
 LEASE_SECONDS = 0.7  # How long a worker that dies during its turn delays the others.
 WRITER_SECONDS = 0.5  # An outbox record that stays incomplete for this long counts as lost.
-HARD, SOFT, EVERYTHING = b"h", b"s", b"*"  # The first byte of a purge record. A tag follows.
+# The first byte of a purge record. A tag follows.
+HARD = b"h"
+SOFT = b"s"
+EVERYTHING = b"*"
 WITHDRAWN = HARD + b"\xff" * 8  # With a cache key appended, the purge record that cached_withdraw_shared writes.
 
 
@@ -57,7 +60,11 @@ class PurgeExchange:
     """
 
     def __init__(self, changes: ChangeLog, peers: CachePeers, name: bytes, outage: Outage, resets: Counter):
-        self._changes, self._peers, self._name, self._outage, self._resets = changes, peers, name, outage, resets
+        self._changes = changes
+        self._peers = peers
+        self._name = name
+        self._outage = outage
+        self._resets = resets
         self._shared = SharedCache(peers.cache.region, section="gateway.purges", capacity=1 << 16, shards=1)
         self._progress = Progress(writer=uuid.uuid4().hex)
 
@@ -89,7 +96,8 @@ class PurgeExchange:
 
     def flush(self) -> None:
         """Wait until Redis has all purges that were applied so far. Raises RedisUnavailableError."""
-        started, written = time.monotonic(), self._peers.outbox_end
+        started = time.monotonic()
+        written = self._peers.outbox_end
         while True:
             self._take_turn()
             if (progress := self.progress()).attempted >= started:
@@ -114,14 +122,17 @@ class PurgeExchange:
 
     def _exchange(self) -> bool:
         """Send and receive one page of purges. Return whether another exchange should follow."""
-        before, started = self.progress(), time.monotonic()
-        stamp, end = self._peers.stamp(), self._peers.outbox_end
+        before = self.progress()
+        started = time.monotonic()
+        stamp = self._peers.stamp()
+        end = self._peers.outbox_end
         sent = min(end, before.sent + PAGE)
         records = self._read_outbox(before.sent, sent)
         is_lost = records is None
         started_in_outage = bool(before.error) and not before.cursor.epoch
         if records is None or started_in_outage or any(record.startswith(EVERYTHING) for record in records):
-            records, sent = None, end
+            records = None
+            sent = end
         try:
             page = self._changes.exchange(before.cursor, records or (), truncate=records is None, writer=before.writer)
         except RedisUnavailableError as error:

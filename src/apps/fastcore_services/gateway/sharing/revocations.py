@@ -39,12 +39,15 @@ class RevocationExchange:
     """One worker's part in the exchange."""
 
     def __init__(self, changes: ChangeLog, auth: AuthService, outage: Outage):
-        self._changes, self._auth, self._outage = changes, auth, outage
+        self._changes = changes
+        self._auth = auth
+        self._outage = outage
         self._cursor = Cursor()
         self._in_redis: set[RevocationRecord] = set()
         self._unsent: list[RevocationRecord] = []
         self._must_compare = True
-        self._swept, self._sweep_threshold = 0.0, PAGE
+        self._swept = 0.0
+        self._sweep_threshold = PAGE
         self._epoch_age = 0.0
         self._lock = gevent.lock.Semaphore()
 
@@ -62,7 +65,8 @@ class RevocationExchange:
         """Send this machine's revocations, and receive those of others. Raises RedisUnavailableError."""
         was_waiting = self._lock.locked()
         with self._lock:
-            unsent, self._unsent = self._unsent, []
+            unsent = self._unsent
+            self._unsent = []
             try:
                 if was_waiting and self._outage.error:  # Callers must not queue up for one timeout each.
                     raise RedisUnavailableError(self._outage.error)
@@ -82,16 +86,19 @@ class RevocationExchange:
 
     def _exchange(self, unsent: list[RevocationRecord]) -> None:
         while True:
-            batch, unsent = unsent[:PAGE], unsent[PAGE:]
+            batch = unsent[:PAGE]
+            unsent = unsent[PAGE:]
             page = self._changes.exchange(self._cursor, [_encode(record) for record in batch])
             if page.missed:
-                self._in_redis, self._must_compare = set(), True
+                self._in_redis = set()
+                self._must_compare = True
             received = [record for packed in page.records if (record := _decode(packed))]
             if invalid := len(page.records) - len(received):
                 log.error("revocations: ignored %d invalid records in Redis", invalid)
             self._auth.accept_revocations(received)
             self._in_redis.update(received, batch)
-            self._cursor, self._epoch_age = page.cursor, page.epoch_age
+            self._cursor = page.cursor
+            self._epoch_age = page.epoch_age
             if not unsent and len(page.records) < PAGE:
                 break
         if abs(page.now - self._swept) > SWEEP_SECONDS or len(self._in_redis) > self._sweep_threshold:

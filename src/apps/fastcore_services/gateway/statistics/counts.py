@@ -47,7 +47,8 @@ class RouteCounts:
     """Reads the routes' metrics. The cost is bounded by the registry's capacity, not by the number of routes."""
 
     def __init__(self, metrics: Metrics, prefix: str):
-        self._metrics, self._prefix = metrics, prefix
+        self._metrics = metrics
+        self._prefix = prefix
         self._routes: dict[str, _RouteSeries] = {}
         self._changes: int | None = None
         self.names: Collection[str] = {UNROUTED, OTHER_ROUTES}
@@ -74,7 +75,8 @@ class RouteCounts:
                 # In a full registry, the counter of a new status may belong to OTHER_ROUTES.
                 counts[COUNTERS.index("requests")] = latency.count
                 counts += [count for _, count in latency.buckets()]
-                series.observed, series.counts = latency.count, counts if any(counts) else None
+                series.observed = latency.count
+                series.counts = counts if any(counts) else None
             checkpoint()
         return {name: series.counts for name, series in self._routes.items() if series.counts}
 
@@ -122,7 +124,8 @@ class RouteCounts:
             checkpoint()
         for metric, column in _METRIC_COLUMNS.items():
             for labels, _ in families.get(metric, ()):
-                key, series = (metric, labels.get("code")), self._routes.get(labels.get("route", "#overflow"))
+                key = (metric, labels.get("code"))
+                series = self._routes.get(labels.get("route", "#overflow"))
                 if series and key not in series.known:
                     series.known.add(key)
                     counter = self._metrics.counter(f"{self._prefix}_{metric}", **labels)

@@ -33,7 +33,10 @@ class SharedTimeSeries(TimeSeries):
     def __init__(self, like: TimeSeries, store: SharedCache, idle: Sequence[float], clock: Callable[[], float]):
         assert like.times.maxlen is not None
         super().__init__(like.step, like.times.maxlen)
-        self._length, self._store, self._idle, self._clock = like.times.maxlen, store, _pack(idle), clock
+        self._length = like.times.maxlen
+        self._store = store
+        self._idle = _pack(idle)
+        self._clock = clock
 
     def append(self, at: float, total: Sequence[float], labelled: Mapping[str, Sequence[float]]) -> None:
         routes = msgspec.msgpack.encode({label: _pack(row) for label, row in labelled.items()})
@@ -80,7 +83,9 @@ class TrafficHistory(Recorder[Sample]):
         clock: Callable[[], float] = time.time,
     ):
         super().__init__(clock)
-        self.counts, self._store, self._is_leader = counts, store, is_leader
+        self.counts = counts
+        self._store = store
+        self._is_leader = is_leader
         idle = counts.row(counts.zero)
         shared = {name: SharedTimeSeries(span, store, idle, clock) for name, span in self.spans.items()}
         self.spans.update(shared)
@@ -93,7 +98,8 @@ class TrafficHistory(Recorder[Sample]):
         sample = {str(self.counts.id_of(route)): counts for route, counts in self.counts.read().items()}
         for name in self.spans:
             if (data := self._store.get(b"previous:" + name.encode())) and data != self._encoded.get(name):
-                self._encoded[name], self._previous[name] = data, msgspec.msgpack.decode(data)
+                self._encoded[name] = data
+                self._previous[name] = msgspec.msgpack.decode(data)
         self._record(self._clock(), sample)
         for name, (at, previous) in self._previous.items():
             if previous is sample:
@@ -101,7 +107,8 @@ class TrafficHistory(Recorder[Sample]):
                 self._store.set(b"previous:" + name.encode(), self._encoded[name])
 
     def _make_rows(self, previous: Sample, current: Sample, seconds: float) -> Rows:
-        increases, rows = [], {}
+        increases = []
+        rows = {}
         for route, counts in current.items():
             if counts != (before := previous.get(route, self.counts.zero)):
                 # During a change of leader, the stored sample may be slightly newer than this one.

@@ -40,7 +40,10 @@ class RecentRequests:
     """The lists are stored under the workers' slots in the metrics registry, where the next worker continues them."""
 
     def __init__(self, proxy: Proxy, store: SharedCache, metrics: Metrics):
-        self._proxy, self._store, self._slots, self._slot = proxy, store, metrics.slots_max, metrics.claim()
+        self._proxy = proxy
+        self._store = store
+        self._slots = metrics.slots_max
+        self._slot = metrics.claim()
 
     def publish(self, *, log_failures: bool) -> None:
         """Move this worker's new requests to shared memory."""

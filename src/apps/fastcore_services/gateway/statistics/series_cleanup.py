@@ -31,7 +31,8 @@ class SeriesCleanup:
         is_leader = self._metrics.is_leader()
         if is_leader:
             self._remove(names, {member.engine.name: member.resolver.names for member in upstreams})
-        before, self._percent = self._percent, int(self._metrics.usage * 100)
+        before = self._percent
+        self._percent = int(self._metrics.usage * 100)
         self._used.set(self._percent if is_leader else 0)
         if self._percent >= FULL_PERCENT > before and is_leader:
             log.warning(

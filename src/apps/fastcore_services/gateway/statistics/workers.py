@@ -31,7 +31,8 @@ class WorkerReports:
     """
 
     def __init__(self, store: SharedCache, metrics: Metrics):
-        self._store, self._slots = store, metrics.slots_max
+        self._store = store
+        self._slots = metrics.slots_max
         self._key = _key(metrics.claim())
         now = b"%f" % time.time()
         store.add(b"started", now)

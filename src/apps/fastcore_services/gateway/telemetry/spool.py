@@ -27,14 +27,17 @@ class SpoolMonitor:
     """Publishes one worker's usage of the spool, and explains failures in the log."""
 
     def __init__(self, proxy: Proxy, directory: str, metrics: Metrics, prefix: str):
-        self._proxy, self._directory = proxy, directory
+        self._proxy = proxy
+        self._directory = directory
         self._gauges = {name: metrics.gauge(f"{prefix}_spool_{name}", text) for name, text in GAUGES.items()}
         self._failures = metrics.counter(f"{prefix}_spool_failures", "Bodies that could not use a temporary file")
         self._refusals = metrics.counter(
             f"{prefix}_over_share", "Connections and requests refused because their client had used up its share"
         )
-        self._published = self._refused = 0
-        self._next_log = self._next_refusal_log = 0.0
+        self._published = 0
+        self._refused = 0
+        self._next_log = 0.0
+        self._next_refusal_log = 0.0
         if not directory:
             log.warning(
                 "no temporary directory is writable (see buffering.directory): large bodies are streamed, "
@@ -47,13 +50,15 @@ class SpoolMonitor:
         stats = self._proxy.spool_stats()
         for name, gauge in self._gauges.items():
             gauge.set(stats[name])
-        new, self._published = stats["failures"] - self._published, stats["failures"]
+        new = stats["failures"] - self._published
+        self._published = stats["failures"]
         self._failures.inc(new)
         if new and self._directory and time.monotonic() >= self._next_log:
             self._next_log = time.monotonic() + LOG_INTERVAL_SECONDS
             code = stats["last_errno"]
             self._log(os.strerror(code) + HINTS.get(code, ""))
-        new, self._refused = stats["over_share"] - self._refused, stats["over_share"]
+        new = stats["over_share"] - self._refused
+        self._refused = stats["over_share"]
         self._refusals.inc(new)
         if new and time.monotonic() >= self._next_refusal_log:
             self._next_refusal_log = time.monotonic() + LOG_INTERVAL_SECONDS

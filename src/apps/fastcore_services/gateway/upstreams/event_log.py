@@ -35,7 +35,8 @@ class EventLog:
 
     def follow_breaker(self, upstream: Upstream) -> None:
         """Note that this worker has opened the upstream's breaker since the last call, or that it has closed again."""
-        name, state = upstream.name, upstream.health()
+        name = upstream.name
+        state = upstream.health()
         if state["opened"] > self._breakers.get(name, 0):
             self._open.add(name)
             self._add(f"upstream {name}: breaker opened", 1)

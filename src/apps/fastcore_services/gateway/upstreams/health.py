@@ -61,7 +61,8 @@ class HealthChecker:
         http2: bool = False,
     ):
         self._upstream = upstream
-        self._tls, self._http2 = tls, http2
+        self._tls = tls
+        self._http2 = http2
         self._check = check
         self._count = count
         self._targets: dict[str, Endpoint] = {}

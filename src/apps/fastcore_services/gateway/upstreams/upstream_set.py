@@ -28,7 +28,8 @@ from fastcore_services.gateway.upstreams.shared_answers import SharedAnswers
 # If a reload changes only these settings of an upstream, it keeps its connections and gets a new DNS resolver.
 RESOLVER_SETTINGS = ("targets", "resolve_interval")
 # The defaults of `timeouts.upstream_idle`.
-HTTP1_IDLE_MS, HTTP2_IDLE_MS = 1_000, 60_000
+HTTP1_IDLE_MS = 1_000
+HTTP2_IDLE_MS = 60_000
 
 
 @dataclass(slots=True)
@@ -51,7 +52,9 @@ class UpstreamSet:
     """The upstreams of one worker. To change them, call `prepare` and then `commit` or `cancel`."""
 
     def __init__(self, proxy: Proxy, metrics: Metrics, prefix: str, region: Region):
-        self._proxy, self._metrics, self._prefix = proxy, metrics, prefix
+        self._proxy = proxy
+        self._metrics = metrics
+        self._prefix = prefix
         self._members: dict[str, ManagedUpstream] = {}
         # Replaced upstreams that may still have requests in flight.
         self._retired: weakref.WeakSet[Upstream] = weakref.WeakSet()
@@ -79,7 +82,8 @@ class UpstreamSet:
 
     def commit(self, prepared: dict[str, ManagedUpstream]) -> None:
         """Switch to the upstreams that `prepare` returned, and stop the old ones that were replaced or removed."""
-        before, self._members = self._members, prepared
+        before = self._members
+        self._members = prepared
         for name, member in before.items():
             replacement = prepared.get(name)
             if replacement is None or replacement.engine is not member.engine:

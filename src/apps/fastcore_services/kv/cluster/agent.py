@@ -83,13 +83,19 @@ class Agent:
         wall_clock: Callable[[], float] = time.time,
     ):
         self.me = replace(me, id=record.node, directory_id=record.directory_id, alias=record.alias)
-        self.record, self.status_table, self.foreign = record, StatusTable(), ForeignNodes(lambda: self._now)
+        self.record = record
+        self.status_table = StatusTable()
+        self.foreign = ForeignNodes(lambda: self._now)
         self.unsaved: Record | None = None
         self.rejection = ""
         """Why the cluster rejected this node's last Join command, or "" if it did not."""
-        self._host, self._plan, self._options = host, plan, options
-        self._replicas, self._writer = ReplicaManager(host, self.me.id), MetadataWriter(host)
-        self.checksums, self.clocks = Checksums(host), Clocks(self.me.id, wall_clock)
+        self._host = host
+        self._plan = plan
+        self._options = options
+        self._replicas = ReplicaManager(host, self.me.id)
+        self._writer = MetadataWriter(host)
+        self.checksums = Checksums(host)
+        self.clocks = Clocks(self.me.id, wall_clock)
         self._encoded_metadata: bytes | None = None
         self._last_broadcast: tuple[float, object] = (float("-inf"), None)
         self._leader_since: float | None = None
@@ -98,7 +104,8 @@ class Agent:
         # Start the request IDs at a random value, so that a late response to a request from before a restart cannot
         # match a new request.
         self._request_id = secrets.randbits(48)
-        self._joining = self._confirming = False
+        self._joining = False
+        self._confirming = False
         self._now = 0.0
         self._invited_at = -inf
         if record.cluster:
@@ -205,7 +212,10 @@ class Agent:
         latest = self.unsaved or self.record
         if latest.joined or self._now < self._invited_at + JOIN_SECONDS:
             return
-        self._invited_at, self._encoded_metadata, self.status_table, self.rejection = self._now, None, StatusTable(), ""
+        self._invited_at = self._now
+        self._encoded_metadata = None
+        self.status_table = StatusTable()
+        self.rejection = ""
         self.unsaved = replace(latest, cluster_id=cluster_id, cluster=None)
         if directory_id != self.me.directory_id and (directory_id or (self._plan and not latest.alias)):
             self._take_new_id()
@@ -315,7 +325,8 @@ class Agent:
             return
 
         def callback(epoch: int, rejection: str) -> None:
-            self._joining, self.rejection = False, rejection
+            self._joining = False
+            self.rejection = rejection
 
         self._joining = True
         self.submit(Join(self.me), callback)
@@ -382,7 +393,8 @@ class Agent:
         """Decode the cluster metadata in `payload` and adopt it, unless this node already has a newer version."""
         if payload is None or payload == self._encoded_metadata:
             return
-        cluster, latest = state.decode(payload), (self.unsaved or self.record).cluster
+        cluster = state.decode(payload)
+        latest = (self.unsaved or self.record).cluster
         if latest and cluster.epoch < latest.epoch:
             return
         self._encoded_metadata = payload

@@ -44,7 +44,8 @@ class BootstrapPlan:
     def __init__(self, nodes: Sequence[Node], groups: int, replicas: int):
         self.nodes = {node.id: node for node in sorted(nodes, key=lambda node: node.id)}
         self.coordinator = min(self.nodes)
-        self._groups, self._replicas = groups, replicas
+        self._groups = groups
+        self._replicas = replicas
         peers = ", ".join(f"{node.id}={node.host}:{node.port}" for node in self.nodes.values())
         self.settings = f"{{peers: [{peers}], groups: {groups}, replicas: {replicas}}}"
 
@@ -86,7 +87,8 @@ def bootstrap_directories(nodes: Mapping[Path, Node], groups: int, replicas: int
     members = {
         directory: replace(node, directory_id=node_record.new_directory_id()) for directory, node in nodes.items()
     }
-    cluster, cluster_id = initial_metadata(list(members.values()), groups=groups, replicas=replicas), new_cluster_id()
+    cluster = initial_metadata(list(members.values()), groups=groups, replicas=replicas)
+    cluster_id = new_cluster_id()
     for directory, node in members.items():
         make_ignored_directory(directory)
         node_record.save(

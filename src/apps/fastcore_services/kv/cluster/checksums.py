@@ -91,7 +91,8 @@ class Checksums:
         """
         if now < self._compared + 1:
             return
-        self._compared, own = now, statuses[me]
+        self._compared = now
+        own = statuses[me]
         for number, group in cluster.groups.items():
             self._compare(number, group.members, reported_checksums(number, group.members, statuses))
         for number, replica in own.replicas.items():

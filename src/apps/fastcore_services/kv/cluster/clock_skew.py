@@ -18,7 +18,8 @@ class Clocks:
     """Estimates the clock offsets of the nodes from their status messages."""
 
     def __init__(self, me: int, wall_clock: Callable[[], float]):
-        self._me, self.read = me, wall_clock
+        self._me = me
+        self.read = wall_clock
         self._ahead: dict[int, float] = {}
 
     def observe(self, node: int, status: NodeStatus) -> None:

@@ -17,7 +17,8 @@ class ReplicaManager:
     """Opens, deletes and reconfigures the Raft groups of one node."""
 
     def __init__(self, host: Host, me: int):
-        self._host, self._me = host, me
+        self._host = host
+        self._me = me
         self._routed_cluster: Cluster | None = None
         self._confirmed: dict[int, tuple[int, int]] = {}
         self.unconfirmed: dict[int, int] = {}
@@ -101,7 +102,8 @@ class ReplicaManager:
             )
 
     def _reconcile_members(self, cluster: Cluster, number: int, member: GroupState) -> LeaderStatus:
-        group, term = cluster.groups[number], member["term"]
+        group = cluster.groups[number]
+        term = member["term"]
         voters, learners = (
             {node for node, role in member["members"].items() if role == wanted} for wanted in ("voter", "learner")
         )

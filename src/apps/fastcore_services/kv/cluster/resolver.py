@@ -23,7 +23,8 @@ class PeerResolver:
     def set_peers(self, addresses: Mapping[int, tuple[str, int]]) -> None:
         """Replace the set of peers. `addresses` maps each node ID to its host and port."""
         if addresses != self._addresses:
-            self._addresses, before = dict(addresses), self._addresses
+            before = self._addresses
+            self._addresses = dict(addresses)
             for node in before.keys() - addresses.keys():
                 self._host.drop_peer(node)
             self._changed.set()

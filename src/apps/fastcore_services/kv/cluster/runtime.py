@@ -67,7 +67,9 @@ class ClusterRuntime:
         restart: Callable[[], None],
     ):
         self.agent = agent
-        self._directory, self._read_usage, self._restart = directory, read_usage, restart
+        self._directory = directory
+        self._read_usage = read_usage
+        self._restart = restart
         self._seeds = set(seeds) - {(agent.me.host, agent.me.port)}
         self._gossip = Gossip(
             gossip, self._create_member(), secrets, on_outsider=self._on_outsider, intercept=host.receive_datagram
@@ -132,7 +134,8 @@ class ClusterRuntime:
             PeersMissingError: Not all initial nodes are reachable yet, or the attempt timed out. Try again later.
             BootstrapError: The cluster already exists, this node has no `peers` setting, or the nodes' settings differ.
         """
-        agent, deadline = self.agent, time.monotonic() + RESPONSE_TIMEOUT
+        agent = self.agent
+        deadline = time.monotonic() + RESPONSE_TIMEOUT
         agent.bootstrap()
         self._wake.set()
         while not agent.record.cluster_id:
@@ -166,12 +169,14 @@ class ClusterRuntime:
         if cluster_id != self._gossip.cluster_id:
             log.info("node %d: the cluster ID is %s", self.agent.me.id, cluster_id)
             self._host.set_cluster_id(cluster_id)
-            self._gossip.cluster_id, self._gossip.member = cluster_id, self._create_member()
+            self._gossip.cluster_id = cluster_id
+            self._gossip.member = self._create_member()
         known = {(node.host, node.port) for node in self.agent.known_nodes()}
         self._gossip.member.seeds = self._seeds | known
 
     def _on_outsider(self, datagram: Datagram, source: Address) -> None:
-        agent, message = self.agent, datagram.message
+        agent = self.agent
+        message = datagram.message
         if agent.record.joined:
             self._greet(datagram, source)
         elif datagram.cluster_id and isinstance(message, Greeting):
@@ -191,7 +196,8 @@ class ClusterRuntime:
         """Reply to gossip from outside this cluster with our cluster ID. Log an error if the sender is in another
         one.
         """
-        agent, message = self.agent, datagram.message
+        agent = self.agent
+        message = datagram.message
         if agent.cluster is None or agent.is_removed:
             return
         if isinstance(message, Greeting):
@@ -204,7 +210,8 @@ class ClusterRuntime:
                 )
             if message.is_final:
                 return
-        known, members_up = agent.cluster.nodes.get(message.sender), sum(member.up for member in self.members.values())
+        known = agent.cluster.nodes.get(message.sender)
+        members_up = sum(member.up for member in self.members.values())
         directory_id = known.directory_id if known else ""
         is_final = isinstance(message, Greeting)
         self._gossip.send(source, Greeting(agent.me.id, members_up, directory_id, is_final, agent.cluster.replicated))
@@ -224,7 +231,8 @@ class ClusterRuntime:
             self._wake.clear()
 
     def _tick(self) -> float:
-        agent, now = self.agent, time.monotonic()
+        agent = self.agent
+        now = time.monotonic()
         if agent.unsaved and agent.unsaved.node != agent.me.id:
             self._change_node_id(agent.unsaved)
             return 0

@@ -59,7 +59,8 @@ def describe_node(settings: Kv) -> NodeEntry:
 
     The entry's `directory_id` is left unset, because it is stored in the data directory and not in the settings.
     """
-    address, clients = peer_address(settings), str(client_address(settings))
+    address = peer_address(settings)
+    clients = str(client_address(settings))
     leaderless = tuple(Leaderless(one.prefix, one.kind, one.n, one.r, one.w) for one in settings.leaderless)
     return NodeEntry(
         settings.node,

@@ -111,13 +111,15 @@ class ClusterView(Struct, frozen=True):
 
 def build_view(agent: Agent, members: Mapping[int, MemberUpdate], now: float) -> ClusterView:
     """Build the cluster view from the agent's metadata, the nodes' status messages and the gossip state."""
-    cluster, statuses = agent.cluster, agent.status_table.statuses(now)
+    cluster = agent.cluster
+    statuses = agent.status_table.statuses(now)
     if cluster is None:
         return ClusterView(0, 0, agent.me.id, 0, 0, agent.membership_error(), [], [], agent.record.cluster_id)
     # Ignore the status of disconnected nodes. Otherwise a dead node would appear to be up until its last status message
     # expires, several seconds later.
     statuses = {node: status for node, status in statuses.items() if agent.is_reachable(node)}
-    leaders, offsets = agent.status_table.leaders(now), agent.clocks.estimate_offsets(statuses)
+    leaders = agent.status_table.leaders(now)
+    offsets = agent.clocks.estimate_offsets(statuses)
     groups = [
         _group(number, group, leaders.get(number), statuses, agent.checksums.mismatches.get(number))
         for number, group in cluster.groups.items()

@@ -359,4 +359,5 @@ def _check_peers(settings: Kv) -> Iterator[Finding]:
 
 
 _settings = ServiceSettings(Kv, PREFIX, _check_settings, ("password", "password_alternate", *PEER_SECRETS))
-load_settings, checked = _settings.load, _settings.checked
+load_settings = _settings.load
+checked = _settings.checked

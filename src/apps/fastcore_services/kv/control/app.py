@@ -71,13 +71,15 @@ class Plane:
 
     def __init__(self, service: ServiceState):
         self._service = service
-        self.settings, self.started = service.settings, service.started
+        self.settings = service.settings
+        self.started = service.started
 
     def not_ready(self) -> list[str]:
         node = self._service.node
         if node is None:
             return ["the service has not started"]
-        stats, cluster = node.stats(), self._service.cluster
+        stats = node.stats()
+        cluster = self._service.cluster
         error = cluster.agent.membership_error() if cluster else ""
         lacks_leader = not stats["ready"] and not error
         return [

@@ -159,7 +159,8 @@ class ClusterViews:
         try:
             epoch, rejection = self._runtime().submit(command)
         except gevent.Timeout:
-            epoch, rejection = 0, ""
+            epoch = 0
+            rejection = ""
         if not epoch:
             raise falcon.HTTPServiceUnavailable(
                 description=rejection or "the request timed out; the change may or may not have been applied"

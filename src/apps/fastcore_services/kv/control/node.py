@@ -83,7 +83,8 @@ class NodeViews:
         ]
 
     def _diagnostics(self, req: falcon.Request, resp: falcon.Response) -> None:
-        service, found = self._service, list[Diagnostic]()
+        service = self._service
+        found = list[Diagnostic]()
         if service.cluster is not None:
             found += diagnostics.diagnose_cluster(service.cluster.view())
         if service.node is not None:
@@ -136,4 +137,5 @@ def _parse_client(line: str) -> Client:
 
 def send_json(resp: falcon.Response, found: Any) -> None:
     """Set the response body to `found`, encoded as JSON. It may contain msgspec structs."""
-    resp.data, resp.content_type = msgspec.json.encode(found), falcon.MEDIA_JSON
+    resp.data = msgspec.json.encode(found)
+    resp.content_type = falcon.MEDIA_JSON

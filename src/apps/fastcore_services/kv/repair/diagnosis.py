@@ -23,7 +23,8 @@ from fastcore_services.kv.repair.directory import RepairError
 from fastcore_services.kv.repair.replay import Entry, Outcome, Source, describe_commands, replay
 
 ENTRY_RECORD = 1
-PART_MORE, PART_CONTINUES = 1, 2
+PART_MORE = 1
+PART_CONTINUES = 2
 """The flags of a part of a large log entry; see fc/base/parts.h."""
 OTHER_FORMAT = "the directory has the format of another version of fastcore; use that version to repair it"
 
@@ -41,7 +42,8 @@ class Diagnosis:
     """
 
     def __init__(self, path: Path, timeout: float):
-        self.path, self.timeout = path, timeout
+        self.path = path
+        self.timeout = timeout
         self.damage: list[str] = []
         self.unappliable: dict[EntryId, str] = {}
         self.sources: dict[int, Source] = {}
@@ -157,7 +159,8 @@ class Diagnosis:
             for position, kind, payload in self.log.records(after):
                 if kind > ENTRY_RECORD + PART_MORE + PART_CONTINUES:
                     raise OSError(errno.ENOTSUP, OTHER_FORMAT)
-                part, current = kind - ENTRY_RECORD, bisect.bisect_left(self.damaged_positions, position)
+                part = kind - ENTRY_RECORD
+                current = bisect.bisect_left(self.damaged_positions, position)
                 if current == undamaged_range or not part & PART_CONTINUES:
                     undamaged_range = current
                     yield position, 0, payload, part
@@ -168,12 +171,14 @@ class Diagnosis:
 
     def _replay(self, number: int) -> None:
         source = self.sources[number]
-        outcome = self.outcomes[number] = replay(source, self.timeout, self.agreed_skips(number))
+        outcome = replay(source, self.timeout, self.agreed_skips(number))
+        self.outcomes[number] = outcome
         if source.snapshot and outcome.lost_bytes:
             self.damage.append(f"{source.snapshot.name}, byte {outcome.damaged_at}: the snapshot is damaged")
             if not self.is_clustered and self._log_covers(source, outcome):
                 self.sources[0] = Source(0, None, 0, functools.partial(self._read_standalone_log, 0))
-                outcome = self.outcomes[0] = replay(self.sources[0], self.timeout)
+                outcome = replay(self.sources[0], self.timeout)
+                self.outcomes[0] = outcome
         if outcome.has_gap and not self.log.damage:
             self.damage.append(f"{f'group {number}: ' * self.is_clustered}the log does not continue from the snapshot")
         for position, term, payload in self.read_entries(number) if outcome.unappliable else ():
@@ -204,7 +209,8 @@ def truncated(source: Source, last: int) -> Source:
 
 
 def _read_raft_log(journals: Iterable[RaftJournal], number: int, index: int, term: int) -> tuple[bool, list[Entry]]:
-    any_gap, merged = False, list[tuple[int, int, bytes, int]]()
+    any_gap = False
+    merged = list[tuple[int, int, bytes, int]]()
     for journal in journals:
         has_gap, entries = journal.entries(number, index, term)
         any_gap |= has_gap

@@ -18,10 +18,13 @@ from fastcore._internal import directories, durable
 from fastcore.disk import Disk
 from fastcore_services.kv.cluster import node_record
 
-STAGING, PENDING, MANIFEST = "repair.staging", "repair.pending", "manifest.json"
+STAGING = "repair.staging"
+PENDING = "repair.pending"
+MANIFEST = "manifest.json"
 BACKUP = "repair-backup-"
 LOCK = "wal.lock"
-LEADERLESS, LEADERLESS_MARKER = "available", "available.expected"
+LEADERLESS = "available"
+LEADERLESS_MARKER = "available.expected"
 SNAPSHOT = re.compile(r"(\d+)-([0-9a-f]{16})\.copy")
 SNAPSHOT_MARKER = re.compile(r"snapshot-(\d+)\.expected")
 SNAPSHOT_MAGIC = b"fckvcop3"
@@ -131,7 +134,8 @@ def _read_manifest(file: Path) -> tuple[str, list[str]]:
     """Return the names of the backup directory and of the replaced files. Raises RepairError if any is a path."""
     with contextlib.suppress(ValueError, KeyError, TypeError):
         manifest = json.loads(file.read_text())
-        backup, replaced = manifest["backup"], list(manifest["replaced"])
+        backup = manifest["backup"]
+        replaced = list(manifest["replaced"])
         if all(re.fullmatch(r"\w[\w.-]*", name) for name in (backup, *replaced)):
             return backup, replaced
     raise RepairError(f"{PENDING}/{MANIFEST} is invalid: it must name only files in the data directory")

@@ -97,13 +97,16 @@ def _merge_prefix(replicas: Sequence[Replica], prefix: str, merged: lsm.Store) -
         merged.put(prefix.encode(), kind)
     target = merged.keyspace(prefix)
     for partition in range(PARTITIONS):
-        record_key, horizon = prefix.encode() + bytes([partition]), 0
+        record_key = prefix.encode() + bytes([partition])
+        horizon = 0
         states: dict[bytes, bytes] = {}
         stored_keys: dict[bytes, bytes] = {}
         for replica in replicas:
-            replica_states, replica_horizon = {}, replica.read_horizon(record_key)
+            replica_states = {}
+            replica_horizon = replica.read_horizon(record_key)
             for stored, state in replica.store.keyspace(prefix).scan(prefix=bytes([partition])):
-                replica_states[stored[KEY_HEADER_BYTES:]], stored_keys[stored[KEY_HEADER_BYTES:]] = state, stored
+                replica_states[stored[KEY_HEADER_BYTES:]] = state
+                stored_keys[stored[KEY_HEADER_BYTES:]] = stored
             states = {
                 key: crdt_merge(states.get(key, b""), horizon, replica_states.get(key, b""), replica_horizon)
                 for key in stored_keys

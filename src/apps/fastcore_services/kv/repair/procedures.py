@@ -218,7 +218,9 @@ def _replaced_files(diagnosis: Diagnosis, leaderless_sources: Sequence[Diagnosis
 
 
 def _rebuild_standalone(diagnosis: Diagnosis, truncate: bool) -> Plan:
-    source, outcome, losses = diagnosis.sources[0], diagnosis.outcomes[0], _describe_losses(diagnosis)
+    source = diagnosis.sources[0]
+    outcome = diagnosis.outcomes[0]
+    losses = _describe_losses(diagnosis)
     skip = set(outcome.unappliable)
     if truncate:
         ends = [position for position in diagnosis.damaged_positions if position >= source.position]
@@ -325,7 +327,8 @@ def _check_lost_groups(old: Cluster, diagnosis: Diagnosis, others: Sequence[Diag
 
 
 def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], options: Options) -> Plan:
-    old, node = diagnosis.cluster, diagnosis.node_id
+    old = diagnosis.cluster
+    node = diagnosis.node_id
     if old is None or node not in old.nodes:
         raise RepairError(
             "cannot force a new cluster: the directory has no cluster metadata that names this node; "
@@ -366,7 +369,8 @@ def _voting_groups(diagnosis: Diagnosis) -> dict[int, Group]:
 
     Groups that have excluded the node are omitted: they still list it as a voter, but it has deleted its replica.
     """
-    groups, node = diagnosis.cluster.groups if diagnosis.cluster else {}, diagnosis.node_id
+    groups = diagnosis.cluster.groups if diagnosis.cluster else {}
+    node = diagnosis.node_id
     return {number: group for number, group in groups.items() if node in group.voters and node not in group.excluded}
 
 
@@ -410,7 +414,8 @@ def _skip_entries(diagnosis: Diagnosis, entries: Collection[EntryId]) -> Plan | 
 
     The entries are skipped once all replicas have made the same request.
     """
-    identity, cluster = diagnosis.record, diagnosis.cluster
+    identity = diagnosis.record
+    cluster = diagnosis.cluster
     if diagnosis.damage or identity is None or cluster is None:
         raise RepairError(
             "the directory is damaged, so --skip-entry cannot be used on this node; skip the entry on the other "

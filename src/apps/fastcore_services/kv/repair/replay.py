@@ -140,12 +140,15 @@ def _run(
     for number in signal.SIGINT, signal.SIGPROF:
         signal.signal(number, signal.SIG_DFL)
     try:
-        keys, outcome = Replay(source.group), Outcome(source.position)
+        keys = Replay(source.group)
+        outcome = Outcome(source.position)
         if source.snapshot:
             report = keys.load(source.snapshot)
-            outcome.damaged_at, outcome.lost_bytes = report["damaged_at"], report["lost_bytes"]
+            outcome.damaged_at = report["damaged_at"]
+            outcome.lost_bytes = report["lost_bytes"]
             if outcome.damaged_at or not outcome.lost_bytes:
-                outcome.snapshot_term, outcome.snapshot_applied = report["term"], report["applied"]
+                outcome.snapshot_term = report["term"]
+                outcome.snapshot_applied = report["applied"]
         outcome.has_gap, entries = source.read_log(outcome.snapshot_term)
         outcome.term = outcome.snapshot_term
         for outcome.position, outcome.term, payload in entries:
@@ -159,8 +162,10 @@ def _run(
             signal.setitimer(signal.ITIMER_PROF, 0)
             PROGRESS.pack_into(progress, 0, 0, 0)
         status = keys.status()
-        outcome.keys, outcome.applied = status["keys"], status["applied"]
-        outcome.watch_failures, outcome.metadata = status["watch_failures"], keys.metadata()
+        outcome.keys = status["keys"]
+        outcome.applied = status["applied"]
+        outcome.watch_failures = status["watch_failures"]
+        outcome.metadata = keys.metadata()
         if save:
             save(keys, outcome.position)
         sender.send(outcome)

@@ -150,7 +150,10 @@ class StoreClient:
         alternatives: Sequence[Address] = (),
         username: str = "",
     ):
-        self._seed, self._username, self._password, self._tls = address, username, password, tls
+        self._seed = address
+        self._username = username
+        self._password = password
+        self._tls = tls
         self._known = deque([address, *alternatives])
         self._connections: dict[Address, Connection] = {}
         self._prepare: Callable[[Connection], None] = lambda connection: None

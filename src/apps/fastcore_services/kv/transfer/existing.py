@@ -27,7 +27,8 @@ def list_keys(batches: Iterable[Batch | LargeValue]) -> Iterator[Key]:
 def find_key(store: StoreClient, keys: Iterable[Key] = (), *, is_among: bool = False) -> Key | None:
     """Return a key of the store that is, or is not, among `keys`. These are read only if the store has any key."""
     buckets = defaultdict[bytes, bytearray](bytearray)  # Unlike a set, this needs only eight bytes per key.
-    unread, found = iter(keys), list[Key]()
+    unread = iter(keys)
+    found = list[Key]()
 
     def locate(key: Key) -> tuple[bytearray, bytes]:
         digest = hashlib.blake2b(b"%d %b" % key, digest_size=10).digest()

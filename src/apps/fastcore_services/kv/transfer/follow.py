@@ -37,7 +37,10 @@ class Stream:
     """Turns a replication stream into requests for the store. `offset` and `db` describe the end of those returned."""
 
     def __init__(self, offset: int, db: int) -> None:
-        self.offset, self.db = self._offset, self._db = offset, db
+        self.offset = offset
+        self.db = db
+        self._offset = offset
+        self._db = db
         self.written_at = time.monotonic()
         """When the last write of a client was parsed."""
         self._reader = create_request_reader()
@@ -46,9 +49,11 @@ class Stream:
 
     def parse(self, data: bytes) -> list[bytes]:
         """Return the requests that `data` completes, without MULTI and EXEC. A transaction is returned whole."""
-        requests, now = list[bytes](), time.monotonic()
+        requests = list[bytes]()
+        now = time.monotonic()
         for words in self._reader.feed(data):
-            request, name = pack(*words), words[0].upper()
+            request = pack(*words)
+            name = words[0].upper()
             self._offset += len(request)
             if name in (b"MULTI", b"EXEC"):
                 self._is_in_transaction = name == b"MULTI"
@@ -59,7 +64,8 @@ class Stream:
             if not self._is_in_transaction:
                 requests += self._pending
                 self._pending.clear()
-                self.offset, self.db = self._offset, self._db
+                self.offset = self._offset
+                self.db = self._db
         return requests
 
 
@@ -84,16 +90,22 @@ class Follower:
     def __init__(
         self, source: RedisSource, writer: Writer, directory: Path, phases: Phases, report: Callable[[str], None]
     ) -> None:
-        self._source, self._writer, self._phases, self._report = source, writer, phases, report
+        self._source = source
+        self._writer = writer
+        self._phases = phases
+        self._report = report
         if writer.is_taken or (not writer.is_resumed and find_key(writer.store)):
             raise TransferError("--follow requires an empty store; empty it with FLUSHALL")
         replication_id, offset, db = (writer.position or "? -2 0").split()
-        self._feed, self._stream = Feed(directory, replication_id, int(offset)), Stream(int(offset), int(db))
+        self._feed = Feed(directory, replication_id, int(offset))
+        self._stream = Stream(int(offset), int(db))
         self._replica = Replica(source, directory, self._feed, phases)
         self._has_written = writer.is_resumed
         self._is_loading = False
-        self._state, self._reported_at = "", 0.0
-        self._stopped_at = self._drained_at = float("inf")
+        self._state = ""
+        self._reported_at = 0.0
+        self._stopped_at = float("inf")
+        self._drained_at = float("inf")
 
     def stop(self) -> None:
         """Make `run` finish once the store has all writes. This is for a signal handler, and may raise."""
@@ -126,7 +138,8 @@ class Follower:
 
     def _catch_up(self) -> bool:
         """Apply the writes that the source has made until now, and return whether to finish."""
-        began, feed = time.monotonic(), self._feed
+        began = time.monotonic()
+        feed = self._feed
         goal = self._source.read_offset(feed.replication_id)
         while (problem := self._apply()) or self._stream.offset < (goal or 0):
             lag = readable_bytes(max(feed.end, goal or 0) - self._stream.offset)
@@ -151,7 +164,8 @@ class Follower:
     def _show(self, state: str, details: str = "") -> bool:
         if state and (state != self._state or (details and time.monotonic() > self._reported_at + REPORT_SECONDS)):
             self._report(state + details)
-            self._state, self._reported_at = state, time.monotonic()
+            self._state = state
+            self._reported_at = time.monotonic()
         return False
 
     def _apply(self) -> str:
@@ -187,7 +201,8 @@ class Follower:
             yield advance
 
     def _load_snapshot(self) -> None:
-        snapshot, self._is_loading = self._feed.snapshot, True
+        snapshot = self._feed.snapshot
+        self._is_loading = True
         assert snapshot
         self._writer.commit(position="")
         transfer = RdbImport({"the source's snapshot": snapshot}, self._writer, self._show_phase, {}, "replace")

@@ -82,7 +82,8 @@ def _list_partition(
     Unreachable nodes are removed from `nodes`.
     """
     found: dict[bytes, Address] = {}
-    responses, needed = 0, 1
+    responses = 0
+    needed = 1
     for address in list(nodes):
         names: list[bytes] = []
         cursor = b""

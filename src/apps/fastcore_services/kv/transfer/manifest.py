@@ -112,7 +112,8 @@ def read_manifest(directory: Path) -> Backup:
 
 def verify(directory: Path, progress: Progress = lambda done, total: None, batcher: Batcher | None = None) -> Backup:
     """Verify the checksums of all files and return the manifest. Raises OSError, which names the damaged file."""
-    backup, done = read_manifest(directory), 0
+    backup = read_manifest(directory)
+    done = 0
     for group in backup.groups:
         file = directory / group.file
         with SnapshotReader(file) as snapshot:

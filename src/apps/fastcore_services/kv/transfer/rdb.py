@@ -38,7 +38,10 @@ class RdbImport:
         databases: dict[int, int],
         existing: Existing,
     ) -> None:
-        self._files, self._writer, self._phases, self._databases = files, writer, phases, databases
+        self._files = files
+        self._writer = writer
+        self._phases = phases
+        self._databases = databases
         self._existing = existing
         self.contents = Batcher(databases=databases)
         list(self._read("validate", self.contents))
@@ -67,7 +70,8 @@ class RdbImport:
 
     def summarize(self) -> str:
         """Describe what was imported, and what was not."""
-        keys, libraries = self.contents.keys - self._writer.skipped, len(self.libraries)
+        keys = self.contents.keys - self._writer.skipped
+        libraries = len(self.libraries)
         text = f"{keys:,} key{'s' * (keys != 1)} and {libraries} function librar{'y' if libraries == 1 else 'ies'}"
         if self._writer.skipped:
             text += f", but not {self._writer.skipped:,} that the store already had"
@@ -76,7 +80,8 @@ class RdbImport:
         return text
 
     def _read(self, phase: str, batcher: Batcher) -> Iterator[Batch | LargeValue]:
-        done, total = 0, sum(file.seek(0, os.SEEK_END) for file in self._files.values())
+        done = 0
+        total = sum(file.seek(0, os.SEEK_END) for file in self._files.values())
         with self._phases(phase) as progress:
             for name, file in self._files.items():
                 file.seek(0)
@@ -113,7 +118,8 @@ class RdbImport:
             match = re.match(rb"""#![^\n]*\s["']?(?i:name)=["']?(\w+)""", code)
             libraries[match[1] if match else code] = code
         for fields in self._writer.store.execute(0, "FUNCTION", "LIST", "WITHCODE") if libraries else ():
-            name, code = fields[1], fields[-1]
+            name = fields[1]
+            code = fields[-1]
             if libraries.get(name, code) != code and self._existing == "fail":
                 raise TransferError(f"the store has another function library called '{name.decode()}'; {ADVICE}")
             if self._existing == "skip":

@@ -36,8 +36,10 @@ class Feed:
     """The writes that follow `offset` in a replication stream, and the snapshot at `offset` unless the store has it."""
 
     def __init__(self, directory: Path, replication_id: str, offset: int, snapshot: IO[bytes] | None = None) -> None:
-        self.replication_id, self.snapshot = replication_id, snapshot
-        self.start = self.end = offset
+        self.replication_id = replication_id
+        self.snapshot = snapshot
+        self.start = offset
+        self.end = offset
         self._spool = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115
         self._read_at = 0
         self._arrived = threading.Condition()
@@ -70,7 +72,10 @@ class Replica(threading.Thread):
 
     def __init__(self, source: RedisSource, directory: Path, feed: Feed, phases: Phases) -> None:
         super().__init__(daemon=True)
-        self._source, self._directory, self._phases, self.feed = source, directory, phases, feed
+        self._source = source
+        self._directory = directory
+        self._phases = phases
+        self.feed = feed
         self.problem = "waiting for the source"
         """Why no writes are being received, or "" while they are."""
         self.error: Exception | None = None
@@ -110,7 +115,8 @@ class Replica(threading.Thread):
         self.problem = ""
 
     def _receive_writes(self, server: Connection) -> None:
-        heard_at, acknowledged_at = time.monotonic(), 0.0
+        heard_at = time.monotonic()
+        acknowledged_at = 0.0
         while not self.closed.is_set():
             if (now := time.monotonic()) >= acknowledged_at + ACK_SECONDS:
                 # The offset 0 keeps the link alive, but never counts for WAIT or qualifies for FAILOVER.

@@ -26,7 +26,8 @@ def find_libraries(store: StoreClient, system: dict[bytes, bytes]) -> list[bytes
     }
     for fields in store.execute(0, "FUNCTION", "LIST", "WITHCODE") if sources else ():
         library = dict(zip(fields[::2], fields[1::2], strict=True))
-        name, functions = library[b"library_name"], [function[1].lower() for function in library[b"functions"]]
+        name = library[b"library_name"]
+        functions = [function[1].lower() for function in library[b"functions"]]
         has_same_names = name in sources or any(FUNCTION_PREFIX + function in system for function in functions)
         if has_same_names and sources.get(name) != library[b"library_code"]:
             raise FileExistsError(
@@ -53,7 +54,8 @@ def _settings_requests(overrides: bytes) -> list[bytes]:
     fields = overrides.split(b"\0")
     requests = []
     for label, value in zip(fields[0::3], fields[2::3], strict=False):
-        kind, name = label[:1], label[1:]
+        kind = label[:1]
+        name = label[1:]
         if kind == b"p":
             requests.append(pack("CONFIG", "SET", name, value))
         elif value:

@@ -19,7 +19,9 @@ from fastcore_services.kv.transfer.writer import TransferError
 CHUNK_BYTES = 1 << 20
 SCAN_COUNT = 200
 PAYLOAD_FOOTER_BYTES = 10
-RDB_HEADER, RDB_DATABASE, RDB_EXPIRES = b"REDIS0010", b"\xfe", b"\xfc"
+RDB_HEADER = b"REDIS0010"
+RDB_DATABASE = b"\xfe"
+RDB_EXPIRES = b"\xfc"
 RDB_END = b"\xff" + bytes(8)  # A checksum of 0 is not verified.
 
 
@@ -63,7 +65,8 @@ class RedisSource:
     def download_keys(self, address: Address, file: IO[bytes], progress: Progress) -> None:
         """Write the keys to `file` one by one. It may then contain a key more than once."""
         with self.connect(address) as server:
-            estimate, info = estimate_size(server), server.read_info()
+            estimate = estimate_size(server)
+            info = server.read_info()
             is_recent = int(info["redis_version"].partition(".")[0]) >= 7
             file.write(RDB_HEADER)
             if is_recent:
@@ -136,7 +139,9 @@ def receive_snapshot(server: Connection, file: IO[bytes], estimate: int, progres
     header = read_line(server)
     if not (match := re.fullmatch(rb"\$(?:(\d+)|EOF:(.{40}))\r\n", header)):
         raise ReplyError(f"the reply starts with {header[:40]!r}")
-    size, mark, tail = int(match[1] or 0), match[2], b""
+    size = int(match[1] or 0)
+    mark = match[2]
+    tail = b""
     while tail != mark if mark else file.tell() < size:
         file.write(data := server.receive(CHUNK_BYTES if mark else min(CHUNK_BYTES, size - file.tell())))
         tail = (tail + data[-40:])[-40:]
@@ -152,7 +157,8 @@ def _write_keys(server: Connection, names: list[bytes], is_recent: bool, file: I
     server.send(b"".join(pack("DUMP", name) + pack("PEXPIRETIME" if is_recent else "PTTL", name) for name in names))
     now_ms = 0 if is_recent else int(time.time() * 1000)
     for name in names:
-        payload, expiry = server.read_result(), server.read_result()
+        payload = server.read_result()
+        expiry = server.read_result()
         if payload is None or expiry == -2:  # The key has been deleted since SCAN listed it.
             continue
         if expiry >= 0:

@@ -61,7 +61,9 @@ class Writer:
     """
 
     def __init__(self, store: StoreClient, source_id: str, pause_ms: int = 0):
-        self.store, self._source_id, self._pause_ms = store, source_id, pause_ms
+        self.store = store
+        self._source_id = source_id
+        self._pause_ms = pause_ms
         store.prepare_connections(self._prepare)
         limit = 16 << 20
         with contextlib.suppress(ReplyError):  # The user may not be allowed to run CONFIG.
@@ -69,7 +71,8 @@ class Writer:
         self.batch_bytes = min(BATCH_BYTES, limit // 4)
         self._value_bytes = min(VALUE_BYTES_MAX, limit // 2) if store.is_fastcore() else sys.maxsize
         self._evicted_before: dict[str, int] = {}
-        self._checked_at = self.committed_at = -float("inf")
+        self._checked_at = -float("inf")
+        self.committed_at = -float("inf")
         self._replace = True
         self.skipped = 0
         """The number of keys that were left out because they exist."""
@@ -110,12 +113,14 @@ class Writer:
             self.commit(batch)
 
     def _write_in_parts(self, db: int, key: bytes, expires_ms: int, payload: bytes) -> None:
-        slot, size = crc16_slot(key), self._value_bytes // 2
+        slot = crc16_slot(key)
+        size = self._value_bytes // 2
         parts = next(name for n in itertools.count() if crc16_slot(name := PARTS_PREFIX + b"%d" % n) == slot)
         self.write(join_requests([pack("DEL", parts)], db))
         for number, start in enumerate(range(0, len(payload), size)):
             # LTRIM removes the second copy of a part that was sent to a shard again.
-            push, trim = pack("RPUSH", parts, payload[start : start + size]), pack("LTRIM", parts, 0, number)
+            push = pack("RPUSH", parts, payload[start : start + size])
+            trim = pack("LTRIM", parts, 0, number)
             self.write(join_requests([push, trim, pack("PEXPIRE", parts, PARTS_TTL_MS)], db))
         restore = pack("RESTOREFROM", key, expires_ms, parts, "ABSTTL", *["REPLACE"] * self._replace)
         self.write(join_requests([restore, pack("DEL", parts)], db))
@@ -169,7 +174,8 @@ class Writer:
             return list(replies[1:])
 
         replies = self.store.run(MARKER_SLOT, attempt)
-        self._marker, self.committed_at = marker, time.monotonic()
+        self._marker = marker
+        self.committed_at = time.monotonic()
         self._check_replies(batch, replies)
 
     def _check_replies(self, batch: Batch, replies: list[Any]) -> None:
@@ -193,7 +199,8 @@ class Writer:
     def _check_evictions(self, node: Connection) -> None:
         """Raise TransferError if the node has evicted keys since the first call for it, or is about to."""
         node.execute("DBSIZE")  # Unlike INFO, this makes a follower catch up.
-        info, self._checked_at = node.read_info(), time.monotonic()
+        info = node.read_info()
+        self._checked_at = time.monotonic()
         evicted = int(info.get("evicted_keys", 0))
         is_full = 0 < int(info.get("maxmemory", 0)) < int(info.get("used_memory", 0))
         will_evict = is_full and info.get("maxmemory_policy") != "noeviction"

@@ -46,11 +46,13 @@ class ServerApi:
         openapi.add_routes(self._falcon, _endpoints(self._methods, tracer, limits))
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
-        name, length = self._names.get(environ["PATH_INFO"]), int(environ.get("CONTENT_LENGTH") or 0)
+        name = self._names.get(environ["PATH_INFO"])
+        length = int(environ.get("CONTENT_LENGTH") or 0)
         is_usual = name and environ["REQUEST_METHOD"] == "POST" and "HTTP_TRACEPARENT" not in environ
         if not (is_usual and 0 < length <= BODY_BYTES and self._guard.accepts(environ.get("HTTP_X_API_KEY", ""))):
             return self._falcon(environ, start_response)
-        status, body = "200 OK", self._methods.handle(name or "", environ["wsgi.input"].read(length), environ)
+        status = "200 OK"
+        body = self._methods.handle(name or "", environ["wsgi.input"].read(length), environ)
         if environ.get(ERROR_MODE) == "transport":
             status, body = _transport_error(body)
         start_response(status, [("Content-Type", falcon.MEDIA_JSON), ("Content-Length", str(len(body)))])
@@ -153,7 +155,8 @@ class KeyGuard:
     """
 
     def __init__(self, node: Node):
-        self._keys, self._proxies = accepted_values(node.settings, "api_key"), node.settings.trusted_proxies
+        self._keys = accepted_values(node.settings, "api_key")
+        self._proxies = node.settings.trusted_proxies
 
     def accepts(self, key: str) -> bool:
         return is_accepted(key.encode("latin-1", "replace"), self._keys)

@@ -122,7 +122,8 @@ class Methods:
         return lenient_json.decode(self._decoders[name], body)
 
     def _execute(self, command: Command) -> bytes | ErrorCode:
-        name, request = command[0], None
+        name = command[0]
+        request = None
         try:
             request = self._decode(*command)
             return self.table[name].handler(request)
@@ -150,13 +151,18 @@ class Methods:
 
     def _refuse(self, name: str, cause: Exception, channel: str = "", user: str = "") -> ErrorCode:
         """Log why the method `name` failed, and return the error for the response."""
-        level, name = logging.INFO, name if name in self.table else "batch"
+        level = logging.INFO
+        name = name if name in self.table else "batch"
         if isinstance(cause, CommandError):
-            error, detail = cause.error, cause.detail
+            error = cause.error
+            detail = cause.detail
         elif isinstance(cause, EngineError):
-            error, detail, level = codes.INTERNAL._replace(message=str(cause)), str(cause), cause.level
+            error = codes.INTERNAL._replace(message=str(cause))
+            detail = str(cause)
+            level = cause.level
         else:
-            error, detail = codes.BAD_REQUEST.because(cause), str(cause)
+            error = codes.BAD_REQUEST.because(cause)
+            detail = str(cause)
         address = client_address(_environ.get(), self._node.settings.trusted_proxies)
         self._node.refusals.record(
             f"api.{name}", error.code, detail, address=address, level=level, channel=channel, user=user
@@ -211,7 +217,8 @@ class Methods:
         """Validate a broadcast, and append one publication per namespace to `publications`."""
         if not request.channels:
             raise ValueError("channels must not be empty in a broadcast request")
-        entry, options_of = _entry(request), self._node.rules.options
+        entry = _entry(request)
+        options_of = self._node.rules.options
         indexes: dict[int, int] = {}  # By the `id` of a namespace's options.
         parts: list[int | ErrorCode] = []  # For each channel, the index of its publication, or why it has none.
         for channel in chain.from_iterable(in_chunks(request.channels, CHUNK)):
@@ -221,7 +228,8 @@ class Methods:
                 parts.append(self._refuse("broadcast", error, channel))
                 continue
             if (index := indexes.get(id(options))) is None:
-                index = indexes[id(options)] = len(publications)
+                index = len(publications)
+                indexes[id(options)] = index
                 publications.append(publication_of(request, [], entry, options))
             publications[index].channels.append(channel)
             parts.append(index)
@@ -368,7 +376,8 @@ def _entry(request: requests.Publish | requests.Broadcast) -> Entry:
     if request.b64data:
         data, extra = stored_payload(*payloads.from_bytes(request.b64data))
     elif request.data is not UNSET:
-        data, extra = one_line(bytes(request.data)), b""
+        data = one_line(bytes(request.data))
+        extra = b""
     else:
         raise ValueError("data or b64data is required to publish a message")
     tags = encode(request.tags) if request.tags else b""

@@ -58,10 +58,14 @@ class ApiTracer:
             if "HTTP_TRACEPARENT" not in req.env or not (parent := sampled_parent(req.env["HTTP_TRACEPARENT"])):
                 _, resp.data = execute(req)
                 return
-            start, status, body, response = time.time_ns(), 500, b"", b""
+            start = time.time_ns()
+            status = 500
+            body = b""
+            response = b""
             try:
                 body, response = execute(req)
-                status, resp.data = 200, response
+                status = 200
+                resp.data = response
             except falcon.HTTPError as error:
                 status = error.status_code
                 raise
@@ -73,7 +77,9 @@ class ApiTracer:
     def _record(
         self, req: falcon.Request, parent: Parent, start: int, status: int, channel: str, response: bytes
     ) -> None:
-        end, route, error = time.time_ns(), req.uri_template or "", _error_type(status, response)
+        end = time.time_ns()
+        route = req.uri_template or ""
+        error = _error_type(status, response)
         log_step(parent.trace_id, f"handled {route}", channel=channel or None, status=status, error=error or None)
         if self._tracer is None or self._tracer.queue is None:
             return

@@ -25,14 +25,17 @@ class AccessDeniedError(ValueError):
 
     def __init__(self, code: int, reason: str, detail: str = "", user: str = ""):
         super().__init__(reason)
-        self.code, self.detail, self.user = code, detail or reason, user
+        self.code = code
+        self.detail = detail or reason
+        self.user = user
 
 
 class Authorizer:
     """Validates room names and decides whether an editor may read or write a room."""
 
     def __init__(self, node: Node, settings: Collab):
-        self._node, self._settings = node, settings
+        self._node = node
+        self._settings = settings
 
     def parse_room_name(self, name: bytes) -> str:
         """Validate and decode a room name. Raises AccessDeniedError if it is empty, too long or not UTF-8."""

@@ -28,7 +28,8 @@ ENTRIES_MAX = 10_000
 # if that exceeded ENTRIES_MAX or the size limit for messages.
 MESSAGE_BYTES = 32 << 10
 # An editor encodes the states again before it sends them back, which turns "1e20" into 21 digits.
-EXPONENT, EXPONENT_GROWTH = re.compile(rb"[0-9][eE]"), 17
+EXPONENT = re.compile(rb"[0-9][eE]")
+EXPONENT_GROWTH = 17
 ENTRY_HEADER_BYTES = 16  # Upper bound for an entry's client ID, clock and length.
 # Maximum number of client IDs per room. An editor reports all states that have expired in one message, which must stay
 # below ENTRIES_MAX even in a background tab, whose timers run only once a minute.
@@ -110,7 +111,8 @@ class Awareness:
 
     def __init__(self, state_max: int, total_max: int = INITIAL_STATES_BYTES):
         """Create an empty room. `total_max` limits the sum of the states' `echo_bytes`."""
-        self._state_max, self._free_bytes = state_max, total_max
+        self._state_max = state_max
+        self._free_bytes = total_max
         self._clients: dict[int, ClientState] = {}
         self._sender_max = max(CONNECTION_BYTES_MAX, 2 * state_max)
         self._sender_bytes = Counter[Any]()
@@ -175,7 +177,9 @@ class Awareness:
         self._release(client)
         self._free_bytes -= size
         self._sender_bytes[sender] += size
-        client.entry, client.echo_bytes, client.sender = entry, size, sender
+        client.entry = entry
+        client.echo_bytes = size
+        client.sender = sender
         self._clients[entry.client_id] = client
         return True
 

@@ -30,12 +30,14 @@ class AwarenessQueue:
 
     def take_all(self) -> list[Entry]:
         """Remove and return the entries that are still waiting."""
-        entries, self._entries = self._entries, {}
+        entries = self._entries
+        self._entries = {}
         return list(entries.values())
 
     def _send_all(self) -> None:
         while self._entries:
-            batch, cost = [], 0
+            batch = []
+            cost = 0
             while self._entries and cost < BATCH_BYTES:
                 batch.append(self._entries.pop(next(iter(self._entries))))
                 cost += batch[-1].echo_bytes() + ENTRY_COST_BYTES

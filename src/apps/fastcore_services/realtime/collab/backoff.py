@@ -12,7 +12,8 @@ from cachetools import TTLCache
 
 DELAY_SECONDS = 2.5  # The default of y-websocket's `maxBackoffTime`.
 # Each worker remembers only its own refusals, so they must last until a client comes back from all the other workers.
-MEMORY_SECONDS, CLIENTS_MAX = 120, 50_000
+MEMORY_SECONDS = 120
+CLIENTS_MAX = 50_000
 
 
 def client_key(environ: dict[str, Any], address: str) -> int:

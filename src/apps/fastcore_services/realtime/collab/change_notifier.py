@@ -17,7 +17,9 @@ from fastcore_services.realtime.collab.store.base import Notification, Store
 POLL_SECONDS = 0.5
 CALLS_MAX = 8  # Concurrent webhook calls per worker.
 LEASE_MARGIN_SECONDS = 5.0  # Time beyond the webhook's timeout in which a worker must record the result.
-RETRY_SECONDS, RETRY_SECONDS_MAX = 1.0, 60.0  # The delay doubles with each failed attempt.
+# The delay doubles with each failed attempt.
+RETRY_SECONDS = 1.0
+RETRY_SECONDS_MAX = 60.0
 
 
 class ChangeNotifier:
@@ -25,7 +27,9 @@ class ChangeNotifier:
 
     def __init__(self, store: Store, send: Callable[[str], bool], timeout: float):
         """Start delivery. `send(room)` returns within `timeout` seconds whether the backend has accepted the call."""
-        self._store, self._send, self._timeout = store, send, timeout
+        self._store = store
+        self._send = send
+        self._timeout = timeout
         self._calls = gevent.pool.Pool(CALLS_MAX)
         self._loop = background.spawn(self._run)
 
@@ -38,7 +42,8 @@ class ChangeNotifier:
     def _run(self) -> None:
         while True:
             self._calls.wait_available()
-            limit, claimed = self._calls.free_count(), []
+            limit = self._calls.free_count()
+            claimed = []
             with contextlib.suppress(StoreUnavailableError):  # The store has logged the outage.
                 if self._store.failure is None:
                     claimed = self._store.claim_notifications(limit, self._timeout + LEASE_MARGIN_SECONDS)

@@ -32,7 +32,8 @@ def compact(room: str, stored: Log, size_max: int) -> tuple[bytes, Document]:
         MalformedError: The snapshot does not load, or has another state vector or delete set than the document.
     """
     document = load(room, stored, Document())
-    snapshot, summary = document.snapshot(size_max), document.summary()
+    snapshot = document.snapshot(size_max)
+    summary = document.summary()
     document = Document()
     document.load(snapshot)
     if document.summary() != summary:

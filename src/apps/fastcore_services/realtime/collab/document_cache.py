@@ -39,7 +39,9 @@ from fastcore_services.realtime.config.collab import Collab
 log = logging.getLogger("fastcore.realtime")
 
 # Estimated memory overhead of a cached document, of a client or pending update in it, and of a struct.
-DOCUMENT_BYTES, ITEM_BYTES, STRUCT_BYTES = 4096, 512, 16
+DOCUMENT_BYTES = 4096
+ITEM_BYTES = 512
+STRUCT_BYTES = 16
 PENDING_MAX = 10_000  # Maximum number of updates per document that may wait for missing dependencies.
 # A document may grow to this multiple of its size limit through updates that only delete content. Deletions take extra
 # space until the next compaction, so users could otherwise not delete anything from a full document.
@@ -80,8 +82,10 @@ class _Entry:
         self.reset(Document(), None)
 
     def reset(self, document: Document, version: Version | None, snapshot: bytes | None = None) -> None:
-        self.document, self.version = document, version
-        self.last_compacted, self.snapshot_bytes = version.last_compacted if version else 0, len(snapshot or b"")
+        self.document = document
+        self.version = version
+        self.last_compacted = version.last_compacted if version else 0
+        self.snapshot_bytes = len(snapshot or b"")
         """The `last_compacted` and the size of the snapshot that `document` was built from."""
 
     @property
@@ -105,7 +109,10 @@ class DocumentCache:
             on_stored: Called with the changes that this worker has committed to a room.
             on_read: Called, in order, with each position that this worker finds in the store or commits to it.
         """
-        self._settings, self.store, self._on_stored, self._on_read = settings, store, on_stored, on_read
+        self._settings = settings
+        self.store = store
+        self._on_stored = on_stored
+        self._on_read = on_read
         self._entries: OrderedDict[str, _Entry] = OrderedDict()
         self._bytes = 0
         self._writers = Group()
@@ -200,9 +207,11 @@ class DocumentCache:
         """Store an update if the compacted document with it is within the size limit. Return the error, if any."""
         if not _is_full(error := self._submit(room, [data], is_allowed)):  # Another write may have made room.
             return error
-        stored, limit = self.store.read(room, None), self._settings.limits.document
+        stored = self.store.read(room, None)
+        limit = self._settings.limits.document
         stored.updates.append(data)
-        free, stored_bytes = limit - len(load(room, stored, Document()).snapshot(limit)), stored.version.bytes
+        free = limit - len(load(room, stored, Document()).snapshot(limit))
+        stored_bytes = stored.version.bytes
         del stored
         if free >= 0 and not (error := self._submit(room, [data], is_allowed, stored_bytes + free)):
             self._rebuild(room, compacts=True)
@@ -228,7 +237,8 @@ class DocumentCache:
     def _write_queue(self, room: str) -> None:
         """Commit all updates that are queued for a room in one transaction."""
         with self._using(room) as entry, entry.lock:
-            batch, entry.queue = entry.queue, []
+            batch = entry.queue
+            entry.queue = []
             size = sum(len(data) for write in batch for data in write.updates)
             try:
                 self._commit(entry, batch, size)
@@ -244,7 +254,8 @@ class DocumentCache:
             version = entry.version
             assert version is not None
             if rows:
-                entry.version = version = writer.append(entry.name, version, [data for data, _ in rows])
+                version = writer.append(entry.name, version, [data for data, _ in rows])
+                entry.version = version
         if rows:
             self._on_read(entry.name, version.position)
             integrated = [data for data, is_integrated in rows if is_integrated]
@@ -316,7 +327,9 @@ class DocumentCache:
         """Replace the cached document with a new copy of the stored one, after compacting that if `compacts` is set."""
         try:
             stored = self.store.read(room, None)
-            version, snapshot, compacts = stored.version, stored.snapshot, compacts and bool(stored.updates)
+            version = stored.version
+            snapshot = stored.snapshot
+            compacts = compacts and bool(stored.updates)
             if compacts:
                 snapshot, document = compact(room, stored, max(version.bytes, self._settings.limits.document))
             else:
@@ -396,7 +409,8 @@ class DocumentCache:
         """
         entry = self._entries.get(room)
         if entry is None:
-            entry = self._entries[room] = _Entry(room)
+            entry = _Entry(room)
+            self._entries[room] = entry
         entry.users += 1
         try:
             yield entry

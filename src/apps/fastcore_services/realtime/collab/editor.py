@@ -38,8 +38,15 @@ if TYPE_CHECKING:
 log = logging.getLogger("fastcore.realtime")
 
 # After close codes 4400 to 4499, y-websocket 3.1 emits `closed` and does not reconnect. It does after all others.
-MALFORMED, UNAUTHORIZED, FORBIDDEN, REMOVED, FULL_DOCUMENT, LONG_NAME = 4400, 4401, 4403, 4404, 4413, 4414
-FAILED, BUSY, FULL_STORE = 4500, 4503, 4507
+MALFORMED = 4400
+UNAUTHORIZED = 4401
+FORBIDDEN = 4403
+REMOVED = 4404
+FULL_DOCUMENT = 4413
+LONG_NAME = 4414
+FAILED = 4500
+BUSY = 4503
+FULL_STORE = 4507
 NO_CHANGE = b"\0\0"  # The update that y-websocket sends when it has no changes.
 # Yjs awareness messages up to this size are handled immediately. Longer ones are handled in a greenlet, so that
 # validating them does not block other clients.
@@ -51,7 +58,8 @@ POLL_SECONDS = 0.1  # Interval for checking whether there is memory to send a do
 CLOSE_CODES = {"document": FULL_DOCUMENT, "structs": FULL_DOCUMENT, "rooms": FULL_STORE, "pending": BUSY}
 TRANSPORT_FAILURES = codes.TRANSPORT_FAILURES | {FULL_DOCUMENT: "a message is larger than collab.limits.document"}
 # While the store is unavailable, a message is retried for this long, so that a short outage disconnects no editor.
-OUTAGE_SECONDS, RETRY_SECONDS = 10.0, 0.5
+OUTAGE_SECONDS = 10.0
+RETRY_SECONDS = 0.5
 # Queued updates are stored together up to this size, so that an editor can type faster than the store commits.
 BATCH_BYTES = 32 << 10
 
@@ -82,18 +90,21 @@ class Editor:
     )
 
     def __init__(self, rooms: "RoomManager", room: "Room", permit: Permit, address: str, connected_at: int, key: int):
-        self.address, self.key = address, key
+        self.address = address
+        self.key = key
         self.connected_at = connected_at
         """The time at which the handshake began, as Unix time in seconds."""
         self.client: Client
-        self.room, self.permit = room, permit
+        self.room = room
+        self.permit = permit
         self.has_document = False
         """Whether the editor has read or written the stored document on this connection."""
         self._rooms = rooms
         self._time_slice = TimeSlice()
         self._own_id: int | None = None
         """The Yjs client ID in the editor's first awareness entry, which describes the editor itself."""
-        self._is_refused = self._is_warned = False
+        self._is_refused = False
+        self._is_warned = False
         self._inbox: deque[Message] = deque()
         self._reservation: Reservation | None = None
         """Accounts for the messages that are queued or being handled, while `_handle_inbox` is scheduled or running."""
@@ -142,7 +153,8 @@ class Editor:
         try:
             self._time_slice.yield_if_used_up()
             while self._inbox:
-                batch, began = self._take_batch(), time.monotonic()
+                batch = self._take_batch()
+                began = time.monotonic()
                 self._handle_with_retries(batch)
                 self._time_slice.charge(began)
                 self._time_slice.yield_if_used_up()

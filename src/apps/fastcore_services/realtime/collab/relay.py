@@ -91,7 +91,8 @@ class Relay:
         queue = self._queues[room]
         try:
             while queue:
-                batch, size = [], 0
+                batch = []
+                size = 0
                 while queue and size < BATCH_BYTES:
                     batch.append(queue.popleft())
                     size += len(batch[-1])

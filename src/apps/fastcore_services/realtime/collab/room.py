@@ -47,7 +47,9 @@ class Room:
         """
         self.position: Position | None = None
         """None until this worker first reads the document. Editors that sync later get at least that version."""
-        self._ring, self._relay, self._documents = fanout.channels, relay, documents
+        self._ring = fanout.channels
+        self._relay = relay
+        self._documents = documents
         # The channel of this worker's editors. Its NUL prefix keeps clients from subscribing to it.
         self._channel = f"\0editors {self._ring.reader_id} {name}"
         self._is_behind = False
@@ -165,7 +167,8 @@ class Room:
 
         It waits up to `seconds` for buffer memory, and can overtake other messages. Yjs accepts them in any order.
         """
-        clients, deadline = [editor.client for editor in self.editors], time.monotonic() + seconds
+        clients = [editor.client for editor in self.editors]
+        deadline = time.monotonic() + seconds
         time_slice = TimeSlice()
         while clients:
             waiting = []
@@ -215,7 +218,8 @@ class Room:
             del self.echoes[next(iter(self.echoes))]
         time_slice = TimeSlice()
         for editor in list(self.editors):
-            began, client = time.monotonic(), editor.client
+            began = time.monotonic()
+            client = editor.client
             if client.closing:
                 continue
             if client.lagging or client.unread > BACKLOG_BYTES_MAX:

@@ -57,7 +57,9 @@ class RoomManager:
     """Owns a worker's open rooms, their editors and the document cache."""
 
     def __init__(self, node: Node, upgrade_handler: UpgradeHandler, settings: Collab):
-        self._node, self._upgrade_handler, self._settings = node, upgrade_handler, settings
+        self._node = node
+        self._upgrade_handler = upgrade_handler
+        self._settings = settings
         self.authorizer = Authorizer(node, settings)
         self.documents = DocumentCache(settings, _open_store(node, settings), self._on_stored, self._on_read)
         self.backoff = Backoff()
@@ -103,8 +105,10 @@ class RoomManager:
         Raises:
             UpgradeRejectedError: The handshake is invalid, or a connection limit is reached.
         """
-        connection_options, message_max = self._connection_options, self._message_max
-        address, connected_at = client_address(environ, self._node.settings.trusted_proxies), int(time.time())
+        connection_options = self._connection_options
+        message_max = self._message_max
+        address = client_address(environ, self._node.settings.trusted_proxies)
+        connected_at = int(time.time())
         key = client_key(environ, address)
         try:
             name = self.authorizer.parse_room_name(path.encode("latin-1"))
@@ -206,7 +210,8 @@ class RoomManager:
 
     def _selected_editors(self, details: Mapping[str, Any]) -> list[Editor]:
         """Return the editors of a request's user, except those that have connected since a late request was sent."""
-        user, sent_at = details["user"], details.get("sent_at", math.inf)
+        user = details["user"]
+        sent_at = details.get("sent_at", math.inf)
         return [editor for editor in self.editors() if editor.permit.user == user and editor.connected_at <= sent_at]
 
     # --- disconnection and maintenance ---
@@ -234,7 +239,8 @@ class RoomManager:
     def _run_maintenance(self) -> None:
         while True:
             background.wait_for_tick(MAINTENANCE_SECONDS)
-            now, editors = time.time(), self.editors()
+            now = time.time()
+            editors = self.editors()
             self._node.metrics.editors.set(len(editors))
             self._node.metrics.rooms.set(len(self._rooms))
             for room in list(self._rooms.values()):

@@ -311,4 +311,5 @@ def _check_channels(at: Path, options: ChannelOptions, settings: Realtime) -> It
 
 
 _settings = ServiceSettings(Realtime, PREFIX, _findings, ("api_key", "api_key_alternate", "webhooks.secret"))
-load_settings, checked = _settings.load, _settings.checked
+load_settings = _settings.load
+checked = _settings.checked

@@ -63,7 +63,8 @@ class Plane:
     """Supplies readiness, status and metrics to the endpoints that all services share."""
 
     def __init__(self, service: ServiceState, workers: Workers):
-        self._service, self._workers = service, workers
+        self._service = service
+        self._workers = workers
         self.settings: Realtime = service.settings
         self.started = service.started
 

@@ -91,7 +91,9 @@ class QueryHandlers:
 
     def _list_channels(self, details: Details) -> list[str]:
         """Return one page of this worker's channel names for `GET /channels`. `details` holds the query parameters."""
-        counts, rates, text = self._node.count_subscribers(), self._node.metrics.rates, details["text"]
+        counts = self._node.count_subscribers()
+        rates = self._node.metrics.rates
+        text = details["text"]
         names = [name for name in counts.keys() | rates.channels() if text in name]
         match details["order"]:
             case "clients":
@@ -102,5 +104,6 @@ class QueryHandlers:
 
     def _describe_channels(self, details: Details) -> list[tuple[int, float]]:
         """Return the client count and publications per second of each channel in `details["names"]`."""
-        counts, rates = self._node.count_subscribers(), self._node.metrics.rates
+        counts = self._node.count_subscribers()
+        rates = self._node.metrics.rates
         return [(counts.get(name, 0), rates.of(name)) for name in details["names"]]

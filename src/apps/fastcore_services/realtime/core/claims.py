@@ -178,7 +178,8 @@ def _seconds(fields: Fields, name: str) -> int | None:
 
 def _overrides(fields: Fields) -> Mapping[str, bool]:
     """Parse per-client overrides of namespace options, such as `{"presence": {"value": true}}`."""
-    overrides, override = {}, _field(fields, "override", dict)
+    overrides = {}
+    override = _field(fields, "override", dict)
     for name, setting in lowercase_names(override).items() if override else ():
         if name not in OVERRIDES:
             log_ignored(f"the option {name[:64]!r} of override")

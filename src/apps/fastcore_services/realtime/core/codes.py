@@ -98,7 +98,8 @@ class CommandError(Exception):
 
     def __init__(self, error: ErrorCode, detail: str = ""):
         super().__init__(error.message)
-        self.error, self.detail = error, detail or error.message
+        self.error = error
+        self.detail = detail or error.message
 
 
 class DisconnectError(Exception):
@@ -109,4 +110,5 @@ class DisconnectError(Exception):
 
     def __init__(self, close_reason: CloseReason, detail: str = ""):
         super().__init__(close_reason.reason)
-        self.close_reason, self.detail = close_reason, detail or close_reason.reason
+        self.close_reason = close_reason
+        self.detail = detail or close_reason.reason

@@ -67,11 +67,13 @@ def rewrite_message(message: bytes, previous: bytes, is_binary: bool, delta_publ
 
 
 def _rewrite(current: _Publication, base: _Publication | None, is_binary: bool, delta_publish: bool) -> bytes:
-    payload, is_delta = current.payload(is_binary), False
+    payload = current.payload(is_binary)
+    is_delta = False
     if base is not None and (delta_publish or current.use_delta) and len(payload) <= PAYLOAD_BYTES_MAX:
         delta = create_delta(base.payload(is_binary), payload)
         if len(delta) < len(payload):
-            payload, is_delta = delta, True
+            payload = delta
+            is_delta = True
     data = b'"%s"' % base64.b64encode(payload) if is_binary else encode(payload.decode())
     return encode(
         _Publication(Raw(data), is_binary, info=current.info, tags=current.tags, offset=current.offset, delta=is_delta)

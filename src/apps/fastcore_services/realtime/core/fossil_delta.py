@@ -21,7 +21,11 @@ PROBE_WORK = 2_000
 def create_delta(source: bytes, target: bytes) -> bytes:
     """Return a delta that turns `source` into `target`. It is valid UTF-8 if `target` is."""
     parts = [_integer(len(target)), b"\n"]
-    done = at = source_done = work = 0  # `done` and `source_done` are the ends of the last copy.
+    # `done` and `source_done` are the ends of the last copy.
+    done = 0
+    at = 0
+    source_done = 0
+    work = 0
     while at + MATCH_MIN <= len(target) and work < WORK_MAX:
         probe = target[at : at + MATCH_MIN]
         # Edits usually keep the order of the content, so the next match most likely follows the last one.
@@ -34,17 +38,20 @@ def create_delta(source: bytes, target: bytes) -> bytes:
         end = _character_boundary(target, at + _match_after(source, found, target, at), -1)
         parts += _insert(target[done:start]), b"%s@%s," % (_integer(end - start), _integer(found + start - at))
         source_done = found + end - at
-        done = at = end
+        done = end
+        at = end
     parts += _insert(target[done:]), _integer(_checksum(target)), b";"
     return b"".join(parts)
 
 
 def _match_after(source: bytes, source_at: int, target: bytes, at: int) -> int:
     """Return the number of equal bytes from the given indexes on."""
-    length, limit = 0, min(len(source) - source_at, len(target) - at)
+    length = 0
+    limit = min(len(source) - source_at, len(target) - at)
     while length < limit:
         size = min(max(WINDOW, length), limit - length)
-        left, right = source[source_at + length : source_at + length + size], target[at + length : at + length + size]
+        left = source[source_at + length : source_at + length + size]
+        right = target[at + length : at + length + size]
         if left != right:
             return length + size - ((int.from_bytes(left) ^ int.from_bytes(right)).bit_length() + 7) // 8
         length += size

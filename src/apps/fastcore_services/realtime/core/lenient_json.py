@@ -20,7 +20,9 @@ T = TypeVar("T")
 
 UNLIMITED = itertools.repeat(1)
 EMPTY = (b"", b"null", b"[]")  # PHP encodes an empty object as [].
-_HIGH, _LOW = rb"\\u[dD][89abAB][0-9a-fA-F]{2}", rb"\\u[dD][c-fC-F][0-9a-fA-F]{2}"  # JSON escapes of UTF-16 surrogates.
+# JSON escapes of UTF-16 surrogates.
+_HIGH = rb"\\u[dD][89abAB][0-9a-fA-F]{2}"
+_LOW = rb"\\u[dD][c-fC-F][0-9a-fA-F]{2}"
 _SURROGATES = re.compile(rb"(?<!\\)(?P<backslashes>(?:\\\\)*+)(?:(?P<pair>%s%s)|%s|%s)" % (_HIGH, _LOW, _HIGH, _LOW))
 
 _members = msgspec.json.Decoder(dict[str, Raw]).decode
@@ -67,7 +69,8 @@ def _normalize(text: Raw, expected: Any, budget: Iterator[int]) -> Any:
     members = {} if bytes(text) in EMPTY else _members(text)
     if isinstance(expected, inspect.DictType):
         return {name: _normalize(value, expected.value_type, budget) for name, value in members.items()}
-    types, fields = {field.name: field.type for field in expected.fields}, {}
+    types = {field.name: field.type for field in expected.fields}
+    fields = {}
     for name, value in lowercase_names(members).items():
         if name == "data" or bytes(value) not in (EMPTY[:2] if name == "info" else EMPTY):
             if name in types:

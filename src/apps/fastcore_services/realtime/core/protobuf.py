@@ -122,7 +122,8 @@ class _WithData(msgspec.Struct, kw_only=True):
     def __post_init__(self) -> None:
         if self.data is not msgspec.UNSET:
             self.data = self.b64data or payloads.to_bytes(self.data, self.binary)
-        self.binary, self.b64data = False, None
+        self.binary = False
+        self.b64data = None
 
 
 @functools.cache
@@ -172,7 +173,8 @@ def _to_message(reply: bytes) -> Any:
 def write_reply(reply: bytes) -> bytes:
     """Convert a reply or push from JSON to Protobuf with a length prefix."""
     body: bytes = _to_message(reply).SerializeToString()
-    prefix, length = [], len(body)
+    prefix = []
+    length = len(body)
     while length >= 0x80:
         prefix.append(length & 0x7F | 0x80)
         length >>= 7

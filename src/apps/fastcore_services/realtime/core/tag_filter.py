@@ -86,7 +86,8 @@ def _compile_comparison(node: FilterNode, comparison: str) -> TagFilter:
     required = {"ex": ["key"] if node.key else [], "in": ["key", "vals"]}.get(comparison, ["key", "val"])
     if [name for name in ("key", "val", "vals") if getattr(node, name)] != required:
         raise ValueError(f"the tag filter comparison {node.cmp!r} takes exactly {' and '.join(required)}")
-    key, value = node.key, node.val
+    key = node.key
+    value = node.val
     if comparison == "ex":
         return lambda tags: key in tags
     if comparison == "in":
@@ -97,5 +98,6 @@ def _compile_comparison(node: FilterNode, comparison: str) -> TagFilter:
         return lambda tags: key in tags and text_test(tags[key], value)
     if not _NUMBER.fullmatch(value):
         return lambda tags: False
-    number_test, number = _NUMBER_TESTS[comparison], Decimal(value)
+    number_test = _NUMBER_TESTS[comparison]
+    number = Decimal(value)
     return lambda tags: bool(_NUMBER.fullmatch(tags.get(key, ""))) and number_test(Decimal(tags[key]), number)

@@ -141,7 +141,8 @@ def _subscribe_server_side(
 def _subscribe_all(
     session: "Session", request: ConnectRequest, principal: Identity, channels: dict[str, Grant]
 ) -> dict[str, SubscribeResult]:
-    results, budget = {}, RecoveryBudget()
+    results = {}
+    budget = RecoveryBudget()
     for name, grant in channels.items():
         wanted = request.subs.get(name, SubscribeRequest())
         is_from_token = bool(request.token) and name in principal.channels
@@ -193,7 +194,8 @@ def refresh(session: "Session", request: RefreshRequest) -> bytes:
         raise DisconnectError(
             codes.MISSED, "the subscribe webhook must see the new token's meta; the client reconnects"
         )
-    session.expires, session.meta = principal.expires, principal.meta
+    session.expires = principal.expires
+    session.meta = principal.meta
     session.update_next_expiry()
     change_info(session, principal.info)
     for subscription in from_token:

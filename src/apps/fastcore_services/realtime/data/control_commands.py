@@ -69,7 +69,8 @@ class ControlCommands:
 
     def _subscribe(self, details: Details) -> object:
         since = details["recover_since"]
-        request, channel_grant = SubscribeRequest(), grant(details)
+        request = SubscribeRequest()
+        channel_grant = grant(details)
         # The backend requested the publications after `since`. Enable recovery for this subscription, even if the
         # channel's options do not let clients request it.
         if since:
@@ -104,7 +105,9 @@ class ControlCommands:
         """Return this worker's sessions that match the `user`, `client` and `session` fields of a server API
         request. A request that arrives late does not apply to the clients that have connected since it was sent.
         """
-        user, client, token = details["user"] or "", details["client"], details["session"]
+        user = details["user"] or ""
+        client = details["client"]
+        token = details["session"]
         if token and (not client_id(token) or client not in ("", client_id(token))):
             return []
         if user or client or token:
@@ -115,7 +118,8 @@ class ControlCommands:
 
     def _channels(self, details: Details) -> dict[str, int]:
         """Return this worker's number of subscribers by channel, for the channels that match the glob `pattern`."""
-        patterns, counts = _expand(details.get("pattern") or "*"), self._node.count_subscribers()
+        patterns = _expand(details.get("pattern") or "*")
+        counts = self._node.count_subscribers()
         return {name: count for name, count in counts.items() if any(fnmatchcase(name, each) for each in patterns)}
 
     def _info(self, details: Details) -> dict[str, Any]:
@@ -142,7 +146,8 @@ class ControlCommands:
 def _expand(pattern: str) -> list[str]:
     """Return the `fnmatch` patterns for a glob that may also have `{a,b}` and backslash escapes."""
     if found := _INNERMOST_BRACES.search(pattern):
-        before, after = pattern[: found.start()], pattern[found.end() :]
+        before = pattern[: found.start()]
+        after = pattern[found.end() :]
         return [each for option in found[1].split(",") for each in _expand(before + option + after)]
     return [re.sub(r"\\(.)", lambda escape: glob.escape(escape[1]), pattern)]
 

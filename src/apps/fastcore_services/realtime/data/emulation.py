@@ -136,8 +136,10 @@ class Emulation:
         self.listen()
         if len(self._pending) >= PENDING_MAX:
             raise ForwardingLimitError("too many commands are waiting for other workers")
-        self._last_id = request_id = self._last_id + 1
-        result = self._pending[request_id] = gevent.event.AsyncResult()
+        request_id = self._last_id + 1
+        self._last_id = request_id
+        result: gevent.event.AsyncResult[bool | None] = gevent.event.AsyncResult()
+        self._pending[request_id] = result
         try:
             self._send(request.node, _Forwarded(self._node.id, request_id, request.session, data, is_binary))
             return result.wait(REPLY_SECONDS)

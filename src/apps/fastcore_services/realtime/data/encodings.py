@@ -22,7 +22,9 @@ class Encodings:
     """Creates the connection options and encodings of each wire format when its first client needs them."""
 
     def __init__(self, fanout: Fanout, rules: Rules, timeouts: dict[str, float]):
-        self._fanout, self._rules, self._timeouts = fanout, rules, timeouts
+        self._fanout = fanout
+        self._rules = rules
+        self._timeouts = timeouts
         fanout.filter_input = message_tags
         self._options: dict[tuple[WireFormat, bool], ConnectionOptions] = {}
         self._delta_encodings: dict[WireFormat, Encoding] = {}
@@ -34,11 +36,12 @@ class Encodings:
         """Return the options for a new client. `uses_ping_frames` selects WebSocket Ping frames for the keepalive."""
         if (options := self._options.get((wire, uses_ping_frames))) is None:
             encoding = None if wire is WEBSOCKET_JSON else self._register(wire, lambda message, _: wire.write(message))
-            options = self._options[wire, uses_ping_frames] = ConnectionOptions(
+            options = ConnectionOptions(
                 **self._timeouts,  # type: ignore[arg-type]
                 text=b"" if uses_ping_frames else wire.write(PING),
                 encoding=encoding,
             )
+            self._options[wire, uses_ping_frames] = options
         return options
 
     def delta_encoding(self, wire: WireFormat) -> Encoding:

@@ -21,7 +21,9 @@ from fastcore_services.realtime.data.session import Session
 from fastcore_services.realtime.data.upgrade import UpgradeHandler, UpgradeRejectedError
 from fastcore_services.realtime.engine.base import EngineError
 
-SSE_PATH, HTTP_STREAM_PATH, EMULATION_PATH = "/connection/sse", "/connection/http_stream", "/emulation"
+SSE_PATH = "/connection/sse"
+HTTP_STREAM_PATH = "/connection/http_stream"
+EMULATION_PATH = "/emulation"
 METHODS = {SSE_PATH: ("GET", "POST"), HTTP_STREAM_PATH: ("POST",), EMULATION_PATH: ("POST",)}
 STREAM_PATHS = frozenset({SSE_PATH, HTTP_STREAM_PATH})
 PROTOBUF_TYPE = "application/octet-stream"
@@ -47,7 +49,8 @@ class HttpStreams:
     """Serves the paths in METHODS. A request that is refused raises UpgradeRejectedError."""
 
     def __init__(self, node: Node, upgrade_handler: UpgradeHandler):
-        self._node, self._upgrade_handler = node, upgrade_handler
+        self._node = node
+        self._upgrade_handler = upgrade_handler
         self._message_max = node.settings.limits.message_bytes
 
     def cors_headers(self, environ: dict[str, Any]) -> Headers:
@@ -80,7 +83,8 @@ class HttpStreams:
             address: The client's IP address.
             cors: The result of `cors_headers`.
         """
-        path, method = environ["PATH_INFO"], environ["REQUEST_METHOD"]
+        path = environ["PATH_INFO"]
+        method = environ["REQUEST_METHOD"]
         if method == "OPTIONS":
             return Response("204 No Content", cors)
         if method not in METHODS[path]:

@@ -31,7 +31,8 @@ log = logging.getLogger("fastcore.realtime")
 GRACE_MS = 5_000  # A client that returns within this time causes no event.
 POLL_SECONDS = 0.5
 # A `disconnect` event that has failed waits for as long again as it is old, so that it cannot hold up the others.
-RETRY_MAX_MS, AGE_MAX_MS = 300_000, 86_400_000
+RETRY_MAX_MS = 300_000
+AGE_MAX_MS = 86_400_000
 LEASE_MARGIN_MS = 5_000  # Time beyond the webhook's timeout in which a worker must record the result.
 LAST_ATTEMPTS = 10  # Consecutive failures after which a server without Redis stops anyway.
 EVENTS_MAX = 100  # Per call.
@@ -66,13 +67,15 @@ class Lifecycle:
     """Reports a worker's changes, and takes its turns in sending the events of all workers, until `stop` is called."""
 
     def __init__(self, node: "Node", timeout_ms: int):
-        self._node, self._presence = node, node.engine.presence
+        self._node = node
+        self._presence = node.engine.presence
         self._presence.on_change = self._channel_changed
         self._schedule = self._presence.open_schedule(timeout_ms + LEASE_MARGIN_MS)
         self._pending = EventShares(PENDING_MAX)
         """The entries that are not on the schedule yet."""
         self._batch_size = EVENTS_MAX
-        self._failures, self._is_stopping = FailureLog(), gevent.event.Event()
+        self._failures = FailureLog()
+        self._is_stopping = gevent.event.Event()
         self._greenlets = [background.spawn(self._run_flushes), background.spawn(self._run_sweeps)]
 
     def stop(self) -> None:

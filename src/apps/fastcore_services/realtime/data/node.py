@@ -65,7 +65,10 @@ class Node:
     """
 
     def __init__(self, settings: Realtime, fanout: Fanout, engine: Engine, metrics: RealtimeMetrics):
-        self.settings, self.fanout, self.engine, self.metrics = settings, fanout, engine, metrics
+        self.settings = settings
+        self.fanout = fanout
+        self.engine = engine
+        self.metrics = metrics
         self.id = secrets.token_hex(8)
         self.name = f"{socket.gethostname()}-{os.getpid()}"
         self.rules = Rules(settings)

@@ -103,6 +103,7 @@ def _apply(session: "Session", subscription: Subscription | None, expires: int, 
     elif extension is None:
         session.disconnect(codes.CONNECTION_EXPIRED)
     else:
-        session.expires, session.meta = extension.expires, extension.meta or session.meta
+        session.expires = extension.expires
+        session.meta = extension.meta or session.meta
         session.update_next_expiry()
         connection_handlers.change_info(session, extension.info or session.info)

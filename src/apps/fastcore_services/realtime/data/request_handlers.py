@@ -30,7 +30,8 @@ def _options(session: "Session", channel: str, action: channel_rules.Action, *, 
 
     `requires` names a channel option that must be enabled, such as "presence". Raises CommandError if a check fails.
     """
-    rules, is_subscribed = session.node.rules, session.subscription(channel) is not None
+    rules = session.node.rules
+    is_subscribed = session.subscription(channel) is not None
     options = rules.options(channel) if is_subscribed else rules.client_options(channel)
     if requires and not getattr(options, requires):
         raise CommandError(codes.NOT_AVAILABLE, f"{requires} is not set for the channel")
@@ -60,7 +61,8 @@ def _publish_through_webhook(
     session: "Session", request: PublishRequest, entry: Entry, options: "ChannelOptions"
 ) -> bytes:
     """Publish what the webhook accepts, even if the client has left, because the backend may have stored it."""
-    node, channel = session.node, request.channel
+    node = session.node
+    channel = request.channel
     entry, result = node.webhooks.call(
         "publish", session, partial(webhook_results.publication, entry), request, channel=channel
     )
@@ -71,7 +73,8 @@ def _publish_through_webhook(
 
 
 def publication_of(wanted: PublishOptions, channels: list[str], entry: Entry, options: "ChannelOptions") -> Publication:
-    key, version = wanted.idempotency_key, wanted.version
+    key = wanted.idempotency_key
+    version = wanted.version
     return Publication(channels, entry, options, key, version, wanted.version_epoch, wanted.skip_history)
 
 

@@ -246,7 +246,9 @@ class Session:
         If the client uses up its CPU time slice or has too many unread replies, the remaining commands are postponed.
         """
         replies: list[bytes] = []
-        size, began, time_slice = 0, time.monotonic(), self.node.time_slice_of(self.id)
+        size = 0
+        began = time.monotonic()
+        time_slice = self.node.time_slice_of(self.id)
         try:
             while (ready := self.pending.find_ready() if self.pending else None) or commands:
                 if time_slice.is_used_up or self.client.unread > UNREAD_BYTES:
@@ -270,7 +272,8 @@ class Session:
             self.client.pause()
             gevent.spawn_raw(self._continue_later, commands, unread, time_slice)
         else:
-            self._commands = self.reservation = None
+            self._commands = None
+            self.reservation = None
             if self.pending is not None and self.pending.blocks_reading:
                 self.client.pause()
             else:
@@ -337,13 +340,18 @@ class Session:
             return result and reply(command.id, kind, result)
         except DisconnectError as rejection:
             if not self.client.closing:
-                code, channel = rejection.close_reason.code, getattr(request, "channel", "")
+                code = rejection.close_reason.code
+                channel = getattr(request, "channel", "")
                 self.log_refusal(kind or "command", code, rejection.detail, channel)
             raise
         except CommandError as rejection:
-            error, detail, level = rejection.error, rejection.detail, logging.INFO
+            error = rejection.error
+            detail = rejection.detail
+            level = logging.INFO
         except EngineError as failure:
-            error, detail, level = codes.INTERNAL, str(failure), failure.level
+            error = codes.INTERNAL
+            detail = str(failure)
+            level = failure.level
         self.log_refusal(kind or "command", error.code, detail, getattr(request, "channel", ""), level)
         self.node.metrics.errors[str(error.code)].inc()
         if kind == "connect":
@@ -401,7 +409,8 @@ class Session:
 
     def start_delivery(self) -> None:
         """Start sending messages on the client's new subscriptions, including any published since it subscribed."""
-        pending, self._pending_deliveries = self._pending_deliveries, None
+        pending = self._pending_deliveries
+        self._pending_deliveries = None
         for slot, ring, offset in pending or ():
             self.client.follow(slot, ring, offset)
 
@@ -541,7 +550,8 @@ class Session:
         """Unregister the session and end its subscriptions and presence, without waiting for the socket to close."""
         if self.is_closed:
             return
-        self.is_closed, self.pending = True, None
+        self.is_closed = True
+        self.pending = None
         if not self.awaits_connect:
             self.node.remove_session(self)
             if self.node.lifecycle is not None:

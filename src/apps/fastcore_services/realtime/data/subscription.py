@@ -60,7 +60,8 @@ class SkippingSubscription(Subscription):
 
     def start_after(self, position: Position) -> None:
         """Record that the client must not be sent the publications up to `position` from the history."""
-        self.start_offset, self.start_epoch = interned(position.offset), interned(position.epoch)
+        self.start_offset = interned(position.offset)
+        self.start_epoch = interned(position.epoch)
 
     def last_excluded_offset(self, epoch: str) -> int:
         """Return the last such offset in the channel's current `epoch`. A later epoch has only newer publications."""

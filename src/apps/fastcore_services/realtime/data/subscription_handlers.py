@@ -47,7 +47,9 @@ REJECT_UNRECOVERED = 2  # Bit in `SubscribeRequest.flag`: fail the subscription 
 
 def subscribe(session: "Session", request: SubscribeRequest) -> bytes | BackendCall:
     """Authorize a `subscribe` command by token, or else by the namespace's rules and webhook, and execute it."""
-    node, channel, since = session.node, request.channel, session.received_at
+    node = session.node
+    channel = request.channel
+    since = session.received_at
     require_stream_type(request)
     options = node.rules.client_options(channel)
     _check_can_add(session, channel)
@@ -84,7 +86,8 @@ def _subscribe(session: "Session", request: SubscribeRequest, grant: Grant, sinc
     # Report the expiry time only to clients that have to refresh a subscription token. For the others, the sub_refresh
     # webhook is called on expiry. Without one, they are unsubscribed, and are authorized again when they resubscribe.
     if request.token and not session.node.rules.options(request.channel).sub_refresh_webhook:
-        result.expires, result.ttl = bool(grant.expires), seconds_left(grant.expires)
+        result.expires = bool(grant.expires)
+        result.ttl = seconds_left(grant.expires)
     return encode(result)
 
 
@@ -117,7 +120,8 @@ def add_subscription(
     Live delivery starts after the reply has been sent. If any step fails, the subscription is rolled back. If several
     subscriptions share a `budget` and have used it up, recovery fails.
     """
-    node, budget = session.node, budget or RecoveryBudget()
+    node = session.node
+    budget = budget or RecoveryBudget()
     configured = node.rules.options(channel)
     options = grant.applied_to(configured)
     if options.presence and node.lifecycle is not None:
@@ -127,7 +131,8 @@ def add_subscription(
     since = Position(request.offset, request.epoch) if request.recover and recovery_mode == "stream" else None
     delivery = negotiate(request, options)
     cursor = _open_cursor(session, channel, options, since)
-    channel, slot = interned(channel), interned(cursor.slot)
+    channel = interned(channel)
+    slot = interned(cursor.slot)
     subscription_type = SkippingSubscription if options.slow == "latest" and options.history_size else Subscription
     subscription = subscription_type(
         channel, slot, options, grant.info, grant.expires, positioned, is_server_side, delivery, is_from_token
@@ -202,7 +207,8 @@ def _recover_missed(
     Raises CommandError if the recovery has failed and the client does not want to subscribe without it.
     """
     if cursor.missed is not None:
-        delivery, result.recovered = subscription.delivery, True
+        delivery = subscription.delivery
+        result.recovered = True
         budget.charge(cursor.missed, delivery)
         missed = list(delivery.select(cursor.missed))
         result.publications = [Raw(entry) for entry in delivery.rewrite(missed, session, subscription.options)]
@@ -243,7 +249,8 @@ def _latest_publication(
 
     A SkippingSubscription gets none from before its start, because the client may not be allowed to read the history.
     """
-    node, delivery = session.node, subscription.delivery
+    node = session.node
+    delivery = subscription.delivery
     limit = 1 if delivery.tag_filter is None else node.settings.limits.history
     newest, position = node.engine.broker.history(subscription.channel, subscription.options, None, limit, True)
     budget.charge(newest, delivery)
@@ -258,7 +265,8 @@ def _join(session: "Session", subscription: Subscription, wants_joins: bool) -> 
 
     Nothing fails once the join event has been sent, so a subscription that is rolled back needs no leave event.
     """
-    presence, channel = session.node.engine.presence, subscription.channel
+    presence = session.node.engine.presence
+    channel = subscription.channel
     if wants_joins:
         cursor = _open_cursor(session, joins_channel(channel), DEFAULT_OPTIONS)
         subscription.joins = cursor.slot
@@ -313,7 +321,8 @@ def announce_orphan(node: "Node", presence_set: str, info: bytes) -> None:
 
 def unsubscribe_all(session: "Session") -> None:
     """Remove all subscriptions of a closed session, and stop counting it against its user's connection limit."""
-    subscriptions, session.subscriptions = session.subscriptions, ()
+    subscriptions = session.subscriptions
+    session.subscriptions = ()
     for subscription in subscriptions:
         _release(session, subscription)
     session.node.user_limit.remove(session)
@@ -392,7 +401,8 @@ def _end(session: "Session", subscription: Subscription, close_reason: CloseReas
 
 def skip_to_latest(session: "Session", subscription: Subscription) -> None:
     """Resubscribe a slow client at the channel's latest publication, skipping those that it has missed."""
-    channel, options = subscription.channel, subscription.options
+    channel = subscription.channel
+    options = subscription.options
     if session.subscription(channel) is not subscription:
         return
     session.client.unsubscribe(subscription.slot)

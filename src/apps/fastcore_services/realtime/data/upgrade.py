@@ -27,7 +27,8 @@ class UpgradeRejectedError(Exception):
 
     def __init__(self, status: str, reason: str, headers: Sequence[tuple[str, str]] = ()):
         super().__init__(reason)
-        self.status, self.headers = status, headers
+        self.status = status
+        self.headers = headers
 
 
 class RejectedSession:
@@ -49,7 +50,8 @@ class UpgradeHandler:
     """Upgrades WSGI requests to WebSocket connections or streams."""
 
     def __init__(self, settings: Realtime, fanout: Fanout):
-        self._settings, self._fanout = settings, fanout
+        self._settings = settings
+        self._fanout = fanout
         # Disable compression context takeover. Each message is compressed once for all recipients, so the result must
         # not depend on any connection's earlier messages.
         self._deflate = Deflate(server_no_context_takeover=True, client_no_context_takeover=True)

@@ -26,7 +26,8 @@ class UserLimit:
     """Counts each user's connections on all workers. It does nothing without a limit or `webhooks.lifecycle`."""
 
     def __init__(self, node: "Node"):
-        self._node, self._limit = node, node.settings.limits.user_connections
+        self._node = node
+        self._limit = node.settings.limits.user_connections
         self._is_enabled = bool(self._limit or node.settings.webhooks.lifecycle)
         self._queries = RateLimiter(QUERIES_PER_SECOND, 1.0, QUERIES_PER_SECOND) if self._limit else None
         self._yields_to: dict[Session, set[str]] = {}
@@ -42,7 +43,9 @@ class UserLimit:
         """
         if not self._is_enabled or not session.user:
             return
-        engine, channel, connected_at = self._node.engine, _channel(session.user), time.time_ns()
+        engine = self._node.engine
+        channel = _channel(session.user)
+        connected_at = time.time_ns()
         if not self._limit:
             with suppress(EngineError):  # Without the entry, a quick reconnect is merely reported as a disconnect.
                 engine.presence.add(channel, session.id, b"%d" % connected_at, wait=False)
@@ -101,7 +104,9 @@ class UserLimit:
 
         A session that was too busy to reply stays connected, and makes the result None.
         """
-        unanswered, responsive, busy = set(sessions), set["Session"](), set["Session"]()
+        unanswered = set(sessions)
+        responsive = set["Session"]()
+        busy = set["Session"]()
         pongs: dict[Session, int] = {}
         # The polls are counted instead of timed, so that a stall of this worker does not count against its clients.
         for _ in range(round(PROBE_SECONDS / POLL_SECONDS)):

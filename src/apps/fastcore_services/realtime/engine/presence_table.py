@@ -18,7 +18,8 @@ class PresenceTable:
     """
 
     def __init__(self, region: Region, size: int):
-        self.region, self.size = region, size
+        self.region = region
+        self.size = size
         self._tables: dict[int, SharedSkipList[tuple[str, str]]] = {}
         self._index = next(index for index in range(TABLES_MAX) if self._try_acquire(index))
         self._own_table = self._table(self._index)

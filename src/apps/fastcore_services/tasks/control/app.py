@@ -71,8 +71,10 @@ class BrokerStatus:
     """Supplies the broker's readiness, status and metrics to the shared control plane endpoints."""
 
     def __init__(self, service: ServiceState, access: StoreAccess):
-        self._service, self._access = service, access
-        self.settings, self.started = service.settings, service.started
+        self._service = service
+        self._access = access
+        self.settings = service.settings
+        self.started = service.started
 
     def not_ready(self) -> list[str]:
         server = self._service.server

@@ -49,4 +49,6 @@ class BackupViews:
             raise falcon.HTTPServiceUnavailable(description=f"cannot create a snapshot: {error}") from None
         finally:
             self._creating.release()
-        resp.content_type, resp.content_length, resp.stream = MEDIA_TYPE, snapshot.size, snapshot
+        resp.content_type = MEDIA_TYPE
+        resp.content_length = snapshot.size
+        resp.stream = snapshot

@@ -60,7 +60,8 @@ class Sample(Struct):
 
 
 def _row(before: QueueSample | None, sample: QueueSample, now: int, seconds: float) -> list[float]:
-    old, new = QueueStats(name="") if before is None else before.stats, sample.stats
+    old = QueueStats(name="") if before is None else before.stats
+    new = sample.stats
     waits = sample.waits if before is None else sample.waits.since(before.waits)
     runs = sample.runs if before is None else sample.runs.since(before.runs)
     columns = Columns(
@@ -120,7 +121,10 @@ class History(Recorder[Sample]):
         self, store: JobStore, demand: DemandEstimator, lock: "AbstractContextManager[Any]", clock: Callable[[], int]
     ):
         super().__init__(lambda: clock() / 1000)
-        self._store, self._demand, self._lock, self._clock_ms = store, demand, lock, clock
+        self._store = store
+        self._demand = demand
+        self._lock = lock
+        self._clock_ms = clock
         self._last_seen: dict[str, QueueSample] = {}
         self.tasks = TaskHistory(store.counters, self._clock)
 
@@ -131,7 +135,8 @@ class History(Recorder[Sample]):
         with suppress(StoreUnavailableError):
             with self._lock:
                 now = self._clock_ms()
-                counts, queues = self._store.counters, self._store.queues(now)
+                counts = self._store.counters
+                queues = self._store.queues(now)
             samples = {
                 queue.name: QueueSample(queue, counts.waits[queue.name].value, counts.runs[queue.name].value)
                 for queue in queues

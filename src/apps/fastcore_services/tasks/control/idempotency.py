@@ -91,7 +91,8 @@ class Idempotency:
             resp.set_header("Idempotent-Replayed", "true")
             if record.status >= 400:
                 raise falcon.HTTPError(record.status, description=record.response.decode())
-            resp.status, resp.media = record.status, Raw(record.response)
+            resp.status = record.status
+            resp.media = Raw(record.response)
             return
         req.context.idempotency = record.seed, math.ceil(TTL_MS / 1000)
         finish = functools.partial(msgspec.structs.replace, record, locked_until=0)

@@ -107,7 +107,8 @@ class JobActionViews:
 
     def discard(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
         if not self._change(jid, lambda store, now: store.discard(jid, now), or_cancel=True):
-            resp.status, resp.media = falcon.HTTP_202, NewState(jid, "leased")
+            resp.status = falcon.HTTP_202
+            resp.media = NewState(jid, "leased")
 
     def retry(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
         if not self._change(jid, lambda store, now: store.requeue(jid, now)):
@@ -154,7 +155,8 @@ class JobActionViews:
             if request.state == "ready" or (request.state, action) == ("held_back", "retry"):
                 # Removing a ready job can make a held-back job ready. That job was not selected, so it must become
                 # ready later than the time for which jobs are listed. Likewise, a retried job must not be listed again.
-                selected_at, now = started, max(now, started + 1)
+                selected_at = started
+                now = max(now, started + 1)
             change = {"retry": store.requeue, "kill": store.kill, "discard": store.discard}[action]
             page = read_page(store, selected_at, request.state, job_filter, after, CHUNK_SIZE)
             changed += sum(change(job.jid, now) for job in page.jobs)

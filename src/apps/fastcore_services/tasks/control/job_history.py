@@ -97,7 +97,8 @@ class JobHistoryViews:
 
 
 def _inspect(store: JobStore, now: int, jid: str) -> JobDetails:
-    job, track = store.job(jid), store.track(jid, now)
+    job = store.job(jid)
+    track = store.track(jid, now)
     # With PostgreSQL, the job can be enqueued or finish between these reads.
     if not track.is_final or (job is not None and job.died and track.state == "dead"):
         return job_details(job or store.job(jid), track, store.explain(jid, now))
@@ -113,10 +114,12 @@ def _finished_details(job: FinishedJob, track: Track) -> JobDetails:
         track = Track(job.jid, "unknown")  # Any status is that of an earlier job with the same id.
     details = job_details(None, track, None)
     add_summary(details, job)
-    details.wid, details.workflow = job.wid or UNSET, job.workflow or UNSET
+    details.wid = job.wid or UNSET
+    details.workflow = job.workflow or UNSET
     details.checkpoints = [checkpoint.to_wire() for checkpoint in job.checkpoints] or UNSET
     details.failure = details.failure or _describe_failure(job, with_backtrace=True)
-    truncated, args = {}, _member(job.members, job.members_truncated, "args")
+    truncated = {}
+    args = _member(job.members, job.members_truncated, "args")
     if job.members_truncated:
         truncated["args"] = args
     else:

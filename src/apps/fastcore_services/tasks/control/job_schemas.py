@@ -209,9 +209,13 @@ def describe_deferral(track: Track) -> str:
 
 def add_summary(details: JobDetails, job: FinishedJob) -> None:
     """Add what is known about a finished job, except for the data that its producer and worker supplied."""
-    details.state, details.outcome = TRACK_STATES[job.outcome], job.outcome
-    details.jobtype, details.queue, details.attempts = job.jobtype, job.queue, job.attempts
-    details.created_at, details.finished_at = format_time(job.created), format_time(job.finished)
+    details.state = TRACK_STATES[job.outcome]
+    details.outcome = job.outcome
+    details.jobtype = job.jobtype
+    details.queue = job.queue
+    details.attempts = job.attempts
+    details.created_at = format_time(job.created)
+    details.finished_at = format_time(job.finished)
     details.started_at = format_time(job.started) if job.started else UNSET
     details.run_seconds = run_seconds(job.run_ms)
 
@@ -238,7 +242,8 @@ def job_details(job: Job | None, track: Track, explanation: dict[str, Any] | Non
     details.reasons = explanation["reasons"] if explanation else []
     for name in ("jobtype", "queue", "priority", "retry", "failures", "crashes"):
         setattr(details, name, getattr(job, name))
-    details.reserve_for, details.attempts = job.reserve, job.failures + job.crashes + (track.state == "working")
+    details.reserve_for = job.reserve
+    details.attempts = job.failures + job.crashes + (track.state == "working")
     details.run_seconds = run_seconds(job.failure.run_ms if job.failure else None)
     if explanation and explanation.get("held_back"):
         details.state = "held_back"

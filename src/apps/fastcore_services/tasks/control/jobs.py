@@ -192,7 +192,8 @@ def _inspect(store: JobStore, now: int, jid: str) -> tuple[Job | None, Track, di
 
     With PostgreSQL, these reads are not atomic: the job can be enqueued or finish between them.
     """
-    job, track = store.job(jid), store.track(jid, now)
+    job = store.job(jid)
+    track = store.track(jid, now)
     if track.state == "unknown":
         raise falcon.HTTPNotFound(description=NO_SUCH_JOB)
     if job is None and not track.is_final:

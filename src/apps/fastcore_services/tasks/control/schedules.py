@@ -48,11 +48,13 @@ class ScheduleViews:
 
     def __init__(self, access: StoreAccess):
         self._access = access
-        path, not_found = "/schedules/{name}", {404: "no such schedule"}
+        path = "/schedules/{name}"
+        not_found = {404: "no such schedule"}
         declared = {409: "the schedule is declared in code"}
         done = {204: "the change was applied"}
         change = partial(Endpoint, responses=done, errors=not_found)
-        pause, resume = partial(self.set_paused, paused=True), partial(self.set_paused, paused=False)
+        pause = partial(self.set_paused, paused=True)
+        resume = partial(self.set_paused, paused=False)
         self.endpoints = (
             Endpoint("/schedules", "List schedules, sorted by name.", self.list_all, schema=list[Schedule]),
             Endpoint(path, "Get a schedule.", self.show, schema=Schedule, errors=not_found),

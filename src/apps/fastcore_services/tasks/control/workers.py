@@ -39,7 +39,8 @@ class WorkerViews:
         accepted = {202: "the worker receives the signal with its next heartbeat"}
         not_found = {404: "no such worker"}
         signal = partial(Endpoint, method="POST", schema=Worker, responses=accepted, errors=not_found)
-        quiet, terminate = partial(self.signal, state="quiet"), partial(self.signal, state="terminate")
+        quiet = partial(self.signal, state="quiet")
+        terminate = partial(self.signal, state="terminate")
         self.endpoints = (
             Endpoint("/workers", "List workers and their running jobs.", self.list_all, schema=list[Worker]),
             Endpoint("/workers/{wid}", "Get a worker.", self.show, schema=Worker, errors=not_found),

@@ -192,7 +192,8 @@ class WorkflowViews:
             _summarize(store, now, id)
             return store.resume_workflow(id, now)
 
-        details(req)["resumed"] = resumed = self._access.change(update)
+        resumed = self._access.change(update)
+        details(req)["resumed"] = resumed
         resp.media = ResumeResponse(id, resumed)
 
 

@@ -174,7 +174,8 @@ class _Template(Struct):
 
 def _with_expiry(job: Raw, now: int) -> dict[str, Any]:
     """Return the members of `job`, in which `custom.expires_at` is `custom.expires_in` seconds after `now`."""
-    members, template = _members(job), msgspec.json.decode(job, type=_Template)
+    members = _members(job)
+    template = msgspec.json.decode(job, type=_Template)
     if template.custom is not None and (seconds := template.custom.expires_in) is not None:
         members["custom"] = _members(members["custom"]) | {"expires_at": format_time(now + round(seconds * 1000))}
     if template.jobtype == WORKFLOW_JOBTYPE and "args" in members:

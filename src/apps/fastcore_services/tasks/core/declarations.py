@@ -98,7 +98,8 @@ def _declare(table: ScheduleTable, name: str, version: Declaration, manifest: Ma
     if stored is not None and not is_known and not _may_join(stored, version):
         if qualified in table or not is_valid_name(qualified):
             raise InvalidJobError("another schedule has this name; rename one of them")
-        name, stored = qualified, None
+        name = qualified
+        stored = None
     stored = stored or Schedule(name, version.job)
     versions = [] if stored.retired else list(stored.declarations)
     index = next((index for index, known in enumerate(versions) if version.matches(known)), len(versions))
@@ -126,7 +127,8 @@ def _challenge(
             continue
         first, latest = version.challenged or (now, now)
         if now - latest > CHALLENGE_GAP_MS:
-            first = latest = now
+            first = now
+            latest = now
         if now - first < GRACE_MS:
             # Many workers may repeat a challenge. Record it at most once per second.
             versions.append(replace(version, challenged=(first, now if now - latest >= 1000 else latest)))

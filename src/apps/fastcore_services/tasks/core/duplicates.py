@@ -114,11 +114,13 @@ def dead_letter_under_new_id(job: Job, reason: str, now: int) -> None:
     error to.
     """
     members = msgspec.json.decode(b"{%b}" % job.members, type=dict[str, Raw])
-    wanted, job.jid = job.jid, new_jid()
+    wanted = job.jid
+    job.jid = new_jid()
     job.members = to_json(members | {"jid": job.jid})[1:-1]
     message = f"could not be enqueued as {wanted}: {reason}"
     log.warning("job %s (%s) is dead: %s", job.jid, job.jobtype, message)
-    job.failure, job.died = Failure.truncated(now, "IdInUse", message), now
+    job.failure = Failure.truncated(now, "IdInUse", message)
+    job.died = now
 
 
 def _is_same(job: Job, existing: Job) -> bool:

@@ -26,7 +26,10 @@ RETRIES_MAX = 1_000_000
 FAKTORY_PRIORITIES = {level: DEFAULT_PRIORITY + 25 * (level - 5) for level in range(1, 10)}
 """Maps the top-level `priority` of Faktory's clients, whose default is 5, to the range of `custom.priority`."""
 
-ERRTYPE_MAX, MESSAGE_MAX, BACKTRACE_MAX, LINE_MAX = 100, 1000, 50, 1000
+ERRTYPE_MAX = 100
+MESSAGE_MAX = 1000
+BACKTRACE_MAX = 50
+LINE_MAX = 1000
 
 # Fields that the broker sets. They are removed from the producer's JSON.
 BROKER_FIELDS = ("created_at", "enqueued_at", "failure", "state")
@@ -343,10 +346,12 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
 
 def _default_unique_key(args: Raw, custom: Raw, names: tuple[str, ...]) -> Any:
     """Return the job's arguments, in which the positional ones that have `names` count as keyword arguments."""
-    positional, kwargs = _ANY_JSON.decode(args), _ANY_JSON.decode(_MEMBERS.decode(custom).get("kwargs", b"{}"))
+    positional = _ANY_JSON.decode(args)
+    kwargs = _ANY_JSON.decode(_MEMBERS.decode(custom).get("kwargs", b"{}"))
     named = dict(zip(names, positional, strict=False))
     if isinstance(kwargs, dict) and named.keys().isdisjoint(kwargs):
-        positional, kwargs = positional[len(named) :], named | kwargs
+        positional = positional[len(named) :]
+        kwargs = named | kwargs
     return {"args": positional, "kwargs": kwargs} if kwargs else positional
 
 

@@ -36,7 +36,12 @@ from fastcore_services.tasks.core.workflow_run import StepEvent
 
 log = logging.getLogger("fastcore.tasks")
 
-WAITING, PARKED, TAKEN, LEASED, CANCELLED, DEAD = "w", "p", "t", "l", "c", "d"
+WAITING = "w"
+PARKED = "p"
+TAKEN = "t"
+LEASED = "l"
+CANCELLED = "c"
+DEAD = "d"
 """The states of a stored job. A CANCELLED job is still leased. Only the PostgreSQL store uses the two variants of
 WAITING: a PARKED job is set aside by its limit, and a TAKEN one has left its queue but has not been sent to a worker.
 """
@@ -76,7 +81,9 @@ class Lifecycle(ABC, Generic[S]):
     """The state transitions of one transaction. `S` is the store's kind of `StoredJob`."""
 
     def __init__(self, now: int, rng: Random, crashes_max: int):
-        self.now, self._rng, self._crashes_max = now, rng, crashes_max
+        self.now = now
+        self._rng = rng
+        self._crashes_max = crashes_max
         self.attempts: list[Attempt] = []
         """The attempts to add to the counters after the commit."""
         self.endings: list[Ending] = []
@@ -224,10 +231,13 @@ class Lifecycle(ABC, Generic[S]):
         self._fail(stored, Failed(stored.job.jid, None, "ReservationExpired", message))
 
     def _fail(self, stored: S, report: Failed) -> None:
-        job, previous = stored.job, stored.job.failure
+        job = stored.job
+        previous = stored.job.failure
         backtrace = report.backtrace and report.backtrace[: job.backtrace_lines]
-        job.failure = failure = Failure.truncated(self.now, report.errtype or "unknown", report.message, backtrace)
-        failure.isolate, failure.run_ms = report.isolate, run_time_ms(report, stored.claimed, self.now)
+        failure = Failure.truncated(self.now, report.errtype or "unknown", report.message, backtrace)
+        job.failure = failure
+        failure.isolate = report.isolate
+        failure.run_ms = run_time_ms(report, stored.claimed, self.now)
         job.ended_token = stored.token
         if report.crash:
             run_at = self._count_crash(job, report, failure, previous)
@@ -315,7 +325,9 @@ class Lifecycle(ABC, Generic[S]):
         """Make a waiting or dead job due now. A dead job gets all of its retries back."""
         job = stored.job
         if job.died:
-            job.died = job.failures = job.crashes = 0
+            job.died = 0
+            job.failures = 0
+            job.crashes = 0
             if job.linked:
                 self._end_in_batch(stored, job.options, ended=-1)
             if job.workflow:
@@ -347,7 +359,8 @@ class Lifecycle(ABC, Generic[S]):
         elif job.unique and (holder := self.unique_holder(job)):
             reason = f"could not be enqueued: the unique key is held by job {holder}"
             log.warning("job %s (%s) is dead: %s", job.jid, job.jobtype, reason)
-            job.failure, job.died = Failure.truncated(self.now, "NotUnique", reason), self.now
+            job.failure = Failure.truncated(self.now, "NotUnique", reason)
+            job.died = self.now
         self._add_step(job)
 
     def retry_step(self, jid: str, workflow_id: str) -> Job | None:
@@ -379,7 +392,8 @@ class Lifecycle(ABC, Generic[S]):
         self.delete(stored)
         if not job.linked or job.died:
             return
-        options, succeeded = job.options, outcome == "success"
+        options = job.options
+        succeeded = outcome == "success"
         self._unlink(stored, options, result, succeeded)
         if job.workflow:
             self.step_events.append(StepEvent.of_deleted(ending, result, self._details.for_step(ending)))

@@ -10,7 +10,8 @@ Times are Unix milliseconds and durations are seconds.
 import math
 from collections.abc import Iterable
 
-FAST_MS, SLOW_MS = 10_000, 60_000
+FAST_MS = 10_000
+SLOW_MS = 60_000
 """Time constants, in milliseconds, of a fast and a slow moving average of the job arrival rate.
 
 The lower average is used, so that a short burst of jobs is not mistaken for sustained load.
@@ -61,9 +62,11 @@ class Load:
     """Estimates one queue's arrival rate and service time."""
 
     def __init__(self) -> None:
-        self._fast, self._slow = DecayingRate(FAST_MS), DecayingRate(SLOW_MS)
+        self._fast = DecayingRate(FAST_MS)
+        self._slow = DecayingRate(SLOW_MS)
         self._running = 0
-        self._ended = self._seconds = 0.0
+        self._ended = 0.0
+        self._seconds = 0.0
         self._changed = 0
 
     def arrived(self, now: int, n: int = 1) -> None:
@@ -96,7 +99,9 @@ class Load:
 
         If no job has finished recently, the estimate includes the elapsed time of the jobs that are still running.
         """
-        seconds, jobs, stalled_ms = self._seconds, self._ended, now - self._changed
+        seconds = self._seconds
+        jobs = self._ended
+        stalled_ms = now - self._changed
         if self._running and (stalled_ms > STALL_MS or not jobs):
             seconds += self._running * stalled_ms / 1000
             jobs = max(jobs, self._running)
@@ -111,7 +116,10 @@ def wanted(loads: Iterable[tuple[Load, int]], now: int, oldest_wait: float, targ
         oldest_wait: Seconds that the oldest ready job has waited.
         target: Target for the 95th percentile of wait time, in seconds.
     """
-    arrivals = busy = backlog = work = 0.0
+    arrivals = 0.0
+    busy = 0.0
+    backlog = 0.0
+    work = 0.0
     for load, waiting in loads:
         service = load.service(now)
         arrivals += load.arrivals(now)

@@ -120,5 +120,6 @@ def build_dead_job(jid: str | None, text: str, error: str, now: int) -> Job:
 
 
 def mark_dead(job: Job, error: str, now: int) -> Job:
-    job.failure, job.died = Failure.truncated(now, ERRTYPE, error), now
+    job.failure = Failure.truncated(now, ERRTYPE, error)
+    job.died = now
     return job

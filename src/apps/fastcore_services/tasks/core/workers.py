@@ -88,7 +88,9 @@ class WorkerRegistry:
         `hello` holds the fields of its HELLO handshake, and `timeout` is its heartbeat timeout in milliseconds.
         """
         worker = self.by_wid.setdefault(wid, Worker(wid, timeout, now, started=now))
-        worker.timeout, worker.hello, worker.seen = timeout, hello, now
+        worker.timeout = timeout
+        worker.hello = hello
+        worker.seen = now
         worker.connections += 1
         self._track_expiry(worker)
         return worker
@@ -100,7 +102,8 @@ class WorkerRegistry:
         """
         found = self.by_wid.get(worker.wid)
         if found is None:
-            found = self.by_wid[worker.wid] = worker
+            found = worker
+            self.by_wid[worker.wid] = worker
             self._track_expiry(worker)
         return found
 

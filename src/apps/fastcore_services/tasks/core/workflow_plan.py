@@ -84,7 +84,8 @@ def read_plan(envelope: Job) -> Plan:
     workflow = Workflow(
         envelope.jid, wire.name, envelope.enqueued, envelope.run_at, len(steps), result, jobs, keep * 1000
     )
-    workflow.dedupe, workflow.token = dedupe * 1000, options.enqueue_token or ""
+    workflow.dedupe = dedupe * 1000
+    workflow.token = options.enqueue_token or ""
     plan = Plan(workflow)
     for number, step in enumerate(steps):
         try:
@@ -146,7 +147,10 @@ def _add_step(plan: Plan, number: int, wire: _WireStep) -> None:
         definition.takes_result = options.takes_result
         if "jid" in wire.job:
             plan.chosen_ids.append(job.jid)
-        step.jid, step.jobtype, definition.job, plan.jobs[number] = job.jid, job.jobtype, to_json(wire.job), job
+        step.jid = job.jid
+        step.jobtype = job.jobtype
+        definition.job = to_json(wire.job)
+        plan.jobs[number] = job
         plan.workflow.keep = max(plan.workflow.keep, options.track_seconds * 1000)
     plan.steps.append(step)
     plan.definitions.append(definition)

@@ -17,9 +17,11 @@ from fastcore_services.tasks.core.workflow_records import BROKEN, Definition, St
 
 FAN_OUT_BYTES_MAX = 128 << 20
 """Maximum size of a result, multiplied by the number of steps that follow it."""
-START_COST, CANCEL_COST = 2000, 10_000
+START_COST = 2000
+CANCEL_COST = 10_000
 """What starting and cancelling a step take from a transaction's budget, in addition to the bytes that they write."""
-READ_AHEAD_AFTER, READ_AHEAD_STEPS = 8, 250
+READ_AHEAD_AFTER = 8
+READ_AHEAD_STEPS = 250
 """After this many consecutive records have been read, the next read includes this many further ones."""
 
 
@@ -56,7 +58,10 @@ class WorkflowRun:
     """Applies changes to a workflow in memory. The store then writes `workflow`, `changed_steps` and `outputs`."""
 
     def __init__(self, workflow: Workflow, reader: WorkflowReader, jobs: StepJobs, now: int):
-        self.workflow, self._reader, self._jobs, self._now = workflow, reader, jobs, now
+        self.workflow = workflow
+        self._reader = reader
+        self._jobs = jobs
+        self._now = now
         self.stored_wake_at = workflow.wake_at
         self.plan: Plan | None = None
         """Set if this transaction creates the workflow. The store must then write its definitions too."""
@@ -76,7 +81,8 @@ class WorkflowRun:
     def create(self, plan: Plan, error: tuple[str, str] | None = None) -> None:
         """Start a new workflow. With `error`, an error type and a message, its first steps fail instead of running."""
         self.plan = plan
-        self._steps, self._definitions = dict(enumerate(plan.steps)), dict(enumerate(plan.definitions))
+        self._steps = dict(enumerate(plan.steps))
+        self._definitions = dict(enumerate(plan.definitions))
         self.changed_steps = dict(self._steps)
         for number in [number for number, step in self._steps.items() if not step.waits]:
             if error is not None:
@@ -153,7 +159,8 @@ class WorkflowRun:
     def finish(self, dead_ms: int) -> None:
         """Prepare `workflow` for writing. While it can be resumed, it is kept at least `dead_ms`, like a dead job."""
         workflow = self.workflow
-        workflow.backlog, workflow.updated = list(self._backlog), self._now
+        workflow.backlog = list(self._backlog)
+        workflow.updated = self._now
         if workflow.is_finished:
             workflow.wake_at = self._now + max(workflow.keep, dead_ms if workflow.is_resumable else 0)
         else:
@@ -193,12 +200,15 @@ class WorkflowRun:
         return len(result)
 
     def _enqueue(self, number: int, argument: bytes | None) -> int:
-        workflow, step, definition = self.workflow, self._steps[number], self._definitions[number]
+        workflow = self.workflow
+        step = self._steps[number]
+        definition = self._definitions[number]
         if step.was_enqueued and (retried := self._jobs.retry_step(step.jid, workflow.id)) is not None:
             self._set_state(number, "active")
             return len(retried.members) + len(retried.custom)
         if argument is None and definition.takes_result:
-            [source], [source_definition] = self._load(definition.after), self._load_definitions(definition.after)
+            [source] = self._load(definition.after)
+            [source_definition] = self._load_definitions(definition.after)
             if (total := source.output_bytes * len(source_definition.successors)) > FAN_OUT_BYTES_MAX:
                 message = f"the copies of a result for a group must have at most {FAN_OUT_BYTES_MAX} bytes, not {total}"
                 return self._fail(number, "ResultTooLarge", message + "; store large results elsewhere")
@@ -211,13 +221,17 @@ class WorkflowRun:
             job = read_job(text, self._now)
         except InvalidJobError as error:
             return self._fail(number, "BadResult", str(error))
-        job.workflow, job.step, job.linked, job.run_at = workflow.id, number, True, max(job.run_at, workflow.starts)
+        job.workflow = workflow.id
+        job.step = number
+        job.linked = True
+        job.run_at = max(job.run_at, workflow.starts)
         if job.expires is not None and job.expires <= workflow.resumed:
             job.expires = None
         self._jobs.enqueue_step(job)
         if job.jid != step.jid:
             self.renamed[number] = step.jid
-        step.jid, step.was_enqueued = job.jid, True
+        step.jid = job.jid
+        step.was_enqueued = True
         self._set_state(number, "active")
         if job.died:
             self._end(number, "failed", to_json(job.failure_info()))
@@ -230,7 +244,8 @@ class WorkflowRun:
 
     def _end(self, number: int, state: StepState, output: bytes = b"", cause: int | None = None) -> None:
         step = self._set_state(number, state)
-        step.cause, step.output_bytes = cause, len(output)
+        step.cause = cause
+        step.output_bytes = len(output)
         if output:
             self.outputs[number] = output
         if self.workflow.is_cancelled:
@@ -258,13 +273,17 @@ class WorkflowRun:
                     reopened.append(other)
 
     def _set_state(self, number: int, state: StepState) -> Step:
-        workflow, step = self.workflow, self._steps[number]
+        workflow = self.workflow
+        step = self._steps[number]
         for counted, change in ((step.state, -1), (state, 1)):
             workflow.active += change * (counted == "active")
             workflow.succeeded += change * (counted == "success" and bool(step.jid))
             workflow.failed += change * (counted == "failed" and step.is_required)
             workflow.removed += change * (counted == "cancelled" and step.is_required)
-        step.state, step.updated, step.cause, step.output_bytes = state, self._now, None, 0
+        step.state = state
+        step.updated = self._now
+        step.cause = None
+        step.output_bytes = 0
         step.finished = None
         self.changed_steps[number] = step
         if step.jid and state not in ("pending", "active"):
@@ -291,7 +310,8 @@ class WorkflowRun:
 
     def _error_argument(self, cause: int) -> bytes:
         """Return the argument for an `on_failure` callback, which describes the step number `cause`."""
-        [step], [output] = self._load([cause]), self._load_outputs([cause])
+        [step] = self._load([cause])
+        [output] = self._load_outputs([cause])
         failure = msgspec.json.decode(output) or {"errtype": "Cancelled", "message": f"job {step.jid} was cancelled"}
         ids = {"workflow_id": self.workflow.id, "jid": step.jid, "jobtype": step.jobtype}
         return to_json(ids | {"errtype": failure["errtype"], "message": failure["message"]})
@@ -318,7 +338,8 @@ class WorkflowRun:
 
     def _load_outputs(self, numbers: Sequence[int]) -> list[bytes]:
         """Return the outputs of steps that are loaded already, with JSON null for a step that has none."""
-        present, stored = {number for number in numbers if self._steps[number].output_bytes}, self._stored_outputs
+        present = {number for number in numbers if self._steps[number].output_bytes}
+        stored = self._stored_outputs
         if missing := list(present.difference(self.outputs).difference(stored)):
             stored.update(zip(missing, self._reader.outputs(self.workflow.id, missing), strict=True))
         return [(self.outputs.get(number) or stored[number]) if number in present else b"null" for number in numbers]

@@ -37,14 +37,16 @@ BATCH_HANDLERS: dict[bytes, Callable[[LocalStore, Requests, int], list[Reply]]] 
 }
 INTERNAL_ERROR = protocol.error("internal error; see the broker's log")
 
-read_hello, read_members = JsonReader(Hello), JsonReader(dict[str, Any])
+read_hello = JsonReader(Hello)
+read_members = JsonReader(dict[str, Any])
 
 
 class Dispatcher:
     """Routes requests to command handlers, and gives the handlers access to the store and server."""
 
     def __init__(self, store: JobStore, server: "TaskServer"):
-        self.store, self.server = store, server
+        self.store = store
+        self.server = server
         self.started = time.time()
         self.command_count = 0
         self.watches = watches.Watches()
@@ -57,7 +59,8 @@ class Dispatcher:
         key = tuple(weights.items())
         rotation = self._rotations.get(key)
         if rotation is None:
-            rotation = self._rotations[key] = RoundRobin(self.store, weights)
+            rotation = RoundRobin(self.store, weights)
+            self._rotations[key] = rotation
         return rotation
 
     def execute(self, client: "ClientConnection", request: bytes, now: int) -> Reply:
@@ -137,7 +140,8 @@ class Dispatcher:
                         "outdated connection: the worker has already connected with an epoch above "
                         f"{hello.epoch}; reconnect with a higher epoch",
                     )
-                client.epoch, client.worker.epoch = hello.epoch, max(hello.epoch, client.worker.epoch)
+                client.epoch = hello.epoch
+                client.worker.epoch = max(hello.epoch, client.worker.epoch)
         client.supports_extensions = hello.fastcore is not None
         client.authenticate()
         if client.connection is not None:

@@ -96,13 +96,18 @@ class WorkflowQuery(Struct):
     limit: Annotated[int, Meta(ge=0, le=1000)] = 1000
 
 
-read_fetch, read_report, read_progress = JsonReader(Fetch), JsonReader(Report), JsonReader(Progress)
+read_fetch = JsonReader(Fetch)
+read_report = JsonReader(Report)
+read_progress = JsonReader(Progress)
 read_step = JsonReader(Step)
 read_workflow_query = JsonReader(WorkflowQuery)
 read_cancellation_poll = JsonReader(CancellationPoll)
 read_jids = JsonReader(list[str])
-read_manifest, read_members = JsonReader(Manifest), JsonReader(dict[str, Raw])
-read_batch, read_schedule, read_scale = JsonReader(Batch), JsonReader(Schedule), JsonReader(Scale)
+read_manifest = JsonReader(Manifest)
+read_members = JsonReader(dict[str, Raw])
+read_batch = JsonReader(Batch)
+read_schedule = JsonReader(Schedule)
+read_scale = JsonReader(Scale)
 
 
 def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
@@ -137,7 +142,9 @@ def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
 
 def report(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
     """Handle the REPORT command: record a worker's job outcomes, and reply with an error for each rejected outcome."""
-    worker, outcomes, limit = require_worker(client), read_report(rest), context.server.result_bytes
+    worker = require_worker(client)
+    outcomes = read_report(rest)
+    limit = context.server.result_bytes
     if len(rest) > limit:
         for done in [done for done in outcomes.done if len(done.result) > limit]:
             reason = f"the result has {len(done.result)} bytes, but the broker accepts at most {limit}"
@@ -177,7 +184,8 @@ def cancel(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
 
 def cancelled(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
     """Handle CANCELLED: list the worker's cancelled jobs, blocking until there is one that it does not know."""
-    request, worker = read_cancellation_poll(rest), require_worker(client)
+    request = read_cancellation_poll(rest)
+    worker = require_worker(client)
 
     def poll(now: int) -> bytes | None:
         found = context.store.beat(worker, now, worker.rss_kb)
@@ -244,7 +252,8 @@ def _get_status(store: JobStore, client: "ClientConnection", jid: str, now: int)
 
 def _encode_statuses(store: JobStore, jids: list[str], now: int) -> list[bytes]:
     """Return the JSON of the jobs' statuses, up to the one that makes their total size exceed REPLY_BYTES."""
-    statuses, size = [], 0
+    statuses = []
+    size = 0
     for status in store.track_many(jids, now):
         statuses.append(text := to_json(status))
         if (size := size + len(text)) > REPLY_BYTES:

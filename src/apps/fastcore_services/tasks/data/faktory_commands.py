@@ -50,7 +50,8 @@ class Fail(Failed):
     def __post_init__(self) -> None:
         if not isinstance(self.errtype, str | None) or not isinstance(self.message, str | None):
             raise ValueError("errtype and message must be strings")
-        self.errtype, self.message = self.errtype or "unknown", self.message or ""
+        self.errtype = self.errtype or "unknown"
+        self.message = self.message or ""
 
 
 class MutationFilter(Struct, forbid_unknown_fields=True):
@@ -83,8 +84,11 @@ class QueueLimit(Struct, forbid_unknown_fields=True):
         return Limit(queue, self.concurrency, self.rate, self.per)
 
 
-read_ack, read_fail, read_beat = JsonReader(Done), JsonReader(Fail), JsonReader(Beat)
-read_mutation, read_limit = JsonReader(Mutation), JsonReader(QueueLimit)
+read_ack = JsonReader(Done)
+read_fail = JsonReader(Fail)
+read_beat = JsonReader(Beat)
+read_mutation = JsonReader(Mutation)
+read_limit = JsonReader(QueueLimit)
 
 
 def push(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
@@ -193,10 +197,12 @@ def beat(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: in
 
 def info(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
     """Handle INFO: reply with statistics in Faktory's format."""
-    queues, counters = context.store.queues(now), context.store.counters
+    queues = context.store.queues(now)
+    counters = context.store.counters
     counts = count_states(queues, context.store.counts(now)["dead"])
     sizes: dict[str, State] = {"Scheduled": "scheduled", "Retries": "retries", "Dead": "dead", "Working": "leased"}
-    done, failed = counters.done.total(), counters.failed.total()
+    done = counters.done.total()
+    failed = counters.failed.total()
     stats = {
         "now": format_time(now),
         "server_utc_time": time.strftime("%H:%M:%S UTC", time.gmtime(now / 1000)),
@@ -238,7 +244,8 @@ def mutate(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
     store = context.store
     commands = {"clear": store.discard, "discard": store.discard, "kill": store.kill, "requeue": store.requeue}
     targets: dict[str, State] = {"scheduled": "scheduled", "retries": "retries", "dead": "dead"}
-    target, command = targets.get(request.target), commands.get(request.cmd)
+    target = targets.get(request.target)
+    command = commands.get(request.cmd)
     if target is None or command is None:
         raise BadRequestError(
             f"invalid MUTATE request: cmd must be one of {', '.join(commands)}, and target must be one of "

@@ -37,7 +37,8 @@ POLL_SECONDS = 1.0
 # schedule earlier maintenance without waking the maintenance loop.
 TICK_SECONDS = 0.1
 # Maximum number and approximate total size of the PUSH requests in one store call, which parses them without yielding.
-PUSHES_MAX, PUSH_BYTES_MAX = 200, 1 << 20
+PUSHES_MAX = 200
+PUSH_BYTES_MAX = 1 << 20
 PUSH = b"PUSH "
 UNAVAILABLE = protocol.error(DATABASE_UNAVAILABLE, "UNAVAILABLE")
 
@@ -50,7 +51,9 @@ class GreenletExecutor:
         """A message for clients while the store cannot be used; otherwise empty."""
         self.lock = nullcontext()
         """A dummy lock, to match `InlineExecutor.lock`. The PostgreSQL store is safe for concurrent callers."""
-        self._store, self._dispatcher, self._clock = store, dispatcher, clock
+        self._store = store
+        self._dispatcher = dispatcher
+        self._clock = clock
         self._waiters = WaiterRegistry(clock(), dispatcher.watches)
         self._checked_at = 0
         """When the blocked requests were last checked."""
@@ -177,7 +180,8 @@ class GreenletExecutor:
 
     def _tick_forever(self) -> None:
         while not self._stopping:
-            due, now = self._store.next_at(), self._clock()
+            due = self._store.next_at()
+            now = self._clock()
             if due is not None and due <= now:
                 self._tick(now)
             pause = TICK_SECONDS if due is None else (due - self._clock()) / 1000
@@ -199,7 +203,8 @@ class GreenletExecutor:
             self._wakeup.wait(self._seconds_to_next())
             self._wakeup.clear()
             self._log_blocking()  # Unlike the maintenance loop, this one never waits for the database.
-            now = self._checked_at = self._clock()
+            now = self._clock()
+            self._checked_at = now
             for jid in list(self._store.ended):
                 self._store.ended.discard(jid)
                 for waiter in self._waiters.for_job(jid):
@@ -218,7 +223,8 @@ class GreenletExecutor:
                     self._spawn(waiter.client, self._resume, waiter, waiter.deferred.timeout_reply)
 
     def _log_blocking(self) -> None:
-        was_blocked, self._was_blocked = self._was_blocked, self._store.is_blocked()
+        was_blocked = self._was_blocked
+        self._was_blocked = self._store.is_blocked()
         if self._was_blocked and not was_blocked:
             log.warning("%s; look for locks and long transactions in pg_stat_activity", DATABASE_BLOCKED)
         elif was_blocked and not self._was_blocked:
@@ -254,7 +260,8 @@ class GreenletExecutor:
 def _take_pushes(client: ClientConnection) -> batching.Requests:
     """Remove the PUSH requests from the head of the client's queue, and return them."""
     pushes: list[tuple[ClientConnection, bytes]] = []
-    requests, size = client.requests, 0
+    requests = client.requests
+    size = 0
     while client.authenticated and requests and requests[0].startswith(PUSH):
         pushes.append((client, requests.popleft().removeprefix(PUSH)))
         size += len(pushes[-1][1])

@@ -45,7 +45,9 @@ class InlineExecutor:
         """The reason why the store is read-only, or empty."""
         self.lock = gevent.lock.RLock()
         """Serializes store access, because a disk read can yield to other greenlets."""
-        self._store, self._dispatcher, self._clock = store, dispatcher, clock
+        self._store = store
+        self._dispatcher = dispatcher
+        self._clock = clock
         self._waiters = WaiterRegistry(clock(), dispatcher.watches)
         self._checked_at = 0
         """Start time of the last loop iteration."""
@@ -56,7 +58,8 @@ class InlineExecutor:
         self._ready: dict[ClientConnection, None] = {}
         self._disconnected: list[ClientConnection] = []
         self._unsynced_replies: list[tuple[ClientConnection, bytes | None]] = []
-        self._has_work, self._has_replies = gevent.event.Event(), gevent.event.Event()
+        self._has_work = gevent.event.Event()
+        self._has_replies = gevent.event.Event()
         self._is_syncing = False
         self._last_client: ClientConnection | None = None
         """The client that got the last reply of the previous iteration."""
@@ -129,13 +132,15 @@ class InlineExecutor:
         seconds = self._seconds_to_next()
         if (at := time.monotonic() + seconds) < self._timer_at - 0.001:
             self._cancel_timer()
-            self._timer, self._timer_at = gevent.get_hub().loop.timer(seconds), at
+            self._timer = gevent.get_hub().loop.timer(seconds)
+            self._timer_at = at
             self._timer.start(self._on_timer, update=True)
 
     def _cancel_timer(self) -> None:
         if self._timer is not None:
             self._timer.close()
-        self._timer, self._timer_at = None, math.inf
+        self._timer = None
+        self._timer_at = math.inf
 
     def _on_timer(self) -> None:
         self._cancel_timer()
@@ -158,7 +163,8 @@ class InlineExecutor:
             self._store.excuse_workers(now)
 
     def _run_iteration(self, now: int) -> None:
-        self._checked_at, until = now, now + ITERATION_MS
+        self._checked_at = now
+        until = now + ITERATION_MS
         self._check_for_stall(now)
         for client in self._disconnected:
             self._waiters.disconnect(client)
@@ -169,7 +175,8 @@ class InlineExecutor:
         if not self.failed and (due := self._next_tick()) is not None and due <= now:
             self._tick(now)
         while True:
-            ready, self._ready = self._ready, {}
+            ready = self._ready
+            self._ready = {}
             self._serve(list(ready), now, until)
             if self._waiters or self._dispatcher.watches:
                 self._serve_waiters(now)
@@ -317,7 +324,8 @@ class InlineExecutor:
         If clients take turns, this does nothing, because one client's request can execute during the other's sync.
         """
         client, data = self._unsynced_replies[-1]
-        is_sole, self._last_client = client is self._last_client and len(self._unsynced_replies) == 1, client
+        is_sole = client is self._last_client and len(self._unsynced_replies) == 1
+        self._last_client = client
         if not is_sole or data is None or self._is_syncing or self._ready or self.failed:
             return False
         try:
@@ -334,7 +342,8 @@ class InlineExecutor:
         while not self._stopping or self._unsynced_replies:
             self._has_replies.wait()
             self._has_replies.clear()
-            pending, self._unsynced_replies = self._unsynced_replies, []
+            pending = self._unsynced_replies
+            self._unsynced_replies = []
             if not pending:
                 continue
             self._is_syncing = True

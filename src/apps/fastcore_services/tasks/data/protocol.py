@@ -57,7 +57,8 @@ class LineSplitter:
             if len(line) > self.bytes_max and self._is_too_long(len(line), [line]):
                 return self._end(lines[:index])
         rest = lines.pop()
-        self._pieces, self._size = [rest] if rest else [], len(rest)
+        self._pieces = [rest] if rest else []
+        self._size = len(rest)
         return [line.removesuffix(b"\r") for line in lines]
 
     def _is_too_long(self, size: int, pieces: list[bytes]) -> bool:

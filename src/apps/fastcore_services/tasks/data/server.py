@@ -43,8 +43,12 @@ class TaskServer:
         clock: Callable[[], int] = now_ms,
         tls: ServerContext | None = None,
     ):
-        self.store, self.passwords, self.clock = store, passwords, clock
-        self.line_bytes, self.hello_seconds, self._connections = line_bytes, hello_seconds, connections
+        self.store = store
+        self.passwords = passwords
+        self.clock = clock
+        self.line_bytes = line_bytes
+        self.hello_seconds = hello_seconds
+        self._connections = connections
         self.result_bytes = result_bytes
         self.clients: set[ClientConnection] = set()
         self.logins = Budget(connections, TLS_LOGINS_MAX) if tls else Budget(connections)

@@ -12,7 +12,8 @@ class Waiter:
     """A client request that is waiting for a job to become available (FETCH) or to end (TRACK WAIT, WATCH)."""
 
     def __init__(self, client: ClientConnection, deferred: DeferredReply):
-        self.client, self.deferred = client, deferred
+        self.client = client
+        self.deferred = deferred
         self.timer: Timer | None = None
         self.is_polling = False
         """Whether the store is currently being polled for this request."""
@@ -37,7 +38,8 @@ class WaiterRegistry:
         return len(self._by_client)
 
     def add(self, client: ClientConnection, deferred: DeferredReply, now: int) -> Waiter:
-        waiter = self._by_client[client] = Waiter(client, deferred)
+        waiter = Waiter(client, deferred)
+        self._by_client[client] = waiter
         waiter.timer = self._wheel.set(now / 1000 + deferred.seconds, waiter)
         for names, index in ((deferred.queues, self._by_queue), (deferred.ids, self._by_jid)):
             for name in names:

@@ -20,12 +20,14 @@ if TYPE_CHECKING:
     from fastcore_services.tasks.data.connection import ClientConnection
     from fastcore_services.tasks.data.dispatch import Dispatcher
 
-CONNECTION_JOBS_MAX, BROKER_JOBS_MAX = 100_000, 1_000_000
+CONNECTION_JOBS_MAX = 100_000
+BROKER_JOBS_MAX = 1_000_000
 LOOKUPS_MAX = 200  # Maximum number of status lookups for one reply.
 REPLY_BYTES = 1 << 20  # A reply ends with the status that makes it larger than this.
 # The store does not report every end: FLUSH names no jobs, and PostgreSQL notifications can be lost. Each connection
 # therefore looks up AUDIT_JOBS of its jobs in rotation, at most once in AUDIT_MS.
-AUDIT_JOBS, AUDIT_MS = 16, 1000
+AUDIT_JOBS = 16
+AUDIT_MS = 1000
 EMPTY = protocol.bulk(b"{}")
 
 
@@ -40,7 +42,8 @@ class Watch:
     """The jobs that one connection watches."""
 
     def __init__(self, client: "ClientConnection", now: int):
-        self.client, self.audited_at = client, now
+        self.client = client
+        self.audited_at = now
         self.jobs: dict[str, str] = {}
         """Maps each job id to the id of the job or batch that it waits for, or to itself."""
         self.changed: dict[str, None] = {}
@@ -137,16 +140,19 @@ class Watches:
                 del self._by_id[id]
 
 
-read_watch, read_jids = JsonReader(WatchRequest), JsonReader(list[str])
+read_watch = JsonReader(WatchRequest)
+read_jids = JsonReader(list[str])
 
 
 def watch_jobs(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
     """Handle WATCH: add jobs to the connection's watched jobs, and reply with those that have ended."""
-    request, watches = read_watch(rest), context.watches
+    request = read_watch(rest)
+    watches = context.watches
     watch = watches.add(client, request.jids, now)
     audited: list[str] = []
     if abs(now - watch.audited_at) >= AUDIT_MS:
-        watch.audited_at, audited = now, list(islice(watch.jobs, AUDIT_JOBS))
+        watch.audited_at = now
+        audited = list(islice(watch.jobs, AUDIT_JOBS))
         for jid in audited:
             watch.jobs[jid] = watch.jobs.pop(jid)
     reply = watches.collect(watch, context.store, now, audited)

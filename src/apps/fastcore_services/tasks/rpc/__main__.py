@@ -29,7 +29,8 @@ def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     configure_helper_logging()
-    settings, files = sys.stdin.buffer.readline(), sys.stdin.buffer.readline()
+    settings = sys.stdin.buffer.readline()
+    files = sys.stdin.buffer.readline()
     if not files.endswith(b"\n"):
         return  # The broker stopped before it sent the settings.
     root_only_files.update({file: bytes.fromhex(data) for file, data in json.loads(files).items()})

@@ -26,7 +26,8 @@ class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
     """
 
     def __init__(self, passwords: Sequence[str], report: Reporter, public_calls: int):
-        self._passwords, self._report = passwords, report
+        self._passwords = passwords
+        self._report = report
         self._public_calls_max = public_calls
         self._public_calls: set[asyncio.Task[Any]] = set()
 

@@ -17,7 +17,8 @@ def split_by_size(items: Iterable[T], max_bytes: int, size: Callable[[T], int]) 
         item_bytes = size(item) + 1
         if chunk and item_bytes > remaining:
             yield chunk
-            chunk, remaining = [], max_bytes
+            chunk = []
+            remaining = max_bytes
         chunk.append(item)
         remaining -= item_bytes
     if chunk:

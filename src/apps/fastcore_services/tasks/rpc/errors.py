@@ -51,7 +51,8 @@ class CallError(Exception):
 
 async def abort(context: "grpc.aio.ServicerContext", error: CallError) -> NoReturn:
     """Fail the gRPC call with `error`. The trailers carry `error.reason` as a machine-readable google.rpc.ErrorInfo."""
-    code, text = STATUSES[error.reason], str(error)
+    code = STATUSES[error.reason]
+    text = str(error)
     detail = any_pb2.Any()
     detail.Pack(error_details_pb2.ErrorInfo(reason=NAMES[error.reason], domain=DOMAIN))
     status = status_pb2.Status(code=code.value[0], message=text, details=[detail])

@@ -36,7 +36,8 @@ class GrpcProcess:
 
     def __init__(self, settings: Tasks, metrics: Metrics):
         """Create the Unix socket through which the gRPC process reaches the broker, and start supervising it."""
-        self._settings, self._metrics = settings, metrics
+        self._settings = settings
+        self._metrics = metrics
         self._directory = create_process_directory("fastcore-tasks-")
         # Unix socket paths are limited to 107 bytes, and TMPDIR can be longer. Both processes therefore address the
         # directory through /proc/self/fd.

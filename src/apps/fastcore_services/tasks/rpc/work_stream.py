@@ -56,7 +56,8 @@ class WorkStream:
     def __init__(self, endpoint: BrokerEndpoint, worker: Any, context: "grpc.aio.ServicerContext"):
         if len(worker.id) > NAME_MAX:
             raise invalid(f"worker.id must have at most {NAME_MAX} characters")
-        self._endpoint, self._context = endpoint, context
+        self._endpoint = endpoint
+        self._context = context
         queues = list(worker.queues) or ["default"]
         if worker.strict_order and worker.weights:
             raise invalid("worker.weights must be empty if worker.strict_order is set")
@@ -166,7 +167,8 @@ class WorkStream:
             self._command_client.close()
             return
         beat = Beat() if reply == b"OK" else msgspec.json.decode(reply, type=Beat)
-        before, self._cancelled = self._cancelled, set(beat.cancelled)
+        before = self._cancelled
+        self._cancelled = set(beat.cancelled)
         if newly_cancelled := self._cancelled - before:
             await self._respond(cancelled=sorted(newly_cancelled))
         if beat.state:

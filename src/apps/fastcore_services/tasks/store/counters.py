@@ -11,7 +11,8 @@ EWMA_WEIGHT = 0.05  # Weight of each new job in the moving average of run time.
 FROM_1_MS_TO_19_HOURS = Layout(sub=1, min_log2=10, max_log2=36)
 
 
-QUEUES_MAX, TASKS_MAX = 250, 500
+QUEUES_MAX = 250
+TASKS_MAX = 500
 OTHERS = "(others)"
 ENDS = ("done", "failed", "lost")
 
@@ -32,7 +33,10 @@ class Histograms(dict[str, Histogram]):
     """Histograms by queue name, created on first use."""
 
     def __init__(self, metrics: Metrics, labels: Labels, name: str, text: str):
-        self._metrics, self._labels, self._name, self._text = metrics, labels, name, text
+        self._metrics = metrics
+        self._labels = labels
+        self._name = name
+        self._text = text
 
     def __missing__(self, queue: str) -> Histogram:
         label = self._labels(queue)

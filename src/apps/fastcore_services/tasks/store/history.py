@@ -58,7 +58,8 @@ class JobHistory:
         self._buffer: deque[Ending] = deque(maxlen=size)
         self._lock = threading.Lock()
         """Makes a query wait for a flush that is in progress."""
-        self._position = self._not_before = 0
+        self._position = 0
+        self._not_before = 0
         self.flush_at: int | None = None
 
     def add(self, endings: Iterable[Ending], now: int) -> None:

@@ -30,9 +30,12 @@ def track_stored(stored: StoredJob, progress: Track | None, lease_until: int, no
     job = stored.job
     status = Track(job.jid, track_state(job, stored.is_leased, now), workflow=job.workflow or None)
     if progress is not None:
-        status.percent, status.desc, status.updated_at = progress.percent, progress.desc, progress.updated_at
+        status.percent = progress.percent
+        status.desc = progress.desc
+        status.updated_at = progress.updated_at
     if stored.is_leased:
-        status.wid, status.started_at = stored.worker, format_time(stored.claimed)
+        status.wid = stored.worker
+        status.started_at = format_time(stored.claimed)
         status.reserve_until = format_time(lease_until)
     if job.failure is not None:
         status.failure = job.failure_info()

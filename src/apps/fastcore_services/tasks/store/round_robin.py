@@ -23,7 +23,8 @@ class RoundRobin:
     """
 
     def __init__(self, store: JobStore, weights: Mapping[str, int]):
-        self._store, self._queues = store, tuple(weights)
+        self._store = store
+        self._queues = tuple(weights)
         self._strides = {queue: STRIDE // weight for queue, weight in weights.items()}
         self._times = dict.fromkeys(weights, 0)
         self._clock = 0
@@ -40,7 +41,8 @@ class RoundRobin:
             return store.claim(worker, self._queues, n, now)
         jobs: list[bytes] = []
         while active and len(jobs) < n and sum(map(len, jobs)) <= CLAIM_BYTES_MAX:
-            clock, is_alone = self._clock, len(active) == 1
+            clock = self._clock
+            is_alone = len(active) == 1
             turns = self._next_turns(active, n - len(jobs))
             shares = Counter(turns)
             try:
@@ -64,7 +66,8 @@ class RoundRobin:
 
         The times advance before the store is called, so that concurrent fetches get different turns.
         """
-        times, strides = self._times, self._strides
+        times = self._times
+        strides = self._strides
         heap = sorted((max(times[queue], self._clock), position, queue) for position, queue in enumerate(active))
         self._clock = heap[0][0]
         if len(active) == 1:

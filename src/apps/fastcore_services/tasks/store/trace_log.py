@@ -47,7 +47,8 @@ def log_pushed(jobs: Sequence[Job], refusals: Sequence[Exception | None]) -> Non
 
 def log_enqueued_texts(texts: Iterable[bytes | msgspec.Raw], skipped: Iterable[int]) -> None:
     """Log the JSON jobs of sampled traces that have been enqueued. `skipped` has the indexes of the other jobs."""
-    accepted, skipped = [], set(skipped)
+    accepted = []
+    skipped = set(skipped)
     for index, text in enumerate(texts):
         if index not in skipped:
             try:

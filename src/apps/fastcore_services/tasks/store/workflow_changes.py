@@ -34,7 +34,10 @@ class WorkflowChanges:
     """Collects changes to workflows. After `finish`, the store deletes `deleted` and then writes `runs`."""
 
     def __init__(self, reader: WorkflowReader, txn: WorkflowTransaction, rules: StoreRules, now: int):
-        self._reader, self._txn, self._rules, self._now = reader, txn, rules, now
+        self._reader = reader
+        self._txn = txn
+        self._rules = rules
+        self._now = now
         self.runs: dict[str, WorkflowRun] = {}
         self.deleted: dict[str, Workflow] = {}
 
@@ -108,7 +111,8 @@ class WorkflowChanges:
         plan = plan.copy()  # A transaction that is retried needs the unchanged plan.
         if replaced is not None:
             self.deleted[replaced.id] = replaced
-        run = self.runs[plan.workflow.id] = WorkflowRun(plan.workflow, self._reader, self._txn, self._now)
+        run = WorkflowRun(plan.workflow, self._reader, self._txn, self._now)
+        self.runs[plan.workflow.id] = run
         run.create(plan, error)
 
     # --- existing workflows ---

@@ -113,7 +113,8 @@ class WorkflowMixin:
         created, _, id = (after or "").partition(":")
         if after and not 0 <= int(created) <= TIME_MAX:
             raise ValueError(f"invalid cursor {after!r}")
-        before, scan = (int(created), id) if after else None, SCAN_MAX if state else min(limit, SCAN_MAX)
+        before = (int(created), id) if after else None
+        scan = SCAN_MAX if state else min(limit, SCAN_MAX)
         found: list[WorkflowInfo] = []
         for scanned, workflow in enumerate(self._read_workflows(lambda reader: reader.page(before, scan)), 1):
             if state in (None, workflow.state):
@@ -162,7 +163,8 @@ def _describe_steps(reader: WorkflowReader, id: str, numbers: range, now: int) -
         info = StepInfo(number, state, definition.after, format_time(step.updated), step.jid, step.jobtype)
         setattr(info, "on_failure" if definition.on_failure else "on_end", definition.watches)
         if failure := failures.get(number):
-            info.errtype, info.message = failure["errtype"], failure["message"]
+            info.errtype = failure["errtype"]
+            info.message = failure["message"]
         described.append(info)
     return described
 
@@ -186,7 +188,8 @@ def _track_workflow(reader: WorkflowReader, workflow: Workflow) -> Track:
             if step.is_required and step.state == workflow.state:
                 track = _track_step(reader, id, id, number, step)
                 break
-    track.percent, track.updated_at = 100 * workflow.succeeded // max(1, workflow.jobs), format_time(workflow.updated)
+    track.percent = 100 * workflow.succeeded // max(1, workflow.jobs)
+    track.updated_at = format_time(workflow.updated)
     if workflow.has_result:
         track.percent = 100
     return track
@@ -195,13 +198,16 @@ def _track_workflow(reader: WorkflowReader, workflow: Workflow) -> Track:
 def _track_step(reader: WorkflowReader, jid: str, id: str, number: int, step: Step) -> Track:
     track = Track(jid, "pending", updated_at=format_time(step.updated), workflow=id)
     if step.cause is not None:
-        number, [step] = step.cause, reader.steps(id, [step.cause])
+        number = step.cause
+        [step] = reader.steps(id, [step.cause])
         track.waits_for = step.jid or id
     if step.state in ("pending", "active"):
         return track
     output = reader.outputs(id, [number])[0] if step.output_bytes else b""
     if step.state == "success":
-        track.state, track.percent, track.result = "success", 100, msgspec.Raw(output) if output else None
+        track.state = "success"
+        track.percent = 100
+        track.result = msgspec.Raw(output) if output else None
     else:
         track.state = "dead" if step.state == "failed" else "cancelled"
         track.failure = _decode_failure(output) if output else None

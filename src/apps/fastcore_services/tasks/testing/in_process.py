@@ -38,7 +38,8 @@ class InProcessBroker(LocalBroker):
 
     def __init__(self, app: App, now: Callable[[], int], rules: StoreRules, queues: Sequence[str] | None = None):
         super().__init__(app)
-        self._now, self._rules = now, rules
+        self._now = now
+        self._rules = rules
         self._fixed_queues = None if queues is None else tuple(queues)
         self._open()
 
@@ -56,7 +57,8 @@ class InProcessBroker(LocalBroker):
         self._connect()
 
     def _connect(self) -> None:
-        self._client, self._wid = ClientConnection(self._server), self._app.hooks.worker_id("test")
+        self._client = ClientConnection(self._server)
+        self._wid = self._app.hooks.worker_id("test")
         self._execute("HELLO", to_json({"v": 2, "fastcore": 1, "wid": self._wid, "beat_timeout": BEAT_TIMEOUT_MAX}))
 
     def close(self) -> None:

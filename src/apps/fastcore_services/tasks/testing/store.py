@@ -17,7 +17,8 @@ from fastcore_services.tasks.store.interface import RejectedError, StoreRules, S
 
 # One write can use at most a quarter of a log segment. Allocating the segments of a real broker takes a quarter of a
 # second, so the store starts with small ones.
-SMALL_SEGMENT_BYTES, REAL_SEGMENT_BYTES = 1 << 20, 64 << 20
+SMALL_SEGMENT_BYTES = 1 << 20
+REAL_SEGMENT_BYTES = 64 << 20
 ENGINE_OPTIONS: dict[str, Any] = {"log_bytes_max": 8 << 20, "cache_bytes": 1 << 20, "ballast": False}
 
 

@@ -26,10 +26,12 @@ class Declaration:
     """A decorated function. Each application turns it into a task of its own, when it first needs one."""
 
     def __init__(self, function: Any, options: dict[str, Any]):
-        self.function, self.options = function, options
+        self.function = function
+        self.options = options
 
     def create(self, app: "Celery") -> Task:
-        function, options = self.function, dict(self.options)
+        function = self.function
+        options = dict(self.options)
         name = options.pop("name", None) or app.gen_task_name(function.__name__, function.__module__)
         if name not in app.registry:
             run = function if options.pop("bind", False) else staticmethod(function)
@@ -78,14 +80,18 @@ class Celery:
         set_as_current: bool = True,
         **settings: Any,
     ):
-        self.main, self.task_cls = main, task_cls or self.task_cls
-        self.on_configure, self.on_after_configure = signals.Signal(), signals.Signal()
-        self.on_after_finalize, self.finalized = signals.Signal(), False
+        self.main = main
+        self.task_cls = task_cls or self.task_cls
+        self.on_configure = signals.Signal()
+        self.on_after_configure = signals.Signal()
+        self.on_after_finalize = signals.Signal()
+        self.finalized = False
         self.conf = Settings(self._announce_configuration)
         self.conf.read_from(config_source or os.environ.get("CELERY_CONFIG_MODULE") or {}, namespace)
         settings = {"broker_url": broker, "result_backend": backend, **settings}
         self.conf.update({name: value for name, value in settings.items() if value is not None})
-        self.control, self.backend = Control(self), result.Backend(self)
+        self.control = Control(self)
+        self.backend = result.Backend(self)
         self.registry = TaskRegistry(self)
         """The tasks that have been created so far. `tasks` creates the others."""
         self.periodic_tasks: dict[str, dict[str, Any]] = {}
@@ -155,7 +161,10 @@ class Celery:
         """Return an object with which health checks can test the broker and read the lengths of queues."""
         return Connection(self)
 
-    broker_connection = connection_for_read = connection_for_write = connection_or_acquire = connection
+    broker_connection = connection
+    connection_for_read = connection
+    connection_for_write = connection
+    connection_or_acquire = connection
 
     # --- tasks ---
 

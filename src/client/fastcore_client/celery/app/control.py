@@ -59,7 +59,8 @@ class Connection:
 
     def __init__(self, app: "Celery"):
         self._app = app
-        self.default_channel = self.client = self
+        self.default_channel = self
+        self.client = self
 
     def __enter__(self) -> Self:
         return self
@@ -67,7 +68,8 @@ class Connection:
     def release(self, *_: object) -> None:
         """Do nothing, because the application's connection is shared."""
 
-    __exit__ = close = release
+    __exit__ = release
+    close = release
 
     def channel(self) -> Self:
         return self

@@ -74,14 +74,17 @@ class Message:
     """One call of a task, with its routes and defaults applied. Raises EncodeError, ValueError or TypeError."""
 
     def __init__(self, app: "Celery", name: str, args: Sequence[Any], kwargs: Mapping[str, Any], given: Any):
-        self._app, self._name = app, name
+        self._app = app
+        self._name = name
         self._body: tuple[Any, Any, Any] = (args, kwargs, {})
-        self._task = task = given.get("task_type") or app.find_task(name)
+        task = given.get("task_type") or app.find_task(name)
+        self._task = task
         defaults = {option: getattr(task, option, None) for option in TASK_OPTIONS}
         if task is None:
             defaults = {"time_limit": app.conf.task_time_limit, "soft_time_limit": app.conf.task_soft_time_limit}
         options = present(defaults) | present(given)
-        self.options = options = find_route(app.conf.task_routes, name, args, kwargs, options, task) | options
+        options = find_route(app.conf.task_routes, name, args, kwargs, options, task) | options
+        self.options = options
         queue = options.get("queue") or app.conf.task_default_queue
         self.queue = getattr(queue, "name", queue)
         self.id = str(options.get("task_id") or new_jid())
@@ -107,7 +110,8 @@ class Message:
 
     def publish(self, **attributes: Any) -> Draft[Any]:
         """Send the signal `before_task_publish`, whose receivers may add headers, and return the job's draft."""
-        own, (args, kwargs, _) = self._headers, self._body
+        own = self._headers
+        (args, kwargs, _) = self._body
         eta = self.start and self.start.isoformat()
         self._headers = {"lang": "py", "task": self._name, "id": self.id, "eta": eta, **own}
         self._headers |= self.options.get("headers", {})
@@ -128,12 +132,15 @@ class Message:
 
     def draft(self, request: dict[str, Any], **job_options: Any) -> Draft[Any]:
         """Return the job's draft. `request` has attributes for `self.request`, and `job_options` are the SDK's."""
-        options, conf, (args, kwargs, _) = self.options, self._app.conf, self._body
+        options = self.options
+        conf = self._app.conf
+        (args, kwargs, _) = self._body
         if not serialization.keeps_types(options.get("serializer", conf.task_serializer)):
             args, kwargs = encode_call(self._task, self._name, args, kwargs)
         elif self._task:
             register_annotations(self._task)
-        hard, soft = options.get("time_limit"), options.get("soft_time_limit")
+        hard = options.get("time_limit")
+        soft = options.get("soft_time_limit")
         request = {
             "timelimit": [hard, soft],
             "callbacks": as_list(options.get("link")) or None,

@@ -93,7 +93,8 @@ class Settings:
     def __delitem__(self, name: str) -> None:
         del self.changes[name]
 
-    __setattr__, __delattr__ = __setitem__, __delitem__
+    __setattr__ = __setitem__
+    __delattr__ = __delitem__
 
     def __contains__(self, name: str) -> bool:
         return self.get(name) is not None

@@ -51,8 +51,15 @@ class Task:
     retry_jitter = True
     throws: Any = ()
     typing = True
-    acks_late = expires = ignore_result = priority = rate_limit = serializer = None
-    soft_time_limit = time_limit = track_started = None
+    acks_late = None
+    expires = None
+    ignore_result = None
+    priority = None
+    rate_limit = None
+    serializer = None
+    soft_time_limit = None
+    time_limit = None
+    track_started = None
 
     def __class_getitem__(cls, _: Any) -> Any:
         return cls
@@ -67,7 +74,8 @@ class Task:
         """Apply the settings of the application that registers the task. Raises ImproperlyConfigured."""
         if getattr(self, "pydantic", False):
             raise exceptions.ImproperlyConfigured(f"{self.name}: pydantic=True is not supported; validate in the task")
-        self.app, self.backend = app, app.backend
+        self.app = app
+        self.backend = app.backend
         for attribute, setting in _SETTINGS.items():
             if getattr(self, attribute) is None:
                 setattr(self, attribute, app.conf[setting])
@@ -138,7 +146,8 @@ class Task:
 
         Raises `exc`, or else MaxRetriesExceededError, if no retry is left. In a direct call, it always raises `exc`.
         """
-        request, limit = self.request, self.max_retries if max_retries is None else max_retries
+        request = self.request
+        limit = self.max_retries if max_retries is None else max_retries
         if request.called_directly:
             raise exc or exceptions.Retry("the task was called directly, so it cannot be retried")
         if limit is not None and request.retries >= limit:
@@ -226,7 +235,8 @@ class Task:
             EncodeError: An argument cannot be serialized.
             OperationalError: No broker responded in time.
         """
-        args, kwargs = args or (), kwargs or {}
+        args = args or ()
+        kwargs = kwargs or {}
         options |= {"task_id": task_id, "link": link, "link_error": link_error}
         if "_parameters" not in vars(self):  # The project has created the instance without registering it.
             self.app.register_task(self)
@@ -260,7 +270,8 @@ class Task:
         Args:
             throw: Raise the task's exception instead of returning it. The default is `task_eager_propagates`.
         """
-        task_id, parent = str(options.get("task_id") or new_jid()), calls.get()[-1][1] if calls.get() else Context()
+        task_id = str(options.get("task_id") or new_jid())
+        parent = calls.get()[-1][1] if calls.get() else Context()
         request = trace.new_request(
             {"id": task_id, "task": self.name, "root_id": parent.root_id or task_id, "parent_id": parent.id},
             args=args or (),

@@ -25,16 +25,37 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("fastcore.tasks.worker")
 
-NEXT_CALL, REVOKED = "call of the next retry", "revoked"
+NEXT_CALL = "call of the next retry"
+REVOKED = "revoked"
 """The names of checkpoints. A stored job cannot change, so these hold what a new Celery message would."""
 
 
 class Context:
     """What a task knows about its call, as `self.request`. Custom headers are attributes too."""
 
-    args = kwargs = id = task = correlation_id = root_id = parent_id = group = chord = chain = None
-    callbacks = errbacks = delivery_info = eta = expires = headers = hostname = origin = timelimit = None
-    called_directly, ignore_result, is_eager, retries = True, False, False, 0
+    args = None
+    kwargs = None
+    id = None
+    task = None
+    correlation_id = None
+    root_id = None
+    parent_id = None
+    group = None
+    chord = None
+    chain = None
+    callbacks = None
+    errbacks = None
+    delivery_info = None
+    eta = None
+    expires = None
+    headers = None
+    hostname = None
+    origin = None
+    timelimit = None
+    called_directly = True
+    ignore_result = False
+    is_eager = False
+    retries = 0
 
     def __init__(self, *args: Any, **kwargs: Any):
         self.attempt: dict[str, Any] = {}
@@ -55,7 +76,8 @@ class ExceptionInfo:
     """An exception and its traceback, as hooks and signals receive them in `einfo`."""
 
     def __init__(self, error: BaseException):
-        self.type, self.exception, self.tb = self.exc_info = type(error), error, error.__traceback__
+        self.exc_info = (type(error), error, error.__traceback__)
+        self.type, self.exception, self.tb = self.exc_info
         self.traceback = "".join(traceback.format_exception(error))
 
     def __str__(self) -> str:
@@ -84,7 +106,8 @@ def read_request(job: fastcore_client.ReceivedJob, args: Sequence[Any], kwargs: 
 
 def describe_call(task: "Task", request: Any) -> dict[str, Any]:
     """Return a copy of the parts of a request that a retry can change, in the form for `serialization.decode`."""
-    args, kwargs = list(request.args), dict(request.kwargs)
+    args = list(request.args)
+    kwargs = dict(request.kwargs)
     if not serialization.keeps_types(task.serializer):
         args, kwargs = encode_call(task, task.name, args, kwargs)
     headers = serialization.encode(request.headers, f"{task.name}: a header")
@@ -114,7 +137,8 @@ def _save_next_call(task: "Task", job: fastcore_client.ReceivedJob, call: dict[s
 def run_job(task: "Task", /, *_: Any, **__: Any) -> Any:
     """Run the SDK's current job. Return its result, or raise the exception that gives it the task's outcome."""
     context = fastcore_client.current()
-    job, request = context.job, _load_request(task.app.sdk, context.job)
+    job = context.job
+    request = _load_request(task.app.sdk, context.job)
     if _is_other_weekday(job):
         return None
     if any(checkpoint.name == REVOKED for checkpoint in job.checkpoints):
@@ -137,7 +161,8 @@ def run_job(task: "Task", /, *_: Any, **__: Any) -> Any:
     later_steps = list(request.chain or ())
     state, value, _einfo = trace(task, request, False, was_killed)
     if request.attempt.get("is_split"):
-        state, value = states.FAILURE, NotImplementedError(f"{task.name}: later steps cannot follow different retries")
+        state = states.FAILURE
+        value = NotImplementedError(f"{task.name}: later steps cannot follow different retries")
     elif (retry := request.attempt.get("retry")) is not None:
         _save_next_call(task, job, request.attempt["next_call"], _seconds_until(retry.when))
         serialization.attach_arguments(retry.exc or retry, None)
@@ -175,7 +200,9 @@ def trace(task: "Task", request: Any, propagates: bool, was_killed: bool = False
         was_killed: Fail with TimeLimitExceeded instead of calling the task.
     """
     call = {"task_id": request.id, "task": task, "args": request.args, "kwargs": request.kwargs}
-    state = value = einfo = None
+    state = None
+    value = None
+    einfo = None
     calls.set((*calls.get(), (task, request)))
     try:
         signals.task_prerun.send(task, **call)
@@ -184,14 +211,17 @@ def trace(task: "Task", request: Any, propagates: bool, was_killed: bool = False
                 raise exceptions.TimeLimitExceeded(*(request.timelimit or ())[:1])
             value = _call(task, request)
         except exceptions.Ignore as error:
-            state, value = states.IGNORED, error
+            state = states.IGNORED
+            value = error
         except exceptions.Reject as error:
-            state, value = states.REJECTED, error
+            state = states.REJECTED
+            value = error
         except Exception as error:
             if propagates or isinstance(error, fastcore_client.Snooze):
                 raise
             state = states.RETRY if isinstance(error, exceptions.Retry) else states.FAILURE
-            value, einfo = error, ExceptionInfo(error)
+            value = error
+            einfo = ExceptionInfo(error)
             _report_error(task, request, error, einfo)
         else:
             state = states.SUCCESS

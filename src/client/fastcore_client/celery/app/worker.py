@@ -85,11 +85,14 @@ def _report_chord_error(app: "Celery", failure: Mapping[str, str], request: Mapp
 
 
 def _declare_schedule(app: "Celery", name: str, entry: Mapping[str, Any]) -> None:
-    when, request = entry["schedule"], {}
+    when = entry["schedule"]
+    request = {}
     timing: dict[str, Any]
     if isinstance(when, schedules.crontab) and not hasattr(when, "is_due"):
-        (cron, weekdays), zone = when.to_cron(), app.timezone.key
-        timing, request = {"cron": cron, "tz": zone}, {"weekdays": weekdays, "timezone": zone}
+        (cron, weekdays) = when.to_cron()
+        zone = app.timezone.key
+        timing = {"cron": cron, "tz": zone}
+        request = {"weekdays": weekdays, "timezone": zone}
     elif type(when) is schedules.schedule or isinstance(when, int | float | timedelta):
         interval = when if isinstance(when, schedules.schedule) else schedules.schedule(when)
         timing = {"every": max(1, round(interval.seconds))}

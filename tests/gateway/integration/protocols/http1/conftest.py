@@ -63,7 +63,8 @@ def gateway(
     pooled: RawUpstream,
 ) -> Iterator[Gateway]:
     settings = SETTINGS.format(address=upstream.address, pooled=pooled.address, port=upstream.port)
-    pki, [port] = Pki(tmp_path_factory.mktemp("pki")) if request.param == "tls" else None, free_ports(1)
+    pki = Pki(tmp_path_factory.mktemp("pki")) if request.param == "tls" else None
+    [port] = free_ports(1)
     running = start_shared_gateway(f"{settings}tls: {pki.block(f'listen: 127.0.0.1:{port}')}\n" if pki else settings)
     with fragmented(running, pki, port=port):
         yield running

@@ -9,7 +9,8 @@ from celery.signals import worker_ready
 from django.core.mail.backends.base import BaseEmailBackend
 from django.db.backends.signals import connection_created
 
-OUTBOX, TASKS = Path("outbox"), Path("tasks.json")
+OUTBOX = Path("outbox")
+TASKS = Path("tasks.json")
 
 
 @worker_ready.connect

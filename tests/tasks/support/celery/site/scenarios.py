@@ -111,7 +111,8 @@ def scenario_values():
 
 def scenario_failures():
     failed = tasks.fail.delay("sku", {"left": Decimal(0)})
-    unserializable, ignored = tasks.unserializable.delay(), tasks.unserializable_but_ignored.delay()
+    unserializable = tasks.unserializable.delay()
+    ignored = tasks.unserializable_but_ignored.delay()
     unserializable.get(SECONDS, propagate=False)
     return [
         [get(failed), get(tasks.fail.delay()), get(tasks.fail.delay("x" * 3000)), get(tasks.fail_lookup.delay())],
@@ -163,7 +164,8 @@ def scenario_large_state():
 
 
 def scenario_states():
-    held, started = tasks.hold.delay("states"), tasks.hold_started.delay("states")
+    held = tasks.hold.delay("states")
+    started = tasks.hold_started.delay("states")
     journal.until(lambda: held.state == "PROGRESS" and started.state == "STARTED")
     running = [held.info, held.ready(), raised(held.get, timeout=0.05)]
     Path("states").touch()
@@ -282,7 +284,8 @@ def slow_scenario_delays():
         (tasks.now.s() | tasks.now.s()).apply_async(countdown=1),
     ]
     member = group(tasks.now.s().set(countdown=1), tasks.now.s()).delay()[0]
-    expired, backed_off = add.apply_async((1,), countdown=1, expires=0.5), tasks.backs_off.delay()
+    expired = add.apply_async((1,), countdown=1, expires=0.5)
+    backed_off = tasks.backs_off.delay()
     failure = get(backed_off)
     first, second = (event[1] for event in journal.read(backed_off.id) if event[0] == "attempt")
     waited = [get(result) - start > 0.99 for result in (*delayed, member)]
@@ -290,7 +293,9 @@ def slow_scenario_delays():
 
 
 def slow_scenario_time_limits():
-    handled, unhandled, killed = tasks.overrun.delay(True), tasks.overrun.delay(False), tasks.stubborn.delay()
+    handled = tasks.overrun.delay(True)
+    unhandled = tasks.overrun.delay(False)
+    killed = tasks.stubborn.delay()
     error = unhandled.get(SECONDS, propagate=False)
     return [get(handled), isinstance(error, SoftTimeLimitExceeded), get(killed)["raised"], journal.read("stubborn")]
 
@@ -316,7 +321,8 @@ def slow_scenario_revoke_ends_retries_and_delayed_members():
 
 def slow_scenario_revoke():
     waiting = tasks.note.apply_async(("revoked", "ran"), countdown=2)
-    spared, terminated = tasks.hold.delay("spared"), tasks.hold.delay("never")
+    spared = tasks.hold.delay("spared")
+    terminated = tasks.hold.delay("never")
     journal.until(lambda: spared.state == terminated.state == "PROGRESS")
     app.control.revoke([waiting.id, spared.id])
     terminated.revoke(terminate=True)

@@ -26,7 +26,8 @@ def is_direct(connection: psycopg.Connection[Any]) -> bool:
 
 def fetch_value(connection: psycopg.Connection[Any], query: bytes, values: Sequence[bytes]) -> bytes | None:
     """Execute a query with binary parameters, and return the first value of its first row. Raises psycopg.Error."""
-    libpq, formats = connection.pgconn, [Format.BINARY] * len(values)
+    libpq = connection.pgconn
+    formats = [Format.BINARY] * len(values)
     if connection not in _prepared:
         _prepared[connection] = {} if is_direct(connection) else None
     if (names := _prepared[connection]) is None:

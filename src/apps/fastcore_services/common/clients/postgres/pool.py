@@ -238,6 +238,7 @@ class ConnectionPool:
 
     def close(self) -> None:
         """Close all idle connections."""
-        free, self._idle = self._idle, []
+        free = self._idle
+        self._idle = []
         for connection in free:
             connection.close()

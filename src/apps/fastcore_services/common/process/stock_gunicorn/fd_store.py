@@ -174,7 +174,8 @@ def _serve(listener: socket.socket, master: int) -> None:
             _send(connection, held)
             _, replacement = _receive(connection)
             _close(held.descriptors)
-            previous, held = held, replacement
+            previous = held
+            held = replacement
             if held.directory not in ("", previous.directory):
                 hold_directory(Path(held.directory))
     _close(held.descriptors)

@@ -131,13 +131,16 @@ class SharedState:
         use.
         """
         plan = self.load_plan()
-        self.plan, self.pending_plan = self.pending_plan, b""
-        self.helper_addresses, self.restart_only = plan.helper_addresses, plan.restart_only
+        self.plan = self.pending_plan
+        self.pending_plan = b""
+        self.helper_addresses = plan.helper_addresses
+        self.restart_only = plan.restart_only
         self.close_unused_listeners()
 
     def roll_back(self, reason: str) -> None:
         """Abandon a reload: discard its settings, close the listeners bound for it, and log `reason`."""
-        self.pending_plan, self.workers = b"", []
+        self.pending_plan = b""
+        self.workers = []
         self.close_unused_listeners()
         self.load_plan().refuse_reload(reason)
 
@@ -157,7 +160,8 @@ class SharedState:
                 self._bind(address, cfg)
 
     def _bind(self, address: Address, cfg: Config) -> None:
-        descriptor = self.listeners[str(address)] = bind(address, cfg).sock.detach()
+        descriptor = bind(address, cfg).sock.detach()
+        self.listeners[str(address)] = descriptor
         os.set_inheritable(descriptor, False)
         log.info("Also listening at: %s", address)
 

@@ -197,7 +197,8 @@ class StockWorker(FastcoreWorker):
                     obstacle = self._try_to_enter(state, service)
                     lock.replace(state.to_contents())
                     if not obstacle:
-                        self._state, self._store_pid = state, lock.store_pid
+                        self._state = state
+                        self._store_pid = lock.store_pid
                         return True
             state.close()
             if obstacle and obstacle != announced:
@@ -226,7 +227,8 @@ class StockWorker(FastcoreWorker):
             state.directory = str(create_process_directory("fastcore-gunicorn-", memory_directory(), owner=self.ppid))
             _inherit_from_previous_master(state)
         bound = [bound_address(listener) for listener in self.sockets]
-        state.reloads, state.workers = reloads, []
+        state.reloads = reloads
+        state.workers = []
         try:
             state.configure(service, self.cfg, bound)
         except Exception as error:
@@ -318,4 +320,5 @@ def _inherit_from_previous_master(state: SharedState) -> None:
     if previous is not None and is_alive(int(previous)):
         with StoreLock(int(previous)) as lock:
             inherited = SharedState.from_contents(lock.contents)
-        state.region, state.listeners = inherited.region, inherited.listeners
+        state.region = inherited.region
+        state.listeners = inherited.listeners

@@ -164,7 +164,8 @@ class Membership:
         seeds: Collection[Address] = (),
         options: Options = DEFAULT_OPTIONS,
     ):
-        self.node, self.options = node, options
+        self.node = node
+        self.options = options
         self.health = 0
         """Lifeguard's local health multiplier. 0 is healthy; probe intervals and timeouts scale by 1 + health."""
         self._random = random
@@ -225,7 +226,8 @@ class Membership:
         return self._take_actions()
 
     def _take_actions(self) -> list[Action]:
-        actions, self._actions = self._actions, []
+        actions = self._actions
+        self._actions = []
         return actions
 
     # --- messages ----------------------------------------------------------------------------------------------------
@@ -330,7 +332,8 @@ class Membership:
     def _end_probe(self) -> None:
         if not self._probe:
             return
-        probe, self._probe = self._probe, None
+        probe = self._probe
+        self._probe = None
         # The probe failed. Each member that we asked to probe the target should at least have sent a negative reply
         # (nack). Missing nacks suggest a problem on this node, so lengthen its own timeouts.
         self._adjust_health(probe.helpers - self._nacks if probe.helpers else 1)

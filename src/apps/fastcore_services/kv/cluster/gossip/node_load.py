@@ -30,7 +30,8 @@ class LoadMonitor:
         self._stall = stall
         self.load = 0
         """CPU usage as a percentage of one core, rounded to a multiple of ten."""
-        self._sampled_at, self._usage = now, usage
+        self._sampled_at = now
+        self._usage = usage
         self._stalled_until = now
 
     def is_stalled(self, now: float) -> bool:
@@ -42,7 +43,8 @@ class LoadMonitor:
 
         Call this with the process's cumulative `usage` whenever `is_due` returns True.
         """
-        before, self._usage = self._usage, usage
+        before = self._usage
+        self._usage = usage
         self.load = min(100, 10 * round(10 * (usage.cpu - before.cpu) / max(now - self._sampled_at, SAMPLE_INTERVAL)))
         syncs = usage.syncs - before.syncs
         if syncs and not usage.bulk and (usage.sync_seconds - before.sync_seconds) / syncs > self._stall:

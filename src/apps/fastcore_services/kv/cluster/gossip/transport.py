@@ -67,13 +67,17 @@ class Gossip:
     ):
         if any(len(secret) < SECRET_MIN for secret in secrets):
             raise ValueError(f"the gossip secret must be at least {SECRET_MIN} bytes long")
-        self.member, self.cluster_id = member, ""
-        self._on_outsider, self._intercept = on_outsider, intercept
+        self.member = member
+        self.cluster_id = ""
+        self._on_outsider = on_outsider
+        self._intercept = intercept
         self.refused = 0
         """The number of datagrams that failed authentication or decoding."""
         self.unsent = 0
         """The number of messages dropped because sending or the DNS lookup failed."""
-        self._socket, self._secrets, self._changed = sock, secrets, changed
+        self._socket = sock
+        self._secrets = secrets
+        self._changed = changed
         self._addresses: LRUCache[str, str] = LRUCache(2 * NODES_MAX)
         self._recent_lookups: TTLCache[str, None] = TTLCache(2 * NODES_MAX, RESOLVE_INTERVAL)
         self._lookups = Pool(LOOKUPS_MAX)
@@ -151,7 +155,8 @@ class Gossip:
             found = socket.getaddrinfo(*to, self._socket.family, socket.SOCK_DGRAM, flags=flags)
         except OSError:
             return ""
-        self._addresses[to[0]] = ip = str(found[0][4][0])
+        ip = str(found[0][4][0])
+        self._addresses[to[0]] = ip
         return ip
 
     def _send_packet(self, packet: bytes, to: Address) -> None:

@@ -214,7 +214,8 @@ def _move(cluster: Cluster, move: Move) -> Cluster:
 
 
 def _skip_entry(cluster: Cluster, skip: SkipEntry) -> Cluster:
-    group, entry = _group(cluster, skip.group), (skip.index, skip.term)
+    group = _group(cluster, skip.group)
+    entry = (skip.index, skip.term)
     if entry in group.skipped:
         return cluster
     absent = set(group.members).difference(skip.requested_by)

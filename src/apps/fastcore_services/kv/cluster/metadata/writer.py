@@ -73,7 +73,8 @@ class MetadataWriter:
         old = self._host.metadata
         if self._busy or not self._pending or old is None:
             return
-        before = cluster = state.decode(old)
+        before = state.decode(old)
+        cluster = before
         results: list[tuple[ResultCallback, str]] = []
         for pending in self._pending:
             rejection = ""
@@ -82,14 +83,16 @@ class MetadataWriter:
             except CommandRejectedError as error:
                 rejection = str(error)
             results.append((pending.callback, rejection))
-        written, self._pending = self._pending, []
+        written = self._pending
+        self._pending = []
         # The commands were evaluated against the local copy of the metadata, which may be stale. Before reporting their
         # results, verify that this copy is current: with a compare-and-set if the commands modified it, or otherwise by
         # reading the stored value through Raft and comparing the two.
         command: tuple[bytes, ...] = (b"GET", KEY)
         expected = b"$%d\r\n%b\r\n" % (len(old), old)
         if cluster is not before:
-            command, expected = (b"SET", KEY, state.encode(cluster), b"IFEQ", old), b"+OK\r\n"
+            command = (b"SET", KEY, state.encode(cluster), b"IFEQ", old)
+            expected = b"+OK\r\n"
 
         def done(reply: bytes) -> None:
             self._busy = False

@@ -119,7 +119,8 @@ def _plan_moves(cluster: Cluster, reports: Mapping[int, Report], live: set[int],
         voters = [cluster.nodes[i] for i in cluster.groups[number].voters]
         return not any(node.failed for node in voters), not any(node.draining for node in voters), number
 
-    waiting, moving = [], 0
+    waiting = []
+    moving = 0
     for number, group in cluster.groups.items():
         report = reports.get(number)
         # Skip a Raft group if no leader has reported its status. A group without a leader cannot move replicas, so it
@@ -143,13 +144,16 @@ def next_move(number: int, group: Group, report: Report, live: Collection[int]) 
     `report` comes from the group's leader, and `live` holds the nodes that may receive a replica. Returns None if no
     change is needed, or if the group must wait for a learner or a quorum.
     """
-    voters, learners, goal = set(group.voters), set(group.learners), set(group.goal)
+    voters = set(group.voters)
+    learners = set(group.learners)
+    goal = set(group.goal)
     leaving = sorted(voters - goal, key=lambda i: (i in report.up, i))  # Unreachable voters leave first.
     newcomers = learners & goal
     if ready := newcomers & set(report.ready):
         new = min(ready)
         demoted = set(leaving[:1])
-        voters, learners = voters - demoted | {new}, learners - {new} | demoted
+        voters = voters - demoted | {new}
+        learners = learners - {new} | demoted
     elif newcomers:
         return None
     elif learners:
@@ -159,7 +163,8 @@ def next_move(number: int, group: Group, report: Report, live: Collection[int]) 
             return None
         learners = {min(missing)}
     elif leaving:
-        voters, learners = goal, set(leaving)
+        voters = goal
+        learners = set(leaving)
     else:
         return None
     if 2 * len(voters & set(report.up)) <= len(voters):

@@ -35,7 +35,8 @@ def initial_metadata(nodes: Sequence[Node], *, groups: int = 64, replicas: int =
     """
     replicated = any(node.replicated for node in nodes)
     if replicated:
-        groups, replicas = 1, len(nodes)
+        groups = 1
+        replicas = len(nodes)
     if any(node.replicated != replicated for node in nodes):
         raise ValueError("the setting `mode` must be the same on all nodes")
     if not 1 <= groups < GROUPS_MAX:
@@ -133,7 +134,8 @@ def _divide_by_weight(total: float, weights: Mapping[T, float], capacity: Mappin
     """
     full: dict[T, float] = {}
     while True:
-        remaining, total_weight = total - sum(full.values()), sum(weights[key] for key in weights if key not in full)
+        remaining = total - sum(full.values())
+        total_weight = sum(weights[key] for key in weights if key not in full)
         shares = {key: remaining * weight / total_weight for key, weight in weights.items() if key not in full}
         over = {key: capacity[key] for key, share in shares.items() if share >= capacity[key]}
         if not over:

@@ -105,7 +105,8 @@ def command_keys(session: Session, arguments: list[bytes]) -> list[str]:
 
 def run_command(session: Session, arguments: list[bytes]) -> CommandResult:
     """Run a command on the node or nodes that serve it. Raises HTTP 422 if the console does not support it."""
-    name, notes = command_name(arguments), list[str]()
+    name = command_name(arguments)
+    notes = list[str]()
     variant = f"{name} BLOCK" if _has_block_option(name, arguments) else name
     if variant in REJECTED:
         raise falcon.HTTPUnprocessableEntity(

@@ -29,7 +29,8 @@ DATABASES = 16
 TIMEOUT = 15.0
 CONCURRENT_MAX = 16
 BODY_BYTES = 1 << 20
-LOGGED_KEYS, LOGGED_KEY_LENGTH = 4, 64
+LOGGED_KEYS = 4
+LOGGED_KEY_LENGTH = 64
 ERRORS = {
     400: "the request is invalid",
     403: "the login has failed, or the user lacks a permission",

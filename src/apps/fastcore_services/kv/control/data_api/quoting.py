@@ -14,7 +14,9 @@ _ARGUMENT = re.compile(rb"""([^ \t\r\n"']*+)(?:"((?:\\.|[^\\"])*+)"|'((?:\\'|[^'
 
 def split_command(line: bytes) -> list[bytes]:
     """Split a command line into arguments by the rules of redis-cli. Raises ValueError if the quoting is invalid."""
-    line, position, arguments = line.lstrip(), 0, list[bytes]()
+    line = line.lstrip()
+    position = 0
+    arguments = list[bytes]()
     while position < len(line):
         if not (match := _ARGUMENT.match(line, position)):
             raise ValueError(

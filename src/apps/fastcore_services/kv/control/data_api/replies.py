@@ -35,8 +35,10 @@ class ReplyParser:
     """Parses replies from `stream`. When they exceed a total limit, it sets `is_exhausted` and reads no further."""
 
     def __init__(self, stream: IO[bytes], limits: ReplyLimits):
-        self._stream, self._string_bytes = stream, limits.string_bytes
-        self._bytes_left, self._elements_left = limits.total_bytes, limits.elements
+        self._stream = stream
+        self._string_bytes = limits.string_bytes
+        self._bytes_left = limits.total_bytes
+        self._elements_left = limits.elements
         self.is_exhausted = False
 
     def read(self, depth: int = 0) -> Any:
@@ -44,7 +46,8 @@ class ReplyParser:
         line = self._stream.readline(CHUNK_BYTES)
         if not line:
             raise ConnectionResetError("the node closed the connection")
-        kind, text = line[:1], line[1:].removesuffix(b"\r\n")
+        kind = line[:1]
+        text = line[1:].removesuffix(b"\r\n")
         self.is_exhausted = not line.endswith(b"\n")
         self._bytes_left -= len(line)
         self._elements_left -= 1

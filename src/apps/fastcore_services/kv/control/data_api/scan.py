@@ -34,7 +34,8 @@ TAIL_BYTES_MAX = 128
 """Limits the part of a pattern after its first `*`, which the store may try at every position of every key."""
 CHEAP_TAIL_BYTES = 8
 """A longer tail reduces the COUNT of SCAN in proportion, because the store serves no other client during a SCAN."""
-COUNTED_MAX, PREFIXES_MAX = 100_000, 10_000
+COUNTED_MAX = 100_000
+PREFIXES_MAX = 10_000
 """Counting ends with the step that reaches this many keys, or different prefixes."""
 SEGMENT_BYTES_MAX = 200
 
@@ -58,7 +59,9 @@ class Scan:
     """One request's part of a scan for the keys that match a glob `pattern` and, unless it is empty, a type."""
 
     def __init__(self, session: Session, pattern: bytes, kind: str):
-        self._session, self._pattern, self._kind = session, pattern, kind
+        self._session = session
+        self._pattern = pattern
+        self._kind = kind
         self._tail_bytes = len(pattern.partition(b"*")[2])
         if self._tail_bytes > TAIL_BYTES_MAX:
             raise falcon.HTTPBadRequest(
@@ -67,8 +70,10 @@ class Scan:
             )
         self._found: dict[bytes, int] = {}
         self._warnings: dict[str, None] = {}
-        self._node, self._position = LOCAL, b""
-        self._empty_steps, self._count = 0, PAGE_KEYS
+        self._node = LOCAL
+        self._position = b""
+        self._empty_steps = 0
+        self._count = PAGE_KEYS
         self._may_list_leaderless = True
 
     def read_page(self, cursor: str) -> KeyPage:
@@ -81,11 +86,14 @@ class Scan:
     def count_prefixes(self, cursor: str) -> PrefixPage:
         """Group the keys from `cursor` on by their text up to the first colon after the pattern's literal start."""
         start = len(re.split(rb"[*?[]", re.sub(rb"(?s)\\.", b"-", self._pattern))[0])
-        counts, counted, self._count = Counter[bytes](), 0, SPARSE_COUNT
+        counts = Counter[bytes]()
+        counted = 0
+        self._count = SPARSE_COUNT
         for following in self._steps(cursor):  # noqa: B007
             ends = ((key, key.find(b":", start, start + SEGMENT_BYTES_MAX) + 1) for key in self._found)
             counts.update(key[:end] for key, end in ends if end)
-            counted, self._found = counted + len(self._found), {}
+            counted = counted + len(self._found)
+            self._found = {}
             if counted >= COUNTED_MAX or len(counts) >= PREFIXES_MAX:
                 break
         return PrefixPage({escape(prefix): count for prefix, count in counts.most_common(PAGE_KEYS)}, following)
@@ -96,7 +104,9 @@ class Scan:
         match = re.fullmatch(r"([0-9]{1,9}):([0-9]{1,20}):([0-9a-f]*)", cursor or "0:0:")
         if not match or len(match[3]) % 2 or int(match[1]) >= len(sources):
             raise falcon.HTTPBadRequest(description="the cursor must come from the previous page of the same scan")
-        index, self._node, self._position = int(match[1]), int(match[2]), bytes.fromhex(match[3])
+        index = int(match[1])
+        self._node = int(match[2])
+        self._position = bytes.fromhex(match[3])
         for _ in range(STEPS_MAX):
             before = len(self._found)
             sources[index]()
@@ -117,7 +127,8 @@ class Scan:
             sources = [functools.partial(self._scan_group, group) for group in groups]
         literal = re.split(rb"[*?[\\]", self._pattern)[0]
         for space in self._session.service.settings.leaderless:
-            prefix, kind = space.prefix.encode(), "set" if space.kind == "set" else "string"
+            prefix = space.prefix.encode()
+            kind = "set" if space.kind == "set" else "string"
             if self._kind in ("", kind) and (literal.startswith(prefix) or prefix.startswith(literal)):
                 sources += [functools.partial(self._scan_partition, space, number) for number in range(PARTITIONS)]
         return sources
@@ -134,7 +145,8 @@ class Scan:
 
     def _scan_group(self, group: GroupView) -> None:
         if not self._position or self._node not in (group.leader, *group.healthy):
-            self._node, self._position = group.leader, b""
+            self._node = group.leader
+            self._position = b""
         if not group.leader:
             self._skip(f"Group {group.number} has no leader, so its keys are missing.")
             return
@@ -151,7 +163,8 @@ class Scan:
 
     def _scan_partition(self, space: Leaderless, number: int) -> None:
         """List leaderless keys, which SCAN ignores, on as many replicas as a read needs."""
-        cluster, cursors = self._session.cluster, []
+        cluster = self._session.cluster
+        cursors = []
         assert cluster is not None
         nodes = [LOCAL, *(n.id for n in cluster.nodes if n.id != cluster.node and n.state not in ("down", "failed"))]
         for node in nodes if self._may_list_leaderless else ():
@@ -176,4 +189,5 @@ class Scan:
             self._skip("Leaderless keys are missing. Listing them requires +backup and read access to all keys.")
 
     def _skip(self, warning: str) -> None:
-        self._warnings[warning], self._position = None, b""
+        self._warnings[warning] = None
+        self._position = b""

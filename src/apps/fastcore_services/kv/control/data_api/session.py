@@ -51,7 +51,9 @@ class Session(contextlib.ExitStack):
 
     def __init__(self, service: ServiceState, login: Login | None, db: int):
         super().__init__()
-        self.service, self.db, self._login = service, db, login
+        self.service = service
+        self.db = db
+        self._login = login
         self.username = (login or Login()).username
         self.was_truncated = False
         """Whether a reply has exceeded its limits."""
@@ -145,7 +147,8 @@ class Session(contextlib.ExitStack):
     def _exchange(self, node: int, commands: Sequence[Command], limits: ReplyLimits = BROWSING) -> list[Any]:
         connection, stream = self._connections[node]
         connection.sendall(pack_many(map(tuple, commands)))
-        parser, replies = ReplyParser(stream, limits), []
+        parser = ReplyParser(stream, limits)
+        replies = []
         for _ in commands:
             replies.append(parser.read())
             if parser.is_exhausted:

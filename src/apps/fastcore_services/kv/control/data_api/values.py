@@ -95,7 +95,8 @@ def _describe_on_node(session: Session, keys: list[bytes], node: int) -> dict[by
             found[key] = KeyInfo(escape(key), error=str(kind))
         elif kind != b"none":
             crdt = next((space.kind for space in spaces if key.startswith(space.prefix.encode())), None)
-            info = found[key] = KeyInfo(escape(key), kind.decode(), leaderless=crdt)
+            info = KeyInfo(escape(key), kind.decode(), leaderless=crdt)
+            found[key] = info
             queries.append((info, "ttl_ms", ("PTTL", key)))
             if crdt is None:
                 queries.append((info, "memory_bytes", ("MEMORY", "USAGE", key)))
@@ -126,7 +127,8 @@ def read_value(session: Session, key: bytes, cursor: str) -> ValuePage:
     # The largest elements may all be on this page, and the store serves no other client while it builds a reply.
     step = count if (info.memory_bytes or 0) <= READ_BYTES else 1
     rows: list[list[Cell]] = []
-    shown = omitted = 0
+    shown = 0
+    omitted = 0
     for _ in range(count // step):
         columns, more, following = _read_elements(session, key, info, cursor, step)
         rows += more
@@ -160,10 +162,12 @@ def _read_string(session: Session, key: bytes, start: int) -> Rows:
 def _read_range(session: Session, key: bytes, info: KeyInfo, start: int, count: int) -> Rows:
     last = start + count - 1
     if info.type == "list":
-        columns, items = ["Index", "Element"], session.execute("LRANGE", key, start, last)
+        columns = ["Index", "Element"]
+        items = session.execute("LRANGE", key, start, last)
         rows = [[Cell(str(index)), _cell(item)] for index, item in enumerate(items, start)]
     else:
-        columns, items = ["Member", "Score"], session.execute("ZRANGE", key, start, last, "WITHSCORES")
+        columns = ["Member", "Score"]
+        items = session.execute("ZRANGE", key, start, last, "WITHSCORES")
         rows = [list(map(_cell, row)) for row in _group(items, 2)]
     return columns, rows, str(last + 1) if len(rows) == count and last + 1 != info.length else None
 
@@ -188,9 +192,11 @@ def _read_leaderless(session: Session, key: bytes, kind: str, start: int) -> Row
     if kind in ("register", "counter"):
         return ["Value"], [[_cell(session.execute("GET", key) or b"", KEY_BYTES)]], None
     if kind == "set":
-        column, items = "Member", sorted(session.execute("SMEMBERS", key))
+        column = "Member"
+        items = sorted(session.execute("SMEMBERS", key))
     else:
-        column, items = "Sibling", (session.execute("SIBLINGS", key) or [])[1:]
+        column = "Sibling"
+        items = (session.execute("SIBLINGS", key) or [])[1:]
     end = start + PAGE_ROWS
     return [column], [[_cell(item)] for item in items[start:end]], str(end) if end < len(items) else None
 
@@ -201,7 +207,8 @@ def _group(items: list[bytes], size: int) -> list[list[bytes]]:
 
 def _cell(data: bytes, limit: int = CELL_BYTES) -> Cell:
     checkpoint()
-    size, shown = data.size if isinstance(data, Truncated) else len(data), data[:limit]
+    size = data.size if isinstance(data, Truncated) else len(data)
+    shown = data[:limit]
     # Cutting a multibyte character in half would make text look binary.
     whole = shown[: codecs.utf_8_decode(shown, "ignore", False)[1]] if size > limit else shown
     if (text := as_text(whole, allowed="\t\r\n")) is not None:

@@ -88,7 +88,8 @@ class Database:
         if not path.exists():
             # Create the file with mode 0600. SQLite copies this mode to its -wal and -shm files.
             durable.create(path, b"")
-        self._settings, self._notifies = settings, notifies
+        self._settings = settings
+        self._notifies = notifies
         self._db = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None)
         if (found := self._format()) not in (0, FORMAT):
             self._db.close()
@@ -113,7 +114,8 @@ class Database:
             snapshot = None
             if known is None or not room.id or known.id != room.id or known.last < room.last_compacted:
                 row = self._db.execute("SELECT data FROM snapshots WHERE room = ?", (room.id,)).fetchone()
-                snapshot, after = row[0] if row else b"", room.last_compacted
+                snapshot = row[0] if row else b""
+                after = room.last_compacted
             else:
                 after = known.last
             rows = self._db.execute(
@@ -134,7 +136,8 @@ class Database:
                 (room.last, room.bytes, int(now), room.id),
             )
             if self._notifies:
-                debounce, max_delay = self._settings.change_debounce / 1000, self._settings.change_max_delay / 1000
+                debounce = self._settings.change_debounce / 1000
+                max_delay = self._settings.change_max_delay / 1000
                 self._db.execute(
                     "INSERT INTO notifications (room, change, due, deadline) VALUES (?, ?, ?, ?)"
                     " ON CONFLICT (room) DO UPDATE SET change = excluded.change,"

@@ -34,9 +34,12 @@ class LogSync:
     """
 
     def __init__(self, file: Path, on_failure: Callable[[], None]):
-        self._file, self._on_failure = file, on_failure
-        self._thread, self._lock = ThreadPool(1), Semaphore()
-        self._started = self._finished = 0
+        self._file = file
+        self._on_failure = on_failure
+        self._thread = ThreadPool(1)
+        self._lock = Semaphore()
+        self._started = 0
+        self._finished = 0
         self._timer: gevent.Greenlet[..., None] | None = None
         self.failure: str | None = None
         """The error message of a failed fdatasync, or None. It is never cleared: the kernel drops the unwritten pages

@@ -143,7 +143,9 @@ class PostgresStore:
     def __init__(self, settings: Collab, *, notifies: bool = False, on_failure: Callable[[], None] = lambda: None):
         """Raise StoreUnavailableError if the URL is malformed. `on_failure` is called for each failed operation."""
         assert settings.store is not None
-        self._settings, self._notifies, self._on_failure = settings, notifies, on_failure
+        self._settings = settings
+        self._notifies = notifies
+        self._on_failure = on_failure
         self._pool = ConnectionPool(settings.store.get_secret_value(), settings.store_schema, CONNECTIONS_MAX)
         self._large_writers = Semaphore(LARGE_WRITERS)
         self._migration = Semaphore()
@@ -247,7 +249,9 @@ class _Writer:
     """Implements `Writer` in the transaction that holds a room's lock."""
 
     def __init__(self, run: Run, settings: Collab, notifies: bool):
-        self._run, self._settings, self._notifies = run, settings, notifies
+        self._run = run
+        self._settings = settings
+        self._notifies = notifies
 
     def read(self, name: str, known: Version | None) -> Log:
         return _read(self._run, name, known)

@@ -39,7 +39,8 @@ class EmbeddedBroker:
     """Implements `Broker` in shared memory."""
 
     def __init__(self, fanout: Fanout, keys: IdempotencyKeys):
-        self._fanout, self._keys = fanout, keys
+        self._fanout = fanout
+        self._keys = keys
         self._channels: Channels = fanout.channels
         assert self._channels.history is not None
         self._chunk_bytes = self._channels.ring[0] // 64
@@ -51,10 +52,14 @@ class EmbeddedBroker:
         return [*map(self._publish, paced(publications))]
 
     def _publish(self, publication: Publication) -> list[Outcome]:
-        channels, entry, history_size = publication.channels, publication.entry, publication.history_size
+        channels = publication.channels
+        entry = publication.entry
+        history_size = publication.history_size
         before, after = push_body(entry, history_size > 0)
-        tail, ttl = PUSH_TAIL if after else 0, publication.options.history_ttl / 1000
-        publisher, shared = entry.publisher, 0
+        tail = PUSH_TAIL if after else 0
+        ttl = publication.options.history_ttl / 1000
+        publisher = entry.publisher
+        shared = 0
         if history_size and (size := len(before) + len(after) - tail) > self._entry_max:
             error = ValueError(
                 f"a publication of {size} bytes is too long for the channel history, which accepts at most "

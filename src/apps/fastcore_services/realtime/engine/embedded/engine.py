@@ -40,7 +40,9 @@ class EmbeddedEngine:
     may_block = False
 
     def __init__(self, fanout: Fanout, broker: EmbeddedBroker, presence: EmbeddedPresence):
-        self.broker, self.presence, self.control = broker, presence, EmbeddedControl(fanout)
+        self.broker = broker
+        self.presence = presence
+        self.control = EmbeddedControl(fanout)
 
     def start(self, on_control: Callable[[bytes], None], on_orphan: OrphanHandler) -> None:
         self.broker.listen(CONTROL_CHANNEL, on_control)

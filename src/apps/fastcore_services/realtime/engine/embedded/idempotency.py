@@ -19,7 +19,8 @@ POLL_SECONDS = 0.001  # Interval between attempts to reserve a key.
 LOCK_SECONDS = 0.1  # Maximum time to wait for another worker that holds the cache's lock.
 # New keys are refused above this fill ratio, because a full cache would evict unexpired keys. Broadcasts stop earlier,
 # so that they cannot keep other publications out.
-FILL_MAX, BROADCAST_FILL_MAX = 0.9, 0.7
+FILL_MAX = 0.9
+BROADCAST_FILL_MAX = 0.7
 SWEEP_SECONDS = 60.0  # Expired keys are freed this often, so that their memory is reused.
 FULL_SWEEP_SECONDS = 1.0  # Interval for freeing expired keys while the table is full.
 
@@ -51,7 +52,8 @@ class IdempotencyKeys:
 
         Returns each channel's new or earlier outcome. That is an EngineError if the table is full or locked.
         """
-        name, chunks = _digest(key.encode(errors="surrogatepass")), iter(chunks)
+        name = _digest(key.encode(errors="surrogatepass"))
+        chunks = iter(chunks)
         outcomes: list[Outcome] = []
         chunk: list[str] = []
         try:
@@ -93,7 +95,10 @@ class IdempotencyKeys:
 
     def _find_new(self, name: bytes, chunk: list[str], known: dict[str, Outcome]) -> list[str]:
         """Return the distinct channels that the key has not been used for, and add the others to `known`."""
-        prefix, get, now, new = name + b":", self._cache.get, self._clock(), []
+        prefix = name + b":"
+        get = self._cache.get
+        now = self._clock()
+        new = []
         for channel in dict.fromkeys(chunk):
             if channel not in known:
                 if value := get(prefix + channel.encode(), now=now):

@@ -20,7 +20,9 @@ class EmbeddedPresence:
     """Implements `Presence` with the workers' presence tables, and counts their entries. `send` is `Broker.send`."""
 
     def __init__(self, table: PresenceTable, counts: PresenceCounts, send: Callable[[str, bytes], None]):
-        self._table, self._counts, self._send = table, counts, send
+        self._table = table
+        self._counts = counts
+        self._send = send
         self.on_change: Callable[[str, str], object] = lambda channel, account: None
         self._leaving: list[tuple[str, str]] = []
 

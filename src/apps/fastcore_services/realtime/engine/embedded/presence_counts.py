@@ -22,7 +22,9 @@ from fastcore.skiplist import SharedSkipList, SkipListFullError
 from fastcore_services.realtime.core.messages import CLIENT_FIELD
 
 SECTION = "presence-counts"
-CHANNEL_BYTES, USER_BYTES, CLIENT_BYTES = 16, 8, 8
+CHANNEL_BYTES = 16
+USER_BYTES = 8
+CLIENT_BYTES = 8
 COUNTS = struct.Struct("II")
 # Changes arrive in callbacks of the event loop, which must not wait. If the table is locked, they are retried later.
 RETRY_SECONDS = 0.002
@@ -107,7 +109,8 @@ class PresenceCounts:
             self._table.release_writer()
 
     def _change(self, member: bytes, is_present: bool) -> None:
-        channel, step = member[:CHANNEL_BYTES], 1 if is_present else -1
+        channel = member[:CHANNEL_BYTES]
+        step = 1 if is_present else -1
         if is_present:
             self._table[member] = b""
         else:

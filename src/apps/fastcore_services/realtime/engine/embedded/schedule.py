@@ -16,7 +16,8 @@ from fastcore.skiplist import SharedSkipList
 from fastcore_services.realtime.engine.base import EngineError, ScheduleChange
 from fastcore_services.realtime.engine.presence_table import TABLES_MAX, PresenceTable
 
-NAME, ORDER = b"n", b"o"
+NAME = b"n"
+ORDER = b"o"
 TOUCHED = 4  # A score is 8 times the due time in milliseconds, plus this flag, plus the state.
 LOCK_SECONDS = 1.0
 LEASE_BYTES = 1 << 16
@@ -97,7 +98,8 @@ class EmbeddedSchedule:
 
     def _store(self, name: bytes, score: int) -> None:
         """Set an entry's score, or delete the entry if that is 0."""
-        digest, previous = _digest(name), self._score(name)
+        digest = _digest(name)
+        previous = self._score(name)
         if score == previous:
             return
         if score:

@@ -23,7 +23,8 @@ from fastcore_services.realtime.engine.redis.topics import Topics, new_epoch
 
 CHANNELS_PER_CALL = 64  # One script serves this many channels, in about a millisecond.
 # The publications that are sent before waiting for replies. Redis closes a subscriber that is 32 MB behind.
-WINDOW_CHANNELS, WINDOW_BYTES = 1024, 2 << 20
+WINDOW_CHANNELS = 1024
+WINDOW_BYTES = 2 << 20
 PAGE_BYTES = 256 << 10  # History is read from Redis in pages of about this many bytes.
 
 
@@ -42,7 +43,8 @@ class RedisBroker:
 
     def __init__(self, fanout: Fanout, topics: Topics, is_cluster: bool):
         self._channels_per_call = 1 if is_cluster else CHANNELS_PER_CALL  # A script must stay within one slot.
-        self._fanout, self._topics = fanout, topics
+        self._fanout = fanout
+        self._topics = topics
         self._lost_writes = LostWriteDetector(topics)
 
     def stop(self) -> None:
@@ -54,14 +56,17 @@ class RedisBroker:
         outcomes: list[list[Outcome]] = [[] for _ in publications]
         failed: dict[Link, EngineError] = {}
         calls: list[_Call] = []
-        channels_in_flight = bytes_in_flight = 0
+        channels_in_flight = 0
+        bytes_in_flight = 0
         for publication, results in zip(publications, outcomes, strict=True):
             before, after = push_body(publication.entry, publication.history_size > 0)
             size = min(self._channels_per_call, WINDOW_BYTES // len(before) + 1)
             for begin in range(0, len(publication.channels), size):
                 if channels_in_flight >= WINDOW_CHANNELS or bytes_in_flight >= WINDOW_BYTES:
                     self._execute(calls, failed)
-                    calls, channels_in_flight, bytes_in_flight = [], 0, 0
+                    calls = []
+                    channels_in_flight = 0
+                    bytes_in_flight = 0
                 channels = publication.channels[begin : begin + size]
                 calls.append(_Call(publication, channels, before, after, results))
                 channels_in_flight += len(channels)
@@ -88,8 +93,11 @@ class RedisBroker:
                 call.outcomes += [reply] * len(call.channels)
 
     def _command(self, call: _Call) -> tuple[object, ...] | ValueError:
-        topics, publication, options = self._topics, call.publication, call.publication.options
-        heads, names = [*map(push_head, call.channels)], [*map(topics.key, call.channels)]
+        topics = self._topics
+        publication = call.publication
+        options = call.publication.options
+        heads = [*map(push_head, call.channels)]
+        names = [*map(topics.key, call.channels)]
         try:
             topics.check_length(max(map(len, heads)) + len(call.before) + len(call.after))
         except ValueError as error:

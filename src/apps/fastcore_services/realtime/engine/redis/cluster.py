@@ -42,12 +42,16 @@ class Cluster:
         on_change: Called after slots have changed their primary.
     """
 
-    publish, subscribe, unsubscribe = "SPUBLISH", "SSUBSCRIBE", "SUNSUBSCRIBE"
+    publish = "SPUBLISH"
+    subscribe = "SSUBSCRIBE"
+    unsubscribe = "SUNSUBSCRIBE"
     count = ("PUBSUB", "SHARDNUMSUB")
 
     def __init__(self, settings: Redis, create_link: LinkFactory, on_change: Callable[[], object]):
         seeds = Deployment(settings).seeds
-        self._create_link, self._options, self._on_change = create_link, seeds[0], on_change
+        self._create_link = create_link
+        self._options = seeds[0]
+        self._on_change = on_change
         self._links: dict[Address, Link] = {}
         self._seeds = [self._link((seed["host"], seed["port"])) for seed in seeds]
         self._ranges: list[SlotRange] = []
@@ -56,8 +60,10 @@ class Cluster:
         self._replicas: set[Address] = set()
         self._polls = 0
         self._error = "no node in redis.url has replied yet"
-        self._is_poll_due, self._has_slots = gevent.event.Event(), gevent.event.Event()
-        self._prefix, self._timeout = settings.prefix, settings.timeout / 1000
+        self._is_poll_due = gevent.event.Event()
+        self._has_slots = gevent.event.Event()
+        self._prefix = settings.prefix
+        self._timeout = settings.timeout / 1000
         self._poller = background.spawn(self._poll_slots)
 
     def close(self) -> None:
@@ -165,7 +171,8 @@ class Cluster:
         slots: list[Link | None] = [None] * CLUSTER_SLOTS
         for first, last, primary in ranges:
             slots[first : last + 1] = [self._link(primary)] * (last + 1 - first)
-        self._ranges, self._slots = ranges, slots
+        self._ranges = ranges
+        self._slots = slots
         self._primaries = {self._link(each.primary) for each in ranges}
         self._has_slots.set()
         self._on_change()

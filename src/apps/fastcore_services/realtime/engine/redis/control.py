@@ -70,7 +70,8 @@ class RedisControl:
         # in a cluster the replies use the same shard as the requests.
         self.address = f"{CONTROL_CHANNEL}}}{self.worker}"
         self._key = topics.key(CONTROL_CHANNEL, ":commands")
-        self._started = self._changed_at = time.monotonic()
+        self._started = time.monotonic()
+        self._changed_at = self._started
         self._caught_up_at = self._started
         """The monotonic time at which the latest complete reading of the log began."""
         self._cursor: StreamId = (0, 0)
@@ -124,13 +125,15 @@ class RedisControl:
     def broadcast_command(self, command: bytes, revokes: bool) -> None:
         self._topics.check_length(len(command))
         self._await_subscriptions()
-        now, executions = time.monotonic(), self._executions
+        now = time.monotonic()
+        executions = self._executions
         log_id = self._append(command, b"new" if revokes else b"")
         if revokes:
             self._revocations.append(Revocation(command, log_id, log_id, now, executions, now))
 
     def _append(self, command: bytes, revocation: bytes) -> bytes:
-        channel, sequence = self._topics.key(CONTROL_CHANNEL), secrets.randbits(32) + 1
+        channel = self._topics.key(CONTROL_CHANNEL)
+        sequence = secrets.randbits(32) + 1
         arguments = self._topics.servers.publish, channel, command, revocation, sequence, LOG_MAX - 1, LOG_SECONDS
         return bytes(self._topics.execute(CONTROL_CHANNEL, *scripts.APPEND_COMMAND.call([self._key], *arguments)))
 
@@ -139,7 +142,8 @@ class RedisControl:
 
     def _repeat_lost_revocations(self) -> None:
         """Append this worker's revocations again if a change of servers has lost them. Raises EngineError."""
-        recent, oldest_time = self._revocations, time.monotonic() - LOG_SECONDS
+        recent = self._revocations
+        oldest_time = time.monotonic() - LOG_SECONDS
         # Forget those that may have been removed from the log for their age.
         while recent and (recent[0].sent_at < oldest_time or recent[0].executions + LOG_MAX <= self._executions):
             recent.popleft()
@@ -233,7 +237,8 @@ class RedisControl:
         for current, (_, previous, _, revocation, _, command) in page:
             if _parse_id(previous) > max(self._cursor, self._latest):
                 log.error("this worker missed more than %d server API commands, and the oldest are lost", LOG_MAX)
-            self._cursor, first_id = _parse_id(current), _parse_id(revocation or current)
+            self._cursor = _parse_id(current)
+            first_id = _parse_id(revocation or current)
             if self._claim(first_id) and (revocation or first_id > self._latest):
                 self._handle(b'{"age":%.3f,' % ((now - first_id[0]) / 1000) + command[1:])
         return len(page)

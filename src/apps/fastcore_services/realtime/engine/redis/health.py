@@ -38,7 +38,9 @@ class HealthMonitor:
     """
 
     def __init__(self, topics: Topics, metrics: RealtimeMetrics, self_test: Callable[[], None]):
-        self._topics, self._gauges, self._self_test = topics, metrics.backbone_workers, self_test
+        self._topics = topics
+        self._gauges = metrics.backbone_workers
+        self._self_test = self_test
         self._connections = metrics.redis_connections
         topics.on_change.append(self._schedule_test)
         self._test_at = 0.0
@@ -80,7 +82,8 @@ class HealthMonitor:
         """Wait until this worker's state is as good as that of every other worker. Raises EngineError on a timeout."""
         deadline = time.monotonic() + RELOAD_SECONDS
         # Require the best state that any other worker reaches during the wait, because a failover degrades it briefly.
-        required, needs_connection = len(BACKBONE_STATES), False
+        required = len(BACKBONE_STATES)
+        needs_connection = False
         while True:
             health = self.health()
             self._report(health)
@@ -132,7 +135,8 @@ class HealthMonitor:
         try:
             check()
         except (EngineError, redis.RedisError) as error:
-            recently, links = time.monotonic() - CHECK_SECONDS, self._topics.servers.links()
+            recently = time.monotonic() - CHECK_SECONDS
+            links = self._topics.servers.links()
             is_replying = all(link.last_reply_time > recently for link in links if link.is_busy)
             return previous if isinstance(error, EngineBusyError) and is_replying else explain(error)
         return ""

@@ -94,12 +94,16 @@ class Link:
         listener: LinkListener,
         needs_primary: bool,
     ):
-        self.name, self._locate, self.is_up = name, locate, False
+        self.name = name
+        self._locate = locate
+        self.is_up = False
         self.error = "the connection has not been established yet"
         """The reason why the link is down."""
         self.is_cluster_node = False
         self._needs_primary = needs_primary
-        self._timeout, self._max_pending, self._listener = timeout, max_pending, listener
+        self._timeout = timeout
+        self._max_pending = max_pending
+        self._listener = listener
         self._connection: Any = None
         self.last_reply_time = 0.0
         self._probed_at = 0.0
@@ -109,7 +113,8 @@ class Link:
         self._pending: deque[tuple[ReplyCallback, tuple[Any, ...]]] = deque()
         self._has_work = gevent.event.Event()
         self._connected = gevent.event.Event()
-        self._reads, self._long_reads = gevent.lock.Semaphore(READS_MAX), gevent.lock.Semaphore(LONG_READS_MAX)
+        self._reads = gevent.lock.Semaphore(READS_MAX)
+        self._long_reads = gevent.lock.Semaphore(LONG_READS_MAX)
         self._greenlet = background.spawn(self._run)
 
     def close(self) -> None:
@@ -212,7 +217,8 @@ class Link:
         `attempt` waits for at most the given seconds, and returns the same. The timeout applies to the silence of
         Redis. A queue of the worker's own commands prolongs the wait, because giving up on them would only add retries.
         """
-        began, seconds = time.monotonic(), self._timeout
+        began = time.monotonic()
+        seconds = self._timeout
         while not attempt(seconds):
             if self.is_busy and attempt(STALL_SECONDS):
                 break
@@ -263,9 +269,11 @@ class Link:
         self._check_server(hello)
 
     def _run(self) -> None:
-        backoff, logged = 0.0, ""
+        backoff = 0.0
+        logged = ""
         while True:
-            helpers, connected_at = [], math.inf
+            helpers = []
+            connected_at = math.inf
             try:
                 self._connect()
                 helpers = [background.spawn_critical(self._write), background.spawn_critical(self._probe)]
@@ -275,7 +283,8 @@ class Link:
                 self._read()
             except (*CONNECTION_ERRORS, redis.RedisError, EngineError) as error:
                 if time.monotonic() - connected_at > STABLE_SECONDS:
-                    backoff, logged = 0.0, ""
+                    backoff = 0.0
+                    logged = ""
                 self.error = explain(error)
                 if logged != self.error:
                     log.error("Redis at %s is unreachable: %s", self.name, self.error)
@@ -307,10 +316,12 @@ class Link:
         self._loading -= 1
 
     def _on_disconnected(self) -> None:
-        was_up, self.is_up = self.is_up, False
+        was_up = self.is_up
+        self.is_up = False
         self._connected.clear()
         self._unsent.clear()
-        pending, self._pending = self._pending, deque()
+        pending = self._pending
+        self._pending = deque()
         for on_reply, _ in pending:
             on_reply(EngineUnavailableError(f"the connection to Redis at {self.name} was lost"))
         if was_up:
@@ -374,7 +385,8 @@ class Replies:
     """The replies to `count` consecutive commands on one connection."""
 
     def __init__(self, link: Link, count: int):
-        self._link, self._count = link, count
+        self._link = link
+        self._count = count
         self._received: list[Any] = []
         self._unsent: list[EngineError] = []
         self._is_complete = gevent.event.Event()

@@ -44,7 +44,8 @@ class LostWriteDetector:
     def _remember(self, channel: str, acknowledgement: tuple[str, float]) -> None:
         self._recent[channel] = acknowledgement
         if len(self._recent) > CHANNELS_MAX:
-            self._older, self._recent = self._recent, {}
+            self._older = self._recent
+            self._recent = {}
 
     def _schedule_check(self) -> None:
         # Set the publications aside at once, because those on the new primary would replace them.
@@ -53,7 +54,8 @@ class LostWriteDetector:
             if channel not in pending or pending[channel][0] != epoch:
                 pending[channel] = epoch, acknowledged_at
         self._unchecked = dict(list(pending.items())[-2 * CHANNELS_MAX :])
-        self._older, self._recent = {}, {}
+        self._older = {}
+        self._recent = {}
         self._is_check_due.set()
 
     def _check(self) -> None:

@@ -39,7 +39,8 @@ class RedisPresence:
     """
 
     def __init__(self, topics: Topics, table: PresenceTable):
-        self._topics, self._table = topics, table
+        self._topics = topics
+        self._table = table
         self.on_change: Callable[[str, str], object] = lambda channel, account: None
         self._is_stopped = False
         """Whether the table is closed. A slow Redis server can delay the operations of sessions beyond that."""

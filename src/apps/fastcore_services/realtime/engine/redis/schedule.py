@@ -19,7 +19,8 @@ class RedisSchedule:
     is_ending = False
 
     def __init__(self, topics: Topics, lease_ms: int):
-        self._topics, self._lease = topics, (secrets.token_hex(8), lease_ms)
+        self._topics = topics
+        self._lease = (secrets.token_hex(8), lease_ms)
 
     def touch(self, delays: Mapping[bytes, int]) -> None:
         if not self._run(scripts.TOUCH_SCHEDULE, BACKLOG_MAX, *chain(*delays.items())):

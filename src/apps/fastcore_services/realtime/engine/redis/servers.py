@@ -55,7 +55,9 @@ class Servers(Protocol):
 class SinglePrimary:
     """One Redis server that holds all channels, at a fixed address or behind Sentinel."""
 
-    publish, subscribe, unsubscribe = "PUBLISH", "SUBSCRIBE", "UNSUBSCRIBE"
+    publish = "PUBLISH"
+    subscribe = "SUBSCRIBE"
+    unsubscribe = "UNSUBSCRIBE"
     count = ("PUBSUB", "NUMSUB")
 
     def __init__(self, settings: Redis, create_link: LinkFactory):

@@ -112,7 +112,9 @@ class Topics:
     """
 
     def __init__(self, fanout: Fanout, settings: Redis, metrics: RealtimeMetrics):
-        self._fanout, self._ring, self._metrics = fanout, fanout.channels, metrics
+        self._fanout = fanout
+        self._ring = fanout.channels
+        self._metrics = metrics
         self._prefix = settings.prefix
         self.timeout = settings.timeout / 1000
         self.detects_rollbacks = int(settings.detect_rollbacks)
@@ -265,7 +267,8 @@ class Topics:
         topic = self._topics.get(key)
         is_new = topic is None
         if topic is None:
-            topic = self._topics[key] = Topic(channel, key, self.name(channel), history_ttl, is_pinned=is_pinned)
+            topic = Topic(channel, key, self.name(channel), history_ttl, is_pinned=is_pinned)
+            self._topics[key] = topic
             if len(self._topics) > self._topics_max:
                 self._is_sweep_due.set()
         topic.is_idle = False
@@ -296,7 +299,8 @@ class Topics:
         key = self.key(channel)
         topic = self._topics.get(key)
         if topic is None:
-            topic = self._topics[key] = Topic(channel, key, self.name(channel), 0, is_pinned=True)
+            topic = Topic(channel, key, self.name(channel), 0, is_pinned=True)
+            self._topics[key] = topic
             if len(self._topics) > self._topics_max:
                 self._is_sweep_due.set()
             try:
@@ -346,7 +350,8 @@ class Topics:
         if offset:
             if offset <= topic.offset and epoch == topic.epoch:
                 return  # The previous primary of a cluster slot can relay a message that has been replayed already.
-            topic.offset, topic.epoch = offset, epoch
+            topic.offset = offset
+            topic.epoch = epoch
         elif on_message := self._waiting_listeners.get(topic.channel):
             gevent.spawn(on_message, text)  # An exception must not reach the Redis connection.
             self.listen_always(topic.channel, on_message)
@@ -391,7 +396,8 @@ class Topics:
 
     def _mark_lost(self, topic: Topic, reason: object = "the connection was lost") -> None:
         topic.is_open.clear()
-        topic.is_confirmed, topic.last_error = False, reason
+        topic.is_confirmed = False
+        topic.last_error = reason
         self._lost.add(topic)
         if isinstance(reason, redis.exceptions.MovedError):
             self._is_retry_due.set()
@@ -472,11 +478,14 @@ class Topics:
             # Reading the channel's position may have created its metadata key in Redis with a TTL of only one minute,
             # so renew that TTL soon.
             topic.renew_at = time.monotonic() + SWEEP_SECONDS
-            offset, epoch, missed = int(reply[0]), int(reply[1], 16), reply[2]
+            offset = int(reply[0])
+            epoch = int(reply[1], 16)
+            missed = reply[2]
             if epoch == topic.epoch and len(missed) == offset - since:
                 for number, entry in enumerate(missed, since + 1):
                     self._put(topic, push(topic.channel, "pub", entry), number, epoch)
-            topic.offset, topic.epoch = offset, epoch
+            topic.offset = offset
+            topic.epoch = epoch
             try:
                 # Record the channel's latest offset and epoch from Redis. Local subscribers that are at a different
                 # position are then notified that they have missed publications.

@@ -45,8 +45,12 @@ class AdminMixin(JobsMixin):
     """Implements the administrative methods of `JobStore` for `EmbeddedStore`."""
 
     def __init__(self, db: Database, memory: MemoryState, now: int, rng: Random):
-        self._db, self._memory, self._now, self._rng = db, memory, now, rng
-        self.counters, self._history = memory.counters, memory.history
+        self._db = db
+        self._memory = memory
+        self._now = now
+        self._rng = rng
+        self.counters = memory.counters
+        self._history = memory.history
         self._purge_cursor: bytes | None = None
         """The key at which the search for purged jobs continues."""
 
@@ -70,12 +74,17 @@ class AdminMixin(JobsMixin):
         return sorted({*waiting.ready.unkeyed.queues(), *+waiting.held_back, *self._memory.queues})
 
     def _queue_stats(self, name: str, leased: int, now: int) -> QueueStats:
-        memory, counters = self._memory, self.counters
+        memory = self._memory
+        counters = self.counters
         stats = memory.waiting.count(name, now)
         settings = memory.queues.get(name, QueueSettings())
-        stats.leased, stats.paused, stats.limit = leased, settings.paused, settings.limit
+        stats.leased = leased
+        stats.paused = settings.paused
+        stats.limit = settings.limit
         stats.oldest = memory.waiting.ready.next_run_at(name) if stats.ready else None
-        stats.pushed, stats.done, stats.failed = counters.pushed[name], counters.done[name], counters.failed[name]
+        stats.pushed = counters.pushed[name]
+        stats.done = counters.done[name]
+        stats.failed = counters.failed[name]
         stats.service_seconds = counters.service_seconds.get(name, 0.0)
         return stats
 
@@ -112,7 +121,8 @@ class AdminMixin(JobsMixin):
         Some candidates may not be in `state` or match `job_filter`, so the caller must check each one.
         """
         if state == "dead":
-            cursor, newest = bytes.fromhex(after), job_filter.newest_first
+            cursor = bytes.fromhex(after)
+            newest = job_filter.newest_first
             start, stop = (None, cursor or None) if newest else (cursor + b"\0" if cursor else None, None)
             for key in self._db.dead.scan(start, stop, reverse=newest, include_value=False):
                 yield key[8:].decode(), key.hex()
@@ -173,7 +183,8 @@ class AdminMixin(JobsMixin):
         self._memory.apply_queue_settings(queue, settings)
 
     def remove_queues(self, queues: Iterable[str], wildcard: bool = True) -> None:
-        memory, names = self._memory, set(self._resolve_queues(queues, wildcard))
+        memory = self._memory
+        names = set(self._resolve_queues(queues, wildcard))
         # Deleting a job can enqueue a callback in one of the queues, so repeat until they are empty.
         while 0 < len(jids := memory.waiting.job_ids(names, PURGE_CHUNK + 1)) <= PURGE_CHUNK:
             self._discard(jids, self._now)
@@ -187,7 +198,8 @@ class AdminMixin(JobsMixin):
             batch.put(name.encode(), number.to_bytes(8, "big"), keyspace=self._db.purges)
         self._db.write(batch, urgent=True)
         if purges:
-            memory.purges, self._purge_cursor = memory.purges | purges, None
+            memory.purges = memory.purges | purges
+            self._purge_cursor = None
         memory.queues = {name: settings for name, settings in memory.queues.items() if name not in names}
         memory.waiting.remove_queues(names, self._now)
 
@@ -249,7 +261,8 @@ class AdminMixin(JobsMixin):
 
     def track(self, jid: str, now: int) -> Track:
         self._now = now
-        stored, packed = self._find(jid), self._db.tracks.get(jid.encode())
+        stored = self._find(jid)
+        packed = self._db.tracks.get(jid.encode())
         status = None if packed is None else Track.of_record(jid, decode_tracked(packed))
         if stored is not None:
             return track_stored(stored, status, self._memory.leases[jid].until if stored.is_leased else 0, now)

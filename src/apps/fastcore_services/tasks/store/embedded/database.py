@@ -60,7 +60,8 @@ UNTIL_SYNC: Final = "memory"
 FORMAT = "format-1"
 """An empty keyspace whose name is the version of this layout. Unlike a record, a name survives a repair."""
 
-TOKEN, MOVED = b"token", b"moved"
+TOKEN = b"token"
+MOVED = b"moved"
 RESTORED = b"restored"
 """Metadata key that marks a copy of a store whose original may since have issued more fencing tokens."""
 
@@ -138,23 +139,38 @@ class Database:
             )
         space = self.store.keyspace
         space(FORMAT)  # It is created first, so that an interrupted first start leaves a usable store.
-        self.jobs, self.leases, self.dead, self.unique = space("jobs"), space("leases"), space("dead"), space("unique")
-        self.tracks, self.groups, self.results = space("tracks"), space("groups"), space("results")
-        self.receipts, self.idempotency = space("receipts"), space("idempotency")
-        self.callbacks, self.history = space("callbacks"), space("history")
-        self.workflows, self.workflow_order = space("workflows"), space("workflow_order")
-        self.workflow_timers, self.step_ids = space("workflow_timers"), space("step_ids")
-        self.step_states, self.step_definitions = space("step_states"), space("step_definitions")
+        self.jobs = space("jobs")
+        self.leases = space("leases")
+        self.dead = space("dead")
+        self.unique = space("unique")
+        self.tracks = space("tracks")
+        self.groups = space("groups")
+        self.results = space("results")
+        self.receipts = space("receipts")
+        self.idempotency = space("idempotency")
+        self.callbacks = space("callbacks")
+        self.history = space("history")
+        self.workflows = space("workflows")
+        self.workflow_order = space("workflow_order")
+        self.workflow_timers = space("workflow_timers")
+        self.step_ids = space("step_ids")
+        self.step_states = space("step_states")
+        self.step_definitions = space("step_definitions")
         self.step_outputs = space("step_outputs")
-        self.schedules, self.queues, self.purges = space("schedules"), space("queues"), space("purges")
-        self.limits, self.starts, self.meta = space("limits"), space("starts"), space("meta")
+        self.schedules = space("schedules")
+        self.queues = space("queues")
+        self.purges = space("purges")
+        self.limits = space("limits")
+        self.starts = space("starts")
+        self.meta = space("meta")
         self._is_full = False
         self._full_checked_at: int | None = None
 
     def is_full(self, now: int) -> bool:
         """Return whether the disk is full. The check is slow, so it runs only once per second or after a rejection."""
         if self._full_checked_at != now // 1000:
-            self._is_full, self._full_checked_at = self.store.stats().log.full, now // 1000
+            self._is_full = self.store.stats().log.full
+            self._full_checked_at = now // 1000
         return self._is_full
 
     def decode_job(self, key: bytes, record: bytes) -> Job:

@@ -50,7 +50,8 @@ class FairIndex:
             self.unkeyed.add(jid, queue, priority, run_at)
             return
         self.unkeyed.set_weight(queue, 1)  # Creates the queue, so that it is listed.
-        share, due = share_name(queue, priority, key), max(run_at, now)
+        share = share_name(queue, priority, key)
+        due = max(run_at, now)
         self.keyed.add(jid, queue, priority, run_at)
         self._shares.add(jid, share, 0, run_at)
         if (turn := self._turns.get(share)) is None or turn.run_at > due:
@@ -74,7 +75,8 @@ class FairIndex:
         """Remove a job, and return whether it was in the index."""
         if self.unkeyed.discard(jid):
             return True
-        entry, member = self.keyed.get(jid), self._shares.get(jid)
+        entry = self.keyed.get(jid)
+        member = self._shares.get(jid)
         if entry is None or member is None:
             return False
         self.keyed.remove(jid)
@@ -110,7 +112,8 @@ class FairIndex:
         for head in unkeyed.values():
             self.add_unkeyed_turn(queue, head.priority, now)
         while turns := self._turns.claim(queue, now):
-            share, priority = str(turns[0].id), turns[0].priority
+            share = str(turns[0].id)
+            priority = turns[0].priority
             if (entry := unkeyed.get(share)) is not None:
                 self._turns.add(share, queue, priority, now)
             elif (member := self._shares.peek(share, now)) is not None:
@@ -133,13 +136,15 @@ class FairIndex:
 
     def next_run_at(self, queue: str) -> int | None:
         """Return the earliest due time in the queue, or None if it is empty or paused."""
-        due, keyed = self.unkeyed.next_run_at(queue), self.keyed.next_run_at(queue)
+        due = self.unkeyed.next_run_at(queue)
+        keyed = self.keyed.next_run_at(queue)
         if keyed is None or self.unkeyed.paused(queue):
             return due
         return keyed if due is None else min(due, keyed)
 
     def depth(self, queue: str, now: int) -> Depth:
-        unkeyed, keyed = self.unkeyed.depth(queue, now), self.keyed.depth(queue, now)
+        unkeyed = self.unkeyed.depth(queue, now)
+        keyed = self.keyed.depth(queue, now)
         return Depth(unkeyed.ready + keyed.ready, unkeyed.delayed + keyed.delayed)
 
     def sources(self) -> list[tuple[JobIndex, str]]:

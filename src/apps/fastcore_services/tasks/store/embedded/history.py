@@ -17,7 +17,8 @@ class HistoryKeyspace:
     """Implements `HistoryRecords`, with an index in memory."""
 
     def __init__(self, db: Database, size: int, now: int):
-        self._db, self._size = db, size
+        self._db = db
+        self._size = size
         keys = sorted((split_record(value)[0], key.decode()) for key, value in db.history.scan(fill_cache=False))
         self._positions = {jid: position for position, jid in keys}
         """The position of each record, oldest first. Records that have expired may still be listed."""
@@ -26,7 +27,8 @@ class HistoryKeyspace:
                 self.write([], now)
 
     def write(self, records: list[tuple[Key, bytes, int]], now: int) -> None:
-        batch, positions = self._db.history.write_batch(), self._positions
+        batch = self._db.history.write_batch()
+        positions = self._positions
         added = {jid: position for (position, jid), *_ in records}
         excess = len(positions) + sum(jid not in positions for jid in added) - self._size
         evicted = list(islice((jid for jid in positions if jid not in added), max(0, excess)))

@@ -71,7 +71,8 @@ class QueueIndex:
             load: Reads a waiting job by its jid.
             save_limit: Stores the changed values of the limit with a key, or deletes them if it is given None.
         """
-        self._load, self._save_limit = load, save_limit
+        self._load = load
+        self._save_limit = save_limit
         self.ready = FairIndex()
         self.throttled = FairIndex()
         self.held_back: Counter[str] = Counter()
@@ -115,7 +116,8 @@ class QueueIndex:
 
     def count(self, queue: str, now: int) -> QueueStats:
         """Return statistics in which only the numbers of waiting jobs are set."""
-        depth, delayed = self.ready.depth(queue, now), self._delayed_throttled.depth(queue, now).delayed
+        depth = self.ready.depth(queue, now)
+        delayed = self._delayed_throttled.depth(queue, now).delayed
         return QueueStats(
             name=queue,
             ready=depth.ready,
@@ -140,7 +142,8 @@ class QueueIndex:
         if (limit_state := self.key_limits.get(limit.key)) is None:
             self._save_limit(limit.key, None)
             return
-        limit_state.limit, limit_state.is_saved = limit, True
+        limit_state.limit = limit
+        limit_state.is_saved = True
         self._save_limit(limit.key, limit)
         self.recheck(limit.key, now)
 
@@ -232,7 +235,8 @@ class QueueIndex:
             self._retries_by_queue.discard(job.jid)
         key = ""
         if job.linked and (limit := job.limit) is not None:
-            key, limit_state = limit.key, self.key_limits[limit.key]
+            key = limit.key
+            limit_state = self.key_limits[limit.key]
             limited = limit_state.queues[job.queue]
             limited.admitted -= 1
             self.admitted_at.pop(job.jid, None)
@@ -322,12 +326,14 @@ class QueueIndex:
         queues = self.key_limits[key].queues
         if queue not in queues:
             name = short_name(queue, key)
-            queues[queue] = self._limited_queues[name] = LimitedQueue(name, key, queue)
+            queues[queue] = LimitedQueue(name, key, queue)
+            self._limited_queues[name] = queues[queue]
         return queues[queue]
 
     def _admit(self, limited: LimitedQueue, now: int) -> None:
         """Unblock as many of a queue's jobs as their rate or concurrency limit allows, and schedule the next check."""
-        limit_state, name = self.key_limits[limited.key], limited.name
+        limit_state = self.key_limits[limited.key]
+        name = limited.name
         capacity = limit_state.available(now)
         free = (min(capacity, FAIR_ADMITTED_MAX) if limited.has_fairness_keys else capacity) - limited.admitted
         if free > 0:

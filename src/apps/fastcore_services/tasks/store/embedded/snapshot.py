@@ -102,15 +102,18 @@ def receive(stream: _Reader, directory: Path, progress: Callable[[int, int], obj
         files = msgspec.json.decode(stream.readline(LISTING_BYTES_MAX), type=list[_File])
     except msgspec.DecodeError as error:
         raise _damaged(f"its list of files is invalid: {error}") from None
-    done, total = 0, sum(entry.bytes for entry in files)
+    done = 0
+    total = sum(entry.bytes for entry in files)
     for entry in files:
-        digest, remaining = hashlib.sha256(), entry.bytes
+        digest = hashlib.sha256()
+        remaining = entry.bytes
         # Not durable: the files are temporary, and the backup syncs its own copies.
         with (directory / entry.name).open("wb") as file:
             while chunk := remaining and stream.read(min(remaining, CHUNK_BYTES)):
                 file.write(chunk)
                 digest.update(chunk)
-                done, remaining = done + len(chunk), remaining - len(chunk)
+                done = done + len(chunk)
+                remaining = remaining - len(chunk)
                 progress(done, total)
         if remaining or len(expected := stream.read(DIGEST_BYTES)) < DIGEST_BYTES:
             raise _damaged(f"the connection closed in the middle of {entry.name}")

@@ -50,7 +50,8 @@ class MemoryState:
     """Indexes and counters of the store. Each job is in `waiting`, in `leases`, counted in `dead`, or purged."""
 
     def __init__(self, db: Database, rules: StoreRules, now: int):
-        self.db, self.rules = db, rules
+        self.db = db
+        self.rules = rules
         self.workers = WorkerRegistry()
         self.waiting = QueueIndex(self.job, self._save_limit)
         self.leases: dict[str, Lease] = {}
@@ -74,7 +75,8 @@ class MemoryState:
         timers = db.workflow_timers.scan(limit=1, include_value=False)
         self.workflows_at = next((int.from_bytes(key[:8], "big") for key in timers), None)
         """No workflow needs maintenance before this time."""
-        self._token = self._tokens_end = db.highest_token(now)
+        self._token = db.highest_token(now)
+        self._tokens_end = self._token
         if RESTORED in db.meta:
             db.put(db.meta, TOKEN, self._token.to_bytes(8, "big"))
             db.delete(db.meta, RESTORED)
@@ -126,8 +128,10 @@ class MemoryState:
 
     def _load_jobs(self, now: int) -> None:
         """Index the waiting jobs, and count the dead ones."""
-        changed_limits, ready = ChangedLimits(self.db), self.waiting.ready.unkeyed
-        began = logged = time.monotonic()
+        changed_limits = ChangedLimits(self.db)
+        ready = self.waiting.ready.unkeyed
+        began = time.monotonic()
+        logged = began
 
         def log_progress(count: int) -> None:
             nonlocal logged
@@ -197,7 +201,8 @@ class MemoryState:
     def load(self, jid: str, job: Job | None = None) -> StoredJob | None:
         """Return a job with its state, or None if it does not exist. `job` is a copy that saves reading it."""
         if (lease := self.leases.get(jid)) is not None:
-            job, state = job or self.job(jid), CANCELLED if lease.cancelled else LEASED
+            job = job or self.job(jid)
+            state = CANCELLED if lease.cancelled else LEASED
             return StoredJob(job, state, job.run_at, lease.token, lease.worker, lease.claimed)
         job = self.find(jid)
         return None if job is None else StoredJob(job, DEAD if job.died else WAITING, job.died or job.run_at)

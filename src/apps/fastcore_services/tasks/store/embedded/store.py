@@ -90,7 +90,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         super().__init__(db, MemoryState(db, rules or StoreRules(), now), now, rng)
         self.on_change = lambda: None  # Never called, because no other process changes this store.
         self._intake = Intake(db.jobs, self._memory.waiting.ready.unkeyed, RESERVED_OPTIONS, db.workflows)
-        self.workers, self.ended = self._memory.workers, self._memory.ended
+        self.workers = self._memory.workers
+        self.ended = self._memory.ended
         self._purge_at = now + PURGE_INTERVAL_MS
         self._next_tick = earliest_run(self._memory.schedules.values())
         # A job that has lost the name of its queue may never be fetched. With a full disk, it has to wait for that.
@@ -167,7 +168,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         return self._memory.rules.jobs_max - len(self._memory.waiting) - len(self._memory.leases)
 
     def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
-        txn, outcomes = self._begin(now), dict.fromkeys(jids, "unknown")
+        txn = self._begin(now)
+        outcomes = dict.fromkeys(jids, "unknown")
         outcomes |= {jid: txn.cancel(stored) for jid, stored in txn.load(list(outcomes)).items()}
         txn.commit()
         return self._cancel_in_workflows(outcomes, now)
@@ -272,11 +274,14 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         Expired jobs are deleted, and unreadable ones are dead-lettered. Jobs that exceed a rate, concurrency or reply
         size limit go back to waiting.
         """
-        memory, waiting, txn = self._memory, self._memory.waiting, self._begin(now)
+        memory = self._memory
+        waiting = self._memory.waiting
+        txn = self._begin(now)
         payloads: list[bytes] = []
         leases: list[tuple[Lease, Job, Worker]] = []
         not_started: list[IndexEntry] = []
-        size = taken = 0
+        size = 0
+        taken = 0
 
         def entries() -> Iterator[IndexEntry]:
             for batch in batches:
@@ -301,7 +306,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             limit = waiting.start(job, now)
             if limit is None:
                 continue
-            token, worker = memory.next_token(), workers[len(payloads)]
+            token = memory.next_token()
+            worker = workers[len(payloads)]
             lease = Lease(job.jid, job.queue, worker.wid, token, now, now + job.reserve * 1000, job.linked, limit)
             txn.lease(lease, job)
             leases.append((lease, job, worker))
@@ -338,7 +344,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     def _report(self, txn: Transaction, worker: Worker | None, report: Report) -> dict[str, RejectedError]:
         if worker is not None:
             worker.seen = txn.now
-        memory, refused = self._memory, {}
+        memory = self._memory
+        refused = {}
         for outcome in report.outcomes():
             jid = outcome.jid
             stored = memory.load(jid, memory.leased_jobs.pop(jid, None) if isinstance(outcome, Done) else None)
@@ -367,7 +374,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             self._memory.mark_unconfirmed(lease, now)
 
     def beat(self, worker: Worker, now: int, rss_kb: int = 0) -> list[str]:
-        worker.seen, worker.rss_kb = now, rss_kb
+        worker.seen = now
+        worker.rss_kb = rss_kb
         return sorted(worker.cancelled)
 
     def find_worker(self, wid: str, now: int) -> Worker | None:
@@ -453,7 +461,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     # --- schedules ---
 
     def _edit_schedules(self, edit: Callable[[ScheduleTable], None], names: Collection[str] | None) -> ScheduleTable:
-        before, after = self._memory.schedules, dict(self._memory.schedules)
+        before = self._memory.schedules
+        after = dict(self._memory.schedules)
         edit(after)
         if after != before:
             batch = self._db.schedules.write_batch()

@@ -48,7 +48,8 @@ class Transaction(Lifecycle[StoredJob]):
 
     def __init__(self, memory: MemoryState, now: int, rng: Random):
         super().__init__(now, rng, memory.rules.crashes_max)
-        self._memory, self._db = memory, memory.db
+        self._memory = memory
+        self._db = memory.db
         self._batch = memory.db.store.write_batch()
         self._added: dict[str, Job] = {}
         """Jobs to add to the index of waiting jobs."""
@@ -135,7 +136,8 @@ class Transaction(Lifecycle[StoredJob]):
     def _holder_of_id(self, job: Job) -> duplicates.IdHolder | None:
         existing = self._added.get(job.jid) or self._dead_lettered.get(job.jid) or self._memory.find(job.jid)
         if existing is None and job.linked and (packed := self._db.receipts.get(job.jid.encode())) is not None:
-            receipt, options = decode_receipt(packed), job.options
+            receipt = decode_receipt(packed)
+            options = job.options
             if options.uses_receipts and receipt.applies_to(options, self.now):
                 return receipt
         if existing is None and (packed := self._db.workflows.get(job.jid.encode())) is not None:
@@ -254,7 +256,8 @@ class Transaction(Lifecycle[StoredJob]):
     def _group(self, bid: str) -> Group | None:
         group = self._groups.get(bid)
         if group is None and (packed := self._db.groups.get(bid.encode())) is not None:
-            group = self._groups[bid] = decode_group(packed)
+            group = decode_group(packed)
+            self._groups[bid] = group
         return group
 
     def save_group(self, group: Group) -> None:
@@ -312,7 +315,9 @@ class Transaction(Lifecycle[StoredJob]):
 
     def _write_workflows(self) -> list[str]:
         """Add the changes of workflows to the write batch. Return the ids of those that have a backlog."""
-        changes, records, memory = self.workflows, WorkflowRecords(self._memory), self._memory
+        changes = self.workflows
+        records = WorkflowRecords(self._memory)
+        memory = self._memory
         changes.finish()
         for workflow in changes.deleted.values():
             records.delete(self._batch, workflow)
@@ -344,7 +349,8 @@ class Transaction(Lifecycle[StoredJob]):
         if self._groups:
             self._finalize_groups()
         backlogged = self._write_workflows() if self.step_events or self._workflows is not None else []
-        memory, now = self._memory, self.now
+        memory = self._memory
+        now = self.now
         if len(self._batch):
             is_new = self._workflows is not None and any(run.plan for run in self._workflows.runs.values())
             # Changes to existing jobs may use the emergency disk space reserve. On a full disk, new jobs are then

@@ -29,7 +29,8 @@ class WorkflowRecords:
     """A `WorkflowReader` that can also add changes to a write batch."""
 
     def __init__(self, memory: MemoryState):
-        self._memory, self._db = memory, memory.db
+        self._memory = memory
+        self._db = memory.db
 
     def workflow(self, id: str) -> Workflow | None:
         packed = self._db.workflows.get(id.encode())
@@ -72,7 +73,9 @@ class WorkflowRecords:
         return [(int.from_bytes(key[:8], "big"), key[8:].decode()) for key in keys]
 
     def write(self, batch: lsm.WriteBatch, run: WorkflowRun) -> None:
-        db, workflow, id = self._db, run.workflow, run.workflow.id
+        db = self._db
+        workflow = run.workflow
+        id = run.workflow.id
         batch.put(id.encode(), encode(workflow), keyspace=db.workflows)
         if run.stored_wake_at is not None:
             batch.delete(_time_key(run.stored_wake_at, id), keyspace=db.workflow_timers)
@@ -93,7 +96,8 @@ class WorkflowRecords:
             batch.put(_step_key(id, number), output, keyspace=db.step_outputs)
 
     def delete(self, batch: lsm.WriteBatch, workflow: Workflow) -> None:
-        db, id = self._db, workflow.id
+        db = self._db
+        id = workflow.id
         batch.delete(id.encode(), keyspace=db.workflows)
         batch.delete(_time_key(workflow.created, id), keyspace=db.workflow_order)
         batch.delete(_time_key(workflow.wake_at or 0, id), keyspace=db.workflow_timers)

@@ -84,13 +84,18 @@ class AdminMixin(JobsMixin):
         timer: Callable[[], float],
         notify: Callable[[list[tuple[int, int]], list[str]], None],
     ):
-        self._db, self._membership, self._rules, self._clock = db, membership, rules, clock
+        self._db = db
+        self._membership = membership
+        self._rules = rules
+        self._clock = clock
         self._lanes = Lanes(db)
         self._limits = Limits(db, self._lanes)
         self._job_counts = JobCounts(db, timer)
         self._committer = Committer(db, self._lanes, self._limits, self._job_counts, rules, rng, notify)
-        self._lookup, self._history = JobLookup(db), self._committer.history
-        self._sessions, self._purges = Sessions(db, membership), Purges(db, self._committer)
+        self._lookup = JobLookup(db)
+        self._history = self._committer.history
+        self._sessions = Sessions(db, membership)
+        self._purges = Purges(db, self._committer)
         self.counters = self._committer.counters
         self._removed: set[str] = set()
         """Names of deleted queues, which are hidden from listings until they are used again.
@@ -263,7 +268,8 @@ class AdminMixin(JobsMixin):
 
     def _track_from_row(self, jid: str, found: tuple[Any, ...], now: int) -> Track:
         text, ended, until, in_inbox, in_workflow, *columns = found
-        job_columns, group_columns = tuple(columns[:COLUMN_COUNT]), tuple(columns[COLUMN_COUNT:])
+        job_columns = tuple(columns[:COLUMN_COUNT])
+        group_columns = tuple(columns[COLUMN_COUNT:])
         if job_columns[0] is None:
             if in_inbox:
                 return Track(jid, "pending")

@@ -20,7 +20,8 @@ class Admission:
     """
 
     def __init__(self, limits: Limits, committer: Committer):
-        self._limits, self._committer = limits, committer
+        self._limits = limits
+        self._committer = committer
 
     def __call__(self, rows: list[JobRow], now: int) -> set[str]:
         special = [row for row in rows if row.state == TAKEN or _needs_change(row.job, now)]
@@ -33,7 +34,9 @@ class Admission:
     def _start(self, rows: list[JobRow], now: int) -> set[str]:
         while True:
             limit_states = self._limits.load_for_jobs(row.job for row in rows if row.state == TAKEN)
-            txn, started, full = self._committer.begin(now), set[str](), set[str]()
+            txn = self._committer.begin(now)
+            started = set[str]()
+            full = set[str]()
             for row in rows:
                 if txn.drop_if_expired(row) or txn.kill_if_unreadable(row):
                     continue

@@ -52,7 +52,8 @@ class CallBatcher(Generic[RequestT, ResultT]):
     """
 
     def __init__(self, execute: Callable[[list[RequestT]], Sequence[ResultT | BaseException]], max_size: int = 1000):
-        self._execute, self._max_size = execute, max_size
+        self._execute = execute
+        self._max_size = max_size
         self._lock = threading.Lock()
         self._waiting: list[_Call[RequestT, ResultT]] = []
         """Calls that have not been executed yet. The thread that made the first one executes the next batch for all."""
@@ -62,7 +63,8 @@ class CallBatcher(Generic[RequestT, ResultT]):
         call: _Call[RequestT, ResultT] = _Call(request)
         with self._lock:
             self._waiting.append(call)
-            call.is_leader, self._busy = not self._busy, True
+            call.is_leader = not self._busy
+            self._busy = True
         if not call.is_leader:
             try:
                 call.wakeup.acquire()
@@ -77,7 +79,8 @@ class CallBatcher(Generic[RequestT, ResultT]):
 
     def _run_batch(self) -> None:
         with self._lock:
-            calls, self._waiting = self._waiting[: self._max_size], self._waiting[self._max_size :]
+            calls = self._waiting[: self._max_size]
+            self._waiting = self._waiting[self._max_size :]
         try:
             results = self._execute([call.request for call in calls])
             for call, result in zip(calls, results, strict=True):

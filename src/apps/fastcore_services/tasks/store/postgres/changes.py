@@ -168,7 +168,11 @@ class ChangeWriter:
         results: dict[int, Outcome | BaseException] = {}
         remaining = dict(enumerate(changes))
         while remaining:
-            merged, exclusive, shared, included, size = Change(), set[str](), set[str](), [], 0
+            merged = Change()
+            exclusive = set[str]()
+            shared = set[str]()
+            included = []
+            size = 0
             for number, change in remaining.items():
                 own, common = change.names()
                 # Changes to the same job need separate transactions, so that the second sees the first's effect.

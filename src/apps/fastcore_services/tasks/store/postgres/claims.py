@@ -73,8 +73,11 @@ class Claims:
         leases: Leases,
         membership: Membership,
     ):
-        self._db, self._lanes, self._limits = db, lanes, limits
-        self._leases, self._membership = leases, membership
+        self._db = db
+        self._lanes = lanes
+        self._limits = limits
+        self._leases = leases
+        self._membership = membership
         self.claim = CallBatcher(self._claim_all)
         self._admission = Admission(limits, committer)
         self._claimed_from: set[Lane] = set()
@@ -93,7 +96,8 @@ class Claims:
         now = max(request.now for request in requests)
         claimed: list[list[JobRow]] = [[] for _ in requests]
         self._number += 1
-        lost_results, partial_parks = self._db.lost_results, self._limits.partial_parks
+        lost_results = self._db.lost_results
+        partial_parks = self._limits.partial_parks
         try:
             for _ in range(ROUNDS_MAX):
                 if not self._claim_more(requests, claimed, now, size):
@@ -246,7 +250,8 @@ class Claims:
             # Record how far each queue has been consumed, so that later index scans can start from there. This only
             # saves time, so a failure is ignored and a later fetch tries again.
             with contextlib.suppress(StoreUnavailableError):
-                ids, times = [lane.id for lane in lanes], [lane.claimed_until for lane in lanes]
+                ids = [lane.id for lane in lanes]
+                times = [lane.claimed_until for lane in lanes]
                 self._db.run("SELECT fastcore.raise_floors(%s, %s)", (ids, times))
                 for lane in lanes:
                     lane.claimed = 0

@@ -65,10 +65,16 @@ class Committer:
 
         `new_jobs` holds (lane id, due time) pairs, where a lane is one queue and priority.
         """
-        self._db, self._lanes, self._limits, self._job_counts = db, lanes, limits, job_counts
-        self._rules, self._rng, self._notify = rules, rng, notify
+        self._db = db
+        self._lanes = lanes
+        self._limits = limits
+        self._job_counts = job_counts
+        self._rules = rules
+        self._rng = rng
+        self._notify = notify
         self._changes = ChangeWriter(db)
-        self.ids, self.counters = JobIds(db), QueueCounters()
+        self.ids = JobIds(db)
+        self.counters = QueueCounters()
         self.history_table = HistoryTable(db, rules.history_max)
         self.history = JobHistory(self.history_table, rules.history_max)
         self._workflow_locks: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()
@@ -160,7 +166,8 @@ class Committer:
             for lock in [self._workflow_locks.setdefault(id, threading.Lock()) for id in sorted(ids)]:
                 locks.enter_context(lock)
             while True:
-                extended, records = txn.copy(), WorkflowRecords(self._db)
+                extended = txn.copy()
+                records = WorkflowRecords(self._db)
                 changes = WorkflowChanges(records, extended, self._rules, txn.now)
                 try:
                     result = change(changes)

@@ -8,13 +8,16 @@ class HistoryTable:
     """Implements `HistoryRecords`. All brokers share the table and its size limit."""
 
     def __init__(self, db: ConnectionPool, size: int):
-        self._db, self._size = db, size
+        self._db = db
+        self._size = size
         self._deleted = 0
         """The position before which no record is left."""
 
     def write(self, records: list[tuple[Key, bytes, int]], now: int) -> None:
-        positions, jids = [key[0] for key, *_ in records], [key[1] for key, *_ in records]
-        texts, row_ids = [text for _, text, _ in records], [row_id for *_, row_id in records]
+        positions = [key[0] for key, *_ in records]
+        jids = [key[1] for key, *_ in records]
+        texts = [text for _, text, _ in records]
+        row_ids = [row_id for *_, row_id in records]
         # The row lock makes a concurrent FLUSH wait for this write, whose records it then deletes.
         [(self._deleted,)] = self._db.run(
             "SELECT fastcore.write_history(array_agg(ordinal), array_agg(jid), array_agg(record), %s::integer,"

@@ -28,7 +28,8 @@ class JobIds:
     """
 
     def __init__(self, db: ConnectionPool):
-        self._db, self.lookup = db, JobLookup(db)
+        self._db = db
+        self.lookup = JobLookup(db)
         self.suspected: set[str] = set()
         """Ids of workflow jobs that made a commit fail because the id was already in use.
 

@@ -38,8 +38,12 @@ class Inbox:
     """Moves jobs that applications enqueued through SQL from the `inbox` staging table to their queues."""
 
     def __init__(self, db: ConnectionPool, committer: Committer, purges: Purges, membership: Membership):
-        self._db, self._committer, self._purges, self._membership = db, committer, purges, membership
-        self._last_share, self._has_backlog = _BEFORE_ALL_SHARES, False
+        self._db = db
+        self._committer = committer
+        self._purges = purges
+        self._membership = membership
+        self._last_share = _BEFORE_ALL_SHARES
+        self._has_backlog = False
 
     def import_pending(self, now: int) -> bool:
         """Move a batch of jobs from the `inbox` table to their queues, and return whether any were moved.
@@ -49,7 +53,8 @@ class Inbox:
         # The `inbox` table is usually empty, so check for new jobs with a cheap query first. PostgreSQL takes several
         # times as long to plan the query below, which reads the jobs.
         [(pending,)] = self._db.run("SELECT count(*) FROM fastcore.new_inbox_rows(%s)", (BATCH_JOBS,))
-        had_backlog, self._has_backlog = self._has_backlog, pending == BATCH_JOBS
+        had_backlog = self._has_backlog
+        self._has_backlog = pending == BATCH_JOBS
         if not pending:
             if had_backlog:  # Otherwise, every poll would scan the backlog's dead rows until they are vacuumed.
                 self._db.run(

@@ -32,9 +32,12 @@ class JobCounts:
     """Cached job counts by state and lane (a queue and priority)."""
 
     def __init__(self, db: ConnectionPool, clock: Callable[[], float]):
-        self._db, self._clock = db, clock
+        self._db = db
+        self._clock = clock
         self._counts: dict[tuple[str, int], LaneCount] = {}
-        self._previous_duration = self._duration = self._next = 0.0
+        self._previous_duration = 0.0
+        self._duration = 0.0
+        self._next = 0.0
         self.total = 0
         """Estimated number of waiting and leased jobs: the last count plus this broker's changes since then."""
 
@@ -58,7 +61,8 @@ class JobCounts:
         rows = self._db.run("SELECT * FROM fastcore.count_jobs(%s)", (now,))
         self._counts = {(state, lane): LaneCount(due, delayed, oldest) for state, lane, due, delayed, oldest in rows}
         self.total = sum(count.due + count.delayed for (state, _), count in self._counts.items() if state in "wpl")
-        self._previous_duration, self._duration = self._duration, self._clock() - started
+        self._previous_duration = self._duration
+        self._duration = self._clock() - started
         self._next = started + count_interval(self._duration, sum(due + delayed for _, _, due, delayed, _ in rows))
 
     def has_capacity(self, jobs: int, maximum: int, now: int) -> bool:

@@ -29,12 +29,15 @@ class Lane:
     __slots__ = ("claimed", "claimed_until", "due", "id", "priority", "queue", "version")
 
     def __init__(self, id: int, queue: str, priority: int, due: int | None):
-        self.id, self.queue, self.priority = id, queue, priority
+        self.id = id
+        self.queue = queue
+        self.priority = priority
         self.due = due
         """A lower bound on when the next job with this queue and priority is due, or None if there is no such job."""
         self.version = 0
         """Incremented whenever a job is added, to detect that the result of a concurrent database query is stale."""
-        self.claimed = self.claimed_until = 0
+        self.claimed = 0
+        self.claimed_until = 0
         """The number of jobs fetched recently (`claimed`), and the latest due time among them (`claimed_until`).
 
         Once enough jobs were fetched, index scans are made to start at that time, which skips their dead index entries.
@@ -60,7 +63,8 @@ class Lanes:
 
     def __init__(self, db: ConnectionPool):
         self._db = db
-        self._lock, self._create_lock = threading.Lock(), threading.Lock()
+        self._lock = threading.Lock()
+        self._create_lock = threading.Lock()
         self.by_id: dict[int, Lane] = {}
         self._by_queue: dict[str, list[Lane]] = {}
         """For each queue name, its lanes by descending priority. A keyed lane comes before its plain lane."""
@@ -79,11 +83,13 @@ class Lanes:
             for id, queue, priority in self._db.run("SELECT id, queue, priority FROM fastcore.lanes"):
                 self._add(Lane(id, queue, priority, due=0))
         rows = self._db.run("SELECT name FROM fastcore.queues WHERE paused UNION SELECT NULL FROM fastcore.purges")
-        paused, self.has_purges = {name for (name,) in rows if name is not None}, (None,) in rows
+        paused = {name for (name,) in rows if name is not None}
+        self.has_purges = (None,) in rows
         rows = self._db.run("SELECT substr(name, 7), rule FROM fastcore.limits WHERE name LIKE 'queue:%%'")
         limits = {name: decode_limit(rule) for name, rule in rows}
         opened = (self.paused - paused) | {name for name, limit in self.limits.items() if limits.get(name) != limit}
-        self.paused, self.limits = paused, limits
+        self.paused = paused
+        self.limits = limits
         for queue in opened:
             for lane in self.of_queue(queue):
                 lane.expect(0)

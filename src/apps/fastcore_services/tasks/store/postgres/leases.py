@@ -41,7 +41,10 @@ class Leases:
     """Takes leased jobs back from workers that have disconnected, timed out or held a job for too long."""
 
     def __init__(self, db: ConnectionPool, committer: Committer, lookup: JobLookup, membership: Membership):
-        self._db, self._committer, self._lookup, self._membership = db, committer, lookup, membership
+        self._db = db
+        self._committer = committer
+        self._lookup = lookup
+        self._membership = membership
 
     def release(self, leases: Tokens, now: int) -> None:
         """Requeue the jobs in `leases`, which maps job ids to fencing tokens. This does not count as a failure."""
@@ -70,7 +73,8 @@ class Leases:
 
     def were_ended_by(self, txn: Transaction) -> bool:
         """Return whether the jobs are as `txn`, which only ends leases, would leave them."""
-        ends, moves = txn.change.ends, txn.change.moves
+        ends = txn.change.ends
+        moves = txn.change.moves
         return not self._lookup([end.jid for end in ends]) and not self._current({m.jid: m.token for m in moves})
 
     def set_timers(self, ends: list[tuple[JobRow, int]], *, replace: bool) -> None:
@@ -157,7 +161,8 @@ class Leases:
         self, now: int, end: Callable[[Transaction, JobRow], None], leases: list[tuple[str, int]]
     ) -> list[JobRow]:
         while True:
-            txn, rows = self._committer.begin(now), self._current(dict(leases))
+            txn = self._committer.begin(now)
+            rows = self._current(dict(leases))
             for row in rows:
                 end(txn, row)
             if self._committer.try_commit(txn):

@@ -56,7 +56,8 @@ class Limits:
     """Loads the usage of rate and concurrency limits, and blocks and unblocks the jobs that are subject to them."""
 
     def __init__(self, db: ConnectionPool, lanes: Lanes):
-        self._db, self._lanes = db, lanes
+        self._db = db
+        self._lanes = lanes
         self._reopen = CallBatcher(self._reopen_all)
         self.partial_parks = 0
         """The number of calls of `park` that found too many jobs to set aside at once."""
@@ -73,7 +74,8 @@ class Limits:
 
     def load_for_jobs(self, jobs: Iterable[Job]) -> dict[str, LimitState]:
         """Load the rate and concurrency limits that apply to `jobs` or to their queues, keyed by limit name."""
-        own, queues = dict[str, Limit](), set[str]()
+        own = dict[str, Limit]()
+        queues = set[str]()
         for job in jobs:
             queues.add(f"queue:{job.queue}")
             if (name := limit_name(job)) and (limit := job.options.limit):

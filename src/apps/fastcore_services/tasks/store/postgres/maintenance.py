@@ -49,9 +49,21 @@ class Maintenance:
         rules: StoreRules,
         clock: Callable[[], int],
     ):
-        self._db, self._committer, self._inbox, self._rules, self._clock = db, committer, inbox, rules, clock
-        self._leases, self._schedules, self._purges, self._membership = leases, schedules, purges, membership
-        self._inbox_at = self._sweep_at = self._audit_at = self._expire_at = self._purge_at = self._clean_at = clock()
+        self._db = db
+        self._committer = committer
+        self._inbox = inbox
+        self._rules = rules
+        self._clock = clock
+        self._leases = leases
+        self._schedules = schedules
+        self._purges = purges
+        self._membership = membership
+        self._inbox_at = clock()
+        self._sweep_at = self._inbox_at
+        self._audit_at = self._inbox_at
+        self._expire_at = self._inbox_at
+        self._purge_at = self._inbox_at
+        self._clean_at = self._inbox_at
         self._limit_cursor = ""
         """Name of the last rate or concurrency limit that `_sweep_limits` checked. The next sweep starts after it."""
         self._turn_cursor = ""

@@ -31,7 +31,9 @@ class Membership:
             lease: Milliseconds after which this broker's registration expires without a heartbeat.
             timer: A monotonic clock, in seconds.
         """
-        self._db, self.lease, self._timer = db, lease, timer
+        self._db = db
+        self.lease = lease
+        self._timer = timer
         self._name = f"{socket.gethostname()}:{os.getpid()}"
         self.id = 0
         self.term: int | None = None
@@ -43,12 +45,14 @@ class Membership:
         All heartbeat timeouts use the database's clock, so that a broker with a wrong clock cannot declare live brokers
         or workers dead.
         """
-        self._skew = self._boot_time = 0
+        self._skew = 0
+        self._boot_time = 0
         """The last measured offset of the database's clock from the system clock, and this host's boot time, both in
         milliseconds. They are used to detect clock changes.
         """
         self._next_beat = 0
-        self._failures, self._renewed = db.failures, timer()
+        self._failures = db.failures
+        self._renewed = timer()
 
     def at(self, now: int) -> int:
         """Convert `now` (Unix milliseconds) from this broker's clock to the database's clock."""
@@ -56,15 +60,18 @@ class Membership:
 
     def follow_clock(self) -> None:
         """Measure how far the database's clock is ahead of this host's, and adjust the stored offset (`ahead`)."""
-        boot_time, before = _boot_time(), now_ms()
+        boot_time = _boot_time()
+        before = now_ms()
         [(db_time,)] = self._db.run("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint")
         # The offset between the database's clock and the local clock lies in this range, because the database read its
         # clock at some point during the query. A single estimate would make a slow query look like a clock change.
-        minimum, maximum = db_time - now_ms(), db_time - before
+        minimum = db_time - now_ms()
+        maximum = db_time - before
         if not minimum - CLOCK_TOLERANCE_MS <= self._skew <= maximum + CLOCK_TOLERANCE_MS:
             # Extend the worker sessions, because their expiry times may be based on the outdated clock offset.
             self._db.run("SELECT fastcore.extend_sessions(%s)", (db_time,))
-            change, self._skew = minimum - self._skew, minimum
+            change = minimum - self._skew
+            self._skew = minimum
             self.ahead += change
             log.warning("the database's clock has moved by %+d ms relative to this broker's", change)
         self._boot_time = boot_time
@@ -79,9 +86,11 @@ class Membership:
 
         Also measures the difference between the database's clock and this broker's.
         """
-        self._boot_time, before = _boot_time(), now_ms()
+        self._boot_time = _boot_time()
+        before = now_ms()
         [(self.id, db_time)] = self._db.run("SELECT * FROM fastcore.register_broker(%s, %s)", (self._name, self.lease))
-        self.ahead, self._skew = db_time - now, db_time - before
+        self.ahead = db_time - now
+        self._skew = db_time - before
         recently = self.at(now) + self.lease - 2 * (self.lease // BEATS)
         if not self._db.run("SELECT 1 FROM fastcore.brokers WHERE id <> %s AND until > %s", (self.id, recently)):
             # No broker was running to receive heartbeats, so give the workers time to reconnect.
@@ -102,14 +111,17 @@ class Membership:
 
     def beat(self, now: int) -> None:
         """Send this broker's heartbeat. This also renews its leadership, or makes it the leader if there is none."""
-        failures, began = self._db.failures, self._timer()
+        failures = self._db.failures
+        began = self._timer()
         self.follow_clock()
         if self._was_interrupted():
             self._extend_sessions(now)
         [(self.term, self.brokers)] = self._db.run(
             "SELECT * FROM fastcore.renew_broker(%s, %s, %s, %s)", (self.id, self._name, self.at(now), self.lease)
         )
-        self._next_beat, self._failures, self._renewed = now + self.lease // BEATS, failures, began
+        self._next_beat = now + self.lease // BEATS
+        self._failures = failures
+        self._renewed = began
 
     def _extend_sessions(self, now: int) -> None:
         self._db.run("SELECT fastcore.extend_sessions(%s)", (self.at(now),))

@@ -106,4 +106,5 @@ def _scan(
             key = list(row[COLUMN_COUNT:])
             yield decode_row(row[:COLUMN_COUNT]).job, msgspec.json.encode([number, token, *key]).decode()
         if len(rows) < CHUNK_SIZE:
-            number, key = number + 1, []
+            number = number + 1
+            key = []

@@ -18,7 +18,8 @@ _PURGED = "SELECT " + COLUMNS + " FROM fastcore.purged_jobs(%s, %s)"  # noqa: S6
 
 class Purges:
     def __init__(self, db: ConnectionPool, committer: Committer):
-        self._db, self._committer = db, committer
+        self._db = db
+        self._committer = committer
 
     def start(self, queues: list[str], now: int) -> None:
         """Delete the queues' waiting jobs. If they are many, leave the work to `clean_up`."""
@@ -41,7 +42,9 @@ class Purges:
 
     def finish(self, jids: Iterable[str], keys: Iterable[bytes], now: int) -> bool:
         """Discard the purged jobs that have one of these ids or uniqueness keys. Return whether there were any."""
-        unique, names, found = [key for key in keys if key], [jid for jid in jids if "\0" not in jid], False
+        unique = [key for key in keys if key]
+        names = [jid for jid in jids if "\0" not in jid]
+        found = False
         # No job has an id that PostgreSQL rejects.
         while rows := isolate_rejected(lambda part: self._db.run(_PURGED, (part, unique)), names, lambda *_: None):
             self._discard(rows, now)

@@ -53,7 +53,9 @@ class Schedules:
     """Stores the schedules of periodic jobs, and enqueues a job whenever a run is due."""
 
     def __init__(self, db: ConnectionPool, committer: Committer, membership: Membership):
-        self._db, self._committer, self._membership = db, committer, membership
+        self._db = db
+        self._committer = committer
+        self._membership = membership
         self.next_tick: int | None = None
         """No run is due before this time, unless another broker has changed a schedule since the last `refresh`."""
 

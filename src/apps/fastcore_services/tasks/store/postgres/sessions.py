@@ -65,7 +65,8 @@ class Sessions:
     """Tracks this broker's workers, and writes their heartbeats to the database in batches."""
 
     def __init__(self, db: ConnectionPool, membership: Membership):
-        self._db, self._membership = db, membership
+        self._db = db
+        self._membership = membership
         self._connected: dict[str, Worker] = {}
         self._unrecorded: dict[str, Worker] = {}
         self._greeted: set[str] = set()
@@ -83,7 +84,8 @@ class Sessions:
         worker = self._connected.setdefault(wid, Worker(wid, timeout, now, started=now))
         described: dict[str, Any] = {name: hello[name] for name in ("hostname", "pid", "labels") if name in hello}
         worker.hello = described if _is_small(described) else {}
-        worker.timeout, worker.recorded = timeout, 0
+        worker.timeout = timeout
+        worker.recorded = 0
         worker.connections += 1
         self._greeted.add(wid)
         self._disconnected.discard(wid)
@@ -134,10 +136,16 @@ class Sessions:
 
     def _write_unrecorded(self, callers: list[None]) -> Sequence[None]:
         self._membership.follow_clock_if_set()
-        workers, greeted, disconnected, flush_at = self._unrecorded, self._greeted, self._disconnected, self.flush_at
+        workers = self._unrecorded
+        greeted = self._greeted
+        disconnected = self._disconnected
+        flush_at = self.flush_at
         if not workers:
             return callers
-        self._unrecorded, self._greeted, self._disconnected, self.flush_at = {}, set(), set(), None
+        self._unrecorded = {}
+        self._greeted = set()
+        self._disconnected = set()
+        self.flush_at = None
         beats = {wid: self._session(worker, wid in greeted, wid in disconnected) for wid, worker in workers.items()}
 
         def reject(beat: dict[str, Any], error: RejectedError) -> None:
@@ -148,11 +156,14 @@ class Sessions:
         except BaseException:
             self._greeted |= greeted
             self._disconnected |= disconnected - self._unrecorded.keys()
-            self._unrecorded, self.flush_at = workers | self._unrecorded, flush_at
+            self._unrecorded = workers | self._unrecorded
+            self.flush_at = flush_at
             raise
         for wid, state, cancelled in rows:
             worker = workers[wid]
-            worker.recorded, worker.state, worker.cancelled = beats[wid]["seen"], state, set(cancelled)
+            worker.recorded = beats[wid]["seen"]
+            worker.state = state
+            worker.cancelled = set(cancelled)
             worker.rejection = ""
         return callers
 
@@ -212,7 +223,8 @@ class Sessions:
             info = _decode_info(text)
             worker = workers.setdefault(wid, Worker(wid, timeout, seen, started=info.started, state=state))
             worker.started = min(worker.started, info.started)
-            worker.hello, worker.rss_kb = worker.hello or info.hello, worker.rss_kb or info.rss_kb
+            worker.hello = worker.hello or info.hello
+            worker.rss_kb = worker.rss_kb or info.rss_kb
             worker.connections += info.connections if is_broker_alive else 0
             worker.queues.update(info.queues)
         return list(workers.values())

@@ -57,7 +57,8 @@ log = logging.getLogger("fastcore.tasks")
 
 LEASE_MS = 10_000
 """Milliseconds without a heartbeat after which a broker is considered dead and can be replaced as the leader."""
-POLL_MS, FAST_POLL_MS = 1000, 100
+POLL_MS = 1000
+FAST_POLL_MS = 100
 """Milliseconds between database polls for new jobs. FAST_POLL_MS applies when LISTEN/NOTIFY is unavailable."""
 WATCHED_MS = 10_000  # Without LISTEN/NOTIFY, how long a job is polled after its status was requested.
 AWAITED_MS = 10_000
@@ -187,7 +188,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         ids = self._committer.ids
         if not self._job_counts.has_capacity(len(jobs), self._rules.jobs_max, now):
             return list(ids.reject_new(jobs, too_many_jobs(self._rules.jobs_max), now).values())
-        txn, lost_results = self._committer.begin(now), self._db.lost_results
+        txn = self._committer.begin(now)
+        lost_results = self._db.lost_results
         refused: Replies = {}
         admitted = jobs
         if ids.receipts >= self._rules.receipts_max:
@@ -220,7 +222,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self, jobs: Sequence[Job], refused: Replies, was_resent: bool, is_repeated: bool, now: int
     ) -> Replies:
         """Return the replies for jobs whose id is taken, and push those again that a purged job has blocked."""
-        ids, codes = self._committer.ids, {jid: error.code for jid, error in refused.items() if error}
+        ids = self._committer.ids
+        codes = {jid: error.code for jid, error in refused.items() if error}
         blocked = [job for job in jobs if codes.get(job.jid) in (ID_TAKEN, "NOTUNIQUE")]
         if not blocked:
             return {}
@@ -249,7 +252,9 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         self._inbox.import_jobs(wanted, now)
         lost_results = self._db.lost_results
         while True:
-            rows, txn, outcomes = self._lookup(wanted), self._committer.begin(now), dict.fromkeys(wanted, "unknown")
+            rows = self._lookup(wanted)
+            txn = self._committer.begin(now)
+            outcomes = dict.fromkeys(wanted, "unknown")
             outcomes |= {jid: txn.cancel(row) for jid, row in rows.items()}
             self._cancellations.record(txn)
             if self._committer.try_commit(txn):
@@ -355,7 +360,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             if row and worker and row.worker == worker.wid and type(item) is Done and item.token in (None, row.token):
                 cached[jid] = row
         while True:
-            txn, rows = self._committer.begin(now), cached | self._lookup([jid for jid in by_jid if jid not in cached])
+            txn = self._committer.begin(now)
+            rows = cached | self._lookup([jid for jid in by_jid if jid not in cached])
             refused = {
                 jid: error
                 for jid, item in by_jid.items()
@@ -494,7 +500,9 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
                 return row.is_leased
 
     def open_group(self, group: Group, now: int) -> None:
-        bid, until, packed = storable(group.bid), now + GROUP_MS, msgspec.msgpack.encode(group)
+        bid = storable(group.bid)
+        until = now + GROUP_MS
+        packed = msgspec.msgpack.encode(group)
         rows = self._db.run(
             "WITH indexed AS (INSERT INTO fastcore.callbacks SELECT unnest(%s::text[]), %s, %s"
             " ON CONFLICT (jid) DO UPDATE SET bid = excluded.bid, until = excluded.until)"

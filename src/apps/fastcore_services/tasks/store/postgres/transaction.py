@@ -34,7 +34,9 @@ class Transaction(Lifecycle[JobRow]):
         """Names of the rate and concurrency limits whose blocked jobs may be able to start after the commit."""
         self.awaited: list[tuple[int, int]] = []
         """(lane id, due time) for each enqueued job, used to wake workers. A lane is one queue and priority."""
-        self._lanes, self._rules, self._ids = lanes, rules, ids
+        self._lanes = lanes
+        self._rules = rules
+        self._ids = ids
         self._steps: dict[str, Job] = {}
         self._unique_keys: dict[bytes, str] = {}
         self.scheduled_workflows: list[Plan] = []
@@ -72,8 +74,11 @@ class Transaction(Lifecycle[JobRow]):
         except RejectedError as full:
             if not follows and not job.died:
                 raise
-            job.failure, job.died = job.failure or Failure.truncated(self.now, "BadJob", str(full)), self.now
-            job.queue, job.priority, job.fairness_key = "default", DEFAULT_PRIORITY, ""
+            job.failure = job.failure or Failure.truncated(self.now, "BadJob", str(full))
+            job.died = self.now
+            job.queue = "default"
+            job.priority = DEFAULT_PRIORITY
+            job.fairness_key = ""
             if options is not None:
                 self._ids.remove_unstorable_options(job)
                 options = job.options
@@ -170,7 +175,8 @@ class Transaction(Lifecycle[JobRow]):
         """Change the state of a job's row. With `run_at`, the job itself is stored again too."""
         move = Move(row.job.jid, row.state, row.token, state, run_at)
         if run_at is not None:
-            move.failed, move.job = row.job.failures > 0, encode_job(row.job)
+            move.failed = row.job.failures > 0
+            move.job = encode_job(row.job)
             move.size = row.size
         self.change.moves.append(move)
         if row.job.fairness_key and state in (WAITING, PARKED):
@@ -183,7 +189,8 @@ class Transaction(Lifecycle[JobRow]):
 
         The commit fails if another transaction has started jobs under the same limit since `limit_state` was read.
         """
-        usage, until = limit_state.usage, limits.window_end(limit_state.limit, limit_state.usage)
+        usage = limit_state.usage
+        until = limits.window_end(limit_state.limit, limit_state.usage)
         used = {"starts": _json(usage.starts).decode(), "until": until, "since": limit_state.since}
         self.change.starts.append({"name": limit_state.name, "expected": limit_state.version, **used})
 

@@ -48,12 +48,15 @@ class Wakeups:
 
     def __init__(self, db: ConnectionPool, membership: Membership, on_notification: Callable[[Notification], None]):
         """Prepare to listen. A background greenlet calls `on_notification` for each message from another broker."""
-        self._db, self._membership, self._on_notification = db, membership, on_notification
+        self._db = db
+        self._membership = membership
+        self._on_notification = on_notification
         [(self._channel,)] = db.run("SELECT name FROM fastcore.notification_channel")
         self._lock = threading.Lock()
         self._lanes: dict[int, int] = {}
         self._ended: list[str] = []
-        self._pending, self._closing = threading.Event(), threading.Event()
+        self._pending = threading.Event()
+        self._closing = threading.Event()
         self._first_attempt_done = threading.Event()
         self.listens = False
         self._threads = [
@@ -114,7 +117,8 @@ class Wakeups:
             self._pending.clear()
             with self._lock:
                 notification = Notification(self._membership.id, self._lanes, self._ended)
-                self._lanes, self._ended = {}, []
+                self._lanes = {}
+                self._ended = []
             if notification.lanes or notification.ended:
                 with contextlib.suppress(StoreUnavailableError):  # The other brokers will find the jobs by polling.
                     self._send(notification)

@@ -40,9 +40,13 @@ class Mover:
     def __init__(
         self, db: Database, pool: ConnectionPool, now: int, worker_timeout: int, progress: Callable[[int, int], object]
     ):
-        self._db, self._pool, self._now, self._progress = db, pool, now, progress
+        self._db = db
+        self._pool = pool
+        self._now = now
+        self._progress = progress
         self._source = Source(db, now, worker_timeout)
-        self._done = self._total = 0
+        self._done = 0
+        self._total = 0
 
     def run(self) -> dict[str, int] | None:
         """Return the number of rows in each table, or None if an earlier run has already moved the data.
@@ -58,7 +62,8 @@ class Mover:
                 # Wait for another transfer's outcome, and keep brokers from starting.
                 self._execute("LOCK TABLE fastcore.transfers, fastcore.brokers IN EXCLUSIVE MODE")
                 self._execute("SET LOCAL synchronous_commit = on; SET LOCAL statement_timeout = 0")
-                moved, counts = self._db.moved(), None
+                moved = self._db.moved()
+                counts = None
                 if moved is None or not self._execute("SELECT 1 FROM fastcore.transfers WHERE id = %s", moved.id):
                     moved = self._check_stores(moved)
                     counts = self._fill(moved)
@@ -89,7 +94,8 @@ class Mover:
 
     def _check_stores(self, earlier: Moved | None) -> Moved:
         """Check that the transfer may begin, and return its mark. `earlier` is the mark of a previous attempt."""
-        info, schema = self._connection.info, self._pool.schema
+        info = self._connection.info
+        schema = self._pool.schema
         destination = f"schema {schema} of database {info.dbname} on {info.host}:{info.port}"
         if earlier is not None and (earlier.is_done or earlier.destination != destination):
             raise TransferError(earlier.describe())
@@ -143,7 +149,8 @@ class Mover:
 
     def _summarize(self, rows: Iterable[Row], consume: Callable[[Row], None]) -> tuple[int, int]:
         """Pass each row to `consume`. Return their number, and a checksum that does not depend on their order."""
-        count = checksum = 0
+        count = 0
+        checksum = 0
         for count, row in enumerate(rows, 1):
             consume(row)
             packed = encode(row)

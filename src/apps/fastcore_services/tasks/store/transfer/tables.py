@@ -42,12 +42,15 @@ class Source:
     """An embedded store whose clock is stopped at `now`. Each public method yields the rows of one table."""
 
     def __init__(self, db: Database, now: int, worker_timeout: int):
-        self._db, self._now, self._worker_timeout = db, now, worker_timeout
+        self._db = db
+        self._now = now
+        self._worker_timeout = worker_timeout
         self._leases: dict[str, Lease] = {
             key.decode(): database.decode_lease(value) for key, value in db.leases.scan() if key in db.jobs
         }
         self._lanes: dict[tuple[str, int], int] = {}
-        self._changed_limits, self._purges = ChangedLimits(db), db.unfinished_purges()
+        self._changed_limits = ChangedLimits(db)
+        self._purges = db.unfinished_purges()
 
     # --- jobs ---
 
@@ -59,7 +62,8 @@ class Source:
             state = DEAD if job.died else WAITING
             held: Row = 0, None, None
             if (lease := self._leases.get(job.jid)) is not None:
-                state, held = CANCELLED if lease.cancelled else LEASED, (lease.token, lease.worker, lease.claimed)
+                state = CANCELLED if lease.cancelled else LEASED
+                held = (lease.token, lease.worker, lease.claimed)
             self._changed_limits.note(job)
             is_purged = state == WAITING and job.spared_by < self._purges.get(job.queue, 0)
             id = 0 if is_purged else record.version
@@ -82,13 +86,15 @@ class Source:
 
     def sessions(self) -> Iterator[Row]:
         """Yield a session for each worker with a lease. The first broker to start gives them time to reconnect."""
-        now, timeout = self._now, self._worker_timeout
+        now = self._now
+        timeout = self._worker_timeout
         for wid in {lease.worker for lease in self._leases.values()} - {ANONYMOUS.wid}:
             yield wid, 0, now, timeout, now + timeout, to_json(Info(now)).decode()
 
     def tracks(self) -> Iterator[Row]:
         for record in _records(self._db.tracks):
-            jid, known = record.key.decode(), database.decode_tracked(record.value)
+            jid = record.key.decode()
+            known = database.decode_tracked(record.value)
             yield jid, record.until, bool(known.state), encode_status(Track.of_record(jid, known), known.details)
 
     def history(self) -> Iterator[Row]:

@@ -10,7 +10,8 @@ ROOT_URLCONF = "proj.urls"
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}
 TIME_ZONE = "Europe/Berlin"
 
-CELERY_BROKER_URL = CELERY_RESULT_BACKEND = os.environ["BROKER_URL"]
+CELERY_BROKER_URL = os.environ["BROKER_URL"]
+CELERY_RESULT_BACKEND = CELERY_BROKER_URL
 CELERY_TASK_COMPRESSION = "gzip"
 CELERY_WORKER_PREFETCH_MULTIPLIER = 1
 CELERY_TASK_ROUTES = [{"shop.tasks.routed_*": {"queue": "reports"}, re.compile(r".*\.unserved$"): "nobody"}]

@@ -267,7 +267,8 @@ def retry_each(self, items):
 @shared_task(bind=True, max_retries=1)
 def resume(self, todo, done=()):
     """Change the request in every way that a retry takes over."""
-    self.request.kwargs["done"] = done = [*done, [todo.pop(0), self.request.retries, self.request.get("page")]]
+    done = [*done, [todo.pop(0), self.request.retries, self.request.get("page")]]
+    self.request.kwargs["done"] = done
     if todo:
         self.request.retries = 0
         raise self.retry(countdown=0, headers={"page": len(todo)})
