@@ -114,7 +114,7 @@ $(OUT)/%.o: %.c
 	@$(COMPILE) $(LIBRARY_FLAGS) -MMD -MP -c $< -o $@
 
 # It embeds these files.
-$(OUT)/kv/scripting/sandbox.o: $(wildcard kv/scripting/*.lua)
+$(OUT)/kv/features/scripting/sandbox.o: $(wildcard kv/features/scripting/*.lua)
 
 # Without RTTI, the sanitizers need no C++ run-time library, so the C compiler can link every program.
 $(OUT)/%.o: %.cc

@@ -5,7 +5,7 @@
 #include <stdio.h>
 
 #include "fc/storage/disk_sim.h"
-#include "kv/leaderless/internal.h"
+#include "kv/topology/sharded/leaderless/internal.h"
 #include "test/support/check.h"
 
 #define NODES 5u

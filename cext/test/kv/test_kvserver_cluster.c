@@ -10,9 +10,9 @@
 #include "fc/base/hash.h"
 #include "fc/kv/kvserver.h"
 #include "fc/storage/disk_sim.h"
-#include "kv/server/data_dir.h"
-#include "kv/server/server.h"
-#include "kv/snapshot/snapshot.h"
+#include "kv/core/data_dir.h"
+#include "kv/core/server.h"
+#include "kv/core/snapshot.h"
 #include "test/support/check.h"
 
 #define NODES 3u

@@ -10,7 +10,7 @@
 #include <unistd.h>
 
 #include "fc/storage/disk_sim.h"
-#include "kv/server/server.h"
+#include "kv/core/server.h"
 #include "test/support/check.h"
 
 #define listener raft_listener /* The server has a type of the same name. */

@@ -79,7 +79,7 @@ def test_c_library_is_compiled_and_linked_with_the_libraries_in_pkg_config_path(
     )
     command = "make", "-n", "-C", ROOT / "cext", f"OUT={tmp_path}", tmp_path / "kv_node"
     commands = run_checked(*command, env=build_environ(PKG_CONFIG_PATH=str(tmp_path)))
-    assert re.search("-I/opt/lua/include .* kv/scripting/sandbox.c", commands)
+    assert re.search("-I/opt/lua/include .* kv/features/scripting/sandbox.c", commands)
     assert "-lmoon" in commands and "-rpath,/opt/lua/lib" in commands
 
 

@@ -14,9 +14,9 @@ UNTRUSTED = {
     "gateway": f"{SERVERS} h2/ proxy/ proto/json.c proto/jws.c proto/proxy_protocol.c proto/trace_context.c",
     "tasks": f"{SERVERS} proto/json.c proto/jobtext.c",
     "realtime": f"{SERVERS} fanout/ proto/websocket/ proto/json.c proto/jws.c shm/channels/",
-    "kv": f"{SERVERS} proto/resp/request.c proto/resp/inline.c kv/commands/ kv/scripting/ kv/server/commands/ "
-    "kv/server/client.c kv/server/dispatch.c kv/server/acl/check.c kv/server/acl/logins.c kv/rdb/items.c "
-    "kv/rdb/stream_read.c kv/rdb/value_read.c kv/cluster/peers.c raft/host/frame.c raft/host/handshake.c raft/host/link.c",
+    "kv": f"{SERVERS} proto/resp/request.c proto/resp/inline.c kv/commands/ kv/features/ kv/admin/ "
+    "kv/core/client.c kv/core/dispatch.c kv/rdb/items.c "
+    "kv/rdb/stream_read.c kv/rdb/value_read.c kv/topology/cluster/peers.c raft/host/frame.c raft/host/handshake.c raft/host/link.c",
 }
 """The files and directories that parse or act on the bytes that each service's clients and peers send."""
 

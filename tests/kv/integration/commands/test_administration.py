@@ -18,7 +18,7 @@ from tests.support.redis_server import RedisServer
 from tools import command_reference
 
 ROOT = Path(__file__).parents[4]
-TUNING_OPTIONS = re.findall(r'^    \{"([a-z-]+)"', (ROOT / "cext/kv/server/config/tuning.c").read_text(), re.MULTILINE)
+TUNING_OPTIONS = re.findall(r'^    \{"([a-z-]+)"', (ROOT / "cext/kv/admin/config/tuning.c").read_text(), re.MULTILINE)
 TOPOLOGY_CHANGES = {"addslots", "addslotsrange", "bumpepoch", "delslots", "delslotsrange", "failover", "flushslots"}
 TOPOLOGY_CHANGES |= {"forget", "meet", "replicate", "reset", "set-config-epoch", "setslot"}
 REFUSED_SUBCOMMANDS = {

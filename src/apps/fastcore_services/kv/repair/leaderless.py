@@ -1,6 +1,6 @@
 """Builds a store of leaderless keys from damaged stores, or from those of several nodes.
 
-cext/kv/leaderless/replica.c describes the format. States are merged as running nodes merge them: a key that a replica
+cext/kv/topology/sharded/leaderless/replica.c describes the format. States are merged as running nodes merge them: a key that a replica
 lacks counts as deleted if it is older than that replica's horizon (fc/kv/horizon.h). A damaged store also lacks the
 keys that it has lost, so its horizon is discarded. Otherwise the loss would spread to the other replicas as a deletion.
 """

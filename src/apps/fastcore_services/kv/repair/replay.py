@@ -189,7 +189,7 @@ def _has_script(payload: bytes) -> bool:
 
 
 def _decode(payload: bytes) -> Iterator[list[bytes]]:
-    """Yield the arguments of each command in a log entry, stopping at truncated data. See cext/kv/server/batch.c."""
+    """Yield the arguments of each command in a log entry, stopping at truncated data. See cext/kv/core/batch.c."""
     offset = ENTRY_HEADER
 
     def read_number() -> int:

@@ -9,10 +9,10 @@ from fastcore.resp import pack
 from fastcore_services.kv.transfer.client import StoreClient
 
 OVERRIDES_KEY = b"overrides"
-"""The key and its encoding are defined in cext/kv/server/config/overrides.h."""
+"""The key and its encoding are defined in cext/kv/admin/config/overrides.h."""
 LIBRARY_PREFIX = b"library:"
 FUNCTION_PREFIX = b"function:"
-"""These keys and their encoding are defined in cext/kv/scripting/functions.lua."""
+"""These keys and their encoding are defined in cext/kv/features/scripting/functions.lua."""
 CLEAR_USER = ("resetpass", "resetkeys", "resetchannels", "clearselectors", "-@all")
 """Unlike `reset`, these rules do not add the flag `sanitize-payload`."""
 

@@ -1,0 +1,357 @@
+/* The ACL command. */
+#include <stdio.h>
+#include <sys/random.h>
+
+#include "admin.h"
+#include "kv/admin/config/effective.h"
+#include "kv/commands/rows.h"
+#include "kv/core/dispatch.h"
+#include "kv/core/reply.h"
+#include "kv/core/spec.h"
+#include "kv/features/acl/acl.h"
+
+#define NOT_AN_INTEGER "ERR value is not an integer or out of range"
+#define NO_FILE                                                                                                      \
+    "ERR This Redis instance is not configured to use an ACL file. Set `acl_file` in the configuration to use one. " \
+    "Users from ACL SETUSER are persistent without it"
+
+static int shown(fc_slice text) { return (int)(text.n < 128 ? text.n : 128); }
+
+/* --- changes ------------------------------------------------------------------------------------------------------ */
+
+/* Joins rules into one text, in which passwords are replaced by their hashes. Returns false if it is too long. */
+static bool join_rules(const fc_slice *rules, uint32_t count, fc_grow *to)
+{
+    for (uint32_t i = 0; i < count; i++) {
+        char hashed[1 + PASSWORD_HASH_BYTES];
+        fc_slice rule = rules[i];
+        if (rule.n && (rule.p[0] == '>' || rule.p[0] == '<')) {
+            hashed[0] = rule.p[0] == '>' ? '#' : '!';
+            kvs_hash_password((fc_slice){rule.p + 1, rule.n - 1}, hashed + 1);
+            rule = (fc_slice){hashed, sizeof hashed};
+        }
+        if (!fc_grow_add(to, rule.p, rule.n) || !fc_grow_add(to, " ", 1))
+            return false;
+    }
+    return true;
+}
+
+/* Applies the arguments of ACL SETUSER to `trial`, so that errors quote them as the client sent them. A selector may
+ * span several arguments. */
+static bool try_rules(acl_rules *trial, const fc_slice *rules, uint32_t count, bool all_channels, char *error)
+{
+    fc_grow selector = {.max = 2 * DEFINITION_MAX};
+    bool valid = true;
+    for (uint32_t i = 0; valid && i < count; i++) {
+        fc_slice rule = rules[i];
+        if (selector.len || (rule.n && rule.p[0] == '(')) {
+            fc_grow_add(&selector, " ", selector.len > 0);
+            fc_grow_add(&selector, rule.p, rule.n);
+            if (i + 1 < count && !(rule.n && rule.p[rule.n - 1] == ')'))
+                continue;
+            rule = list_text(&selector);
+            selector.len = 0;
+        }
+        bool is_password = rule.n && (rule.p[0] == '>' || rule.p[0] == '<');
+        valid =
+            kvs_rules_apply(trial, rule, all_channels, error) && (is_password || kvs_rules_check_names(rule, error));
+    }
+    free(selector.p);
+    return valid;
+}
+
+void kvs_acl_prepare_rules(server *s, fc_slice name, const fc_slice *rules, uint32_t count, change *ch)
+{
+    const acl_user *u = kvs_acl_find_user(s, name);
+    const char *current = u ? u->definition : s->acl->all_channels ? "&*" : "";
+    fc_grow text = {.max = DEFINITION_MAX};
+    char error[RULE_ERROR_MAX];
+    acl_rules trial;
+    kvs_rules_init(&trial);
+    if (is_sharded(s)) {
+        kvs_change_fail(ch, SHARDED_USERS_ERROR);
+    } else if (!join_rules(rules, count, &text)) {
+        kvs_change_fail(ch, DEFINITION_TOO_LONG);
+    } else if (!kvs_rules_apply_text(&trial, (fc_slice){current, strlen(current)}, false, error) ||
+               !try_rules(&trial, rules, count, s->acl->all_channels, error)) {
+        kvs_change_fail(ch, "%s", error);
+    } else {
+        setting configured = kvs_config_configured(s, SETTING_USER, name);
+        kvs_change_add(ch, s->acl->all_channels ? STEP_RULES_ALL_CHANNELS : STEP_RULES, &configured, list_text(&text));
+    }
+    kvs_rules_free(&trial);
+    free(text.p);
+}
+
+static bool is_valid_name(fc_slice name)
+{
+    fc_slice rest = name, word;
+    return kvs_next_word(&rest, &word) && word.n == name.n && !memchr(name.p, 0, name.n);
+}
+
+static void prepare_deletion(server *s, const fc_slice *names, uint32_t count, change *ch)
+{
+    change_step step = s->settings.replicated && s->settings.acl_file[0] ? STEP_DELETE_EVERYWHERE : STEP_DELETE;
+    for (uint32_t i = 0; i < count && ch->steps.len <= s->settings.request_bytes; i++) {
+        bool may_exist = names[i].n <= USER_NAME_MAX && is_valid_name(names[i]);
+        setting configured = kvs_config_configured(s, SETTING_USER, may_exist ? names[i] : (fc_slice){" ", 1});
+        if (fc_slice_equal(names[i], DEFAULT_USER))
+            kvs_change_fail(ch, "ERR The 'default' user cannot be removed");
+        kvs_change_add(ch, may_exist ? step : STEP_DELETE, &configured, (fc_slice){"", 0});
+    }
+    if (is_sharded(s))
+        kvs_change_fail(ch, SHARDED_USERS_ERROR);
+}
+
+/* Adds the steps that make the file's users the only ones on all nodes. */
+static void prepare_load(client *c, change *ch)
+{
+    fc_kv_diagnostic error;
+    fc_grow text = {.max = SIZE_MAX / 2};
+    setting_list users = {0};
+    if (c->multi.commands)
+        kvs_change_fail(ch, "ERR Command not allowed inside a transaction");
+    else if (!kvs_acl_read_users(c->s, &text, &error))
+        kvs_change_fail(ch, "ERR %s. The users were not changed", error.text);
+    kvs_settings_decode(&users, list_text(&text));
+    kvs_change_add(ch, STEP_RESET_USERS, &(setting){SETTING_USER, OTHER_USERS, 0, {"", 0}}, (fc_slice){"", 0});
+    for (uint32_t i = 0; i < users.count; i++) {
+        setting configured = kvs_config_configured(c->s, SETTING_USER, users.items[i].name);
+        configured.value.n = 0; /* The step does not depend on it. */
+        kvs_change_add(ch, STEP_SET, &configured, users.items[i].value);
+    }
+    free(users.items);
+    free(text.p);
+}
+
+static bool prepare(client *c, const fc_slice *args, uint32_t argc, change *ch)
+{
+    server *s = c->s;
+    if (arg_is(args[1], "setuser") && argc > 2) {
+        if (!args[2].n || args[2].n > USER_NAME_MAX)
+            kvs_change_fail(ch, "ERR A username must have 1 to %u bytes", USER_NAME_MAX);
+        else if (!is_valid_name(args[2]))
+            kvs_change_fail(ch, "ERR Usernames can't contain spaces or null characters");
+        else
+            kvs_acl_prepare_rules(s, args[2], args + 3, argc - 3, ch);
+    } else if (arg_is(args[1], "deluser") && argc > 2) {
+        prepare_deletion(s, args + 2, argc - 2, ch);
+    } else if (arg_is(args[1], "load") && argc == 2 && s->settings.acl_file[0] && !is_sharded(s)) {
+        prepare_load(c, ch);
+    } else {
+        return false;
+    }
+    return true;
+}
+
+/* Implements ACL SAVE, and ACL LOAD in a sharded cluster. Both affect only this node. */
+static void use_file(server *s, bool saves)
+{
+    fc_kv_diagnostic error;
+    if (!s->settings.acl_file[0]) {
+        PUT_ERROR(&s->out, NO_FILE);
+        return;
+    }
+    int failure = saves ? kvs_acl_write_users(s) : 0;
+    if (failure)
+        kvs_reply_error(&s->out, "ERR cannot write the ACL file: %s", strerror(-failure));
+    else if (!kvs_config_reload_users(s, &error))
+        kvs_reply_error(&s->out, "ERR %s. The users were not changed", error.text);
+    else
+        PUT_OK(&s->out);
+    kvs_config_refresh(s);
+}
+
+/* --- reports ------------------------------------------------------------------------------------------------------ */
+
+static void put_joined(fc_resp_out *out, const fc_slice *parts, size_t count)
+{
+    fc_grow text = {.max = SIZE_MAX / 2};
+    for (size_t i = 0; i < count; i++)
+        out->failed |= !fc_grow_add(&text, parts[i].p, parts[i].n);
+    fc_slice joined = fc_slice_trim(list_text(&text));
+    fc_resp_put_blob(out, joined.p, joined.n);
+    free(text.p);
+}
+
+static void put_selector(fc_resp_out *out, const acl_selector *sel)
+{
+    PUT_TEXT(out, "commands");
+    put_joined(out, (fc_slice[]){{sel->all_commands ? "+@all " : "-@all ", 6}, list_text(&sel->commands)}, 2);
+    PUT_TEXT(out, "keys");
+    put_joined(out, (fc_slice[]){list_text(&sel->keys)}, 1);
+    PUT_TEXT(out, "channels");
+    put_joined(out, (fc_slice[]){list_text(&sel->channels)}, 1);
+}
+
+static void put_user(fc_resp_out *out, const acl_rules *r)
+{
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 6);
+    PUT_TEXT(out, "flags");
+    fc_resp_put_aggregate(out, FC_RESP_SET, 1u + r->nopass + (r->sanitize != NULL));
+    kvs_reply_text(out, r->enabled ? "on" : "off");
+    if (r->nopass)
+        PUT_TEXT(out, "nopass");
+    if (r->sanitize)
+        kvs_reply_text(out, r->sanitize);
+    PUT_TEXT(out, "passwords");
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, r->passwords.len / (PASSWORD_HASH_BYTES + 1));
+    for (fc_slice rest = list_text(&r->passwords), hash; kvs_next_word(&rest, &hash);)
+        fc_resp_put_blob(out, hash.p, hash.n);
+    put_selector(out, r->selectors);
+    PUT_TEXT(out, "selectors");
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, r->count - 1);
+    for (uint32_t i = 1; i < r->count; i++) {
+        fc_resp_put_aggregate(out, FC_RESP_MAP, 3);
+        put_selector(out, &r->selectors[i]);
+    }
+}
+
+static void put_users(server *s, bool with_rules)
+{
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, s->acl->count);
+    for (uint32_t i = 0; i < s->acl->count; i++) {
+        const acl_user *u = s->acl->users[i];
+        const fc_slice line[] = {
+            {"user ", 5}, {u->name, strlen(u->name)}, {" ", 1}, {u->definition, strlen(u->definition)}};
+        put_joined(&s->out, with_rules ? line : line + 1, with_rules ? FC_ARRAY_LEN(line) : 1);
+    }
+}
+
+static void put_categories(fc_resp_out *out, const fc_slice *args, uint32_t argc)
+{
+    uint32_t count = 0;
+    if (argc == 2) {
+        while (kvs_category_names[count])
+            count++;
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
+        for (uint32_t i = 0; i < count; i++)
+            kvs_reply_text(out, kvs_category_names[i]);
+    } else if (kvs_category_find(args[2])) {
+        kvs_put_command_names(out, kvs_category_find(args[2]), (fc_slice){"*", 1});
+    } else {
+        kvs_reply_error(out, "ERR Unknown category '%.*s'", shown(args[2]), args[2].p);
+    }
+}
+
+static void put_denial(fc_resp_out *out, denial d)
+{
+    const char *start = d.reason == DENIED_COMMAND   ? "This user has no permissions to run the '"
+                        : d.reason == DENIED_PATTERN ? "This user has no permissions to use the '"
+                                                     : "This user has no permissions to access the '";
+    const char *end = d.reason == DENIED_COMMAND   ? "' command"
+                      : d.reason == DENIED_KEY     ? "' key"
+                      : d.reason == DENIED_CHANNEL ? "' channel"
+                                                   : "' option";
+    put_joined(out, (fc_slice[]){{start, strlen(start)}, d.object, {end, strlen(end)}}, 3);
+}
+
+static void dry_run(server *s, fc_slice name, const fc_slice *args, uint32_t argc)
+{
+    const acl_user *u = kvs_acl_find_user(s, name);
+    const fc_command *spec = kvs_spec_of(args, argc);
+    denial d;
+    if (!u)
+        kvs_reply_error(&s->out, "ERR User '%.*s' not found", shown(name), name.p);
+    else if (!spec)
+        kvs_reply_error(&s->out, "ERR Command '%.*s' not found", shown(args[0]), args[0].p);
+    else if (!has_arity(spec, argc))
+        kvs_reply_error(&s->out, "ERR wrong number of arguments for '%s' command", spec->name);
+    else if ((d = kvs_acl_check(u, args, argc)).reason)
+        put_denial(&s->out, d);
+    else
+        PUT_OK(&s->out);
+}
+
+static void read_log(server *s, const fc_slice *args, uint32_t argc)
+{
+    int64_t count = 10;
+    if (argc == 3 && arg_is(args[2], "reset")) {
+        kvs_acl_log_trim(s, 0);
+        PUT_OK(&s->out);
+    } else if (argc == 3 && !arg_number(args[2], &count)) {
+        PUT_ERROR(&s->out, NOT_AN_INTEGER);
+    } else {
+        kvs_acl_log_put(s, count);
+    }
+}
+
+static void put_password(fc_resp_out *out, const fc_slice *args, uint32_t argc)
+{
+    uint8_t entropy[512];
+    char text[2 * sizeof entropy + 1];
+    int64_t bits = 256;
+    if (argc == 3 && !arg_number(args[2], &bits)) {
+        PUT_ERROR(out, NOT_AN_INTEGER);
+        return;
+    }
+    if (bits < 1 || bits > 4096) {
+        PUT_ERROR(out, "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number "
+                       "up to 4096");
+        return;
+    }
+    size_t digits = (size_t)(bits + 3) / 4;
+    if (getrandom(entropy, sizeof entropy, 0) != sizeof entropy) {
+        PUT_ERROR(out, "ERR cannot generate a password: the system's random number generator failed");
+        return;
+    }
+    for (size_t i = 0; i < digits; i += 2)
+        snprintf(text + i, 3, "%02x", entropy[i / 2]);
+    fc_resp_put_blob(out, text, digits);
+}
+
+static void acl(client *c, const fc_slice *args, uint32_t argc)
+{
+    server *s = c->s;
+    fc_resp_out *out = &s->out;
+    fc_slice subcommand = args[1];
+    if (arg_is(subcommand, "whoami")) {
+        kvs_reply_text(out, c->user->name);
+    } else if (arg_is(subcommand, "users") || arg_is(subcommand, "list")) {
+        put_users(s, arg_is(subcommand, "list"));
+    } else if (arg_is(subcommand, "getuser")) {
+        const acl_user *u = kvs_acl_find_user(s, args[2]);
+        if (u)
+            put_user(out, &u->rules);
+        else
+            fc_resp_put_null(out);
+    } else if (arg_is(subcommand, "cat") && argc <= 3) {
+        put_categories(out, args, argc);
+    } else if (arg_is(subcommand, "dryrun")) {
+        dry_run(s, args[2], args + 3, argc - 3);
+    } else if (arg_is(subcommand, "genpass") && argc <= 3) {
+        put_password(out, args, argc);
+    } else if (arg_is(subcommand, "log") && argc <= 3) {
+        read_log(s, args, argc);
+    } else if (arg_is(subcommand, "load") || arg_is(subcommand, "save")) {
+        use_file(s, arg_is(subcommand, "save"));
+    } else if (arg_is(subcommand, "cat") || arg_is(subcommand, "genpass") || arg_is(subcommand, "log")) {
+        kvs_reply_error(out, "ERR unknown subcommand or wrong number of arguments for '%.*s'. Try ACL HELP.",
+                        shown(subcommand), subcommand.p);
+    } else {
+        kvs_reply_subcommand_error(c, args);
+    }
+}
+
+static const fc_command acl_subcommands[] = {
+    {SUBCOMMAND("acl|cat", -2, "[category]", NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|deluser", -3, "username...", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|dryrun", -4, "username command [arg...]", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|genpass", -2, "[bits]", NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|getuser", 3, "username", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|help", 2, "", ANY_STATE, 0)},
+    {SUBCOMMAND("acl|list", 2, "", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|load", 2, "", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|log", -2, "[count|RESET]", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|save", 2, "", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|setuser", -3, "username [rule...]", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|users", 2, "", ADMIN | NOSCRIPT | ANY_STATE, 0)},
+    {SUBCOMMAND("acl|whoami", 2, "", NOSCRIPT | ANY_STATE, 0)},
+    {0},
+};
+
+const server_command kvs_acl_commands[] = {
+    {COMMAND("acl", -2, "server", "6.0.0", "Manages users and their permissions.", 0, 0), .run = acl,
+     .prepare = prepare, .flags = CMD_READS_STATE, .c.subcommands = acl_subcommands},
+    {.c = {0}},
+};

@@ -1,0 +1,289 @@
+/* Combines the configured settings with the overrides, and applies the result to the server. */
+#include <errno.h>
+#include <stdio.h>
+
+#include "effective.h"
+#include "fc/base/event.h"
+#include "kv/core/data_dir.h"
+#include "kv/core/dispatch.h"
+#include "kv/core/reply.h"
+#include "kv/features/acl/acl.h"
+#include "kv/topology/cluster/routing.h"
+#include "parameter.h"
+
+#define HISTORY_FILE "configured"
+#define ADOPTION_RETRY_MS 1000u
+#define ADOPTION_BYTES_MAX (1u << 19) /* Further steps are logged afterwards. */
+#define HISTORY_BYTES_MAX (16 * SETTINGS_BYTES_MAX)
+
+typedef struct config_state {
+    setting_list configured;
+    fc_grow text;         /* The encoding of `configured`, into which that list points. */
+    bool unsaved;         /* HISTORY_FILE is missing or out of date. */
+    bool applied;         /* The settings have been applied since `configured` last changed. */
+    bool replaced;        /* A snapshot has arrived since then, in which equal versions may have other contents. */
+    uint64_t reported_ms; /* Conflicts have been logged for the overrides up to this time. */
+    change adoption;      /* A STEP_ADOPT for each override that an edit of the configuration replaces. */
+    fc_kv_call call;      /* Receives the reply to `adoption`. on_reply is NULL unless that is pending. */
+    uint64_t adopted_ms;  /* Loop time at which `adoption` was last submitted. */
+} config_state;
+
+/* --- configured settings ------------------------------------------------------------------------------------------ */
+
+static void set_configured(config_state *x, const setting_list *list)
+{
+    fc_grow text = {.max = SIZE_MAX / 2};
+    kvs_settings_encode(list, &text);
+    x->unsaved |= !fc_slice_equal(list_text(&text), list_text(&x->text));
+    x->applied = false;
+    free(x->text.p);
+    x->text = text;
+    x->configured.count = 0;
+    kvs_settings_decode(&x->configured, list_text(&text));
+}
+
+/* Makes `list` the configured settings. Those that differ from the previous ones get the time `now_ms`, or keep their
+ * time if it is 0. */
+static void update_configured(config_state *x, setting_list *list, uint64_t now_ms)
+{
+    for (uint32_t i = 0; i < x->configured.count; i++) {
+        const setting *old = &x->configured.items[i];
+        if (!kvs_settings_find(list, old->kind, old->name)) /* The removal of a user is a change too. */
+            kvs_settings_put(list, (setting){old->kind, old->name, 0, {"", 0}});
+    }
+    for (uint32_t i = 0; i < list->count; i++) {
+        setting *item = &list->items[i];
+        const setting *old = kvs_settings_find(&x->configured, item->kind, item->name);
+        if (old)
+            item->changed_ms = !now_ms || fc_slice_equal(old->value, item->value) ? old->changed_ms : now_ms;
+        else if (item->kind == SETTING_USER)
+            item->changed_ms = now_ms;
+    }
+    set_configured(x, list);
+}
+
+static int read_history(server *s)
+{
+    fc_grow *text = &s->config->text;
+    fc_file *file;
+    int error = fc_disk_file(s->disk, HISTORY_FILE, FC_FILE_READ, &file);
+    if (error)
+        return error;
+    int64_t size = fc_file_size(file);
+    error = size < 0                              ? (int)size
+            : fc_grow_reserve(text, (size_t)size) ? fc_file_read(file, text->p, (size_t)size, 0)
+                                                  : -EFBIG;
+    fc_file_close(file);
+    text->len = error ? 0 : (size_t)size;
+    kvs_settings_decode(&s->config->configured, list_text(text));
+    return error;
+}
+
+int kvs_config_open(server *s, fc_kv_diagnostic *diagnostic)
+{
+    config_state *x = s->config = calloc(1, sizeof *x);
+    char (*values)[PARAMETER_TEXT_MAX] = calloc(PARAMETERS_MAX, sizeof *values);
+    if (!x || !values) {
+        free(values);
+        return -ENOMEM;
+    }
+    fc_grow users = {.max = SIZE_MAX / 2};
+    setting_list list = {0};
+    x->text.max = HISTORY_BYTES_MAX;
+    x->adoption.steps.max = SIZE_MAX / 2;
+    int error = read_history(s);
+    if (error && error != -ENOENT) {
+        snprintf(diagnostic->text, sizeof diagnostic->text, "cannot read the file `" HISTORY_FILE "`: %s",
+                 fc_wal_strerror(error));
+    } else if (kvs_acl_read_users(s, &users, diagnostic)) {
+        kvs_settings_decode(&list, list_text(&users));
+        const parameter *p;
+        for (uint32_t i = 0; (p = kvs_parameter_at(i)); i++) {
+            kvs_parameter_get(s, i, values[i]);
+            if (!p->fixed && !p->is_password)
+                kvs_settings_put(
+                    &list, (setting){SETTING_PARAMETER, {p->name, strlen(p->name)}, 0, {values[i], strlen(values[i])}});
+        }
+        update_configured(x, &list, error ? 0 : fc_wall_ns() / FC_NS_PER_MS);
+        error = 0;
+    } else {
+        error = -EINVAL;
+    }
+    free(list.items);
+    free(users.p);
+    free(values);
+    return error;
+}
+
+void kvs_config_free(server *s)
+{
+    if (!s->config)
+        return;
+    free(s->config->configured.items);
+    free(s->config->text.p);
+    free(s->config->adoption.steps.p);
+    free(s->config);
+}
+
+setting kvs_config_configured(const server *s, setting_kind kind, fc_slice name)
+{
+    const setting *found = kvs_settings_find(&s->config->configured, kind, name);
+    return found ? *found : (setting){kind, name, 0, {"", 0}};
+}
+
+bool kvs_config_reload_users(server *s, fc_kv_diagnostic *error)
+{
+    config_state *x = s->config;
+    fc_grow users = {.max = SIZE_MAX / 2};
+    setting_list list = {0};
+    bool valid = kvs_acl_read_users(s, &users, error);
+    for (uint32_t i = 0; i < x->configured.count && x->configured.items[i].kind == SETTING_PARAMETER; i++)
+        kvs_settings_put(&list, x->configured.items[i]);
+    kvs_settings_decode(&list, list_text(&users));
+    if (valid)
+        update_configured(x, &list, 0);
+    free(list.items);
+    free(users.p);
+    return valid;
+}
+
+/* --- effective settings ------------------------------------------------------------------------------------------- */
+
+static void apply_parameter(server *s, const setting *item)
+{
+    char value[PARAMETER_TEXT_MAX];
+    int index = kvs_parameter_find(item->name);
+    if (index < 0 || item->value.n >= sizeof value) /* A node of a later release may know more parameters. */
+        return;
+    *fc_slice_write(value, item->value) = 0;
+    kvs_parameter_set(s, (uint32_t)index, value);
+}
+
+/* Logs a disagreement between the configuration and an override from before this start, so that neither is ignored
+ * silently. */
+static void report_conflict(const server *s, const setting *override, const setting *configured)
+{
+    uint64_t uptime_ms = fc_loop_now_ms(s->loop) - s->started_ms;
+    if (!configured || fc_slice_equal(override->value, configured->value) ||
+        override->changed_ms + uptime_ms >= fc_wall_ns() / FC_NS_PER_MS)
+        return;
+    bool applies = override_applies(override, configured), is_user = override->kind == SETTING_USER;
+    fc_event_log(applies ? FC_EVENT_WARNING : FC_EVENT_INFO, FC_EVENT_NO_GROUP,
+                 applies ? "%s %.*s differs from this node's configuration, because it was changed later with %s"
+                         : "%s %.*s was edited in this node's configuration, which replaces an earlier change with %s",
+                 is_user ? "user" : "parameter", (int) override->name.n, override->name.p,
+                 is_user ? "ACL or CONFIG SET requirepass" : "CONFIG SET");
+}
+
+static void apply(server *s, fc_slice stored)
+{
+    const setting_list *configured = &s->config->configured;
+    change *adoption = &s->config->adoption;
+    uint64_t latest_ms = 0;
+    adoption->steps.len = 0;
+    setting_list overrides = {0}, effective = {0};
+    kvs_settings_decode(&overrides, stored);
+    kvs_settings_decode(&effective, list_text(&s->config->text));
+    const setting *others = kvs_settings_find(&overrides, SETTING_USER, OTHER_USERS);
+    for (uint32_t i = 0; i < effective.count; i++)
+        if (effective.items[i].kind == SETTING_USER && override_applies(others, &effective.items[i]))
+            effective.items[i].value.n = 0;
+    for (uint32_t i = 0; i < overrides.count; i++) {
+        const setting *item = &overrides.items[i], *own = kvs_settings_find(configured, item->kind, item->name);
+        if (item->changed_ms > s->config->reported_ms)
+            report_conflict(s, item, own);
+        latest_ms = item->changed_ms > latest_ms ? item->changed_ms : latest_ms;
+        if (override_applies(item, own))
+            kvs_settings_put(&effective, *item);
+        else if (adoption->steps.len < ADOPTION_BYTES_MAX)
+            kvs_change_add(adoption, STEP_ADOPT, own, (fc_slice){"", 0});
+    }
+    s->config->reported_ms = latest_ms;
+    uint32_t i = 0;
+    for (; i < effective.count && effective.items[i].kind == SETTING_PARAMETER; i++)
+        if (!is_sharded(s)) /* There, CONFIG SET changes parameters directly. */
+            apply_parameter(s, &effective.items[i]);
+    kvs_acl_set_users(s, effective.items + i, effective.count - i);
+    free(overrides.items);
+    free(effective.items);
+}
+
+static shard *shard_of_overrides(const server *s)
+{
+    return s->settings.replicated ? s->shards[FC_KV_REPLICATED_GROUP] : s->standalone;
+}
+
+void kvs_config_refresh(server *s)
+{
+    config_state *x = s->config;
+    if (!s->loop || s->stopped || s->scripting) /* A running script's changes are tentative. */
+        return;
+    const shard *sh = shard_of_overrides(s);
+    uint64_t version = sh ? fc_keyspace_version(sh->keyspace, FC_SYSTEM_DB, OVERRIDES_KEY, sh->written_ms) : 0;
+    /* Keep the overrides while a replica is without its data, because they may restrict users. */
+    bool lacks_data = !version && s->settings.replicated && !(sh && sh->replica.forwarder.synced);
+    if (x->applied && (lacks_data || (version == s->settings_version && !x->replaced)))
+        return;
+    fc_slice stored = {NULL, 0};
+    if (version)
+        fc_keyspace_get(sh->keyspace, FC_SYSTEM_DB, OVERRIDES_KEY, sh->written_ms, &stored);
+    if (version < s->users_version) /* A majority has lost an unsynced change that this node had applied. */
+        s->users_version = version;
+    x->applied = true;
+    x->replaced = false;
+    s->settings_version = version;
+    apply(s, stored);
+    int error = version && x->unsaved
+                    ? kvs_data_dir_replace(s->disk, HISTORY_FILE, HISTORY_FILE "~", list_text(&s->config->text))
+                    : 0;
+    if (error)
+        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
+                     "cannot write the file `" HISTORY_FILE "`, so later edits of "
+                     "the configuration may not replace values from CONFIG SET or ACL: %s",
+                     fc_wal_strerror(error));
+    x->unsaved &= !version || error;
+}
+
+void kvs_config_on_change(server *s, const fc_slice *args, bool succeeded)
+{
+    /* Otherwise the next start would take the loaded file for an edit that replaces later changes. */
+    if (succeeded && arg_is(args[3], "load"))
+        kvs_config_reload_users(s, &(fc_kv_diagnostic){0});
+    kvs_config_refresh(s);
+}
+
+void kvs_config_on_snapshot(server *s)
+{
+    s->config->replaced = true;
+    kvs_config_refresh(s);
+}
+
+/* A failure needs no handling, because the steps are submitted again until the overrides have changed. */
+static void on_adopted(fc_kv_call *call, fc_slice reply) { call->on_reply = NULL; }
+
+void kvs_config_tick(server *s)
+{
+    config_state *x = s->config;
+    shard *sh = shard_of_overrides(s);
+    uint64_t now_ms = fc_loop_now_ms(s->loop);
+    kvs_config_refresh(s);
+    kvs_acl_confirm_logins(s);
+    if (!x->adoption.steps.len || x->call.on_reply || !sh || s->scripting || s->stats.error ||
+        now_ms < x->adopted_ms + ADOPTION_RETRY_MS)
+        return;
+    client *c = kvs_client_for_call(s, &x->call);
+    if (!c)
+        return;
+    const fc_command *command = &kvs_change_command;
+    const fc_slice args[] = {
+        {command->name, strlen(command->name)}, list_text(&x->adoption.steps), {"config", 6}, {"set", 3}};
+    size_t begin = s->out.n;
+    x->adopted_ms = now_ms;
+    x->call.on_reply = on_adopted;
+    if (exec_mode_of(c, sh, true, FC_KV_LINEARIZABLE) <= EXEC_VIA_LOG &&
+        kvs_enqueue_command(c, sh, command, ITEM_COMMAND, args, FC_ARRAY_LEN(args), FC_KV_FLUSHED) && s->out.n == begin)
+        return;
+    s->out.n = begin;
+    x->call.on_reply = NULL;
+    kvs_client_complete_pending(c, 0);
+}

@@ -1,0 +1,153 @@
+/* Lookup, parsing and formatting of CONFIG parameters. */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "fc/base/event.h"
+#include "kv/core/reply.h"
+#include "parameter.h"
+
+static const parameter *all[PARAMETERS_MAX + 1];
+
+__attribute__((constructor)) static void register_parameters(void)
+{
+    const parameter *const tables[] = {kvs_active_parameters, kvs_tuning_parameters, kvs_fixed_parameters};
+    uint32_t count = 0;
+    for (size_t i = 0; i < FC_ARRAY_LEN(tables); i++)
+        for (const parameter *p = tables[i]; p->name; p++) {
+            if (count == PARAMETERS_MAX || kvs_parameter_find((fc_slice){p->name, strlen(p->name)}) >= 0)
+                abort();
+            all[count++] = p;
+        }
+}
+
+const parameter *kvs_parameter_at(uint32_t index) { return all[index]; }
+
+int kvs_parameter_find(fc_slice name)
+{
+    for (int i = 0; all[i]; i++)
+        if (arg_is(name, all[i]->name) || (all[i]->alias && arg_is(name, all[i]->alias)))
+            return i;
+    return -1;
+}
+
+bool kvs_parse_memory(fc_slice text, int64_t *bytes)
+{
+    static const struct {
+        const char *suffix;
+        int64_t factor;
+    } units[] = {{"", 1},        {"b", 1},        {"k", 1000},       {"kb", 1 << 10},
+                 {"m", 1000000}, {"mb", 1 << 20}, {"g", 1000000000}, {"gb", 1 << 30}};
+    size_t digits = 0;
+    for (*bytes = 0; digits < text.n && text.p[digits] >= '0' && text.p[digits] <= '9'; digits++)
+        if (__builtin_mul_overflow(*bytes, 10, bytes) || __builtin_add_overflow(*bytes, text.p[digits] - '0', bytes))
+            return false;
+    for (size_t i = 0; i < FC_ARRAY_LEN(units); i++)
+        if (arg_is((fc_slice){text.p + digits, text.n - digits}, units[i].suffix))
+            return !__builtin_mul_overflow(*bytes, units[i].factor, bytes);
+    return false;
+}
+
+/* Returns the word with the given position among the choices of a boolean or an enumeration; p is NULL after the last
+ * word. */
+static fc_slice choice_at(const parameter *p, int64_t position)
+{
+    const char *word = p->type == PARAM_BOOL ? "no, yes" : p->choices;
+    for (; position > 0; position--) {
+        if (!(word = strchr(word, ' ')))
+            return (fc_slice){NULL, 0};
+        word++;
+    }
+    return (fc_slice){word, strcspn(word, ",")};
+}
+
+static void format_number(const parameter *p, int64_t number, char value[PARAMETER_TEXT_MAX])
+{
+    if (p->type == PARAM_INTEGER || p->type == PARAM_MEMORY)
+        snprintf(value, PARAMETER_TEXT_MAX, "%" PRId64, number);
+    else
+        *fc_slice_write(value, choice_at(p, number)) = 0;
+}
+
+static bool fail(char reason[PARAMETER_TEXT_MAX], const char *text)
+{
+    snprintf(reason, PARAMETER_TEXT_MAX, "%s", text);
+    return false;
+}
+
+static bool parse_number(const parameter *p, fc_slice text, int64_t *number, char reason[PARAMETER_TEXT_MAX])
+{
+    if (p->type == PARAM_BOOL || p->type == PARAM_ENUM) {
+        for (*number = 0; choice_at(p, *number).p; ++*number)
+            if (fc_slice_equal_nocase(text, choice_at(p, *number)))
+                return true;
+        if (p->type == PARAM_BOOL)
+            return fail(reason, "argument must be 'yes' or 'no'");
+        snprintf(reason, PARAMETER_TEXT_MAX, "argument(s) must be one of the following: %s", p->choices);
+        return false;
+    }
+    if (p->type == PARAM_MEMORY && !kvs_parse_memory(text, number))
+        return fail(reason, "argument must be a memory value");
+    char digits[FC_RESP_INTEGER_MAX];
+    if (p->type == PARAM_INTEGER &&
+        !(arg_number(text, number) && fc_resp_format_integer(digits, *number) == text.n)) /* No leading zeros. */
+        return fail(reason, "argument couldn't be parsed into an integer");
+    if (*number >= p->min && *number <= p->max)
+        return true;
+    snprintf(reason, PARAMETER_TEXT_MAX, "argument must be between %" PRId64 " and %" PRId64 " inclusive", p->min,
+             p->max);
+    return false;
+}
+
+bool kvs_parameter_parse(const server *s, uint32_t index, fc_slice text, char value[PARAMETER_TEXT_MAX])
+{
+    const parameter *p = all[index];
+    int64_t number;
+    if (p->type == PARAM_TEXT) {
+        bool fits = text.n < PARAMETER_TEXT_MAX && !memchr(text.p, 0, text.n);
+        if (!fits && !p->check)
+            return fail(value, "argument must have at most 255 bytes and no NUL bytes");
+        *fc_slice_write(value, (fc_slice){text.p, fits ? text.n : 0}) = 0;
+    } else if (parse_number(p, text, &number, value)) {
+        format_number(p, number, value);
+    } else {
+        return false;
+    }
+    const char *reason = p->check ? p->check(s, text, value) : NULL;
+    if (!reason && p->fixed) {
+        char current[PARAMETER_TEXT_MAX];
+        kvs_parameter_get(s, index, current);
+        reason = arg_is((fc_slice){value, strlen(value)}, current) ? NULL : p->fixed;
+    }
+    return !reason || fail(value, reason);
+}
+
+void kvs_parameter_get(const server *s, uint32_t index, char value[PARAMETER_TEXT_MAX])
+{
+    const parameter *p = all[index];
+    if (p->get)
+        format_number(p, p->get(s), value);
+    else if (p->get_text)
+        p->get_text(s, value);
+    else
+        snprintf(value, PARAMETER_TEXT_MAX, "%s", s->remembered[index] ? s->remembered[index] : p->initial);
+}
+
+void kvs_parameter_set(server *s, uint32_t index, const char *value)
+{
+    const parameter *p = all[index];
+    char current[PARAMETER_TEXT_MAX];
+    int64_t number;
+    kvs_parameter_get(s, index, current);
+    if (p->fixed || !strcmp(current, value))
+        return;
+    if (p->set) {
+        if (parse_number(p, (fc_slice){value, strlen(value)}, &number, current))
+            p->set(s, number);
+    } else if (p->set_text) {
+        p->set_text(s, value);
+    } else {
+        free(s->remembered[index]);
+        if (!(s->remembered[index] = strdup(value)))
+            fc_out_of_memory(0);
+    }
+}

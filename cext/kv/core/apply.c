@@ -1,0 +1,356 @@
+/* Applies committed log entries, either from a batch whose clients await replies or by replaying the entry's bytes. */
+#include <string.h>
+
+#include "capacity.h"
+#include "dispatch.h"
+#include "fc/base/event.h"
+#include "kv/admin/admin.h"
+#include "kv/admin/config/effective.h"
+#include "kv/features/acl/acl.h"
+#include "kv/features/blocking.h"
+#include "kv/features/once.h"
+#include "kv/features/pubsub/notifications.h"
+#include "kv/features/pubsub/pubsub.h"
+#include "kv/features/tracking.h"
+#include "kv/features/transaction.h"
+#include "kv/topology/cluster/routing.h"
+#include "prefetch.h"
+#include "reply.h"
+
+static fc_call call_at(shard *sh, const batch *b, const item *it)
+{
+    if (!b->entry.len)
+        return kvs_shard_call(sh);
+    fc_call call = entry_call(b->entry.p, it->at, it->logged ? ++sh->applied : sh->applied);
+    if (it->logged)
+        call.memory = b->memory;
+    return call;
+}
+
+static int replay(shard *sh, const char *entry, size_t from, size_t to);
+
+/* --- batches with clients ----------------------------------------------------------------------------------------- */
+
+/* Processes the unlogged records of a script: either its reads, or all others. A record holds a key that the script did
+ * not find (kvs_script_defer_miss), an empty word and a key that it read for a tracking client, or a PUBLISH command.
+ */
+static void run_records(shard *sh, client *c, const char *p, const char *end, bool reads)
+{
+    while (p < end) {
+        uint32_t argc;
+        uint8_t db;
+        p = entry_get_count(p, end, &argc, &db);
+        const fc_slice *args = kvs_args_unpack(sh->s, &p, end, argc);
+        if (!args)
+            fc_out_of_memory(0);
+        if (reads != (argc == 2))
+            continue;
+        if (argc == 1) {
+            kvs_on_key_missed(sh, db, args[0]);
+        } else if (argc == 2) {
+            kvs_tracking_add_key(c, args[1]);
+        } else {
+            bool sharded = arg_is(args[0], "spublish");
+            kvs_pubsub_publish(sh->s, sharded, args[1], args[2]);
+            if (sh->s->topology->publish)
+                sh->s->topology->publish(sh->s, sharded, args[1], args[2]);
+        }
+    }
+}
+
+/* Applies the writes that a script recorded, exactly as a follower does, then sends the script's Pub/Sub messages and
+ * its reply. Its reads are tracked first, so that its own writes invalidate them. */
+static void run_result(shard *sh, const batch *b, const item *it)
+{
+    server *s = sh->s;
+    script_result result = kvs_batch_result(b, it);
+    const char *records = b->unlogged.p + result.messages, *end = b->unlogged.p + result.reply;
+    run_records(sh, it->client, records, end, true);
+    if (it->logged && replay(sh, b->entry.p, result.effects, result.effects_end) < 0)
+        fc_out_of_memory(0);
+    run_records(sh, it->client, records, end, false);
+    size_t from = s->out.n;
+    fc_resp_put_raw(&s->out, b->unlogged.p + result.reply, it->at - result.reply);
+    count_if_error(s, it->command, from);
+}
+
+static bool is_plain_read(const item *it) { return it->kind == ITEM_COMMAND && !it->logged && it->command->run; }
+
+static void run_keyed(shard *sh, const batch *b, const item *it, fc_slice *args, uint32_t argc, bool in_transaction)
+{
+    server *s = sh->s;
+    client *c = it->client;
+    size_t from = s->out.n;
+    fc_call call = call_at(sh, b, it);
+    call.waited = it->kind == ITEM_RETRY;
+    call.db = it->db;
+    call.no_touch = c->no_touch;
+    if (in_transaction)
+        call.memory = admitted_limits(call.memory);
+    track_reads(c, it->command, args, argc);
+    bool would_block = kvs_run_command(sh, it->command, args, argc, &call) == 1;
+    uint64_t took_us = 0;
+    count_if_error(s, it->command, from);
+    if (kvs_record_timing(s, it->command, &took_us))
+        kvs_slowlog_add(c, it->command, args, argc, took_us);
+    if (FC_UNLIKELY(it->command == &kvs_change_command))
+        kvs_config_on_change(s, args, s->out.n > from && s->out.p[from] != FC_RESP_ERROR);
+    else if (it->kind == ITEM_RETRY)
+        kvs_blocked_retry_done(c, !would_block);
+    else if (would_block && in_transaction && it->command->keys[1].flags)
+        /* In a transaction, BLMOVE replies null like LMOVE instead of blocking. */
+        fc_resp_put_null(&s->out);
+    else if (would_block && in_transaction)
+        fc_resp_put_null_array(&s->out);
+    else if (would_block && !c->conn.dead)
+        kvs_block_client(c, sh, it->command, args, argc);
+}
+
+static void run_item(shard *sh, const batch *b, const item *it, bool in_transaction)
+{
+    server *s = sh->s;
+    client *c = it->client;
+    if (FC_UNLIKELY(it->kind == ITEM_RESULT)) {
+        run_result(sh, b, it);
+        kvs_blocked_retry_done(c, true); /* If the client is blocked, this was the error for its retry. */
+        return;
+    }
+    if (FC_UNLIKELY(it->kind == ITEM_BARRIER)) {
+        c->pipeline.caught_up = true;
+        return;
+    }
+    if (FC_UNLIKELY(b->settings_version != s->settings_version) && !it->logged && kvs_acl_is_outdated(s, b, it)) {
+        PUT_ERROR(&s->out, PERMISSION_REVOKED);
+        kvs_blocked_retry_done(c, true);
+        return;
+    }
+    if (FC_UNLIKELY(s->out.failed || (c->conn.dead && !c->call)) && is_plain_read(it))
+        return; /* The reply would be discarded. */
+    uint32_t argc;
+    fc_slice *args = kvs_batch_args(s, b, it, &argc);
+    size_t from = s->out.n;
+    if (!args) /* Out of memory. Abort, because skipping a logged command would make this replica diverge. */
+        fc_out_of_memory(0);
+    if (it->command->run) {
+        run_keyed(sh, b, it, args, argc, in_transaction);
+        return;
+    }
+    const server_command *handler = as_server_command(it->command);
+    c->is_broadcasting = it->logged;
+    if (!c->conn.dead || (handler->flags & CMD_BROADCAST))
+        kvs_run_handler(c, handler, args, argc);
+    c->is_broadcasting = false;
+    count_if_error(s, it->command, from);
+}
+
+static bool check_watches(shard *sh, const batch *b, const item *it)
+{
+    const fc_grow *from = it->logged ? &b->entry : &b->unlogged;
+    const char *p = from->p + it->at + 1;
+    return kvs_watches_unchanged(sh, &p, from->p + from->len, b->entry.len ? batch_time(b) : kvs_shard_read_time(sh));
+}
+
+static void run_transaction(shard *sh, const batch *b, const item *it)
+{
+    server *s = sh->s;
+    if (it->watches_checked || check_watches(sh, b, it)) {
+        fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, it->count);
+        it->client->multi.executing = true;
+        for (uint32_t i = 1; i <= it->count; i++)
+            run_item(sh, b, it + i, true);
+        it->client->multi.executing = false;
+    } else {
+        fc_resp_put_null_array(&s->out);
+    }
+}
+
+void kvs_batch_run_transaction(shard *sh, const batch *b) { run_transaction(sh, b, b->items); }
+
+static void put_rejection(server *s, const batch *b, const item *it, const char *reason)
+{
+    reason = s->topology->rejection(s, b, it, reason);
+    if (reason)
+        fc_resp_put_error(&s->out, reason, strlen(reason));
+    else
+        kvs_client_close(it->client);
+}
+
+static void reject_item(shard *sh, const batch *b, const item *it, const char *reason)
+{
+    if (it->kind == ITEM_BARRIER) /* The request starts another one, unless this node has given up on the leader. */
+        return;
+    const server_command *handler = it->kind == ITEM_RESULT ? NULL : as_server_command(it->command);
+    if (handler && !((handler->flags & CMD_BROADCAST) && sh->s->settings.replicated))
+        run_item(sh, b, it, false);
+    else
+        put_rejection(sh->s, b, it, reason);
+    if (it->kind == ITEM_RETRY || it->kind == ITEM_RESULT)
+        kvs_blocked_retry_done(it->client, true);
+}
+
+/* Executes or rejects every item of a batch. Consecutive replies to one client are sent together. */
+static void process_items(shard *sh, const batch *b, bool rejected, const char *reason)
+{
+    server *s = sh->s;
+    client *before = s->current;
+    uint32_t replied = 0;
+    kvs_start_timing(s);
+    for (uint32_t i = b->first; i < b->count;) {
+        client *c = b->items[i].client;
+        uint32_t completed = 0;
+        size_t begin = s->out.n;
+        s->current = c;
+        s->out.protocol = c->protocol;
+        if (FC_UNLIKELY(c->login.at_ms != LOGIN_CONFIRMED) && !rejected && c->login.at_ms != LOGIN_REVOKED)
+            c->login.at_ms = LOGIN_CONFIRMED;
+        do {
+            size_t from = s->out.n;
+            const item *it = &b->items[i];
+            if (FC_UNLIKELY(rejected))
+                reject_item(sh, b, it, reason);
+            else if (it->kind == ITEM_TRANSACTION)
+                run_transaction(sh, b, it);
+            else
+                run_item(sh, b, it, false);
+            i += 1 + it->count;
+            completed++;
+            if (FC_UNLIKELY(it->kind == ITEM_PART || it->is_part) && !kvs_cross_shard_part_done(c, from))
+                continue;
+            kvs_client_finish_reply(c, from);
+            kvs_client_order_reply(c, it->reply_seq, from);
+        } while (i < b->count && b->items[i].client == c && s->out.n - begin < OUT_FLUSH_BYTES && !s->out.failed);
+        kvs_client_deliver(c, begin);
+        replied += completed;
+        bool recheck = c->login.recheck && !c->conn.dead; /* Completion may free a closed client. */
+        kvs_client_complete_pending(c, completed);
+        if (FC_UNLIKELY(recheck))
+            kvs_acl_enforce(c);
+    }
+    kvs_record_latency(s, b->read_ns, b->read_ns ? replied : 0);
+    s->current = before;
+    if (before)
+        s->out.protocol = before->protocol;
+}
+
+void kvs_batch_run(shard *sh, batch *b)
+{
+    if (b->entry.len) {
+        if (FC_UNLIKELY(batch_time(b) < sh->written_ms))
+            kvs_clock_report_jump(sh->s, (int64_t)(batch_time(b) - sh->written_ms));
+        kvs_shard_set_time(sh, batch_time(b));
+    }
+    if (FC_UNLIKELY(b->evicted_bytes) && replay(sh, b->entry.p, ENTRY_HEADER_BYTES, b->entry.len) < 0)
+        fc_out_of_memory(0);
+    process_items(sh, b, false, NULL);
+}
+
+void kvs_batch_reject(shard *sh, batch *b, const char *reason) { process_items(sh, b, true, reason); }
+
+/* --- replay ------------------------------------------------------------------------------------------------------- */
+
+/* Executes a logged server command (CMD_BROADCAST) without a client, unless the log is being replayed offline. */
+static void replay_broadcast(server *s, const server_command *handler, const fc_slice *args, uint32_t argc)
+{
+    if (!s->loop)
+        return;
+    client nobody = {.s = s, .conn.dead = true, .protocol = 2, .is_broadcasting = true};
+    size_t replies = s->out.n;
+    bool failed = s->out.failed;
+    handler->run(&nobody, args, argc);
+    s->out.n = replies;
+    s->out.failed = failed;
+}
+
+static int replay_command(shard *sh, const fc_slice *args, uint32_t argc, fc_call *call)
+{
+    server *s = sh->s;
+    const fc_command *command = kvs_command_find(args[0]);
+    if (FC_UNLIKELY(!command) && arg_is(args[0], fc_evict_command.name))
+        command = &fc_evict_command;
+    const server_command *handler = as_server_command(command);
+    if (FC_UNLIKELY(handler != NULL) && (handler->flags & CMD_BROADCAST) && has_arity(command, argc)) {
+        replay_broadcast(s, handler, args, argc);
+        return 0;
+    }
+    if (!command && arg_is(args[0], kvs_change_command.name))
+        command = &kvs_change_command;
+    if (!command || !is_logged(command) || needs_interpreter(command, args))
+        return -1;
+    size_t replies = s->out.n;
+    bool failed = s->out.failed;
+    call->index = ++sh->applied;
+    kvs_run_command(sh, command, args, argc, call);
+    s->out.n = replies;
+    s->out.failed = failed;
+    if (FC_UNLIKELY(command == &kvs_change_command))
+        kvs_config_refresh(s);
+    return 0;
+}
+
+/* Applies the commands between the byte offsets `from` and `to` of a log entry. Returns 0, or -1 if the entry is
+ * malformed. */
+static int replay(shard *sh, const char *entry, size_t from, size_t to)
+{
+    const char *p = entry + from, *end = entry + to, *prefetched = p;
+    uint64_t now_ms = fc_get64(entry);
+    /* Number of commands of the current MULTI transaction that are still to be replayed. */
+    uint32_t in_transaction = 0;
+    bool skips = false;
+    fc_memory_limits memory = {0, 0};
+    while (p < end) {
+        if (p >= prefetched)
+            prefetched = kvs_prefetch_entry(sh, p, end);
+        size_t at = (size_t)(p - entry);
+        uint32_t argc;
+        uint8_t db;
+        p = entry_get_count(p, end, &argc, &db);
+        if (!p)
+            return -1;
+        if (argc == ENTRY_RESULTS)
+            break;
+        if (argc == ENTRY_LIMITS) {
+            if (end - p < (ptrdiff_t)ENTRY_LIMITS_BYTES)
+                return -1;
+            memory = (fc_memory_limits){fc_get64(p), fc_get64(p + 8)};
+            p += ENTRY_LIMITS_BYTES;
+            continue;
+        }
+        if (argc == 0) {
+            skips = !kvs_watches_unchanged(sh, &p, end, now_ms);
+            if (!p || !(p = fc_get_varint32(p, end, &in_transaction)))
+                return -1;
+            sh->watch_failures += skips;
+            continue;
+        }
+        bool waited = argc & ENTRY_WAITED;
+        argc &= ~ENTRY_WAITED;
+        fc_slice *args = kvs_args_unpack(sh->s, &p, end, argc);
+        if (!args)
+            return -1;
+        fc_call call = entry_call(entry, at, 0);
+        call.waited = waited;
+        call.db = db;
+        call.memory = memory;
+        if (in_transaction) {
+            in_transaction--;
+            if (skips)
+                continue;
+            call.memory = admitted_limits(memory);
+        }
+        if (replay_command(sh, args, argc, &call) < 0)
+            return -1;
+    }
+    return 0;
+}
+
+int kvs_batch_replay(shard *sh, fc_slice entry)
+{
+    if (entry.n < ENTRY_HEADER_BYTES)
+        return -1;
+    kvs_shard_set_time(sh, fc_get64(entry.p));
+    int error = replay(sh, entry.p, ENTRY_HEADER_BYTES, entry.n);
+    if (error)
+        return error;
+    sh->applied_bytes += entry.n;
+    return 0;
+}

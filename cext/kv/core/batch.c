@@ -1,0 +1,424 @@
+/* Encodes batches of commands as log entries.
+ *
+ * An entry holds the writes of one event loop iteration. It has a timestamp (8 bytes) and a random seed (8 bytes),
+ * followed by any number of these records:
+ *     command         the argument count, then the length and bytes of each argument; ENTRY_WAITED in the count
+ *                     marks the retry of a blocked command
+ *     transaction     0, the watched keys (a count, then the length, key and 8-byte version of each), the number
+ *                     of commands, and the commands
+ *     memory limits   ENTRY_LIMITS, then the soft and the hard limit (8 bytes each) for the commands that follow
+ * An entry that evicts keys holds only commands named `evict` (fc_evict_command).
+ * All counts and lengths are varints (fc/base/varint.h). Bits 32 and up of an argument count, and of a watched key's
+ * length, hold the database.
+ *
+ * Execution (apply.c) depends only on these bytes, so a replay gives the same result. Other commands, such as reads
+ * pipelined after a write or PUBLISH in a transaction, keep their order in the batch but are not logged. Scripts are
+ * not logged either: scripting/effects.c replaces them with the commands that they execute. In replicated mode, the
+ * messages of scripts and transactions, and changes of the script cache, are logged too (CMD_BROADCAST). */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "batch.h"
+#include "capacity.h"
+#include "dispatch.h"
+#include "fc/base/array.h"
+#include "fc/base/event.h"
+#include "fc/base/slice.h"
+#include "kv/features/once.h"
+
+#define RETAINED_BYTES 65536u /* Buffer capacity that a cleared batch keeps for reuse. */
+#define RETAINED_ITEMS 8192u
+#define MANY_KEYS 16
+#define SPARES_MAX 64u
+
+bool kvs_args_pack(fc_grow *to, uint8_t db, const fc_slice *args, uint32_t argc)
+{
+    size_t n = FC_VARINT64_MAX;
+    for (uint32_t i = 0; i < argc; i++)
+        n += args[i].n + FC_VARINT32_MAX;
+    if (!fc_grow_reserve(to, n))
+        return false;
+    char *p = entry_put_count(to->p + to->len, argc, db);
+    for (uint32_t i = 0; i < argc; i++) {
+        p = fc_put_varint(p, args[i].n);
+        p = fc_slice_write(p, args[i]);
+    }
+    to->len = (size_t)(p - to->p);
+    return true;
+}
+
+fc_slice *kvs_args_unpack(server *s, const char **p, const char *end, uint32_t argc)
+{
+    fc_slice *args = argc <= (size_t)(end - *p) ? kvs_reserve_args(s, argc) : NULL;
+    for (uint32_t i = 0; args && i < argc; i++) {
+        uint32_t n;
+        *p = fc_get_varint32(*p, end, &n);
+        if (!*p || n > (size_t)(end - *p))
+            return NULL;
+        args[i] = (fc_slice){*p, n};
+        *p += n;
+    }
+    return args;
+}
+
+bool kvs_batch_begin_entry(server *s, batch *b)
+{
+    if (b->entry.len)
+        return true;
+    if (!fc_grow_reserve(&b->entry, ENTRY_HEADER_BYTES))
+        return false;
+    fc_put64(b->entry.p, kvs_clock_ms(s));
+    fc_put64(b->entry.p + 8, fc_hash_next(&s->rng));
+    b->entry.len = ENTRY_HEADER_BYTES;
+    return true;
+}
+
+bool kvs_batch_add_limits(batch *b, const shard *sh)
+{
+    if (b->memory.hard)
+        return true;
+    if (!kvs_batch_begin_entry(sh->s, b) || !fc_grow_reserve(&b->entry, FC_VARINT32_MAX + ENTRY_LIMITS_BYTES))
+        return false;
+    b->memory = kvs_shard_memory_limits(sh);
+    char *p = fc_put_varint(b->entry.p + b->entry.len, ENTRY_LIMITS);
+    fc_put64(p, b->memory.soft);
+    fc_put64(p + 8, b->memory.hard);
+    b->entry.len = (size_t)(p + ENTRY_LIMITS_BYTES - b->entry.p);
+    return true;
+}
+
+static item *add_item(batch *b)
+{
+    if (b->count == b->capacity && !FC_ARRAY_GROW(b->items, b->capacity, 64))
+        return NULL;
+    return &b->items[b->count];
+}
+
+static bool add_command(batch *b, client *c, const fc_command *command, item_kind kind, fc_grow **to)
+{
+    item *it = add_item(b);
+    bool logged = is_logged_for(c, command);
+    if (!it || (logged && !kvs_batch_begin_entry(c->s, b)))
+        return false;
+    *to = logged ? &b->entry : &b->unlogged;
+    *it = (item){.client = c,
+                 .command = command,
+                 .at = (uint32_t)(*to)->len,
+                 .reply_seq = c->replies.last_seq + 1,
+                 .kind = (uint8_t)kind,
+                 .db = client_db(c),
+                 .logged = logged};
+    return true;
+}
+
+static void finish_item(batch *b, const fc_command *command)
+{
+    b->grows |= b->items[b->count].logged && (!command->run || (command->flags & FC_COMMAND_GROWS));
+    b->count++;
+}
+
+/* Returns whether a command, or the one that it wraps in ONCE, can do far more work than its arguments suggest. */
+static bool amplifies(const fc_command *command, const fc_slice *args)
+{
+    if (command == &kvs_once_command)
+        command = kvs_command_find(args[ONCE_INNER]);
+    return command && (command->flags & FC_COMMAND_AMPLIFIES);
+}
+
+/* Returns whether a write combines so many keys that its cost can be a large multiple of the size of the data. Every
+ * replica executes a logged write, so the leader tries such a write alone first. If that stalls it for long enough to
+ * be replaced, the write never reaches the log. */
+static bool combines_many_keys(const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    uint32_t at[MANY_KEYS];
+    if (!amplifies(command, args))
+        return false;
+    uint32_t inner = command == &kvs_once_command ? ONCE_INNER : 0;
+    command = kvs_command_find(args[inner]);
+    return !(command->flags & FC_COMMAND_BLOCKS) &&
+           fc_command_keys(command, args + inner, argc - inner, at, MANY_KEYS) >= MANY_KEYS;
+}
+
+bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc)
+{
+    fc_grow *to;
+    if (!add_command(b, c, command, kind, &to) || !kvs_args_pack(to, client_db(c), args, argc))
+        return false;
+    if (FC_UNLIKELY(needs_interpreter(command, args)) && kind != ITEM_BARRIER)
+        b->needs_trial = b->items[b->count].script = true;
+    if (FC_UNLIKELY(argc > MANY_KEYS) && c->s->host && combines_many_keys(command, args, argc))
+        b->needs_trial = true;
+    b->arguments += argc;
+    b->amplifiers += (command->flags & FC_COMMAND_AMPLIFIES) != 0;
+    finish_item(b, command);
+    return true;
+}
+
+bool kvs_batch_add_item(batch *b, item it)
+{
+    if (!add_item(b))
+        return false;
+    b->items[b->count++] = it;
+    return true;
+}
+
+/* Returns the offset at which the arguments of a command end. */
+static uint32_t end_of(server *s, const batch *b, const item *it)
+{
+    uint32_t argc;
+    const fc_slice *args = kvs_batch_args(s, b, it, &argc);
+    if (!args)
+        fc_out_of_memory(0);
+    return (uint32_t)(args[argc - 1].p + args[argc - 1].n - (it->logged ? b->entry.p : b->unlogged.p));
+}
+
+bool kvs_batch_add_copy(server *s, batch *b, const batch *from, const item *it)
+{
+    fc_grow *to = it->logged ? &b->entry : &b->unlogged;
+    item copy = *it;
+    copy.at = (uint32_t)to->len;
+    copy.watches_checked = it->kind == ITEM_TRANSACTION;
+    if (copy.watches_checked)
+        return kvs_batch_add_item(b, copy);
+    b->grows |= it->logged && (it->command->flags & FC_COMMAND_GROWS);
+    return kvs_batch_add_item(b, copy) &&
+           fc_grow_add(to, (it->logged ? from->entry.p : from->unlogged.p) + it->at, end_of(s, from, it) - it->at);
+}
+
+static item result_of(const item *it, size_t at)
+{
+    return (item){.client = it->client,
+                  .command = it->command,
+                  .at = (uint32_t)at,
+                  .reply_seq = it->reply_seq,
+                  .kind = ITEM_RESULT,
+                  .is_part = it->kind == ITEM_PART || it->is_part};
+}
+
+static bool add_reply(batch *b, script_result *result, fc_slice reply)
+{
+    result->reply = (uint32_t)b->unlogged.len;
+    return fc_grow_add(&b->unlogged, reply.p, reply.n) &&
+           fc_grow_add(&b->unlogged, (const char *)result, sizeof *result);
+}
+
+bool kvs_batch_add_result(batch *b, const item *it, script_result *result, fc_slice reply)
+{
+    item done = result_of(it, b->unlogged.len + reply.n);
+    result->effects_end = (uint32_t)b->entry.len;
+    done.logged = result->effects_end > result->effects;
+    return add_reply(b, result, reply) && kvs_batch_add_item(b, done);
+}
+
+script_result kvs_batch_result(const batch *b, const item *it)
+{
+    script_result result;
+    memcpy(&result, b->unlogged.p + it->at, sizeof result);
+    return result;
+}
+
+bool kvs_batch_add_retry(batch *b, client *c, const fc_command *command, fc_slice encoded)
+{
+    fc_grow *to;
+    uint32_t argc = 0;
+    uint8_t db;
+    char head[FC_VARINT64_MAX];
+    const char *args = entry_get_count(encoded.p, encoded.p + encoded.n, &argc, &db);
+    bool ok = add_command(b, c, command, ITEM_RETRY, &to) &&
+              fc_grow_add(to, head, (size_t)(entry_put_count(head, argc | ENTRY_WAITED, db) - head)) &&
+              fc_grow_add(to, args, encoded.n - (size_t)(args - encoded.p));
+    if (!ok)
+        return false;
+    finish_item(b, command);
+    return true;
+}
+
+bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_slice watched, uint32_t watched_count)
+{
+    uint32_t logged = 0, count_before = b->count;
+    for (uint32_t i = 0; i < commands->count; i++)
+        logged += commands->items[i].logged;
+    if (!add_item(b) || (logged && !kvs_batch_begin_entry(c->s, b)))
+        return false;
+    fc_grow *to = logged ? &b->entry : &b->unlogged;
+    size_t entry_before = b->entry.len, unlogged_before = b->unlogged.len;
+    size_t skipped = commands->entry.len ? ENTRY_HEADER_BYTES : 0;
+    char head[1 + FC_VARINT32_MAX] = {0}, count[FC_VARINT32_MAX];
+    *add_item(b) = (item){.client = c,
+                          .at = (uint32_t)to->len,
+                          .count = commands->count,
+                          .reply_seq = c->replies.last_seq + 1,
+                          .kind = ITEM_TRANSACTION,
+                          .logged = logged > 0};
+    b->count++;
+    bool ok = fc_grow_add(to, head, (size_t)(fc_put_varint(head + 1, watched_count) - head)) &&
+              fc_grow_add(to, watched.p, watched.n) &&
+              fc_grow_add(to, count, (size_t)(fc_put_varint(count, logged) - count));
+    size_t entry_at = b->entry.len, unlogged_at = b->unlogged.len;
+    ok = ok && (!logged || fc_grow_add(&b->entry, commands->entry.p + skipped, commands->entry.len - skipped)) &&
+         fc_grow_add(&b->unlogged, commands->unlogged.p, commands->unlogged.len);
+    for (uint32_t i = 0; ok && i < commands->count; i++) {
+        item *it = add_item(b);
+        ok = it != NULL;
+        if (!ok)
+            break;
+        *it = commands->items[i];
+        it->at += (uint32_t)(it->logged ? entry_at - skipped : unlogged_at);
+        b->count++;
+    }
+    if (!ok) {
+        b->count = count_before;
+        b->entry.len = entry_before;
+        b->unlogged.len = unlogged_before;
+        return false;
+    }
+    b->grows |= commands->grows;
+    b->needs_trial |= commands->needs_trial;
+    return true;
+}
+
+/* Removes the requests that `removes` selects, and their bytes of the entry. Unless `error_at` is 0, each is replaced
+ * with the result at that offset. */
+static void remove_requests(shard *sh, batch *b, request_filter *removes, size_t error_at)
+{
+    uint32_t kept = b->first, copied = 0, removed = 0; /* The entry is in its final place up to offset `copied`. */
+    for (uint32_t i = b->first, next; i < b->count; i = next) {
+        const item *it = &b->items[i], *last = it + it->count;
+        next = i + 1 + it->count;
+        if (!removes(sh, b, it)) {
+            for (; i < next; i++) {
+                b->items[kept] = b->items[i];
+                b->items[kept].at -= b->items[kept].logged ? removed : 0;
+                kept++;
+            }
+            continue;
+        }
+        if (it->logged) {
+            while (!last->logged)
+                last--;
+            uint32_t end = end_of(sh->s, b, last);
+            memmove(b->entry.p + copied - removed, b->entry.p + copied, it->at - copied);
+            removed += end - it->at;
+            copied = end;
+        }
+        if (error_at) {
+            b->items[kept++] = result_of(it, error_at);
+        } else {
+            kvs_client_close_after_reply(it->client); /* Closing it now could queue other clients' retries. */
+            kvs_client_complete_pending(it->client, 1);
+        }
+    }
+    if (removed)
+        memmove(b->entry.p + copied - removed, b->entry.p + copied, b->entry.len - copied);
+    b->entry.len -= removed;
+    b->count = kept;
+}
+
+static bool is_abandoned(shard *sh, const batch *b, const item *request)
+{
+    const client *c = request->client;
+    return !c->call && (c->conn.dead || c->conn.peer_closed);
+}
+
+void kvs_batch_drop_abandoned(shard *sh, batch *b) { remove_requests(sh, b, is_abandoned, 0); }
+
+void kvs_batch_fail_requests(shard *sh, batch *b, request_filter *fails, const char *reason)
+{
+    char reply[256];
+    int n = snprintf(reply, sizeof reply, "-%s\r\n", reason);
+    script_result result = {.slot = NO_SLOT, .messages = (uint32_t)b->unlogged.len};
+    if (!add_reply(b, &result, (fc_slice){reply, (size_t)n}))
+        fc_out_of_memory(0);
+    remove_requests(sh, b, fails, b->unlogged.len - sizeof result);
+}
+
+bool kvs_is_expensive(shard *sh, const batch *b, const item *request)
+{
+    for (const item *it = request; it <= request + request->count; it++) {
+        uint32_t argc;
+        if (it->script)
+            return true;
+        if (!it->logged || it->kind == ITEM_TRANSACTION || it->kind == ITEM_RESULT)
+            continue;
+        const fc_slice *args = kvs_batch_args(sh->s, b, it, &argc);
+        if (!args)
+            fc_out_of_memory(0);
+        if (amplifies(it->command, args))
+            return true;
+    }
+    return false;
+}
+
+static void clear(batch *b)
+{
+    for (client *c; (c = b->stand_ins);) {
+        b->stand_ins = c->next;
+        kvs_client_complete_pending(c, 0);
+    }
+    fc_grow_reset(&b->entry, RETAINED_BYTES);
+    fc_grow_reset(&b->unlogged, RETAINED_BYTES);
+    if (b->capacity > RETAINED_ITEMS) {
+        free(b->items);
+        b->items = NULL;
+        b->capacity = 0;
+    }
+    *b = (batch){
+        .entry = b->entry, .unlogged = b->unlogged, .items = b->items, .capacity = b->capacity, .write = FC_KV_QUORUM};
+}
+
+batch *kvs_batch_new(void)
+{
+    batch *b = calloc(1, sizeof *b);
+    if (b) {
+        b->write = FC_KV_QUORUM;
+        fc_grow_init(&b->entry, UINT32_MAX);
+        fc_grow_init(&b->unlogged, UINT32_MAX);
+    }
+    return b;
+}
+
+void kvs_batch_free(batch *b)
+{
+    if (!b)
+        return;
+    free(b->entry.p);
+    free(b->unlogged.p);
+    free(b->items);
+    free(b);
+}
+
+batch *kvs_batch_take(server *s)
+{
+    batch *b = s->batches.spares;
+    if (!b)
+        return kvs_batch_new();
+    s->batches.spares = b->next;
+    s->batches.spares_count--;
+    b->next = NULL;
+    return b;
+}
+
+void kvs_batch_recycle(server *s, batch *b)
+{
+    if (FC_UNLIKELY(b->owns_source))
+        kvs_batch_recycle(s, b->source);
+    s->batches.waiting_bytes -= b->accounted_bytes;
+    clear(b);
+    if (s->batches.spares_count >= SPARES_MAX) {
+        kvs_batch_free(b);
+        return;
+    }
+    b->next = s->batches.spares;
+    s->batches.spares = b;
+    s->batches.spares_count++;
+}
+
+fc_slice *kvs_batch_args(server *s, const batch *b, const item *it, uint32_t *argc)
+{
+    const fc_grow *from = it->logged ? &b->entry : &b->unlogged;
+    const char *p = from->p + it->at, *end = from->p + from->len;
+    p = entry_get_count(p, end, argc, &(uint8_t){0});
+    *argc &= ~ENTRY_WAITED;
+    return kvs_args_unpack(s, &p, end, *argc);
+}

@@ -1,0 +1,94 @@
+/* Limits on how much memory write commands may allocate.
+ *
+ * Checking limits.memory when a command arrives is not enough, because a whole pipeline can pass the check before any
+ * of its commands has allocated memory. The leader therefore records its limits in the log entry, and every replica
+ * enforces them as it applies each command. */
+#include <stdio.h>
+#include <sys/resource.h>
+#include <unistd.h>
+
+#include "capacity.h"
+
+#define RATIO_PRIOR 65536.0 /* Keeps the ratio of logical size to memory use near 1 while there are few keys. */
+#define SHARE_SHIFT_MAX 7u
+#define UNIT_COPIES 3u        /* A write is held in its batch, in the log and in the keyspace at the same time. */
+#define PEER_COPIES 2u        /* In a cluster, also in send queues. */
+#define ARGUMENT_OVERHEAD 64u /* Bytes that an argument may need beyond its length, as a key or a member. */
+#define SMALL_UNIT_BYTES (4u << 20)
+
+static uint64_t smaller(uint64_t a, uint64_t b) { return a < b ? a : b; }
+
+static uint64_t mapped_pages(void)
+{
+    unsigned long long pages;
+    FILE *f = fopen("/proc/self/statm", "re");
+    bool found = f && fscanf(f, "%llu", &pages) == 1;
+    if (f)
+        fclose(f);
+    return found ? pages : 0;
+}
+
+static uint64_t resource_limit(int resource, uint64_t used)
+{
+    struct rlimit limit;
+    if (getrlimit(resource, &limit) < 0 || limit.rlim_cur == RLIM_INFINITY)
+        return UINT64_MAX;
+    return limit.rlim_cur - smaller(used, limit.rlim_cur / 2);
+}
+
+uint64_t kvs_memory_capacity(uint64_t cgroup_bytes)
+{
+    uint64_t page = (uint64_t)sysconf(_SC_PAGESIZE), mapped = mapped_pages() * page;
+    uint64_t bytes = smaller((uint64_t)sysconf(_SC_PHYS_PAGES) * page, cgroup_bytes ? cgroup_bytes : UINT64_MAX);
+    bytes = smaller(bytes, smaller(resource_limit(RLIMIT_AS, mapped), resource_limit(RLIMIT_DATA, mapped)));
+    return bytes / 4 * 3; /* Leave a quarter of the memory for buffers, snapshots and allocator overhead. */
+}
+
+/* Returns the memory use at which commands fail. With an eviction policy, that is the limit only once it is exceeded
+ * and nothing can be evicted, because pending writes may yet add keys that can. */
+static uint64_t rejection_limit(const server *s, uint64_t used)
+{
+    uint64_t limit = s->settings.memory_bytes;
+    bool evicts = s->settings.eviction.policy != FC_NOEVICTION && (used <= limit || kvs_can_evict(s));
+    return limit && !evicts ? smaller(limit, s->memory_capacity) : s->memory_capacity;
+}
+
+/* Returns the memory limits for the shard's next log entry. The soft limit lets the shard grow by the memory that is
+ * left below the node's limit. The hard limit lets it grow by half of the node's free memory, halved again for each
+ * other shard with pending writes, which may need memory too. Both are at least 1 for a data shard, because 0 means
+ * unlimited.
+ *
+ * Memory use is local to a node, so both limits are expressed as logical sizes, on which all replicas and releases
+ * agree. */
+fc_memory_limits kvs_shard_memory_limits(const shard *sh)
+{
+    const server *s = sh->s;
+    fc_keyspace_stats own = fc_keyspace_stats_of(sh->keyspace);
+    uint64_t used = own.bytes, busy = 0;
+    /* Shard 0 stores the cluster metadata, which must stay writable when memory is full. */
+    if (s->host && sh->number == 0)
+        return (fc_memory_limits){0, 0};
+    FOR_SHARDS (s, other)
+        if (other != sh && other->number != 0) {
+            used += fc_keyspace_bytes(other->keyspace);
+            busy += shard_is_busy(other);
+        }
+    double ratio = ((double)own.logical_bytes + RATIO_PRIOR) / ((double)own.bytes + RATIO_PRIOR);
+    int64_t room = (int64_t)(rejection_limit(s, used) - used);
+    int64_t soft = (int64_t)own.logical_bytes + (int64_t)((double)room * ratio) - (room < 0);
+    uint64_t unused = s->memory_capacity - smaller(s->memory_capacity, used);
+    return (fc_memory_limits){.soft = soft > 0 ? (uint64_t)soft : 1,
+                              .hard = 1 + own.logical_bytes + (unused >> smaller(1 + busy, SHARE_SHIFT_MAX))};
+}
+
+bool kvs_has_memory_for(server *s, uint64_t bytes, uint64_t arguments)
+{
+    uint64_t needed = (UNIT_COPIES + (s->host ? PEER_COPIES : 0)) * bytes + ARGUMENT_OVERHEAD * arguments;
+    return needed < SMALL_UNIT_BYTES || kvs_measure_memory(s) + s->batches.waiting_bytes + needed <= s->memory_capacity;
+}
+
+bool kvs_may_exhaust_memory(server *s, uint64_t commands)
+{
+    uint64_t used = kvs_measure_memory(s), each = used > FC_STRING_MAX ? used : FC_STRING_MAX;
+    return used + 2 * commands * each > s->memory_capacity;
+}

@@ -1,0 +1,232 @@
+/* The state of a client connection. */
+#pragma once
+
+#include "batch.h"
+#include "fc/base/addr.h"
+#include "fc/kv/kvserver.h"
+#include "fc/net/conn.h"
+#include "fc/proto/resp.h"
+#include "registry.h"
+
+/* Flags of client.held: reasons why the next request must wait. */
+enum {
+    HELD_ORDER = 1,   /* The client is paused until its earlier commands have been replied to. */
+    HELD_BLOCKED = 2, /* The client is blocked on a key. */
+    HELD_OUTPUT = 4,  /* The output buffer is full. */
+    /* The server cannot take the request yet, for example because the log is busy or has no leader. */
+    HELD_RETRY = 8,
+    HELD_SLICE = 16, /* The client has used up its time slice, and continues in the next loop iteration. */
+};
+
+/* The state of CLIENT REPLY. */
+typedef enum reply_mode {
+    REPLY_ON,
+    REPLY_OFF,
+    REPLY_SKIP_NEXT, /* The current request is CLIENT REPLY SKIP. */
+    REPLY_SKIP,      /* The reply to the next or current request is dropped. */
+    REPLY_SKIPPED,   /* That request has been dispatched, but its reply may still be pending. */
+} reply_mode;
+
+typedef struct blocked_state { /* The command on which a client is blocked. */
+    client *client;
+    shard *shard;
+    const fc_command *command;
+    fc_grow args;
+    fc_timer timer;
+    bool retry_pending; /* Whether a retry of the blocked command has been queued but has not run yet. */
+    /* Set if the client timed out or was unblocked while its command was being retried. If that retry finds no data,
+     * the client stops blocking and receives `error`, or a null reply if there is no error. */
+    bool last_retry;
+    bool confirming; /* The pending retry only confirms leadership, and does not run the command. */
+    const char *error;
+    fc_slice group; /* The consumer group of XREADGROUP, stored after this struct; group.p is NULL otherwise. */
+} blocked_state;
+
+/* A reply that is held back until the client's earlier requests have been replied to. */
+typedef struct buffered_reply {
+    uint32_t seq;
+    bool has_data; /* It comes from a batch, so a later invalidation message must not overtake it. */
+    size_t n;
+    char p[];
+} buffered_reply;
+
+#define UNAUTHENTICATED_OUT_MAX 16384u /* Maximum bytes of unread replies before AUTH (CVE-2025-21605). */
+
+/* How a client authenticated. A lagging replica checks this again when it learns of a change of the user. */
+typedef struct login {
+    uint64_t generation, at_ms; /* acl_state.generation and its login_ms. */
+    char hash[16];              /* The start of the password's hash; zeros if there was no password. */
+    bool recheck;               /* The user changed while requests were pending, which may yet block or subscribe. */
+} login;
+
+#define NO_SLOT UINT32_MAX
+#define CLIENT_READ_BYTES 65536u /* Size of one read from a socket. */
+#define OUT_FLUSH_BYTES 262144u  /* Accumulated replies are sent when they reach this size. */
+
+/* A client's output (client_output.c). */
+typedef struct reply_queue {
+    fc_buf *tail; /* Last buffer of the output queue, to which replies are appended. */
+    /* Sequence numbers that keep replies in request order: that of the newest request, and that of the next reply to
+     * send. */
+    uint32_t last_seq, next_seq;
+    /* Out-of-order replies, indexed by seq modulo reorder_capacity (a power of two). NULL if there are none. */
+    buffered_reply **reorder;
+    uint32_t reorder_capacity, reorder_count, reorder_data_count;
+    size_t reorder_bytes;
+    fc_grow pushes; /* Out-of-band messages that wait for the end of an unsent reply. */
+    uint8_t mode;
+    uint64_t over_soft_limit_ms; /* Loop time since which the output has exceeded the soft limit, or 0. */
+} reply_queue;
+
+/* What later requests must know of a client's pending commands. */
+typedef struct pipeline_state {
+    uint32_t last_shard;  /* Number of the shard that received the client's last batched command. */
+    bool only_reads;      /* They are in read queues (read_queue.h), which later writes could overtake. */
+    bool logs_messages;   /* They may put Pub/Sub messages in the log, so a later PUBLISH must follow through it. */
+    bool relays_messages; /* They include a PUBLISH that bypasses the log, which a logged one could overtake. */
+    bool caught_up;       /* The ITEM_BARRIER of the next request has completed. */
+    uint64_t read_ns;     /* Monotonic time at which the latest requests were read. */
+} pipeline_state;
+
+/* See commands/transaction.c. */
+typedef struct multi_state {
+    uint8_t db;      /* After MULTI, the database that the queued SELECT commands will have selected. */
+    bool executing;  /* The commands of the client's transaction are being executed. */
+    bool failed;     /* A command since MULTI was rejected. */
+    bool has_login;  /* The transaction ends with AUTH, or HELLO with that option. */
+    batch *commands; /* Commands queued since MULTI. */
+    uint32_t slot;   /* In a cluster, the hash slot of all watched and queued keys. */
+    fc_grow watched;
+    uint32_t watched_count;
+} multi_state;
+
+/* The progress of a write on several shards (kv/topology/sharded/cross_shard.c). */
+typedef struct cross_shard_state {
+    uint32_t left; /* Number of shards that have yet to finish the current cross-shard command. */
+    bool applied;  /* A part of the current cross-shard command may have taken effect. */
+    bool failed;   /* A part of the current cross-shard command failed. */
+} cross_shard_state;
+
+/* See commands/wait.c. */
+typedef struct wait_state {
+    /* Bitmask, indexed by group number modulo 64, of the Raft groups in which this client may have an uncommitted
+     * write. WAIT uses it. */
+    uint64_t written_groups;
+    /* This node lost leadership of a Raft group that the client wrote to, so WAIT cannot confirm those writes. */
+    bool in_doubt;
+    struct wait_point *points; /* Log indexes that the current WAIT is waiting for, or NULL. */
+    uint32_t count;
+    uint64_t until_ms; /* Deadline of WAIT; 0 if there is none. */
+} wait_state;
+
+/* What CLIENT LIST reports. */
+typedef struct client_info {
+    const fc_command *last_command;
+    uint64_t connected_ms, last_input_ms;
+    char *name, *lib_name, *lib_version;
+} client_info;
+
+struct client {
+    fc_conn conn;
+    server *s;
+    client *next, *prev;
+    client *next_held; /* Next in the list of clients that are waiting to retry a request (HELD_RETRY). */
+    uint64_t id;
+    fc_resp_request request;
+    fc_grow in; /* Input buffer. Unprocessed requests start at in_at. */
+    size_t in_at;
+    struct acl_user *user; /* Never NULL. The default user until the client authenticates. */
+    fc_task resume;        /* Flushes output and continues with buffered requests. */
+    reply_queue replies;
+    uint32_t pending; /* Commands that are still waiting for their replies. */
+    pipeline_state pipeline;
+    cross_shard_state parts;
+    bool is_broadcasting; /* The running command is executed by every node, because it is in the log. */
+    uint8_t held;
+    uint8_t protocol;
+    uint8_t db; /* The selected database. */
+    multi_state multi;
+    bool awaits_login; /* The client is counted in s->connections.logins. */
+    bool authenticated, no_evict, no_touch;
+    bool readonly;      /* Set by READONLY: the client accepts stale reads. */
+    int8_t read, write; /* Levels set with CONSISTENCY (fc_kv_read, fc_kv_write); negative if unset. */
+    bool closing;       /* Input is discarded, and the connection closes once its output is sent. */
+    bool read_eof;      /* The client has finished sending. The connection closes after the last reply. */
+    bool closed;        /* The connection is closed, but batches may still refer to this struct. */
+    bool processing;    /* The client's requests are being processed, so server.out may hold replies to it. */
+    bool saving;        /* SAVE is waiting for snapshots. */
+    /* The value of server.snapshots.failures when this client requested a snapshot, used to detect later failures. */
+    uint32_t snapshot_failures;
+    blocked_state *blocked;
+    struct tracking_state *tracking; /* NULL unless CLIENT TRACKING is on. */
+    bool is_redirect_target;         /* Some client has redirected its invalidation messages to this one. */
+    membership_list memberships[REGISTRY_KINDS];
+    client_info info;
+    /* Time by which the client must authenticate; 0 if it already has, or if there is no limit. */
+    uint64_t auth_deadline_ms;
+    wait_state wait;
+    fc_file *backup;  /* The snapshot opened by BACKUP OPEN. */
+    fc_kv_call *call; /* Receives the reply if this is an internal client without a connection. */
+    fc_addr peer;
+    login login;
+};
+
+/* Returns the database in which the client's next command will run. */
+static inline uint8_t client_db(const client *c) { return c->multi.commands ? c->multi.db : c->db; }
+
+/* Returns whether a client may connect. Unauthenticated ones share the connections that the others leave. */
+bool kvs_client_admits(server *s, fc_addr peer, bool tls);
+/* Creates a client for an accepted socket, with TLS unless `securer` is NULL. Returns 0 or -errno. On failure, the
+ * caller still owns `fd`. */
+int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer);
+/* Creates an internal client, without a connection, for one command. Returns NULL if memory is exhausted. */
+client *kvs_client_for_call(server *s, fc_kv_call *call);
+/* Returns the connected client with this ID, or NULL. */
+client *kvs_client_find(const server *s, uint64_t id);
+/* Sends the bytes of server.out from offset `begin` to the client, and removes them from that buffer. */
+void kvs_client_deliver(client *c, size_t begin);
+/* Sends queued output. Returns false if the client was closed. */
+bool kvs_client_flush(client *c);
+/* Releases the client's reference to the last buffer of its output queue. */
+void kvs_client_drop_tail(client *c);
+/* Sends out-of-band data, such as a Pub/Sub message, after the replies that have been produced so far. CLIENT REPLY
+ * does not affect it. Never closes the client at once, so the caller may be iterating over a registry. */
+void kvs_client_push(client *c, const char *p, size_t n);
+/* Appends the waiting pushes to `out`, unless earlier replies are still held back. */
+static inline void client_release_pushes(client *c, fc_resp_out *out)
+{
+    if (FC_LIKELY(!c->replies.pushes.len) || c->replies.reorder_data_count)
+        return;
+    fc_resp_put_raw(out, c->replies.pushes.p, c->replies.pushes.len);
+    fc_grow_reset(&c->replies.pushes, 0);
+}
+void kvs_client_hold(client *c, uint8_t reason);
+/* Pauses the client for a HELD_* reason. Returns false, which tells the dispatcher to run the request again later. */
+static inline bool defer_request(client *c, uint8_t reason)
+{
+    kvs_client_hold(c, reason);
+    return false;
+}
+void kvs_client_release(client *c, uint8_t reason);
+/* Resumes the clients that are waiting to retry a request (HELD_RETRY), unless too many writes are still pending. */
+void kvs_clients_release_held(server *s);
+/* Resumes all clients that are waiting to retry a request (HELD_RETRY), however many writes are pending. */
+void kvs_clients_release_all_held(server *s);
+/* Finalizes the reply at offset `from` of server.out: replaces it with an error if it exceeded the output buffer limit,
+ * and drops it if CLIENT REPLY has disabled replies. */
+void kvs_client_finish_reply(client *c, size_t from);
+/* Keeps replies in request order, although shards commit independently. If the reply at offset `from` of server.out is
+ * not the next one, it is buffered until its predecessors are complete. */
+void kvs_client_order_reply(client *c, uint32_t seq, size_t from);
+/* Holds back the reply at offset `from` of server.out until the pending commands have been replied to. */
+void kvs_client_delay_reply(client *c, size_t from);
+/* Records that `count` pending commands have been replied to. May free the client if it has disconnected and has no
+ * pending commands left. */
+void kvs_client_complete_pending(client *c, uint32_t count);
+void kvs_client_close(client *c);
+/* Sets the request limits and the login deadline according to whether the client is authenticated. */
+void kvs_client_update_limits(client *c);
+/* Ends the client's transaction, watches, blocking command, subscriptions and backup. */
+void kvs_client_clear_state(client *c);
+/* Closes the connection once its queued output has been sent. */
+void kvs_client_close_after_reply(client *c);

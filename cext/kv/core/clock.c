@@ -1,0 +1,118 @@
+/* The node's clock, cross-checked against its peers.
+ *
+ * A leader whose clock is a day ahead would expire keys a day early. Nodes therefore exchange their clocks, and a node
+ * that is far from the median uses the median. With an even number of clocks, the earlier of the middle two is used,
+ * because expiring a key late loses no data, whereas expiring it early does. */
+#include <stdlib.h>
+
+#include "clock.h"
+#include "fc/base/event.h"
+#include "server.h"
+
+/* Clock differences below this are ignored, because they may be caused by delayed messages. */
+#define TOLERANCE_MS 5000
+#define JUMP_SHOWN_MS 3600000u /* How long the statistics report a clock jump. */
+#define CONFIRM_AFTER_MS 500u
+#define CONFIRM_WITHIN_MS 250
+
+static int64_t wall_ms(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_MS); }
+static int64_t monotonic_ms(void) { return (int64_t)(fc_monotonic_ns() / FC_NS_PER_MS); }
+
+uint64_t kvs_clock_us(const server *s)
+{
+    int64_t own = (int64_t)(fc_wall_ns() / FC_NS_PER_US), base_ms = s->clock.cluster_base_ms;
+    int64_t cluster = base_ms ? base_ms * 1000 + (int64_t)(fc_monotonic_ns() / FC_NS_PER_US) : own;
+    return (uint64_t)(llabs(own - cluster) > TOLERANCE_MS * 1000 ? cluster : own);
+}
+
+uint64_t kvs_clock_ms(server *s)
+{
+    node_clock *c = &s->clock;
+    if (c->read_ns != s->loop->now_ns) {
+        c->read_ns = s->loop->now_ns;
+        c->now_ms = kvs_clock_us(s) / 1000;
+    }
+    return c->now_ms;
+}
+
+static int ascending(const void *a, const void *b)
+{
+    int64_t x = *(const int64_t *)a, y = *(const int64_t *)b;
+    return (x > y) - (x < y);
+}
+
+static int64_t median_base(const server *s, int64_t own_base_ms)
+{
+    int64_t bases[PEERS_MAX + 1] = {own_base_ms};
+    size_t n = 1;
+    for (uint32_t i = 0; s->host && i < PEERS_MAX; i++)
+        if (s->cluster.peers[i].clock.sampled_ms)
+            bases[n++] = s->cluster.peers[i].clock.base_ms;
+    qsort(bases, n, sizeof *bases, ascending);
+    return n > 1 ? bases[(n - 1) / 2] : 0;
+}
+
+void kvs_clock_report_jump(server *s, int64_t jump_ms)
+{
+    uint64_t now_ms = fc_loop_now_ms(s->loop);
+    /* The periodic timer and every shard may all detect the same clock jump. Report it only once. */
+    bool repeated =
+        now_ms < s->clock.jumped_ms + TOLERANCE_MS && llabs(jump_ms - s->stats.clock_jump_ms) <= TOLERANCE_MS;
+    if (llabs(jump_ms) <= TOLERANCE_MS || repeated)
+        return;
+    s->clock.jumped_ms = now_ms;
+    s->stats.clock_jumps++;
+    s->stats.clock_jump_ms = jump_ms;
+    fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
+                 "the clock jumped %s by %lld s, which can make existing keys expire %s",
+                 jump_ms < 0 ? "back" : "forward", llabs(jump_ms) / 1000, jump_ms < 0 ? "late" : "early");
+}
+
+static void report_error(server *s, int64_t error_ms)
+{
+    if (error_ms && !s->stats.clock_error_ms)
+        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
+                     "the system clock is %lld s %s the other nodes; using the cluster's time until it is corrected",
+                     llabs(error_ms) / 1000, error_ms < 0 ? "behind" : "ahead of");
+    else if (!error_ms && s->stats.clock_error_ms)
+        fc_event_log(FC_EVENT_INFO, FC_EVENT_NO_GROUP, "the system clock agrees with the other nodes again");
+    s->stats.clock_error_ms = error_ms;
+}
+
+void kvs_clock_tick(server *s)
+{
+    node_clock *c = &s->clock;
+    int64_t before = monotonic_ms(), own = wall_ms() - before;
+    /* Discard the sample if the process was paused between reading the two clocks. */
+    if (monotonic_ms() - before > CONFIRM_WITHIN_MS)
+        return;
+    c->cluster_base_ms = median_base(s, own);
+    int64_t error_ms =
+        c->cluster_base_ms && llabs(own - c->cluster_base_ms) > TOLERANCE_MS ? own - c->cluster_base_ms : 0;
+    if (c->base_ms)
+        kvs_clock_report_jump(s, own - error_ms - c->base_ms);
+    c->base_ms = own - error_ms;
+    report_error(s, error_ms);
+    if (fc_loop_now_ms(s->loop) > c->jumped_ms + JUMP_SHOWN_MS)
+        s->stats.clock_jump_ms = 0;
+}
+
+/* Updates the estimated offset between a peer's wall clock and the local monotonic clock. A delayed message makes the
+ * peer's clock look slow, so a lower offset is accepted only once a second message confirms it. */
+void kvs_clock_observe_peer(server *s, peer_clock *peer, uint64_t wall_ms)
+{
+    int64_t now_ms = monotonic_ms(), base_ms = (int64_t)wall_ms - now_ms;
+    bool first = !peer->sampled_ms;
+    bool confirmed = (uint64_t)now_ms >= peer->sampled_ms + CONFIRM_AFTER_MS &&
+                     llabs(base_ms - peer->sample_ms) <= CONFIRM_WITHIN_MS;
+    if (first || confirmed || base_ms > peer->base_ms)
+        peer->base_ms = base_ms;
+    peer->sample_ms = base_ms;
+    peer->sampled_ms = (uint64_t)now_ms;
+    if (first) {
+        /* Forget the previous offset, so that switching to the cluster's time is not reported as a clock jump. */
+        s->clock.base_ms = 0;
+        s->clock.read_ns = 0;
+        kvs_clock_tick(s);
+    }
+}

@@ -1,0 +1,150 @@
+/* Completes a shard's batches: executes those that are committed, and retries or rejects the others. */
+#include <errno.h>
+
+#include "fc/base/event.h"
+#include "kv/features/blocking.h"
+#include "kv/features/scripting/scripting.h"
+#include "write_queue.h"
+
+/* Returns whether batch `b` may run now that the log is committed up to `position`. A read-only batch needs proof that
+ * this node is still the leader: either its ReadIndex round has completed, or an entry proposed after it has
+ * committed. */
+static bool is_committed(const shard *sh, const batch *b, uint64_t position)
+{
+    return b->position < position || (b->position == position && b->read_round <= sh->confirmed_round);
+}
+
+/* Briefly delays the next batch of scripts, so that more of them share a commit. The clients of the batch that just
+ * committed will probably send more scripts, which would otherwise narrowly miss the next log entry. The delay ends
+ * once the new requests number 7/8 of the committed batch, and lasts no longer than the last commit took. */
+static void linger_for_clients(shard *sh, const batch *committed)
+{
+    server *s = sh->s;
+    const batch *next = first_waiting(sh);
+    uint64_t took_ms = (fc_monotonic_ns() - sh->effects_proposed_ns + FC_NS_PER_MS / 2) / FC_NS_PER_MS;
+    uint64_t wait_ms = took_ms < s->settings.linger_ms ? took_ms : s->settings.linger_ms;
+    sh->awaited = (next ? next->count : 0) + committed->count - committed->count / 8;
+    if (wait_ms && !sh->queued && sh->awaited > 1)
+        fc_loop_timer(s->loop, &sh->linger, fc_loop_now_ms(s->loop) + wait_ms);
+}
+
+void kvs_shard_commit(shard *sh, uint64_t position)
+{
+    if (FC_UNLIKELY(sh->speculative > sh->committed) && position >= sh->speculative)
+        sh->committed = sh->speculative;
+    while (sh->proposed && is_committed(sh, sh->proposed, position)) {
+        batch *b = take_proposed(sh);
+        sh->replica.forwarder.progress_ms = fc_loop_now_ms(sh->s->loop);
+        if (FC_UNLIKELY(b->refused)) {
+            /* A follower learns of a refusal late. A retry must not follow its clients' later requests. */
+            kvs_fail_refused(sh, b, b->refused, !sh->proposed);
+            if (b->entry.len) {
+                push_front(sh, b);
+                break;
+            }
+        }
+        /* Never move `committed` backwards: a read-only batch may complete after a later log entry was applied. */
+        if (b->position > sh->committed)
+            sh->committed = b->position;
+        sh->applied_bytes += b->entry.len;
+        if (b->state == BATCH_EFFECTS && b->entry.len)
+            linger_for_clients(sh, b);
+        run_now(sh, b);
+    }
+    kvs_reads_run(sh, position);
+    if (!sh->proposed && first_waiting(sh))
+        fc_loop_later(sh->s->loop, &sh->propose);
+    kvs_clients_release_held(sh->s);
+}
+
+void kvs_shard_confirm_reads(shard *sh, uint64_t round)
+{
+    sh->confirmed_round = round;
+    kvs_shard_commit(sh, sh->committed);
+}
+
+/* Disposes of a waiting batch that has been rejected. If the writes of its earlier requests are still proposed, their
+ * batch takes it over, because those requests may have to run again. */
+static void release_rejected(shard *sh, batch *b)
+{
+    for (batch *p = sh->proposed; p; p = p->next)
+        if (p->state == BATCH_EFFECTS && p->source == b) {
+            b->count = b->first;
+            p->owns_source = true;
+            return;
+        }
+    kvs_batch_recycle(sh->s, b);
+}
+
+void kvs_shard_reject_waiting(shard *sh, const char *reason)
+{
+    kvs_scripts_cancel(sh);
+    kvs_reads_reject(sh, reason);
+    while (first_waiting(sh)) {
+        batch *b = take_waiting(sh);
+        if (!b->origin)
+            kvs_batch_reject(sh, b, b->state == BATCH_FORWARDED ? KV_UNKNOWN_LEADER : reason);
+        else if (reason) /* Otherwise the follower sends it to the next leader. */
+            kvs_forward_refuse(sh, b, -ENOMEM);
+        release_rejected(sh, b);
+    }
+}
+
+void kvs_shard_fail_proposed(shard *sh, const char *reason)
+{
+    while (sh->proposed)
+        reject(sh, take_proposed(sh), reason);
+    if (forwarded_scripts(sh))
+        reject(sh, take_waiting(sh), reason);
+    if (first_waiting(sh))
+        fc_loop_later(sh->s->loop, &sh->propose);
+    kvs_clients_release_held(sh->s);
+}
+
+/* Gives the expensive requests of a suspect batch the result of a write whose outcome is unknown. Any of them may have
+ * stopped the last leader, and would stop the next one. It is an error reply, because clients such as redis-py send a
+ * command again if its connection closes. */
+static void fail_expensive_requests(shard *sh, batch *b)
+{
+    fc_event_log(
+        FC_EVENT_WARNING, sh->number,
+        "the leader changed while it ran a script or an expensive command of this node's clients; that request "
+        "may be the cause, so it is not repeated, and fails with UNKNOWN");
+    kvs_batch_fail_requests(sh, b, kvs_is_expensive, KV_UNKNOWN_LEADER);
+    b->is_suspect = false;
+}
+
+/* Closes the dismissed consumers (kvs_dismiss_consumers) whose pops have not been committed. */
+static void close_dismissed_consumers(shard *sh, const batch *b)
+{
+    for (uint32_t i = b->first; i < b->count; i += 1 + b->items[i].count)
+        if (b->items[i].client->closing && kvs_request_is_blocking_pop(sh->s, b, &b->items[i]))
+            kvs_client_close(b->items[i].client);
+}
+
+void kvs_shard_requeue(shard *sh)
+{
+    server *s = sh->s;
+    queue_open_batch(sh);
+    *sh->proposed_end = sh->queued;
+    sh->queued = sh->proposed;
+    sh->proposed = NULL;
+    sh->proposed_end = &sh->proposed;
+    for (batch **at = &sh->queued; *at;) {
+        batch *b = *at = (*at)->state == BATCH_EFFECTS ? restore_scripts(s, *at) : *at;
+        b->state = BATCH_NEW;
+        b->refused = 0;
+        b->read_round = 0;
+        if (b->is_suspect)
+            fail_expensive_requests(sh, b);
+        close_dismissed_consumers(sh, b);
+        kvs_batch_drop_abandoned(sh, b);
+        if (b->first < b->count) {
+            at = &b->next;
+        } else {
+            *at = b->next;
+            kvs_batch_recycle(s, b);
+        }
+    }
+    fc_loop_later(s->loop, &sh->propose);
+}

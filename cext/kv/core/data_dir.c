@@ -1,0 +1,146 @@
+/* Checks the data directory at startup for missing files, corruption and partly written log records.
+ *
+ * The write-ahead log detects its own missing files. To detect a missing snapshot or leaderless key store, each has an
+ * empty marker file, "<name>.expected". The marker is created after the data and removed before it, so a marker without
+ * data means that the data was lost. */
+#include <errno.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "data_dir.h"
+#include "fc/base/event.h"
+#include "fc/storage/names.h"
+#include "fc/storage/store.h"
+#include "snapshot.h"
+
+#define AVAILABLE_MARKER "available.expected"
+
+bool kvs_data_dir_has(fc_disk *disk, const char *name)
+{
+    fc_file *file;
+    int error = fc_disk_file(disk, name, FC_FILE_READ, &file);
+    if (!error)
+        fc_file_close(file);
+    return !error;
+}
+
+/* Creates an empty marker file. Errors are ignored, because the next startup or snapshot creates it again. */
+static void create_marker(fc_disk *disk, const char *name)
+{
+    fc_file *file;
+    if (fc_disk_file(disk, name, FC_FILE_CREATE, &file) == 0)
+        fc_file_close(file);
+}
+
+/* --- the log ------------------------------------------------------------------------------------------------------ */
+
+void kvs_data_dir_report_log(int error, const fc_wal_report *r, fc_kv_diagnostic *diagnostic)
+{
+    char location[64];
+    snprintf(location, sizeof location, r->corrupt_offset ? "%s, byte %" PRIu64 : "%s", r->corrupt_name,
+             r->corrupt_offset);
+    if (error == FC_WAL_ECORRUPT && r->corrupt_what)
+        snprintf(diagnostic->text, sizeof diagnostic->text, "%s (%s); " REPAIR_ADVICE, r->corrupt_what, location);
+    else if (error == FC_WAL_EFORMAT)
+        snprintf(diagnostic->text, sizeof diagnostic->text,
+                 "the write-ahead log has the format of another version of fastcore; use the version that wrote it, "
+                 "or another directory");
+    else if (error)
+        snprintf(diagnostic->text, sizeof diagnostic->text, "cannot open the write-ahead log: %s",
+                 fc_wal_strerror(error));
+    else
+        kvs_data_dir_report_torn_tail("", r);
+}
+
+void kvs_data_dir_report_torn_tail(const char *directory, const fc_wal_report *r)
+{
+    if (r->torn_bytes)
+        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
+                     "truncated the write-ahead log after an unclean shutdown: discarded %" PRIu64
+                     " bytes of incomplete or damaged records at byte %" PRIu64 " of %s%s",
+                     r->torn_bytes, r->torn_offset, directory, r->torn_name);
+}
+
+/* --- snapshots ---------------------------------------------------------------------------------------------------- */
+
+static void snapshot_marker(char name[SNAPSHOT_NAME_MAX], uint32_t number)
+{
+    snprintf(name, SNAPSHOT_NAME_MAX, "snapshot-%" PRIu32 ".expected", number);
+}
+
+void kvs_data_dir_expect_snapshot(fc_disk *disk, uint32_t number)
+{
+    char name[SNAPSHOT_NAME_MAX];
+    snapshot_marker(name, number);
+    create_marker(disk, name);
+}
+
+bool kvs_data_dir_expects_snapshot(fc_disk *disk, uint32_t number)
+{
+    char name[SNAPSHOT_NAME_MAX];
+    snapshot_marker(name, number);
+    return kvs_data_dir_has(disk, name);
+}
+
+void kvs_data_dir_remove_snapshots(fc_disk *disk, uint32_t number)
+{
+    char name[SNAPSHOT_NAME_MAX];
+    snapshot_marker(name, number);
+    int error = fc_disk_remove(disk, name);
+    if (error == -ENOENT) /* The marker's earlier removal counts only if no sync has failed since. */
+        error = fc_names_error(disk);
+    else if (!error)
+        error = fc_names_sync(disk);
+    if (!error)
+        kvs_snapshot_remove_others(disk, (snapshot_id){number, SNAPSHOT_NONE});
+}
+
+int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_diagnostic *diagnostic)
+{
+    if (found) {
+        kvs_data_dir_expect_snapshot(disk, number);
+    } else if (kvs_data_dir_expects_snapshot(disk, number)) {
+        snprintf(diagnostic->text, sizeof diagnostic->text,
+                 "a snapshot is missing (%" PRIu32 "-*.copy); " REPAIR_ADVICE, number);
+        return -EILSEQ;
+    }
+    return 0;
+}
+
+/* --- leaderless keys ---------------------------------------------------------------------------------------------- */
+
+static int is_data_file(void *ctx, const char *name) { return strcmp(name, FC_STORE_LOCK) != 0; }
+
+int kvs_data_dir_prepare_leaderless(fc_disk *disk, fc_kv_diagnostic *diagnostic)
+{
+    if (!kvs_data_dir_has(disk, AVAILABLE_MARKER)) {
+        /* An earlier start may have created the directory, and failed to sync its name. */
+        int error = fc_disk_make_dir(disk, "available");
+        return error ? error : fc_names_renew(disk, "available");
+    }
+    int found = fc_disk_list(disk, "available", is_data_file, NULL);
+    if (found != 0 && found != -ENOENT)
+        return 0;
+    snprintf(diagnostic->text, sizeof diagnostic->text,
+             "the store of leaderless keys (available/) is missing; put it back, or delete " AVAILABLE_MARKER
+             " to start without these keys");
+    return -EILSEQ;
+}
+
+void kvs_data_dir_expect_leaderless(fc_disk *disk) { create_marker(disk, AVAILABLE_MARKER); }
+
+int kvs_data_dir_replace(fc_disk *disk, const char *name, const char *temporary, fc_slice content)
+{
+    fc_file *file;
+    fc_disk_remove(disk, temporary);
+    int error = fc_disk_file(disk, temporary, FC_FILE_CREATE, &file);
+    if (error)
+        return error;
+    if (!(error = fc_file_write(file, content.p, content.n, 0)))
+        error = fc_file_sync(file);
+    fc_file_close(file);
+    if (!error)
+        error = fc_disk_rename(disk, temporary, name);
+    return error ? error : fc_names_sync(disk);
+}

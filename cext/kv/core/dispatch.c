@@ -1,0 +1,417 @@
+/* The admission and dispatch of requests. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "capacity.h"
+#include "dispatch.h"
+#include "fc/base/slice.h"
+#include "kv/admin/admin.h"
+#include "kv/admin/config/overrides.h"
+#include "kv/features/acl/acl.h"
+#include "kv/features/blocking.h"
+#include "kv/features/once.h"
+#include "kv/features/pubsub/pubsub.h"
+#include "kv/features/scripting/scripting.h"
+#include "kv/features/tracking.h"
+#include "kv/features/transaction.h"
+#include "kv/topology/cluster/routing.h"
+#include "kv/topology/sharded/leaderless_keys.h"
+#include "kv/topology/wait.h"
+#include "reply.h"
+#include "spec.h"
+
+/* --- admission ---------------------------------------------------------------------------------------------------- */
+
+static const char SUBSCRIBED[] =
+    "ERR Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
+    "allowed in this context";
+
+/* Not an error: check_admission returns it if the command must be retried after keys have been evicted. */
+static const char AWAITS_EVICTION[] = "";
+
+/* Returns the error with which the command must be rejected, or NULL if it may run. */
+__attribute__((always_inline)) static inline const char *
+check_admission(const client *c, const fc_command *command, uint16_t server_flags, fc_slice *args, uint32_t argc)
+{
+    const char *reason;
+    server *s = c->s;
+    if (FC_UNLIKELY(!c->authenticated) && !(command->flags & FC_COMMAND_NO_AUTH))
+        return "NOAUTH Authentication required.";
+    if (FC_UNLIKELY(c->protocol < 3 && kvs_subscription_count(c)) && !(server_flags & CMD_PUBSUB_OK))
+        return SUBSCRIBED;
+    if (!is_logged(command) || !(command->flags & FC_COMMAND_GROWS))
+        return NULL;
+    if (FC_UNLIKELY(command == &kvs_once_command)) {
+        if ((reason = kvs_once_validate(s, args, argc)))
+            return reason;
+        args[1] = kvs_acl_scope_token(c, args[1]);
+    }
+    /* Scripts are admitted even on a full disk, because some only delete keys, for example to release a lock. Each of
+     * their commands is checked when it runs. */
+    bool is_script = command->flags & FC_COMMAND_SCRIPT;
+    if (is_disk_full(s) && !is_script && fc_command_grows(command, args, argc))
+        return KV_DISK_FULL;
+    size_t bytes = argc;
+    for (uint32_t i = 0; i < argc; i++)
+        bytes += args[i].n;
+    if (FC_UNLIKELY(bytes > CLIENT_READ_BYTES) && !kvs_has_memory_for(s, bytes, argc))
+        return KV_NO_MEMORY;
+    memory_verdict verdict = kvs_admit_growth(s, command, args, argc);
+    return FC_LIKELY(verdict == MEMORY_AVAILABLE) ? NULL : verdict == MEMORY_WAIT ? AWAITS_EVICTION : FC_KEYSPACE_FULL;
+}
+
+/* --- execution ---------------------------------------------------------------------------------------------------- */
+
+fc_slice *kvs_reserve_args(server *s, uint32_t argc)
+{
+    if (FC_UNLIKELY(argc > s->args_max)) {
+        fc_slice *grown = realloc(s->args, argc * sizeof *grown);
+        if (!grown)
+            return NULL;
+        s->args = grown;
+        s->args_max = argc;
+    }
+    return s->args;
+}
+
+/* Returns whether a command could overtake one of the client's pending commands. */
+static bool would_overtake(const client *c, bool is_read, bool may_publish)
+{
+    return FC_UNLIKELY(c->pipeline.only_reads | c->pipeline.relays_messages) &&
+           ((c->pipeline.only_reads && !is_read) || (c->pipeline.relays_messages && may_publish));
+}
+
+bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_kind kind, const fc_slice *args,
+                         uint32_t argc, fc_kv_write write)
+{
+    server *s = c->s;
+    if (s->batches.waiting_bytes > s->batches.waiting_bytes_max)
+        return !c->call && defer_request(c, HELD_RETRY);
+    bool logged = is_logged_for(c, command), is_script = kind != ITEM_BARRIER && needs_interpreter(command, args);
+    bool has_keys = command->run || fc_command_first_key(command);
+    bool logs_time = !logged && has_keys && kvs_has_overdue_key(sh, c->db, command, args, argc);
+    bool is_read = !logged && !logs_time && !is_script;
+    bool may_publish = is_script || (logged && s->notifications);
+    if (would_overtake(c, is_read, may_publish))
+        return defer_request(c, HELD_ORDER);
+    batch *b = kvs_shard_batch_for(sh, c, is_read);
+    /* A barrier keeps only the command's name, because the arguments may include a password. */
+    if (!b || (logged && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
+        !kvs_batch_add(b, c, command, kind, args, kind == ITEM_BARRIER ? 1 : argc)) {
+        PUT_ERROR(&s->out, "OOM not enough memory to queue the command");
+        return true;
+    }
+    /* The batch gets the strictest durability level that any of its commands requests. Read-only scripts count too,
+     * because they may need a log entry that records the expiry of keys. */
+    if (!is_read && write < b->write)
+        b->write = write;
+    c->pipeline.logs_messages |= may_publish;
+    c->pipeline.relays_messages |= !logged && is_replicated_publish(s, command);
+    kvs_shard_on_enqueued(sh, b, c);
+    if (is_logged(command)) {
+        c->wait.written_groups |= group_bit(sh);
+        kvs_retry_blocked(s, c->db, command, args, argc);
+    }
+    return true;
+}
+
+int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call)
+{
+    if (FC_LIKELY(command != &kvs_once_command))
+        return fc_keyspace_run(sh->keyspace, command, args, argc, call, &sh->s->out);
+    kvs_once_run(sh, args, argc, call);
+    return 0;
+}
+
+static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)
+{
+    fc_call call = kvs_shard_call(sh);
+    call.db = c->db;
+    call.no_touch = c->no_touch;
+    if (!sh->log && (command->flags & FC_COMMAND_WRITES)) {
+        call.index = ++sh->applied;
+        call.memory = kvs_shard_memory_limits(sh);
+    }
+    size_t from = c->s->out.n;
+    if (kvs_run_command(sh, command, args, argc, &call) == 1)
+        kvs_block_client(c, sh, command, args, argc);
+    count_if_error(c->s, command, from);
+}
+
+bool kvs_run_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
+{
+    shard *last = c->pending && is_batchable(handler, args) ? c->s->shards[c->pipeline.last_shard] : NULL;
+    if (last)
+        return kvs_enqueue_command(c, last, &handler->c, ITEM_COMMAND, args, argc, FC_KV_QUORUM);
+    if ((c->pending && !(handler->flags & CMD_OVERTAKES)) || (handler->must_wait && handler->must_wait(c, args)))
+        return defer_request(c, c->pending ? HELD_ORDER : HELD_RETRY);
+    size_t from = c->s->out.n;
+    kvs_run_handler(c, handler, args, argc);
+    count_if_error(c->s, &handler->c, from);
+    return true;
+}
+
+/* Fast path for GET, which copies the value straight into the output buffer. Returns false to use the general path. */
+static bool try_fast_get(server *s, shard *sh, uint8_t db, fc_slice key)
+{
+    fc_slice value;
+    int found = fc_keyspace_get(sh->keyspace, db, key, kvs_shard_read_time(sh), &value);
+    if (found < 0)
+        return false;
+    if (value.p)
+        fc_resp_put_blob(&s->out, value.p, value.n);
+    else
+        fc_resp_put_null(&s->out);
+    return true;
+}
+
+static fc_slice *args_of(client *c)
+{
+    const fc_resp_request *r = &c->request;
+    fc_slice *args = kvs_reserve_args(c->s, r->argc);
+    for (uint32_t i = 0; args && i < r->argc; i++)
+        args[i] = fc_slice_at(r->base, r->args[i]);
+    return args;
+}
+
+static bool is_http_word(fc_slice name) { return arg_is(name, "post") || fc_slice_starts_with_nocase(name, "host:"); }
+
+/* Returns whether an invalid command is really a line of an HTTP request. Without this check, a web page could attack
+ * the server with an HTTP request whose body lines parse as commands. Like Redis, this detects `POST` and `Host:`. It
+ * also detects request lines with other methods, by their "HTTP/" version. */
+static bool is_http(const fc_slice *args, uint32_t argc)
+{
+    return is_http_word(args[0]) || (argc == 3 && fc_slice_starts_with_nocase(args[2], "http/"));
+}
+
+bool kvs_reject(client *c, const fc_command *command, const char *reason, const fc_slice *args, uint32_t argc)
+{
+    fc_resp_out *out = &c->s->out;
+    size_t from = out->n;
+    bool closes = (!command || !has_arity(command, argc)) && is_http(args, argc);
+    if (c->pending && (reason || closes))
+        return defer_request(c, HELD_ORDER);
+    if (closes) {
+        c->s->stats.http_requests++;
+        kvs_client_close_after_reply(c);
+        return true;
+    }
+    char text[256];
+    bool is_subscribed = reason == SUBSCRIBED;
+    if (command && !has_arity(command, argc)) {
+        snprintf(text, sizeof text, "ERR wrong number of arguments for '%s' command", command->name);
+        reason = text;
+    } else if (is_subscribed) {
+        const fc_command *spec = kvs_spec_of(args, argc);
+        snprintf(text, sizeof text, SUBSCRIBED, spec ? spec->name : command->name);
+        reason = text;
+    }
+    if (!reason) {
+        kvs_reply_unknown(out, args, argc);
+    } else if (is_subscribed && kvs_has_invalid_subcommand(args, argc)) {
+        kvs_reply_subcommand_error(c, args);
+    } else if (arg_is(args[0], "exec")) { /* Clients take any reply to EXEC as the end of the transaction. */
+        kvs_reply_error(out, "EXECABORT Transaction discarded because of: %s",
+                        strncmp(reason, "ERR ", 4) ? reason : reason + 4);
+        kvs_transaction_end(c);
+    } else {
+        fc_resp_put_error(out, reason, strlen(reason));
+    }
+    kvs_count_error(c->s, command, from, true);
+    c->multi.failed = true;
+    return true;
+}
+
+bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, const fc_command *command,
+                      fc_slice *args, uint32_t argc)
+{
+    if (c->multi.commands)
+        return kvs_transaction_queue(c, command, args, argc);
+    if (!c->pending && mode == EXEC_LOCAL && !kvs_has_overdue_key(sh, c->db, command, args, argc)) {
+        track_reads(c, command, args, argc);
+        if (command == c->s->get && !c->no_touch && try_fast_get(c->s, sh, c->db, args[1]))
+            return true;
+        if (FC_LIKELY(!needs_interpreter(command, args) && command != &kvs_change_command)) {
+            run_now(c, sh, command, args, argc);
+            return true;
+        }
+    }
+    if (FC_UNLIKELY(c->pipeline.only_reads) && mode == EXEC_LOCAL) /* This node may be unable to confirm the read. */
+        return defer_request(c, HELD_ORDER);
+    /* A node that is leaving starts no blocking pop (kvs_dismiss_consumers). Closing the connection now would only make
+     * the client reconnect in a loop, so it is held until the node stops listening. */
+    if (FC_UNLIKELY(c->s->draining_ms) && c->s->settings.replicated && kvs_is_blocking_pop(command, args, argc))
+        return defer_request(c, HELD_RETRY);
+    if (!c->pending && is_blocking_write(command) && kvs_finds_nothing(c, sh, command, args, argc)) {
+        run_now(c, sh, command, args, argc);
+        return true;
+    }
+    bool may_block = (command->flags & FC_COMMAND_BLOCKS) && kvs_may_block(command, args, argc);
+    if (!kvs_enqueue_command(c, sh, command, ITEM_COMMAND, args, argc, write))
+        return false;
+    if (may_block) /* Later requests must wait. */
+        kvs_client_hold(c, HELD_ORDER);
+    return true;
+}
+
+/* Handles a request that arrives while a script is running: defers it and returns false or, once the script has run for
+ * script_busy_ms, rejects it with BUSY. */
+static bool wait_for_script(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    const char *busy = kvs_script_busy_error(c->s);
+    return busy ? kvs_reject(c, command, busy, args, argc) : defer_request(c, HELD_RETRY);
+}
+
+/* Logs the change of settings that a request asks for. Returns false if the request must wait. */
+static bool submit_change(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, const change *ch)
+{
+    const fc_command *logged = &kvs_change_command;
+    fc_slice parts[] = {{logged->name, strlen(logged->name)}, {ch->steps.p, ch->steps.len}, args[0], args[1]};
+    const char *reason =
+        ch->error[0] ? ch->error
+        : ch->steps.len > c->s->settings.request_bytes
+            ? "ERR The change of the settings must not exceed the maximum request size (limits.request)"
+            : check_admission(c, logged, 0, parts, FC_ARRAY_LEN(parts));
+    if (reason)
+        return kvs_reject(c, command, reason, args, argc);
+    bool done = c->s->topology->run_keyed(c, logged, parts, FC_ARRAY_LEN(parts));
+    if (c->pending) /* Later requests must be checked against the new settings. */
+        kvs_client_hold(c, HELD_ORDER);
+    return done;
+}
+
+__attribute__((noinline)) static bool dispatch_server_command(client *c, const server_command *handler,
+                                                              const fc_slice *args, uint32_t argc)
+{
+    if (FC_UNLIKELY(handler->prepare != NULL) && !is_batchable(handler, args)) {
+        if (c->pending)
+            return defer_request(c, HELD_ORDER);
+        change ch = {.steps.max = SIZE_MAX / 2};
+        bool is_change = handler->prepare(c, args, argc, &ch);
+        bool done = is_change && submit_change(c, &handler->c, args, argc, &ch);
+        free(ch.steps.p);
+        if (is_change)
+            return done;
+    }
+    if (c->multi.commands && (handler->c.flags & FC_COMMAND_NO_MULTI))
+        return kvs_reject(c, &handler->c, "ERR Command not allowed inside a transaction", args, argc);
+    if (c->multi.commands && !(handler->flags & CMD_NOT_QUEUED))
+        return kvs_transaction_queue(c, &handler->c, args, argc);
+    return c->s->topology->run_server_command(c, handler, args, argc);
+}
+
+static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
+{
+    server *s = c->s;
+    const server_command *handler = as_server_command(command);
+    const char *reason = NULL;
+    bool done;
+    if (FC_UNLIKELY(s->topology->intercept != NULL) && c->authenticated && !is_http_word(args[0]) &&
+        s->topology->intercept(c, command, args, argc, &done))
+        return done;
+    if (FC_UNLIKELY(!command || !has_arity(command, argc) ||
+                    (reason = check_admission(c, command, handler ? handler->flags : 0, args, argc))))
+        return reason == AWAITS_EVICTION ? defer_request(c, HELD_RETRY) : kvs_reject(c, command, reason, args, argc);
+    if (FC_UNLIKELY(handler && handler->delegate) && handler->delegate(args, argc)) {
+        command = handler->delegate(args, argc);
+        handler = NULL;
+    }
+    if (FC_UNLIKELY(may_be_paused(s)) && command->run && kvs_is_paused(s, command->flags & FC_COMMAND_WRITES))
+        return defer_request(c, HELD_RETRY);
+    if (FC_UNLIKELY(s->scripting || s->cluster.remote_script) && kvs_script_blocks(command, args, argc))
+        return wait_for_script(c, command, args, argc);
+    return handler ? dispatch_server_command(c, handler, args, argc) : s->topology->run_keyed(c, command, args, argc);
+}
+
+/* Returns whether the request exposes neither data nor secrets, and affects only its own connection. */
+static bool is_harmless(const fc_slice *args, uint32_t argc)
+{
+    const fc_command *spec = kvs_spec_of(args, argc);
+    return !spec || (kvs_spec_categories(spec) & (CAT_CONNECTION | CAT_ADMIN)) == CAT_CONNECTION ||
+           arg_is(args[0], "info") || arg_is(args[0], "role") || arg_is(args[0], "sentinel");
+}
+
+/* Checks a request of a user with restrictions. Returns false after setting *done, unless it is permitted. */
+static bool is_permitted(client *c, const fc_command *command, fc_slice *args, uint32_t argc, bool *done)
+{
+    const char *reason = NULL;
+    /* The check trusts the number of arguments, and the name of the internal command that changes settings. */
+    bool is_valid = command ? has_arity(command, argc) : kvs_spec_of(args, 1) != NULL;
+    if (is_valid && c->pending && kvs_acl_check(c->user, args, argc).reason)
+        *done = defer_request(c, HELD_ORDER); /* The denial must be logged only once. */
+    else if (!is_valid || (reason = kvs_acl_error(c, args, argc, c->multi.commands ? IN_TRANSACTION : IN_TOP_LEVEL)))
+        *done = kvs_reject(c, command, reason, args, argc);
+    else
+        return true;
+    return false;
+}
+
+/* Holds a request until this node knows the current users, or rejects it if the node is cut off. */
+static bool wait_for_users(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
+{
+    if (c->pending || exec_mode_of(c, kvs_shard_any(c->s), true, FC_KV_LINEARIZABLE) != EXEC_REDIRECT)
+        return defer_request(c, HELD_RETRY);
+    return kvs_reject(c, command, kvs_redirect_error(c->s, NO_SLOT), args, argc);
+}
+
+/* Dispatches a request that needs a permission check, or that monitors may see. */
+__attribute__((noinline)) static bool dispatch_observed(client *c, const fc_command *command, fc_slice *args,
+                                                        uint32_t argc)
+{
+    server *s = c->s;
+    if (s->users_unconfirmed && c->user != s->acl->internal_user && !is_harmless(args, argc))
+        return wait_for_users(c, command, args, argc);
+    bool done, is_known = command || (s->leaderless && kvs_has_leaderless_key(s, command, args, argc));
+    if (c->authenticated && c->user->restricted && is_known && !is_http_word(args[0]) &&
+        !is_permitted(c, command, args, argc, &done))
+        return done;
+    if (is_monitor(c) && command && command->run)
+        return kvs_reject(c, command, "ERR Replica can't interact with the keyspace", args, argc);
+    const server_command *handler = as_server_command(command);
+    bool is_queued = c->multi.commands && !(handler && (handler->flags & CMD_NOT_QUEUED));
+    uint64_t rejected = command ? count_of(&s->counts, command)->rejected : 0;
+    if (!dispatch(c, command, args, argc))
+        return false;
+    if (has_monitors(s) && is_known && !is_queued &&
+        (!command || count_of(&s->counts, command)->rejected == rejected) && (args = args_of(c)))
+        kvs_monitor_feed(c, c->db, false, args, argc);
+    return true;
+}
+
+bool kvs_handle_request(client *c)
+{
+    server *s = c->s;
+    fc_slice *args = args_of(c);
+    if (!args) {
+        PUT_ERROR(&s->out, "OOM not enough memory for the command's arguments");
+        return true;
+    }
+    uint32_t argc = c->request.argc;
+    const fc_command *command = kvs_command_find(args[0]);
+    if (FC_UNLIKELY(command && fc_command_first_key(command) >= argc) && kvs_find_keyless(command))
+        command = &kvs_find_keyless(command)->c;
+    size_t from = s->out.n;
+    bool is_observed = c->user->restricted || has_monitors(s) || s->users_unconfirmed;
+    if (!(FC_UNLIKELY(is_observed) ? dispatch_observed : dispatch)(c, command, args, argc))
+        return false;
+    s->stats.commands++;
+    c->info.last_command = command;
+    c->pipeline.caught_up = false;
+    if (s->out.n != from || s->out.failed) {
+        kvs_client_finish_reply(c, from);
+        if (FC_UNLIKELY(c->pending) && s->out.n != from)
+            kvs_client_delay_reply(c, from);
+    }
+    uint64_t took_us;
+    if (FC_LIKELY(command != NULL))
+        count_of(&s->counts, command)->received++;
+    /* Read the arguments from the request again, because EXEC reuses the server.args array for its queued commands.
+     * A command on keys that has only been queued is recorded when it runs. */
+    if (kvs_record_timing(s, command, &took_us) && !(command->run && (c->pending || c->multi.commands)) &&
+        (args = args_of(c)))
+        kvs_slowlog_add(c, command, args, argc, took_us);
+    if (s->topology->after_request)
+        s->topology->after_request(s, command);
+    return true;
+}

@@ -1,0 +1,307 @@
+/* Eviction (eviction.h).
+ *
+ * Access times differ between replicas, so only a shard's leader chooses keys. It logs their deletion in an entry of
+ * its own, just before the writes that need the room. Followers tell the leader which keys their clients read.
+ *
+ * Writes never fail for lack of memory while something can be evicted. Instead, they wait whenever they would take
+ * memory use more than a sixteenth above the limit. After the limit is lowered, that margin applies to the current use,
+ * so that clients continue while the excess is evicted in the background. */
+#include "eviction.h"
+#include "dispatch.h"
+#include "kv/features/once.h"
+
+#define MARGIN_MIN (32u << 10)
+#define ONCE_SLACK (64u << 20)
+#define CREDIT_MAX (8u << 10)
+#define COMMAND_OVERHEAD 56u /* Typical bytes by which a new key is larger than its command. */
+/* A round evicts up to this much more than it must, so that most writes need no round. */
+#define EXTRA_MAX (64u << 10)
+/* Keys that one round may evict, unless the next writes need more. Each costs about a microsecond. */
+#define FOREGROUND_KEYS 256u
+#define BACKGROUND_KEYS 2048u
+
+static uint64_t smaller(uint64_t a, uint64_t b) { return a < b ? a : b; }
+static uint64_t larger(uint64_t a, uint64_t b) { return a > b ? a : b; }
+
+static bool is_data(const shard *sh) { return !sh->s->host || sh->number != 0; }
+static bool is_leader(const shard *sh) { return sh->s->host ? sh->replica.is_leader : !sh->s->stats.error; }
+
+/* Even without a limit, eviction starts before the machine's memory runs out, at which point writes would fail. */
+static uint64_t limit_of(const server *s)
+{
+    return smaller(s->settings.memory_bytes ? s->settings.memory_bytes : UINT64_MAX, s->memory_capacity / 8 * 7);
+}
+
+uint64_t kvs_eviction_margin(const server *s) { return larger(limit_of(s) / 16, MARGIN_MIN); }
+
+uint64_t kvs_measure_memory(server *s)
+{
+    node_eviction *node = &s->eviction;
+    node->used = 0;
+    FOR_SHARDS (s, sh)
+        node->used += is_data(sh) ? fc_keyspace_bytes(sh->keyspace) : 0;
+    node->floor = smaller(node->floor, node->used);
+    s->bytes_peak = larger(s->bytes_peak, node->used);
+    s->reclaimer.peak = larger(s->reclaimer.peak, node->used);
+    return node->used;
+}
+
+void kvs_eviction_configure(server *s)
+{
+    fc_eviction_options options = s->settings.eviction;
+    bool ranks_by_use = options.policy == FC_ALLKEYS_LRU || options.policy == FC_VOLATILE_LRU ||
+                        options.policy == FC_ALLKEYS_LFU || options.policy == FC_VOLATILE_LFU;
+    /* Without its stored reply, a retry of ONCE would run the command again. */
+    options.exempt_prefix = (fc_slice){ONCE_PREFIX, sizeof ONCE_PREFIX - 1};
+    FOR_SHARDS (s, sh) {
+        options.reports_reads = ranks_by_use && s->host && !sh->replica.is_leader;
+        fc_keyspace_set_eviction(sh->keyspace, is_data(sh) ? &options : &(fc_eviction_options){0});
+    }
+}
+
+void kvs_eviction_reset(server *s)
+{
+    s->eviction = (node_eviction){.floor = UINT64_MAX};
+    FOR_SHARDS (s, sh)
+        sh->eviction.exhausted = false;
+    kvs_measure_memory(s);
+    kvs_eviction_configure(s);
+    kvs_reclaim_soon(s);
+}
+
+/* --- admission ---------------------------------------------------------------------------------------------------- */
+
+static uint64_t growth_of(const batch *b)
+{
+    return b && (b->grows || b->needs_trial) ? batch_bytes(b) + (uint64_t)COMMAND_OVERHEAD * b->count : 0;
+}
+
+/* Estimates the memory that this node's pending writes will add. */
+static uint64_t pending_growth(const server *s)
+{
+    uint64_t total = 0;
+    FOR_SHARDS (s, sh) {
+        total += growth_of(sh->open_batch);
+        for (const batch *b = sh->queued; b; b = b->next)
+            total += growth_of(b);
+        for (const batch *b = sh->proposed; b; b = b->next)
+            total += growth_of(b);
+    }
+    return total;
+}
+
+static bool can_evict(const shard *sh)
+{
+    return !sh->eviction.exhausted && fc_keyspace_evictable_keys(sh->keyspace) > 0;
+}
+
+bool kvs_can_evict(const server *s)
+{
+    FOR_SHARDS (s, sh)
+        if (can_evict(sh))
+            return true;
+    return false;
+}
+
+static memory_verdict admit_with_eviction(server *s)
+{
+    uint64_t limit = limit_of(s), used = kvs_measure_memory(s), pending = pending_growth(s);
+    bool evictable = kvs_can_evict(s);
+    uint64_t margin = kvs_eviction_margin(s), ceiling = limit;
+    /* Keys are chosen before pending writes are applied. Near the limit, those must therefore be few, or older keys
+     * would be evicted in place of better candidates among them. */
+    if (evictable)
+        ceiling = larger(limit - smaller(limit, margin), smaller(used, larger(limit, s->eviction.floor)) + margin);
+    s->eviction.credit = used + pending <= ceiling ? smaller(ceiling - used - pending, CREDIT_MAX) : 0;
+    if (used + pending <= ceiling)
+        return MEMORY_AVAILABLE;
+    kvs_reclaim_soon(s);
+    if (pending > 0)
+        return MEMORY_WAIT;
+    FOR_SHARDS (s, sh)
+        if (is_leader(sh) && can_evict(sh))
+            return MEMORY_WAIT;
+    /* Do not wait for other leaders to evict, because their limits may be higher than this node's. */
+    return evictable ? MEMORY_AVAILABLE : MEMORY_FULL;
+}
+
+static memory_verdict find_room(server *s, const fc_slice *args, uint32_t argc)
+{
+    uint64_t limit = s->settings.memory_bytes, bytes = COMMAND_OVERHEAD;
+    if (FC_LIKELY(s->settings.eviction.policy == FC_NOEVICTION)) {
+        /* Adding up many shards is too slow for every write, so a cluster node measures only if it was full last time.
+         * The limits in the log catch the writes that this lets through. */
+        bool full = limit && (s->standalone || s->eviction.used > limit) && kvs_measure_memory(s) > limit;
+        return full ? MEMORY_FULL : MEMORY_AVAILABLE;
+    }
+    for (uint32_t i = 0; i < argc; i++)
+        bytes += args[i].n;
+    memory_verdict verdict = s->eviction.credit > 0 ? MEMORY_AVAILABLE : admit_with_eviction(s);
+    s->eviction.credit -= smaller(bytes, s->eviction.credit);
+    return verdict;
+}
+
+memory_verdict kvs_admit_growth(server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    memory_verdict verdict = find_room(s, args, argc);
+    if (FC_LIKELY(verdict != MEMORY_FULL))
+        return verdict;
+    if (command == &kvs_once_command) {
+        /* ONCE stores a reply whatever it wraps, so it cannot be allowed without bound. */
+        if (s->eviction.used > limit_of(s) + ONCE_SLACK)
+            return MEMORY_FULL;
+        args += ONCE_INNER;
+        argc -= ONCE_INNER;
+        command = kvs_command_find(args[0]);
+    }
+    /* A script may only read or delete, for example to release a lock. Each of its commands is checked when it runs. */
+    return command->flags & FC_COMMAND_SCRIPT || !fc_command_grows(command, args, argc) ? MEMORY_AVAILABLE
+                                                                                        : MEMORY_FULL;
+}
+
+/* --- rounds of eviction ------------------------------------------------------------------------------------------- */
+
+/* Returns the total effect of the shard's entries that are not applied yet, and forgets the others. */
+static memory_change unapplied_change(shard *sh)
+{
+    shard_eviction *e = &sh->eviction;
+    memory_change total = {0};
+    uint32_t kept = 0;
+    for (uint32_t i = 0; is_leader(sh) && i < e->count; i++)
+        if (e->changes[i].position > shard_visible_index(sh)) {
+            total.added += e->changes[i].added;
+            total.freed += e->changes[i].freed;
+            e->changes[kept++] = e->changes[i];
+        }
+    e->count = kept;
+    return total;
+}
+
+/* Frees a record by merging the two neighbours with the fewest bytes. A record counts in full until its last entry is
+ * applied, so a large one would count applied writes twice, and keys would be evicted although memory is free. */
+static void merge_smallest_changes(shard_eviction *e)
+{
+    memory_change *smallest = e->changes;
+    uint64_t fewest = UINT64_MAX;
+    for (memory_change *c = e->changes; c + 1 < e->changes + e->count; c++) {
+        uint64_t bytes = c[0].added + c[0].freed + c[1].added + c[1].freed;
+        if (bytes < fewest) {
+            smallest = c;
+            fewest = bytes;
+        }
+    }
+    smallest[1].added += smallest->added;
+    smallest[1].freed += smallest->freed;
+    e->count--;
+    memmove(smallest, smallest + 1, (size_t)(e->changes + e->count - smallest) * sizeof *smallest);
+}
+
+void kvs_eviction_on_proposed(shard *sh, const batch *b)
+{
+    shard_eviction *e = &sh->eviction;
+    if (!b->entry.len || !(b->grows || b->evicted_bytes))
+        return;
+    unapplied_change(sh);
+    if (e->count == FC_ARRAY_LEN(e->changes))
+        merge_smallest_changes(e);
+    e->changes[e->count++] = (memory_change){b->position, growth_of(b), b->evicted_bytes};
+    kvs_reclaim_soon(sh->s); /* The estimate may prove too low. */
+}
+
+bool kvs_eviction_is_active(shard *sh)
+{
+    unapplied_change(sh);
+    return sh->eviction.count > 0 || (is_leader(sh) && can_evict(sh) && sh->s->eviction.used > limit_of(sh->s));
+}
+
+bool kvs_eviction_is_behind(shard *sh)
+{
+    server *s = sh->s;
+    return is_leader(sh) && can_evict(sh) &&
+           kvs_measure_memory(s) > larger(limit_of(s), s->eviction.floor) + kvs_eviction_margin(s);
+}
+
+/* Returns the bytes that the shard must free. The other replicas on this node have leaders that see a similar excess,
+ * so each shard frees a share in proportion to its size. */
+static uint64_t bytes_to_free(shard *sh, uint64_t growth)
+{
+    server *s = sh->s;
+    memory_change change = unapplied_change(sh);
+    uint64_t used = kvs_measure_memory(s), limit = limit_of(s);
+    if (used + change.added + growth <= limit)
+        return 0;
+    uint64_t excess = used + change.added + growth - limit;
+    double share = (double)fc_keyspace_bytes(sh->keyspace) / (double)larger(used, 1);
+    uint64_t needed = (uint64_t)((double)excess * share) + 1;
+    if (needed <= change.freed)
+        return 0;
+    return needed - change.freed + (uint64_t)((double)smaller(limit / 512, EXTRA_MAX) * share);
+}
+
+static bool add_victim(shard *sh, batch *b, const fc_victim *victim)
+{
+    char version[8];
+    const fc_slice args[] = {{fc_evict_command.name, strlen(fc_evict_command.name)}, victim->key, {version, 8}};
+    fc_put64(version, victim->version);
+    return kvs_batch_begin_entry(sh->s, b) && kvs_args_pack(&b->entry, victim->db, args, FC_ARRAY_LEN(args));
+}
+
+/* Followers admit writes too, so they must also notice when all eligible keys are exempt. */
+static void update_exhausted_on_follower(shard *sh)
+{
+    fc_keyspace_forget_victims(sh->keyspace);
+    sh->eviction.exhausted = kvs_measure_memory(sh->s) > limit_of(sh->s) &&
+                             fc_keyspace_evictable_keys(sh->keyspace) > 0 && !fc_keyspace_has_victim(sh->keyspace);
+}
+
+bool kvs_eviction_fill(shard *sh, batch *b, const batch *next, bool background)
+{
+    if (!is_leader(sh) && background)
+        update_exhausted_on_follower(sh);
+    if (!is_leader(sh) || !is_data(sh))
+        return false;
+    if (!sh->log) /* Writes do not carry the time to a keyspace without a log. */
+        kvs_shard_read_time(sh);
+    uint64_t growth = growth_of(next), wanted = bytes_to_free(sh, growth);
+    if (wanted > 0 && fc_keyspace_needs_sweep(sh->keyspace)) { /* Expired keys go first. */
+        fc_keyspace_sweep(sh->keyspace, sh->written_ms, FC_NS_PER_MS / 4);
+        wanted = bytes_to_free(sh, growth);
+    }
+    bool is_first = unapplied_change(sh).freed == 0;
+    if (wanted == 0 || (background && !is_first))
+        return false;
+    if (is_first)
+        fc_keyspace_forget_victims(sh->keyspace);
+    fc_victim victim;
+    for (uint32_t keys = 0; b->evicted_bytes < wanted && b->entry.len < ENTRY_TARGET_BYTES; keys++) {
+        if (keys >= (background ? BACKGROUND_KEYS : FOREGROUND_KEYS) && b->evicted_bytes >= 2 * growth)
+            break;
+        if (!fc_keyspace_choose_victim(sh->keyspace, &victim) || !add_victim(sh, b, &victim))
+            break;
+        b->evicted_bytes += victim.bytes;
+    }
+    sh->eviction.exhausted = is_first && b->evicted_bytes == 0 && fc_keyspace_evictable_keys(sh->keyspace) > 0;
+    b->write = next ? next->write : sh->s->settings.write;
+    return b->evicted_bytes > 0;
+}
+
+/* --- reads on followers: the group's number (a varint), then a report of fc_keyspace_take_reads ------------------- */
+
+void kvs_eviction_send_reads(server *s)
+{
+    FOR_SHARDS (s, sh) {
+        char head[FC_VARINT32_MAX];
+        fc_slice report = fc_keyspace_take_reads(sh->keyspace);
+        if (report.n > 0 && sh->replica.leader && sh->replica.leader != s->settings.id)
+            kvs_peers_send_parts(s, PEER_READS, sh->replica.leader,
+                                 (fc_slice){head, (size_t)(fc_put_varint(head, sh->number) - head)}, report);
+    }
+}
+
+void kvs_eviction_receive_reads(server *s, fc_slice message)
+{
+    uint32_t number;
+    const char *end = message.p + message.n, *p = fc_get_varint32(message.p, end, &number);
+    if (p && number < FC_KV_GROUPS_MAX && s->shards[number])
+        fc_keyspace_merge_reads(s->shards[number]->keyspace, (fc_slice){p, (size_t)(end - p)});
+}

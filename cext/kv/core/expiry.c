@@ -1,0 +1,90 @@
+/* Key expiry that stays consistent across restarts and replicas.
+ *
+ * Each log entry carries the leader's clock, and a shard checks TTLs against the timestamp of its last entry. That time
+ * may move backwards, so a corrected clock takes effect at once; keys that had expired stay deleted
+ * (fc_keyspace_set_time).
+ *
+ * A key is "overdue" if its TTL has ended since the last entry. The leader must not report it as expired yet, because
+ * it could reappear after a restart, or under a leader with a slower clock. A read of an overdue key therefore waits
+ * for a new entry, much as Redis logs a DEL. Followers hide overdue keys by their own clocks, like Redis replicas,
+ * except in replicated mode, where they request a new entry like the leader. */
+#include "kv/features/once.h"
+#include "kv/features/pubsub/notifications.h"
+
+/* Minimum interval between log entries that hold only a timestamp, which are written to expire keys. It does not apply
+ * if `expired` events are published. */
+#define LOG_TIME_MS 250u
+/* Maximum number of a command's keys that are checked for expiry. To be safe, a command with more keys is assumed to
+ * use a key that has just expired, and waits until the current time is logged. */
+#define KEYS_MAX 64u
+
+static bool logs_time(const shard *sh)
+{
+    if (!sh->s->host)
+        return sh->log && !sh->s->stats.error;
+    return sh->replica.is_leader || (is_replicated(sh) && sh->log && !sh->replica.forwarder.cut_off);
+}
+
+void kvs_shard_set_time(shard *sh, uint64_t now_ms)
+{
+    sh->written_ms = now_ms;
+    fc_keyspace_set_time(sh->keyspace, now_ms);
+}
+
+uint64_t kvs_shard_read_time(shard *sh)
+{
+    if (logs_time(sh))
+        return sh->written_ms;
+    uint64_t now_ms = kvs_clock_ms(sh->s);
+    if (sh == sh->s->standalone && !sh->log && now_ms != sh->written_ms && !sh->s->scripting) {
+        if (now_ms < sh->written_ms)
+            kvs_clock_report_jump(sh->s, (int64_t)(now_ms - sh->written_ms));
+        kvs_shard_set_time(sh, now_ms);
+    }
+    return now_ms;
+}
+
+fc_call kvs_shard_call(shard *sh)
+{
+    server *s = sh->s;
+    return (fc_call){.now_ms = kvs_shard_read_time(sh),
+                     .clock_ms = kvs_clock_ms(s),
+                     .seed = fc_hash_next(&s->rng),
+                     .index = sh->applied};
+}
+
+bool kvs_shard_may_have_overdue_keys(shard *sh)
+{
+    uint64_t next_ms = fc_keyspace_next_expiry(sh->keyspace);
+    return next_ms != UINT64_MAX && logs_time(sh) && next_ms <= kvs_clock_ms(sh->s) &&
+           sh->written_ms < kvs_clock_ms(sh->s);
+}
+
+bool kvs_has_overdue_key(shard *sh, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    uint32_t at[KEYS_MAX];
+    if (FC_LIKELY(!kvs_shard_may_have_overdue_keys(sh)))
+        return false;
+    int n = kvs_command_keys(command, args, argc, at, KEYS_MAX);
+    for (int i = 0; i < n; i++)
+        if (fc_keyspace_is_overdue(sh->keyspace, db, args[at[i]], kvs_clock_ms(sh->s)))
+            return true;
+    return n == (int)KEYS_MAX;
+}
+
+void kvs_shard_log_time(shard *sh)
+{
+    uint64_t now_ms = kvs_clock_ms(sh->s);
+    if (!logs_time(sh) || (sh->s->host && !sh->replica.is_leader)) {
+        kvs_shard_read_time(sh);
+        return;
+    }
+    bool rewinds = now_ms + LOG_TIME_MS < sh->written_ms;
+    bool notifies = kvs_notification_classes(sh->s) & (FC_NOTIFY_EXPIRED | FC_NOTIFY_HASH);
+    bool expires = (notifies || now_ms >= sh->written_ms + LOG_TIME_MS) && kvs_shard_may_have_overdue_keys(sh);
+    batch *b = (rewinds || expires) && !shard_is_busy(sh) ? kvs_shard_open_batch(sh) : NULL;
+    if (b && kvs_batch_begin_entry(sh->s, b)) {
+        b->write = FC_KV_FLUSHED;
+        fc_loop_later(sh->s->loop, &sh->propose);
+    }
+}

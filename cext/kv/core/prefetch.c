@@ -1,0 +1,88 @@
+/* Prefetches the keys of pipelined requests into the CPU cache. Looking up a random key causes two cache misses;
+ * prefetching 16 keys at once lets the CPU serve their misses in parallel. This is only an optimization, so it stops at
+ * any request that is not simple to parse. */
+#include "prefetch.h"
+#include "fc/proto/resp.h"
+
+#define PREFETCH_KEYS 16u
+/* Prefetching stops at a request with more than this many arguments, because such requests gain little from it. */
+#define ARGS_MAX 8u
+
+/* Parses digits followed by CRLF. Returns the end, or NULL if the input is invalid or incomplete. */
+static inline const char *read_count(const char *p, const char *end, uint32_t *v)
+{
+    size_t used = end - p >= 4 ? fc_resp_short_number(p, v) : 0;
+    if (FC_LIKELY(used > 0))
+        return p + used;
+    for (*v = 0; p < end && *p >= '0' && *p <= '9' && *v < 1u << 20; p++)
+        *v = *v * 10 + (uint32_t)(*p - '0');
+    return end - p >= 2 && *p == '\r' ? p + 2 : NULL;
+}
+
+/* Sets *key to a request's first argument, which is usually its key, or to a script's first key. Returns the end of the
+ * request, or NULL. */
+static const char *read_key(const char *p, const char *end, fc_slice *key)
+{
+    uint32_t argc, n, key_at = 1;
+    p = *p == '*' ? read_count(p + 1, end, &argc) : NULL;
+    if (p == NULL || argc > ARGS_MAX)
+        return NULL;
+    for (uint32_t i = 0; i < argc; i++) {
+        p = p < end && *p == '$' ? read_count(p + 1, end, &n) : NULL;
+        if (p == NULL || n + 2 > (size_t)(end - p))
+            return NULL;
+        if (i == 0 && n >= 4 && (!memcmp(p, "EVAL", 4) || !memcmp(p, "eval", 4)))
+            key_at = 3;
+        if (i == key_at)
+            *key = (fc_slice){p, n};
+        p += n + 2;
+    }
+    return p;
+}
+
+size_t kvs_prefetch_requests(const server *s, uint8_t db, const char *p, size_t n)
+{
+    fc_slice keys[PREFETCH_KEYS];
+    uint32_t count = 0;
+    const char *at = p, *end = p + n;
+    if (!s->standalone)
+        return n;
+    for (uint32_t i = 0; i < PREFETCH_KEYS && at < end; i++) {
+        keys[count].p = NULL;
+        const char *next = read_key(at, end, &keys[count]);
+        if (next == NULL)
+            break;
+        count += keys[count].p != NULL;
+        at = next;
+    }
+    fc_keyspace_prefetch(s->standalone->keyspace, db, keys, count);
+    return (size_t)(at - p);
+}
+
+/* Prefetches the keys of a log entry's next commands, stopping at the first transaction or change of database. */
+const char *kvs_prefetch_entry(const shard *sh, const char *p, const char *end)
+{
+    fc_slice keys[PREFETCH_KEYS];
+    uint32_t count = 0;
+    uint8_t db = 0;
+    while (count < PREFETCH_KEYS && p < end) {
+        uint32_t argc, n;
+        uint8_t next_db;
+        const char *at = entry_get_count(p, end, &argc, &next_db);
+        if (at == NULL || argc < 2 || argc > ARGS_MAX || (count > 0 && next_db != db))
+            break;
+        db = next_db;
+        for (uint32_t i = 0; i < argc; i++) {
+            at = fc_get_varint32(at, end, &n);
+            if (at == NULL || n > (size_t)(end - at))
+                return p;
+            if (i == 1)
+                keys[count] = (fc_slice){at, n};
+            at += n;
+        }
+        count++;
+        p = at;
+    }
+    fc_keyspace_prefetch(sh->keyspace, db, keys, count);
+    return p;
+}

@@ -1,0 +1,311 @@
+/* Takes a shard's batches through their states (batch.h) and into the log. */
+#include <errno.h>
+
+#include "kv/features/scripting/scripting.h"
+#include "write_queue.h"
+
+batch *kvs_shard_open_batch(shard *sh)
+{
+    if (FC_UNLIKELY(!sh->open_batch) && (sh->open_batch = kvs_batch_take(sh->s))) {
+        sh->open_batch->on_follower = is_sharded(sh->s) && !sh->replica.is_leader;
+        sh->open_batch->settings_version = sh->s->settings_version;
+    }
+    return sh->open_batch;
+}
+
+batch *kvs_shard_batch_for(shard *sh, const client *c, bool is_read)
+{
+    bool needs_confirmation = is_read && sh->log && sh->log->ops->read_index;
+    return needs_confirmation && (!c->pending || c->pipeline.only_reads) ? kvs_reads_open_batch(sh)
+                                                                         : kvs_shard_open_batch(sh);
+}
+
+void kvs_shard_on_enqueued(shard *sh, batch *b, client *c)
+{
+    c->replies.last_seq++;
+    c->pipeline.last_shard = sh->number;
+    c->pending++;
+    if (!b->read_ns && !c->call && !c->blocked)
+        b->read_ns = c->pipeline.read_ns;
+    c->pipeline.only_reads = b->state == BATCH_READS;
+    sh->s->batches.waiting_bytes += batch_bytes(b) - b->accounted_bytes;
+    b->accounted_bytes = batch_bytes(b);
+    if (FC_UNLIKELY(b->accounted_bytes >= ENTRY_TARGET_BYTES) && b == sh->open_batch)
+        queue_open_batch(sh);
+    fc_loop_later(sh->s->loop, &sh->propose);
+}
+
+int kvs_shard_submit(shard *sh, batch *b)
+{
+    kv_log *log = sh->log;
+    if (b->entry.len)
+        return log->ops->propose(log, (fc_slice){b->entry.p, b->entry.len}, batch_propose_flags(b), &b->position);
+    b->position = b->state == BATCH_READS ? 0 : sh->last_proposed;
+    return log->ops->read_index ? log->ops->read_index(log, &b->read_round) : 0;
+}
+
+static bool can_run_now(const shard *sh, const batch *b)
+{
+    if (!sh->log)
+        return true;
+    return !b->entry.len && !sh->proposed && (!sh->log->ops->read_index || (b->on_follower && !sh->replica.is_leader));
+}
+
+/* Returns whether a batch may be applied before it is committed, which only a standalone node does, at the durability
+ * level `quorum`. It is not allowed while a snapshot is requested, because that must cover only committed data. */
+static bool can_run_speculatively(const shard *sh, const batch *b)
+{
+    return sh->s->standalone && b->write >= FC_KV_QUORUM && b->entry.len && !sh->proposed && !sh->snapshot_requested;
+}
+
+static void run_speculatively(shard *sh, batch *b)
+{
+    sh->speculative = b->position;
+    sh->applied_bytes += b->entry.len;
+    run_now(sh, b);
+}
+
+/* Puts evictions at the head of the queue, if any are needed. `next` is the batch that needs the room, or NULL. */
+static void queue_evictions(shard *sh, const batch *next, bool background)
+{
+    batch *b = kvs_batch_take(sh->s);
+    if (b && kvs_eviction_fill(sh, b, next, background))
+        push_front(sh, b);
+    else if (b)
+        kvs_batch_recycle(sh->s, b);
+}
+
+/* Nothing may come between scripts and their writes, and scripts that wait for an idle log must not be overtaken.
+ * propose_batch evicts after them instead. */
+void kvs_shard_evict(shard *sh, bool background)
+{
+    const batch *next = first_waiting(sh);
+    if (next && (next->needs_trial || next->state == BATCH_EFFECTS))
+        return;
+    queue_evictions(sh, NULL, background);
+    if (first_waiting(sh) != next)
+        kvs_shard_propose(sh);
+}
+
+/* What to do after a step. */
+typedef enum next_step {
+    PROCEED,     /* Take the next step with the same batch. */
+    START_OVER,  /* Another batch may be the first one now. */
+    WAIT,        /* The log is busy, or has no leader. */
+    RUN_SCRIPTS, /* The batch's scripts must run first. */
+} next_step;
+
+static next_step make_room(shard *sh, batch *b)
+{
+    if ((b->grows || b->needs_trial) && kvs_eviction_is_behind(sh)) {
+        queue_evictions(sh, NULL, true);
+        if (first_waiting(sh) != b)
+            return START_OVER;
+        if (sh->proposed) /* Wait for the evictions that are already in the log. */
+            return WAIT;
+    }
+    if (!b->grows || b->needs_trial || b->state == BATCH_HAS_ROOM)
+        return PROCEED;
+    b->state = BATCH_HAS_ROOM;
+    queue_evictions(sh, b, false);
+    return START_OVER;
+}
+
+/* Takes a batch that the log has accepted from the queue. */
+static void on_submitted(shard *sh, batch *b)
+{
+    server *s = sh->s;
+    s->stats.entries += b->entry.len > 0;
+    sh->last_proposed = b->position;
+    if (FC_UNLIKELY(s->settings.eviction.policy != FC_NOEVICTION))
+        kvs_eviction_on_proposed(sh, b);
+    take_waiting(sh);
+    if (FC_UNLIKELY(b->origin)) { /* The follower replies to its clients. This node only replays the entry. */
+        kvs_batch_recycle(s, b);
+    } else if (can_run_speculatively(sh, b)) {
+        run_speculatively(sh, b);
+    } else {
+        /* An entry that does not trigger an fsync by itself still has clients that wait for its commit. */
+        if (b->entry.len && b->write != FC_KV_FLUSHED && !sh->proposed)
+            sh->log->ops->request_commit(sh->log, b->position);
+        add_proposed(sh, b);
+    }
+}
+
+/* Clears *evicts if the log refuses evictions, because it would refuse the next ones too. */
+static next_step submit(shard *sh, batch *b, bool *evicts)
+{
+    if (can_run_now(sh, b)) {
+        run_now(sh, take_waiting(sh)); /* This may queue retries for blocked clients. */
+        return START_OVER;
+    }
+    int error = sh->s->topology->submit(sh, b);
+    if (error == -EAGAIN)
+        return WAIT;
+    *evicts &= !error || !b->evicted_bytes;
+    if (FC_LIKELY(!error))
+        on_submitted(sh, b);
+    else if (error == -EREMOTE || !b->entry.len)
+        reject(sh, take_waiting(sh), error == -EREMOTE ? NULL : kvs_note_log_error(sh->s, error));
+    else
+        kvs_shard_on_refused(sh, error);
+    return START_OVER;
+}
+
+/* Takes the first waiting batch as far as it can go. */
+static next_step propose_batch(shard *sh, batch *b, bool *evicts)
+{
+    next_step next;
+    switch (b->state) {
+    case BATCH_FORWARDED:
+        return WAIT;
+    case BATCH_EFFECTS:
+        if ((next = submit(sh, b, evicts)) == START_OVER && *evicts)
+            queue_evictions(sh, NULL, true);
+        return next;
+    default:
+        kvs_check_permissions(sh, b);
+        if (FC_UNLIKELY(*evicts) && (next = make_room(sh, b)) != PROCEED)
+            return next;
+        if (b->needs_trial)
+            return RUN_SCRIPTS;
+        if (b->entry.len) /* Scripts that ran while this batch waited have logged later timestamps. */
+            fc_put64(b->entry.p, kvs_clock_ms(sh->s));
+        return submit(sh, b, evicts);
+    }
+}
+
+/* Returns whether `b` should wait for the next leader, because this node is shutting down. If the leadership moved
+ * during the trial of a follower's batch, that follower would take its scripts for the cause, and fail them. */
+static bool awaits_next_leader(const server *s, const batch *b)
+{
+    return b->origin && s->draining_ms && fc_loop_now_ms(s->loop) < s->draining_ms + s->settings.election_ms;
+}
+
+/* Returns whether the scripts of `b` may start. All earlier entries must be applied so that the scripts see their
+ * writes, no other script may be running, and the group commit delay must be over. */
+static bool can_run_scripts(const shard *sh, const batch *b)
+{
+    return !sh->proposed && !sh->s->scripting && b->read_round <= sh->confirmed_round &&
+           !awaits_next_leader(sh->s, b) && (!fc_timer_armed(&sh->linger) || b->origin || b->count >= sh->awaited);
+}
+
+/* Proposes waiting batches in order. Returns true if it stopped at one whose scripts can run now. */
+static bool propose_waiting(shard *sh)
+{
+    bool evicts = sh->s->settings.eviction.policy != FC_NOEVICTION;
+    next_step next = sh->s->scripting == sh ? WAIT : START_OVER;
+    while (next == START_OVER && first_waiting(sh))
+        next = propose_batch(sh, first_waiting(sh), &evicts);
+    return next == RUN_SCRIPTS && can_run_scripts(sh, first_waiting(sh));
+}
+
+/* Scripts are deferred to an event loop task, so that they never start in the middle of another command or log entry.
+ */
+void kvs_shard_propose(shard *sh)
+{
+    if (propose_waiting(sh))
+        fc_loop_later(sh->s->loop, &sh->propose);
+}
+
+batch *kvs_shard_close_scripts(shard *sh)
+{
+    fc_loop_timer_cancel(sh->s->loop, &sh->linger);
+    if (!sh->queued)
+        queue_open_batch(sh);
+    sh->effects_proposed_ns = fc_monotonic_ns();
+    return sh->queued;
+}
+
+void kvs_shard_start_scripts(shard *sh)
+{
+    batch *b = kvs_shard_close_scripts(sh);
+    batch *output = kvs_batch_take(sh->s);
+    if (output && kvs_batch_begin_entry(sh->s, output)) {
+        if (b->origin)
+            fc_put64(output->entry.p + 8, b->script_seed);
+        if (kvs_scripts_start(sh, b, output))
+            return;
+    }
+    kvs_batch_free(output);
+    kvs_shard_reject_waiting(sh, "OOM No memory to run scripts");
+}
+
+void kvs_shard_on_propose(fc_loop *loop, fc_task *task)
+{
+    shard *sh = FC_CONTAINER_OF(task, shard, propose);
+    kvs_reads_submit(sh);
+    kvs_reads_run(sh, 0); /* A script may have delayed them. */
+    if (propose_waiting(sh))
+        sh->s->topology->start_scripts(sh);
+}
+
+/* Makes `output` the result of the first queued batch's items before `next_item`. */
+static void link_effects(shard *sh, batch *output, uint32_t next_item)
+{
+    batch *input = sh->queued;
+    output->state = BATCH_EFFECTS;
+    output->write = input->write;
+    output->on_follower = input->on_follower;
+    output->read_ns = input->read_ns;
+    output->settings_version = input->settings_version;
+    output->accounted_bytes = batch_bytes(output);
+    sh->s->batches.waiting_bytes += output->accounted_bytes;
+    output->source = input;
+    output->source_first = input->first;
+    input->first = next_item;
+    input->state = BATCH_NEW;
+    output->owns_source = next_item == input->count || input->origin; /* A follower sends the rest again. */
+    if (output->owns_source)
+        take_waiting(sh);
+}
+
+void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item)
+{
+    link_effects(sh, output, next_item);
+    if (sh->s->topology->finish_scripts && !sh->s->topology->finish_scripts(sh, output))
+        kvs_batch_recycle(sh->s, output);
+    else
+        push_front(sh, output);
+    sh->effects_proposed_ns = fc_monotonic_ns();
+    kvs_shard_propose(sh);
+}
+
+/* --- forwarding --------------------------------------------------------------------------------------------------- */
+
+void kvs_shard_add_results(shard *sh, batch *output, uint32_t next_item)
+{
+    link_effects(sh, output, next_item);
+    add_proposed(sh, output);
+}
+
+void kvs_shard_add_forwarded(shard *sh, batch *b)
+{
+    /* Followers may overtake the open batch only while another local batch is queued. This node's clients then neither
+     * starve nor end up in many small batches. */
+    batch **end = &sh->queued;
+    bool has_local = false;
+    for (; *end; end = &(*end)->next)
+        has_local |= !(*end)->origin;
+    if (!has_local && batch_has_work(sh->open_batch)) {
+        queue_open_batch(sh);
+        end = &(*end)->next;
+    }
+    fc_loop_later(sh->s->loop, &sh->propose);
+    *end = b;
+}
+
+void kvs_shard_drop_forwarded(shard *sh, uint64_t origin)
+{
+    for (batch **at = &sh->queued, *b; (b = *at);) {
+        if (!b->origin || (origin && b->origin != origin)) {
+            at = &b->next;
+            continue;
+        }
+        if (at == &sh->queued)
+            kvs_scripts_cancel(sh);
+        *at = b->next;
+        kvs_batch_recycle(sh->s, b);
+        fc_loop_later(sh->s->loop, &sh->propose);
+    }
+}

@@ -1,0 +1,119 @@
+#include <malloc.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include "kv/admin/admin.h"
+#include "kv/features/scripting/scripting.h"
+#include "reclaim.h"
+
+#define STEP_NS FC_NS_PER_MS
+#define PAUSE_MS 3u /* Time from one step to the next, so that clients keep about two thirds of the CPU. */
+/* Free pages are returned once this much, and a sixteenth of all keys, was freed. The amount is small because keys are
+ * deleted in no particular order, so the last few deletions empty most of the pages. */
+#define TRIM_BYTES_MIN (64u << 10)
+#define TRIM_INTERVAL_NS FC_NS_PER_S
+#define TRIM_TIME_RATIO 100u /* malloc_trim may take one part in this many of the time. */
+#define BLOCK_BYTES (1u << 20)
+
+/* --- returning free pages -----------------------------------------------------------------------------------------
+ *
+ * glibc returns only the top of the heap by itself. malloc_trim returns all free pages, but in one call, which takes
+ * about 100 ms per gigabyte. The large free areas are therefore allocated block by block first, and their pages are
+ * discarded over many steps. That leaves little for malloc_trim to do. */
+
+static void free_blocks(reclaimer *r)
+{
+    for (void *block; (block = r->blocks); free(block))
+        r->blocks = *(void **)block;
+    r->blocks_left = 0;
+}
+
+/* Returns false if the heap has no free block left. */
+static bool discard_block(reclaimer *r)
+{
+    uintptr_t page = (uintptr_t)sysconf(_SC_PAGESIZE), heap_end = (uintptr_t)sbrk(0);
+    void **block = malloc(BLOCK_BYTES);
+    if (!block)
+        return false;
+    *block = r->blocks;
+    r->blocks = block;
+    uintptr_t from = ((uintptr_t)(block + 1) + page - 1) & ~(page - 1), end = (uintptr_t)block + BLOCK_BYTES;
+    madvise((void *)from, (end & ~(page - 1)) - from, MADV_DONTNEED);
+    return end <= heap_end;
+}
+
+/* Returns true if work remains. */
+static bool return_pages(server *s, bool may_start, uint64_t until_ns)
+{
+    reclaimer *r = &s->reclaimer;
+    uint64_t used = s->eviction.used, now_ns = fc_monotonic_ns();
+    if (!r->blocks_left) {
+        if (!may_start || r->peak < used + TRIM_BYTES_MIN || r->peak - used < r->peak / 16 || now_ns < r->trim_at_ns)
+            return false;
+        r->blocks_left = 1 + s->bytes_peak / BLOCK_BYTES;
+        r->peak = used;
+        kvs_scripts_collect_garbage(s); /* It is scattered among the deleted keys, and would pin their pages. */
+    }
+    while (discard_block(r) && --r->blocks_left > 0)
+        if (fc_monotonic_ns() >= until_ns)
+            return true;
+    now_ns = fc_monotonic_ns();
+    free_blocks(r);
+    malloc_trim(0);
+    r->trim_at_ns = now_ns + TRIM_INTERVAL_NS + (fc_monotonic_ns() - now_ns) * TRIM_TIME_RATIO;
+    return false;
+}
+
+void kvs_reclaim_purge(server *s)
+{
+    s->reclaimer.blocks_left = 1 + s->bytes_peak / BLOCK_BYTES;
+    kvs_reclaim_step(s);
+}
+
+/* --- steps -------------------------------------------------------------------------------------------------------- */
+
+void kvs_reclaim_step(server *s)
+{
+    reclaimer *r = &s->reclaimer;
+    uint64_t until_ns = fc_monotonic_ns() + STEP_NS;
+    bool sweeping = false, evicting = false;
+    bool may_evict = s->settings.eviction.policy != FC_NOEVICTION && !kvs_is_paused(s, true);
+    kvs_measure_memory(s);
+    for (uint32_t i = 0, first = r->next_shard; i < s->shards_end; i++) {
+        shard *sh = s->shards[(first + i) % s->shards_end];
+        uint64_t now_ns = fc_monotonic_ns();
+        if (!sh || sh == s->scripting)
+            continue;
+        if (now_ns < until_ns) {
+            r->next_shard = sh->number + 1;
+            fc_keyspace_sweep(sh->keyspace, sh->written_ms, until_ns - now_ns);
+            if (may_evict)
+                kvs_shard_evict(sh, true);
+        }
+        sweeping |= fc_keyspace_needs_sweep(sh->keyspace);
+        evicting |= may_evict && kvs_eviction_is_active(sh);
+    }
+    kvs_measure_memory(s);
+    if (may_evict)
+        kvs_clients_release_held(s);
+    if (return_pages(s, !sweeping, until_ns) || sweeping || evicting)
+        kvs_reclaim_soon(s);
+}
+
+static void on_timer(fc_timer *timer, void *loop) { kvs_reclaim_step(FC_CONTAINER_OF(timer, server, reclaimer.timer)); }
+
+void kvs_reclaim_soon(server *s)
+{
+    fc_timer *timer = &s->reclaimer.timer;
+    if (fc_timer_armed(timer) || !s->loop || s->stopped)
+        return;
+    timer->fn = on_timer;
+    fc_loop_timer(s->loop, timer, fc_loop_now_ms(s->loop) + PAUSE_MS);
+}
+
+void kvs_reclaim_stop(server *s)
+{
+    fc_loop_timer_cancel(s->loop, &s->reclaimer.timer);
+    free_blocks(&s->reclaimer);
+}

@@ -1,0 +1,94 @@
+/* Requests that fail after they were queued, because the log refuses them or their user has lost a permission. Each is
+ * replaced with its error, and the rest of its batch continues. */
+#include <errno.h>
+
+#include "kv/features/acl/acl.h"
+#include "write_queue.h"
+
+#define FULL_MS 1000u /* How long writes that add data are rejected after ENOSPC. */
+
+const char *kvs_note_log_error(server *s, int error)
+{
+    switch (error) {
+    case -ENOMEM:
+        return KV_NOT_LOGGED;
+    case -ENOSPC:
+        s->full_until_ms = fc_loop_now_ms(s->loop) + FULL_MS;
+        s->stats.full = !s->host || fc_raft_host_stats_of(s->host).full; /* Other nodes' disks may be the cause. */
+        return KV_DISK_FULL;
+    default:
+        s->stats.error = error;
+        return KV_READ_ONLY;
+    }
+}
+
+/* The commands of scripts are checked when they run. */
+static bool adds_data(shard *sh, const batch *b, const item *request)
+{
+    for (const item *it = request; it <= request + request->count; it++)
+        if (it->logged && it->command && !it->script && (!it->command->run || (it->command->flags & FC_COMMAND_GROWS)))
+            return true;
+    return false;
+}
+
+static bool needs_log(shard *sh, const batch *b, const item *request)
+{
+    for (const item *it = request; it <= request + request->count; it++) {
+        uint32_t argc;
+        bool is_read = it->kind != ITEM_RESULT && it->command && it->command->run;
+        const fc_slice *args = is_read ? kvs_batch_args(sh->s, b, it, &argc) : NULL;
+        if (it->logged || it->script || (args && kvs_has_overdue_key(sh, it->db, it->command, args, argc)))
+            return true;
+    }
+    return false;
+}
+
+void kvs_fail_refused(shard *sh, batch *b, int error, bool may_retry)
+{
+    const char *reason = kvs_note_log_error(sh->s, error);
+    b->refused = 0;
+    if (error == -ENOSPC && may_retry && !b->disk_full) {
+        kvs_batch_fail_requests(sh, b, adds_data, reason);
+        b->disk_full = true;
+        b->grows = false;
+        for (uint32_t i = b->first; i < b->count; i += 1 + b->items[i].count)
+            if (needs_log(sh, b, &b->items[i]))
+                return;
+    }
+    kvs_batch_fail_requests(sh, b, needs_log, reason);
+    b->entry.len = 0;
+    b->needs_trial = false;
+}
+
+void kvs_shard_on_refused(shard *sh, int error)
+{
+    batch *b = take_waiting(sh);
+    if (b->origin) /* The follower decides what to send again. */
+        kvs_forward_refuse(sh, b, error);
+    if (b->origin || b->first == b->count) {
+        kvs_note_log_error(sh->s, error);
+        kvs_batch_recycle(sh->s, b);
+        return;
+    }
+    push_front(sh, b);
+    if (b->state == BATCH_EFFECTS)
+        sh->queued = restore_scripts(sh->s, b);
+    sh->queued->state = BATCH_NEW;
+    kvs_fail_refused(sh, sh->queued, error, true);
+}
+
+static bool is_no_longer_permitted(shard *sh, const batch *b, const item *request)
+{
+    for (const item *it = request; it <= request + request->count; it++)
+        if (kvs_acl_is_outdated(sh->s, b, it))
+            return true;
+    return false;
+}
+
+void kvs_check_permissions(shard *sh, batch *b)
+{
+    if (FC_LIKELY(b->settings_version == sh->s->settings_version) || b->origin)
+        return;
+    b->settings_version = sh->s->settings_version;
+    kvs_batch_fail_requests(sh, b, is_no_longer_permitted, PERMISSION_REVOKED);
+}

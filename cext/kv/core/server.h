@@ -1,0 +1,229 @@
+/* The state of a key-value server, shared by all of its components.
+ *
+ * A request passes through these files:
+ *
+ *     client.c     reads and parses it
+ *     dispatch.c   checks it, has the topology (topology.h) find its shard, and either executes it or adds it to a
+ * batch batch.c      encodes the batch as a log entry propose.c    proposes the entry to the log (standalone_log.c or
+ * kv/topology/cluster/replica.c) commit.c     learns that it is committed apply.c      executes the committed entry and
+ * replies
+ *
+ * commands/ has the commands that need more than a keyspace. kv/cluster, kv/snapshot and kv/scripting have replication
+ * and routing, snapshots, and Lua scripting. */
+#pragma once
+
+#include <pthread.h>
+#include <time.h>
+
+#include "client.h"
+#include "clock.h"
+#include "command_stats.h"
+#include "fc/base/budget.h"
+#include "fc/base/crc16.h"
+#include "fc/base/hash.h"
+#include "kv/topology/cluster/peers.h"
+#include "kv/topology/replicated/sentinel.h"
+#include "reclaim.h"
+#include "registry.h"
+#include "shard.h"
+#include "topology.h"
+
+#define HOUSEKEEPING_MS 100u  /* Interval of periodic maintenance. */
+#define REDIS_VERSION "7.4.6" /* The emulated Redis version. Clients use it to detect features. */
+#define PARAMETERS_MAX 256u   /* Capacity for the parameters of CONFIG. */
+
+/* The limits of client-output-buffer-limit for one class of clients. They apply in addition to settings.output_bytes.
+ * A limit of 0 is disabled. */
+typedef struct output_limit {
+    uint64_t hard, soft, soft_s;
+} output_limit;
+enum { CLASS_NORMAL, CLASS_REPLICA, CLASS_PUBSUB, CLIENT_CLASSES };
+
+/* The listeners and their clients (client.c). */
+typedef struct connection_list {
+    struct fc_listener *listeners;
+    client *first, *last;
+    client *held_first;
+    uint64_t next_id;
+    char *in;                /* Read buffer shared by the clients that have no buffered input. */
+    fc_budget logins;        /* The clients that have not authenticated, by address. */
+    uint32_t tracking_count; /* Number of clients that use CLIENT TRACKING. */
+    uint32_t keepalive_s;    /* Idle seconds before TCP keepalive probes start; 0 disables them. */
+    output_limit output_limits[CLIENT_CLASSES];
+} connection_list;
+
+/* See timing.c. */
+typedef struct command_timing {
+    uint64_t last_ns; /* Time of `timing_clock` at the end of the last command. */
+    /* The clock that times commands. It has a low resolution, unless SLOWLOG or LATENCY need short durations. */
+    clockid_t clock;
+    uint64_t reported_us;                   /* SLOWLOG or LATENCY record commands that take at least this long. */
+    uint64_t request_us[FC_WAL_SYNC_CELLS]; /* See fc_kvserver_request_times. */
+} command_timing;
+
+/* The batches of all shards (batch.c). */
+typedef struct batch_pool {
+    batch *spares; /* Free list of empty batches. */
+    uint32_t spares_count;
+    uint64_t waiting_bytes; /* Total size of all pending batches. */
+    /* When waiting_bytes exceeds this limit, new writes are paused until waiting_bytes falls below half of the
+     * limit. */
+    uint32_t waiting_bytes_max;
+} batch_pool;
+
+/* What a node knows of its cluster (kv/cluster). Unused on a standalone node. */
+typedef struct cluster_state {
+    uint64_t registry_version;  /* Number of registry updates that were sent to the other nodes. */
+    bool yielding;              /* A blocked client may be waiting for its turn after a client of another node. */
+    script_state remote_script; /* In replicated mode: whether another node is running a long script. */
+    struct slot_group *groups;  /* Routing table with FC_KV_GROUPS_MAX entries. */
+    uint16_t *group_of;         /* Group number of each slot; 0 if the slot is unassigned. */
+    peer_info peers[PEERS_MAX];
+    node_view node_views[PEERS_MAX + 1];
+    fc_grow peer_message; /* Scratch buffer for outgoing peer messages. */
+    fc_task announce;
+    uint64_t announced_ms;    /* When this node last announced its address. */
+    uint32_t announced_peers; /* Number of peers that were connected when this node last announced its address. */
+    char redirect[FC_KV_HOST_MAX + 64];
+    known_master master;
+    bool wrong_cluster; /* The data directory belongs to another cluster, so commands on keys are rejected. */
+    uint32_t refused_count;
+    fc_kv_prefix *refused; /* Prefixes whose commands are rejected (fc_kvserver_set_prefixes). */
+} cluster_state;
+
+/* See kv/core/snapshot_save.c. */
+typedef struct snapshot_schedule {
+    uint32_t failures;              /* Number of failed attempts to write a snapshot. */
+    struct snapshot_writer *writer; /* The snapshot being written, or NULL. */
+    uint32_t next_shard;            /* Round-robin cursor over the shards. */
+    /* Event loop time of the last snapshot, or of startup if there was none. */
+    uint64_t last_ms;
+    uint64_t retry_ms; /* Monotonic time before which a failed snapshot is not retried. */
+    bool skip_last;    /* Set by SHUTDOWN NOSAVE. */
+} snapshot_schedule;
+
+/* The rates that INFO reports, and the counters at the previous sample. */
+typedef struct traffic_rates {
+    uint64_t commands_before, commands_per_second;
+    uint64_t bytes_in_before, bytes_in_per_second, bytes_out_before, bytes_out_per_second;
+} traffic_rates;
+
+/* See commands/client_pause.c. */
+typedef struct pause_state {
+    uint64_t until_ms; /* End of CLIENT PAUSE, or 0. */
+    bool all;          /* Reads are paused as well as writes. */
+    bool writes_held;  /* See fc_kvserver_hold_writes. */
+} pause_state;
+
+/* See commands/slowlog.c. */
+typedef struct slowlog_state {
+    struct slowlog_entry *entries; /* Ring buffer of SLOWLOG entries. */
+    uint32_t next, count;
+    uint64_t id;
+} slowlog_state;
+
+/* See commands/latency.c. */
+typedef struct latency_state {
+    struct latency_event *events; /* NULL until the first latency spike. */
+    uint32_t threshold_ms;        /* 0 disables the recording of spikes. */
+    bool tracking;                /* Whether commands have histograms. */
+} latency_state;
+
+struct fc_kvserver {
+    fc_loop *loop;
+    fc_disk *disk;
+    fc_kv_settings settings;
+    const topology *topology;
+    fc_kv_stats stats;
+    uint64_t started_ms; /* Event loop time at which the server started. */
+    char node[41];
+    /* Redis replication ID. It changes at every start, because the data may have been rolled back. In replicated mode
+     * followers adopt the leader's, so it survives failovers and changes only after all nodes have stopped. */
+    char replication_id[41];
+
+    connection_list connections;
+    client *current; /* The client whose command is running. */
+
+    fc_resp_out out; /* Replies to the current client that have not been sent yet. */
+    fc_slice *args;
+    uint32_t args_max;
+
+    registry registries[REGISTRY_KINDS];
+    cluster_state cluster;
+    fc_hash_key hash_key;
+    uint32_t notifications; /* The flags of notify-keyspace-events (notifications.c). */
+
+    const fc_command *get;
+    shard *scripting; /* The shard in which a script is running or suspended, or NULL. */
+    command_timing timing;
+
+    shard *standalone;               /* The only shard of a standalone node; NULL in a cluster. */
+    shard *shards[FC_KV_GROUPS_MAX]; /* Indexed by group number. */
+    uint32_t shards_end;             /* One more than the highest shard number. */
+    batch_pool batches;
+    fc_wal *wal;          /* Write-ahead log of a standalone node; NULL in a cluster. */
+    fc_raft_host *host;   /* Runs this node's Raft groups; NULL on a standalone node. */
+    uint64_t draining_ms; /* Loop time at which draining began, or 0. */
+    bool stopped;
+
+    node_eviction eviction;
+    reclaimer reclaimer;
+    snapshot_schedule snapshots;
+    uint64_t full_until_ms; /* Loop time until which the disk is assumed to be full. */
+    node_clock clock;
+    uint64_t memory_capacity; /* Bytes that keys may use before the process risks running out of memory. */
+    uint64_t rng;
+
+    fc_timer housekeeping;
+    bool is_dozing; /* Whether `housekeeping` has been put off, because there are no clients. */
+    fc_timer checksum_timer;
+    traffic_rates rates;
+    fc_keyspace_stats keyspace_at_reset; /* The counters at the last CONFIG RESETSTAT. */
+    counts counts;
+    uint64_t bytes_peak; /* Peak memory used by keys and values. */
+    pause_state pause;
+
+    struct scripts *scripts;             /* Lua interpreter and script cache; NULL until the first script is loaded. */
+    struct leaderless_state *leaderless; /* NULL if no leaderless prefix is configured. */
+
+    slowlog_state slowlog;
+    latency_state latency;
+
+    struct acl_state *acl;
+    struct config_state *config;
+    uint64_t settings_version; /* Version of the overrides (config/overrides.h) that are in effect. */
+    uint64_t users_version;    /* Its value when a user last changed. */
+    /* Replicated mode: the node has not caught up with a leader since it started. Its users are those of its last
+     * snapshot, which may be much older than those that it had before the restart. */
+    bool users_unconfirmed;
+    char *remembered[PARAMETERS_MAX]; /* Values of the tuning options that CONFIG SET has changed. */
+};
+
+/* Returns a server without shards or a log, or NULL if memory is exhausted. */
+server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings);
+
+/* Returns the first shard whose number is at least `number`, or NULL. */
+static inline shard *shard_next(const server *s, uint32_t number)
+{
+    while (number < s->shards_end && !s->shards[number])
+        number++;
+    return number < s->shards_end ? s->shards[number] : NULL;
+}
+#define FOR_SHARDS(s, sh) for (shard *sh = shard_next(s, 0); sh; sh = shard_next(s, sh->number + 1))
+
+/* Returns whether the node follows the rules of Redis Cluster: hash slots and redirects. */
+static inline bool is_sharded(const server *s) { return s->host && !s->settings.replicated; }
+
+/* Returns whether the shard is the data group of replicated mode (kv/topology/replicated/forward.h). */
+static inline bool is_replicated(const shard *sh) { return sh->s->settings.replicated && sh->number; }
+
+/* Return whether the log has recently refused an entry for lack of space. */
+static inline bool is_disk_full(const server *s)
+{
+    return FC_UNLIKELY(s->full_until_ms) && fc_loop_now_ms(s->loop) < s->full_until_ms;
+}
+
+/* Returns whether a pause may be in effect, without reading the clock; see kvs_is_paused. */
+static inline bool may_be_paused(const server *s) { return s->pause.until_ms || s->pause.writes_held; }
+
+void kvs_reset_stats(server *s); /* Resets the counters for CONFIG RESETSTAT. */

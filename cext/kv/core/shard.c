@@ -1,0 +1,148 @@
+/* The lifecycle of a shard and its keyspace. */
+#include <openssl/hmac.h>
+#include <pthread.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/random.h>
+
+#include "fc/base/thread.h"
+#include "kv/admin/config/effective.h"
+#include "kv/features/acl/acl.h"
+#include "kv/features/blocking.h"
+#include "kv/features/pubsub/notifications.h"
+#include "kv/features/scripting/scripting.h"
+#include "kv/features/tracking.h"
+#include "kv/features/transaction.h"
+#include "shard.h"
+
+/* The nodes of replicated mode share their hash seed, so that a SCAN cursor is valid on all of them. It is derived from
+ * the peer secret, because the cluster ID is public, and keys that collide can be computed from the seed. */
+static bool derive_seed(const fc_kv_settings *o, fc_keyspace_options *options)
+{
+    unsigned char digest[EVP_MAX_MD_SIZE];
+    if (!HMAC(EVP_sha256(), o->secret, (int)strlen(o->secret), (const unsigned char *)o->cluster_id,
+              sizeof o->cluster_id, digest, NULL))
+        return false;
+    memcpy(options->seed, digest, sizeof options->seed);
+    return true;
+}
+
+fc_keyspace *kvs_keyspace_new(server *s)
+{
+    fc_keyspace_options options = {0};
+    bool seeded = s->settings.replicated ? derive_seed(&s->settings, &options)
+                                         : getrandom(&options.seed, sizeof options.seed, 0) == sizeof options.seed;
+    return seeded ? fc_keyspace_new(&options) : NULL;
+}
+
+static void *free_keyspace(void *keyspace)
+{
+    fc_keyspace_free(keyspace);
+    return NULL;
+}
+
+/* Frees a keyspace, on a background thread if it is large. */
+static void release_keyspace(fc_keyspace *k)
+{
+    pthread_t thread;
+    if (!k)
+        return;
+    if (fc_keyspace_stats_of(k).keys > 1000 && fc_thread_start(&thread, free_keyspace, k) == 0)
+        pthread_detach(thread);
+    else
+        fc_keyspace_free(k);
+}
+
+static void on_key_ready(void *owner, uint8_t db, fc_slice key) { kvs_on_key_ready(((shard *)owner)->s, db, key); }
+
+void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
+{
+    static const fc_keyspace_ops ops = {
+        .ready = on_key_ready, .event = kvs_on_key_event, .missed = kvs_on_key_missed, .changed = kvs_on_key_changed};
+    /* Cancel any running script. Its request stays queued and runs again on the new keyspace. */
+    kvs_scripts_cancel(sh);
+    bool replaces = sh->keyspace != NULL;
+    if (replaces) {
+        kvs_tracking_invalidate_all(sh->s);
+        kvs_watch_on_snapshot(sh);
+    }
+    release_keyspace(sh->keyspace);
+    sh->keyspace = k;
+    sh->checksum = (replica_checksum){0};
+    fc_keyspace_listen(k, &ops, sh);
+    kvs_update_observed_events(sh->s);
+    if (replaces)
+        kvs_acl_on_snapshot(sh->s);
+    else
+        kvs_config_refresh(sh->s);
+}
+
+static void on_linger_over(fc_timer *timer, void *loop)
+{
+    fc_loop_later(loop, &FC_CONTAINER_OF(timer, shard, linger)->propose);
+}
+
+shard *kvs_shard_get_or_create(server *s, uint32_t number)
+{
+    if (s->shards[number])
+        return s->shards[number];
+    shard *sh = calloc(1, sizeof *sh);
+    fc_keyspace *k = sh ? kvs_keyspace_new(s) : NULL;
+    if (!k) {
+        free(sh);
+        return NULL;
+    }
+    sh->s = s;
+    sh->number = number;
+    sh->proposed_end = &sh->proposed;
+    sh->propose.fn = kvs_shard_on_propose;
+    sh->linger.fn = on_linger_over;
+    s->shards[number] = sh;
+    if (s->shards_end <= number)
+        s->shards_end = number + 1;
+    kvs_shard_set_keyspace(sh, k);
+    return sh;
+}
+
+static void on_free(fc_loop *loop, fc_task *task) { free(FC_CONTAINER_OF(task, shard, propose)); }
+
+void kvs_shard_free(shard *sh)
+{
+    server *s = sh->s;
+    if (sh->log)
+        sh->log->ops->free(sh->log);
+    s->shards[sh->number] = NULL;
+    while (s->shards_end && !s->shards[s->shards_end - 1])
+        s->shards_end--;
+    if (fc_timer_armed(&sh->linger))
+        fc_loop_timer_cancel(s->loop, &sh->linger);
+    kvs_tracking_invalidate_all(s); /* This node will not see later changes to the shard's keys. */
+    release_keyspace(sh->keyspace);
+    free(sh->skipped);
+    free(sh->replica.relay.outbox.p);
+    free(sh->replica.relay.inbox.p);
+    sh->propose.fn = on_free;
+    if (!s->loop || s->stopped)
+        free(sh);
+    else if (!sh->propose.queued) /* Free the shard from the event loop, by reusing its `propose` task. */
+        fc_loop_later(s->loop, &sh->propose);
+}
+
+bool kvs_shard_skips(const shard *sh, uint64_t index, uint64_t term)
+{
+    for (uint32_t i = 0; i < sh->skipped_count; i++)
+        if (sh->skipped[i].position == index && sh->skipped[i].term == term)
+            return true;
+    return false;
+}
+
+int kvs_shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry)
+{
+    volatile fc_kv_entry_id *progress = sh->s->settings.progress;
+    if (progress)
+        *progress = (fc_kv_entry_id){sh->number, position, term};
+    int error = kvs_batch_replay(sh, entry);
+    if (progress)
+        *progress = (fc_kv_entry_id){0};
+    return error;
+}

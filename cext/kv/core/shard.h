@@ -1,0 +1,127 @@
+/* A shard is a keyspace together with its log and its snapshots.
+ *
+ * A standalone node has one shard. A cluster node has one for each Raft group that it is a member of: group 0 stores
+ * the cluster metadata, and every other group stores a range of hash slots. */
+#pragma once
+
+#include "batch.h"
+#include "eviction.h"
+#include "fc/kv/kvserver.h"
+#include "fc/raft/raft_host.h"
+#include "fc/storage/wal.h"
+#include "kv/snapshot/format.h"
+#include "kv/topology/cluster/replica.h"
+#include "log.h"
+#include "read_queue.h"
+
+struct shard {
+    server *s;
+    uint32_t number; /* Group number; 0 on a standalone node. */
+    fc_keyspace *keyspace;
+    kv_log *log; /* NULL if there is no log, in which case writes are applied immediately. */
+    replica replica;
+    replica_checksum checksum;
+    int error; /* The fatal error that stopped this replica, or 0. */
+
+    batch *open_batch; /* The batch that takes new commands, or NULL. */
+    /* Batches that are closed to new commands, but cannot be proposed until pending scripts have run. */
+    batch *queued;
+    batch *proposed, **proposed_end; /* Batches that are in the log but not committed yet. */
+    uint64_t last_proposed;
+    read_queue reads;
+    uint64_t confirmed_round; /* The last completed ReadIndex round. */
+    fc_task propose;
+    uint64_t effects_proposed_ns; /* Monotonic time at which script writes were last proposed to the log. */
+    /* Scripts are delayed by the `linger` timer so that more of them share one commit. The delay ends early once this
+     * many commands are queued. */
+    uint32_t awaited;
+    fc_timer linger;
+
+    uint64_t applied;   /* Number of applied writes, which is the last write's fc_call.index. */
+    uint64_t committed; /* Position of the last entry that is both committed and applied. */
+    /* On a standalone node: the log position of the last entry that was applied before being committed. */
+    uint64_t speculative;
+    uint64_t applied_bytes; /* Total size of the applied entries. */
+    uint64_t written_ms;    /* Timestamp of the last applied entry. */
+
+    fc_kv_entry_id *skipped; /* Log entries that are not applied on any replica (see fc_kvserver_skip_entry). */
+    uint32_t skipped_count;
+    uint64_t watch_failures; /* Replayed transactions that were aborted by WATCH. */
+    shard_eviction eviction;
+
+    bool snapshot_requested;
+    snapshot_header snapshot; /* Header of the latest snapshot. */
+    uint64_t applied_bytes_at_snapshot;
+};
+
+/* Returns shard `number`, creating an empty one if necessary. Returns NULL if memory is exhausted. */
+shard *kvs_shard_get_or_create(server *s, uint32_t number);
+/* Frees a shard, which must have no pending batches. A large keyspace is freed on a background thread. */
+void kvs_shard_free(shard *sh);
+/* Creates an empty keyspace. Returns NULL on failure. */
+fc_keyspace *kvs_keyspace_new(server *s);
+/* Replaces the shard's keyspace and frees the old one. */
+void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k);
+
+/* Returns the batch that takes this loop iteration's commands, or NULL if memory is exhausted. */
+batch *kvs_shard_open_batch(shard *sh);
+/* Returns the batch for a request of the client: the open batch, or that of the read queue. Returns NULL if memory is
+ * exhausted. REQUIRES: `is_read`, if client.pipeline.only_reads is set. */
+batch *kvs_shard_batch_for(shard *sh, const client *c, bool is_read);
+/* Counts the request that was just added to `b` as pending, and has `b` submitted at the end of the loop iteration. */
+void kvs_shard_on_enqueued(shard *sh, batch *b, client *c);
+/* Proposes the waiting batches now. If the shard has no log, executes them. */
+void kvs_shard_propose(shard *sh);
+void kvs_shard_on_propose(fc_loop *loop, fc_task *task); /* The function of shard.propose. */
+/* Appends a batch's writes to the log. For a read-only batch, starts a Raft ReadIndex round instead, if the log needs
+ * one. Returns 0 or the log's error code (see log.h). */
+int kvs_shard_submit(shard *sh, batch *b);
+/* Closes the oldest waiting batch, whose scripts are about to run, and returns it. */
+batch *kvs_shard_close_scripts(shard *sh);
+/* Runs the scripts of the oldest waiting batch on this node. */
+void kvs_shard_start_scripts(shard *sh);
+/* Proposes the eviction of keys if memory use exceeds the limit. See kvs_eviction_fill for `background`. */
+void kvs_shard_evict(shard *sh, bool background);
+/* Called when the scripts in the oldest queued batch have run. Replaces that batch's items before index `next_item`
+ * with `output`, which holds the scripts' writes and replies, and proposes `output` to the log. */
+void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item);
+/* Like kvs_shard_scripts_done, for scripts that the leader has run. `output` must have its position. */
+void kvs_shard_add_results(shard *sh, batch *output, uint32_t next_item);
+/* Handles the log's refusal of the oldest waiting batch. Its requests that can still succeed remain queued. */
+void kvs_shard_on_refused(shard *sh, int error);
+/* Queues the batch of a follower. */
+void kvs_shard_add_forwarded(shard *sh, batch *b);
+/* Discards the queued batches of follower `origin`, or of all followers if it is 0. */
+void kvs_shard_drop_forwarded(shard *sh, uint64_t origin);
+/* Makes the proposed batches wait again, in their order, without the requests that must not be repeated. REQUIRES:
+ * none of them can commit, and no script is running. */
+void kvs_shard_requeue(shard *sh);
+/* Rejects all commands that are not in the log yet, and cancels running scripts. See kvs_batch_reject for `reason`. */
+void kvs_shard_reject_waiting(shard *sh, const char *reason);
+/* Executes the batches that are committed up to `position`. */
+void kvs_shard_commit(shard *sh, uint64_t position);
+/* Executes the reads that were waiting for ReadIndex rounds up to `round`. */
+void kvs_shard_confirm_reads(shard *sh, uint64_t round);
+/* Fails all proposed batches with `reason`, because their outcome is unknown. */
+void kvs_shard_fail_proposed(shard *sh, const char *reason);
+bool kvs_shard_skips(const shard *sh, uint64_t index, uint64_t term);
+/* Applies a log entry. While it runs, the entry's ID is recorded in settings.progress, so that an entry that crashes
+ * the server can be identified. */
+int kvs_shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry);
+/* Returns whether the shard has pending batches. */
+static inline bool shard_is_busy(const shard *sh)
+{
+    return sh->proposed || sh->queued || batch_has_work(sh->open_batch);
+}
+/* Returns the batch whose scripts the leader is running for this follower, or NULL. */
+static inline batch *forwarded_scripts(const shard *sh)
+{
+    return sh->queued && sh->queued->state == BATCH_FORWARDED ? sh->queued : NULL;
+}
+/* Returns whether every applied entry is committed. */
+static inline bool shard_is_committed(const shard *sh) { return sh->speculative <= sh->committed; }
+/* Returns the log index of the last applied entry. That entry may be uncommitted; see `speculative`. */
+static inline uint64_t shard_visible_index(const shard *sh)
+{
+    return shard_is_committed(sh) ? sh->committed : sh->speculative;
+}

@@ -1,0 +1,42 @@
+/* Saving, loading and transferring the snapshots of shards. */
+#pragma once
+
+#include "shard.h"
+
+typedef struct snapshot_writer snapshot_writer;
+
+/* Creates a shard for each group that has snapshots, and loads the latest one. Returns 0 or a negative error code. */
+int kvs_snapshot_load_all(server *s, fc_kv_diagnostic *diagnostic);
+/* Loads a snapshot file into an empty keyspace. May be called on any thread. */
+int kvs_snapshot_load_file(fc_disk *disk, const char *name, fc_keyspace *k, snapshot_header *head);
+#define SNAPSHOT_NAME_MAX 40u
+/* Identifies a snapshot by shard number and log position. */
+typedef struct snapshot_id {
+    uint32_t number;
+    uint64_t position;
+} snapshot_id;
+void kvs_snapshot_name(char name[SNAPSHOT_NAME_MAX], snapshot_id id);
+/* Parses a snapshot's file name into *id. Returns false for any other file name. */
+bool kvs_snapshot_parse_name(const char *name, snapshot_id *id);
+/* Removes all snapshots of a shard except `id`. The position SNAPSHOT_NONE removes all of them. */
+void kvs_snapshot_remove_others(fc_disk *disk, snapshot_id id);
+#define SNAPSHOT_NONE UINT64_MAX
+/* Sets the shard's log position and time to those of the snapshot that it has loaded. */
+void kvs_snapshot_restore_position(shard *sh, const snapshot_header *head);
+/* Starts a background snapshot. If that is not possible now, sets sh->snapshot_requested so that it is tried again
+ * later. */
+void kvs_snapshot_start(shard *sh);
+/* Cancels the shard's background snapshot, and returns whether there was one. */
+bool kvs_snapshot_cancel(shard *sh);
+/* Writes a complete snapshot on the calling thread. Returns 0 or -errno. */
+int kvs_snapshot_save_blocking(shard *sh);
+
+/* Snapshot transfer callbacks for fc_raft_group_ops. */
+void *kvs_snapshot_send_open(void *owner, fc_raft_snapshot_meta *meta);
+int64_t kvs_snapshot_send_read(void *owner, void *file, uint64_t offset, char *p, size_t n);
+void kvs_snapshot_send_close(void *owner, void *file);
+int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *meta);
+int kvs_snapshot_receive_chunk(void *owner, uint64_t offset, const char *p, size_t n, bool last);
+void kvs_snapshot_receive_cancel(shard *sh);
+/* Returns whether a thread is syncing, loading and renaming a snapshot that the shard has received. */
+bool kvs_snapshot_is_installing(const shard *sh);

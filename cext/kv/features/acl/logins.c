@@ -1,0 +1,66 @@
+/* The confirmation of logins in replicated mode.
+ *
+ * A node accepts a login under the rules of its own replica, which may be stale. The login is confirmed once the node
+ * has caught up with the leader afterwards: by a request of the client that goes through the log, or else by an
+ * internal read. Until then, any change after which the user rejects the password closes the connection, because that
+ * change may have preceded the login. The clocks of different nodes are never compared. */
+#include "acl.h"
+#include "kv/admin/config/effective.h"
+#include "kv/core/reply.h"
+#include "kv/topology/cluster/routing.h"
+
+static int reply_ok(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    PUT_OK(out);
+    return 0;
+}
+
+static const fc_command catch_up = {.name = "auth", .flags = FC_COMMAND_READS, .run = reply_ok};
+
+static void on_caught_up(fc_kv_call *call, fc_slice reply)
+{
+    acl_state *a = FC_CONTAINER_OF(call, acl_state, confirmation);
+    call->on_reply = NULL;
+    if (reply.p[0] != '+') /* kvs_config_tick tries again. */
+        return;
+    a->confirmed_ms = a->confirming_ms;
+    kvs_acl_confirm_logins(a->s);
+}
+
+void kvs_acl_confirm_logins(server *s)
+{
+    acl_state *a = s->acl;
+    shard *sh = s->shards[FC_KV_REPLICATED_GROUP];
+    if (a->login_ms < a->confirmed_ms || a->confirmation.on_reply || !sh)
+        return;
+    client *c = kvs_client_for_call(s, &a->confirmation);
+    if (!c)
+        return;
+    batch *b = exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG ? kvs_shard_batch_for(sh, c, true) : NULL;
+    if (!b || !kvs_batch_add(b, c, &catch_up, ITEM_COMMAND, &(fc_slice){"auth", 4}, 1)) {
+        kvs_client_complete_pending(c, 0);
+        return;
+    }
+    a->confirmation.on_reply = on_caught_up;
+    a->confirming_ms = a->login_ms + 1;
+    kvs_shard_on_enqueued(sh, b, c);
+}
+
+void kvs_acl_doubt_login(client *c)
+{
+    acl_state *a = c->s->acl;
+    if (!c->s->settings.replicated)
+        return;
+    uint64_t now_ms = kvs_clock_ms(c->s);
+    c->login.at_ms = a->login_ms = now_ms > a->login_ms ? now_ms : a->login_ms + 1; /* The clock may be set back. */
+    kvs_acl_confirm_logins(c->s);
+}
+
+/* The snapshot does not show whether a user was deleted and created again, so no login counts as confirmed. */
+void kvs_acl_on_snapshot(server *s)
+{
+    uint64_t confirmed_ms = s->acl->confirmed_ms;
+    s->acl->confirmed_ms = LOGIN_CONFIRMED;
+    kvs_config_on_snapshot(s);
+    s->acl->confirmed_ms = confirmed_ms;
+}

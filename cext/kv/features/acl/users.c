@@ -1,0 +1,290 @@
+/* The users of this node, authentication, and the effect of a change of a user on its connections. */
+#include <openssl/crypto.h>
+
+#include "acl.h"
+#include "fc/base/event.h"
+#include "kv/admin/admin.h"
+#include "kv/core/reply.h"
+#include "kv/features/blocking.h"
+#include "kv/features/once.h"
+#include "kv/features/pubsub/pubsub.h"
+
+#define ALL_PERMISSIONS "on nopass ~* &* +@all"
+
+static fc_slice name_of(const acl_user *u) { return (fc_slice){u->name, strlen(u->name)}; }
+
+static void define(acl_user *u, fc_slice definition)
+{
+    char error[RULE_ERROR_MAX];
+    kvs_rules_free(&u->rules);
+    kvs_rules_init(&u->rules);
+    if (!kvs_rules_apply_text(&u->rules, definition, false, error)) { /* It may come from a later release. */
+        kvs_rules_free(&u->rules);
+        kvs_rules_init(&u->rules);
+    }
+    free(u->definition);
+    free(u->commands);
+    u->definition = strndup(definition.p, definition.n);
+    u->commands = calloc(u->rules.count, sizeof *u->commands);
+    if (!u->definition || !u->commands)
+        fc_out_of_memory(0);
+    for (uint32_t i = 0; i < u->rules.count; i++)
+        kvs_acl_compile(&u->rules.selectors[i], &u->commands[i]);
+    const acl_selector *root = u->rules.selectors;
+    u->restricted = !root->all_commands || root->commands.len || !arg_is(list_text(&root->keys), "~* ") ||
+                    !arg_is(list_text(&root->channels), "&* ");
+}
+
+static acl_user *new_user(fc_slice name, fc_slice definition)
+{
+    acl_user *u = calloc(1, sizeof *u + name.n + 1);
+    if (!u)
+        fc_out_of_memory(0);
+    fc_slice_write(u->name, name);
+    u->references = 1;
+    define(u, definition);
+    return u;
+}
+
+static void release(acl_user *u)
+{
+    if (!u || --u->references)
+        return;
+    kvs_rules_free(&u->rules);
+    free(u->commands);
+    free(u->definition);
+    free(u);
+}
+
+bool kvs_acl_init(server *s)
+{
+    if (!(s->acl = calloc(1, sizeof *s->acl)))
+        return false;
+    *s->acl = (acl_state){.s = s,
+                          .default_user = new_user(DEFAULT_USER, (fc_slice){"", 0}),
+                          .internal_user = new_user(DEFAULT_USER, (fc_slice){ALL_PERMISSIONS, strlen(ALL_PERMISSIONS)}),
+                          .log_max = 128,
+                          .confirmed_ms = LOGIN_CONFIRMED + 1,
+                          .protected_mode = true};
+    return true;
+}
+
+void kvs_acl_free(server *s)
+{
+    if (!s->acl)
+        return;
+    kvs_acl_log_trim(s, 0);
+    for (uint32_t i = 0; i < s->acl->count; i++)
+        release(s->acl->users[i]);
+    release(s->acl->default_user);
+    release(s->acl->internal_user);
+    free(s->acl->users);
+    free(s->acl);
+}
+
+static int compare_name(const void *name, const void *user)
+{
+    return fc_slice_compare(*(const fc_slice *)name, name_of(*(acl_user *const *)user));
+}
+
+acl_user *kvs_acl_find_user(const server *s, fc_slice name)
+{
+    const acl_state *a = s->acl;
+    acl_user **found = a->count ? bsearch(&name, a->users, a->count, sizeof *a->users, compare_name) : NULL;
+    return found ? *found : NULL;
+}
+
+/* --- authentication ----------------------------------------------------------------------------------------------- */
+
+/* Returns whether the user accepts a password whose hash starts with the `n` bytes at `hash`. */
+static bool accepts(const acl_user *u, const char *hash, size_t n)
+{
+    bool found = u->rules.nopass;
+    for (size_t at = 0; at < u->rules.passwords.len; at += PASSWORD_HASH_BYTES + 1)
+        found |= !CRYPTO_memcmp(u->rules.passwords.p + at, hash, n);
+    return found && u->rules.enabled;
+}
+
+static bool is_local(const fc_addr *peer)
+{
+    char text[FC_ADDR_TEXT_MAX];
+    fc_addr_text(peer, text);
+    return !peer->is_ip || !strncmp(text, "127.", 4) || !strcmp(text, "::1");
+}
+
+static bool is_protected(const client *c, const acl_user *u)
+{
+    const acl_state *a = c->s->acl;
+    return a->protected_mode && u == a->default_user && u->rules.nopass && !is_local(&c->peer);
+}
+
+static void set_user(client *c, acl_user *u, bool authenticated)
+{
+    u->references++;
+    release(c->user);
+    c->user = u;
+    c->authenticated = authenticated;
+    c->login = (login){.generation = c->s->acl->generation, .at_ms = LOGIN_CONFIRMED};
+}
+
+void kvs_acl_reset_client(client *c)
+{
+    acl_user *u = c->s->acl->default_user;
+    set_user(c, u, u->rules.enabled && u->rules.nopass && !is_protected(c, u));
+    if (c->authenticated)
+        kvs_acl_doubt_login(c);
+}
+
+void kvs_acl_trust_client(client *c) { set_user(c, c->s->acl->internal_user, true); }
+
+void kvs_acl_assume_user(client *c, fc_slice name)
+{
+    acl_user *u = kvs_acl_find_user(c->s, name);
+    if (u)
+        set_user(c, u, true);
+    else
+        c->login.at_ms = LOGIN_REVOKED;
+}
+
+void kvs_acl_release_client(client *c) { release(c->user); }
+
+fc_slice kvs_acl_scope_token(const client *c, fc_slice token)
+{
+    char text[USER_NAME_MAX + 1 + ONCE_TOKEN_MAX];
+    size_t n = strlen(c->user->name) + 1;
+    /* The default user's tokens are stored as they are, unless they could be those of another user. */
+    if (c->user == c->s->acl->default_user && !fc_arg_starts_with(token, SCOPED_TOKEN_PREFIX))
+        return token;
+    fc_slice_write(fc_slice_write(text, (fc_slice){c->user->name, n}), token);
+    char *hash = fc_slice_write(c->s->acl->token, (fc_slice){SCOPED_TOKEN_PREFIX, strlen(SCOPED_TOKEN_PREFIX)});
+    kvs_hash_password((fc_slice){text, n + token.n}, hash);
+    return (fc_slice){c->s->acl->token, SCOPED_TOKEN_BYTES};
+}
+
+bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
+{
+    char hash[PASSWORD_HASH_BYTES];
+    acl_user *u = kvs_acl_find_user(c->s, name);
+    kvs_hash_password(password, hash);
+    if (!u || !accepts(u, hash, sizeof hash)) {
+        kvs_acl_log_add(c, (denial){DENIED_AUTH, {"AUTH", 4}}, IN_TOP_LEVEL, name);
+        if (c->user != c->s->acl->internal_user) /* The control plane tests for `nopass` with a random password. */
+            fc_failed_login_add("password", &c->peer);
+        PUT_ERROR(&c->s->out, "WRONGPASS invalid username-password pair or user is disabled.");
+        return false;
+    }
+    if (is_protected(c, u)) {
+        PUT_ERROR(&c->s->out, "DENIED The default user has no password, so protected mode admits only local clients. "
+                              "Set a password, or authenticate as another user");
+        return false;
+    }
+    set_user(c, u, true);
+    if (!c->pipeline.caught_up)
+        kvs_acl_doubt_login(c);
+    memcpy(c->login.hash, hash, sizeof c->login.hash);
+    kvs_client_update_limits(c);
+    kvs_acl_enforce(c);
+    return true;
+}
+
+bool kvs_acl_is_revoked(const client *c)
+{
+    const acl_user *u = c->user;
+    return u->deleted || c->login.at_ms == LOGIN_REVOKED ||
+           (c->s->settings.replicated && c->authenticated && u->generation > c->login.generation &&
+            c->login.at_ms >= c->s->acl->confirmed_ms && !accepts(u, c->login.hash, sizeof c->login.hash));
+}
+
+/* --- changes ------------------------------------------------------------------------------------------------------ */
+
+static bool may_keep_listening(const client *c)
+{
+    for (registry_kind kind = CHANNELS; kind <= SHARD_CHANNELS; kind++)
+        for (const membership *m = c->memberships[kind].first; m; m = m->client_next)
+            if (!kvs_acl_allows_channel(c->user, registry_entry_name(m->entry), kind == PATTERNS))
+                return false;
+    return !is_monitor(c) || !kvs_acl_check(c->user, &(fc_slice){"monitor", 7}, 1).reason;
+}
+
+static bool may_stay_blocked(const client *c)
+{
+    const char *p = c->blocked->args.p, *end = p + c->blocked->args.len;
+    uint32_t argc = 0, n = 0;
+    uint8_t db;
+    p = entry_get_count(p, end, &argc, &db);
+    fc_slice *args = calloc(argc, sizeof *args); /* server.args holds the arguments of the running command. */
+    for (uint32_t i = 0; args && i < argc; i++, p += n) {
+        p = fc_get_varint32(p, end, &n);
+        args[i] = (fc_slice){p, n};
+    }
+    bool allowed = args && !kvs_acl_check(c->user, args, argc).reason;
+    free(args);
+    return allowed;
+}
+
+void kvs_acl_enforce(client *c)
+{
+    c->login.recheck = c->pending > 0;
+    bool revoked = kvs_acl_is_revoked(c);
+    if (revoked) /* Its pending requests must fail even after a confirmation. */
+        c->login.at_ms = LOGIN_REVOKED;
+    if (revoked || (c->user->restricted && !may_keep_listening(c))) {
+        if (c == c->s->current) { /* It must still receive the reply to its command. */
+            kvs_unsubscribe_all(c);
+            kvs_monitor_end(c);
+            kvs_client_close_after_reply(c);
+        } else {
+            kvs_client_close(c);
+        }
+    } else if (c->blocked && c->user->restricted && !may_stay_blocked(c)) {
+        kvs_unblock_client(c, "NOPERM this user no longer has the permissions that the blocked command requires");
+    } else if (!c->authenticated) { /* The default user may no longer need a password. */
+        kvs_acl_reset_client(c);
+        kvs_client_update_limits(c);
+    }
+}
+
+void kvs_acl_set_users(server *s, const setting *definitions, uint32_t count)
+{
+    acl_state *a = s->acl;
+    acl_user **users = calloc(count + 1, sizeof *users);
+    uint64_t generation = a->generation + 1;
+    uint32_t kept = 0;
+    if (!users)
+        fc_out_of_memory(0);
+    for (uint32_t i = 0; i < a->count; i++)
+        a->users[i]->deleted = a->users[i] != a->default_user;
+    for (const setting *d = definitions; d < definitions + count; d++) {
+        if (!d->value.n || d->name.n > USER_NAME_MAX)
+            continue;
+        acl_user *u = fc_slice_equal(d->name, DEFAULT_USER) ? a->default_user : kvs_acl_find_user(s, d->name);
+        if (!u) {
+            u = new_user(d->name, d->value);
+        } else {
+            u->references++;
+            u->deleted = false;
+        }
+        if (!fc_slice_equal(d->value, (fc_slice){u->definition, strlen(u->definition)})) {
+            define(u, d->value);
+            u->generation = a->generation = generation;
+        }
+        users[kept++] = u;
+    }
+    for (uint32_t i = 0; i < a->count; i++) {
+        if (a->users[i]->deleted) {
+            define(a->users[i], (fc_slice){"", 0});
+            a->users[i]->generation = a->generation = generation;
+        }
+        release(a->users[i]);
+    }
+    free(a->users);
+    a->users = users;
+    a->count = kept;
+    if (a->generation == generation)
+        s->users_version = s->settings_version;
+    for (client *c = s->connections.first, *next; c; c = next) {
+        next = c->next;
+        if (c->user->generation == generation)
+            kvs_acl_enforce(c);
+    }
+}

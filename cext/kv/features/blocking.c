@@ -1,0 +1,525 @@
+/* Blocking commands such as BLPOP. Blocked clients are served in order of arrival.
+ *
+ * The keyspace never blocks: a command reports that it found nothing, and is retried when one of its keys has data. A
+ * retry is logged like any other write. To save a second commit, it is put in the same log entry as the write that may
+ * satisfy it. */
+#include <math.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "blocking.h"
+#include "fc/base/event.h"
+#include "kv/commands/rows.h"
+#include "kv/core/dispatch.h"
+#include "kv/core/levels.h"
+#include "kv/core/reply.h"
+#include "kv/topology/cluster/routing.h"
+#include "kv/topology/wait.h"
+
+/* Maximum bytes of a blocked command's arguments. They are limited because every retry writes them to the log again. */
+#define ARGS_MAX 65536u
+#define KEYS_MAX 1024u /* Maximum number of a command's keys that are considered when blocking or waking clients. */
+/* Maximum number of blocked clients whose commands are retried after one write. The rest are retried once these are
+ * served. */
+#define RETRIES_MAX 16u
+
+/* Maximum number of a stream's groups for which only one reader is woken. Of further groups, all readers are. */
+#define GROUPS_MAX 64u
+
+static bool is_listening(const client *c, uint8_t db) { return c->db == db && !c->conn.peer_closed && !c->closing; }
+
+static fc_group_state group_state(const client *c, fc_slice key)
+{
+    return fc_keyspace_group_state(c->blocked->shard->keyspace, c->db, key, c->blocked->group, kvs_clock_ms(c->s));
+}
+
+/* Returns whether a retry would end the client's wait for `key` of database `db`: the key holds the type of value that
+ * the command needs, or the client's consumer group has new entries or is gone. */
+static bool can_serve(const client *c, uint8_t db, fc_slice key)
+{
+    const blocked_state *w = c->blocked;
+    if (!is_listening(c, db))
+        return false;
+    return w->group.p ? group_state(c, key) != FC_GROUP_IDLE
+                      : fc_keyspace_type_matches(w->shard->keyspace, db, w->command, key, kvs_clock_ms(c->s));
+}
+
+/* Returns whether the blocked client reads from `group`. */
+static bool reads_group(const client *c, fc_slice group)
+{
+    return c->blocked->group.p && fc_slice_equal(c->blocked->group, group);
+}
+
+/* The groups of one stream that need no further reader to be retried. */
+typedef struct handled_groups {
+    fc_slice names[GROUPS_MAX];
+    uint32_t count;
+} handled_groups;
+
+static bool is_handled(const handled_groups *handled, const client *c)
+{
+    for (uint32_t i = 0; i < handled->count; i++)
+        if (reads_group(c, handled->names[i]))
+            return true;
+    return false;
+}
+
+static void mark_handled(handled_groups *handled, const client *c)
+{
+    if (c->blocked->group.p && handled->count < GROUPS_MAX)
+        handled->names[handled->count++] = c->blocked->group;
+}
+
+/* Returns whether the blocked command consumes nothing, so that one write can serve all such clients. */
+static bool only_reads(const client *c) { return !(c->blocked->command->flags & FC_COMMAND_WRITES); }
+
+static bool is_follower(const shard *sh) { return sh->s->host && !sh->replica.is_leader; }
+
+/* Returns whether XREADGROUP asks only for new entries, and there are none. A request with BLOCK may rely on a stale
+ * replica, because it is woken when the replica catches up, and its timeout is confirmed. One without BLOCK may not. */
+static bool groups_are_idle(client *c, shard *sh, const fc_slice *args, uint32_t argc)
+{
+    fc_stream_read r;
+    if (fc_stream_read_parse(args, argc, &r) != NULL)
+        return false;
+    for (const fc_slice *key = args + r.first; key < args + r.first + r.keys; key++)
+        if (!arg_is(key[r.keys], ">") ||
+            fc_keyspace_group_state(sh->keyspace, c->db, *key, args[r.group], kvs_clock_ms(c->s)) != FC_GROUP_IDLE ||
+            (!r.blocks && (is_follower(sh) || exec_mode_of(c, sh, false, kvs_levels_of(c, *key).read) != EXEC_LOCAL)))
+            return false;
+    return true;
+}
+
+bool kvs_may_block(const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    fc_stream_read r;
+    if (!reads_streams(command))
+        return command->flags & FC_COMMAND_BLOCKS;
+    return !fc_stream_read_parse(args, argc, &r) && r.blocks;
+}
+
+bool kvs_finds_nothing(client *c, shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    uint32_t at[KEYS_MAX];
+    if (reads_streams(command))
+        return groups_are_idle(c, sh, args, argc);
+    if (is_follower(sh)) /* Its replica may be stale, so only the log can tell that the keys are missing. */
+        return false;
+    int n = fc_command_keys(command, args, argc, at, KEYS_MAX);
+    for (int i = 0; i < n; i++)
+        if (fc_keyspace_version(sh->keyspace, c->db, args[at[i]], kvs_shard_read_time(sh)))
+            return false;
+    return n > 0 && n < (int)KEYS_MAX;
+}
+
+/* Returns the timeout of a validated command; 0 means none. It is given in seconds as the last argument, or as the
+ * first for BLMPOP and BZMPOP. */
+static uint64_t timeout_ms(const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    fc_slice text = args[command->keys[0].search == FC_SEARCH_COUNTED ? 1 : argc - 1];
+    char digits[64];
+    size_t n = text.n < sizeof digits - 1 ? text.n : sizeof digits - 1;
+    memcpy(digits, text.p, n);
+    digits[n] = 0;
+    double seconds = strtod(digits, NULL);
+    return seconds > 0 ? (uint64_t)fmin(ceil(seconds * 1000), (double)INT64_MAX) : 0;
+}
+
+/* Replaces each "$" or "+" of XREAD with the stream's current last ID, so that retries return the entries added since.
+ */
+static void resolve_last_ids(shard *sh, uint8_t db, const uint32_t *keys, uint32_t count, fc_slice *args,
+                             char ids[KEYS_MAX][FC_STREAM_ID_TEXT_MAX])
+{
+    for (uint32_t i = 0; i < count; i++) {
+        fc_slice *id = &args[keys[i] + count];
+        if (id->n == 1 && (id->p[0] == '$' || id->p[0] == '+'))
+            *id = (fc_slice){ids[i],
+                             fc_keyspace_last_id(sh->keyspace, db, args[keys[i]], kvs_shard_read_time(sh), ids[i])};
+    }
+}
+
+static void queue_retry_as(client *c, const fc_command *command)
+{
+    blocked_state *w = c->blocked;
+    batch *b = w->retry_pending ? NULL : kvs_shard_open_batch(w->shard);
+    if (!b || !kvs_batch_add_retry(b, c, command, (fc_slice){w->args.p, w->args.len}))
+        return;
+    fc_kv_write write = kvs_levels_of(c, registry_entry_name(c->memberships[BLOCKING_KEYS].first->entry)).write;
+    /* Apply the blocked client's durability level, because its retry may be the only write in the log entry. */
+    if (is_logged(command) && write < b->write)
+        b->write = write;
+    w->retry_pending = true;
+    w->confirming = command != w->command;
+    c->wait.written_groups |= group_bit(w->shard);
+    kvs_shard_on_enqueued(w->shard, b, c);
+}
+
+/* Returns whether another node has a client that has waited longer for the key, and should therefore be served first.
+ * Readers of streams never yield, because they may belong to different consumer groups. */
+static bool must_yield(const membership *m)
+{
+    const client *c = m->client;
+    for (const remote_clients *r = m->entry->remote; r; r = r->next)
+        if ((uint8_t)r->value == c->db && r->value < waiter_rank(m->since_us, c->db) &&
+            !reads_streams(c->blocked->command)) {
+            if (!m->entry->yielded_ms)
+                m->entry->yielded_ms = fc_loop_now_ms(c->s->loop);
+            return c->s->cluster.yielding = true;
+        }
+    return false;
+}
+
+static void queue_retry(client *c) { queue_retry_as(c, c->blocked->command); }
+
+/* Retries clients that were chosen beforehand, because a retry may run at once and change the registry. */
+static void queue_retries(client *const *clients, size_t count)
+{
+    for (size_t i = 0; i < count; i++)
+        if (clients[i]->blocked)
+            queue_retry(clients[i]);
+}
+
+static int keep_blocking(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    return 1;
+}
+
+/* Stands in for an XREADGROUP that has timed out. As a read, it confirms leadership without a log entry. */
+static const fc_command confirm_idle_group = {.name = "xreadgroup",
+                                              .flags = FC_COMMAND_READS | FC_COMMAND_BLOCKS,
+                                              .run = keep_blocking,
+                                              .keys = {KEYS_AFTER("STREAMS", 4, -1, 2, READS)},
+                                              .find_keys = ks_find_xread_keys};
+
+/* Handles the timeout of a blocked client. A cluster node first retries the command through Raft: if it has been
+ * deposed without noticing, the new leader may have data, and a timeout reply would be wrong. */
+static void on_timeout(fc_timer *timer, void *ctx)
+{
+    client *c = FC_CONTAINER_OF(timer, blocked_state, timer)->client;
+    if (c->s->host)
+        queue_retry_as(c, c->blocked->group.p ? &confirm_idle_group : c->blocked->command);
+    if (c->blocked)
+        kvs_unblock_client(c, NULL);
+}
+
+void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)
+{
+    server *s = c->s;
+    uint32_t at[KEYS_MAX];
+    char ids[KEYS_MAX][FC_STREAM_ID_TEXT_MAX];
+    int keys = fc_command_keys(command, args, argc, at, KEYS_MAX);
+    /* Redirect the client instead of blocking on a follower, because only the leader sees new data promptly. */
+    if (is_sharded(s) && !sh->replica.is_leader) {
+        kvs_reply_redirect(s, fc_crc16_slot(args[at[0]].p, args[at[0]].n));
+        return;
+    }
+    /* Do not block a client that has disconnected: an element popped for it later would be lost. */
+    if (c->read_eof || c->conn.peer_closed || c->closing) {
+        kvs_client_close_after_reply(c);
+        return;
+    }
+    if (reads_streams(command) && keys < (int)KEYS_MAX)
+        resolve_last_ids(sh, c->db, at, (uint32_t)keys, args, ids);
+    fc_stream_read stream = {0};
+    if (reads_streams(command))
+        fc_stream_read_parse(args, argc, &stream);
+    size_t group_n = stream.group ? args[stream.group].n : 0;
+    blocked_state *w = calloc(1, sizeof *w + group_n);
+    if (w) {
+        *w = (blocked_state){.client = c, .shard = sh, .command = command, .timer.fn = on_timeout};
+        fc_grow_init(&w->args, ARGS_MAX);
+        if (stream.group)
+            w->group = (fc_slice){memcpy(w + 1, args[stream.group].p, group_n), group_n};
+    }
+    bool ok = w && keys < (int)KEYS_MAX && kvs_args_pack(&w->args, c->db, args, argc);
+    for (int i = 0; ok && i < keys; i++)
+        ok = kvs_registry_add(c, BLOCKING_KEYS, args[at[i]]) >= 0;
+    if (!ok) {
+        PUT_ERROR(&s->out, "ERR the blocking command has too many keys to wait on, or its arguments are too large");
+        kvs_registry_remove_all(c, BLOCKING_KEYS);
+        if (w)
+            free(w->args.p);
+        free(w);
+        return;
+    }
+    c->blocked = w;
+    s->stats.blocked++;
+    kvs_client_hold(c, HELD_BLOCKED);
+    /* Keep reading from the socket, so that a disconnect is noticed while the client is blocked. */
+    fc_conn_resume(&c->conn);
+    if (c->conn.readable)
+        fc_conn_schedule_read(&c->conn);
+    uint64_t timeout = reads_streams(command) ? stream.timeout_ms : timeout_ms(command, args, argc);
+    if (timeout)
+        fc_loop_timer(s->loop, &w->timer, fc_loop_now_ms(s->loop) + timeout);
+}
+
+/* Returns the client that should be served after `link->client`, or NULL. */
+static client *next_client(const membership *link)
+{
+    const client *c = link->client;
+    fc_slice key = registry_entry_name(link->entry);
+    fc_group_state state = c->blocked->group.p ? group_state(c, key) : FC_GROUP_MISSING;
+    if (state == FC_GROUP_IDLE)
+        return NULL;
+    for (const membership *m = link->next; m; m = m->next)
+        if (state == FC_GROUP_READY ? is_listening(m->client, c->db) && reads_group(m->client, c->blocked->group)
+                                    : can_serve(m->client, c->db, key))
+            return must_yield(m) ? NULL : m->client;
+    return NULL;
+}
+
+/* Chooses the next blocked client on each key that still has data. Nothing else would wake that client, because a key
+ * that stays non-empty triggers no new notification. Returns the number of clients. */
+static uint32_t choose_next_clients(const client *c, client *chosen[KEYS_MAX])
+{
+    uint32_t count = 0;
+    for (const membership *link = c->memberships[BLOCKING_KEYS].first; link && !only_reads(c); link = link->client_next)
+        count += (chosen[count] = next_client(link)) != NULL;
+    return count;
+}
+
+void kvs_clear_blocked(client *c)
+{
+    blocked_state *w = c->blocked;
+    if (!w)
+        return;
+    /* If the client disconnects during a retry, the end of that retry cannot wake the next clients. */
+    client *next[KEYS_MAX];
+    uint32_t count = w->retry_pending ? choose_next_clients(c, next) : 0;
+    c->blocked = NULL;
+    c->pipeline.read_ns = c->s->loop->now_ns; /* Requests behind a blocked command waited by their own choice. */
+    kvs_registry_remove_all(c, BLOCKING_KEYS);
+    fc_loop_timer_cancel(c->s->loop, &w->timer);
+    free(w->args.p);
+    free(w);
+    c->s->stats.blocked--;
+    queue_retries(next, count);
+}
+
+static void put_unblock_reply(fc_resp_out *out, const char *error)
+{
+    if (error)
+        fc_resp_put_error(out, error, strlen(error));
+    else
+        fc_resp_put_null_array(out);
+}
+
+void kvs_unblock_client(client *c, const char *error)
+{
+    server *s = c->s;
+    blocked_state *w = c->blocked;
+    /* The blocked command is being retried and may still find data, so reply only when that retry ends. */
+    if (w->retry_pending) {
+        w->last_retry = true;
+        w->error = error;
+        return;
+    }
+    /* Use a separate buffer, because another client's unfinished reply may have filled the shared one. */
+    fc_resp_out shared = s->out;
+    s->out = fc_resp_out_growing(shared.max, c->protocol);
+    put_unblock_reply(&s->out, error);
+    kvs_clear_blocked(c);
+    kvs_client_finish_reply(c, 0);
+    kvs_client_deliver(c, 0);
+    fc_resp_out_free(&s->out);
+    s->out = shared;
+    kvs_client_release(c, HELD_BLOCKED);
+}
+
+bool kvs_is_being_served(const client *c)
+{
+    for (const membership *m = c->memberships[BLOCKING_KEYS].first; m && c->blocked->retry_pending; m = m->client_next)
+        if (can_serve(c, c->db, registry_entry_name(m->entry)))
+            return true;
+    return false;
+}
+
+void kvs_unblock_all(const shard *sh, const char *error)
+{
+    for (client *c = sh->s->connections.first, *next; c; c = next) {
+        next = c->next;
+        if (c->blocked && c->blocked->shard == sh)
+            kvs_unblock_client(c, error);
+    }
+}
+
+bool kvs_is_blocking_pop(const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    return is_blocking_write(command) && kvs_may_block(command, args, argc);
+}
+
+bool kvs_request_is_blocking_pop(server *s, const batch *b, const item *request)
+{
+    uint32_t argc;
+    if ((request->kind != ITEM_COMMAND && request->kind != ITEM_RETRY) || !is_blocking_write(request->command))
+        return false;
+    const fc_slice *args = kvs_batch_args(s, b, request, &argc);
+    return !args || kvs_may_block(request->command, args, argc);
+}
+
+/* Marks the clients whose blocking pops are in a list of batches, so that they neither block nor are retried. */
+static void dismiss_pending_consumers(server *s, const batch *b)
+{
+    for (; b; b = b->next)
+        for (uint32_t i = b->first; i < b->count && !b->origin; i += 1 + b->items[i].count)
+            if (kvs_request_is_blocking_pop(s, b, &b->items[i]))
+                kvs_client_close_after_reply(b->items[i].client);
+}
+
+void kvs_dismiss_consumers(shard *sh)
+{
+    dismiss_pending_consumers(sh->s, sh->proposed);
+    dismiss_pending_consumers(sh->s, sh->queued);
+    dismiss_pending_consumers(sh->s, sh->open_batch);
+    for (client *c = sh->s->connections.first; c; c = c->next) {
+        if (!c->blocked || only_reads(c))
+            continue;
+        kvs_client_close_after_reply(c);
+        if (c->blocked->retry_pending) /* It may still get an element, which kvs_blocked_retry_done then delivers. */
+            continue;
+        kvs_clear_blocked(c);
+        kvs_client_release(c, HELD_BLOCKED);
+    }
+}
+
+/* Treats every key on which a client is blocked as ready. The names are copied first, because a retry may run at once
+ * and remove its keys from the registry. */
+static void on_database_ready(server *s, uint8_t db)
+{
+    const registry *r = &s->registries[BLOCKING_KEYS];
+    fc_grow names;
+    fc_grow_init(&names, SIZE_MAX);
+    for (uint32_t i = 0; i < r->capacity; i++)
+        for (const registry_entry *p = r->slots[i]; p; p = p->next)
+            if (!fc_grow_add(&names, (const char *)&p->n, sizeof p->n) || !fc_grow_add(&names, p->name, p->n))
+                fc_out_of_memory(0);
+    for (size_t at = 0; at < names.len;) {
+        uint32_t n;
+        memcpy(&n, names.p + at, sizeof n);
+        kvs_on_key_ready(s, db, (fc_slice){names.p + at + sizeof n, n});
+        at += sizeof n + n;
+    }
+    free(names.p);
+}
+
+void kvs_on_key_ready(server *s, uint8_t db, fc_slice key)
+{
+    if (FC_UNLIKELY(!key.p)) {
+        on_database_ready(s, db);
+        return;
+    }
+    const registry_entry *p = kvs_registry_find(s, BLOCKING_KEYS, key);
+    handled_groups handled;
+    fc_grow chosen;
+    handled.count = 0;
+    fc_grow_init(&chosen, SIZE_MAX);
+    for (const membership *m = p ? p->first : NULL; m; m = m->next) {
+        const client *c = m->client;
+        if (!is_listening(c, db) || is_handled(&handled, c))
+            continue;
+        if (c->blocked->group.p && group_state(c, key) != FC_GROUP_MISSING)
+            mark_handled(&handled, c);
+        if (!can_serve(c, db, key))
+            continue;
+        if (!must_yield(m) && !fc_grow_add(&chosen, (const char *)&m->client, sizeof m->client))
+            fc_out_of_memory(0);
+        if (!only_reads(c) && !c->blocked->group.p)
+            break;
+    }
+    queue_retries((client **)(void *)chosen.p, chosen.len / sizeof(client *));
+    free(chosen.p);
+}
+
+void kvs_on_remote_waiter_changed(server *s, fc_slice key)
+{
+    registry_entry *p = kvs_registry_find(s, BLOCKING_KEYS, key);
+    if (!p || !p->yielded_ms || s->scripting)
+        return;
+    p->yielded_ms = 0;
+    for (uint8_t db = 0; db < FC_DATABASES; db++)
+        kvs_on_key_ready(s, db, key);
+}
+
+void kvs_blocked_stop_yielding(server *s)
+{
+    if (!s->cluster.yielding || s->scripting)
+        return;
+    const registry *r = &s->registries[BLOCKING_KEYS];
+    bool overdue = false;
+    s->cluster.yielding = false;
+    for (uint32_t i = 0; i < r->capacity; i++)
+        for (registry_entry *p = r->slots[i], *next; p; p = next) {
+            next = p->next;
+            if (p->yielded_ms && fc_loop_now_ms(s->loop) >= p->yielded_ms + s->settings.stall_ms) {
+                p->yielded_ms = 0;
+                overdue = true;
+                kvs_registry_drop_remote(s, BLOCKING_KEYS, p, 0);
+            } else if (p->yielded_ms) {
+                s->cluster.yielding = true;
+            }
+        }
+    if (overdue)
+        kvs_retry_all_blocked(s);
+}
+
+void kvs_retry_all_blocked(server *s)
+{
+    for (uint8_t db = 0; db < FC_DATABASES; db++)
+        on_database_ready(s, db);
+}
+
+void kvs_retry_blocked(server *s, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    uint32_t at[KEYS_MAX];
+    if (FC_LIKELY(!s->registries[BLOCKING_KEYS].count) || !(command->flags & FC_COMMAND_GROWS))
+        return;
+    int n = fc_command_keys(command, args, argc, at, KEYS_MAX);
+    for (int i = 0; i < n; i++) {
+        registry_entry *p = kvs_registry_find(s, BLOCKING_KEYS, args[at[i]]);
+        /* Retry at most one blocked client per element that the write can add (its arguments after the key), and one
+         * per consumer group. */
+        uint32_t limit = argc - 2 < RETRIES_MAX ? argc - 2 : RETRIES_MAX, count = 0;
+        client *chosen[RETRIES_MAX];
+        handled_groups handled;
+        handled.count = 0;
+        for (membership *m = p ? p->first : NULL; m && limit; m = m->next)
+            if (is_listening(m->client, db) && !strcmp(m->client->blocked->command->group, command->group) &&
+                !is_handled(&handled, m->client)) {
+                mark_handled(&handled, m->client);
+                if (!must_yield(m))
+                    chosen[count++] = m->client;
+                limit--;
+            }
+        queue_retries(chosen, count);
+    }
+}
+
+static bool can_serve_any_key(const client *c)
+{
+    for (const membership *link = c->memberships[BLOCKING_KEYS].first; link; link = link->client_next)
+        if (can_serve(c, c->db, registry_entry_name(link->entry)))
+            return true;
+    return false;
+}
+
+void kvs_blocked_retry_done(client *c, bool served)
+{
+    blocked_state *w = c->blocked;
+    if (!w)
+        return; /* The client disconnected during the retry. */
+    w->retry_pending = false;
+    if (!served && w->confirming && can_serve_any_key(c)) {
+        queue_retry(c);
+        if (c->blocked != w || w->retry_pending)
+            return;
+    }
+    client *next[KEYS_MAX];
+    queue_retries(next, choose_next_clients(c, next));
+    if (!served && !w->last_retry && !c->closing)
+        return;
+    if (!served && w->last_retry)
+        put_unblock_reply(&c->s->out, w->error);
+    kvs_clear_blocked(c);
+    kvs_client_release(c, HELD_BLOCKED);
+}

@@ -1,0 +1,307 @@
+/* COMMAND and its subcommands, with which clients discover commands and their key positions. */
+#include <stdio.h>
+#include <string.h>
+
+#include "fc/base/glob.h"
+#include "kv/admin/admin.h"
+#include "kv/commands/rows.h"
+#include "kv/core/dispatch.h"
+#include "kv/core/reply.h"
+#include "kv/core/spec.h"
+
+static fc_slice name_of(const fc_command *spec) { return (fc_slice){spec->name, strlen(spec->name)}; }
+
+/* Returns the specification if this server implements the command, or NULL. Leaderless keys have commands of their own,
+ * which are not reported. */
+static const fc_command *if_listed(const fc_command *spec)
+{
+    return spec && kvs_command_find((fc_slice){spec->name, strcspn(spec->name, "|")}) ? spec : NULL;
+}
+
+/* Fills `to` with the specifications of all commands, without subcommands, and returns their number. */
+static uint32_t list_specs(const fc_command *to[SPECS_MAX])
+{
+    const fc_command *spec;
+    uint32_t count = 0;
+    for (uint32_t id = 0; (spec = kvs_spec_at(id)); id++)
+        if (!is_subcommand(spec) && if_listed(spec))
+            to[count++] = spec;
+    return count;
+}
+
+void kvs_put_command_names(fc_resp_out *out, uint32_t categories, fc_slice pattern)
+{
+    const fc_command *chosen[SPECS_MAX], *spec;
+    uint32_t count = 0;
+    for (uint32_t id = 0; (spec = kvs_spec_at(id)); id++)
+        if ((kvs_spec_categories(spec) & categories) && fc_glob(pattern, name_of(spec), true) && if_listed(spec))
+            chosen[count++] = spec;
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
+    for (uint32_t i = 0; i < count; i++)
+        kvs_reply_text(out, chosen[i]->name);
+}
+
+/* --- COMMAND INFO ------------------------------------------------------------------------------------------------- */
+
+/* Writes the names of the bits that are set, each after `prefix`. Bits without a name are left out. */
+static void put_bits(fc_resp_out *out, uint32_t bits, const char *prefix, const char *const *names)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; names[i]; i++)
+        count += bits >> i & 1;
+    fc_resp_put_aggregate(out, FC_RESP_SET, count);
+    for (uint32_t i = 0; names[i]; i++) {
+        char text[32];
+        if (bits >> i & 1)
+            fc_resp_put_simple(out, text, (size_t)snprintf(text, sizeof text, "%s%s", prefix, names[i]));
+    }
+}
+
+static void put_tips(fc_resp_out *out, const char *tips)
+{
+    uint32_t count = 0;
+    for (const char *p = tips; *p; p++)
+        count += *p == ' ';
+    fc_resp_put_aggregate(out, FC_RESP_SET, count);
+    for (; *tips; tips += strcspn(tips, " ") + 1)
+        fc_resp_put_blob(out, tips, strcspn(tips, " "));
+}
+
+/* Starts one of the two steps of a key specification, whose details have `fields` entries. */
+static void begin_step(fc_resp_out *out, const char *step, const char *type, uint32_t fields)
+{
+    kvs_reply_text(out, step);
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
+    put_text_field(out, "type", type);
+    PUT_TEXT(out, "spec");
+    fc_resp_put_aggregate(out, FC_RESP_MAP, fields);
+}
+
+static void put_key_spec(fc_resp_out *out, const fc_key_spec *k)
+{
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 3);
+    PUT_TEXT(out, "flags");
+    put_bits(out, k->flags, "", kvs_key_flag_names);
+    if (k->search == FC_SEARCH_UNKNOWN) {
+        begin_step(out, "begin_search", "unknown", 0);
+        begin_step(out, "find_keys", "unknown", 0);
+        return;
+    }
+    begin_step(out, "begin_search", k->keyword ? "keyword" : "index", k->keyword ? 2 : 1);
+    if (k->keyword)
+        put_text_field(out, "keyword", k->keyword);
+    put_integer_field(out, k->keyword ? "startfrom" : "index", k->index);
+    if (k->search == FC_SEARCH_COUNTED) {
+        begin_step(out, "find_keys", "keynum", 3);
+        put_integer_field(out, "keynumidx", 0);
+        put_integer_field(out, "firstkey", 1);
+        put_integer_field(out, "keystep", k->step);
+    } else {
+        begin_step(out, "find_keys", "range", 3);
+        put_integer_field(out, "lastkey", k->last);
+        put_integer_field(out, "keystep", k->step);
+        put_integer_field(out, "limit", k->limit);
+    }
+}
+
+static void put_info(fc_resp_out *out, const fc_command *spec)
+{
+    if (!spec) {
+        fc_resp_put_null(out);
+        return;
+    }
+    /* Clients of earlier Redis versions know only one range of keys, which covers the keys at fixed positions. */
+    int first = 0, last = 0, step = 0;
+    uint32_t flags = reported_flags(spec), keys = 0, subcommands = kvs_spec_subcommands(spec);
+    for (const fc_key_spec *k = spec->keys; keys < FC_KEY_SPECS_MAX && k->flags; k++, keys++) {
+        if (k->search != FC_SEARCH_RANGE) {
+            flags |= FC_COMMAND_MOVABLEKEYS;
+            continue;
+        }
+        step = first && k->index > last ? k->index - last : k->step;
+        first = first ? first : k->index;
+        last = k->last < 0 ? k->last : k->index + k->last;
+    }
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 10);
+    kvs_reply_text(out, spec->name);
+    fc_resp_put_integer(out, spec->arity);
+    put_bits(out, flags, "", kvs_spec_flag_names);
+    fc_resp_put_integer(out, first);
+    fc_resp_put_integer(out, last);
+    fc_resp_put_integer(out, step);
+    put_bits(out, kvs_spec_categories(spec), "@", kvs_category_names);
+    put_tips(out, spec->tips ? spec->tips : "");
+    fc_resp_put_aggregate(out, FC_RESP_SET, keys);
+    for (uint32_t i = 0; i < keys; i++)
+        put_key_spec(out, &spec->keys[i]);
+    fc_resp_put_aggregate(out, subcommands ? FC_RESP_ARRAY : FC_RESP_SET, subcommands);
+    for (uint32_t i = 0; i < subcommands; i++)
+        put_info(out, &spec->subcommands[i]);
+}
+
+/* --- COMMAND DOCS ------------------------------------------------------------------------------------------------- */
+
+/* Writes the entry for `row`, which is the command `c` or one of its subcommands. These share its summary. */
+static void put_doc(fc_resp_out *out, const fc_command *c, const fc_command *row, bool has_subcommands)
+{
+    kvs_reply_text(out, row->name);
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 4 + has_subcommands);
+    put_text_field(out, "summary", c->summary);
+    put_text_field(out, "since", c->since);
+    put_text_field(out, "group", c->group);
+    PUT_TEXT(out, "arguments");
+    kvs_put_arguments(out, row->syntax ? (fc_slice){row->syntax, strlen(row->syntax)} : (fc_slice){"", 0});
+}
+
+static void put_docs(fc_resp_out *out, const fc_command *c)
+{
+    const fc_command *subcommands = kvs_spec_find(name_of(c))->subcommands;
+    uint32_t count = 0;
+    put_doc(out, c, c, subcommands);
+    if (!subcommands)
+        return;
+    PUT_TEXT(out, "subcommands");
+    for (const fc_command *row = subcommands; row->name; row++)
+        count += row->syntax != NULL;
+    fc_resp_put_aggregate(out, FC_RESP_MAP, count);
+    for (const fc_command *row = subcommands; row->name; row++)
+        if (row->syntax)
+            put_doc(out, c, row, false);
+}
+
+/* Writes the entry for a name such as "get" or "config|get", unless `out` is NULL. Returns whether there is one. */
+static bool put_docs_by_name(fc_resp_out *out, fc_slice name)
+{
+    const char *bar = memchr(name.p, '|', name.n);
+    size_t n = bar ? (size_t)(bar - name.p) : name.n;
+    const fc_command *c = kvs_command_find((fc_slice){name.p, n});
+    if (!c || !bar) {
+        if (c && out)
+            put_docs(out, c);
+        return c != NULL;
+    }
+    const fc_command *row = kvs_find_subcommand(kvs_spec_find(name_of(c)), (fc_slice){bar + 1, name.n - n - 1});
+    if (out && row && row->syntax)
+        put_doc(out, c, row, false);
+    return row && row->syntax;
+}
+
+void fc_kvserver_command_docs(fc_resp_out *out)
+{
+    const fc_command *all[SPECS_MAX];
+    uint32_t count = kvs_list_commands(all, SPECS_MAX);
+    fc_resp_put_aggregate(out, FC_RESP_MAP, count);
+    for (uint32_t i = 0; i < count; i++)
+        put_docs(out, all[i]);
+}
+
+static void docs(fc_resp_out *out, const fc_slice *names, uint32_t named)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < named; i++)
+        count += put_docs_by_name(NULL, names[i]);
+    fc_resp_put_aggregate(out, FC_RESP_MAP, count);
+    for (uint32_t i = 0; i < named && !out->failed; i++)
+        put_docs_by_name(out, names[i]);
+}
+
+/* --- COMMAND GETKEYS ---------------------------------------------------------------------------------------------- */
+
+typedef struct key_writer {
+    fc_key_visitor visitor;
+    fc_resp_out *out; /* NULL to only count the keys. */
+    bool with_flags;
+    uint32_t count;
+} key_writer;
+
+static void put_key(fc_key_visitor *v, const fc_slice *key, uint16_t flags)
+{
+    key_writer *w = FC_CONTAINER_OF(v, key_writer, visitor);
+    w->count++;
+    if (!w->out)
+        return;
+    if (w->with_flags)
+        fc_resp_put_aggregate(w->out, FC_RESP_ARRAY, 2);
+    fc_resp_put_blob(w->out, key->p, key->n);
+    if (w->with_flags)
+        put_bits(w->out, flags, "", kvs_key_flag_names);
+}
+
+static void get_keys(fc_resp_out *out, const fc_slice *args, uint32_t argc, bool with_flags)
+{
+    const fc_command *spec = kvs_spec_of(args, argc);
+    key_writer w = {.visitor.visit = put_key, .with_flags = with_flags};
+    if (!spec) {
+        PUT_ERROR(out, "ERR Invalid command specified");
+    } else if (!(spec->keys[0].flags & ~KEY_NOT_KEY)) {
+        PUT_ERROR(out, "ERR The command has no key arguments");
+    } else if (!has_arity(spec, argc)) {
+        PUT_ERROR(out, "ERR Invalid number of arguments specified for command");
+    } else if (kvs_spec_keys(spec, args, argc, &w.visitor) && w.count) {
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, w.count);
+        w.out = out;
+        kvs_spec_keys(spec, args, argc, &w.visitor);
+    } else if (spec->flags & FC_COMMAND_NO_MANDATORY_KEYS) {
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
+    } else {
+        PUT_ERROR(out, "ERR Invalid arguments specified for command");
+    }
+}
+
+static void list(fc_resp_out *out, const fc_slice *args, uint32_t argc)
+{
+    bool filters = argc == 5 && arg_is(args[2], "filterby");
+    if (argc == 2 || (filters && arg_is(args[3], "pattern")))
+        kvs_put_command_names(out, UINT32_MAX, filters ? args[4] : (fc_slice){"*", 1});
+    else if (filters && arg_is(args[3], "aclcat"))
+        kvs_put_command_names(out, kvs_category_find(args[4]), (fc_slice){"*", 1});
+    else if (filters && arg_is(args[3], "module")) /* No command belongs to a module. */
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
+    else
+        PUT_ERROR(out, "ERR syntax error");
+}
+
+static void command(client *c, const fc_slice *args, uint32_t argc)
+{
+    fc_resp_out *out = &c->s->out;
+    const fc_command *all[SPECS_MAX];
+    if (argc == 1 || (argc == 2 && arg_is(args[1], "info"))) {
+        uint32_t count = list_specs(all);
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
+        for (uint32_t i = 0; i < count; i++)
+            put_info(out, all[i]);
+    } else if (arg_is(args[1], "info")) {
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, argc - 2);
+        for (uint32_t i = 2; i < argc && !out->failed; i++)
+            put_info(out, if_listed(kvs_spec_find(args[i])));
+    } else if (arg_is(args[1], "count")) {
+        fc_resp_put_integer(out, list_specs(all));
+    } else if (arg_is(args[1], "list")) {
+        list(out, args, argc);
+    } else if (arg_is(args[1], "docs") && argc == 2) {
+        fc_kvserver_command_docs(out);
+    } else if (arg_is(args[1], "docs")) {
+        docs(out, args + 2, argc - 2);
+    } else { /* GETKEYS or GETKEYSANDFLAGS */
+        get_keys(out, args + 2, argc - 2, !arg_is(args[1], "getkeys"));
+    }
+}
+
+static const fc_command command_subcommands[] = {
+    {SUBCOMMAND("command|count", 2, "", ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("command|docs", -2, "[command-name...]", ANY_STATE, CAT_CONNECTION), .tips = UNORDERED},
+    {SUBCOMMAND("command|getkeys", -4, "command [arg...]", ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("command|getkeysandflags", -4, "command [arg...]", ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("command|help", 2, "", ANY_STATE, CAT_CONNECTION)},
+    {SUBCOMMAND("command|info", -2, "[command-name...]", ANY_STATE, CAT_CONNECTION), .tips = UNORDERED},
+    {SUBCOMMAND("command|list", -2, "[FILTERBY (MODULE module-name|ACLCAT category|PATTERN pattern)]", ANY_STATE,
+                CAT_CONNECTION),
+     .tips = UNORDERED},
+    {0},
+};
+
+const server_command kvs_introspection_commands[] = {
+    {COMMAND("command", -1, "server", "2.8.13", "Returns information about commands.", ANY_STATE, CAT_CONNECTION),
+     .c.tips = UNORDERED, .flags = CMD_BATCHABLE, .run = command, .c.subcommands = command_subcommands},
+    {.c = {0}},
+};

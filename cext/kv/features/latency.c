@@ -1,0 +1,266 @@
+/* LATENCY: the history of latency spikes, and histograms of the commands' durations. Both are off by default, because
+ * they need a precise clock. */
+#include <inttypes.h>
+
+#include "kv/admin/admin.h"
+#include "kv/commands/rows.h"
+#include "kv/core/dispatch.h"
+#include "kv/core/reply.h"
+#include "kv/core/spec.h"
+
+#define COARSE_THRESHOLD_US 10000u /* The coarse clock suffices for thresholds of at least this. */
+#define SAMPLES_MAX 160u
+#define GRAPH_WIDTH 50u
+
+static const char *const EVENTS[] = {"command", "fast-command"};
+
+typedef struct latency_event {
+    struct latency_sample {
+        uint64_t at_s, ms;
+    } samples[SAMPLES_MAX]; /* The longest duration of each second with a spike, oldest first. */
+    uint32_t count;
+    uint64_t max_ms;
+} latency_event;
+
+/* --- recording ---------------------------------------------------------------------------------------------------- */
+
+void kvs_update_timing(server *s)
+{
+    uint64_t spike_us = s->latency.threshold_ms ? s->latency.threshold_ms * 1000ull : UINT64_MAX;
+    uint64_t slow_us = s->settings.slowlog_threshold_us;
+    s->timing.reported_us = s->latency.tracking ? 0 : spike_us < slow_us ? spike_us : slow_us;
+    s->timing.clock = s->timing.reported_us < COARSE_THRESHOLD_US ? CLOCK_MONOTONIC : CLOCK_MONOTONIC_COARSE;
+    kvs_start_timing(s);
+}
+
+static void add_spike(server *s, const fc_command *command, uint64_t ms)
+{
+    const fc_command *spec = kvs_spec_find((fc_slice){command->name, strlen(command->name)});
+    if (!s->latency.events && !(s->latency.events = calloc(FC_ARRAY_LEN(EVENTS), sizeof *s->latency.events)))
+        return;
+    latency_event *e = &s->latency.events[spec && (spec->flags & FC_COMMAND_FAST)];
+    uint64_t now_s = kvs_clock_ms(s) / 1000;
+    if (!e->count || e->samples[e->count - 1].at_s != now_s) {
+        if (e->count == SAMPLES_MAX)
+            memmove(e->samples, e->samples + 1, --e->count * sizeof *e->samples);
+        e->samples[e->count++] = (struct latency_sample){now_s, 0};
+    }
+    if (e->samples[e->count - 1].ms < ms)
+        e->samples[e->count - 1].ms = ms;
+    if (e->max_ms < ms)
+        e->max_ms = ms;
+}
+
+void kvs_latency_add(server *s, const fc_command *command, uint64_t took_us)
+{
+    if (s->latency.threshold_ms && took_us / 1000 >= s->latency.threshold_ms)
+        add_spike(s, command, took_us / 1000);
+    command_count *n = count_of(&s->counts, command);
+    if (!s->latency.tracking || (!n->histogram && !(n->histogram = calloc(HISTOGRAM_BUCKETS, sizeof *n->histogram))))
+        return;
+    uint32_t bucket = 0;
+    while (bucket < HISTOGRAM_BUCKETS - 1 && took_us > 1ull << bucket)
+        bucket++;
+    n->histogram[bucket]++;
+}
+
+/* --- histograms --------------------------------------------------------------------------------------------------- */
+
+static uint64_t total_of(const uint64_t *histogram)
+{
+    uint64_t total = 0;
+    for (uint32_t i = 0; i < HISTOGRAM_BUCKETS; i++)
+        total += histogram[i];
+    return total;
+}
+
+/* Returns the upper bound of the bucket that contains the given fraction of the calls. */
+static double percentile_us(const uint64_t *histogram, double fraction)
+{
+    double wanted = fraction * (double)total_of(histogram);
+    uint32_t bucket = 0;
+    for (uint64_t seen = histogram[0]; (double)seen < wanted;)
+        seen += histogram[++bucket];
+    return (double)(1ull << bucket);
+}
+
+void kvs_info_latencystats(server *s, info_buffer *t)
+{
+    for (const command_count *n = s->counts.commands; n < s->counts.commands + COUNTED_COMMANDS; n++)
+        if (n->histogram)
+            kvs_info_append(t, "latency_percentiles_usec_%s:p50=%.3f,p99=%.3f,p99.9=%.3f\r\n", n->command->name,
+                            percentile_us(n->histogram, 0.5), percentile_us(n->histogram, 0.99),
+                            percentile_us(n->histogram, 0.999));
+}
+
+static bool is_named(const char *name, const fc_slice *names, uint32_t count)
+{
+    for (uint32_t i = 0; i < count; i++)
+        if (arg_is(names[i], name))
+            return true;
+    return !count;
+}
+
+static void put_histogram(fc_resp_out *out, const uint64_t *histogram)
+{
+    uint64_t used = 0, seen = 0;
+    for (uint32_t i = 0; i < HISTOGRAM_BUCKETS; i++)
+        used += histogram[i] > 0;
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
+    put_integer_field(out, "calls", (int64_t)total_of(histogram));
+    PUT_TEXT(out, "histogram_usec");
+    fc_resp_put_aggregate(out, FC_RESP_MAP, used);
+    for (uint32_t i = 0; i < HISTOGRAM_BUCKETS; i++)
+        if (histogram[i]) {
+            fc_resp_put_integer(out, (int64_t)1 << i);
+            fc_resp_put_integer(out, (int64_t)(seen += histogram[i]));
+        }
+}
+
+static void put_histograms(server *s, const fc_slice *names, uint32_t count)
+{
+    const command_count *chosen[COUNTED_COMMANDS];
+    uint32_t found = 0;
+    for (const command_count *n = s->counts.commands; n < s->counts.commands + COUNTED_COMMANDS; n++)
+        if (n->histogram && is_named(n->command->name, names, count))
+            chosen[found++] = n;
+    fc_resp_put_aggregate(&s->out, FC_RESP_MAP, found);
+    for (uint32_t i = 0; i < found; i++) {
+        kvs_reply_text(&s->out, chosen[i]->command->name);
+        put_histogram(&s->out, chosen[i]->histogram);
+    }
+}
+
+/* --- spikes ------------------------------------------------------------------------------------------------------- */
+
+/* Returns the event with this position in EVENTS, or NULL if it has no samples. */
+static latency_event *event_at(const server *s, size_t i)
+{
+    return s->latency.events && i < FC_ARRAY_LEN(EVENTS) && s->latency.events[i].count ? &s->latency.events[i] : NULL;
+}
+
+static const latency_event *find_event(const server *s, fc_slice name)
+{
+    size_t i = 0;
+    while (i < FC_ARRAY_LEN(EVENTS) && !arg_is(name, EVENTS[i]))
+        i++;
+    return event_at(s, i);
+}
+
+static void put_sample(fc_resp_out *out, struct latency_sample sample)
+{
+    fc_resp_put_integer(out, (int64_t)sample.at_s);
+    fc_resp_put_integer(out, (int64_t)sample.ms);
+}
+
+static void put_latest(server *s)
+{
+    uint32_t count = 0;
+    for (size_t i = 0; i < FC_ARRAY_LEN(EVENTS); i++)
+        count += event_at(s, i) != NULL;
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, count);
+    for (size_t i = 0; i < FC_ARRAY_LEN(EVENTS); i++) {
+        const latency_event *e = event_at(s, i);
+        if (!e)
+            continue;
+        fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, 4);
+        kvs_reply_text(&s->out, EVENTS[i]);
+        put_sample(&s->out, e->samples[e->count - 1]);
+        fc_resp_put_integer(&s->out, (int64_t)e->max_ms);
+    }
+}
+
+static void put_history(fc_resp_out *out, const latency_event *e)
+{
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, e ? e->count : 0);
+    for (uint32_t i = 0; e && i < e->count; i++) {
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
+        put_sample(out, e->samples[i]);
+    }
+}
+
+static void put_graph(server *s, fc_slice name)
+{
+    const latency_event *e = find_event(s, name);
+    if (!e) {
+        kvs_reply_error(&s->out, "ERR No samples available for event '%.*s'", (int)(name.n < 128 ? name.n : 128),
+                        name.p);
+        return;
+    }
+    info_buffer t;
+    char bar[GRAPH_WIDTH];
+    t.n = 0;
+    memset(bar, '#', sizeof bar);
+    kvs_info_append(&t, "%.*s (all time high %" PRIu64 " ms)\n", (int)name.n, name.p, e->max_ms);
+    for (const struct latency_sample *x = e->samples; x < e->samples + e->count; x++)
+        kvs_info_append(&t, "%8" PRId64 " s ago %8" PRIu64 " ms %.*s\n", (int64_t)(kvs_clock_ms(s) / 1000 - x->at_s),
+                        x->ms, (int)(x->ms * GRAPH_WIDTH / e->max_ms), bar);
+    fc_resp_put_verbatim(&s->out, "txt", t.p, t.n);
+}
+
+static void put_advice(server *s)
+{
+    info_buffer t;
+    t.n = 0;
+    for (size_t i = 0; i < FC_ARRAY_LEN(EVENTS); i++)
+        if (event_at(s, i))
+            kvs_info_append(&t, "%s: %u latency spikes, the longest of %" PRIu64 " ms.\n", EVENTS[i],
+                            s->latency.events[i].count, s->latency.events[i].max_ms);
+    kvs_info_append(&t, "%s\n",
+                    t.n ? "SLOWLOG GET shows the slow commands. The control plane's /metrics show the disk's latency."
+                    : s->latency.threshold_ms
+                        ? "No latency spike was observed."
+                        : "Latency monitoring is disabled. Enable it with CONFIG SET latency-monitor-threshold <ms>.");
+    fc_resp_put_verbatim(&s->out, "txt", t.p, t.n);
+}
+
+static void reset(server *s, const fc_slice *names, uint32_t count)
+{
+    int64_t cleared = 0;
+    for (size_t i = 0; i < FC_ARRAY_LEN(EVENTS); i++)
+        if (event_at(s, i) && is_named(EVENTS[i], names, count)) {
+            s->latency.events[i].max_ms = s->latency.events[i].count = 0;
+            cleared++;
+        }
+    fc_resp_put_integer(&s->out, cleared);
+}
+
+static void latency(client *c, const fc_slice *args, uint32_t argc)
+{
+    server *s = c->s;
+    if (arg_is(args[1], "latest"))
+        put_latest(s);
+    else if (arg_is(args[1], "history"))
+        put_history(&s->out, find_event(s, args[2]));
+    else if (arg_is(args[1], "graph"))
+        put_graph(s, args[2]);
+    else if (arg_is(args[1], "reset"))
+        reset(s, args + 2, argc - 2);
+    else if (arg_is(args[1], "histogram"))
+        put_histograms(s, args + 2, argc - 2);
+    else /* DOCTOR */
+        put_advice(s);
+}
+
+static const fc_command latency_subcommands[] = {
+    {SUBCOMMAND("latency|doctor", 2, "", ADMIN | NOSCRIPT | ANY_STATE, 0),
+     .tips = VARIES REQUEST("all_nodes") RESPONSE("special")},
+    {SUBCOMMAND("latency|graph", 3, "event", ADMIN | NOSCRIPT | ANY_STATE, 0),
+     .tips = VARIES REQUEST("all_nodes") RESPONSE("special")},
+    {SUBCOMMAND("latency|help", 2, "", ANY_STATE, 0)},
+    {SUBCOMMAND("latency|histogram", -2, "[command...]", ADMIN | NOSCRIPT | ANY_STATE, 0),
+     .tips = VARIES REQUEST("all_nodes") RESPONSE("special")},
+    {SUBCOMMAND("latency|history", 3, "event", ADMIN | NOSCRIPT | ANY_STATE, 0),
+     .tips = VARIES REQUEST("all_nodes") RESPONSE("special")},
+    {SUBCOMMAND("latency|latest", 2, "", ADMIN | NOSCRIPT | ANY_STATE, 0),
+     .tips = VARIES REQUEST("all_nodes") RESPONSE("special")},
+    {SUBCOMMAND("latency|reset", -2, "[event...]", ADMIN | NOSCRIPT | ANY_STATE, 0),
+     .tips = REQUEST("all_nodes") RESPONSE("all_succeeded")},
+    {0},
+};
+
+const server_command kvs_latency_commands[] = {
+    {COMMAND("latency", -2, "server", "2.8.13", "Reports latency spikes and the durations of commands.", 0, 0),
+     .flags = CMD_BATCHABLE, .run = latency, .c.subcommands = latency_subcommands},
+    {.c = {0}},
+};

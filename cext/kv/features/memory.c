@@ -1,0 +1,145 @@
+/* The subcommands of MEMORY, OBJECT, XGROUP and XINFO that take no key. The keyspace implements the others. */
+#include <malloc.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "kv/admin/admin.h"
+#include "kv/commands/rows.h"
+#include "kv/core/dispatch.h"
+#include "kv/core/reply.h"
+
+memory_usage kvs_memory_usage(server *s)
+{
+    unsigned long long pages = 0;
+    uint64_t page = (uint64_t)sysconf(_SC_PAGESIZE);
+    FILE *f = fopen("/proc/self/statm", "r");
+    if (f && fscanf(f, "%*u %llu", &pages) != 1)
+        pages = 0;
+    if (f)
+        fclose(f);
+    uint64_t used = kvs_measure_memory(s);
+    return (memory_usage){.used = used,
+                          .peak = s->bytes_peak,
+                          .resident = pages * page,
+                          .system = (uint64_t)sysconf(_SC_PHYS_PAGES) * page,
+                          .ratio = used ? (double)(pages * page) / (double)used : 0};
+}
+
+static void put_stats(server *s)
+{
+    fc_resp_out *out = &s->out;
+    memory_usage m = kvs_memory_usage(s);
+    uint64_t keys = fc_kvserver_stats(s).keyspace.keys;
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 12);
+    put_integer_field(out, "peak.allocated", (int64_t)m.peak);
+    put_integer_field(out, "total.allocated", (int64_t)m.used);
+    put_integer_field(out, "startup.allocated", 0);
+    put_integer_field(out, "overhead.total", 0);
+    put_integer_field(out, "keys.count", (int64_t)keys);
+    put_integer_field(out, "keys.bytes-per-key", (int64_t)(keys ? m.used / keys : 0));
+    put_integer_field(out, "dataset.bytes", (int64_t)m.used);
+    put_integer_field(out, "resident.bytes", (int64_t)m.resident);
+    PUT_TEXT(out, "dataset.percentage");
+    fc_resp_put_double(out, 100);
+    PUT_TEXT(out, "peak.percentage");
+    fc_resp_put_double(out, m.peak ? 100.0 * (double)m.used / (double)m.peak : 0);
+    PUT_TEXT(out, "fragmentation");
+    fc_resp_put_double(out, m.ratio);
+    put_integer_field(out, "fragmentation.bytes", (int64_t)(m.resident - m.used));
+}
+
+static void put_allocator_stats(fc_resp_out *out)
+{
+    char *text = NULL;
+    size_t n = 0;
+    FILE *f = open_memstream(&text, &n);
+    bool written = f && malloc_info(0, f) == 0;
+    if (f && fclose(f) == 0 && written)
+        fc_resp_put_verbatim(out, "txt", text, n);
+    else
+        PUT_ERROR(out, "OOM not enough memory for the allocator's statistics");
+    free(text);
+}
+
+static const char *diagnose(server *s)
+{
+    memory_usage m = kvs_memory_usage(s);
+    if (s->settings.memory_bytes && m.used > s->settings.memory_bytes / 10 * 9 && !kvs_can_evict(s))
+        return "Keys take more than 90% of maxmemory, and none can be evicted, so writes are rejected at 100%. Raise "
+               "maxmemory, delete keys, or choose another maxmemory-policy.";
+    if (m.ratio > 1.5 && m.resident - m.used > (128u << 20))
+        return "Resident memory is much larger than the keys. MEMORY PURGE returns entirely free pages to the system; "
+               "pages that deleted keys share with others are reused for new keys.";
+    return "No memory problems were detected.";
+}
+
+static void memory(client *c, const fc_slice *args, uint32_t argc)
+{
+    fc_resp_out *out = &c->s->out;
+    if (arg_is(args[1], "stats")) {
+        put_stats(c->s);
+    } else if (arg_is(args[1], "purge")) {
+        kvs_reclaim_purge(c->s);
+        PUT_OK(out);
+    } else if (arg_is(args[1], "malloc-stats")) {
+        put_allocator_stats(out);
+    } else { /* DOCTOR */
+        const char *report = diagnose(c->s);
+        fc_resp_put_verbatim(out, "txt", report, strlen(report));
+    }
+}
+
+static void reject_subcommand(client *c, const fc_slice *args, uint32_t argc) { kvs_reply_subcommand_error(c, args); }
+
+static const fc_command memory_subcommands[] = {
+    {SUBCOMMAND("memory|doctor", 2, "", 0, 0), .tips = VARIES REQUEST("all_shards") RESPONSE("special")},
+    {SUBCOMMAND("memory|help", 2, "", ANY_STATE, 0)},
+    {SUBCOMMAND("memory|malloc-stats", 2, "", 0, 0), .tips = VARIES REQUEST("all_shards") RESPONSE("special")},
+    {SUBCOMMAND("memory|purge", 2, "", 0, 0), .tips = REQUEST("all_shards") RESPONSE("all_succeeded")},
+    {SUBCOMMAND("memory|stats", 2, "", 0, 0), .tips = VARIES REQUEST("all_shards") RESPONSE("special")},
+    {SUBCOMMAND("memory|usage", -3, "key [SAMPLES count]", READONLY, 0), .keys = {KEY(2, INSPECTS)}},
+    {0},
+};
+
+static const fc_command object_subcommands[] = {
+    {SUBCOMMAND("object|encoding", 3, "key", READONLY, CAT_KEYSPACE), .keys = {KEY(2, INSPECTS)}, .tips = VARIES},
+    {SUBCOMMAND("object|freq", 3, "key", READONLY, CAT_KEYSPACE), .keys = {KEY(2, INSPECTS)}, .tips = VARIES},
+    {SUBCOMMAND("object|help", 2, "", ANY_STATE, CAT_KEYSPACE)},
+    {SUBCOMMAND("object|idletime", 3, "key", READONLY, CAT_KEYSPACE), .keys = {KEY(2, INSPECTS)}, .tips = VARIES},
+    {SUBCOMMAND("object|refcount", 3, "key", READONLY, CAT_KEYSPACE), .keys = {KEY(2, INSPECTS)}, .tips = VARIES},
+    {0},
+};
+
+static const fc_command xgroup_subcommands[] = {
+    {SUBCOMMAND("xgroup|create", -5, "key group (id|$) [MKSTREAM] [ENTRIESREAD entries-read]", GROWS, CAT_STREAM),
+     .keys = {KEY(2, INSERTS)}},
+    {SUBCOMMAND("xgroup|createconsumer", 5, "key group consumer", GROWS, CAT_STREAM), .keys = {KEY(2, INSERTS)}},
+    {SUBCOMMAND("xgroup|delconsumer", 5, "key group consumer", WRITE, CAT_STREAM), .keys = {KEY(2, DELETES)}},
+    {SUBCOMMAND("xgroup|destroy", 4, "key group", WRITE, CAT_STREAM), .keys = {KEY(2, DELETES)}},
+    {SUBCOMMAND("xgroup|help", 2, "", ANY_STATE, CAT_STREAM)},
+    {SUBCOMMAND("xgroup|setid", -5, "key group (id|$) [ENTRIESREAD entries-read]", WRITE, CAT_STREAM),
+     .keys = {KEY(2, UPDATES)}},
+    {0},
+};
+
+static const fc_command xinfo_subcommands[] = {
+    {SUBCOMMAND("xinfo|consumers", 4, "key group", READONLY, CAT_STREAM), .keys = {KEY(2, READS)}, .tips = VARIES},
+    {SUBCOMMAND("xinfo|groups", 3, "key", READONLY, CAT_STREAM), .keys = {KEY(2, READS)}},
+    {SUBCOMMAND("xinfo|help", 2, "", ANY_STATE, CAT_STREAM)},
+    {SUBCOMMAND("xinfo|stream", -3, "key [FULL [COUNT count]]", READONLY, CAT_STREAM), .keys = {KEY(2, READS)}},
+    {0},
+};
+
+const server_command kvs_keyless_commands[] = {
+    {COMMAND("memory", -2, "server", "4.0.0", "Reports memory usage.", 0, 0), .flags = CMD_BATCHABLE, .run = memory,
+     .c.subcommands = memory_subcommands},
+    {COMMAND("object", -2, "generic", "2.2.3", "Returns internal details of a key's value.", 0, 0),
+     .run = reject_subcommand, .c.subcommands = object_subcommands},
+    {COMMAND("xgroup", -2, "stream", "5.0.0", "Manages consumer groups.", 0, 0), .run = reject_subcommand,
+     .c.subcommands = xgroup_subcommands},
+    {COMMAND("xinfo", -2, "stream", "5.0.0", "Inspects a stream.", 0, 0), .run = reject_subcommand,
+     .c.subcommands = xinfo_subcommands},
+    {.c = {0}},
+};

@@ -1,0 +1,285 @@
+/* Pub/Sub. Messages are delivered to the current subscribers and are not stored. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "fc/base/glob.h"
+#include "kv/commands/rows.h"
+#include "kv/core/dispatch.h"
+#include "kv/core/reply.h"
+#include "pubsub.h"
+
+uint32_t kvs_subscription_count(const client *c)
+{
+    return c->memberships[CHANNELS].count + c->memberships[PATTERNS].count + c->memberships[SHARD_CHANNELS].count;
+}
+
+/* --- subscribing -------------------------------------------------------------------------------------------------- */
+
+static void confirm(client *c, const char *event, registry_kind kind, const fc_slice *name)
+{
+    /* A confirmation is a push, except in a transaction, where it is an element of the reply to EXEC, if any. */
+    fc_resp_out push = fc_resp_out_growing(SIZE_MAX / 2, c->protocol);
+    fc_resp_out *out = c->multi.executing && c->replies.mode == REPLY_ON ? &c->s->out : &push;
+    uint32_t count = kind == SHARD_CHANNELS ? c->memberships[kind].count
+                                            : c->memberships[CHANNELS].count + c->memberships[PATTERNS].count;
+    fc_resp_put_aggregate(out, FC_RESP_PUSH, 3);
+    kvs_reply_text(out, event);
+    if (name)
+        fc_resp_put_blob(out, name->p, name->n);
+    else
+        fc_resp_put_null(out);
+    fc_resp_put_integer(out, count);
+    if (push.failed)
+        kvs_client_close_after_reply(c);
+    else if (push.n)
+        kvs_client_push(c, push.p, push.n);
+    fc_resp_out_free(&push);
+}
+
+/* Sends changed subscriber counts to the other nodes before the reply, after which the client may use any node. */
+static void announce(server *s)
+{
+    if (s->settings.replicated)
+        fc_raft_host_flush(s->host);
+}
+
+static void add_subscriptions(client *c, const fc_slice *args, uint32_t argc, registry_kind kind, const char *event)
+{
+    bool before = kvs_subscription_count(c) > 0;
+    for (uint32_t i = 1; i < argc; i++)
+        if (args[i].n > UINT16_MAX) {
+            PUT_ERROR(&c->s->out, "ERR cannot subscribe: a channel name must not exceed 65535 bytes");
+            return;
+        }
+    for (uint32_t i = 1; i < argc; i++) {
+        if (kvs_registry_add(c, kind, args[i]) < 0)
+            kvs_client_close_after_reply(c);
+        else
+            confirm(c, event, kind, &args[i]);
+    }
+    /* Replaying the log recreates keys that expired long ago. Their events were published before the restart. */
+    if (!c->s->stats.subscribers)
+        FOR_SHARDS (c->s, sh)
+            fc_keyspace_skip_expired_events(sh->keyspace);
+    c->s->stats.subscribers += !before && kvs_subscription_count(c);
+    announce(c->s);
+}
+
+static void remove_subscriptions(client *c, const fc_slice *args, uint32_t argc, registry_kind kind, const char *event)
+{
+    bool before = kvs_subscription_count(c) > 0;
+    for (uint32_t i = 1; i < argc; i++) {
+        kvs_registry_remove(c, kind, args[i]);
+        confirm(c, event, kind, &args[i]);
+    }
+    if (argc == 1 && !c->memberships[kind].count)
+        confirm(c, event, kind, NULL);
+    while (argc == 1 && c->memberships[kind].count) {
+        registry_entry *p = c->memberships[kind].first->entry;
+        /* Copy the channel name for the reply, because unsubscribing may free the original. */
+        char *copy = malloc(p->n + 1);
+        fc_slice name = {copy, copy ? p->n : 0};
+        if (copy)
+            memcpy(copy, p->name, p->n);
+        kvs_registry_remove(c, kind, registry_entry_name(p));
+        confirm(c, event, kind, &name);
+        free(copy);
+    }
+    c->s->stats.subscribers -= before && !kvs_subscription_count(c);
+    announce(c->s);
+}
+
+void kvs_unsubscribe_all(client *c)
+{
+    c->s->stats.subscribers -= kvs_subscription_count(c) > 0;
+    for (registry_kind kind = CHANNELS; kind <= SHARD_CHANNELS; kind++)
+        kvs_registry_remove_all(c, kind);
+}
+
+static void subscribe(client *c, const fc_slice *a, uint32_t n) { add_subscriptions(c, a, n, CHANNELS, "subscribe"); }
+static void psubscribe(client *c, const fc_slice *a, uint32_t n) { add_subscriptions(c, a, n, PATTERNS, "psubscribe"); }
+static void ssubscribe(client *c, const fc_slice *a, uint32_t n)
+{
+    add_subscriptions(c, a, n, SHARD_CHANNELS, "ssubscribe");
+}
+static void unsubscribe(client *c, const fc_slice *a, uint32_t n)
+{
+    remove_subscriptions(c, a, n, CHANNELS, "unsubscribe");
+}
+static void punsubscribe(client *c, const fc_slice *a, uint32_t n)
+{
+    remove_subscriptions(c, a, n, PATTERNS, "punsubscribe");
+}
+static void sunsubscribe(client *c, const fc_slice *a, uint32_t n)
+{
+    remove_subscriptions(c, a, n, SHARD_CHANNELS, "sunsubscribe");
+}
+
+/* --- publishing --------------------------------------------------------------------------------------------------- */
+
+typedef struct message { /* A message, encoded at most once per RESP version. */
+    const char *kind;
+    const fc_slice *pattern; /* NULL unless the subscription is to a pattern. */
+    fc_slice channel, text;
+    fc_resp_out encoded[2];
+} message;
+
+static const fc_resp_out *encode_message(message *m, uint8_t protocol)
+{
+    fc_resp_out *out = &m->encoded[protocol == 3];
+    if (out->n || out->failed)
+        return out;
+    *out = fc_resp_out_growing(m->channel.n + m->text.n + (m->pattern ? m->pattern->n : 0) + 1024, protocol);
+    fc_resp_put_aggregate(out, FC_RESP_PUSH, m->pattern ? 4 : 3);
+    kvs_reply_text(out, m->kind);
+    if (m->pattern)
+        fc_resp_put_blob(out, m->pattern->p, m->pattern->n);
+    fc_resp_put_blob(out, m->channel.p, m->channel.n);
+    fc_resp_put_blob(out, m->text.p, m->text.n);
+    return out;
+}
+
+static uint32_t send_to(registry_entry *p, message *m)
+{
+    for (membership *to = p->first; to; to = to->next) {
+        const fc_resp_out *encoded = encode_message(m, to->client->protocol);
+        if (!encoded->failed)
+            kvs_client_push(to->client, encoded->p, encoded->n);
+    }
+    fc_resp_out_free(&m->encoded[0]);
+    fc_resp_out_free(&m->encoded[1]);
+    return registry_entry_subscribers(p);
+}
+
+uint32_t kvs_pubsub_publish(server *s, bool sharded, fc_slice channel, fc_slice text)
+{
+    message direct = {.kind = sharded ? "smessage" : "message", .channel = channel, .text = text};
+    registry_entry *exact = kvs_registry_find(s, sharded ? SHARD_CHANNELS : CHANNELS, channel);
+    uint32_t reached = exact ? send_to(exact, &direct) : 0;
+    const registry *patterns = &s->registries[PATTERNS];
+    for (uint32_t i = 0; !sharded && i < patterns->capacity; i++)
+        for (registry_entry *p = patterns->slots[i]; p; p = p->next) {
+            fc_slice pattern = registry_entry_name(p);
+            if (!fc_glob(pattern, channel, false))
+                continue;
+            message m = {.kind = "pmessage", .pattern = &pattern, .channel = channel, .text = text};
+            reached += send_to(p, &m);
+        }
+    s->stats.published++;
+    return reached;
+}
+
+uint32_t kvs_pubsub_count_receivers(server *s, bool sharded, fc_slice channel)
+{
+    const registry *patterns = &s->registries[PATTERNS];
+    const registry_entry *exact = kvs_registry_find(s, sharded ? SHARD_CHANNELS : CHANNELS, channel);
+    uint32_t count = exact ? registry_entry_subscribers(exact) : 0;
+    for (uint32_t i = 0; !sharded && i < patterns->capacity; i++)
+        for (const registry_entry *p = patterns->slots[i]; p; p = p->next)
+            count += fc_glob(registry_entry_name(p), channel, false) ? registry_entry_subscribers(p) : 0;
+    return count;
+}
+
+/* In a sharded cluster, as in Redis Cluster, the reply counts only this node's subscribers. */
+static void publish(client *c, const fc_slice *args, uint32_t argc)
+{
+    bool sharded = arg_is(args[0], "spublish");
+    uint32_t receivers = kvs_pubsub_publish(c->s, sharded, args[1], args[2]);
+    /* As in Redis 7.0, a publisher receives its own message before the reply. */
+    if (!c->multi.executing && c->replies.mode == REPLY_ON)
+        client_release_pushes(c, &c->s->out);
+    fc_resp_put_integer(&c->s->out, receivers);
+    if (!c->is_broadcasting && c->s->topology->publish)
+        c->s->topology->publish(c->s, sharded, args[1], args[2]);
+}
+
+/* --- PUBSUB ------------------------------------------------------------------------------------------------------- */
+
+static void list_channels(server *s, registry_kind kind, const fc_slice *pattern)
+{
+    const registry *r = &s->registries[kind];
+    /* The first pass counts the channels, and the second writes them. */
+    for (int pass = 0, count = 0; pass < 2; pass++) {
+        for (uint32_t i = 0; i < r->capacity; i++)
+            for (registry_entry *p = r->slots[i]; p; p = p->next) {
+                if (pattern && !fc_glob(*pattern, registry_entry_name(p), false))
+                    continue;
+                if (pass)
+                    fc_resp_put_blob(&s->out, p->name, p->n);
+                else
+                    count++;
+            }
+        if (!pass)
+            fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, (uint64_t)count);
+    }
+}
+
+static void count_subscribers(server *s, registry_kind kind, const fc_slice *args, uint32_t argc)
+{
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, 2 * (uint64_t)argc);
+    for (uint32_t i = 0; i < argc; i++) {
+        registry_entry *p = kvs_registry_find(s, kind, args[i]);
+        fc_resp_put_blob(&s->out, args[i].p, args[i].n);
+        fc_resp_put_integer(&s->out, p ? registry_entry_subscribers(p) : 0);
+    }
+}
+
+static void pubsub(client *c, const fc_slice *args, uint32_t argc)
+{
+    server *s = c->s;
+    const fc_slice *pattern = argc > 2 ? &args[2] : NULL;
+    if (arg_is(args[1], "channels") && argc <= 3)
+        list_channels(s, CHANNELS, pattern);
+    else if (arg_is(args[1], "shardchannels") && argc <= 3)
+        list_channels(s, SHARD_CHANNELS, pattern);
+    else if (arg_is(args[1], "numsub"))
+        count_subscribers(s, CHANNELS, args + 2, argc - 2);
+    else if (arg_is(args[1], "shardnumsub"))
+        count_subscribers(s, SHARD_CHANNELS, args + 2, argc - 2);
+    else if (arg_is(args[1], "numpat"))
+        fc_resp_put_integer(&s->out, s->registries[PATTERNS].count);
+    else
+        kvs_reply_subcommand_error(c, args);
+}
+
+static const fc_command pubsub_subcommands[] = {
+    {SUBCOMMAND("pubsub|channels", -2, "[pattern]", FC_COMMAND_PUBSUB | ANY_STATE, 0)},
+    {SUBCOMMAND("pubsub|help", 2, "", ANY_STATE, 0)},
+    {SUBCOMMAND("pubsub|numpat", 2, "", FC_COMMAND_PUBSUB | ANY_STATE, 0)},
+    {SUBCOMMAND("pubsub|numsub", -2, "[channel...]", FC_COMMAND_PUBSUB | ANY_STATE, 0)},
+    {SUBCOMMAND("pubsub|shardchannels", -2, "[pattern]", FC_COMMAND_PUBSUB | ANY_STATE, 0)},
+    {SUBCOMMAND("pubsub|shardnumsub", -2, "[shardchannel...]", FC_COMMAND_PUBSUB | ANY_STATE, 0)},
+    {0},
+};
+
+const server_command kvs_pubsub_commands[] = {
+    {COMMAND("publish", 3, "pubsub", "2.0.0", "Posts a message to a channel.", FC_COMMAND_PUBSUB | ANY_STATE | FAST, 0),
+     .flags = CMD_BATCHABLE | CMD_BROADCAST, .c.syntax = "channel message", .run = publish},
+    {COMMAND("subscribe", -2, "pubsub", "2.0.0", "Listens for messages published to channels.",
+             FC_COMMAND_PUBSUB | NOSCRIPT | ANY_STATE, 0),
+     .flags = CMD_PUBSUB_OK | CMD_READS_STATE, .c.syntax = "channel...", .run = subscribe},
+    {COMMAND("unsubscribe", -1, "pubsub", "2.0.0", "Stops listening to channels.",
+             FC_COMMAND_PUBSUB | NOSCRIPT | ANY_STATE, 0),
+     .flags = CMD_PUBSUB_OK, .c.syntax = "[channel...]", .run = unsubscribe},
+    {COMMAND("psubscribe", -2, "pubsub", "2.0.0", "Listens to channels that match patterns.",
+             FC_COMMAND_PUBSUB | NOSCRIPT | ANY_STATE, 0),
+     .flags = CMD_PUBSUB_OK | CMD_READS_STATE, .c.syntax = "pattern...", .run = psubscribe},
+    {COMMAND("punsubscribe", -1, "pubsub", "2.0.0", "Stops listening to patterns.",
+             FC_COMMAND_PUBSUB | NOSCRIPT | ANY_STATE, 0),
+     .flags = CMD_PUBSUB_OK, .c.syntax = "[pattern...]", .run = punsubscribe},
+    {COMMAND("spublish", 3, "pubsub", "7.0.0", "Posts a message to a shard channel.",
+             FC_COMMAND_PUBSUB | ANY_STATE | FAST, 0),
+     .c.keys = {KEY(1, KEY_NOT_KEY)}, .flags = CMD_BATCHABLE | CMD_BROADCAST, .c.syntax = "shardchannel message",
+     .run = publish},
+    {COMMAND("ssubscribe", -2, "pubsub", "7.0.0", "Listens for messages of shard channels.",
+             FC_COMMAND_PUBSUB | NOSCRIPT | ANY_STATE, 0),
+     .c.keys = {KEYS(1, -1, 1, KEY_NOT_KEY)}, .flags = CMD_PUBSUB_OK | CMD_READS_STATE, .c.syntax = "shardchannel...",
+     .run = ssubscribe},
+    {COMMAND("sunsubscribe", -1, "pubsub", "7.0.0", "Stops listening to shard channels.",
+             FC_COMMAND_PUBSUB | NOSCRIPT | ANY_STATE, 0),
+     .c.keys = {KEYS(1, -1, 1, KEY_NOT_KEY)}, .flags = CMD_PUBSUB_OK, .c.syntax = "[shardchannel...]",
+     .run = sunsubscribe},
+    {COMMAND("pubsub", -2, "pubsub", "2.8.0", "Returns information about channels and their subscribers.", 0, 0),
+     .run = pubsub, .flags = CMD_READS_STATE | CMD_BATCHABLE, .c.subcommands = pubsub_subcommands},
+    {.c = {0}},
+};

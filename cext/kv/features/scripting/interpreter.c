@@ -1,0 +1,312 @@
+/* The Lua 5.1 interpreter: its limits on memory and time, and the execution of a script or function. */
+#define OPENSSL_SUPPRESS_DEPRECATED /* See kvs_script_name. */
+#include <openssl/sha.h>
+#include <stdarg.h>
+#include <stdlib.h>
+
+#include "interpreter.h"
+#include "kv/core/reply.h"
+
+/* Compiled code is discarded above this many bytes. Clients resend their scripts after NOSCRIPT, and libraries are
+ * compiled again from the keyspace. */
+#define CACHE_MAX (32u << 20)
+#define HOOK_INSTRUCTIONS 1000 /* Between two checks whether the script must yield or stop. */
+#define ALLOCATIONS_PER_YIELD 64
+#define LARGE_ALLOCATION_BYTES 4096
+#define PANICKED (-1) /* A status beside those of lua_cpcall. */
+
+static const char NO_MEMORY[] = "OOM No memory for the Lua interpreter";
+static const char HEAP_FULL[] = "OOM The script's Lua values do not fit in the server's memory." NO_EFFECT;
+
+/* --- interruption ------------------------------------------------------------------------------------------------- */
+
+scripts *kvs_script_context(lua_State *L)
+{
+    void *x;
+    lua_getallocf(L, &x);
+    return x;
+}
+
+/* Each coroutine has a hook of its own, which it inherits from its creator. */
+static void on_hook(lua_State *L, lua_Debug *where) { kvs_script_check(L); }
+
+bool kvs_script_must_stop(const scripts *x) { return x->stop || x->slices > x->last_slice; }
+
+void kvs_script_check(lua_State *L)
+{
+    scripts *x = kvs_script_context(L);
+    kvs_script_yield_if_due(x);
+    if (!kvs_script_must_stop(x))
+        return;
+    lua_sethook(L, on_hook, LUA_MASKCOUNT, 1); /* Raise again at the next instruction if pcall catches this. */
+    lua_pushstring(L, x->stop ? NULL : "FUNCTION LOAD timeout");
+    lua_error(L);
+}
+
+/* An aborted script gets no more memory. That ends work which never reaches the hook, such as a tree of coroutines that
+ * each run only a few instructions. */
+static bool may_grow(const scripts *x, size_t bytes)
+{
+    if (x->limit == SIZE_MAX)
+        return true;
+    return !x->stop && bytes <= x->limit - x->used;
+}
+
+/* Implements lua_Alloc, and enforces the memory limit. It also yields to the event loop, so that garbage collection and
+ * C functions that build large values do not block the server. */
+static void *allocate(void *ctx, void *p, size_t before, size_t n)
+{
+    scripts *x = ctx;
+    x->allocations++;
+    if (n >= LARGE_ALLOCATION_BYTES || x->allocations % ALLOCATIONS_PER_YIELD == 0)
+        kvs_script_yield_if_due(x);
+    if (!n) {
+        kvs_block_free(&x->blocks, p, before);
+        x->used -= before;
+        return NULL;
+    }
+    void *resized = n <= before || may_grow(x, n - before) ? kvs_block_resize(&x->blocks, p, n) : NULL;
+    if (resized)
+        x->used += n - before;
+    else if (x->on_fiber && !x->stop) /* Abort the script even if it catches the error. */
+        x->stop = HEAP_FULL;
+    return resized;
+}
+
+/* --- the interpreter ---------------------------------------------------------------------------------------------- */
+
+static int open_libraries(lua_State *L)
+{
+    kvs_script_open_sandbox(L);
+    return kvs_script_flush_cache(L);
+}
+
+/* Lua calls this for an error in a coroutine that is not running, and exits the process if it returns. That happens
+ * when there is no memory for the arguments of coroutine.resume. */
+static int on_panic(lua_State *L) { longjmp(kvs_script_context(L)->panic, 1); }
+
+/* Works like lua_cpcall, but returns PANICKED if an error bypassed Lua's handlers. The interpreter is then unusable. */
+static int call_protected(scripts *x, lua_CFunction function, void *arg)
+{
+    if (setjmp(x->panic))
+        return PANICKED;
+    return lua_cpcall(x->L, function, arg);
+}
+
+static bool open_interpreter(scripts *x)
+{
+    if (x->L)
+        return true;
+    x->limit = SIZE_MAX;
+    x->last_slice = UINT64_MAX;
+    x->L = lua_newstate(allocate, x);
+    if (!x->L)
+        return false;
+    lua_atpanic(x->L, on_panic);
+    if (call_protected(x, open_libraries, NULL))
+        kvs_script_close_interpreter(x);
+    return x->L != NULL;
+}
+
+void kvs_script_close_interpreter(scripts *x)
+{
+    if (x->L)
+        lua_close(x->L);
+    x->L = NULL;
+    kvs_block_cache_clear(&x->blocks);
+}
+
+void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES])
+{
+    uint8_t digest[SHA_DIGEST_LENGTH];
+    /* OpenSSL 3 looks the algorithm up for each call of SHA1, which takes far longer than hashing a short script. */
+    SHA_CTX context;
+    SHA1_Init(&context);
+    SHA1_Update(&context, text.p, text.n);
+    SHA1_Final(digest, &context);
+    for (int i = 0; i < 2 * SHA_DIGEST_LENGTH; i++)
+        name[i] = "0123456789abcdef"[i % 2 ? digest[i / 2] & 15 : digest[i / 2] >> 4];
+    name[SCRIPT_NAME_BYTES - 1] = 0;
+}
+
+/* Runs a full garbage collection, without the last script's KEYS and ARGV. */
+static int collect_garbage(lua_State *L)
+{
+    lua_settop(L, 0);
+    lua_settop(L, 2);
+    kvs_script_set_arguments(L);
+    lua_gc(L, LUA_GCCOLLECT, 0);
+    return 0;
+}
+
+static void run_collector(scripts *x)
+{
+    lua_cpcall(x->L, collect_garbage, NULL);
+    lua_settop(x->L, 0);
+    kvs_block_cache_clear(&x->blocks);
+}
+
+void kvs_scripts_collect_garbage(server *s)
+{
+    if (s->scripts && s->scripts->L && !s->scripting)
+        run_collector(s->scripts);
+}
+
+int kvs_script_flush_cache(lua_State *L)
+{
+    lua_newtable(L);
+    lua_setfield(L, LUA_REGISTRYINDEX, SCRIPT_CACHE);
+    return 0;
+}
+
+static void trim_caches(scripts *x)
+{
+    /* Each collection only halves Lua's buffer for building strings. */
+    for (size_t before = SIZE_MAX; x->used > CACHE_MAX && x->used < before;) {
+        before = x->used;
+        run_collector(x);
+    }
+    if (x->used > CACHE_MAX)
+        kvs_script_close_interpreter(x);
+}
+
+/* Nothing catches Lua errors outside lua_cpcall, so the rest of this function must not raise any. */
+bool kvs_script_protect(server *s, lua_CFunction function, void *arg)
+{
+    scripts *x = kvs_scripts_of(s);
+    size_t from = s->out.n;
+    if (!x || !open_interpreter(x)) {
+        PUT_ERROR(&s->out, NO_MEMORY);
+        return false;
+    }
+    /* The other half is for the replies that the values are made from, and for the script's writes. */
+    x->limit = x->used + (size_t)(x->on_fiber ? x->room : kvs_script_room(s)) / 2;
+    lua_sethook(x->L, on_hook, LUA_MASKCOUNT, HOOK_INSTRUCTIONS);
+    int status = call_protected(x, function, arg);
+    x->limit = SIZE_MAX;
+    x->last_slice = UINT64_MAX;
+    if (status) {
+        bool has_text = status != PANICKED && lua_type(x->L, -1) == LUA_TSTRING;
+        s->out.n = from;
+        s->out.failed = false;
+        kvs_reply_error(&s->out, "ERR %s", has_text ? lua_tostring(x->L, -1) : "unknown error");
+    }
+    if (status == PANICKED) {
+        kvs_script_close_interpreter(x);
+        return false;
+    }
+    lua_settop(x->L, 0);
+    trim_caches(x);
+    return !status;
+}
+
+int kvs_script_raise(lua_State *L, const char *format, ...)
+{
+    va_list values;
+    va_start(values, format);
+    lua_pushvfstring(L, format, values);
+    va_end(values);
+    return lua_error(L);
+}
+
+/* --- execution ---------------------------------------------------------------------------------------------------- */
+
+/* Lua error handler that records where the error occurred, and leaves the error as it is. */
+static int record_position(lua_State *L)
+{
+    lua_Debug frame;
+    for (int level = 1; level <= 6 && lua_getstack(L, level, &frame); level++) {
+        lua_getinfo(L, "Sl", &frame);
+        if (frame.currentline > 0 && strcmp(frame.source, OWN_CHUNK)) {
+            lua_pushfstring(L, ", on %s:%d.", frame.source, frame.currentline);
+            lua_replace(L, lua_upvalueindex(1));
+            break;
+        }
+    }
+    return 1;
+}
+
+const char *kvs_script_error_text(lua_State *L)
+{
+    fc_slice text;
+    if (lua_istable(L, -1) && kvs_script_string_field(L, "err", &text))
+        return text.p;
+    if (lua_isstring(L, -1))
+        return lua_pushfstring(L, "ERR %s", lua_tostring(L, -1));
+    if (lua_isboolean(L, -1))
+        return lua_toboolean(L, -1) ? "ERR true" : "ERR false";
+    return lua_isnil(L, -1) ? "ERR nil" : "ERR unknown error: the script raised neither a string nor an error reply";
+}
+
+const char *kvs_script_parse_keys(script_call *call)
+{
+    int64_t keys;
+    if (!arg_number(call->args[2], &keys))
+        return call->is_function ? "ERR Bad number of keys provided" : "ERR value is not an integer or out of range";
+    if (keys > (int64_t)call->argc - 3)
+        return "ERR Number of keys can't be greater than number of args";
+    call->keys = (uint32_t)keys;
+    return keys < 0 ? "ERR Number of keys can't be negative" : NULL;
+}
+
+bool kvs_script_is_over_memory(const scripts *x)
+{
+    uint64_t limit = x->s->settings.memory_bytes;
+    return limit && kvs_measure_memory(x->s) > limit && !kvs_can_evict(x->s);
+}
+
+/* Returns the error with which a script's declared flags forbid the call, or NULL. */
+static const char *check_flags(const scripts *x, const script_call *call)
+{
+    if (call->flags & SCRIPT_UNDECLARED)
+        return NULL;
+    if ((call->flags & SCRIPT_NO_CLUSTER) && is_sharded(x->s))
+        return "ERR Can not run script on cluster, 'no-cluster' flag is set.";
+    if (call->flags & SCRIPT_NO_WRITES)
+        return NULL;
+    if (!(call->command->flags & FC_COMMAND_WRITES))
+        return "ERR Can not execute a script with write flag using *_ro command.";
+    return !(call->flags & SCRIPT_ALLOW_OOM) && kvs_script_is_over_memory(x) ? FC_KEYSPACE_FULL : NULL;
+}
+
+void kvs_script_push_strings(lua_State *L, const fc_slice *strings, uint32_t count)
+{
+    lua_createtable(L, (int)count, 0);
+    for (uint32_t i = 0; i < count; i++) {
+        lua_pushlstring(L, strings[i].p, strings[i].n);
+        lua_rawseti(L, -2, (int)i + 1);
+    }
+}
+
+void kvs_script_invoke(lua_State *L, script_call *call)
+{
+    scripts *x = kvs_script_context(L);
+    const char *error = check_flags(x, call);
+    if (error) {
+        fc_resp_put_error(&x->s->out, error, strlen(error));
+        return;
+    }
+    if (x->json_configured) /* The settings of one script must not affect the next. */
+        kvs_script_reset_cjson(L);
+    int handler = lua_gettop(L);
+    lua_pushliteral(L, "");
+    lua_pushcclosure(L, record_position, 1);
+    lua_insert(L, handler);
+    kvs_script_push_strings(L, call->args + 3, call->keys);
+    kvs_script_push_strings(L, call->args + 3 + call->keys, call->argc - 3 - call->keys);
+    if (call->is_function)
+        lua_settop(L, lua_gettop(L) + 2);
+    kvs_script_set_arguments(L);
+    x->flags = call->flags | (call->command->flags & FC_COMMAND_WRITES ? 0 : SCRIPT_NO_WRITES);
+    x->protocol = 2;
+    x->random = fc_hash_next(&x->s->rng);
+    call->started = true;
+    if (!lua_pcall(L, call->is_function ? 2 : 0, 1, handler)) {
+        kvs_script_put_value(L, &x->s->out, 0);
+        return;
+    }
+    error = kvs_script_error_text(L);
+    lua_getupvalue(L, handler, 1);
+    error = lua_pushfstring(L, "%s script: %s%s", error, call->name, lua_tostring(L, -1));
+    fc_resp_put_error(&x->s->out, error, strlen(error));
+}

@@ -1,0 +1,285 @@
+/* The `redis` table of Lua scripts. */
+#include <math.h>
+#include <stdio.h>
+
+#include "fc/base/event.h"
+#include "interpreter.h"
+#include "kv/admin/admin.h"
+#include "kv/core/database.h"
+#include "kv/core/dispatch.h"
+#include "kv/core/reply.h"
+#include "kv/core/spec.h"
+#include "kv/features/acl/acl.h"
+#include "kv/features/pubsub/pubsub.h"
+#include "kv/topology/cluster/routing.h"
+#include "kv/topology/sharded/leaderless_keys.h"
+
+#define ARGS_ON_STACK 16
+#define LOG_PER_SECOND 20u /* Low enough to leave most of the server log's own rate limit to other events. */
+#define REPL_ALL 3
+
+enum { LOG_NOTICE = 2, LOG_WARNING = 3 };
+
+/* Returns whether a script on a cluster node may run the command. Its keys must be in the script's hash slot or,
+ * with allow-cross-slot-keys, in its shard. Whole-keyspace commands may only read, and see only the script's shard. */
+static bool is_within_slot(const scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
+{
+    uint32_t slot;
+    if (c->flags & FC_COMMAND_ALL)
+        return !(c->flags & FC_COMMAND_WRITES);
+    if (!kvs_slot_of_keys(c, args, argc, &slot))
+        return false;
+    return slot == NO_SLOT || slot == x->slot ||
+           ((x->flags & SCRIPT_CROSS_SLOT) && kvs_shard_of_slot(x->s, slot) == x->s->scripting);
+}
+
+/* Replies to WAIT or WAITAOF. They cannot block, and no node has the script's writes before it ends. */
+static void reply_to_wait(scripts *x, const fc_command *c)
+{
+    if (!strcmp(c->name, "waitaof")) {
+        fc_resp_put_aggregate(&x->reply, FC_RESP_ARRAY, 2);
+        fc_resp_put_integer(&x->reply, 0);
+    }
+    fc_resp_put_integer(&x->reply, 0);
+}
+
+/* Runs a server command such as PING or PUBLISH for a script. As in Redis, TIME returns the current
+ * time, although key expiry uses the script's start time. */
+static void run_server_command(scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
+{
+    if (!strcmp(c->name, "select")) {
+        kvs_select_database(x->s, args[1], &x->db, &x->reply);
+        return;
+    }
+    if (!strcmp(c->name, "wait") || !strcmp(c->name, "waitaof")) {
+        reply_to_wait(x, c);
+        return;
+    }
+    bool sharded = !strcmp(c->name, "spublish");
+    if (sharded || !strcmp(c->name, "publish")) {
+        kvs_script_publish(x, args);
+        fc_resp_put_integer(&x->reply, kvs_pubsub_count_receivers(x->s, sharded, args[1]));
+        return;
+    }
+    fc_resp_out outer = x->s->out;
+    bool readonly = x->client->readonly; /* A script's READONLY must not affect its client. */
+    x->s->out = x->reply;
+    kvs_run_handler(x->client, as_server_command(c), args, argc);
+    x->reply = x->s->out;
+    x->s->out = outer;
+    x->client->readonly = readonly;
+}
+
+/* As in Redis, a read-only script may not publish or call PFCOUNT either. */
+static bool counts_as_write(const fc_command *c)
+{
+    return (c->flags & FC_COMMAND_WRITES) || strstr(c->name, "publish") || !strcmp(c->name, "pfcount");
+}
+
+static bool is_complete(const fc_command *c, const fc_command *spec, uint32_t argc)
+{
+    return has_arity(c, argc) && has_arity(spec, argc);
+}
+
+static void run(scripts *x, const fc_slice *args, uint32_t argc)
+{
+    fc_resp_out *out = &x->reply;
+    const fc_command *c = kvs_command_find(args[0]);
+    const fc_command *spec = kvs_spec_of(args, argc);
+    const char *refusal;
+    if (c && fc_command_first_key(c) >= argc && kvs_find_keyless(c))
+        c = &kvs_find_keyless(c)->c;
+    if (!c || !spec) {
+        PUT_ERROR(out, "ERR Unknown Redis command called from script");
+    } else if (!is_complete(c, spec, argc)) {
+        PUT_ERROR(out, "ERR Wrong number of args calling Redis command from script");
+    } else if (spec->flags & FC_COMMAND_NOSCRIPT) {
+        PUT_ERROR(out, "ERR This Redis command is not allowed from script");
+    } else if ((refusal = kvs_acl_error(x->client, args, argc, IN_SCRIPT))) {
+        fc_resp_put_error(out, refusal, strlen(refusal));
+    } else if ((x->flags & SCRIPT_NO_WRITES) && counts_as_write(c)) {
+        PUT_ERROR(out, "ERR Write commands are not allowed from read-only scripts.");
+    } else if (as_server_command(c)) {
+        if (has_monitors(x->s))
+            kvs_monitor_feed(x->client, x->db, true, args, argc);
+        run_server_command(x, c, args, argc);
+    } else if ((refusal = kvs_find_database_error(x->s, c, args, argc))) {
+        fc_resp_put_error(out, refusal, strlen(refusal));
+    } else if (x->s->cluster.refused_count && (refusal = kvs_find_prefix_error(x->s, c, args, argc))) {
+        fc_resp_put_error(out, refusal, strlen(refusal));
+    } else if (x->s->leaderless && kvs_has_leaderless_key(x->s, c, args, argc)) {
+        PUT_ERROR(out, "ERR Leaderless keys cannot be used in scripts");
+    } else if (is_sharded(x->s) && !is_within_slot(x, c, args, argc)) {
+        PUT_ERROR(out, "ERR Script attempted to access a key outside the slot of its declared keys");
+    } else {
+        if (has_monitors(x->s))
+            kvs_monitor_feed(x->client, x->db, true, args, argc);
+        kvs_script_execute(x, c, args, argc, out);
+    }
+}
+
+/* Raises the table {err = message} as a failed redis.call does, or returns it as redis.pcall does. */
+static int fail(lua_State *L, const char *message, bool raise)
+{
+    lua_createtable(L, 0, 1);
+    lua_pushstring(L, message);
+    lua_setfield(L, -2, "err");
+    return raise ? lua_error(L) : 1;
+}
+
+/* Converts the number at stack `index` to a string as Redis 7.2 does. Lua's own conversion keeps only 14 digits. */
+static void replace_number_with_text(lua_State *L, int index)
+{
+    char text[FC_RESP_DOUBLE_MAX];
+    lua_pushlstring(L, text, fc_resp_format_double(text, lua_tonumber(L, index) + 0.0)); /* The sum turns -0 into 0. */
+    lua_replace(L, index);
+}
+
+/* Returns the Lua arguments as the words of a command, or NULL after setting *error. More than ARGS_ON_STACK arguments
+ * go into Lua userdata instead of `few`, which does not leak if a Lua error unwinds the caller. */
+static const fc_slice *read_arguments(lua_State *L, fc_slice *few, const char **error)
+{
+    int argc = lua_gettop(L);
+    fc_slice *args = argc <= ARGS_ON_STACK ? few : lua_newuserdata(L, (size_t)argc * sizeof *args);
+    *error = argc ? NULL : "ERR Please specify at least one argument for this redis lib call";
+    for (int i = 0; i < argc; i++) {
+        if (lua_type(L, i + 1) == LUA_TNUMBER)
+            replace_number_with_text(L, i + 1);
+        args[i].p = lua_tolstring(L, i + 1, &args[i].n);
+        if (!args[i].p)
+            *error = "ERR Lua redis lib command arguments must be strings or integers";
+        else if (args[i].n > FC_STRING_MAX)
+            *error = "ERR The arguments of a script's command must not exceed 512 MB each";
+    }
+    return *error ? NULL : args;
+}
+
+static int call(lua_State *L, bool raise)
+{
+    scripts *x = kvs_script_context(L);
+    fc_slice few[ARGS_ON_STACK];
+    uint32_t argc = (uint32_t)lua_gettop(L);
+    const char *error;
+    const fc_slice *args = read_arguments(L, few, &error);
+    if (!args)
+        return fail(L, error, raise);
+    x->reply.n = 0;
+    x->reply.failed = false;
+    x->reply.protocol = x->protocol;
+    run(x, args, argc);
+    kvs_script_check(L);
+    if (x->reply.failed)
+        return fail(L, "ERR The reply to a script's command must not exceed limits.output", true);
+    lua_settop(L, 0); /* The arguments may have filled the stack. */
+    kvs_script_push_reply(L, x->reply.p);
+    return raise && x->reply.p[0] == FC_RESP_ERROR ? lua_error(L) : 1;
+}
+
+static int redis_call(lua_State *L) { return call(L, true); }
+static int redis_pcall(lua_State *L) { return call(L, false); }
+
+static int redis_acl_check_cmd(lua_State *L)
+{
+    fc_slice few[ARGS_ON_STACK];
+    uint32_t argc = (uint32_t)lua_gettop(L);
+    const char *error;
+    const fc_slice *args = read_arguments(L, few, &error);
+    if (!args)
+        return fail(L, error, true);
+    const fc_command *c = kvs_command_find(args[0]);
+    const fc_command *spec = kvs_spec_of(args, argc);
+    if (!c || !spec)
+        return fail(L, "ERR Invalid command passed to redis.acl_check_cmd()", true);
+    const acl_user *user = kvs_script_context(L)->client->user;
+    lua_pushboolean(L, is_complete(c, spec, argc) ? !kvs_acl_check(user, args, argc).reason : !user->restricted);
+    return 1;
+}
+
+static int redis_sha1hex(lua_State *L)
+{
+    char name[SCRIPT_NAME_BYTES];
+    fc_slice text;
+    if (lua_gettop(L) != 1)
+        return fail(L, "ERR wrong number of arguments", true);
+    text.p = lua_tolstring(L, 1, &text.n);
+    kvs_script_name(text.p ? text : (fc_slice){"", 0}, name);
+    lua_pushstring(L, name);
+    return 1;
+}
+
+static int redis_setresp(lua_State *L)
+{
+    if (lua_gettop(L) != 1)
+        return fail(L, "ERR redis.setresp() requires one argument.", true);
+    lua_Number version = floor(lua_tonumber(L, 1));
+    if (version != 2 && version != 3)
+        return fail(L, "ERR RESP version must be 2 or 3.", true);
+    kvs_script_context(L)->protocol = (uint8_t)version;
+    return 0;
+}
+
+static int redis_set_repl(lua_State *L)
+{
+    if (lua_gettop(L) != 1)
+        return fail(L, "ERR redis.set_repl() requires one argument.", true);
+    lua_Number flags = lua_tonumber(L, 1);
+    if (!(flags >= 0 && flags <= REPL_ALL))
+        return fail(L, "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.", true);
+    if (flags != REPL_ALL)
+        return fail(L, "ERR redis.set_repl() must be given REPL_ALL, because every write is logged and replicated",
+                    true);
+    return 0;
+}
+
+/* Returns whether the rate limit allows another message, and warns once per second if it does not. */
+static bool may_log(scripts *x)
+{
+    if (kvs_coarse_ns() - x->log_since_ns >= FC_NS_PER_S) {
+        x->log_since_ns = kvs_coarse_ns();
+        x->log_count = 0;
+    }
+    if (++x->log_count == LOG_PER_SECOND + 1)
+        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
+                     "scripts called redis.log more than %u times in a second; further messages are dropped",
+                     LOG_PER_SECOND);
+    return x->log_count <= LOG_PER_SECOND;
+}
+
+static int redis_log(lua_State *L)
+{
+    if (lua_gettop(L) < 2)
+        return fail(L, "ERR redis.log() requires two arguments or more.", true);
+    if (!lua_isnumber(L, 1))
+        return fail(L, "ERR First argument must be a number (log level).", true);
+    lua_Number level = trunc(lua_tonumber(L, 1));
+    if (!(level >= 0 && level <= LOG_WARNING))
+        return fail(L, "ERR Invalid log level.", true);
+    if (level < LOG_NOTICE || !may_log(kvs_script_context(L)))
+        return 0;
+    char text[FC_EVENT_TEXT_MAX] = "";
+    size_t n = 0;
+    for (int i = 2; i <= lua_gettop(L); i++)
+        if (lua_isstring(L, i) && n < sizeof text)
+            n += (size_t)snprintf(text + n, sizeof text - n, " %.*s", (int)sizeof text, lua_tostring(L, i));
+    /* Keep a script from forging log lines, and from writing invalid UTF-8. */
+    for (char *p = text; *p; p++)
+        *p = *p >= ' ' && *p <= '~' ? *p : '?';
+    fc_event_log(level == LOG_WARNING ? FC_EVENT_WARNING : FC_EVENT_INFO, FC_EVENT_NO_GROUP, "script:%s", text);
+    return 0;
+}
+
+int kvs_script_open_api(lua_State *L)
+{
+    static const luaL_Reg functions[] = {{"call", redis_call},
+                                         {"pcall", redis_pcall},
+                                         {"log", redis_log},
+                                         {"sha1hex", redis_sha1hex},
+                                         {"setresp", redis_setresp},
+                                         {"set_repl", redis_set_repl},
+                                         {"acl_check_cmd", redis_acl_check_cmd},
+                                         {NULL, NULL}};
+    luaL_register(L, "redis", functions);
+    lua_pushliteral(L, REDIS_VERSION);
+    lua_setfield(L, -2, "REDIS_VERSION");
+    return 0;
+}

@@ -1,0 +1,142 @@
+/* SLOWLOG: a ring buffer of recent slow commands. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/admin/admin.h"
+#include "kv/admin/config/overrides.h"
+#include "kv/commands/rows.h"
+#include "kv/core/dispatch.h"
+#include "kv/core/reply.h"
+
+#define ARGS_MAX 32u /* As in Redis, an entry is truncated to 32 arguments of 128 bytes each. */
+#define ARG_BYTES_MAX 128u
+
+static fc_slice truncate_arg(fc_slice arg, char buffer[ARG_BYTES_MAX + 40])
+{
+    if (arg.n <= ARG_BYTES_MAX)
+        return arg;
+    memcpy(buffer, arg.p, ARG_BYTES_MAX);
+    int more = snprintf(buffer + ARG_BYTES_MAX, 40, "... (%zu more bytes)", arg.n - ARG_BYTES_MAX);
+    return (fc_slice){buffer, ARG_BYTES_MAX + (size_t)more};
+}
+
+void kvs_slowlog_add(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t took_us)
+{
+    server *s = c->s;
+    if (command == &kvs_change_command) /* The client's own request is recorded instead. */
+        return;
+    kvs_latency_add(s, command, took_us);
+    if (!s->settings.slowlog_max_len || took_us < s->settings.slowlog_threshold_us)
+        return;
+    if (!s->slowlog.entries && !(s->slowlog.entries = calloc(s->settings.slowlog_max_len, sizeof *s->slowlog.entries)))
+        return;
+    char buffers[ARGS_MAX][ARG_BYTES_MAX + 40];
+    fc_slice stored[ARGS_MAX];
+    uint32_t count = argc < ARGS_MAX ? argc : ARGS_MAX;
+    for (uint32_t i = 0; i < count; i++)
+        stored[i] = kvs_is_secret(args, i) ? REDACTED : truncate_arg(args[i], buffers[i]);
+    if (argc > ARGS_MAX) {
+        int n = snprintf(buffers[count - 1], sizeof buffers[0], "... (%u more arguments)", argc - ARGS_MAX + 1);
+        stored[count - 1] = (fc_slice){buffers[count - 1], (size_t)n};
+    }
+    slowlog_entry *e = &s->slowlog.entries[s->slowlog.next];
+    free(e->args.p);
+    *e = (slowlog_entry){
+        .id = s->slowlog.id++, .at_s = kvs_clock_ms(s) / 1000, .took_us = took_us, .peer = c->peer, .count = count};
+    fc_grow_init(&e->args, UINT32_MAX);
+    kvs_args_pack(&e->args, 0, stored, count);
+    if (c->info.name)
+        strncpy(e->name, c->info.name, sizeof e->name - 1);
+    s->slowlog.next = (s->slowlog.next + 1) % s->settings.slowlog_max_len;
+    s->slowlog.count += s->slowlog.count < s->settings.slowlog_max_len;
+}
+
+void kvs_slowlog_clear(server *s)
+{
+    for (uint32_t i = 0; s->slowlog.entries && i < s->settings.slowlog_max_len; i++)
+        free(s->slowlog.entries[i].args.p);
+    free(s->slowlog.entries);
+    s->slowlog.entries = NULL;
+    s->slowlog.count = s->slowlog.next = 0;
+}
+
+/* Returns the entry that has `age` newer ones. */
+static slowlog_entry *entry_at(const server *s, uint32_t age)
+{
+    return &s->slowlog.entries[(s->slowlog.next + s->settings.slowlog_max_len - 1 - age) % s->settings.slowlog_max_len];
+}
+
+void kvs_slowlog_resize(server *s, uint32_t max_len)
+{
+    slowlog_entry *resized = max_len ? calloc(max_len, sizeof *resized) : NULL;
+    uint32_t kept = !resized ? 0 : s->slowlog.count < max_len ? s->slowlog.count : max_len;
+    for (uint32_t age = 0; age < kept; age++) {
+        resized[kept - 1 - age] = *entry_at(s, age);
+        entry_at(s, age)->args.p = NULL;
+    }
+    kvs_slowlog_clear(s);
+    s->slowlog.entries = resized;
+    s->settings.slowlog_max_len = max_len;
+    s->slowlog.count = kept;
+    s->slowlog.next = kept < max_len ? kept : 0;
+}
+
+static void put_entry(fc_resp_out *out, const slowlog_entry *e)
+{
+    char address[FC_ADDR_TEXT_MAX + 8], ip[FC_ADDR_TEXT_MAX];
+    fc_addr_text(&e->peer, ip);
+    snprintf(address, sizeof address, "%s:%u", ip, e->peer.port);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 6);
+    fc_resp_put_integer(out, (int64_t)e->id);
+    fc_resp_put_integer(out, (int64_t)e->at_s);
+    fc_resp_put_integer(out, (int64_t)e->took_us);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, e->count);
+    const char *p = e->args.p, *end = p + e->args.len;
+    uint32_t count = 0, n = 0;
+    p = fc_get_varint32(p, end, &count);
+    for (uint32_t i = 0; i < count; i++) {
+        p = fc_get_varint32(p, end, &n);
+        fc_resp_put_blob(out, p, n);
+        p += n;
+    }
+    kvs_reply_text(out, address);
+    kvs_reply_text(out, e->name);
+}
+
+static void slowlog(client *c, const fc_slice *args, uint32_t argc)
+{
+    server *s = c->s;
+    int64_t count = 10;
+    if (arg_is(args[1], "len")) {
+        fc_resp_put_integer(&s->out, s->slowlog.count);
+    } else if (arg_is(args[1], "reset")) {
+        kvs_slowlog_clear(s);
+        PUT_OK(&s->out);
+    } else if (arg_is(args[1], "get") && argc <= 3) {
+        if (argc == 3 && (!arg_number(args[2], &count) || count < -1)) {
+            PUT_ERROR(&s->out, "ERR count should be greater than or equal to -1");
+            return;
+        }
+        uint32_t wanted = count < 0 || count > s->slowlog.count ? s->slowlog.count : (uint32_t)count;
+        fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, wanted);
+        for (uint32_t age = 0; age < wanted; age++)
+            put_entry(&s->out, entry_at(s, age));
+    } else {
+        kvs_reply_subcommand_error(c, args);
+    }
+}
+
+static const fc_command slowlog_subcommands[] = {
+    {SUBCOMMAND("slowlog|get", -2, "[count]", ADMIN | ANY_STATE, 0), .tips = REQUEST("all_nodes") VARIES},
+    {SUBCOMMAND("slowlog|help", 2, "", ANY_STATE, 0)},
+    {SUBCOMMAND("slowlog|len", 2, "", ADMIN | ANY_STATE, 0), .tips = REQUEST("all_nodes") RESPONSE("agg_sum") VARIES},
+    {SUBCOMMAND("slowlog|reset", 2, "", ADMIN | ANY_STATE, 0), .tips = REQUEST("all_nodes") RESPONSE("all_succeeded")},
+    {0},
+};
+
+const server_command kvs_slowlog_commands[] = {
+    {COMMAND("slowlog", -2, "server", "2.2.12", "Reads or resets the log of slow commands.", 0, 0),
+     .flags = CMD_BATCHABLE, .run = slowlog, .c.subcommands = slowlog_subcommands},
+    {.c = {0}},
+};

@@ -1,0 +1,422 @@
+/* MULTI, EXEC and WATCH. Commands are queued until EXEC and then executed atomically. A transaction that writes is
+ * stored in one log entry with the versions of its watched keys, which each replica checks when it applies the
+ * entry. A missing key has no version that would show that it was created and deleted again, so the client's own node
+ * looks out for its creation. */
+#include "transaction.h"
+#include "blocking.h"
+#include "kv/admin/admin.h"
+#include "kv/admin/config/overrides.h"
+#include "kv/commands/rows.h"
+#include "kv/core/capacity.h"
+#include "kv/core/database.h"
+#include "kv/core/dispatch.h"
+#include "kv/core/levels.h"
+#include "kv/core/reply.h"
+#include "kv/features/acl/acl.h"
+#include "kv/features/pubsub/notifications.h"
+#include "kv/topology/cluster/routing.h"
+#include "kv/topology/wait.h"
+
+/* Returns the name of a key in the registry WATCHED_MISSING_KEYS, which is a secret hash stored in `name`. */
+static fc_slice registry_name(const server *s, uint8_t db, fc_slice key, char name[8])
+{
+    fc_put64(name, fc_hash(&s->hash_key, key.p, key.n) + db);
+    return (fc_slice){name, 8};
+}
+
+/* Makes the client's next EXEC fail, by giving its last watched key a version that no key has. */
+static void invalidate_watches(client *c) { fc_put64(c->multi.watched.p + c->multi.watched.len - 8, UINT64_MAX); }
+
+void kvs_watch_on_key_created(server *s, uint8_t db, fc_slice key)
+{
+    char name[8];
+    const registry_entry *p = kvs_registry_find(s, WATCHED_MISSING_KEYS, registry_name(s, db, key, name));
+    for (const membership *m = p ? p->first : NULL; m; m = m->next)
+        invalidate_watches(m->client);
+}
+
+void kvs_watch_on_snapshot(const shard *sh)
+{
+    for (client *c = sh->s->connections.first; c; c = c->next)
+        if (c->memberships[WATCHED_MISSING_KEYS].count && kvs_shard_of_slot(sh->s, c->multi.slot) == sh)
+            invalidate_watches(c);
+}
+
+static void unwatch_all(client *c)
+{
+    if (c->memberships[WATCHED_MISSING_KEYS].count) {
+        kvs_registry_remove_all(c, WATCHED_MISSING_KEYS);
+        kvs_update_observed_events(c->s);
+    }
+    fc_grow_reset(&c->multi.watched, 0);
+    c->multi.watched_count = 0;
+    if (!c->multi.commands)
+        c->multi.slot = NO_SLOT;
+}
+
+void kvs_transaction_end(client *c)
+{
+    if (c->multi.commands)
+        kvs_batch_recycle(c->s, c->multi.commands);
+    c->multi.commands = NULL;
+    c->multi.failed = false;
+    unwatch_all(c);
+}
+
+static void multi(client *c, const fc_slice *args, uint32_t argc)
+{
+    fc_resp_out *out = &c->s->out;
+    if (c->multi.commands) {
+        PUT_ERROR(out, "ERR MULTI calls can not be nested");
+        return;
+    }
+    c->multi.commands = kvs_batch_take(c->s);
+    c->multi.db = c->db;
+    c->multi.failed = c->multi.has_login = false;
+    if (c->multi.commands)
+        PUT_OK(out);
+    else
+        PUT_ERROR(out, "OOM not enough memory to start a transaction");
+}
+
+static bool is_login(const fc_slice *args, uint32_t argc)
+{
+    return arg_is(args[0], "auth") || (arg_is(args[0], "hello") && argc > 4);
+}
+
+bool kvs_transaction_queue(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    fc_resp_out *out = &c->s->out;
+    batch *b = c->multi.commands;
+    size_t bytes = batch_bytes(b) + c->multi.watched.len;
+    for (uint32_t i = 0; i < argc; i++)
+        bytes += args[i].n;
+    if (kvs_has_invalid_subcommand(args, argc)) {
+        kvs_reply_subcommand_error(c, args);
+        c->multi.failed = true;
+    } else if (c->multi.has_login) { /* The permissions of all commands are checked before the login runs. */
+        PUT_ERROR(out, "ERR AUTH or HELLO AUTH must be the last command of a transaction. Authenticate before MULTI");
+        c->multi.failed = true;
+    } else if (bytes > c->s->settings.request_bytes) {
+        PUT_ERROR(out, "ERR the transaction must not exceed the maximum request size (limits.request)");
+        c->multi.failed = true;
+    } else if (!kvs_batch_add(b, c, command, ITEM_COMMAND, args, argc)) {
+        PUT_ERROR(out, "OOM not enough memory to queue the command");
+        c->multi.failed = true;
+    } else {
+        c->multi.has_login = is_login(args, argc);
+        kvs_predict_select(c->s, command, args, &c->multi.db);
+        PUT_RAW(out, "+QUEUED\r\n");
+    }
+    return true;
+}
+
+static void discard(client *c, const fc_slice *args, uint32_t argc)
+{
+    if (!c->multi.commands) {
+        PUT_ERROR(&c->s->out, "ERR DISCARD without MULTI");
+        return;
+    }
+    kvs_transaction_end(c);
+    PUT_OK(&c->s->out);
+}
+
+/* Wakes the clients that are blocked on keys that transaction `b` writes. Their commands are retried after the whole
+ * transaction. */
+static void retry_blocked_clients(server *s, const batch *b)
+{
+    if (s->registries[BLOCKING_KEYS].count)
+        for (uint32_t i = 0; i < b->count; i++) {
+            uint32_t argc;
+            fc_slice *args = b->items[i].logged ? kvs_batch_args(s, b, &b->items[i], &argc) : NULL;
+            if (args)
+                kvs_retry_blocked(s, b->items[i].db, b->items[i].command, args, argc);
+        }
+}
+
+/* Returns whether a read-only transaction may depend on a key whose TTL has ended but whose expiry is not logged yet.
+ * The transaction must then wait for the expiry to be logged, so that the key cannot reappear after a failover. */
+static bool reads_overdue_key(client *c, shard *sh, const batch *b)
+{
+    if (b->entry.len || !kvs_shard_may_have_overdue_keys(sh))
+        return false;
+    for (uint32_t i = 0; i < b->count; i++) {
+        uint32_t argc;
+        const fc_slice *args = b->items[i].command->run ? kvs_batch_args(c->s, b, &b->items[i], &argc) : NULL;
+        if (args && kvs_has_overdue_key(sh, b->items[i].db, b->items[i].command, args, argc))
+            return true;
+    }
+    return c->multi.watched_count > 0;
+}
+
+/* Returns whether the transaction may change the database, the permissions or other state of later requests. */
+static bool affects_later_requests(server *s, const batch *commands)
+{
+    for (const item *it = commands->items; it < commands->items + commands->count; it++) {
+        const server_command *handler = as_server_command(it->command);
+        const fc_slice *args = handler ? kvs_batch_args(s, commands, it, &(uint32_t){0}) : NULL;
+        if (it->command == &kvs_change_command || (handler && !(args && is_batchable(handler, args))))
+            return true;
+    }
+    return false;
+}
+
+static bool logs_messages(const server *s, const batch *commands)
+{
+    for (const item *it = commands->items; it < commands->items + commands->count; it++)
+        if (it->script || (it->logged && (!it->command->run || s->notifications)))
+            return true;
+    return false;
+}
+
+static void submit_transaction(client *c, shard *sh, const batch *commands, bool immediate, fc_kv_write write)
+{
+    server *s = c->s;
+    bool logs_time = !c->pipeline.only_reads && reads_overdue_key(c, sh, commands); /* See exec_must_wait. */
+    bool is_read = !commands->entry.len && !commands->needs_trial && !logs_time;
+    immediate = immediate && !logs_time && !c->pending;
+    batch *b = immediate ? kvs_batch_take(s) : kvs_shard_batch_for(sh, c, is_read);
+    if (!b || (commands->entry.len && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
+        !kvs_batch_add_transaction(b, c, commands, (fc_slice){c->multi.watched.p, c->multi.watched.len},
+                                   c->multi.watched_count)) {
+        PUT_ERROR(&s->out, "OOM not enough memory to execute the transaction");
+    } else if (immediate) {
+        kvs_batch_run_transaction(sh, b);
+    } else {
+        b->write = b->write < write ? b->write : write;
+        c->wait.written_groups |= group_bit(sh);
+        c->pipeline.logs_messages |= logs_messages(s, commands);
+        kvs_shard_on_enqueued(sh, b, c);
+        if (affects_later_requests(s, commands))
+            kvs_client_hold(c, HELD_ORDER);
+        retry_blocked_clients(s, commands);
+    }
+    if (immediate && b)
+        kvs_batch_recycle(s, b);
+}
+
+static levels transaction_levels(client *c, const batch *commands)
+{
+    levels l = kvs_levels_of(c, (fc_slice){NULL, 0});
+    for (uint32_t i = 0, argc; c->s->settings.rules_count && i < commands->count; i++) {
+        const item *it = &commands->items[i];
+        const fc_slice *args = it->command->run ? kvs_batch_args(c->s, commands, it, &argc) : NULL;
+        if (args)
+            l = kvs_strictest_levels(c, l, it->command, args, argc);
+    }
+    return l;
+}
+
+static shard *shard_of(const client *c)
+{
+    return c->multi.slot == NO_SLOT ? kvs_shard_any(c->s) : kvs_shard_of_slot(c->s, c->multi.slot);
+}
+
+/* Returns whether the transaction could overtake one of the client's pending commands. */
+static bool would_overtake(client *c, const batch *b)
+{
+    /* A pending write may yet create a watched key, which only this node would notice. */
+    if ((c->pending && c->memberships[WATCHED_MISSING_KEYS].count) ||
+        (c->pipeline.relays_messages && logs_messages(c->s, b)))
+        return true;
+    shard *sh = c->pipeline.only_reads ? shard_of(c) : NULL;
+    return sh && (b->entry.len || b->needs_trial || is_sharded(c->s) || reads_overdue_key(c, sh, b));
+}
+
+/* EXEC also waits if too many writes are pending, or if CLIENT PAUSE delays any of its commands. */
+static bool exec_must_wait(client *c, const fc_slice *args)
+{
+    const batch *b = c->multi.commands;
+    if (b && (would_overtake(c, b) || (b->entry.len && c->s->batches.waiting_bytes > c->s->batches.waiting_bytes_max)))
+        return true;
+    for (uint32_t i = 0; may_be_paused(c->s) && b && i < b->count; i++)
+        if (b->items[i].command->run && kvs_is_paused(c->s, b->items[i].logged))
+            return true;
+    return false;
+}
+
+static void put_denial(client *c, const fc_slice *args, uint32_t argc)
+{
+    fc_resp_put_error(&c->s->out, args[0].p, args[0].n);
+}
+
+/* Checks the queued commands again, because the user may have changed, and replaces those that are no longer allowed
+ * with their errors. */
+static void check_permissions(client *c)
+{
+    static const server_command denied = {.c.name = "denied", .run = put_denial};
+    batch *queued = c->multi.commands, *checked = kvs_batch_new();
+    c->multi.db = c->db;
+    c->multi.failed |= !checked;
+    for (uint32_t i = 0, argc; !c->multi.failed && i < queued->count; i++) {
+        const fc_command *command = queued->items[i].command;
+        const fc_slice *args = kvs_batch_args(c->s, queued, &queued->items[i], &argc);
+        const char *error = args ? kvs_acl_error(c, args, argc, IN_EXEC) : NULL;
+        if (!args || !(error ? kvs_batch_add(checked, c, &denied.c, ITEM_COMMAND, &(fc_slice){error, strlen(error)}, 1)
+                             : kvs_batch_add(checked, c, command, ITEM_COMMAND, args, argc)))
+            c->multi.failed = true;
+        else if (!error)
+            kvs_predict_select(c->s, command, args, &c->multi.db);
+    }
+    c->multi.commands = c->multi.failed ? queued : checked;
+    kvs_batch_free(c->multi.failed ? checked : queued);
+}
+
+/* Shows a transaction's commands to the monitors, unless a watched key has already changed. */
+static void feed_monitors(client *c, shard *sh, const batch *commands)
+{
+    fc_grow watched = {.max = SIZE_MAX / 2};
+    char count[FC_VARINT32_MAX];
+    bool runs = fc_grow_add(&watched, count, (size_t)(fc_put_varint(count, c->multi.watched_count) - count)) &&
+                fc_grow_add(&watched, c->multi.watched.p, c->multi.watched.len) &&
+                kvs_watches_unchanged(sh, &(const char *){watched.p}, watched.p + watched.len, kvs_clock_ms(c->s));
+    free(watched.p);
+    for (uint32_t i = 0, argc; runs && i < commands->count; i++) {
+        const fc_slice *args = kvs_batch_args(c->s, commands, &commands->items[i], &argc);
+        if (args)
+            kvs_monitor_feed(c, commands->items[i].db, false, args, argc);
+    }
+}
+
+/* Checks limits.memory again, because other clients may have reached it since the commands were queued. */
+static bool is_over_memory_limit(server *s, const batch *commands)
+{
+    for (uint32_t i = 0, argc; s->settings.memory_bytes && commands->grows && i < commands->count; i++) {
+        const item *it = &commands->items[i];
+        if (!it->logged || !(it->command->flags & FC_COMMAND_GROWS))
+            continue;
+        const fc_slice *args = kvs_batch_args(s, commands, it, &argc);
+        if (args && kvs_admit_growth(s, it->command, args, argc) == MEMORY_FULL)
+            return true;
+    }
+    return false;
+}
+
+static void exec(client *c, const fc_slice *args, uint32_t argc)
+{
+    server *s = c->s;
+    if (!c->multi.commands) {
+        PUT_ERROR(&s->out, "ERR EXEC without MULTI");
+        return;
+    }
+    if (c->user->restricted)
+        check_permissions(c);
+    batch *commands = c->multi.commands;
+    commands->needs_trial |=
+        commands->amplifiers && commands->count > 1 && kvs_may_exhaust_memory(s, commands->amplifiers);
+    levels wanted = transaction_levels(c, commands);
+    shard *sh = shard_of(c);
+    exec_mode mode = exec_mode_of(c, sh, commands->entry.len > 0, wanted.read);
+    bool immediate = (mode == EXEC_LOCAL && !commands->needs_trial) || (!commands->count && !s->settings.replicated);
+    if (c->multi.failed) {
+        PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of previous errors.");
+    } else if (!commands->count && !c->multi.watched_count) {
+        fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, 0);
+    } else if (!sh || (!immediate && mode > EXEC_VIA_LOG)) {
+        kvs_reply_redirect(s, c->multi.slot);
+    } else if (commands->entry.len && s->stats.error && !s->host) {
+        PUT_ERROR(&s->out, KV_READ_ONLY);
+    } else if (commands->grows && !kvs_has_memory_for(s, commands->entry.len, commands->arguments)) {
+        PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of: " KV_NO_MEMORY);
+    } else if (is_over_memory_limit(s, commands)) {
+        PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of: " FC_KEYSPACE_FULL);
+    } else {
+        if (has_monitors(s))
+            feed_monitors(c, sh, commands);
+        /* Temporarily take the client out of MULTI mode, so that the queued commands run as ordinary commands. */
+        c->multi.commands = NULL;
+        submit_transaction(c, sh, commands, immediate, wanted.write);
+        c->multi.commands = commands;
+    }
+    kvs_transaction_end(c);
+}
+
+static void watch(client *c, const fc_slice *args, uint32_t argc)
+{
+    server *s = c->s;
+    if (c->multi.commands) {
+        PUT_ERROR(&s->out, "ERR WATCH inside MULTI is not allowed");
+        return;
+    }
+    for (uint32_t i = 1; is_sharded(s) && i < argc; i++) {
+        uint32_t slot = fc_crc16_slot(args[i].p, args[i].n);
+        if (c->multi.slot != NO_SLOT && c->multi.slot != slot) {
+            PUT_ERROR(&s->out, "CROSSSLOT Keys that are watched don't hash to the same slot");
+            return;
+        }
+        c->multi.slot = slot;
+    }
+    shard *sh = kvs_shard_of_slot(s, c->multi.slot);
+    if (exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) > EXEC_VIA_LOG) {
+        kvs_reply_redirect(s, c->multi.slot);
+        unwatch_all(c);
+        return;
+    }
+    /* Only the leader's clock may expire keys. A follower has just had it logged, if that was needed. */
+    uint64_t now_ms = is_replicated(sh) && !sh->replica.is_leader ? sh->written_ms : kvs_clock_ms(s);
+    for (uint32_t i = 1; i < argc; i++) {
+        char length[FC_VARINT64_MAX], version[8], name[8];
+        size_t n = (size_t)(entry_put_count(length, (uint32_t)args[i].n, c->db) - length);
+        fc_put64(version, fc_keyspace_version(sh->keyspace, c->db, args[i], now_ms));
+        if (!fc_grow_reserve(&c->multi.watched, n + args[i].n + sizeof version)) {
+            PUT_ERROR(&s->out, "ERR too many keys are watched: their total size must not exceed limits.request");
+            return;
+        }
+        fc_grow_add(&c->multi.watched, length, n);
+        fc_grow_add(&c->multi.watched, args[i].p, args[i].n);
+        fc_grow_add(&c->multi.watched, version, sizeof version);
+        c->multi.watched_count++;
+        if (fc_get64(version))
+            continue;
+        if (kvs_registry_add(c, WATCHED_MISSING_KEYS, registry_name(s, c->db, args[i], name)) < 0)
+            invalidate_watches(c);
+        else if (s->registries[WATCHED_MISSING_KEYS].count == 1)
+            kvs_update_observed_events(s);
+    }
+    PUT_OK(&s->out);
+}
+
+static void unwatch(client *c, const fc_slice *args, uint32_t argc)
+{
+    unwatch_all(c);
+    PUT_OK(&c->s->out);
+}
+
+bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t now_ms)
+{
+    uint32_t count = 0;
+    bool unchanged = true;
+    *p = fc_get_varint32(*p, end, &count);
+    for (uint32_t i = 0; *p && i < count; i++) {
+        uint32_t n;
+        uint8_t db;
+        *p = entry_get_count(*p, end, &n, &db);
+        if (!*p || (size_t)(end - *p) < (size_t)n + 8) {
+            *p = NULL;
+            return false;
+        }
+        unchanged = unchanged && fc_keyspace_version(sh->keyspace, db, (fc_slice){*p, n}, now_ms) == fc_get64(*p + n);
+        *p += n + 8;
+    }
+    return unchanged;
+}
+
+const server_command kvs_transaction_commands[] = {
+    {COMMAND("multi", 1, "transactions", "1.2.0", "Starts a transaction.",
+             NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
+     .flags = CMD_NOT_QUEUED | CMD_OVERTAKES, .run = multi},
+    {COMMAND("exec", 1, "transactions", "1.2.0", "Executes all commands of a transaction.",
+             NOSCRIPT | ANY_STATE | FC_COMMAND_SKIP_SLOWLOG, CAT_TRANSACTION),
+     .flags = CMD_NOT_QUEUED | CMD_OVERTAKES, .run = exec, .must_wait = exec_must_wait},
+    {COMMAND("discard", 1, "transactions", "1.2.0", "Discards a transaction.",
+             NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
+     .flags = CMD_NOT_QUEUED | CMD_OVERTAKES, .run = discard},
+    {COMMAND("watch", -2, "transactions", "1.2.0", "Makes the next transaction fail if any of the keys changes.",
+             NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
+     .c.keys = {KEYS(1, -1, 1, INSPECTS)}, .flags = CMD_NOT_QUEUED | CMD_READS_STATE, .c.syntax = "key...",
+     .run = watch},
+    {COMMAND("unwatch", 1, "transactions", "1.2.0", "Forgets about watched keys.",
+             NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
+     .flags = CMD_OVERTAKES, .run = unwatch},
+    {.c = {0}},
+};

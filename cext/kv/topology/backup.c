@@ -1,0 +1,209 @@
+/* BACKUP: lets a client download the snapshot of a shard in chunks.
+ *
+ *     BACKUP BEGIN slot              requests a snapshot; returns the number of writes that it must include
+ *     BACKUP OPEN slot writes        returns null until the snapshot is ready, then the group, first and last slot,
+ *                                    position, keys and bytes; the file stays readable even if it is superseded
+ *     BACKUP READ offset count       returns a chunk of the open snapshot
+ *
+ * Leaderless keys belong to no shard. The client lists them, and reads them with ordinary commands:
+ *
+ *     BACKUP SPACES                  returns each prefix and its CRDT type
+ *     BACKUP KEYS prefix part after  see fc_leaderless_list; returns null if the partition is on other nodes
+ *
+ * The client requests one chunk at a time, so a backup takes no more event loop time than any other client. */
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/admin/admin.h"
+#include "kv/commands/rows.h"
+#include "kv/core/dispatch.h"
+#include "kv/core/reply.h"
+#include "kv/core/snapshot.h"
+#include "kv/topology/cluster/routing.h"
+#include "kv/topology/sharded/leaderless_keys.h"
+
+#define CHUNK_MAX (256u << 10)
+
+/* Returns the shard of a slot if this node has all its acknowledged writes. Otherwise replies with an error and returns
+ * NULL. */
+static shard *require_current(client *c, fc_slice text)
+{
+    server *s = c->s;
+    int64_t slot;
+    if (!arg_number(text, &slot) || slot < 0 || slot >= FC_CRC16_SLOTS) {
+        PUT_ERROR(&s->out, "ERR Invalid or out of range slot");
+        return NULL;
+    }
+    if (s->standalone)
+        return s->standalone;
+    /* Require a valid leader lease. A node that has lost leadership without noticing could otherwise serve a backup
+     * that lacks acknowledged writes. */
+    shard *sh = kvs_shard_of_slot(s, (uint32_t)slot);
+    if (exec_mode_of(c, sh, false, FC_KV_LEASE) == EXEC_LOCAL)
+        return sh;
+    /* In replicated mode, a follower that can reach the leader has just caught up (CMD_READS_STATE). */
+    if (s->settings.replicated && exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG &&
+        !sh->replica.is_leader)
+        return sh;
+    if (s->settings.replicated)
+        PUT_ERROR(&s->out, "TRYAGAIN This node cannot confirm that it is up to date. Retry, or use another node");
+    else
+        kvs_reply_redirect(s, (uint32_t)slot);
+    return NULL;
+}
+
+static bool has_snapshot(const shard *sh, uint64_t writes)
+{
+    return sh->snapshot.bytes && sh->snapshot.applied >= writes;
+}
+
+static void begin(client *c, const fc_slice *args)
+{
+    shard *sh = require_current(c, args[2]);
+    if (!sh)
+        return;
+    sh->snapshot_requested |= !has_snapshot(sh, sh->applied);
+    c->snapshot_failures = c->s->snapshots.failures;
+    fc_resp_put_integer(&c->s->out, (int64_t)sh->applied);
+}
+
+static void put_snapshot_info(client *c, const shard *sh)
+{
+    server *s = c->s;
+    const slot_group *g =
+        s->cluster.groups ? &s->cluster.groups[sh->number] : &(slot_group){.last = FC_CRC16_SLOTS - 1};
+    const uint64_t fields[] = {sh->number,        g->first,          g->last, sh->snapshot.position,
+                               sh->snapshot.keys, sh->snapshot.bytes};
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, FC_ARRAY_LEN(fields));
+    for (size_t i = 0; i < FC_ARRAY_LEN(fields); i++)
+        fc_resp_put_integer(&s->out, (int64_t)fields[i]);
+}
+
+bool kvs_snapshot_failed_for(const client *c)
+{
+    return c->s->stats.snapshot_error && c->snapshot_failures != c->s->snapshots.failures;
+}
+
+void kvs_backup_end(client *c)
+{
+    if (c->backup)
+        fc_file_close(c->backup);
+    c->backup = NULL;
+}
+
+static void open_snapshot(client *c, const fc_slice *args)
+{
+    server *s = c->s;
+    char name[SNAPSHOT_NAME_MAX];
+    int64_t writes;
+    const shard *sh = require_current(c, args[2]);
+    if (!sh)
+        return;
+    kvs_backup_end(c);
+    if (!arg_number(args[3], &writes) || writes < 0) {
+        PUT_ERROR(&s->out,
+                  "ERR the last argument of BACKUP OPEN must be the non-negative integer that BACKUP BEGIN returned");
+    } else if (has_snapshot(sh, (uint64_t)writes)) {
+        kvs_snapshot_name(name, (snapshot_id){sh->number, sh->snapshot.position});
+        int error = fc_disk_file(s->disk, name, FC_FILE_READ, &c->backup);
+        if (error == -ENOENT && s->snapshots.writer) /* The writer thread has just replaced the file. */
+            fc_resp_put_null(&s->out);
+        else if (error)
+            kvs_reply_error(&s->out, "ERR cannot open the snapshot: %s", strerror(-error));
+        else
+            put_snapshot_info(c, sh);
+    } else if (kvs_snapshot_failed_for(c) ||
+               (s->stats.snapshot_error && !sh->snapshot_requested && !s->snapshots.writer)) {
+        kvs_reply_error(&s->out, "ERR cannot create a snapshot: %s", strerror(-s->stats.snapshot_error));
+    } else {
+        fc_resp_put_null(&s->out);
+    }
+}
+
+static void read_chunk(client *c, const fc_slice *args)
+{
+    fc_resp_out *out = &c->s->out;
+    int64_t at, n;
+    if (!c->backup) {
+        PUT_ERROR(out, "ERR no snapshot is open: send BACKUP OPEN first");
+        return;
+    }
+    if (!arg_number(args[2], &at) || !arg_number(args[3], &n) || at < 0 || n < 0) {
+        PUT_ERROR(out, "ERR value is not an integer or out of range");
+        return;
+    }
+    int64_t left = fc_file_size(c->backup) - at;
+    n = n < CHUNK_MAX ? n : CHUNK_MAX;
+    n = n < left ? n : left > 0 ? left : 0;
+    char *chunk = malloc((size_t)n + 1);
+    int error = chunk ? fc_file_read(c->backup, chunk, (size_t)n, (uint64_t)at) : -ENOMEM;
+    if (error)
+        kvs_reply_error(out, "ERR cannot read the snapshot: %s", strerror(-error));
+    else
+        fc_resp_put_blob(out, chunk, (size_t)n);
+    free(chunk);
+}
+
+static void list_spaces(server *s)
+{
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, s->settings.spaces_count);
+    for (uint32_t i = 0; i < s->settings.spaces_count; i++) {
+        const fc_leaderless_space *space = &s->settings.spaces[i];
+        fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, 2);
+        kvs_reply_text(&s->out, space->prefix);
+        kvs_reply_text(&s->out, fc_crdt_kind_name(space->kind));
+    }
+}
+
+static void list_keys(server *s, const fc_slice *args)
+{
+    fc_leaderless *keys = kvs_leaderless_store(s);
+    const fc_leaderless_space *space = keys ? fc_leaderless_space_of(keys, args[2]) : NULL;
+    int64_t partition;
+    if (!space || !arg_number(args[3], &partition) || partition < 0 || partition >= FC_LEADERLESS_PARTITIONS) {
+        kvs_reply_error(&s->out,
+                        "ERR invalid key prefix or partition number: the prefix must be listed by BACKUP SPACES, and "
+                        "the partition must be below %u",
+                        FC_LEADERLESS_PARTITIONS);
+        return;
+    }
+    int error = fc_leaderless_list(keys, space, (uint32_t)partition, args[4], &s->out);
+    if (error == -EREMOTE)
+        fc_resp_put_null(&s->out);
+    else if (error)
+        kvs_reply_error(&s->out, "ERR cannot list the leaderless keys: %s", fc_store_strerror(error));
+}
+
+static void backup(client *c, const fc_slice *args, uint32_t argc)
+{
+    if (argc == 3 && arg_is(args[1], "begin"))
+        begin(c, args);
+    else if (argc == 4 && arg_is(args[1], "open"))
+        open_snapshot(c, args);
+    else if (argc == 4 && arg_is(args[1], "read"))
+        read_chunk(c, args);
+    else if (argc == 2 && arg_is(args[1], "spaces"))
+        list_spaces(c->s);
+    else if (argc == 5 && arg_is(args[1], "keys"))
+        list_keys(c->s, args);
+    else
+        kvs_reply_subcommand_error(c, args);
+}
+
+static const fc_command backup_subcommands[] = {
+    {.name = "backup|begin", .syntax = "slot"},
+    {.name = "backup|open", .syntax = "slot writes"},
+    {.name = "backup|read", .syntax = "offset count"},
+    {.name = "backup|spaces", .syntax = ""},
+    {.name = "backup|keys", .syntax = "prefix part after"},
+    {.name = "backup|help", .syntax = ""},
+    {0},
+};
+
+const server_command kvs_backup_commands[] = {
+    {COMMAND("backup", -2, "server", "fastcore", "Downloads the snapshot of a shard. Used by `fastcore kv backup`.",
+             ADMIN | NOSCRIPT | FC_COMMAND_READS_ANY_KEY, 0),
+     .flags = CMD_READS_STATE, .run = backup, .c.subcommands = backup_subcommands},
+    {.c = {0}},
+};

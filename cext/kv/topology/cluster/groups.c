@@ -1,0 +1,202 @@
+/* Raft group operations for the cluster agent: local replicas, slot placement, membership and internal commands. */
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/core/data_dir.h"
+#include "kv/core/dispatch.h"
+#include "kv/core/reply.h"
+#include "kv/core/snapshot.h"
+#include "routing.h"
+
+#define READY_ENTRIES 256u /* A member that lags by at most this many entries counts as caught up. */
+
+/* --- local replicas ----------------------------------------------------------------------------------------------- */
+
+int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *initial_members, uint32_t count)
+{
+    fc_raft_members members = {.len = count};
+    if (!s->host || number >= FC_KV_GROUPS_MAX || count > FC_RAFT_MEMBERS)
+        return -EINVAL;
+    for (uint32_t i = 0; i < count; i++)
+        members.all[i] = (fc_raft_member){initial_members[i], FC_RAFT_VOTER};
+    shard *sh = kvs_shard_get_or_create(s, number);
+    if (!sh)
+        return -ENOMEM;
+    if (sh->replica.group)
+        return -EEXIST;
+    return kvs_replica_open(sh, &members);
+}
+
+int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry)
+{
+    if (!s->host || entry.group >= FC_KV_GROUPS_MAX)
+        return -EINVAL;
+    shard *sh = kvs_shard_get_or_create(s, (uint32_t)entry.group);
+    if (sh && kvs_shard_skips(sh, entry.position, entry.term))
+        return 0;
+    fc_kv_entry_id *skipped = sh ? realloc(sh->skipped, (sh->skipped_count + 1) * sizeof *skipped) : NULL;
+    if (!skipped)
+        return -ENOMEM;
+    sh->skipped = skipped;
+    sh->skipped[sh->skipped_count++] = entry;
+    return 0;
+}
+
+void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
+{
+    if (!s->host || number >= FC_KV_GROUPS_MAX)
+        return;
+    /* The group may have data in the Raft log without being open. Deletion needs a shard object, so create one if
+     * necessary. */
+    shard *sh = kvs_shard_get_or_create(s, number);
+    if (!sh)
+        return;
+    kvs_snapshot_cancel(sh);
+    kvs_replica_drop(sh);
+    kvs_data_dir_remove_snapshots(s->disk, number);
+    kvs_shard_free(sh);
+}
+
+uint32_t fc_kvserver_next_stored_group(const fc_kvserver *s, uint32_t from)
+{
+    const shard *sh = shard_next(s, from);
+    /* The Raft host numbers groups from 1 and the server from 0, so this finds the first server group >= `from`. */
+    uint64_t logged = s->host ? fc_raft_host_next_group(s->host, from) : 0;
+    uint32_t number = logged && logged <= FC_KV_GROUPS_MAX ? (uint32_t)logged - 1 : FC_KV_GROUPS_MAX;
+    return sh && sh->number < number ? sh->number : number;
+}
+
+/* --- placement ---------------------------------------------------------------------------------------------------- */
+
+int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements, uint32_t count)
+{
+    if (!s->host)
+        return -EINVAL;
+    for (uint32_t i = 0; i < count; i++)
+        if (!placements[i].number || placements[i].number >= FC_KV_GROUPS_MAX ||
+            placements[i].first > placements[i].last || placements[i].last >= FC_CRC16_SLOTS ||
+            placements[i].replica_count > FC_KV_REPLICAS_MAX)
+            return -EINVAL;
+    for (uint32_t i = 0; i < FC_KV_GROUPS_MAX; i++)
+        s->cluster.groups[i].replica_count = 0;
+    memset(s->cluster.group_of, 0, FC_CRC16_SLOTS * sizeof *s->cluster.group_of);
+    for (uint32_t i = 0; i < count; i++) {
+        const fc_kv_placement *p = &placements[i];
+        slot_group *g = &s->cluster.groups[p->number];
+        g->first = p->first;
+        g->last = p->last;
+        g->replica_count = (uint8_t)p->replica_count;
+        memcpy(g->replicas, p->replicas, sizeof g->replicas);
+        for (uint32_t slot = p->first; slot <= p->last; slot++)
+            s->cluster.group_of[slot] = (uint16_t)p->number;
+    }
+    kvs_clients_release_held(s);
+    return 0;
+}
+
+/* --- membership --------------------------------------------------------------------------------------------------- */
+
+static bool is_open(const shard *sh) { return sh && sh->replica.group; }
+
+static void fill_member_status(const shard *sh, uint64_t last, fc_kv_group *g)
+{
+    const server *s = sh->s;
+    for (uint32_t i = 0; i < g->members.len; i++) {
+        fc_raft_peer p;
+        bool is_self = g->members.all[i].id == s->settings.id;
+        if (!is_self && !fc_raft_group_peer_of(sh->replica.group, g->members.all[i].id, &p))
+            continue;
+        bool up = is_self || p.since_contact_ms < s->settings.election_ms;
+        bool caught_up = is_self || (!p.needs_snapshot && p.match_index + READY_ENTRIES >= last);
+        g->up |= (uint32_t)up << i;
+        g->ready |= (uint32_t)(up && caught_up) << i;
+    }
+}
+
+bool fc_kvserver_next_group(fc_kvserver *s, uint32_t from, fc_kv_group *group)
+{
+    shard *sh = shard_next(s, from);
+    while (sh && !is_open(sh))
+        sh = shard_next(s, sh->number + 1);
+    if (!sh)
+        return false;
+    fc_raft_group_status status = fc_raft_group_status_of(sh->replica.group);
+    fc_keyspace_stats keys = fc_keyspace_stats_of(sh->keyspace);
+    *group = (fc_kv_group){.number = sh->number,
+                           .leader = sh->replica.leader,
+                           .term = status.raft.term,
+                           .members = *fc_raft_group_members(sh->replica.group),
+                           .changing = status.changing,
+                           .committed = sh->committed,
+                           .checksum_index = sh->checksum.index,
+                           .checksum = sh->checksum.value,
+                           .keys = keys.keys,
+                           .bytes = keys.bytes};
+    if (status.raft.role == FC_RAFT_LEADER)
+        fill_member_status(sh, status.raft.last_log_index, group);
+    return true;
+}
+
+int fc_kvserver_change_members(fc_kvserver *s, uint32_t number, const fc_raft_members *members)
+{
+    shard *sh = number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
+    return is_open(sh) ? fc_raft_group_change(sh->replica.group, members) : -ENOENT;
+}
+
+int fc_kvserver_exclude_member(fc_kvserver *s, uint32_t number, uint64_t id)
+{
+    shard *sh = number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
+    return is_open(sh) ? fc_raft_group_exclude(sh->replica.group, id) : -ENOENT;
+}
+
+int fc_kvserver_transfer_leadership(fc_kvserver *s, uint32_t number, uint64_t to)
+{
+    shard *sh = number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
+    return is_open(sh) ? fc_raft_group_transfer(sh->replica.group, to) : -ENOENT;
+}
+
+/* --- internal commands -------------------------------------------------------------------------------------------- */
+
+/* Validates a command that the server itself issues through fc_kvserver_call. Returns the error reply, or NULL if the
+ * command may run. */
+static const char *check_call(client *c, const shard *sh, const fc_command *command, uint32_t argc)
+{
+    if (!command || !command->run || (command->flags & FC_COMMAND_BLOCKS))
+        return "ERR an internal call must be a non-blocking keyspace command";
+    const char *error = fc_command_check(command, argc);
+    if (error)
+        return error;
+    exec_mode mode = exec_mode_of(c, sh, command->flags & FC_COMMAND_WRITES, FC_KV_LINEARIZABLE);
+    return mode == EXEC_LOCAL || mode == EXEC_VIA_LOG ? NULL : "TRYAGAIN This node does not lead the group";
+}
+
+void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uint32_t argc, fc_kv_call *call)
+{
+    static const char no_memory[] = "-OOM not enough memory to queue the command\r\n";
+    shard *sh = number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
+    client *c = kvs_client_for_call(s, call);
+    if (!c) {
+        call->on_reply(call, (fc_slice){no_memory, sizeof no_memory - 1});
+        return;
+    }
+    const fc_command *command = fc_command_find(args[0]);
+    const char *reason = sh ? check_call(c, sh, command, argc) : "TRYAGAIN This node has no replica of the group";
+    size_t begin = s->out.n;
+    if (reason)
+        fc_resp_put_error(&s->out, reason, strlen(reason));
+    else if (!kvs_enqueue_command(c, sh, command, ITEM_COMMAND, args, argc, FC_KV_FLUSHED))
+        PUT_ERROR(&s->out, "TRYAGAIN Too many writes are waiting to be committed");
+    if (s->out.n == begin) /* No error was written, so the command is queued and its reply follows later. */
+        return;
+    kvs_client_deliver(c, begin);
+    kvs_client_complete_pending(c, 0);
+}
+
+fc_slice fc_kvserver_metadata(fc_kvserver *s)
+{
+    fc_slice value = {NULL, 0}, key = {FC_KV_METADATA_KEY, sizeof FC_KV_METADATA_KEY - 1};
+    if (s->host && s->shards[0])
+        fc_keyspace_get(s->shards[0]->keyspace, 0, key, kvs_clock_ms(s), &value);
+    return value;
+}

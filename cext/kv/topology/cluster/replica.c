@@ -1,0 +1,294 @@
+/* Implements kv_log on a Raft group (fc/raft/raft_host.h), and tracks whether this node is the group's leader.
+ *
+ * A new leader serves no clients until it has applied all entries from earlier terms. Those entries carry timestamps
+ * from the previous leader's clock, which the new leader must have seen before it timestamps new writes. */
+#include <errno.h>
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "fc/base/event.h"
+#include "kv/core/data_dir.h"
+#include "kv/core/snapshot.h"
+#include "kv/features/blocking.h"
+#include "kv/topology/wait.h"
+#include "replica.h"
+
+/* Number of election timeouts for which requests wait for a leader before they fail with CLUSTERDOWN. */
+#define ELECTIONS_TO_WAIT 2u
+#define RAFT_NUMBER(sh) ((sh)->number + 1ull) /* The Raft host numbers groups from 1. */
+#define UNBLOCKED "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
+
+static shard *shard_of_log(kv_log *log) { return FC_CONTAINER_OF(log, shard, replica.log); }
+
+bool kvs_replica_is_electing(const shard *sh)
+{
+    const server *s = sh->s;
+    return sh->replica.group && !sh->error && !s->stats.error &&
+           fc_loop_now_ms(s->loop) < sh->replica.leader_lost_ms + ELECTIONS_TO_WAIT * s->settings.election_ms;
+}
+
+/* --- leadership --------------------------------------------------------------------------------------------------- */
+
+typedef struct read_round {
+    fc_raft_pending_read reading;
+    shard *sh;
+    uint64_t number;
+} read_round;
+
+static void on_read_index(fc_raft_pending_read *reading, int error)
+{
+    read_round *request = FC_CONTAINER_OF(reading, read_round, reading);
+    shard *sh = request->sh;
+    replica *r = &sh->replica;
+    uint64_t number = request->number;
+    free(request);
+    /* Ignore a ReadIndex round that failed or began before the last leader change. on_leader_changed replies to its
+     * clients. */
+    if (error || number < r->first_round)
+        return;
+    if (number == r->first_round) {
+        r->is_leader = true;
+        sh->last_proposed = sh->committed;
+        kvs_peers_schedule_announce(sh->s);
+        if (is_replicated(sh))
+            kvs_forward_resume(sh);
+    }
+    kvs_shard_confirm_reads(sh, number);
+}
+
+static int start_read_round(shard *sh, uint64_t *number)
+{
+    replica *r = &sh->replica;
+    read_round *request = malloc(sizeof *request);
+    if (!request)
+        return -ENOMEM;
+    *request = (read_round){.reading.done = on_read_index, .sh = sh, .number = r->rounds + 1};
+    if (fc_raft_group_read(r->group, &request->reading) < 0) {
+        free(request);
+        return -EREMOTE;
+    }
+    *number = ++r->rounds;
+    return 0;
+}
+
+static int read_index(kv_log *log, uint64_t *number)
+{
+    shard *sh = shard_of_log(log);
+    return sh->replica.is_leader ? start_read_round(sh, number) : -EREMOTE;
+}
+
+/* Fails the requests that this node can no longer complete, so that their clients turn to the new leader. */
+static void fail_requests(shard *sh, bool was_leader)
+{
+    kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
+    kvs_shard_reject_waiting(sh, NULL);
+    if (was_leader && !is_replicated(sh)) {
+        kvs_wait_leadership_lost(sh);
+        kvs_unblock_all(sh, UNBLOCKED);
+    }
+}
+
+static void on_leader_changed(void *owner, uint64_t leader)
+{
+    shard *sh = owner;
+    replica *r = &sh->replica;
+    server *s = sh->s;
+    bool was_leader = r->is_leader;
+    r->is_leader = false;
+    r->leader = leader;
+    s->stats.leader_changes += leader && sh->number;
+    r->first_round = r->rounds + 1;
+    sh->checksum.proposed_index = 0;
+    if (!leader)
+        r->leader_lost_ms = fc_loop_now_ms(s->loop);
+    if (is_replicated(sh) && !sh->error)
+        kvs_forward_on_leader_changed(sh, was_leader);
+    else
+        fail_requests(sh, was_leader);
+    uint64_t first;
+    if (leader == s->settings.id && !sh->error)
+        start_read_round(sh, &first);
+    kvs_clients_release_held(s);
+}
+
+/* --- committed entries -------------------------------------------------------------------------------------------- */
+
+/* Stops this replica after a fatal error. The other replicas continue. */
+static void fail_replica(shard *sh, int error)
+{
+    sh->error = sh->s->stats.error = error;
+    on_leader_changed(sh, 0);
+}
+
+static bool is_next(const shard *sh, uint64_t index)
+{
+    const batch *b = sh->proposed;
+    while (b && !b->entry.len)
+        b = b->next;
+    return b && b->position == index;
+}
+
+static void replay_entry(shard *sh, const fc_raft_committed_entry *e)
+{
+    if (FC_UNLIKELY(sh->skipped_count) && kvs_shard_skips(sh, e->index, e->term)) {
+        fc_event_log(FC_EVENT_WARNING, sh->number, "skipped log entry %u:%" PRIu64 ":%" PRIu64 ", as all replicas do",
+                     sh->number, e->index, e->term);
+        sh->snapshot_requested = true;
+    } else if (kvs_shard_replay(sh, e->index, e->term, e->entry) < 0) {
+        fc_event_log(
+            FC_EVENT_CRITICAL, sh->number,
+            "log entry %u:%" PRIu64 ":%" PRIu64 " is malformed or has an unknown command. If it comes from a "
+            "newer version, upgrade this node; otherwise stop it and run `fastcore kv repair` with its settings",
+            sh->number, e->index, e->term);
+        fail_replica(sh, -EILSEQ);
+        return;
+    }
+    sh->committed = e->index;
+}
+
+static void on_committed(void *owner, const fc_raft_committed_entry *e)
+{
+    shard *sh = owner;
+    if (sh->error)
+        return;
+    if (is_replicated(sh) && !sh->replica.is_leader ? kvs_forward_claim(sh, e) : e->is_local && is_next(sh, e->index))
+        kvs_shard_commit(sh, e->index);
+    else
+        replay_entry(sh, e);
+    kvs_checksum_if_requested(sh, e);
+    /* If this leader proposed the entry for a checksum or for a follower, run the reads that were waiting for it. */
+    if (e->is_local && (e->index == sh->checksum.proposed_index || is_replicated(sh)) && !sh->error)
+        kvs_shard_commit(sh, e->index);
+    if (is_replicated(sh)) {
+        kvs_relay_deliver(sh);
+        kvs_forward_advance(sh);
+    }
+    if (sh->s->connections.held_first)
+        kvs_clients_release_held(sh->s);
+}
+
+static void on_failed(void *owner, int error) { fail_replica(owner, error); }
+
+static void on_snapshot_requested(void *owner) { ((shard *)owner)->snapshot_requested = true; }
+
+/* --- kv_log operations -------------------------------------------------------------------------------------------- */
+
+static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *position)
+{
+    replica *r = &shard_of_log(log)->replica;
+    int error = r->is_leader ? fc_raft_group_propose(r->group, entry.p, entry.n, flags, position) : FC_RAFT_ENOTLEADER;
+    switch (error) {
+    case FC_RAFT_ENOTLEADER:
+        return -EREMOTE;
+    case FC_RAFT_ENOMEM:
+    case FC_RAFT_EBUSY: /* A leadership transfer is in progress. */
+    case FC_RAFT_EFULL:
+        return -EAGAIN;
+    default:
+        return error;
+    }
+}
+
+/* Does nothing: Raft commits every entry within a second without being asked. */
+static void request_commit(kv_log *log, uint64_t position) { (void)log, (void)position; }
+
+static void compact(kv_log *log, uint64_t position)
+{
+    shard *sh = shard_of_log(log);
+    fc_raft_group_snapshot_saved(sh->replica.group, &sh->snapshot.raft);
+}
+
+static void free_log(kv_log *log) { (void)log; }
+
+static const kv_log_ops log_ops = {.propose = propose,
+                                   .read_index = read_index,
+                                   .request_commit = request_commit,
+                                   .compact = compact,
+                                   .free = free_log};
+
+static const fc_raft_group_ops group_ops = {.apply = on_committed,
+                                            .leader_changed = on_leader_changed,
+                                            .failed = on_failed,
+                                            .snapshot_needed = on_snapshot_requested,
+                                            .snapshot_open = kvs_snapshot_send_open,
+                                            .snapshot_read = kvs_snapshot_send_read,
+                                            .snapshot_close = kvs_snapshot_send_close,
+                                            .receive_begin = kvs_snapshot_receive_begin,
+                                            .receive_chunk = kvs_snapshot_receive_chunk};
+
+/* --- lifecycle ---------------------------------------------------------------------------------------------------- */
+
+int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic)
+{
+    fc_kv_settings *o = &s->settings;
+    fc_wal_report recovery = {0};
+    fc_raft_host_options options = {.id = o->id,
+                                    .heartbeat_ms = o->election_ms < 800 ? o->election_ms / 8 : 100,
+                                    .election_ms = o->election_ms,
+                                    .stall_ms = o->stall_ms,
+                                    /* Enable leader leases. Only FC_KV_LEASE reads rely on them. */
+                                    .lease = true,
+                                    .peers_max = PEERS_MAX,
+                                    /* Forwarded entries share the send queue with Raft's messages. */
+                                    .queue_bytes = 64u << 20,
+                                    .log = kvs_wal_options(s, &recovery),
+                                    .outgoing = o->outgoing,
+                                    .incoming = o->incoming,
+                                    .on_message = kvs_peers_receive,
+                                    .owner = s};
+    memcpy(options.secret, o->secret, sizeof options.secret - 1);
+    memcpy(options.alternate_secret, o->alternate_secret, sizeof options.alternate_secret - 1);
+    int error = fc_raft_host_open(s->disk, &options, &s->host);
+    kvs_data_dir_report_log(error, &recovery, diagnostic);
+    return error;
+}
+
+int kvs_replica_open(shard *sh, const fc_raft_members *initial_members)
+{
+    server *s = sh->s;
+    replica *r = &sh->replica;
+    fc_raft_group_options options = {.ops = &group_ops,
+                                     .owner = sh,
+                                     .members = *initial_members,
+                                     .snapshot = sh->snapshot.raft,
+                                     .event_group = sh->number};
+    *r = (replica){.log.ops = &log_ops, .leader_lost_ms = fc_loop_now_ms(s->loop), .first_round = 1};
+    r->forwarder.available_ms = r->forwarder.progress_ms = r->leader_lost_ms;
+    int error = fc_raft_group_open(s->host, RAFT_NUMBER(sh), &options, &r->group);
+    if (!error)
+        sh->log = &r->log;
+    return error;
+}
+
+void kvs_replica_tick(shard *sh)
+{
+    if (sh->replica.group && (sh->open_batch || sh->queued || sh->reads.first))
+        fc_loop_later(sh->s->loop, &sh->propose);
+}
+
+void kvs_replica_stop(shard *sh)
+{
+    kvs_snapshot_receive_cancel(sh);
+    kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
+    kvs_shard_reject_waiting(sh, NULL);
+}
+
+void kvs_replica_drop(shard *sh)
+{
+    server *s = sh->s;
+    /* Delete the group even if it is not open, because the Raft log may still contain it after a restart. */
+    fc_raft_host_delete_group(s->host, RAFT_NUMBER(sh));
+    /* Mark the shard as failed, so that callbacks that are still pending do nothing. */
+    sh->error = -ENOENT;
+    if (sh->replica.is_leader && !is_replicated(sh))
+        kvs_wait_leadership_lost(sh);
+    sh->replica.is_leader = false;
+    sh->replica.leader = 0;
+    kvs_replica_stop(sh);
+    if (is_replicated(sh)) {
+        kvs_forward_close_listeners(s, true);
+        s->cluster.remote_script = SCRIPT_IDLE;
+    }
+    kvs_unblock_all(sh, UNBLOCKED);
+}

@@ -1,0 +1,202 @@
+/* Replicated mode (forward.h): the leader's handling of its followers' entries, scripts and reads. Entries and scripts
+ * become batches in the shard's queue, in order with the leader's own. */
+#include <errno.h>
+#include <stdlib.h>
+
+#include "fc/base/event.h"
+#include "kv/core/server.h"
+
+/* --- reads -------------------------------------------------------------------------------------------------------- */
+
+typedef struct follower_read {
+    fc_raft_pending_read reading;
+    shard *sh;
+    uint64_t from, session, round, min_index;
+    /* If `error` is set, the entries up to `sequence` that are not in the log by `min_index` were refused with it. */
+    uint64_t sequence, error;
+} follower_read;
+
+static void send_read_index(const follower_read *read)
+{
+    const shard *sh = read->sh;
+    fc_raft_group_status status = fc_raft_group_status_of(sh->replica.group);
+    const fc_raft_members *members = fc_raft_group_members(sh->replica.group);
+    char matches[8 * FC_RAFT_MEMBERS];
+    /* Prefer the index of the last entry with data, because Raft does not report when it applies any other. */
+    forward_message m = {.type = read->error ? FORWARD_REFUSED : FORWARD_READ_INDEX,
+                         .session = read->session,
+                         .sequence = read->sequence,
+                         .flags = read->error,
+                         .round = read->round,
+                         .index =
+                             status.last_applied < status.raft.commit_index ? status.raft.commit_index : sh->committed,
+                         .payload = {matches, 0}};
+    if (m.index < read->min_index)
+        m.index = read->min_index;
+    fc_raft_peer p;
+    for (uint32_t i = 0; i < members->len; i++)
+        if (members->all[i].id != sh->s->settings.id &&
+            fc_raft_group_peer_of(sh->replica.group, members->all[i].id, &p)) {
+            fc_put64(matches + m.payload.n, p.match_index);
+            m.payload.n += 8;
+        }
+    kvs_forward_send(sh->s, read->from, &m);
+}
+
+static void on_confirmed(fc_raft_pending_read *reading, int error)
+{
+    follower_read *read = FC_CONTAINER_OF(reading, follower_read, reading);
+    if (!error)
+        send_read_index(read);
+    free(read);
+}
+
+/* Returns whether this node and node `id` are a quorum. That follower's request then confirms the leadership by itself:
+ * both nodes were in this term after the read began, so no later leader had been elected by then. */
+static bool is_quorum_with(const shard *sh, uint64_t id)
+{
+    const fc_raft_members *members = fc_raft_group_members(sh->replica.group);
+    return sh->replica.is_leader && !fc_raft_group_status_of(sh->replica.group).changing &&
+           fc_raft_members_pair_is_quorum(members, id, sh->s->settings.id);
+}
+
+static void start_read(shard *sh, follower_read read)
+{
+    read.reading.done = on_confirmed;
+    read.sh = sh;
+    if (is_quorum_with(sh, read.from)) {
+        send_read_index(&read);
+        return;
+    }
+    follower_read *pending = malloc(sizeof *pending);
+    if (!pending)
+        return; /* The follower asks again. */
+    *pending = read;
+    if (fc_raft_group_read(sh->replica.group, &pending->reading) < 0)
+        free(pending);
+}
+
+/* --- entries ------------------------------------------------------------------------------------------------------ */
+
+/* Scripts that only read have no entry whose commit would confirm the leadership, so it is confirmed before they run.
+ */
+static bool decode_scripts(shard *sh, batch *b, const forward_message *m)
+{
+    b->needs_trial = true;
+    b->script_seed = m->seed;
+    b->disk_full = m->flags & FORWARD_DISK_FULL;
+    return kvs_decode_scripts(sh->s, b, m->payload) &&
+           (is_quorum_with(sh, b->origin) || sh->log->ops->read_index(sh->log, &b->read_round) == 0);
+}
+
+static void accept_entry(shard *sh, uint64_t from, follower_session *session, const forward_message *m)
+{
+    if (m->sequence != session->sequence + 1 || (m->type == FORWARD_ENTRY && m->payload.n < ENTRY_HEADER_BYTES))
+        return;
+    if (m->index < sh->s->users_version) { /* The follower checked permissions that are out of date. */
+        kvs_forward_send(sh->s, from, &(forward_message){.type = FORWARD_OUTDATED, .session = m->session});
+        return;
+    }
+    batch *b = kvs_batch_take(sh->s);
+    if (!b)
+        return;
+    b->origin = from;
+    if (m->type == FORWARD_ENTRY ? !fc_grow_add(&b->entry, m->payload.p, m->payload.n) : !decode_scripts(sh, b, m)) {
+        kvs_batch_recycle(sh->s, b);
+        return;
+    }
+    b->session = m->session;
+    b->sequence = ++session->sequence;
+    b->grows = !(m->flags & PROPOSE_URGENT);
+    b->write = m->flags & PROPOSE_UNFLUSHED ? FC_KV_QUORUM : FC_KV_FLUSHED;
+    kvs_shard_add_forwarded(sh, b);
+}
+
+void kvs_forward_report_trial(server *s, const batch *b)
+{
+    forward_message m = {.type = FORWARD_TRIAL, .seed = b->script_seed, .flags = b->is_suspect};
+    kvs_forward_send(s, b->origin, &m);
+    if (b->is_suspect) /* This event loop iteration may never end. */
+        fc_raft_host_flush(s->host);
+}
+
+bool kvs_forward_return_results(shard *sh, batch *output)
+{
+    const batch *source = output->source;
+    output->origin = source->origin;
+    output->session = source->session;
+    output->sequence = source->sequence;
+    if (output->entry.len) {
+        char start[4];
+        fc_put32(start, (uint32_t)output->entry.len);
+        kvs_encode_results(&output->entry, output);
+        if (!fc_grow_add(&output->entry, start, sizeof start))
+            fc_out_of_memory(0);
+        return true;
+    }
+    fc_grow results = {.max = SIZE_MAX / 2};
+    kvs_encode_results(&results, output);
+    kvs_forward_send(sh->s, source->origin,
+                     &(forward_message){.type = FORWARD_RESULTS,
+                                        .session = source->session,
+                                        .sequence = source->sequence,
+                                        .index = sh->committed,
+                                        .payload = {results.p, results.len}});
+    free(results.p);
+    return false;
+}
+
+/* A refusal is also a ReadIndex response, because the follower still executes the reads of the refused batch. */
+static void send_refusal(shard *sh, uint64_t to, uint64_t session, uint64_t sequence, int error)
+{
+    start_read(sh, (follower_read){.from = to,
+                                   .session = session,
+                                   .min_index = sh->last_proposed,
+                                   .sequence = sequence,
+                                   .error = (uint64_t)-error});
+}
+
+void kvs_forward_refuse(shard *sh, const batch *b, int error)
+{
+    send_refusal(sh, b->origin, b->session, b->sequence, error);
+}
+
+/* Repairs the loss of a refusal: each entry that has left the queue is either in the log or was refused. */
+static void repeat_refusals(shard *sh, uint64_t from, const follower_session *session)
+{
+    const batch *b = sh->queued;
+    while (b && b->origin != from)
+        b = b->next;
+    send_refusal(sh, from, session->id, b ? b->sequence - 1 : session->sequence, -EAGAIN);
+}
+
+void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m)
+{
+    fc_raft_group_status status = fc_raft_group_status_of(sh->replica.group);
+    peer_info *peer = kvs_peers_get(sh->s, from);
+    if (!peer || status.raft.role != FC_RAFT_LEADER || status.raft.term != m->term)
+        return;
+    follower_session *session = &peer->session;
+    if (session->id != m->session) {
+        /* A session that has already sent entries cannot be adopted, because any of them may be in the log. */
+        if (m->type != FORWARD_POLL || m->sequence)
+            return;
+        kvs_shard_drop_forwarded(sh, from);
+        *session = (follower_session){.id = m->session, .start_index = sh->replica.is_leader ? sh->last_proposed : 0};
+    }
+    if (m->type == FORWARD_POLL && m->round)
+        start_read(sh, (follower_read){
+                           .from = from, .session = m->session, .round = m->round, .min_index = session->start_index});
+    if (!sh->replica.is_leader)
+        return;
+    if (m->type != FORWARD_POLL) {
+        accept_entry(sh, from, session, m);
+        return;
+    }
+    if (m->flags) /* The follower's requests are overdue. */
+        repeat_refusals(sh, from, session);
+    if (m->sequence > session->sequence)
+        kvs_forward_send(
+            sh->s, from,
+            &(forward_message){.type = FORWARD_RESEND, .session = m->session, .sequence = session->sequence});
+}

@@ -1,0 +1,426 @@
+/* CLUSTER and related commands. They exist only in sharded mode, because clients such as rueidis try CLUSTER SLOTS to
+ * find out whether they must keep the keys of a command in one slot. */
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "kv/commands/rows.h"
+#include "kv/core/dispatch.h"
+#include "kv/core/reply.h"
+#include "kv/topology/cluster/routing.h"
+
+#define LAST_SLOT (FC_CRC16_SLOTS - 1)
+
+static const char *host_of(const node_view *n) { return n->host ? n->host : "127.0.0.1"; }
+
+/* --- topology ----------------------------------------------------------------------------------------------------- */
+
+/* A group as it is reported to clients: the leader first, then the other replicas. */
+typedef struct group_view {
+    uint32_t number;
+    uint32_t first, last; /* Inclusive range of hash slots. */
+    const node_view *nodes[FC_KV_REPLICAS_MAX + 1];
+    uint32_t count;
+    /* Whether nodes[0] is the leader. If not, it is a follower, which redirects clients once a leader is elected. */
+    bool has_leader;
+} group_view;
+
+/* Adds a node, unless it is already listed or has not announced its client address yet. */
+static void add_node(group_view *g, const node_view *n)
+{
+    for (uint32_t i = 0; i < g->count; i++)
+        if (g->nodes[i] == n)
+            return;
+    if (n && n->port)
+        g->nodes[g->count++] = n;
+}
+
+/* Fills *g with the slot range and nodes of Raft group `number`. Returns false if the group does not exist or none of
+ * its nodes has a known address. */
+static bool describe_group(server *s, const node_view *all, uint32_t count, uint32_t number, group_view *g)
+{
+    *g = (group_view){.number = number};
+    const slot_group *at = &s->cluster.groups[number];
+    if (!at->replica_count)
+        return false;
+    g->first = at->first;
+    g->last = at->last;
+    add_node(g, kvs_find_node_view(s, count, kvs_leader_of(s, number)));
+    g->has_leader = g->count > 0;
+    for (uint32_t i = 0; i < at->replica_count; i++)
+        add_node(g, kvs_find_node_view(s, count, at->replicas[i]));
+    return g->count > 0;
+}
+
+/* Returns the highest known Raft term, which is reported as the cluster epoch. */
+static uint64_t epoch_of(const server *s)
+{
+    uint64_t epoch = 1;
+    for (uint32_t i = 1; i < FC_KV_GROUPS_MAX; i++)
+        epoch = s->cluster.groups[i].term > epoch ? s->cluster.groups[i].term : epoch;
+    FOR_SHARDS (s, sh) {
+        uint64_t term = sh->replica.group ? fc_raft_group_status_of(sh->replica.group).raft.term : 0;
+        epoch = term > epoch ? term : epoch;
+    }
+    return epoch;
+}
+
+/* --- replies ------------------------------------------------------------------------------------------------------ */
+
+static void put_info(server *s)
+{
+    const node_view *all;
+    uint32_t count = kvs_list_nodes(s, &all), served = 0, assigned = 0, size = 0;
+    group_view g;
+    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
+        if (describe_group(s, all, count, number, &g)) {
+            assigned += g.last - g.first + 1;
+            served += g.has_leader ? g.last - g.first + 1 : 0;
+        }
+    for (uint32_t i = 0; i < count; i++)
+        size += all[i].leader_count > 0;
+    unsigned long long epoch = epoch_of(s);
+    char text[512];
+    int n = snprintf(text, sizeof text,
+                     "cluster_state:%s\r\ncluster_slots_assigned:%u\r\ncluster_slots_ok:%u\r\n"
+                     "cluster_slots_pfail:0\r\ncluster_slots_fail:%u\r\ncluster_known_nodes:%u\r\ncluster_size:%u\r\n"
+                     "cluster_current_epoch:%llu\r\ncluster_my_epoch:%llu\r\n",
+                     served == FC_CRC16_SLOTS ? "ok" : "fail", assigned, served, FC_CRC16_SLOTS - served, count, size,
+                     epoch, epoch);
+    fc_resp_put_verbatim(&s->out, "txt", text, (size_t)n);
+}
+
+/* Returns the node that CLUSTER NODES reports as the master of `n`: the leader of the first Raft group that `n`
+ * replicates. Returns NULL if `n` leads a group itself, or there is no such leader. */
+static const node_view *master_of(server *s, const node_view *all, uint32_t count, const node_view *n)
+{
+    group_view g;
+    for (uint32_t number = 1; !n->leader_count && number < FC_KV_GROUPS_MAX; number++)
+        if (describe_group(s, all, count, number, &g) && g.has_leader)
+            for (uint32_t i = 1; i < g.count; i++)
+                if (g.nodes[i] == n)
+                    return g.nodes[0];
+    return NULL;
+}
+
+static void put_node(server *s, const node_view *all, uint32_t count, const node_view *n, fc_grow *to)
+{
+    char text[FC_KV_HOST_MAX + 256];
+    const node_view *master = master_of(s, all, count, n);
+    int length =
+        snprintf(text, sizeof text, "%s %s:%u@%u %s%s%s %s 0 0 %llu %s", n->name, host_of(n), n->port, n->port + 10000u,
+                 n->is_self ? "myself," : "", master ? "slave" : "master", n->up ? "" : ",fail?",
+                 master ? master->name : "-", (unsigned long long)epoch_of(s), n->up ? "connected" : "disconnected");
+    fc_grow_add(to, text, (size_t)length);
+    group_view g;
+    for (uint32_t number = 1; n->leader_count && number < FC_KV_GROUPS_MAX; number++)
+        if (describe_group(s, all, count, number, &g) && g.has_leader && g.nodes[0] == n)
+            fc_grow_add(to, text, (size_t)snprintf(text, sizeof text, " %u-%u", g.first, g.last));
+    fc_grow_add(to, "\n", 1);
+}
+
+static void put_nodes(server *s)
+{
+    const node_view *all;
+    uint32_t count = kvs_list_nodes(s, &all);
+    fc_grow text;
+    fc_grow_init(&text, 1u << 24);
+    for (uint32_t i = 0; i < count; i++)
+        if (all[i].port)
+            put_node(s, all, count, &all[i], &text);
+    fc_resp_put_verbatim(&s->out, "txt", text.p, text.len);
+    free(text.p);
+}
+
+/* Returns the node with this ID, or NULL after replying with an error. */
+static const node_view *find_node(server *s, const node_view *all, uint32_t count, fc_slice id)
+{
+    for (uint32_t i = 0; i < count; i++)
+        if (arg_is(id, all[i].name))
+            return &all[i];
+    kvs_reply_error(&s->out, "ERR Unknown node %.*s", (int)(id.n < 64 ? id.n : 64), id.p);
+    return NULL;
+}
+
+static void put_replicas(server *s, fc_slice id)
+{
+    const node_view *all, *replicas[PEERS_MAX + 1];
+    uint32_t count = kvs_list_nodes(s, &all), found = 0;
+    const node_view *master = find_node(s, all, count, id);
+    if (!master)
+        return;
+    if (master_of(s, all, count, master)) {
+        PUT_ERROR(&s->out, "ERR The specified node is not a master");
+        return;
+    }
+    for (uint32_t i = 0; i < count; i++)
+        if (master_of(s, all, count, &all[i]) == master)
+            replicas[found++] = &all[i];
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, found);
+    for (uint32_t i = 0; i < found; i++) {
+        fc_grow line = {.max = 1u << 24};
+        put_node(s, all, count, replicas[i], &line);
+        fc_resp_put_blob(&s->out, line.p, line.len - (line.len > 0));
+        free(line.p);
+    }
+}
+
+/* Counts only this node's own observation. */
+static void count_failure_reports(server *s, fc_slice id)
+{
+    const node_view *all;
+    uint32_t count = kvs_list_nodes(s, &all);
+    const node_view *n = find_node(s, all, count, id);
+    if (n)
+        fc_resp_put_integer(&s->out, !n->up);
+}
+
+static void put_links(server *s)
+{
+    const node_view *all;
+    uint32_t count = kvs_list_nodes(s, &all), links = 0;
+    for (uint32_t i = 1; i < count; i++)
+        links += all[i].up;
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, links);
+    for (uint32_t i = 1; i < count; i++)
+        if (all[i].up) {
+            fc_resp_put_aggregate(&s->out, FC_RESP_MAP, 2);
+            put_text_field(&s->out, "direction", "to");
+            put_text_field(&s->out, "node", all[i].name);
+        }
+}
+
+/* Returns whether CLUSTER SLOTS lists node `i` of a group. A follower is omitted if it leads another group, because
+ * redis-py would then treat it only as a replica and skip its keys in SCAN. */
+static bool is_listed(const group_view *g, uint32_t i) { return i == 0 || !g->nodes[i]->leader_count; }
+
+/* Writes one entry of the CLUSTER SLOTS reply. A null host tells the client to use the address that it connected to. */
+static void put_slot_range(server *s, const group_view *g)
+{
+    fc_resp_out *out = &s->out;
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < g->count; i++)
+        count += is_listed(g, i);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2 + count);
+    fc_resp_put_integer(out, g->first);
+    fc_resp_put_integer(out, g->last);
+    for (uint32_t i = 0; i < g->count; i++) {
+        if (!is_listed(g, i))
+            continue;
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, 4);
+        if (g->nodes[i]->host)
+            kvs_reply_text(out, g->nodes[i]->host);
+        else
+            fc_resp_put_null(out);
+        fc_resp_put_integer(out, g->nodes[i]->port);
+        kvs_reply_text(out, g->nodes[i]->name);
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
+    }
+}
+
+static void put_shard_node(fc_resp_out *out, const node_view *v, bool is_leader, uint64_t offset)
+{
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 7);
+    put_text_field(out, "id", v->name);
+    put_integer_field(out, "port", v->port);
+    put_text_field(out, "ip", host_of(v));
+    put_text_field(out, "endpoint", host_of(v));
+    put_text_field(out, "role", is_leader ? "master" : "replica");
+    put_integer_field(out, "replication-offset", (int64_t)offset);
+    put_text_field(out, "health", v->up ? "online" : "fail");
+}
+
+/* Returns the log index that a member has reached, as far as this node knows. */
+static uint64_t replication_offset(const server *s, uint32_t number, const node_view *n)
+{
+    const shard *sh = s->shards[number];
+    fc_raft_peer p;
+    if (!sh || n->is_self)
+        return sh ? sh->committed : 0;
+    return sh->replica.group && fc_raft_group_peer_of(sh->replica.group, n->id, &p) && p.match_index < sh->committed
+               ? p.match_index
+               : sh->committed;
+}
+
+static void put_shard(server *s, const group_view *g)
+{
+    fc_resp_out *out = &s->out;
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
+    PUT_TEXT(out, "slots");
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
+    fc_resp_put_integer(out, g->first);
+    fc_resp_put_integer(out, g->last);
+    PUT_TEXT(out, "nodes");
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, g->count);
+    for (uint32_t i = 0; i < g->count; i++)
+        put_shard_node(out, g->nodes[i], i == 0 && g->has_leader, replication_offset(s, g->number, g->nodes[i]));
+}
+
+/* Replies with an array that has one element per Raft group, each written by `put_group`. */
+static void put_groups(server *s, void (*put_group)(server *s, const group_view *g))
+{
+    const node_view *all;
+    uint32_t count = kvs_list_nodes(s, &all), groups = 0;
+    group_view g;
+    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
+        groups += describe_group(s, all, count, number, &g);
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, groups);
+    for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
+        if (describe_group(s, all, count, number, &g))
+            put_group(s, &g);
+}
+
+/* --- keys of a slot ----------------------------------------------------------------------------------------------- */
+
+typedef struct slot_keys {
+    uint32_t slot;
+    uint64_t limit, found;
+    fc_resp_out *out; /* NULL to only count the keys. */
+} slot_keys;
+
+static bool visit_key(void *ctx, fc_slice key)
+{
+    slot_keys *x = ctx;
+    if (fc_crc16_slot(key.p, key.n) != x->slot)
+        return true;
+    if (x->out)
+        fc_resp_put_blob(x->out, key.p, key.n);
+    return ++x->found < x->limit;
+}
+
+/* Counts or lists the keys of one hash slot. This scans the whole shard, because keys are not indexed by slot. */
+static void scan_slot(server *s, slot_keys *x)
+{
+    shard *sh = kvs_shard_of_slot(s, x->slot);
+    if (sh && x->limit)
+        fc_keyspace_each_key(sh->keyspace, 0, kvs_clock_ms(s), visit_key, x);
+}
+
+static bool read_number(server *s, fc_slice text, int64_t *number)
+{
+    if (arg_number(text, number))
+        return true;
+    PUT_ERROR(&s->out, "ERR value is not an integer or out of range");
+    return false;
+}
+
+static void count_keys_in_slot(server *s, fc_slice slot)
+{
+    int64_t number;
+    if (!read_number(s, slot, &number))
+        return;
+    if (number < 0 || number > LAST_SLOT) {
+        PUT_ERROR(&s->out, "ERR Invalid slot");
+        return;
+    }
+    slot_keys x = {.slot = (uint32_t)number, .limit = UINT64_MAX};
+    scan_slot(s, &x);
+    fc_resp_put_integer(&s->out, (int64_t)x.found);
+}
+
+static void put_keys_in_slot(server *s, fc_slice slot, fc_slice limit)
+{
+    int64_t number, count;
+    if (!read_number(s, slot, &number) || !read_number(s, limit, &count))
+        return;
+    if (number < 0 || number > LAST_SLOT || count < 0) {
+        PUT_ERROR(&s->out, "ERR Invalid slot or number of keys");
+        return;
+    }
+    fc_resp_out keys = fc_resp_out_growing(s->settings.output_bytes, s->out.protocol);
+    slot_keys x = {.slot = (uint32_t)number, .limit = (uint64_t)count, .out = &keys};
+    scan_slot(s, &x);
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, x.found);
+    fc_resp_put_raw(&s->out, keys.p, keys.n);
+    s->out.failed |= keys.failed;
+    fc_resp_out_free(&keys);
+}
+
+/* The subcommands that are declared but not implemented are those that change the topology of a Redis Cluster. */
+static void cluster(client *c, const fc_slice *args, uint32_t argc)
+{
+    server *s = c->s;
+    if (arg_is(args[1], "info"))
+        put_info(s);
+    else if (arg_is(args[1], "myid") || arg_is(args[1], "myshardid")) /* Sharded nodes host different sets of groups. */
+        kvs_reply_text(&s->out, s->node);
+    else if (arg_is(args[1], "nodes"))
+        put_nodes(s);
+    else if (arg_is(args[1], "slots"))
+        put_groups(s, put_slot_range);
+    else if (arg_is(args[1], "shards"))
+        put_groups(s, put_shard);
+    else if (arg_is(args[1], "keyslot"))
+        fc_resp_put_integer(&s->out, fc_crc16_slot(args[2].p, args[2].n));
+    else if (arg_is(args[1], "countkeysinslot"))
+        count_keys_in_slot(s, args[2]);
+    else if (arg_is(args[1], "getkeysinslot"))
+        put_keys_in_slot(s, args[2], args[3]);
+    else if (arg_is(args[1], "replicas") || arg_is(args[1], "slaves"))
+        put_replicas(s, args[2]);
+    else if (arg_is(args[1], "count-failure-reports"))
+        count_failure_reports(s, args[2]);
+    else if (arg_is(args[1], "links"))
+        put_links(s);
+    else if (arg_is(args[1], "saveconfig")) /* Every change of the cluster is saved when it is made. */
+        PUT_OK(&s->out);
+    else
+        PUT_ERROR(&s->out,
+                  "ERR The cluster assigns slots, replicas and leaders automatically. Add a node with the `join` "
+                  "setting, and remove one with `fastcore kv remove`");
+}
+
+/* Implements READONLY and READWRITE. */
+static void set_readonly(client *c, const fc_slice *args, uint32_t argc)
+{
+    c->readonly = arg_is(args[0], "readonly");
+    PUT_OK(&c->s->out);
+}
+
+/* ASKING does nothing, because a slot is never partly migrated. */
+static void asking(client *c, const fc_slice *args, uint32_t argc) { PUT_OK(&c->s->out); }
+
+static const fc_command cluster_subcommands[] = {
+    {SUBCOMMAND("cluster|addslots", -3, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|addslotsrange", -4, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|bumpepoch", 2, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|count-failure-reports", 3, "node-id", ADMIN | STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|countkeysinslot", 3, "slot", STALE, 0)},
+    {SUBCOMMAND("cluster|delslots", -3, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|delslotsrange", -4, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|failover", -2, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|flushslots", 2, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|forget", 3, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|getkeysinslot", 4, "slot count", STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|help", 2, "", ANY_STATE, 0)},
+    {SUBCOMMAND("cluster|info", 2, "", STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|keyslot", 3, "key", STALE, 0)},
+    {SUBCOMMAND("cluster|links", 2, "", STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|meet", -4, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|myid", 2, "", STALE, 0)},
+    {SUBCOMMAND("cluster|myshardid", 2, "", STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|nodes", 2, "", STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|replicas", 3, "node-id", ADMIN | STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|replicate", 3, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|reset", -2, NULL, ADMIN | NOSCRIPT | STALE, 0)},
+    {SUBCOMMAND("cluster|saveconfig", 2, "", ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|set-config-epoch", 3, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|setslot", -4, NULL, ADMIN | STALE | FC_COMMAND_NO_ASYNC_LOADING, 0)},
+    {SUBCOMMAND("cluster|shards", 2, "", STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|slaves", 3, "node-id", ADMIN | STALE, 0), .tips = VARIES},
+    {SUBCOMMAND("cluster|slots", 2, "", STALE, 0), .tips = VARIES},
+    {0},
+};
+
+const server_command kvs_cluster_commands[] = {
+    {COMMAND("cluster", -2, "cluster", "3.0.0", "Returns information about cluster nodes and hash slots.", 0, 0),
+     .run = cluster, .flags = CMD_SHARDED_ONLY, .c.subcommands = cluster_subcommands},
+    {COMMAND("readonly", 1, "cluster", "3.0.0", "Allows reads from replicas.", ANY_STATE | FAST, CAT_CONNECTION),
+     .run = set_readonly, .flags = CMD_SHARDED_ONLY},
+    {COMMAND("readwrite", 1, "cluster", "3.0.0", "Disables the reads from replicas that READONLY allowed.",
+             ANY_STATE | FAST, CAT_CONNECTION),
+     .run = set_readonly, .flags = CMD_SHARDED_ONLY},
+    {COMMAND("asking", 1, "cluster", "3.0.0", "Has no effect. Accepted for compatibility with Redis Cluster clients.",
+             FAST, CAT_CONNECTION),
+     .run = asking, .flags = CMD_SHARDED_ONLY},
+    {.c = {0}},
+};

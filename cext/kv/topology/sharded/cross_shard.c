@@ -1,0 +1,208 @@
+/* Whole-keyspace commands (SCAN, DBSIZE, FLUSHALL and others) on a cluster node. As in Redis Cluster, they cover only
+ * the keys that this node serves, so clients send them to every node. Reads use local state without confirming
+ * leadership. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/core/dispatch.h"
+#include "kv/core/levels.h"
+#include "kv/core/reply.h"
+#include "kv/topology/cluster/routing.h"
+
+#define SCAN_ARGS_MAX 16u
+#define CURSOR_SHARDS FC_KV_GROUPS_MAX /* A SCAN cursor modulo this value is the shard number. */
+
+/* Returns the client's consistency levels. Per-prefix rules do not apply, because whole-keyspace commands name no
+ * key. */
+static levels connection_levels(const client *c) { return kvs_levels_of(c, (fc_slice){NULL, 0}); }
+
+static bool is_served(const client *c, const shard *sh)
+{
+    return sh->number && (sh->replica.is_leader || (connection_levels(c).read == FC_KV_ANY && sh->replica.group));
+}
+
+static shard *next_served(const client *c, uint32_t from)
+{
+    shard *sh = shard_next(c->s, from);
+    while (sh && !is_served(c, sh))
+        sh = shard_next(c->s, sh->number + 1);
+    return sh;
+}
+
+/* --- reading ------------------------------------------------------------------------------------------------------ */
+
+static void count_keys(client *c)
+{
+    uint64_t keys = 0;
+    for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1))
+        keys += fc_keyspace_stats_of(sh->keyspace).keys;
+    fc_resp_put_integer(&c->s->out, (int64_t)keys);
+}
+
+/* RANDOMKEY: picks a shard with a probability proportional to its number of keys. */
+static void random_key(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    server *s = c->s;
+    uint64_t keys = 0;
+    shard *chosen = NULL;
+    for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
+        uint64_t shard_keys = fc_keyspace_stats_of(sh->keyspace).keys;
+        keys += shard_keys;
+        if (shard_keys && fc_hash_next(&s->rng) % keys < shard_keys)
+            chosen = sh;
+    }
+    if (!chosen) {
+        fc_resp_put_null(&s->out);
+        return;
+    }
+    fc_call call = kvs_shard_call(chosen);
+    kvs_run_command(chosen, command, args, argc, &call);
+}
+
+/* Returns the start of the next line of a RESP reply. */
+static const char *next_line(const char *p) { return (const char *)rawmemchr(p, '\n') + 1; }
+
+/* KEYS: concatenates the results of all shards. If one shard fails, its error is the reply. */
+static void join_keys(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    fc_resp_out *out = &c->s->out, all = fc_resp_out_growing(c->s->settings.output_bytes, out->protocol);
+    uint64_t total = 0;
+    size_t begin = out->n;
+    for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
+        fc_call call = kvs_shard_call(sh);
+        kvs_run_command(sh, command, args, argc, &call);
+        if (out->failed || out->p[begin] == FC_RESP_ERROR)
+            break;
+        const char *keys = next_line(out->p + begin);
+        total += strtoull(out->p + begin + 1, NULL, 10);
+        fc_resp_put_raw(&all, keys, (size_t)(out->p + out->n - keys));
+        out->n = begin;
+    }
+    if (out->n == begin && !out->failed) {
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, total);
+        fc_resp_put_raw(out, all.p, all.n);
+        out->failed |= all.failed;
+    }
+    fc_resp_out_free(&all);
+}
+
+/* SCAN visits the shards in order. Its cursor is (cursor within the shard) * CURSOR_SHARDS + (shard number). */
+static void scan(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    fc_resp_out *out = &c->s->out, one = fc_resp_out_growing(c->s->settings.output_bytes, out->protocol);
+    fc_slice shard_args[SCAN_ARGS_MAX];
+    char digits[FC_RESP_INTEGER_MAX];
+    int64_t cursor;
+    if (!arg_number(args[1], &cursor) || cursor < 0 || argc > SCAN_ARGS_MAX) {
+        PUT_ERROR(out, "ERR invalid cursor");
+        return;
+    }
+    uint32_t number = (uint32_t)((uint64_t)cursor % CURSOR_SHARDS);
+    shard *sh = next_served(c, number ? number : 1);
+    bool past_end = !sh;
+    /* If the cursor is past the last shard, run SCAN on the first shard just to validate its options. If this node
+     * serves no shard, the result is empty. */
+    if (past_end && !(sh = next_served(c, 1))) {
+        PUT_RAW(out, "*2\r\n$1\r\n0\r\n*0\r\n");
+        return;
+    }
+    uint64_t shard_cursor = sh->number == number ? (uint64_t)cursor / CURSOR_SHARDS : 0;
+    memcpy(shard_args, args, argc * sizeof *shard_args);
+    shard_args[1] = (fc_slice){digits, fc_resp_format_integer(digits, (int64_t)shard_cursor)};
+    fc_call call = kvs_shard_call(sh);
+    fc_keyspace_run(sh->keyspace, command, shard_args, argc, &call, &one);
+    if (one.failed || one.p[0] == FC_RESP_ERROR) {
+        out->failed |= one.failed;
+        fc_resp_put_raw(out, one.p, one.n);
+    } else if (past_end) {
+        PUT_RAW(out, "*2\r\n$1\r\n0\r\n*0\r\n");
+    } else { /* The reply has the lines "*2", "$<length>" and the cursor, followed by the keys. */
+        const char *next = next_line(next_line(one.p)), *keys = next_line(next);
+        shard_cursor = strtoull(next, NULL, 10);
+        const shard *next_shard = shard_cursor ? sh : next_served(c, sh->number + 1);
+        uint64_t all = next_shard ? shard_cursor * CURSOR_SHARDS + next_shard->number : 0;
+        PUT_RAW(out, "*2\r\n");
+        fc_resp_put_blob(out, digits, fc_resp_format_integer(digits, (int64_t)all));
+        fc_resp_put_raw(out, keys, (size_t)(one.p + one.n - keys));
+    }
+    fc_resp_out_free(&one);
+}
+
+/* --- writing ------------------------------------------------------------------------------------------------------ */
+
+bool kvs_cross_shard_part_done(client *c, size_t from)
+{
+    fc_resp_out *out = &c->s->out;
+    fc_slice reply = {out->p + from, out->n - from};
+    c->parts.failed |= fc_arg_starts_with(reply, "-");
+    c->parts.applied |= !fc_arg_starts_with(reply, "-ERR") && !fc_arg_starts_with(reply, "-OOM");
+    if (--c->parts.left) {
+        out->n = from;
+        return false;
+    }
+    if (c->parts.failed && c->parts.applied) {
+        out->n = from;
+        PUT_ERROR(out, "UNKNOWN A shard returned an error, so the command might be only partly applied. Retry it");
+    }
+    c->parts.failed = false;
+    return true;
+}
+
+/* Runs FLUSHALL, FLUSHDB or a change of the function libraries on every shard that this node leads. */
+static bool write_to_shards(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    size_t from = c->s->out.n;
+    const char *error = NULL;
+    if (command->flags & FC_COMMAND_SCRIPT)
+        error = kvs_shard_any(c->s) ? NULL : "READONLY This node leads no group. Send FUNCTION to every primary";
+    else if (argc > 2 || (argc == 2 && !arg_is(args[1], "async") && !arg_is(args[1], "sync")))
+        error = "ERR syntax error";
+    if (error) {
+        kvs_reply_error(&c->s->out, "%s", error);
+        kvs_count_error(c->s, command, from, false);
+        return true;
+    }
+    if (c->s->batches.waiting_bytes > c->s->batches.waiting_bytes_max)
+        return defer_request(c, HELD_RETRY);
+    uint32_t seq = c->replies.last_seq;
+    /* c->parts.left counts outstanding shard replies. Start at 1, so that it cannot reach 0 before the loop has visited
+     * every shard. */
+    c->parts.left = 1;
+    for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
+        if (!sh->replica.is_leader)
+            continue;
+        c->parts.left++;
+        kvs_enqueue_command(c, sh, command, ITEM_PART, args, argc, connection_levels(c).write);
+        if (c->replies.last_seq ==
+            seq) { /* The shard did not queue the command, because of backpressure or lack of memory. */
+            c->parts.failed = true;
+            kvs_cross_shard_part_done(c, from);
+        }
+        /* The per-shard commands share one reply sequence number, because the client gets a single reply. */
+        c->replies.last_seq = seq;
+    }
+    PUT_OK(&c->s->out);
+    if (kvs_cross_shard_part_done(c, from))
+        return true;
+    c->parts.applied = c->parts.failed || !(command->flags & FC_COMMAND_SCRIPT); /* No script has run yet. */
+    c->replies.last_seq = seq + 1;
+    kvs_client_hold(c, HELD_ORDER);
+    return true;
+}
+
+bool kvs_run_cross_shard(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    if (c->pending)
+        return defer_request(c, HELD_ORDER);
+    if (command->flags & FC_COMMAND_WRITES)
+        return write_to_shards(c, command, args, argc);
+    if (!strcmp(command->name, "dbsize"))
+        count_keys(c);
+    else if (!strcmp(command->name, "randomkey"))
+        random_key(c, command, args, argc);
+    else if (!strcmp(command->name, "scan"))
+        scan(c, command, args, argc);
+    else
+        join_keys(c, command, args, argc);
+    return true;
+}

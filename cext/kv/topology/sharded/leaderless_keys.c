@@ -1,0 +1,285 @@
+/* Connects the server to the store for keys that use leaderless (Dynamo-style) replication instead of Raft
+ * (fc/kv/leaderless.h). Any node of a sharded cluster accepts commands on these keys. They belong to no shard, and are
+ * stored in the subdirectory `available`. */
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <sys/eventfd.h>
+#include <unistd.h>
+
+#include "kv/commands/rows.h"
+#include "kv/core/data_dir.h"
+#include "kv/core/dispatch.h"
+#include "kv/core/reply.h"
+#include "kv/features/once.h"
+#include "leaderless_keys.h"
+
+struct leaderless_state {
+    server *s;
+    fc_leaderless *store;
+    fc_disk *directory;
+    fc_leaderless_node nodes[FC_LEADERLESS_NODES];
+    uint32_t nodes_count;
+    uint32_t pending; /* Clients that are waiting for a reply. */
+    fc_task tick_task;
+    fc_timer timer;
+    fc_wal_watch watch;
+    fc_io io; /* Polls the eventfd through which `watch` reports WAL syncs. */
+};
+
+/* --- events and timers -------------------------------------------------------------------------------------------- */
+
+/* Runs the leaderless store's periodic work, and requests a wake-up for when its next pending write is synced to
+ * disk. */
+static void tick(leaderless_state *x)
+{
+    fc_loop *loop = x->s->loop;
+    fc_wal *log = fc_leaderless_log(x->store);
+    fc_leaderless_tick(x->store, fc_loop_now_ms(loop), kvs_clock_ms(x->s));
+    fc_wal_pos pos = fc_leaderless_pending_pos(x->store);
+    if (pos != FC_WAL_NOTHING && !fc_wal_watch_for(log, &x->watch, pos))
+        fc_loop_later(loop, &x->tick_task);
+}
+
+static void on_tick(fc_loop *loop, fc_task *task)
+{
+    leaderless_state *x = FC_CONTAINER_OF(task, leaderless_state, tick_task);
+    if (x->store)
+        tick(x);
+}
+
+static void on_event(fc_loop *loop, fc_io *io, uint32_t events)
+{
+    leaderless_state *x = FC_CONTAINER_OF(io, leaderless_state, io);
+    uint64_t count;
+    if (read(io->fd, &count, sizeof count) == sizeof count)
+        fc_loop_later(loop, &x->tick_task);
+}
+
+/* Tells the leaderless replication store which nodes are connected, if that has changed. */
+static void update_connectivity(leaderless_state *x)
+{
+    bool changed = false;
+    for (uint32_t i = 0; i < x->nodes_count; i++) {
+        fc_leaderless_node *n = &x->nodes[i];
+        bool connected = n->id == x->s->settings.id || fc_kvserver_is_connected(x->s, n->id);
+        changed |= connected != n->connected;
+        n->connected = connected;
+    }
+    if (changed) {
+        /* Send this node's clock first, so that a new peer can check its own clock before it timestamps a write. */
+        kvs_peers_tick(x->s);
+        fc_leaderless_set_nodes(x->store, x->nodes, x->nodes_count);
+    }
+}
+
+static void on_timer(fc_timer *timer, void *ctx)
+{
+    fc_loop *loop = ctx;
+    leaderless_state *x = FC_CONTAINER_OF(timer, leaderless_state, timer);
+    update_connectivity(x);
+    tick(x);
+    fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + FC_LEADERLESS_TICK_MS);
+}
+
+int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *nodes, uint32_t count)
+{
+    leaderless_state *x = s->leaderless;
+    if (!x || count > FC_LEADERLESS_NODES)
+        return x ? -EINVAL : 0;
+    memcpy(x->nodes, nodes, count * sizeof *nodes);
+    x->nodes_count = count;
+    for (uint32_t i = 0; i < count; i++)
+        x->nodes[i].connected = false;
+    update_connectivity(x);
+    return 0;
+}
+
+/* --- lifecycle ---------------------------------------------------------------------------------------------------- */
+
+static void on_send(void *owner, uint64_t to, fc_slice text)
+{
+    const leaderless_state *x = owner;
+    kvs_peers_send(x->s, PEER_LEADERLESS, to, text);
+}
+
+static fc_hash_key derive_key(const char *secret)
+{
+    uint64_t hash[2];
+    fc_hash128(&(fc_hash_key){0}, secret, strlen(secret), hash);
+    return (fc_hash_key){hash[0], hash[1]};
+}
+
+int kvs_leaderless_open(server *s, fc_kv_diagnostic *diagnostic)
+{
+    const fc_kv_settings *o = &s->settings;
+    fc_leaderless_error reason = {0};
+    fc_leaderless_options options = {.id = o->id, .spaces_count = o->spaces_count, .send = on_send};
+    if (!o->spaces_count)
+        return 0;
+    if (!is_sharded(s))
+        return -EINVAL;
+    options.secret = derive_key(o->secret);
+    if (o->alternate_secret[0])
+        options.alternate_secret = derive_key(o->alternate_secret);
+    memcpy(options.spaces, o->spaces, sizeof options.spaces);
+    leaderless_state *x = s->leaderless = calloc(1, sizeof *x);
+    if (!x)
+        return -ENOMEM;
+    x->s = s;
+    options.owner = x;
+    int error = kvs_data_dir_prepare_leaderless(s->disk, diagnostic);
+    if (error)
+        return error;
+    error = fc_disk_open_subdir(s->disk, "available", &x->directory);
+    if (!error)
+        error = fc_leaderless_open(x->directory, &options, &reason, &x->store);
+    snprintf(diagnostic->text, sizeof diagnostic->text, "%s", reason.text);
+    if (error)
+        return error;
+    fc_wal_report log;
+    fc_wal_get_report(fc_leaderless_log(x->store), &log);
+    kvs_data_dir_report_torn_tail("available/", &log);
+    kvs_data_dir_expect_leaderless(s->disk);
+    return 0;
+}
+
+bool kvs_leaderless_is_full(const server *s)
+{
+    fc_wal_report log = {0};
+    if (s->leaderless && s->leaderless->store)
+        fc_wal_get_report(fc_leaderless_log(s->leaderless->store), &log);
+    return log.full;
+}
+
+int kvs_leaderless_start(server *s)
+{
+    leaderless_state *x = s->leaderless;
+    if (!x)
+        return 0;
+    int fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
+    if (fd < 0)
+        return -errno;
+    x->tick_task.fn = on_tick;
+    x->timer.fn = on_timer;
+    x->io = (fc_io){.fn = on_event, .fd = fd};
+    x->watch = (fc_wal_watch){.event_fd = fd, .wanted = FC_WAL_NOTHING};
+    int error = fc_loop_watch(s->loop, &x->io, EPOLLIN);
+    if (error < 0) {
+        close(fd);
+        return error;
+    }
+    fc_wal_watch_add(fc_leaderless_log(x->store), &x->watch);
+    tick(x); /* Run the first tick now, to give the leaderless store the current time. */
+    fc_loop_timer(s->loop, &x->timer, fc_loop_now_ms(s->loop) + FC_LEADERLESS_TICK_MS);
+    return 0;
+}
+
+int kvs_leaderless_stop(server *s)
+{
+    leaderless_state *x = s->leaderless;
+    if (!x || !x->store)
+        return 0;
+    if (x->io.fn) {
+        fc_loop_timer_cancel(s->loop, &x->timer);
+        fc_wal_watch_remove(fc_leaderless_log(x->store), &x->watch);
+        fc_loop_unwatch(s->loop, &x->io);
+        close(x->io.fd);
+    }
+    fc_leaderless *store = x->store;
+    x->store = NULL;
+    return fc_leaderless_close(store);
+}
+
+void kvs_leaderless_free(server *s)
+{
+    kvs_leaderless_stop(s);
+    if (s->leaderless && s->leaderless->directory)
+        fc_disk_close(s->leaderless->directory);
+    free(s->leaderless);
+}
+
+bool kvs_leaderless_is_idle(const server *s) { return !s->leaderless || !s->leaderless->pending; }
+
+fc_leaderless *kvs_leaderless_store(const server *s) { return s->leaderless ? s->leaderless->store : NULL; }
+
+fc_leaderless_stats kvs_leaderless_stats(const server *s)
+{
+    return kvs_leaderless_store(s) ? fc_leaderless_stats_of(s->leaderless->store) : (fc_leaderless_stats){0};
+}
+
+/* --- commands ----------------------------------------------------------------------------------------------------- */
+
+const fc_command kvs_leaderless_commands[] = {
+    {"delseen", -2, .flags = WRITE | FAST, GROUP_STRING, .keys = {KEY(1, DELETES)}},
+    {"siblings", -2, .flags = READONLY | FAST, GROUP_STRING, .keys = {KEY(1, READS)}},
+    {0},
+};
+
+bool kvs_has_leaderless_key(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    const fc_leaderless *store = s->leaderless->store;
+    if (!store)
+        return false;
+    if (!command) /* A command that the server does not know may be specific to leaderless keys, such as SIBLINGS. */
+        return argc > 1 && fc_leaderless_space_of(store, args[1]);
+    if (as_server_command(command))
+        return false;
+    uint32_t first = fc_command_first_key(command);
+    if (has_fixed_key(command))
+        return first && first < argc && fc_leaderless_space_of(store, args[first]);
+    uint32_t *at = malloc(argc * sizeof *at);
+    int n = at ? fc_command_keys(command, args, argc, at, argc) : 0;
+    bool any = false;
+    for (int i = 0; i < n && !any; i++)
+        any = fc_leaderless_space_of(store, args[at[i]]);
+    free(at);
+    return any;
+}
+
+static void on_reply(void *ctx, fc_slice reply)
+{
+    client *c = ctx;
+    fc_resp_out *out = &c->s->out;
+    c->s->leaderless->pending--;
+    size_t from = out->n;
+    fc_resp_put_raw(out, reply.p, reply.n);
+    if (c == c->s->current) { /* The command completed synchronously, so the request loop sends the reply. */
+        c->pending--;
+        return;
+    }
+    kvs_client_finish_reply(c, from);
+    kvs_client_deliver(c, from);
+    kvs_client_complete_pending(c, 1);
+}
+
+bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc)
+{
+    leaderless_state *x = c->s->leaderless;
+    if (c->pending)
+        return defer_request(c, HELD_ORDER);
+    if (c->multi.commands) {
+        PUT_ERROR(&c->s->out, "ERR Leaderless keys cannot be used in transactions");
+        c->multi.failed = true;
+        return true;
+    }
+    c->pending++;
+    x->pending++;
+    fc_leaderless_set_time(x->store, fc_loop_now_ms(c->s->loop), kvs_clock_ms(c->s));
+    fc_leaderless_command(x->store, args, argc, c->protocol, on_reply, c);
+    if (c->pending)
+        kvs_client_hold(c, HELD_ORDER);
+    fc_loop_later(c->s->loop, &x->tick_task);
+    return true;
+}
+
+void kvs_leaderless_receive(server *s, uint64_t from, fc_slice text)
+{
+    if (!kvs_leaderless_store(s))
+        return;
+    fc_leaderless_set_time(s->leaderless->store, fc_loop_now_ms(s->loop), kvs_clock_ms(s));
+    fc_leaderless_receive(s->leaderless->store, from, text);
+    fc_loop_later(s->loop, &s->leaderless->tick_task);
+}

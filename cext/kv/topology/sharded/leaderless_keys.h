@@ -1,0 +1,33 @@
+/* Commands on keys that use leaderless replication (leaderless.c), and rejection of key prefixes whose settings differ
+ * between nodes (prefix_policy.c). */
+#pragma once
+
+#include "kv/core/server.h"
+
+typedef struct leaderless_state leaderless_state;
+
+int kvs_leaderless_open(server *s, fc_kv_diagnostic *diagnostic);
+bool kvs_leaderless_is_full(const server *s);
+int kvs_leaderless_start(server *s);
+/* Replies to all pending commands and closes the store. Returns 0 or a disk error. */
+int kvs_leaderless_stop(server *s);
+void kvs_leaderless_free(server *s);
+/* Returns whether no client is waiting for a leaderless command. */
+bool kvs_leaderless_is_idle(const server *s);
+/* Returns the store of leaderless keys, or NULL if it is not configured or is closed. */
+fc_leaderless *kvs_leaderless_store(const server *s);
+fc_leaderless_stats kvs_leaderless_stats(const server *s);
+/* Returns whether a request names a key that uses leaderless replication. `command` is NULL for an unknown command.
+ * REQUIRES: s->leaderless is not NULL. */
+bool kvs_has_leaderless_key(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
+/* Runs a command on keys that use leaderless replication. Returns false without running it if the client's earlier
+ * commands must finish first. */
+bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc);
+void kvs_leaderless_receive(server *s, uint64_t from, fc_slice text);
+
+/* Returns the error reply if a key of the request has a prefix that fc_kvserver_set_prefixes disabled, or NULL.
+ * `command` is NULL for an unknown command. */
+const char *kvs_find_prefix_error(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
+
+/* The commands that exist only for leaderless keys, for access control. The leaderless store executes them. */
+extern const fc_command kvs_leaderless_commands[];

@@ -1,0 +1,50 @@
+/* Handles key prefixes that use leaderless (Dynamo-style) replication but are configured differently on different
+ * nodes. Commands on such keys either use larger quorums or are rejected. */
+#include <errno.h>
+#include <stdlib.h>
+
+#include "fc/kv/args.h"
+#include "kv/core/dispatch.h"
+#include "kv/features/once.h"
+#include "leaderless_keys.h"
+
+int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint32_t count)
+{
+    fc_kv_prefix *refused = malloc((count + 1) * sizeof *refused);
+    if (!refused)
+        return -ENOMEM;
+    free(s->cluster.refused);
+    s->cluster.refused = refused;
+    s->cluster.refused_count = 0;
+    for (const fc_kv_prefix *p = prefixes; p < prefixes + count; p++) {
+        if (p->error[0])
+            refused[s->cluster.refused_count++] = *p;
+        if (kvs_leaderless_store(s))
+            fc_leaderless_adjust(kvs_leaderless_store(s), p->prefix, p->r, p->w, p->error[0]);
+    }
+    return 0;
+}
+
+static const char *find_key_error(const server *s, fc_slice key)
+{
+    for (const fc_kv_prefix *p = s->cluster.refused; p < s->cluster.refused + s->cluster.refused_count; p++)
+        if (fc_arg_starts_with(key, p->prefix))
+            return p->error;
+    return NULL;
+}
+
+const char *kvs_find_prefix_error(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    if (!command) /* An unknown command may be a leaderless one, such as SIBLINGS, whose key is args[1]. */
+        return argc > 1 ? find_key_error(s, args[1]) : NULL;
+    if (as_server_command(command) || !has_arity(command, argc))
+        return NULL;
+    uint32_t *at = malloc(argc * sizeof *at);
+    if (!at)
+        return "OOM not enough memory for the command's arguments";
+    const char *error = NULL;
+    for (int i = 0, n = kvs_command_keys(command, args, argc, at, argc); i < n && !error; i++)
+        error = find_key_error(s, args[at[i]]);
+    free(at);
+    return error;
+}
