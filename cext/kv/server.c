@@ -10,6 +10,7 @@
 #include "fc/net/accept.h"
 #include "kv/admin/admin.h"
 #include "kv/admin/config/effective.h"
+#include "kv/assembly.h"
 #include "kv/core/capacity.h"
 #include "kv/core/data_dir.h"
 #include "kv/core/snapshot.h"
@@ -176,7 +177,8 @@ static bool init_buffer_and_seeds(server *s)
 
 server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
 {
-    server *s = calloc(1, sizeof *s);
+    kvs_load_features();
+    server *s = calloc(1, kvs_server_bytes());
     if (!s)
         return NULL;
     s->disk = disk;
@@ -199,6 +201,8 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     kvs_notifications_set(s, s->settings.notify_events);
     s->get = fc_command_find((fc_slice){"get", 3});
     s->connections.keepalive_s = KEEPALIVE_S;
+    RUN_HOOK(init, s);
+    kvs_update_active_features(s);
     kvs_update_timing(s);
     if (init_buffer_and_seeds(s) && kvs_acl_init(s))
         return s;
@@ -215,6 +219,9 @@ int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_diagno
     int error = settings->id ? load_cluster_node(s, diagnostic) : load_standalone(s, diagnostic);
     if (!error)
         error = kvs_config_open(s, diagnostic);
+    FOR_HOOKS (f, kvs_features, open)
+        if (!error)
+            error = (*f)->open(s, diagnostic);
     if (!error)
         error = kvs_leaderless_open(s, diagnostic);
     if (error) {
@@ -265,8 +272,12 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
     s->stats.last_snapshot_ms = fc_wall_ns() / FC_NS_PER_MS; /* As in Redis, the data counts as saved at the start. */
     s->users_unconfirmed = s->settings.replicated;
     kvs_config_refresh(s);
+    FOR_HOOKS (f, kvs_features, start)
+        if (!error)
+            error = (*f)->start(s);
     kvs_eviction_reset(s);
-    error = kvs_leaderless_start(s);
+    if (!error)
+        error = kvs_leaderless_start(s);
     if (error)
         return error;
     fc_loop_timer(loop, &s->housekeeping, fc_loop_now_ms(loop) + HOUSEKEEPING_MS);
@@ -406,6 +417,8 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
     server *s = FC_CONTAINER_OF(timer, server, housekeeping);
     kvs_clock_tick(s);
     kvs_config_tick(s);
+    RUN_HOOK(tick, s);
+    kvs_update_active_features(s);
     FOR_SHARDS (s, sh) {
         kvs_shard_log_time(sh);
         fc_keyspace_set_access_time(sh->keyspace, kvs_clock_ms(s));
@@ -547,6 +560,7 @@ void fc_kvserver_free(fc_kvserver *s)
     if (s->host)
         fc_raft_host_free(s->host);
     kvs_registry_drop_node(s, 0);
+    RUN_HOOK(free, s);
     kvs_slowlog_clear(s);
     kvs_counts_clear(&s->counts);
     free(s->latency.events);
@@ -642,6 +656,7 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     /* Do not report a recovery while the Raft log or the server still rejects writes because of this node's disk. */
     bool rejects_writes = (s->host && fc_raft_host_stats_of(s->host).full) || (s->stats.full && is_disk_full(s));
     stats.full = log.full || kvs_leaderless_is_full(s) || rejects_writes;
+    RUN_HOOK(add_stats, s, &stats);
     return stats;
 }
 

@@ -5,7 +5,6 @@
 #include "admin.h"
 #include "kv/admin/config/effective.h"
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"
 #include "kv/features/acl/acl.h"
@@ -350,8 +349,12 @@ static const fc_command acl_subcommands[] = {
     {0},
 };
 
-const server_command kvs_acl_commands[] = {
+static const server_command commands[] = {
     {COMMAND("acl", -2, "server", "6.0.0", "Manages users and their permissions.", 0, 0), .run = acl,
      .prepare = prepare, .flags = CMD_READS_STATE, .c.subcommands = acl_subcommands},
     {.c = {0}},
+};
+
+feature kvs_acl_command_feature = {
+    .commands = commands,
 };

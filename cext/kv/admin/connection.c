@@ -6,7 +6,6 @@
 
 #include "admin.h"
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
@@ -141,6 +140,7 @@ void kvs_client_clear_state(client *c)
     kvs_monitor_end(c);
     kvs_tracking_stop(c);
     kvs_backup_end(c);
+    RUN_HOOK(client_reset, c);
 }
 
 /* --- CLIENT ------------------------------------------------------------------------------------------------------- */
@@ -493,7 +493,7 @@ static const fc_command client_subcommands[] = {
     {0},
 };
 
-const server_command kvs_connection_commands[] = {
+static const server_command commands[] = {
     {COMMAND("ping", -1, "connection", "1.0.0", "Checks that the server is responding.", FAST, CAT_CONNECTION),
      .c.tips = REQUEST("all_shards") RESPONSE("all_succeeded"), .flags = CMD_PUBSUB_OK | CMD_BATCHABLE,
      .c.syntax = "[message]", .run = ping},
@@ -515,4 +515,8 @@ const server_command kvs_connection_commands[] = {
              NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_NO_AUTH | FC_COMMAND_ALLOW_BUSY, CAT_CONNECTION),
      .flags = CMD_NOT_QUEUED | CMD_PUBSUB_OK, .run = reset},
     {.c = {0}},
+};
+
+feature kvs_connection_feature = {
+    .commands = commands,
 };

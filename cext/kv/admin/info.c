@@ -8,7 +8,6 @@
 #include "admin.h"
 #include "kv/admin/config/parameter.h"
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/topology/cluster/routing.h"
 #include "kv/topology/wait.h"
@@ -352,7 +351,7 @@ static void role(client *c, const fc_slice *args, uint32_t argc)
     fc_resp_put_integer(out, (int64_t)offset_of(s));
 }
 
-const server_command kvs_admin_commands[] = {
+static const server_command commands[] = {
     {COMMAND("info", -1, "server", "1.0.0", "Returns information and statistics about the server.", ANY_STATE,
              CAT_DANGEROUS),
      .c.tips = VARIES REQUEST("all_shards") RESPONSE("special"), .c.syntax = "[section...]", .flags = CMD_BATCHABLE,
@@ -371,4 +370,8 @@ const server_command kvs_admin_commands[] = {
              CAT_ADMIN | CAT_DANGEROUS),
      .flags = CMD_BATCHABLE, .run = role},
     {.c = {0}},
+};
+
+feature kvs_info_feature = {
+    .commands = commands,
 };

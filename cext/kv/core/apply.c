@@ -1,4 +1,5 @@
 /* Applies committed log entries, either from a batch whose clients await replies or by replaying the entry's bytes. */
+#include <stdlib.h>
 #include <string.h>
 
 #include "capacity.h"
@@ -16,6 +17,7 @@
 #include "kv/topology/cluster/routing.h"
 #include "prefetch.h"
 #include "reply.h"
+#include "timing.h"
 
 static fc_call call_at(shard *sh, const batch *b, const item *it)
 {
@@ -253,10 +255,15 @@ static void replay_broadcast(server *s, const server_command *handler, const fc_
 {
     if (!s->loop)
         return;
-    client nobody = {.s = s, .conn.dead = true, .protocol = 2, .is_broadcasting = true};
+    client *nobody = kvs_client_new(s);
+    if (!nobody) /* Skipping the command would make this node differ from the others. */
+        fc_out_of_memory(0);
+    nobody->conn.dead = true;
+    nobody->is_broadcasting = true;
     size_t replies = s->out.n;
     bool failed = s->out.failed;
-    handler->run(&nobody, args, argc);
+    handler->run(nobody, args, argc);
+    free(nobody);
     s->out.n = replies;
     s->out.failed = failed;
 }

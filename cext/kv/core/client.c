@@ -18,6 +18,7 @@
 #include "kv/topology/wait.h"
 #include "prefetch.h"
 #include "reply.h"
+#include "timing.h"
 
 #define HELD_IN_BYTES (1u << 20) /* Maximum input buffered while a client's requests are paused. */
 /* With this many unsent bytes, a client's requests are paused until its output drains to OUT_LOW. */
@@ -97,6 +98,7 @@ static void free_client(client *c)
         free(c->replies.reorder[i]);
     free(c->replies.reorder);
     kvs_acl_release_client(c);
+    RUN_HOOK(client_free, c);
     fc_resp_request_free(&c->request);
     free(c->in.p);
     free(c->replies.pushes.p);
@@ -172,11 +174,16 @@ static void enable_keepalive(int fd, int idle_s)
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &(int){KEEPALIVE_PROBES}, sizeof(int));
 }
 
-static client *new_client(server *s)
+client *kvs_client_new(server *s)
 {
-    client *c = malloc(sizeof *c);
-    if (c)
-        *c = (client){.s = s, .protocol = 2, .replies.next_seq = 1, .read = -1, .write = -1};
+    client *c = calloc(1, kvs_client_bytes());
+    if (!c)
+        return NULL;
+    c->s = s;
+    c->protocol = 2;
+    c->replies.next_seq = 1;
+    c->read = -1;
+    c->write = -1;
     return c;
 }
 
@@ -191,7 +198,7 @@ bool kvs_client_admits(server *s, fc_addr peer, bool tls)
 
 int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
 {
-    client *c = new_client(s);
+    client *c = kvs_client_new(s);
     if (!c)
         return -ENOMEM;
     c->peer = *peer;
@@ -208,6 +215,7 @@ int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
     }
     enable_keepalive(fd, (int)s->connections.keepalive_s);
     kvs_acl_reset_client(c);
+    RUN_HOOK(client_open, c);
     c->conn.out_high = OUT_HIGH;
     c->conn.out_low = OUT_LOW;
     c->id = ++s->connections.next_id;
@@ -231,7 +239,7 @@ int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
 
 client *kvs_client_for_call(server *s, fc_kv_call *call)
 {
-    client *c = new_client(s);
+    client *c = kvs_client_new(s);
     if (!c)
         return NULL;
     c->call = call;
@@ -257,6 +265,7 @@ void kvs_client_close(client *c)
     kvs_client_clear_state(c);
     kvs_tracking_forget_target(c);
     kvs_wait_end(c);
+    RUN_HOOK(client_close, c);
     kvs_client_drop_tail(c);
     if (c->held & HELD_RETRY) {
         client **at = &s->connections.held_first;

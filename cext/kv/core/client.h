@@ -174,6 +174,8 @@ struct client {
 /* Returns the database in which the client's next command will run. */
 static inline uint8_t client_db(const client *c) { return c->multi.commands ? c->multi.db : c->db; }
 
+/* Returns a client that has neither a connection nor a user, or NULL if memory is exhausted. */
+client *kvs_client_new(server *s);
 /* Returns whether a client may connect. Unauthenticated ones share the connections that the others leave. */
 bool kvs_client_admits(server *s, fc_addr peer, bool tls);
 /* Creates a client for an accepted socket, with TLS unless `securer` is NULL. Returns 0 or -errno. On failure, the

@@ -3,51 +3,57 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "command_table.h"
 #include "dispatch.h"
-#include "kv/features/once.h"
-#include "kv/features/scripting/scripting.h"
 #include "reply.h"
 #include "spec.h"
 
 /* --- command lookup ----------------------------------------------------------------------------------------------- */
 
-static const server_command *const SERVER_COMMANDS[] = {
-    kvs_connection_commands, kvs_transaction_commands, kvs_pubsub_commands,  kvs_introspection_commands,
-    kvs_config_commands,     kvs_admin_commands,       kvs_slowlog_commands, kvs_cluster_commands,
-    kvs_script_commands,     kvs_consistency_commands, kvs_acl_commands,     kvs_backup_commands,
-    kvs_monitor_commands,    kvs_latency_commands,     kvs_save_commands,    kvs_unsupported_commands,
-    kvs_database_commands,   kvs_sentinel_commands};
+/* The commands of the features, in the order of their lookup. Constant after kvs_index_commands. */
+static const fc_command *keyed_commands[SPECS_MAX];
+static const fc_command *server_commands[SPECS_MAX];
+static const server_command *keyless_commands[SPECS_MAX];
 
-/* Commands that have keys but are not implemented by the keyspace. */
-static const fc_command *const KEYED[] = {&kvs_eval_command,       &kvs_evalsha_command, &kvs_eval_ro_command,
-                                          &kvs_evalsha_ro_command, &kvs_fcall_command,   &kvs_fcall_ro_command,
-                                          &kvs_once_command};
-
-/* Returns the server command called `name`, or NULL. A linear search suffices: there are about fifty of them, mostly
- * used during connection setup. */
-static const fc_command *find_server_command(fc_slice name)
+void kvs_index_commands(void)
 {
-    for (size_t i = 0; i < FC_ARRAY_LEN(KEYED); i++)
-        if (arg_is(name, KEYED[i]->name))
-            return KEYED[i];
-    for (size_t i = 0; i < FC_ARRAY_LEN(SERVER_COMMANDS); i++)
-        for (const server_command *c = SERVER_COMMANDS[i]; c->c.name; c++)
-            if (arg_is(name, c->c.name))
-                return &c->c;
-    return NULL;
+    size_t count = 0;
+    FOR_HOOKS (f, kvs_features, keyed_commands)
+        for (const fc_command *const *row = (*f)->keyed_commands; *row; row++)
+            keyed_commands[count++] = *row;
+    count = 0;
+    FOR_HOOKS (f, kvs_features, commands)
+        for (const server_command *row = (*f)->commands; row->c.name; row++)
+            server_commands[count++] = &row->c;
+    count = 0;
+    FOR_HOOKS (f, kvs_features, keyless_commands)
+        for (const server_command *row = (*f)->keyless_commands; row->c.name; row++)
+            keyless_commands[count++] = row;
+}
+
+/* A linear search suffices: the features have about fifty commands, most of them used only to set up a connection. */
+static const fc_command *find_in(const fc_command *const *list, fc_slice name)
+{
+    while (*list && !arg_is(name, (*list)->name))
+        list++;
+    return *list;
 }
 
 const fc_command *kvs_command_find(fc_slice name)
 {
-    const fc_command *c = fc_command_find(name);
-    return c ? c : find_server_command(name);
+    const fc_command *found = fc_command_find(name);
+    if (!found)
+        found = find_in(keyed_commands, name);
+    if (!found)
+        found = find_in(server_commands, name);
+    return found;
 }
 
 const server_command *kvs_find_keyless(const fc_command *c)
 {
-    for (const server_command *handler = kvs_keyless_commands; handler->c.name; handler++)
-        if (c->run && !strcmp(handler->c.name, c->name))
-            return handler;
+    for (const server_command *const *row = keyless_commands; *row; row++)
+        if (c->run && !strcmp((*row)->c.name, c->name))
+            return *row;
     return NULL;
 }
 
@@ -58,11 +64,10 @@ uint32_t kvs_list_commands(const fc_command **to, uint32_t capacity)
     uint32_t n = 0;
     for (uint32_t i = 0; i < count && n < capacity; i++)
         to[n++] = all[i];
-    for (size_t i = 0; i < FC_ARRAY_LEN(SERVER_COMMANDS); i++)
-        for (const server_command *c = SERVER_COMMANDS[i]; c->c.name && n < capacity; c++)
-            to[n++] = &c->c;
-    for (size_t i = 0; i < FC_ARRAY_LEN(KEYED) && n < capacity; i++)
-        to[n++] = KEYED[i];
+    for (size_t i = 0; server_commands[i] && n < capacity; i++)
+        to[n++] = server_commands[i];
+    for (size_t i = 0; keyed_commands[i] && n < capacity; i++)
+        to[n++] = keyed_commands[i];
     return n;
 }
 

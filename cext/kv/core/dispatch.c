@@ -7,7 +7,6 @@
 #include "dispatch.h"
 #include "fc/base/slice.h"
 #include "kv/admin/admin.h"
-#include "kv/admin/config/overrides.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
 #include "kv/features/once.h"
@@ -20,6 +19,7 @@
 #include "kv/topology/wait.h"
 #include "reply.h"
 #include "spec.h"
+#include "timing.h"
 
 /* --- admission ---------------------------------------------------------------------------------------------------- */
 

@@ -21,6 +21,7 @@
 #include "fc/base/budget.h"
 #include "fc/base/crc16.h"
 #include "fc/base/hash.h"
+#include "feature.h"
 #include "kv/topology/cluster/peers.h"
 #include "kv/topology/replicated/sentinel.h"
 #include "reclaim.h"
@@ -134,6 +135,8 @@ struct fc_kvserver {
     fc_disk *disk;
     fc_kv_settings settings;
     const topology *topology;
+    /* The features whose hooks of the request path are called, followed by NULL. */
+    const feature *active_features[FEATURES_MAX + 1];
     fc_kv_stats stats;
     uint64_t started_ms; /* Event loop time at which the server started. */
     char node[41];
@@ -198,9 +201,6 @@ struct fc_kvserver {
     bool users_unconfirmed;
     char *remembered[PARAMETERS_MAX]; /* Values of the tuning options that CONFIG SET has changed. */
 };
-
-/* Returns a server without shards or a log, or NULL if memory is exhausted. */
-server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings);
 
 /* Returns the first shard whose number is at least `number`, or NULL. */
 static inline shard *shard_next(const server *s, uint32_t number)

@@ -1,8 +1,6 @@
-/* An index of all commands and subcommands by name and by ID, which is built at load time. */
+/* An index of all commands and subcommands by name and by ID. */
 #include "spec.h"
-#include "dispatch.h"
 #include "kv/features/once.h"
-#include "kv/topology/sharded/leaderless_keys.h"
 #include "reply.h"
 
 #define SLOTS (4 * SPECS_MAX)
@@ -44,13 +42,14 @@ static void add_spec(const fc_command *spec)
         add_spec(&spec->subcommands[i]);
 }
 
-__attribute__((constructor)) static void register_specs(void)
+void kvs_index_specs(void)
 {
     const fc_command *all[SPECS_MAX];
     for (uint32_t i = 0, count = kvs_list_commands(all, SPECS_MAX); i < count; i++)
         add_spec(kvs_find_keyless(all[i]) ? &kvs_find_keyless(all[i])->c : all[i]);
-    for (const fc_command *c = kvs_leaderless_commands; c->name; c++)
-        add_spec(c);
+    FOR_HOOKS (f, kvs_features, intercepted_commands)
+        for (const fc_command *c = (*f)->intercepted_commands; c->name; c++)
+            add_spec(c);
 }
 
 const fc_command *kvs_spec_at(uint32_t id) { return id < spec_count ? by_id[id + 1] : NULL; }

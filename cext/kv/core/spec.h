@@ -14,6 +14,8 @@ extern const char *const kvs_spec_flag_names[], *const kvs_category_names[], *co
 static inline bool is_subcommand(const fc_command *spec) { return strchr(spec->name, '|') != NULL; }
 static inline uint32_t reported_flags(const fc_command *spec) { return spec->flags & ~spec->unreported; }
 
+/* Assigns the IDs. REQUIRES: kvs_index_commands has run. */
+void kvs_index_specs(void);
 /* Returns the specification with this ID, or NULL after the last one. IDs start at 0, and are below SPECS_MAX. */
 const fc_command *kvs_spec_at(uint32_t id);
 uint32_t kvs_spec_id(const fc_command *spec);

@@ -1,5 +1,4 @@
-/* The timing of commands, for their statistics, SLOWLOG and the time slices of clients. */
-#include "dispatch.h"
+#include "timing.h"
 
 static uint64_t read_clock(clockid_t clock)
 {

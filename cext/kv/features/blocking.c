@@ -10,7 +10,6 @@
 #include "blocking.h"
 #include "fc/base/event.h"
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/levels.h"
 #include "kv/core/reply.h"
 #include "kv/topology/cluster/routing.h"

@@ -4,7 +4,6 @@
 #include <stdlib.h>
 
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/levels.h"
 #include "kv/core/reply.h"
 #include "once.h"
@@ -104,10 +103,14 @@ static const fc_command consistency_subcommands[] = {
     {0},
 };
 
-const server_command kvs_consistency_commands[] = {
+static const server_command commands[] = {
     {COMMAND("consistency", -1, "connection", "fastcore",
              "Gets or sets the connection's read consistency and write durability.", NOSCRIPT | ANY_STATE | FAST,
              CAT_CONNECTION),
      .run = consistency, .c.subcommands = consistency_subcommands},
     {.c = {0}},
+};
+
+feature kvs_consistency_feature = {
+    .commands = commands,
 };

@@ -3,7 +3,6 @@
 #include "kv/commands/commands.h"
 #include "kv/commands/rows.h"
 #include "kv/core/database.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "once.h"
 
@@ -28,7 +27,7 @@ static void select_database(client *c, const fc_slice *args, uint32_t argc)
 
 void kvs_predict_select(const server *s, const fc_command *command, const fc_slice *args, uint8_t *db)
 {
-    if (command != &kvs_database_commands[0].c)
+    if (command->run || strcmp(command->name, "select"))
         return;
     fc_resp_out ignored = fc_resp_out_growing(1024, 2);
     kvs_select_database(s, args[1], db, &ignored);
@@ -54,9 +53,13 @@ const char *kvs_find_database_error(const server *s, const fc_command *command, 
     return NULL;
 }
 
-const server_command kvs_database_commands[] = {
+static const server_command commands[] = {
     {COMMAND("select", 2, "connection", "1.0.0", "Selects the connection's database.", ANY_STATE | FAST,
              CAT_CONNECTION),
      .c.syntax = "index", .flags = CMD_OVERTAKES, .run = select_database},
     {.c = {0}},
+};
+
+feature kvs_database_feature = {
+    .commands = commands,
 };

@@ -4,9 +4,9 @@
 
 #include "kv/admin/admin.h"
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"
+#include "kv/core/timing.h"
 
 #define COARSE_THRESHOLD_US 10000u /* The coarse clock suffices for thresholds of at least this. */
 #define SAMPLES_MAX 160u
@@ -259,8 +259,12 @@ static const fc_command latency_subcommands[] = {
     {0},
 };
 
-const server_command kvs_latency_commands[] = {
+static const server_command commands[] = {
     {COMMAND("latency", -2, "server", "2.8.13", "Reports latency spikes and the durations of commands.", 0, 0),
      .flags = CMD_BATCHABLE, .run = latency, .c.subcommands = latency_subcommands},
     {.c = {0}},
+};
+
+feature kvs_latency_feature = {
+    .commands = commands,
 };

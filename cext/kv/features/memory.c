@@ -7,7 +7,6 @@
 
 #include "kv/admin/admin.h"
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 
 memory_usage kvs_memory_usage(server *s)
@@ -132,7 +131,7 @@ static const fc_command xinfo_subcommands[] = {
     {0},
 };
 
-const server_command kvs_keyless_commands[] = {
+static const server_command commands[] = {
     {COMMAND("memory", -2, "server", "4.0.0", "Reports memory usage.", 0, 0), .flags = CMD_BATCHABLE, .run = memory,
      .c.subcommands = memory_subcommands},
     {COMMAND("object", -2, "generic", "2.2.3", "Returns internal details of a key's value.", 0, 0),
@@ -142,4 +141,8 @@ const server_command kvs_keyless_commands[] = {
     {COMMAND("xinfo", -2, "stream", "5.0.0", "Inspects a stream.", 0, 0), .run = reject_subcommand,
      .c.subcommands = xinfo_subcommands},
     {.c = {0}},
+};
+
+feature kvs_memory_feature = {
+    .keyless_commands = commands,
 };

@@ -5,7 +5,6 @@
 
 #include "kv/admin/admin.h"
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"
 
@@ -84,9 +83,13 @@ static void monitor(client *c, const fc_slice *args, uint32_t argc)
         PUT_OK(&c->s->out);
 }
 
-const server_command kvs_monitor_commands[] = {
+static const server_command commands[] = {
     {COMMAND("monitor", 1, "server", "1.0.0", "Streams every command that the server receives.",
              ADMIN | NOSCRIPT | ANY_STATE | FC_COMMAND_NO_MULTI, 0),
      .run = monitor, .c.unreported = FC_COMMAND_NO_MULTI},
     {.c = {0}},
+};
+
+feature kvs_monitor_feature = {
+    .commands = commands,
 };

@@ -111,3 +111,9 @@ const fc_command kvs_once_command = {.name = "once",
                                      .syntax = "token milliseconds command [arg...]",
                                      .group = "generic",
                                      .since = "fastcore"};
+
+static const fc_command *const keyed_commands[] = {&kvs_once_command, NULL};
+
+feature kvs_once_feature = {
+    .keyed_commands = keyed_commands,
+};

@@ -2,7 +2,6 @@
 #include "fc/base/event.h"
 #include "kv/admin/admin.h"
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 
 #define SNAPSHOT_FAILED "ERR cannot write the snapshot. See the server log for the cause"
@@ -123,7 +122,7 @@ static void shut_down(client *c, const fc_slice *args, uint32_t argc)
     c->saving = false;
 }
 
-const server_command kvs_save_commands[] = {
+static const server_command commands[] = {
     {COMMAND("lastsave", 1, "server", "1.0.0", "Returns the Unix time of the last snapshot.", ANY_STATE | FAST,
              CAT_ADMIN | CAT_DANGEROUS),
      .c.tips = VARIES, .flags = CMD_BATCHABLE, .run = last_save},
@@ -140,4 +139,8 @@ const server_command kvs_save_commands[] = {
              ADMIN | NOSCRIPT | ANY_STATE | FC_COMMAND_NO_MULTI | FC_COMMAND_ALLOW_BUSY, 0),
      .c.syntax = "[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]", .run = shut_down, .must_wait = shutdown_must_wait},
     {.c = {0}},
+};
+
+feature kvs_save_feature = {
+    .commands = commands,
 };

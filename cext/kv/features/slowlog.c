@@ -4,9 +4,7 @@
 #include <string.h>
 
 #include "kv/admin/admin.h"
-#include "kv/admin/config/overrides.h"
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 
 #define ARGS_MAX 32u /* As in Redis, an entry is truncated to 32 arguments of 128 bytes each. */
@@ -135,8 +133,12 @@ static const fc_command slowlog_subcommands[] = {
     {0},
 };
 
-const server_command kvs_slowlog_commands[] = {
+static const server_command commands[] = {
     {COMMAND("slowlog", -2, "server", "2.2.12", "Reads or resets the log of slow commands.", 0, 0),
      .flags = CMD_BATCHABLE, .run = slowlog, .c.subcommands = slowlog_subcommands},
     {.c = {0}},
+};
+
+feature kvs_slowlog_feature = {
+    .commands = commands,
 };

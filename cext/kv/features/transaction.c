@@ -5,11 +5,9 @@
 #include "transaction.h"
 #include "blocking.h"
 #include "kv/admin/admin.h"
-#include "kv/admin/config/overrides.h"
 #include "kv/commands/rows.h"
 #include "kv/core/capacity.h"
 #include "kv/core/database.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/levels.h"
 #include "kv/core/reply.h"
 #include "kv/features/acl/acl.h"
@@ -401,7 +399,7 @@ bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t 
     return unchanged;
 }
 
-const server_command kvs_transaction_commands[] = {
+static const server_command transaction_commands[] = {
     {COMMAND("multi", 1, "transactions", "1.2.0", "Starts a transaction.",
              NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
      .flags = CMD_NOT_QUEUED | CMD_OVERTAKES, .run = multi},
@@ -419,4 +417,8 @@ const server_command kvs_transaction_commands[] = {
              NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
      .flags = CMD_OVERTAKES, .run = unwatch},
     {.c = {0}},
+};
+
+feature kvs_transaction_feature = {
+    .commands = transaction_commands,
 };

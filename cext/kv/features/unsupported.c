@@ -1,7 +1,6 @@
 /* The Redis commands that this server does not implement. Each returns its summary as an error, and the
  * compatibility page lists the reason in it. */
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 
 #define REPLICATION \
@@ -18,7 +17,7 @@ static void refuse(client *c, const fc_slice *args, uint32_t argc)
 #define UNSUPPORTED(name, upper, arity, since, reason, flags, categories) \
     COMMAND(name, arity, "server", since, upper " is not supported: " reason, flags, categories), .run = refuse
 
-const server_command kvs_unsupported_commands[] = {
+static const server_command commands[] = {
     {UNSUPPORTED("debug", "DEBUG", -2, "1.0.0", INTERNALS, ADMIN | NOSCRIPT | ANY_STATE, 0)},
     {UNSUPPORTED("failover", "FAILOVER", -1, "6.2.0",
                  "failover is automatic, and a node transfers its leadership when it is shut down",
@@ -41,4 +40,8 @@ const server_command kvs_unsupported_commands[] = {
     {UNSUPPORTED("sync", "SYNC", 1, "1.0.0", REPLICATION,
                  ADMIN | NOSCRIPT | FC_COMMAND_NO_MULTI | FC_COMMAND_NO_ASYNC_LOADING, 0)},
     {.c = {0}},
+};
+
+feature kvs_unsupported_feature = {
+    .commands = commands,
 };

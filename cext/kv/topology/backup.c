@@ -17,7 +17,6 @@
 
 #include "kv/admin/admin.h"
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/core/snapshot.h"
 #include "kv/topology/cluster/routing.h"
@@ -201,9 +200,13 @@ static const fc_command backup_subcommands[] = {
     {0},
 };
 
-const server_command kvs_backup_commands[] = {
+static const server_command commands[] = {
     {COMMAND("backup", -2, "server", "fastcore", "Downloads the snapshot of a shard. Used by `fastcore kv backup`.",
              ADMIN | NOSCRIPT | FC_COMMAND_READS_ANY_KEY, 0),
      .flags = CMD_READS_STATE, .run = backup, .c.subcommands = backup_subcommands},
     {.c = {0}},
+};
+
+feature kvs_backup_feature = {
+    .commands = commands,
 };

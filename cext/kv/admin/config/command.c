@@ -2,7 +2,6 @@
 #include "effective.h"
 #include "fc/base/glob.h"
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/features/acl/acl.h"
 #include "parameter.h"
@@ -146,9 +145,13 @@ static const fc_command config_subcommands[] = {
     {0},
 };
 
-const server_command kvs_config_commands[] = {
+static const server_command commands[] = {
     {COMMAND("config", -2, "server", "2.0.0", "Gets or sets configuration parameters.", 0, 0), .run = config,
      .prepare = prepare, .flags = CMD_READS_STATE | CMD_BATCHABLE, .is_batchable = is_get,
      .c.subcommands = config_subcommands},
     {.c = {0}},
+};
+
+feature kvs_config_command_feature = {
+    .commands = commands,
 };

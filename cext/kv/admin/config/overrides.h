@@ -7,13 +7,12 @@
  * later change wins. */
 #pragma once
 
-#include "fc/kv/keyspace.h"
+#include "kv/core/change.h"
 
 #define OVERRIDES_KEY ((fc_slice){"overrides", 9})
 /* The name of the override that ACL LOAD leaves. It deletes the configured users that have no override of their own. */
 #define OTHER_USERS ((fc_slice){"", 0})
 #define SETTINGS_BYTES_MAX (4u << 20)
-#define CHANGE_ERROR_MAX 512u
 
 typedef enum setting_kind { SETTING_PARAMETER = 'p', SETTING_USER = 'u' } setting_kind;
 
@@ -54,17 +53,7 @@ typedef enum change_step {
     STEP_RESET_USERS = 'z',        /* Replaces the overrides of all users with that of OTHER_USERS. */
 } change_step;
 
-/* The argument of kvs_change_command: steps that take effect together or not at all. */
-typedef struct change {
-    fc_grow steps;
-    char error[CHANGE_ERROR_MAX]; /* The reply if the request is invalid; otherwise empty. */
-} change;
-
 /* Appends a step. `configured` names the setting and has its configured state on this node, which the log must record
  * because other nodes may differ. */
 void kvs_change_add(change *ch, change_step step, const setting *configured, fc_slice operand);
 void kvs_change_fail(change *ch, const char *format, ...) __attribute__((format(printf, 2, 3)));
-
-/* Its arguments are the steps, and the client's command and subcommand, whose permission it requires. It is in no
- * command table, so clients and scripts cannot call it. */
-extern const fc_command kvs_change_command;

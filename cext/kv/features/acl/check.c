@@ -3,7 +3,6 @@
 
 #include "acl.h"
 #include "fc/base/glob.h"
-#include "kv/admin/config/overrides.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"
 #include "kv/features/once.h"

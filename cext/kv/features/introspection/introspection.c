@@ -5,7 +5,6 @@
 #include "fc/base/glob.h"
 #include "kv/admin/admin.h"
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"
 
@@ -300,8 +299,12 @@ static const fc_command command_subcommands[] = {
     {0},
 };
 
-const server_command kvs_introspection_commands[] = {
+static const server_command commands[] = {
     {COMMAND("command", -1, "server", "2.8.13", "Returns information about commands.", ANY_STATE, CAT_CONNECTION),
      .c.tips = UNORDERED, .flags = CMD_BATCHABLE, .run = command, .c.subcommands = command_subcommands},
     {.c = {0}},
+};
+
+feature kvs_introspection_feature = {
+    .commands = commands,
 };

@@ -4,7 +4,6 @@
 
 #include "fc/base/glob.h"
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "pubsub.h"
 
@@ -252,7 +251,7 @@ static const fc_command pubsub_subcommands[] = {
     {0},
 };
 
-const server_command kvs_pubsub_commands[] = {
+static const server_command commands[] = {
     {COMMAND("publish", 3, "pubsub", "2.0.0", "Posts a message to a channel.", FC_COMMAND_PUBSUB | ANY_STATE | FAST, 0),
      .flags = CMD_BATCHABLE | CMD_BROADCAST, .c.syntax = "channel message", .run = publish},
     {COMMAND("subscribe", -2, "pubsub", "2.0.0", "Listens for messages published to channels.",
@@ -282,4 +281,8 @@ const server_command kvs_pubsub_commands[] = {
     {COMMAND("pubsub", -2, "pubsub", "2.8.0", "Returns information about channels and their subscribers.", 0, 0),
      .run = pubsub, .flags = CMD_READS_STATE | CMD_BATCHABLE, .c.subcommands = pubsub_subcommands},
     {.c = {0}},
+};
+
+feature kvs_pubsub_feature = {
+    .commands = commands,
 };

@@ -3,7 +3,6 @@
 
 #include "effects.h"
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 
 #ifdef FC_WITHOUT_LUA
@@ -132,7 +131,7 @@ static const fc_command module_subcommands[] = {
     {0},
 };
 
-const server_command kvs_script_commands[] = {
+static const server_command commands[] = {
     {COMMAND("script", -2, "scripting", "2.6.0", "Manages Lua scripts.", FC_COMMAND_SCRIPT, 0),
      .run = kvs_script_command, .flags = CMD_BROADCAST | CMD_BATCHABLE, .is_batchable = is_not_kill,
      .c.subcommands = script_subcommands},
@@ -141,4 +140,17 @@ const server_command kvs_script_commands[] = {
     {COMMAND("module", -2, "server", "4.0.0", "Returns an empty list, because modules are not supported.", 0, 0),
      .run = modules, .c.subcommands = module_subcommands},
     {.c = {0}},
+};
+
+static const fc_command *const keyed_commands[] = {&kvs_eval_command,
+                                                   &kvs_evalsha_command,
+                                                   &kvs_eval_ro_command,
+                                                   &kvs_evalsha_ro_command,
+                                                   &kvs_fcall_command,
+                                                   &kvs_fcall_ro_command,
+                                                   NULL};
+
+feature kvs_scripting_feature = {
+    .keyed_commands = keyed_commands,
+    .commands = commands,
 };

@@ -20,6 +20,7 @@
 #include "kv/core/capacity.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
+#include "kv/core/timing.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/once.h"
 #include "kv/features/tracking.h"

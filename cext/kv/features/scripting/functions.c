@@ -3,8 +3,8 @@
 
 #include "fc/base/glob.h"
 #include "interpreter.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
+#include "kv/core/timing.h"
 #include "kv/rdb/format.h"
 #include "kv/topology/cluster/routing.h"
 

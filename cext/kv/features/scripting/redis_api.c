@@ -9,6 +9,7 @@
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"
+#include "kv/core/timing.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/pubsub/pubsub.h"
 #include "kv/topology/cluster/routing.h"

@@ -6,8 +6,6 @@
 #include <string.h>
 
 #include "fc/base/event.h"
-#include "kv/admin/config/overrides.h"
-#include "kv/core/dispatch.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/tracking.h"
 

@@ -6,7 +6,6 @@
 #include <sys/socket.h>
 
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/features/pubsub/pubsub.h"
 #include "kv/topology/cluster/routing.h"
@@ -256,9 +255,13 @@ static const fc_command sentinel_subcommands[] = {
     {0},
 };
 
-const server_command kvs_sentinel_commands[] = {
+static const server_command commands[] = {
     {COMMAND("sentinel", -2, "sentinel", "2.8.4", "Reports the leader and the other nodes as Redis Sentinel does.",
              ADMIN | NOSCRIPT | ANY_STATE, 0),
      .run = sentinel, .must_wait = is_electing, .c.subcommands = sentinel_subcommands},
     {.c = {0}},
+};
+
+feature kvs_sentinel_feature = {
+    .commands = commands,
 };

@@ -4,7 +4,6 @@
 #include <stdlib.h>
 
 #include "kv/commands/rows.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/topology/cluster/routing.h"
 
@@ -411,7 +410,7 @@ static const fc_command cluster_subcommands[] = {
     {0},
 };
 
-const server_command kvs_cluster_commands[] = {
+static const server_command commands[] = {
     {COMMAND("cluster", -2, "cluster", "3.0.0", "Returns information about cluster nodes and hash slots.", 0, 0),
      .run = cluster, .flags = CMD_SHARDED_ONLY, .c.subcommands = cluster_subcommands},
     {COMMAND("readonly", 1, "cluster", "3.0.0", "Allows reads from replicas.", ANY_STATE | FAST, CAT_CONNECTION),
@@ -423,4 +422,8 @@ const server_command kvs_cluster_commands[] = {
              FAST, CAT_CONNECTION),
      .run = asking, .flags = CMD_SHARDED_ONLY},
     {.c = {0}},
+};
+
+feature kvs_cluster_command_feature = {
+    .commands = commands,
 };

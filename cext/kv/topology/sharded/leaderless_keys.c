@@ -11,7 +11,6 @@
 
 #include "kv/commands/rows.h"
 #include "kv/core/data_dir.h"
-#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/features/once.h"
 #include "leaderless_keys.h"
@@ -212,7 +211,7 @@ fc_leaderless_stats kvs_leaderless_stats(const server *s)
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
 
-const fc_command kvs_leaderless_commands[] = {
+static const fc_command commands[] = {
     {"delseen", -2, .flags = WRITE | FAST, GROUP_STRING, .keys = {KEY(1, DELETES)}},
     {"siblings", -2, .flags = READONLY | FAST, GROUP_STRING, .keys = {KEY(1, READS)}},
     {0},
@@ -283,3 +282,7 @@ void kvs_leaderless_receive(server *s, uint64_t from, fc_slice text)
     fc_leaderless_receive(s->leaderless->store, from, text);
     fc_loop_later(s->loop, &s->leaderless->tick_task);
 }
+
+feature kvs_leaderless_feature = {
+    .intercepted_commands = commands,
+};

@@ -28,6 +28,3 @@ void kvs_leaderless_receive(server *s, uint64_t from, fc_slice text);
 /* Returns the error reply if a key of the request has a prefix that fc_kvserver_set_prefixes disabled, or NULL.
  * `command` is NULL for an unknown command. */
 const char *kvs_find_prefix_error(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
-
-/* The commands that exist only for leaderless keys, for access control. The leaderless store executes them. */
-extern const fc_command kvs_leaderless_commands[];

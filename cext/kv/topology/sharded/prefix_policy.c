@@ -4,7 +4,6 @@
 #include <stdlib.h>
 
 #include "fc/kv/args.h"
-#include "kv/core/dispatch.h"
 #include "kv/features/once.h"
 #include "leaderless_keys.h"
 

@@ -1,0 +1,55 @@
+/* The features of the server, in the order in which their hooks run (core/feature.h). FEATURE(name) stands for the
+ * variable kvs_name_feature, which that feature's file defines. The order matters in these cases:
+ *
+ *     admit        tracking must see every request, also one that acl refuses; monitor must not show such a request
+ *     key_event    transaction notices a new key before a subscriber is told
+ *     key_missed   scripting postpones the event until the script is committed; notifications publishes it
+ *     open         config reads the ACL file before leaderless creates its directory
+ *
+ * Commands are also looked up in this order, so the frequent ones come first. */
+#include "kv/assembly.h"
+#include "kv/core/spec.h"
+
+/* clang-format off */
+#define FEATURES \
+    FEATURE(connection) \
+    FEATURE(transaction) \
+    FEATURE(pubsub) \
+    FEATURE(introspection) \
+    FEATURE(config_command) \
+    FEATURE(info) \
+    FEATURE(slowlog) \
+    FEATURE(cluster_command) \
+    FEATURE(scripting) \
+    FEATURE(consistency) \
+    FEATURE(acl_command) \
+    FEATURE(backup) \
+    FEATURE(monitor) \
+    FEATURE(latency) \
+    FEATURE(save) \
+    FEATURE(database) \
+    FEATURE(sentinel) \
+    FEATURE(memory) \
+    FEATURE(leaderless) \
+    FEATURE(once) \
+    FEATURE(unsupported)
+/* clang-format on */
+
+#define FEATURE(name) extern feature kvs_##name##_feature;
+FEATURES
+#undef FEATURE
+
+static void register_features(void)
+{
+#define FEATURE(name) kvs_register_feature(&kvs_##name##_feature);
+    FEATURES
+#undef FEATURE
+    kvs_index_commands();
+    kvs_index_specs();
+}
+
+void kvs_load_features(void)
+{
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    pthread_once(&once, register_features);
+}
