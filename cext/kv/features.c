@@ -13,6 +13,7 @@
 /* clang-format off */
 #define FEATURES \
     FEATURE(connection) \
+    FEATURE(client_command) \
     FEATURE(transaction) \
     FEATURE(pubsub) \
     FEATURE(introspection) \
@@ -27,7 +28,6 @@
     FEATURE(monitor) \
     FEATURE(latency) \
     FEATURE(save) \
-    FEATURE(database) \
     FEATURE(sentinel) \
     FEATURE(memory) \
     FEATURE(leaderless) \

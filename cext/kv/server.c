@@ -637,7 +637,7 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     }
     stats.ready = true;
     const acl_user *anonymous = s->acl->default_user;
-    stats.requires_login = anonymous->restricted || !anonymous->rules.enabled || !anonymous->rules.nopass;
+    stats.requires_login = anonymous->principal.restricted || !anonymous->rules.enabled || !anonymous->rules.nopass;
     stats.users_unconfirmed = s->users_unconfirmed;
     stats.memory_max = s->settings.memory_bytes;
     stats.evicts = kvs_can_evict(s);

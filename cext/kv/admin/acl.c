@@ -2,12 +2,12 @@
 #include <stdio.h>
 #include <sys/random.h>
 
-#include "admin.h"
 #include "kv/admin/config/effective.h"
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"
 #include "kv/features/acl/acl.h"
+#include "kv/features/introspection/introspection.h"
 
 #define NOT_AN_INTEGER "ERR value is not an integer or out of range"
 #define NO_FILE                                                                                                      \

@@ -1,5 +1,4 @@
 /* INFO and other administrative commands: TIME, WAIT and ROLE. */
-#include <stdarg.h>
 #include <stdio.h>
 #include <sys/resource.h>
 #include <sys/utsname.h>
@@ -8,18 +7,11 @@
 #include "admin.h"
 #include "kv/admin/config/parameter.h"
 #include "kv/commands/rows.h"
+#include "kv/core/info_buffer.h"
 #include "kv/core/reply.h"
+#include "kv/features/memory.h"
 #include "kv/topology/cluster/routing.h"
 #include "kv/topology/wait.h"
-
-void kvs_info_append(info_buffer *t, const char *format, ...)
-{
-    va_list values;
-    va_start(values, format);
-    int n = vsnprintf(t->p + t->n, sizeof t->p - t->n, format, values);
-    va_end(values);
-    t->n = t->n + (size_t)n < sizeof t->p ? t->n + (size_t)n : sizeof t->p - 1;
-}
 
 static void append_bytes(info_buffer *t, const char *name, uint64_t bytes)
 {
@@ -223,6 +215,26 @@ static void append_replication(server *s, info_buffer *t)
     kvs_info_append(t, "master_repl_offset:%llu\r\n", offset);
 }
 
+static void append_commandstats(server *s, info_buffer *t)
+{
+    for (uint32_t i = 0; i < COUNTED_COMMANDS; i++) {
+        const command_count *n = &s->counts.commands[i];
+        uint64_t calls = n->received - n->rejected;
+        if (n->received)
+            kvs_info_append(
+                t, "cmdstat_%s:calls=%llu,usec=%llu,usec_per_call=%.2f,rejected_calls=%llu,failed_calls=%llu\r\n",
+                n->command->name, (unsigned long long)calls, (unsigned long long)n->took_us,
+                calls ? (double)n->took_us / (double)calls : 0.0, (unsigned long long)n->rejected,
+                (unsigned long long)n->failed);
+    }
+}
+
+static void append_errorstats(server *s, info_buffer *t)
+{
+    for (const error_count *e = s->counts.errors; e < s->counts.errors + COUNTED_ERRORS && e->count; e++)
+        kvs_info_append(t, "errorstat_%s:count=%llu\r\n", e->code, (unsigned long long)e->count);
+}
+
 static void append_cpu(server *s, info_buffer *t)
 {
     struct rusage used;
@@ -265,8 +277,8 @@ static void info(client *c, const fc_slice *args, uint32_t argc)
         {"Replication", append_replication, false},
         {"CPU", append_cpu, false},
         {"Modules", append_modules, false},
-        {"Commandstats", kvs_info_commandstats, true},
-        {"Errorstats", kvs_info_errorstats, false},
+        {"Commandstats", append_commandstats, true},
+        {"Errorstats", append_errorstats, false},
         {"Latencystats", kvs_info_latencystats, true},
         {"Cluster", append_cluster, false},
         {"Keyspace", append_keyspace, false},

@@ -10,10 +10,8 @@
 #include "client.h"
 #include "dispatch.h"
 #include "fc/base/event.h"
-#include "kv/admin/admin.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
-#include "kv/features/pubsub/pubsub.h"
 #include "kv/features/tracking.h"
 #include "kv/topology/wait.h"
 #include "prefetch.h"
@@ -48,7 +46,7 @@ static void on_sent(fc_conn *conn)
 /* Return when the client was last active. As in Redis, blocked clients, subscribers and monitors are never idle. */
 static uint64_t active_ms(client *c)
 {
-    if (!c->closing && (c->pending || c->blocked || kvs_subscription_count(c) || is_monitor(c)))
+    if (!c->closing && (c->pending || c->blocked || subscription_count(c) || is_monitor(c)))
         return fc_loop_now_ms(c->s->loop);
     uint64_t read = fc_conn_progress_ms(&c->conn);
     uint64_t sent = c->conn.received_ms > c->info.last_input_ms ? c->conn.received_ms : c->info.last_input_ms;

@@ -52,6 +52,13 @@ typedef struct buffered_reply {
 
 #define UNAUTHENTICATED_OUT_MAX 16384u /* Maximum bytes of unread replies before AUTH (CVE-2025-21605). */
 
+/* What the core knows of a user. The access role owns it, and keeps it alive for as long as a client refers to it. */
+typedef struct principal {
+    const char *name;
+    bool restricted;  /* False if the user may do everything, so that no check is needed. */
+    bool is_internal; /* The user of the control plane and of internal clients. */
+} principal;
+
 /* How a client authenticated. A lagging replica checks this again when it learns of a change of the user. */
 typedef struct login {
     uint64_t generation, at_ms; /* acl_state.generation and its login_ms. */
@@ -135,8 +142,8 @@ struct client {
     fc_resp_request request;
     fc_grow in; /* Input buffer. Unprocessed requests start at in_at. */
     size_t in_at;
-    struct acl_user *user; /* Never NULL. The default user until the client authenticates. */
-    fc_task resume;        /* Flushes output and continues with buffered requests. */
+    principal *user; /* Never NULL. The default user until the client authenticates. */
+    fc_task resume;  /* Flushes output and continues with buffered requests. */
     reply_queue replies;
     uint32_t pending; /* Commands that are still waiting for their replies. */
     pipeline_state pipeline;
@@ -173,6 +180,14 @@ struct client {
 
 /* Returns the database in which the client's next command will run. */
 static inline uint8_t client_db(const client *c) { return c->multi.commands ? c->multi.db : c->db; }
+
+static inline bool is_monitor(const client *c) { return c->memberships[MONITORS].count > 0; }
+
+/* Returns the number of channels and patterns to which the client has subscribed. */
+static inline uint32_t subscription_count(const client *c)
+{
+    return c->memberships[CHANNELS].count + c->memberships[PATTERNS].count + c->memberships[SHARD_CHANNELS].count;
+}
 
 /* Returns a client that has neither a connection nor a user, or NULL if memory is exhausted. */
 client *kvs_client_new(server *s);

@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "fc/base/event.h"
-#include "kv/features/pubsub/pubsub.h"
 #include "reply.h"
 
 void kvs_client_drop_tail(client *c)
@@ -43,7 +42,7 @@ static int queue_output(client *c, const char *p, size_t n)
 static bool exceeds_output_limit(client *c)
 {
     const server *s = c->s;
-    const output_limit *limit = &s->connections.output_limits[kvs_subscription_count(c) ? CLASS_PUBSUB : CLASS_NORMAL];
+    const output_limit *limit = &s->connections.output_limits[subscription_count(c) ? CLASS_PUBSUB : CLASS_NORMAL];
     uint64_t bytes = c->conn.out.bytes, now_ms = fc_loop_now_ms(s->loop);
     if (!limit->soft || bytes < limit->soft)
         c->replies.over_soft_limit_ms = 0;

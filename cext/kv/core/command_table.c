@@ -162,3 +162,15 @@ void kvs_run_handler(client *c, const server_command *handler, const fc_slice *a
     else
         handler->run(c, args, argc);
 }
+
+bool kvs_is_secret(const fc_slice *args, uint32_t i)
+{
+    if (arg_is(args[0], "auth") || arg_is(args[0], "migrate"))
+        return i > 0;
+    if (arg_is(args[0], "hello"))
+        return (i > 2 && arg_is(args[i - 1], "auth")) || (i > 3 && arg_is(args[i - 2], "auth"));
+    if (arg_is(args[0], "config"))
+        return i > 2 && (arg_is(args[i - 1], "requirepass") || arg_is(args[i - 1], "masterauth") ||
+                         fc_slice_starts_with_nocase(args[i - 1], "tls-"));
+    return arg_is(args[0], "acl") && i > 1 && (arg_is(args[1], "setuser") || arg_is(args[1], "dryrun"));
+}

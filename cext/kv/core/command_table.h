@@ -73,3 +73,7 @@ static inline bool is_batchable(const server_command *handler, const fc_slice *a
 }
 void kvs_reply_unknown(fc_resp_out *out, const fc_slice *args, uint32_t argc);
 bool kvs_is_help(const server_command *handler, const fc_slice *args, uint32_t argc);
+
+#define REDACTED ((fc_slice){"(redacted)", 10})
+/* Returns whether args[i] may be a password, which MONITOR and SLOWLOG must not show. */
+bool kvs_is_secret(const fc_slice *args, uint32_t i);

@@ -1,7 +1,7 @@
 /* SELECT, and the rule that a sharded cluster has only database 0. */
 #pragma once
 
-#include "dispatch.h"
+#include "server.h"
 
 /* Executes SELECT for a client or script whose database is *db, and writes the reply to `out`. */
 void kvs_select_database(const server *s, fc_slice number, uint8_t *db, fc_resp_out *out);

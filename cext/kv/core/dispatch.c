@@ -10,13 +10,13 @@
 #include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
 #include "kv/features/once.h"
-#include "kv/features/pubsub/pubsub.h"
 #include "kv/features/scripting/scripting.h"
 #include "kv/features/tracking.h"
 #include "kv/features/transaction.h"
 #include "kv/topology/cluster/routing.h"
 #include "kv/topology/sharded/leaderless_keys.h"
 #include "kv/topology/wait.h"
+#include "pause.h"
 #include "reply.h"
 #include "spec.h"
 #include "timing.h"
@@ -38,7 +38,7 @@ check_admission(const client *c, const fc_command *command, uint16_t server_flag
     server *s = c->s;
     if (FC_UNLIKELY(!c->authenticated) && !(command->flags & FC_COMMAND_NO_AUTH))
         return "NOAUTH Authentication required.";
-    if (FC_UNLIKELY(c->protocol < 3 && kvs_subscription_count(c)) && !(server_flags & CMD_PUBSUB_OK))
+    if (FC_UNLIKELY(c->protocol < 3 && subscription_count(c)) && !(server_flags & CMD_PUBSUB_OK))
         return SUBSCRIBED;
     if (!is_logged(command) || !(command->flags & FC_COMMAND_GROWS))
         return NULL;
@@ -338,7 +338,7 @@ static bool is_permitted(client *c, const fc_command *command, fc_slice *args, u
     const char *reason = NULL;
     /* The check trusts the number of arguments, and the name of the internal command that changes settings. */
     bool is_valid = command ? has_arity(command, argc) : kvs_spec_of(args, 1) != NULL;
-    if (is_valid && c->pending && kvs_acl_check(c->user, args, argc).reason)
+    if (is_valid && c->pending && kvs_acl_check(user_of(c), args, argc).reason)
         *done = defer_request(c, HELD_ORDER); /* The denial must be logged only once. */
     else if (!is_valid || (reason = kvs_acl_error(c, args, argc, c->multi.commands ? IN_TRANSACTION : IN_TOP_LEVEL)))
         *done = kvs_reject(c, command, reason, args, argc);
@@ -360,7 +360,7 @@ __attribute__((noinline)) static bool dispatch_observed(client *c, const fc_comm
                                                         uint32_t argc)
 {
     server *s = c->s;
-    if (s->users_unconfirmed && c->user != s->acl->internal_user && !is_harmless(args, argc))
+    if (s->users_unconfirmed && !c->user->is_internal && !is_harmless(args, argc))
         return wait_for_users(c, command, args, argc);
     bool done, is_known = command || (s->leaderless && kvs_has_leaderless_key(s, command, args, argc));
     if (c->authenticated && c->user->restricted && is_known && !is_http_word(args[0]) &&

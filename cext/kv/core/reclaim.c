@@ -3,8 +3,8 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include "kv/admin/admin.h"
 #include "kv/features/scripting/scripting.h"
+#include "pause.h"
 #include "reclaim.h"
 
 #define STEP_NS FC_NS_PER_MS

@@ -109,7 +109,7 @@ typedef struct traffic_rates {
     uint64_t bytes_in_before, bytes_in_per_second, bytes_out_before, bytes_out_per_second;
 } traffic_rates;
 
-/* See commands/client_pause.c. */
+/* See pause.h. */
 typedef struct pause_state {
     uint64_t until_ms; /* End of CLIENT PAUSE, or 0. */
     bool all;          /* Reads are paused as well as writes. */

@@ -4,6 +4,7 @@
 
 #include "kv/admin/admin.h"
 #include "kv/commands/rows.h"
+#include "kv/core/info_buffer.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"
 #include "kv/core/timing.h"

@@ -5,9 +5,9 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "kv/admin/admin.h"
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
+#include "memory.h"
 
 memory_usage kvs_memory_usage(server *s)
 {

@@ -5,23 +5,12 @@
 
 #include "kv/admin/admin.h"
 #include "kv/commands/rows.h"
+#include "kv/core/client_info.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"
 
 #define ALL_COMMANDS ((fc_slice){"", 0}) /* The name under which monitors are registered. */
 #define MONITOR_LINE_MAX (1u << 20)      /* Longer lines are truncated. */
-
-bool kvs_is_secret(const fc_slice *args, uint32_t i)
-{
-    if (arg_is(args[0], "auth") || arg_is(args[0], "migrate"))
-        return i > 0;
-    if (arg_is(args[0], "hello"))
-        return (i > 2 && arg_is(args[i - 1], "auth")) || (i > 3 && arg_is(args[i - 2], "auth"));
-    if (arg_is(args[0], "config"))
-        return i > 2 && (arg_is(args[i - 1], "requirepass") || arg_is(args[i - 1], "masterauth") ||
-                         fc_slice_starts_with_nocase(args[i - 1], "tls-"));
-    return arg_is(args[0], "acl") && i > 1 && (arg_is(args[1], "setuser") || arg_is(args[1], "dryrun"));
-}
 
 /* Appends a space and the argument in quotes, with the escapes that redis-cli uses. Returns false if the line is full.
  */

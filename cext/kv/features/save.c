@@ -2,6 +2,7 @@
 #include "fc/base/event.h"
 #include "kv/admin/admin.h"
 #include "kv/commands/rows.h"
+#include "kv/core/pause.h"
 #include "kv/core/reply.h"
 
 #define SNAPSHOT_FAILED "ERR cannot write the snapshot. See the server log for the cause"

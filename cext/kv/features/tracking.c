@@ -2,7 +2,6 @@
 
 #include "kv/core/reply.h"
 #include "kv/features/pubsub/notifications.h"
-#include "kv/features/pubsub/pubsub.h"
 #include "tracking.h"
 
 #define CHANNEL "__redis__:invalidate" /* RESP2 clients receive the messages on this channel. */
@@ -42,7 +41,7 @@ static void send_invalidation(client *c, fc_slice key)
         return;
     }
     /* A RESP2 connection can receive pushes only while it is subscribed. */
-    if (to->protocol < 3 && (to == c || !kvs_subscription_count(to)))
+    if (to->protocol < 3 && (to == c || !subscription_count(to)))
         return;
     fc_resp_out message = fc_resp_out_growing(SIZE_MAX / 2, to->protocol);
     fc_resp_put_aggregate(&message, FC_RESP_PUSH, to->protocol < 3 ? 3 : 2);

@@ -9,6 +9,7 @@
 #include "kv/core/capacity.h"
 #include "kv/core/database.h"
 #include "kv/core/levels.h"
+#include "kv/core/pause.h"
 #include "kv/core/reply.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/pubsub/notifications.h"

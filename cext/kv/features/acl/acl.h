@@ -29,7 +29,7 @@ typedef struct command_set {
 /* A user keeps its address when its rules change. A deleted one has no permissions, and is freed with its last client.
  */
 typedef struct acl_user {
-    bool restricted; /* False if the user may do everything, so that no check is needed. */
+    principal principal;
     bool deleted;
     uint32_t references;
     acl_rules rules;
@@ -38,6 +38,8 @@ typedef struct acl_user {
     uint64_t generation; /* The value of acl_state.generation at the last change. */
     char name[];
 } acl_user;
+
+static inline acl_user *user_of(const client *c) { return FC_CONTAINER_OF(c->user, acl_user, principal); }
 
 typedef struct acl_state {
     server *s;

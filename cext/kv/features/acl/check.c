@@ -137,7 +137,7 @@ static denial check_selector(const acl_selector *sel, const command_set *set, co
 
 denial kvs_acl_check(const acl_user *u, const fc_slice *args, uint32_t argc)
 {
-    if (!u->restricted)
+    if (!u->principal.restricted)
         return (denial){DENIED_NOTHING, {NULL, 0}};
     if (argc == 4 && arg_is(args[0], kvs_change_command.name))
         return kvs_acl_check(u, args + 2, 2);
@@ -156,7 +156,7 @@ denial kvs_acl_check(const acl_user *u, const fc_slice *args, uint32_t argc)
 const char *kvs_acl_error(client *c, const fc_slice *args, uint32_t argc, acl_context context)
 {
     acl_state *a = c->s->acl;
-    denial d = kvs_acl_check(c->user, args, argc);
+    denial d = kvs_acl_check(user_of(c), args, argc);
     int n = (int)(d.object.n < 64 ? d.object.n : 64);
     if (!d.reason)
         return NULL;
@@ -204,5 +204,5 @@ bool kvs_acl_is_outdated(server *s, const batch *b, const item *it)
     uint32_t argc;
     const fc_slice *args = !revoked && it->client->user->restricted ? kvs_batch_args(s, b, it, &argc) : NULL;
     bool is_request = args && (it->command == &kvs_change_command || kvs_spec_of(args, 1));
-    return revoked || (is_request && kvs_acl_check(it->client->user, args, argc).reason);
+    return revoked || (is_request && kvs_acl_check(user_of(it->client), args, argc).reason);
 }

@@ -1,6 +1,6 @@
 /* ACL LOG: this node's recent denials and failed logins. */
 #include "acl.h"
-#include "kv/admin/admin.h"
+#include "kv/core/client_info.h"
 #include "kv/core/reply.h"
 
 /* As in Redis, a denial is added to the count of an equal one among the last ten of the last minute. */

@@ -31,8 +31,8 @@ static void define(acl_user *u, fc_slice definition)
     for (uint32_t i = 0; i < u->rules.count; i++)
         kvs_acl_compile(&u->rules.selectors[i], &u->commands[i]);
     const acl_selector *root = u->rules.selectors;
-    u->restricted = !root->all_commands || root->commands.len || !arg_is(list_text(&root->keys), "~* ") ||
-                    !arg_is(list_text(&root->channels), "&* ");
+    u->principal.restricted = !root->all_commands || root->commands.len || !arg_is(list_text(&root->keys), "~* ") ||
+                              !arg_is(list_text(&root->channels), "&* ");
 }
 
 static acl_user *new_user(fc_slice name, fc_slice definition)
@@ -41,6 +41,7 @@ static acl_user *new_user(fc_slice name, fc_slice definition)
     if (!u)
         fc_out_of_memory(0);
     fc_slice_write(u->name, name);
+    u->principal.name = u->name;
     u->references = 1;
     define(u, definition);
     return u;
@@ -66,6 +67,7 @@ bool kvs_acl_init(server *s)
                           .log_max = 128,
                           .confirmed_ms = LOGIN_CONFIRMED + 1,
                           .protected_mode = true};
+    s->acl->internal_user->principal.is_internal = true;
     return true;
 }
 
@@ -121,8 +123,9 @@ static bool is_protected(const client *c, const acl_user *u)
 static void set_user(client *c, acl_user *u, bool authenticated)
 {
     u->references++;
-    release(c->user);
-    c->user = u;
+    if (c->user)
+        release(user_of(c));
+    c->user = &u->principal;
     c->authenticated = authenticated;
     c->login = (login){.generation = c->s->acl->generation, .at_ms = LOGIN_CONFIRMED};
 }
@@ -146,14 +149,14 @@ void kvs_acl_assume_user(client *c, fc_slice name)
         c->login.at_ms = LOGIN_REVOKED;
 }
 
-void kvs_acl_release_client(client *c) { release(c->user); }
+void kvs_acl_release_client(client *c) { release(user_of(c)); }
 
 fc_slice kvs_acl_scope_token(const client *c, fc_slice token)
 {
     char text[USER_NAME_MAX + 1 + ONCE_TOKEN_MAX];
     size_t n = strlen(c->user->name) + 1;
     /* The default user's tokens are stored as they are, unless they could be those of another user. */
-    if (c->user == c->s->acl->default_user && !fc_arg_starts_with(token, SCOPED_TOKEN_PREFIX))
+    if (user_of(c) == c->s->acl->default_user && !fc_arg_starts_with(token, SCOPED_TOKEN_PREFIX))
         return token;
     fc_slice_write(fc_slice_write(text, (fc_slice){c->user->name, n}), token);
     char *hash = fc_slice_write(c->s->acl->token, (fc_slice){SCOPED_TOKEN_PREFIX, strlen(SCOPED_TOKEN_PREFIX)});
@@ -168,7 +171,7 @@ bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
     kvs_hash_password(password, hash);
     if (!u || !accepts(u, hash, sizeof hash)) {
         kvs_acl_log_add(c, (denial){DENIED_AUTH, {"AUTH", 4}}, IN_TOP_LEVEL, name);
-        if (c->user != c->s->acl->internal_user) /* The control plane tests for `nopass` with a random password. */
+        if (!c->user->is_internal) /* The control plane tests for `nopass` with a random password. */
             fc_failed_login_add("password", &c->peer);
         PUT_ERROR(&c->s->out, "WRONGPASS invalid username-password pair or user is disabled.");
         return false;
@@ -189,7 +192,7 @@ bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
 
 bool kvs_acl_is_revoked(const client *c)
 {
-    const acl_user *u = c->user;
+    const acl_user *u = user_of(c);
     return u->deleted || c->login.at_ms == LOGIN_REVOKED ||
            (c->s->settings.replicated && c->authenticated && u->generation > c->login.generation &&
             c->login.at_ms >= c->s->acl->confirmed_ms && !accepts(u, c->login.hash, sizeof c->login.hash));
@@ -201,9 +204,9 @@ static bool may_keep_listening(const client *c)
 {
     for (registry_kind kind = CHANNELS; kind <= SHARD_CHANNELS; kind++)
         for (const membership *m = c->memberships[kind].first; m; m = m->client_next)
-            if (!kvs_acl_allows_channel(c->user, registry_entry_name(m->entry), kind == PATTERNS))
+            if (!kvs_acl_allows_channel(user_of(c), registry_entry_name(m->entry), kind == PATTERNS))
                 return false;
-    return !is_monitor(c) || !kvs_acl_check(c->user, &(fc_slice){"monitor", 7}, 1).reason;
+    return !is_monitor(c) || !kvs_acl_check(user_of(c), &(fc_slice){"monitor", 7}, 1).reason;
 }
 
 static bool may_stay_blocked(const client *c)
@@ -217,7 +220,7 @@ static bool may_stay_blocked(const client *c)
         p = fc_get_varint32(p, end, &n);
         args[i] = (fc_slice){p, n};
     }
-    bool allowed = args && !kvs_acl_check(c->user, args, argc).reason;
+    bool allowed = args && !kvs_acl_check(user_of(c), args, argc).reason;
     free(args);
     return allowed;
 }
@@ -284,7 +287,7 @@ void kvs_acl_set_users(server *s, const setting *definitions, uint32_t count)
         s->users_version = s->settings_version;
     for (client *c = s->connections.first, *next; c; c = next) {
         next = c->next;
-        if (c->user->generation == generation)
+        if (user_of(c)->generation == generation)
             kvs_acl_enforce(c);
     }
 }

@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "fc/base/glob.h"
-#include "kv/admin/admin.h"
+#include "introspection.h"
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"

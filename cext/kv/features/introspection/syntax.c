@@ -7,7 +7,7 @@
 #include <string.h>
 
 #include "fc/base/slice.h"
-#include "kv/admin/admin.h"
+#include "introspection.h"
 #include "kv/core/reply.h"
 
 typedef struct argument {

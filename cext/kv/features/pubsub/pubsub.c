@@ -7,11 +7,6 @@
 #include "kv/core/reply.h"
 #include "pubsub.h"
 
-uint32_t kvs_subscription_count(const client *c)
-{
-    return c->memberships[CHANNELS].count + c->memberships[PATTERNS].count + c->memberships[SHARD_CHANNELS].count;
-}
-
 /* --- subscribing -------------------------------------------------------------------------------------------------- */
 
 static void confirm(client *c, const char *event, registry_kind kind, const fc_slice *name)
@@ -44,7 +39,7 @@ static void announce(server *s)
 
 static void add_subscriptions(client *c, const fc_slice *args, uint32_t argc, registry_kind kind, const char *event)
 {
-    bool before = kvs_subscription_count(c) > 0;
+    bool before = subscription_count(c) > 0;
     for (uint32_t i = 1; i < argc; i++)
         if (args[i].n > UINT16_MAX) {
             PUT_ERROR(&c->s->out, "ERR cannot subscribe: a channel name must not exceed 65535 bytes");
@@ -60,13 +55,13 @@ static void add_subscriptions(client *c, const fc_slice *args, uint32_t argc, re
     if (!c->s->stats.subscribers)
         FOR_SHARDS (c->s, sh)
             fc_keyspace_skip_expired_events(sh->keyspace);
-    c->s->stats.subscribers += !before && kvs_subscription_count(c);
+    c->s->stats.subscribers += !before && subscription_count(c);
     announce(c->s);
 }
 
 static void remove_subscriptions(client *c, const fc_slice *args, uint32_t argc, registry_kind kind, const char *event)
 {
-    bool before = kvs_subscription_count(c) > 0;
+    bool before = subscription_count(c) > 0;
     for (uint32_t i = 1; i < argc; i++) {
         kvs_registry_remove(c, kind, args[i]);
         confirm(c, event, kind, &args[i]);
@@ -84,13 +79,13 @@ static void remove_subscriptions(client *c, const fc_slice *args, uint32_t argc,
         confirm(c, event, kind, &name);
         free(copy);
     }
-    c->s->stats.subscribers -= before && !kvs_subscription_count(c);
+    c->s->stats.subscribers -= before && !subscription_count(c);
     announce(c->s);
 }
 
 void kvs_unsubscribe_all(client *c)
 {
-    c->s->stats.subscribers -= kvs_subscription_count(c) > 0;
+    c->s->stats.subscribers -= subscription_count(c) > 0;
     for (registry_kind kind = CHANNELS; kind <= SHARD_CHANNELS; kind++)
         kvs_registry_remove_all(c, kind);
 }

@@ -3,7 +3,6 @@
 
 #include "kv/core/server.h"
 
-uint32_t kvs_subscription_count(const client *c);
 /* Delivers a message to the local subscribers of `channel` (a shard channel if `sharded`), and returns their number. */
 uint32_t kvs_pubsub_publish(server *s, bool sharded, fc_slice channel, fc_slice text);
 /* Returns how many local subscribers would receive a message on `channel` (a shard channel if `sharded`), without

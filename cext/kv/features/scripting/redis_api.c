@@ -191,8 +191,9 @@ static int redis_acl_check_cmd(lua_State *L)
     const fc_command *spec = kvs_spec_of(args, argc);
     if (!c || !spec)
         return fail(L, "ERR Invalid command passed to redis.acl_check_cmd()", true);
-    const acl_user *user = kvs_script_context(L)->client->user;
-    lua_pushboolean(L, is_complete(c, spec, argc) ? !kvs_acl_check(user, args, argc).reason : !user->restricted);
+    const client *caller = kvs_script_context(L)->client;
+    lua_pushboolean(L, is_complete(c, spec, argc) ? !kvs_acl_check(user_of(caller), args, argc).reason
+                                                  : !caller->user->restricted);
     return 1;
 }
 

@@ -6,7 +6,6 @@
 #include "forward.h"
 #include "kv/admin/config/effective.h"
 #include "kv/features/blocking.h"
-#include "kv/features/pubsub/pubsub.h"
 #include "kv/features/scripting/scripting.h"
 
 #define HOLD_ELECTIONS 6u   /* The default of settings.failover_ms, in election timeouts. */
@@ -388,7 +387,7 @@ void kvs_forward_close_listeners(server *s, bool blocked)
         peer->relayed.epoch = 0;
     for (client *c = s->connections.first, *next; c; c = next) {
         next = c->next;
-        if (kvs_subscription_count(c) || c->tracking || (blocked && c->blocked))
+        if (subscription_count(c) || c->tracking || (blocked && c->blocked))
             kvs_client_close(c);
     }
 }

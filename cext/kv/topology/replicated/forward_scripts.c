@@ -47,7 +47,7 @@ static bool add_bytes(fc_grow *to, fc_slice bytes) { return !bytes.n || fc_grow_
 static uint32_t flags_of(const client *c)
 {
     return (c->protocol == 3 ? USES_RESP3 : 0) | (c->no_touch ? NO_TOUCH : 0) |
-           (kvs_tracks_reads(c) ? TRACKS_READS : 0) | (c->user == c->s->acl->internal_user ? IS_INTERNAL : 0);
+           (kvs_tracks_reads(c) ? TRACKS_READS : 0) | (c->user->is_internal ? IS_INTERNAL : 0);
 }
 
 void kvs_encode_scripts(fc_grow *to, const batch *b)

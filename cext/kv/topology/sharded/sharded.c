@@ -3,10 +3,9 @@
  * no group (leaderless.c). */
 #include <stdio.h>
 
-#include "kv/admin/admin.h"
 #include "kv/core/dispatch.h"
+#include "kv/core/pause.h"
 #include "kv/core/reply.h"
-#include "kv/features/pubsub/pubsub.h"
 #include "kv/topology/cluster/routing.h"
 #include "leaderless_keys.h"
 
@@ -14,7 +13,7 @@ static bool intercept(client *c, const fc_command *command, fc_slice *args, uint
 {
     server *s = c->s;
     const char *reason = s->cluster.refused_count ? kvs_find_prefix_error(s, command, args, argc) : NULL;
-    if (!reason && (!s->leaderless || (c->protocol < 3 && kvs_subscription_count(c)) ||
+    if (!reason && (!s->leaderless || (c->protocol < 3 && subscription_count(c)) ||
                     !kvs_has_leaderless_key(s, command, args, argc)))
         return false;
     /* CLIENT PAUSE may apply only to writes. `command` is NULL for commands that exist only for leaderless keys; all of

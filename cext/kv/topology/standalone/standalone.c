@@ -1,7 +1,7 @@
 /* The topology of a node that belongs to no cluster. */
-#include "kv/admin/admin.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/levels.h"
+#include "kv/core/pause.h"
 
 static exec_mode choose_mode(const server *s, const shard *sh, bool writes, fc_kv_read read)
 {

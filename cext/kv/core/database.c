@@ -1,10 +1,9 @@
 #include <string.h>
 
+#include "database.h"
 #include "kv/commands/commands.h"
-#include "kv/commands/rows.h"
-#include "kv/core/database.h"
-#include "kv/core/reply.h"
-#include "once.h"
+#include "kv/features/once.h"
+#include "reply.h"
 
 static bool is_nonzero_number(fc_slice text)
 {
@@ -18,11 +17,6 @@ void kvs_select_database(const server *s, fc_slice number, uint8_t *db, fc_resp_
         PUT_ERROR(out, "ERR SELECT is not allowed in cluster mode");
     else if (ks_read_database(number, db, out))
         PUT_OK(out);
-}
-
-static void select_database(client *c, const fc_slice *args, uint32_t argc)
-{
-    kvs_select_database(c->s, args[1], &c->db, &c->s->out);
 }
 
 void kvs_predict_select(const server *s, const fc_command *command, const fc_slice *args, uint8_t *db)
@@ -52,14 +46,3 @@ const char *kvs_find_database_error(const server *s, const fc_command *command, 
             return "ERR Copying to another database is not allowed in cluster mode";
     return NULL;
 }
-
-static const server_command commands[] = {
-    {COMMAND("select", 2, "connection", "1.0.0", "Selects the connection's database.", ANY_STATE | FAST,
-             CAT_CONNECTION),
-     .c.syntax = "index", .flags = CMD_OVERTAKES, .run = select_database},
-    {.c = {0}},
-};
-
-feature kvs_database_feature = {
-    .commands = commands,
-};

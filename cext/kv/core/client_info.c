@@ -1,0 +1,93 @@
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+
+#include "client_info.h"
+#include "kv/features/tracking.h"
+#include "reply.h"
+
+static void format_address(fc_addr address, char to[CLIENT_ADDRESS_MAX])
+{
+    char ip[FC_ADDR_TEXT_MAX];
+    fc_addr_text(&address, ip);
+    if (address.is_ip)
+        snprintf(to, CLIENT_ADDRESS_MAX, address.is_v4 ? "%s:%u" : "[%s]:%u", ip, address.port);
+    else
+        snprintf(to, CLIENT_ADDRESS_MAX, "unix:0");
+}
+
+void kvs_client_address(const client *c, char to[CLIENT_ADDRESS_MAX]) { format_address(c->peer, to); }
+
+void kvs_client_local_address(const client *c, char to[CLIENT_ADDRESS_MAX])
+{
+    struct sockaddr_storage address = {0};
+    if (!c->conn.dead)
+        getsockname(c->conn.io.fd, (struct sockaddr *)&address, &(socklen_t){sizeof address});
+    format_address(fc_addr_from((struct sockaddr *)&address), to);
+}
+
+size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
+{
+    const server *s = c->s;
+    char address[CLIENT_ADDRESS_MAX], local[CLIENT_ADDRESS_MAX], flags[16];
+    size_t n = 0;
+    uint64_t now = fc_loop_now_ms(s->loop);
+    kvs_client_address(c, address);
+    kvs_client_local_address(c, local);
+    if (is_monitor(c))
+        flags[n++] = 'O';
+    if (subscription_count(c))
+        flags[n++] = 'P';
+    if (c->multi.commands)
+        flags[n++] = 'x';
+    if (c->blocked)
+        flags[n++] = 'b';
+    if (c->tracking)
+        flags[n++] = 't';
+    if (c->tracking && c->tracking->redirect_broken)
+        flags[n++] = 'R';
+    if (c->tracking && c->tracking->mode == TRACK_BROADCAST)
+        flags[n++] = 'B';
+    if (c->readonly)
+        flags[n++] = 'r';
+    if (c->no_evict)
+        flags[n++] = 'e';
+    if (c->no_touch)
+        flags[n++] = 'T';
+    if (!n)
+        flags[n++] = 'N';
+    flags[n] = 0;
+    int length = snprintf(
+        to, CLIENT_LINE_MAX,
+        "id=%llu addr=%s laddr=%s fd=%d name=%.512s age=%llu idle=%llu flags=%s db=%u sub=%u psub=%u ssub=%u "
+        "multi=%d qbuf=%zu qbuf-free=0 argv-mem=0 multi-mem=%zu rbs=0 rbp=0 obl=0 oll=%u omem=%zu tot-mem=%zu events=r "
+        "cmd=%s user=%s redir=%lld resp=%u lib-name=%.512s lib-ver=%.512s\n",
+        (unsigned long long)c->id, address, local, c->conn.io.fd, c->info.name ? c->info.name : "",
+        (unsigned long long)(now - c->info.connected_ms) / 1000,
+        (unsigned long long)(now - c->info.last_input_ms) / 1000, flags, c->db, c->memberships[CHANNELS].count,
+        c->memberships[PATTERNS].count, c->memberships[SHARD_CHANNELS].count,
+        c->multi.commands ? (int)c->multi.commands->count : -1, c->in.len - c->in_at,
+        c->multi.commands ? batch_bytes(c->multi.commands) : 0, c->conn.out.len, c->conn.out.bytes,
+        sizeof *c + c->in.cap + c->conn.out.bytes, c->info.last_command ? c->info.last_command->name : "NULL",
+        c->user->name, (long long)tracking_redirect_id(c), c->protocol, c->info.lib_name ? c->info.lib_name : "",
+        c->info.lib_version ? c->info.lib_version : "");
+    return (size_t)length < CLIENT_LINE_MAX ? (size_t)length : CLIENT_LINE_MAX - 1;
+}
+
+bool kvs_client_set_attribute(client *c, char **to, fc_slice word, const char *label)
+{
+    for (size_t i = 0; i < word.n; i++)
+        if (word.p[i] < '!' || word.p[i] > '~') {
+            kvs_reply_error(&c->s->out, "ERR %s cannot contain spaces, newlines or special characters.", label);
+            return false;
+        }
+    char *copy = word.n ? strndup(word.p, word.n) : NULL;
+    if (word.n && !copy) {
+        PUT_ERROR(&c->s->out, "OOM not enough memory to store the client's name or library information");
+        return false;
+    }
+    free(*to);
+    *to = copy;
+    return true;
+}
