@@ -8,12 +8,12 @@
 #include <sys/random.h>
 
 #include "fc/net/accept.h"
-#include "kv/admin/admin.h"
 #include "kv/admin/config/effective.h"
 #include "kv/assembly.h"
 #include "kv/core/capacity.h"
 #include "kv/core/data_dir.h"
 #include "kv/core/snapshot.h"
+#include "kv/core/timing.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
 #include "kv/features/pubsub/notifications.h"
@@ -561,9 +561,7 @@ void fc_kvserver_free(fc_kvserver *s)
         fc_raft_host_free(s->host);
     kvs_registry_drop_node(s, 0);
     RUN_HOOK(free, s);
-    kvs_slowlog_clear(s);
     kvs_counts_clear(&s->counts);
-    free(s->latency.events);
     kvs_config_free(s);
     kvs_acl_free(s);
     for (uint32_t i = 0; i < PARAMETERS_MAX; i++)
@@ -643,7 +641,6 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     stats.evicts = kvs_can_evict(s);
     stats.leaderless = kvs_leaderless_stats(s);
     stats.waiting = s->batches.waiting_bytes;
-    stats.slow = s->slowlog.id;
     if (s->host) {
         count_groups(s, &stats);
         count_peers(s, &stats);

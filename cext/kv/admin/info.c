@@ -4,11 +4,11 @@
 #include <sys/utsname.h>
 #include <unistd.h>
 
-#include "admin.h"
 #include "kv/admin/config/parameter.h"
 #include "kv/commands/rows.h"
 #include "kv/core/info_buffer.h"
 #include "kv/core/reply.h"
+#include "kv/features/latency.h"
 #include "kv/features/memory.h"
 #include "kv/topology/cluster/routing.h"
 #include "kv/topology/wait.h"

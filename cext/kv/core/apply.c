@@ -5,7 +5,6 @@
 #include "capacity.h"
 #include "dispatch.h"
 #include "fc/base/event.h"
-#include "kv/admin/admin.h"
 #include "kv/admin/config/effective.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
@@ -94,7 +93,7 @@ static void run_keyed(shard *sh, const batch *b, const item *it, fc_slice *args,
     uint64_t took_us = 0;
     count_if_error(s, it->command, from);
     if (kvs_record_timing(s, it->command, &took_us))
-        kvs_slowlog_add(c, it->command, args, argc, took_us);
+        kvs_report_slow_command(c, it->command, args, argc, took_us);
     if (FC_UNLIKELY(it->command == &kvs_change_command))
         kvs_config_on_change(s, args, s->out.n > from && s->out.p[from] != FC_RESP_ERROR);
     else if (it->kind == ITEM_RETRY)

@@ -410,7 +410,7 @@ bool kvs_handle_request(client *c)
      * A command on keys that has only been queued is recorded when it runs. */
     if (kvs_record_timing(s, command, &took_us) && !(command->run && (c->pending || c->multi.commands)) &&
         (args = args_of(c)))
-        kvs_slowlog_add(c, command, args, argc, took_us);
+        kvs_report_slow_command(c, command, args, argc, took_us);
     if (s->topology->after_request)
         s->topology->after_request(s, command);
     return true;

@@ -116,20 +116,6 @@ typedef struct pause_state {
     bool writes_held;  /* See fc_kvserver_hold_writes. */
 } pause_state;
 
-/* See commands/slowlog.c. */
-typedef struct slowlog_state {
-    struct slowlog_entry *entries; /* Ring buffer of SLOWLOG entries. */
-    uint32_t next, count;
-    uint64_t id;
-} slowlog_state;
-
-/* See commands/latency.c. */
-typedef struct latency_state {
-    struct latency_event *events; /* NULL until the first latency spike. */
-    uint32_t threshold_ms;        /* 0 disables the recording of spikes. */
-    bool tracking;                /* Whether commands have histograms. */
-} latency_state;
-
 struct fc_kvserver {
     fc_loop *loop;
     fc_disk *disk;
@@ -188,9 +174,6 @@ struct fc_kvserver {
 
     struct scripts *scripts;             /* Lua interpreter and script cache; NULL until the first script is loaded. */
     struct leaderless_state *leaderless; /* NULL if no leaderless prefix is configured. */
-
-    slowlog_state slowlog;
-    latency_state latency;
 
     struct acl_state *acl;
     struct config_state *config;

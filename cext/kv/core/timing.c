@@ -1,5 +1,7 @@
 #include "timing.h"
 
+#define COARSE_THRESHOLD_US 10000u /* The coarse clock suffices for thresholds of at least this. */
+
 static uint64_t read_clock(clockid_t clock)
 {
     struct timespec t;
@@ -32,3 +34,23 @@ void kvs_record_latency(server *s, uint64_t since_ns, uint32_t requests)
 }
 
 const uint64_t *fc_kvserver_request_times(const fc_kvserver *s) { return s->timing.request_us; }
+
+void kvs_update_timing(server *s)
+{
+    uint64_t lowest_us = UINT64_MAX;
+    FOR_HOOKS (f, kvs_features, slow_threshold_us) {
+        uint64_t threshold_us = (*f)->slow_threshold_us(s);
+        if (threshold_us < lowest_us)
+            lowest_us = threshold_us;
+    }
+    s->timing.reported_us = lowest_us;
+    s->timing.clock = lowest_us < COARSE_THRESHOLD_US ? CLOCK_MONOTONIC : CLOCK_MONOTONIC_COARSE;
+    kvs_start_timing(s);
+}
+
+void kvs_report_slow_command(client *c, const fc_command *command, const fc_slice *args, uint32_t argc,
+                             uint64_t took_us)
+{
+    if (command != &kvs_change_command) /* The client's own request is reported instead. */
+        RUN_HOOK(slow_command, c, command, args, argc, took_us);
+}

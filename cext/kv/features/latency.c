@@ -1,15 +1,11 @@
-/* LATENCY: the history of latency spikes, and histograms of the commands' durations. Both are off by default, because
- * they need a precise clock. */
 #include <inttypes.h>
 
-#include "kv/admin/admin.h"
 #include "kv/commands/rows.h"
 #include "kv/core/info_buffer.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"
-#include "kv/core/timing.h"
+#include "latency.h"
 
-#define COARSE_THRESHOLD_US 10000u /* The coarse clock suffices for thresholds of at least this. */
 #define SAMPLES_MAX 160u
 #define GRAPH_WIDTH 50u
 
@@ -25,21 +21,21 @@ typedef struct latency_event {
 
 /* --- recording ---------------------------------------------------------------------------------------------------- */
 
-void kvs_update_timing(server *s)
+static uint64_t threshold_us(const server *s)
 {
-    uint64_t spike_us = s->latency.threshold_ms ? s->latency.threshold_ms * 1000ull : UINT64_MAX;
-    uint64_t slow_us = s->settings.slowlog_threshold_us;
-    s->timing.reported_us = s->latency.tracking ? 0 : spike_us < slow_us ? spike_us : slow_us;
-    s->timing.clock = s->timing.reported_us < COARSE_THRESHOLD_US ? CLOCK_MONOTONIC : CLOCK_MONOTONIC_COARSE;
-    kvs_start_timing(s);
+    const latency_state *latency = latency_of(s);
+    if (latency->tracking)
+        return 0;
+    return latency->threshold_ms ? latency->threshold_ms * 1000ull : UINT64_MAX;
 }
 
 static void add_spike(server *s, const fc_command *command, uint64_t ms)
 {
     const fc_command *spec = kvs_spec_find((fc_slice){command->name, strlen(command->name)});
-    if (!s->latency.events && !(s->latency.events = calloc(FC_ARRAY_LEN(EVENTS), sizeof *s->latency.events)))
+    if (!latency_of(s)->events &&
+        !(latency_of(s)->events = calloc(FC_ARRAY_LEN(EVENTS), sizeof *latency_of(s)->events)))
         return;
-    latency_event *e = &s->latency.events[spec && (spec->flags & FC_COMMAND_FAST)];
+    latency_event *e = &latency_of(s)->events[spec && (spec->flags & FC_COMMAND_FAST)];
     uint64_t now_s = kvs_clock_ms(s) / 1000;
     if (!e->count || e->samples[e->count - 1].at_s != now_s) {
         if (e->count == SAMPLES_MAX)
@@ -52,12 +48,14 @@ static void add_spike(server *s, const fc_command *command, uint64_t ms)
         e->max_ms = ms;
 }
 
-void kvs_latency_add(server *s, const fc_command *command, uint64_t took_us)
+static void record(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t took_us)
 {
-    if (s->latency.threshold_ms && took_us / 1000 >= s->latency.threshold_ms)
+    server *s = c->s;
+    if (latency_of(s)->threshold_ms && took_us / 1000 >= latency_of(s)->threshold_ms)
         add_spike(s, command, took_us / 1000);
     command_count *n = count_of(&s->counts, command);
-    if (!s->latency.tracking || (!n->histogram && !(n->histogram = calloc(HISTOGRAM_BUCKETS, sizeof *n->histogram))))
+    if (!latency_of(s)->tracking ||
+        (!n->histogram && !(n->histogram = calloc(HISTOGRAM_BUCKETS, sizeof *n->histogram))))
         return;
     uint32_t bucket = 0;
     while (bucket < HISTOGRAM_BUCKETS - 1 && took_us > 1ull << bucket)
@@ -137,7 +135,9 @@ static void put_histograms(server *s, const fc_slice *names, uint32_t count)
 /* Returns the event with this position in EVENTS, or NULL if it has no samples. */
 static latency_event *event_at(const server *s, size_t i)
 {
-    return s->latency.events && i < FC_ARRAY_LEN(EVENTS) && s->latency.events[i].count ? &s->latency.events[i] : NULL;
+    return latency_of(s)->events && i < FC_ARRAY_LEN(EVENTS) && latency_of(s)->events[i].count
+               ? &latency_of(s)->events[i]
+               : NULL;
 }
 
 static const latency_event *find_event(const server *s, fc_slice name)
@@ -206,10 +206,10 @@ static void put_advice(server *s)
     for (size_t i = 0; i < FC_ARRAY_LEN(EVENTS); i++)
         if (event_at(s, i))
             kvs_info_append(&t, "%s: %u latency spikes, the longest of %" PRIu64 " ms.\n", EVENTS[i],
-                            s->latency.events[i].count, s->latency.events[i].max_ms);
+                            latency_of(s)->events[i].count, latency_of(s)->events[i].max_ms);
     kvs_info_append(&t, "%s\n",
                     t.n ? "SLOWLOG GET shows the slow commands. The control plane's /metrics show the disk's latency."
-                    : s->latency.threshold_ms
+                    : latency_of(s)->threshold_ms
                         ? "No latency spike was observed."
                         : "Latency monitoring is disabled. Enable it with CONFIG SET latency-monitor-threshold <ms>.");
     fc_resp_put_verbatim(&s->out, "txt", t.p, t.n);
@@ -220,7 +220,7 @@ static void reset(server *s, const fc_slice *names, uint32_t count)
     int64_t cleared = 0;
     for (size_t i = 0; i < FC_ARRAY_LEN(EVENTS); i++)
         if (event_at(s, i) && is_named(EVENTS[i], names, count)) {
-            s->latency.events[i].max_ms = s->latency.events[i].count = 0;
+            latency_of(s)->events[i].max_ms = latency_of(s)->events[i].count = 0;
             cleared++;
         }
     fc_resp_put_integer(&s->out, cleared);
@@ -266,6 +266,12 @@ static const server_command commands[] = {
     {.c = {0}},
 };
 
+static void free_events(server *s) { free(latency_of(s)->events); }
+
 feature kvs_latency_feature = {
     .commands = commands,
+    .server_bytes = sizeof(latency_state),
+    .slow_threshold_us = threshold_us,
+    .slow_command = record,
+    .free = free_events,
 };

@@ -1,14 +1,31 @@
-/* SLOWLOG: a ring buffer of recent slow commands. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/admin/admin.h"
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
+#include "slowlog.h"
 
 #define ARGS_MAX 32u /* As in Redis, an entry is truncated to 32 arguments of 128 bytes each. */
 #define ARG_BYTES_MAX 128u
+
+typedef struct slowlog_entry {
+    uint64_t id, at_s, took_us;
+    fc_grow args; /* The slow command's arguments, encoded by kvs_args_pack. */
+    uint32_t count;
+    fc_addr peer;
+    char name[64];
+} slowlog_entry;
+typedef struct slowlog_state {
+    slowlog_entry *entries; /* A ring of settings.slowlog_max_len entries, or NULL before the first one. */
+    uint32_t next;          /* The position that the next entry overwrites. */
+    uint32_t count;
+    uint64_t id; /* The number of entries that were ever added. */
+} slowlog_state;
+
+extern feature kvs_slowlog_feature;
+
+static slowlog_state *slowlog_of(const server *s) { return server_state(s, &kvs_slowlog_feature); }
 
 static fc_slice truncate_arg(fc_slice arg, char buffer[ARG_BYTES_MAX + 40])
 {
@@ -19,15 +36,14 @@ static fc_slice truncate_arg(fc_slice arg, char buffer[ARG_BYTES_MAX + 40])
     return (fc_slice){buffer, ARG_BYTES_MAX + (size_t)more};
 }
 
-void kvs_slowlog_add(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t took_us)
+static void add_entry(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t took_us)
 {
     server *s = c->s;
-    if (command == &kvs_change_command) /* The client's own request is recorded instead. */
-        return;
-    kvs_latency_add(s, command, took_us);
+
     if (!s->settings.slowlog_max_len || took_us < s->settings.slowlog_threshold_us)
         return;
-    if (!s->slowlog.entries && !(s->slowlog.entries = calloc(s->settings.slowlog_max_len, sizeof *s->slowlog.entries)))
+    if (!slowlog_of(s)->entries &&
+        !(slowlog_of(s)->entries = calloc(s->settings.slowlog_max_len, sizeof *slowlog_of(s)->entries)))
         return;
     char buffers[ARGS_MAX][ARG_BYTES_MAX + 40];
     fc_slice stored[ARGS_MAX];
@@ -38,46 +54,47 @@ void kvs_slowlog_add(client *c, const fc_command *command, const fc_slice *args,
         int n = snprintf(buffers[count - 1], sizeof buffers[0], "... (%u more arguments)", argc - ARGS_MAX + 1);
         stored[count - 1] = (fc_slice){buffers[count - 1], (size_t)n};
     }
-    slowlog_entry *e = &s->slowlog.entries[s->slowlog.next];
+    slowlog_entry *e = &slowlog_of(s)->entries[slowlog_of(s)->next];
     free(e->args.p);
     *e = (slowlog_entry){
-        .id = s->slowlog.id++, .at_s = kvs_clock_ms(s) / 1000, .took_us = took_us, .peer = c->peer, .count = count};
+        .id = slowlog_of(s)->id++, .at_s = kvs_clock_ms(s) / 1000, .took_us = took_us, .peer = c->peer, .count = count};
     fc_grow_init(&e->args, UINT32_MAX);
     kvs_args_pack(&e->args, 0, stored, count);
     if (c->info.name)
         strncpy(e->name, c->info.name, sizeof e->name - 1);
-    s->slowlog.next = (s->slowlog.next + 1) % s->settings.slowlog_max_len;
-    s->slowlog.count += s->slowlog.count < s->settings.slowlog_max_len;
+    slowlog_of(s)->next = (slowlog_of(s)->next + 1) % s->settings.slowlog_max_len;
+    slowlog_of(s)->count += slowlog_of(s)->count < s->settings.slowlog_max_len;
 }
 
-void kvs_slowlog_clear(server *s)
+static void clear(server *s)
 {
-    for (uint32_t i = 0; s->slowlog.entries && i < s->settings.slowlog_max_len; i++)
-        free(s->slowlog.entries[i].args.p);
-    free(s->slowlog.entries);
-    s->slowlog.entries = NULL;
-    s->slowlog.count = s->slowlog.next = 0;
+    for (uint32_t i = 0; slowlog_of(s)->entries && i < s->settings.slowlog_max_len; i++)
+        free(slowlog_of(s)->entries[i].args.p);
+    free(slowlog_of(s)->entries);
+    slowlog_of(s)->entries = NULL;
+    slowlog_of(s)->count = slowlog_of(s)->next = 0;
 }
 
 /* Returns the entry that has `age` newer ones. */
 static slowlog_entry *entry_at(const server *s, uint32_t age)
 {
-    return &s->slowlog.entries[(s->slowlog.next + s->settings.slowlog_max_len - 1 - age) % s->settings.slowlog_max_len];
+    return &slowlog_of(s)
+                ->entries[(slowlog_of(s)->next + s->settings.slowlog_max_len - 1 - age) % s->settings.slowlog_max_len];
 }
 
 void kvs_slowlog_resize(server *s, uint32_t max_len)
 {
     slowlog_entry *resized = max_len ? calloc(max_len, sizeof *resized) : NULL;
-    uint32_t kept = !resized ? 0 : s->slowlog.count < max_len ? s->slowlog.count : max_len;
+    uint32_t kept = !resized ? 0 : slowlog_of(s)->count < max_len ? slowlog_of(s)->count : max_len;
     for (uint32_t age = 0; age < kept; age++) {
         resized[kept - 1 - age] = *entry_at(s, age);
         entry_at(s, age)->args.p = NULL;
     }
-    kvs_slowlog_clear(s);
-    s->slowlog.entries = resized;
+    clear(s);
+    slowlog_of(s)->entries = resized;
     s->settings.slowlog_max_len = max_len;
-    s->slowlog.count = kept;
-    s->slowlog.next = kept < max_len ? kept : 0;
+    slowlog_of(s)->count = kept;
+    slowlog_of(s)->next = kept < max_len ? kept : 0;
 }
 
 static void put_entry(fc_resp_out *out, const slowlog_entry *e)
@@ -107,16 +124,16 @@ static void slowlog(client *c, const fc_slice *args, uint32_t argc)
     server *s = c->s;
     int64_t count = 10;
     if (arg_is(args[1], "len")) {
-        fc_resp_put_integer(&s->out, s->slowlog.count);
+        fc_resp_put_integer(&s->out, slowlog_of(s)->count);
     } else if (arg_is(args[1], "reset")) {
-        kvs_slowlog_clear(s);
+        clear(s);
         PUT_OK(&s->out);
     } else if (arg_is(args[1], "get") && argc <= 3) {
         if (argc == 3 && (!arg_number(args[2], &count) || count < -1)) {
             PUT_ERROR(&s->out, "ERR count should be greater than or equal to -1");
             return;
         }
-        uint32_t wanted = count < 0 || count > s->slowlog.count ? s->slowlog.count : (uint32_t)count;
+        uint32_t wanted = count < 0 || count > slowlog_of(s)->count ? slowlog_of(s)->count : (uint32_t)count;
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, wanted);
         for (uint32_t age = 0; age < wanted; age++)
             put_entry(&s->out, entry_at(s, age));
@@ -139,6 +156,15 @@ static const server_command commands[] = {
     {.c = {0}},
 };
 
+static uint64_t threshold_us(const server *s) { return s->settings.slowlog_threshold_us; }
+
+static void add_stats(server *s, fc_kv_stats *stats) { stats->slow = slowlog_of(s)->id; }
+
 feature kvs_slowlog_feature = {
     .commands = commands,
+    .server_bytes = sizeof(slowlog_state),
+    .slow_threshold_us = threshold_us,
+    .slow_command = add_entry,
+    .add_stats = add_stats,
+    .free = clear,
 };

@@ -3,10 +3,12 @@
 #include <stdio.h>
 
 #include "fc/net/accept.h"
-#include "kv/admin/admin.h"
 #include "kv/core/reply.h"
+#include "kv/core/timing.h"
 #include "kv/features/acl/acl.h"
+#include "kv/features/latency.h"
 #include "kv/features/pubsub/notifications.h"
+#include "kv/features/slowlog.h"
 #include "parameter.h"
 
 /* Defines the accessors get_NAME and set_NAME for the field `name` of fc_kv_settings. */
@@ -56,19 +58,19 @@ static int64_t get_slowlog_max_len(const server *s) { return s->settings.slowlog
 
 static void set_slowlog_max_len(server *s, int64_t value) { kvs_slowlog_resize(s, (uint32_t)value); }
 
-static int64_t get_latency_threshold(const server *s) { return s->latency.threshold_ms; }
+static int64_t get_latency_threshold(const server *s) { return latency_of(s)->threshold_ms; }
 
 static void set_latency_threshold(server *s, int64_t value)
 {
-    s->latency.threshold_ms = (uint32_t)value;
+    latency_of(s)->threshold_ms = (uint32_t)value;
     kvs_update_timing(s);
 }
 
-static int64_t get_latency_tracking(const server *s) { return s->latency.tracking; }
+static int64_t get_latency_tracking(const server *s) { return latency_of(s)->tracking; }
 
 static void set_latency_tracking(server *s, int64_t value)
 {
-    s->latency.tracking = value;
+    latency_of(s)->tracking = value;
     kvs_update_timing(s);
 }
 

@@ -16,7 +16,6 @@
 
 #include "effects.h"
 #include "fc/base/event.h"
-#include "kv/admin/admin.h"
 #include "kv/core/capacity.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
@@ -230,7 +229,7 @@ static void run_script(scripts *x, const item *it)
         kvs_script_run(x, it->command, args, argc);
     s->timing.last_ns = started_ns;
     if (kvs_record_timing(s, it->command, &took_us))
-        kvs_slowlog_add(it->client, it->command, args, argc, took_us);
+        kvs_report_slow_command(it->client, it->command, args, argc, took_us);
     end_result(x, it, &result);
 }
 
