@@ -8,7 +8,6 @@
 #include "kv/admin/config/effective.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
-#include "kv/features/once.h"
 #include "kv/features/pubsub/notifications.h"
 #include "kv/features/pubsub/pubsub.h"
 #include "kv/features/tracking.h"

@@ -25,7 +25,6 @@
 #include "fc/base/array.h"
 #include "fc/base/event.h"
 #include "fc/base/slice.h"
-#include "kv/features/once.h"
 
 #define RETAINED_BYTES 65536u /* Buffer capacity that a cleared batch keeps for reuse. */
 #define RETAINED_ITEMS 8192u
@@ -121,8 +120,8 @@ static void finish_item(batch *b, const fc_command *command)
 /* Returns whether a command, or the one that it wraps in ONCE, can do far more work than its arguments suggest. */
 static bool amplifies(const fc_command *command, const fc_slice *args)
 {
-    if (command == &kvs_once_command)
-        command = kvs_command_find(args[ONCE_INNER]);
+    if (is_wrapper(command))
+        command = kvs_command_find(args[WRAPPED_AT]);
     return command && (command->flags & FC_COMMAND_AMPLIFIES);
 }
 
@@ -134,7 +133,7 @@ static bool combines_many_keys(const fc_command *command, const fc_slice *args, 
     uint32_t at[MANY_KEYS];
     if (!amplifies(command, args))
         return false;
-    uint32_t inner = command == &kvs_once_command ? ONCE_INNER : 0;
+    uint32_t inner = is_wrapper(command) ? WRAPPED_AT : 0;
     command = kvs_command_find(args[inner]);
     return !(command->flags & FC_COMMAND_BLOCKS) &&
            fc_command_keys(command, args + inner, argc - inner, at, MANY_KEYS) >= MANY_KEYS;

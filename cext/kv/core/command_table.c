@@ -1,6 +1,7 @@
 /* The table of all commands, and the replies that are derived from it: help, and unknown commands. */
 #include <stdarg.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "command_table.h"
@@ -69,6 +70,22 @@ uint32_t kvs_list_commands(const fc_command **to, uint32_t capacity)
     for (size_t i = 0; keyed_commands[i] && n < capacity; i++)
         to[n++] = keyed_commands[i];
     return n;
+}
+
+int kvs_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity)
+{
+    if (FC_LIKELY(!is_wrapper(c)))
+        return fc_command_keys(c, args, argc, at, capacity);
+    const fc_command *inner = kvs_command_find(args[WRAPPED_AT]);
+    int n = inner && inner->run ? fc_command_keys(inner, args + WRAPPED_AT, argc - WRAPPED_AT, at, capacity) : 0;
+    for (int i = 0; i < n; i++)
+        at[i] += WRAPPED_AT;
+    return n;
+}
+
+int kvs_wrapper_placeholder(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    abort();
 }
 
 /* --- replies ------------------------------------------------------------------------------------------------------ */

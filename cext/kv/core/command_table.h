@@ -51,6 +51,27 @@ const server_command *kvs_find_keyless(const fc_command *c);
 void kvs_index_commands(void);
 /* Returns the command with this case-insensitive name, or NULL. */
 const fc_command *kvs_command_find(fc_slice name);
+/* A wrapper is a write whose arguments from WRAPPED_AT on are another write, as in `ONCE token milliseconds command
+ * ...`. Its fc_command.run is kvs_wrapper_placeholder, which is never called: see idempotency_role. */
+#define WRAPPED_AT 3u
+int kvs_wrapper_placeholder(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out);
+static inline bool is_wrapper(const fc_command *c) { return c->run == kvs_wrapper_placeholder; }
+/* Finds a command's keys as fc_command_keys does, and also looks inside a wrapper. */
+int kvs_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity);
+
+/* Returns whether the command has at most one key, always at the position fc_command_first_key. */
+static inline bool has_fixed_key(const fc_command *c)
+{
+    return c->keys[0].search == FC_SEARCH_RANGE && c->keys[0].last == 0 && !c->keys[1].flags;
+}
+
+/* Returns whether the command is a script, which runs before it is logged so that its effects are logged instead. */
+static inline bool needs_interpreter(const fc_command *c, const fc_slice *args)
+{
+    if (FC_UNLIKELY(is_wrapper(c)))
+        c = kvs_command_find(args[WRAPPED_AT]);
+    return c && (c->flags & FC_COMMAND_SCRIPT);
+}
 /* Returns whether the command is XREAD or XREADGROUP. */
 static inline bool reads_streams(const fc_command *c) { return c->keys[0].search == FC_SEARCH_KEYWORD; }
 static inline bool has_arity(const fc_command *c, uint32_t argc)

@@ -2,7 +2,6 @@
 
 #include "database.h"
 #include "kv/commands/commands.h"
-#include "kv/features/once.h"
 #include "reply.h"
 
 static bool is_nonzero_number(fc_slice text)
@@ -30,10 +29,10 @@ void kvs_predict_select(const server *s, const fc_command *command, const fc_sli
 
 const char *kvs_find_database_error(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    if (command == &kvs_once_command) {
-        command = kvs_command_find(args[ONCE_INNER]);
-        args += ONCE_INNER;
-        argc -= ONCE_INNER;
+    if (is_wrapper(command)) {
+        command = kvs_command_find(args[WRAPPED_AT]);
+        args += WRAPPED_AT;
+        argc -= WRAPPED_AT;
     }
     if (!is_sharded(s) || !(command->flags & FC_COMMAND_CROSS_DB))
         return NULL;

@@ -9,7 +9,6 @@
 #include "kv/admin/admin.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
-#include "kv/features/once.h"
 #include "kv/features/scripting/scripting.h"
 #include "kv/features/tracking.h"
 #include "kv/features/transaction.h"
@@ -32,9 +31,8 @@ static const char AWAITS_EVICTION[] = "";
 
 /* Returns the error with which the command must be rejected, or NULL if it may run. */
 __attribute__((always_inline)) static inline const char *
-check_admission(const client *c, const fc_command *command, uint16_t server_flags, fc_slice *args, uint32_t argc)
+check_admission(client *c, const fc_command *command, uint16_t server_flags, fc_slice *args, uint32_t argc)
 {
-    const char *reason;
     server *s = c->s;
     if (FC_UNLIKELY(!c->authenticated) && !(command->flags & FC_COMMAND_NO_AUTH))
         return "NOAUTH Authentication required.";
@@ -42,10 +40,10 @@ check_admission(const client *c, const fc_command *command, uint16_t server_flag
         return SUBSCRIBED;
     if (!is_logged(command) || !(command->flags & FC_COMMAND_GROWS))
         return NULL;
-    if (FC_UNLIKELY(command == &kvs_once_command)) {
-        if ((reason = kvs_once_validate(s, args, argc)))
+    if (FC_UNLIKELY(is_wrapper(command))) {
+        const char *reason = s->idempotency->prepare(c, args, argc);
+        if (reason)
             return reason;
-        args[1] = kvs_acl_scope_token(c, args[1]);
     }
     /* Scripts are admitted even on a full disk, because some only delete keys, for example to release a lock. Each of
      * their commands is checked when it runs. */
@@ -118,9 +116,9 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
 
 int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call)
 {
-    if (FC_LIKELY(command != &kvs_once_command))
+    if (FC_LIKELY(!is_wrapper(command)))
         return fc_keyspace_run(sh->keyspace, command, args, argc, call, &sh->s->out);
-    kvs_once_run(sh, args, argc, call);
+    sh->s->idempotency->run(sh, args, argc, call);
     return 0;
 }
 

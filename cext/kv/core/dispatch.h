@@ -34,6 +34,6 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
 /* Returns server.args with capacity for `argc` arguments, or NULL if memory is exhausted. */
 fc_slice *kvs_reserve_args(server *s, uint32_t argc);
 
-/* Runs a command as fc_keyspace_run does, but also supports ONCE, the wrapper that makes a command idempotent. Appends
+/* Runs a command as fc_keyspace_run does, but also supports wrappers. Appends
  * the reply to server.out. */
 int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call);

@@ -7,7 +7,7 @@
  * memory use more than a sixteenth above the limit. After the limit is lowered, that margin applies to the current use,
  * so that clients continue while the excess is evicted in the background. */
 #include "eviction.h"
-#include "kv/features/once.h"
+#include "server.h"
 
 #define MARGIN_MIN (32u << 10)
 #define ONCE_SLACK (64u << 20)
@@ -51,7 +51,7 @@ void kvs_eviction_configure(server *s)
     bool ranks_by_use = options.policy == FC_ALLKEYS_LRU || options.policy == FC_VOLATILE_LRU ||
                         options.policy == FC_ALLKEYS_LFU || options.policy == FC_VOLATILE_LFU;
     /* Without its stored reply, a retry of ONCE would run the command again. */
-    options.exempt_prefix = (fc_slice){ONCE_PREFIX, sizeof ONCE_PREFIX - 1};
+    options.exempt_prefix = s->idempotency->key_prefix;
     FOR_SHARDS (s, sh) {
         options.reports_reads = ranks_by_use && s->host && !sh->replica.is_leader;
         fc_keyspace_set_eviction(sh->keyspace, is_data(sh) ? &options : &(fc_eviction_options){0});
@@ -145,12 +145,12 @@ memory_verdict kvs_admit_growth(server *s, const fc_command *command, const fc_s
     memory_verdict verdict = find_room(s, args, argc);
     if (FC_LIKELY(verdict != MEMORY_FULL))
         return verdict;
-    if (command == &kvs_once_command) {
+    if (is_wrapper(command)) {
         /* ONCE stores a reply whatever it wraps, so it cannot be allowed without bound. */
         if (s->eviction.used > limit_of(s) + ONCE_SLACK)
             return MEMORY_FULL;
-        args += ONCE_INNER;
-        argc -= ONCE_INNER;
+        args += WRAPPED_AT;
+        argc -= WRAPPED_AT;
         command = kvs_command_find(args[0]);
     }
     /* A script may only read or delete, for example to release a lock. Each of its commands is checked when it runs. */

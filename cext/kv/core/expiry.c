@@ -8,7 +8,6 @@
  * it could reappear after a restart, or under a leader with a slower clock. A read of an overdue key therefore waits
  * for a new entry, much as Redis logs a DEL. Followers hide overdue keys by their own clocks, like Redis replicas,
  * except in replicated mode, where they request a new entry like the leader. */
-#include "kv/features/once.h"
 #include "kv/features/pubsub/notifications.h"
 
 /* Minimum interval between log entries that hold only a timestamp, which are written to expire keys. It does not apply

@@ -2,7 +2,6 @@
 #include <stdlib.h>
 
 #include "fc/kv/args.h"
-#include "kv/features/once.h"
 #include "levels.h"
 
 static const fc_kv_rule *find_rule(const fc_kv_settings *o, fc_slice key)

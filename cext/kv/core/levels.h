@@ -1,7 +1,6 @@
 /* Selection of read consistency and write durability levels. */
 #pragma once
 
-#include "kv/features/once.h"
 #include "kv/topology/cluster/routing.h"
 
 typedef struct levels {

@@ -26,6 +26,7 @@
 #include "kv/topology/replicated/sentinel.h"
 #include "reclaim.h"
 #include "registry.h"
+#include "roles.h"
 #include "shard.h"
 #include "topology.h"
 
@@ -123,6 +124,9 @@ struct fc_kvserver {
     const topology *topology;
     /* The features whose hooks of the request path are called, followed by NULL. */
     const feature *active_features[FEATURES_MAX + 1];
+    /* The features that fill the roles of roles.h. Never NULL. */
+    const idempotency_role *idempotency;
+
     fc_kv_stats stats;
     uint64_t started_ms; /* Event loop time at which the server started. */
     char node[41];

@@ -1,6 +1,5 @@
 /* An index of all commands and subcommands by name and by ID. */
 #include "spec.h"
-#include "kv/features/once.h"
 #include "reply.h"
 
 #define SLOTS (4 * SPECS_MAX)
@@ -101,10 +100,10 @@ uint32_t kvs_category_find(fc_slice name)
 
 bool kvs_spec_keys(const fc_command *spec, const fc_slice *args, uint32_t argc, fc_key_visitor *v)
 {
-    if (spec != &kvs_once_command)
+    if (!is_wrapper(spec))
         return fc_command_visit_keys(spec, args, argc, v);
-    const fc_command *inner = kvs_spec_of(args + ONCE_INNER, argc - ONCE_INNER);
+    const fc_command *inner = kvs_spec_of(args + WRAPPED_AT, argc - WRAPPED_AT);
     if (inner)
-        fc_command_visit_keys(inner, args + ONCE_INNER, argc - ONCE_INNER, v);
+        fc_command_visit_keys(inner, args + WRAPPED_AT, argc - WRAPPED_AT, v);
     return true;
 }

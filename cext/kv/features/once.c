@@ -10,39 +10,37 @@
 #include "kv/commands/rows.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
+#include "kv/features/acl/acl.h"
 #include "kv/topology/sharded/leaderless_keys.h"
-#include "once.h"
 
 #define REPLY_MAX (64u << 20)
+#define ONCE_PREFIX "fastcore:once:"
 
-int kvs_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity)
-{
-    if (FC_LIKELY(c != &kvs_once_command))
-        return fc_command_keys(c, args, argc, at, capacity);
-    const fc_command *inner = kvs_command_find(args[ONCE_INNER]);
-    int n = inner && inner->run ? fc_command_keys(inner, args + ONCE_INNER, argc - ONCE_INNER, at, capacity) : 0;
-    for (int i = 0; i < n; i++)
-        at[i] += ONCE_INNER;
-    return n;
-}
+/* The SET command that saves the reply of a ONCE request under its idempotency token. */
+typedef struct once_record {
+    char key[sizeof ONCE_PREFIX + TOKEN_BYTES_MAX];
+    fc_slice args[5];
+} once_record;
 
-const char *kvs_once_validate(const server *s, const fc_slice *args, uint32_t argc)
+extern feature kvs_once_feature;
+
+static const char *validate(const server *s, const fc_slice *args, uint32_t argc)
 {
-    const fc_command *inner = kvs_command_find(args[ONCE_INNER]);
+    const fc_command *inner = kvs_command_find(args[WRAPPED_AT]);
     int64_t ms;
-    if (!args[1].n || args[1].n > ONCE_TOKEN_MAX)
+    if (!args[1].n || args[1].n > TOKEN_BYTES_MAX)
         return "ERR the ONCE token must have 1 to 512 bytes";
     if (!arg_number(args[2], &ms) || ms <= 0 || ms > INT64_MAX / 2)
         return "ERR the time to keep the reply of ONCE must be a positive number of milliseconds below 2^62";
-    if (!inner || !is_logged(inner) || inner == &kvs_once_command || (inner->flags & FC_COMMAND_ALL) ||
-        kvs_may_block(inner, args + ONCE_INNER, argc - ONCE_INNER))
+    if (!inner || !is_logged(inner) || is_wrapper(inner) || (inner->flags & FC_COMMAND_ALL) ||
+        kvs_may_block(inner, args + WRAPPED_AT, argc - WRAPPED_AT))
         return "ERR ONCE must wrap a non-blocking command that writes specific keys";
-    if (s->leaderless && kvs_has_leaderless_key(s, inner, args + ONCE_INNER, argc - ONCE_INNER))
+    if (s->leaderless && kvs_has_leaderless_key(s, inner, args + WRAPPED_AT, argc - WRAPPED_AT))
         return "ERR Leaderless keys cannot be used with ONCE";
-    return fc_command_check(inner, argc - ONCE_INNER);
+    return fc_command_check(inner, argc - WRAPPED_AT);
 }
 
-void kvs_once_record_reply(once_record *record, const fc_slice *args, fc_slice reply)
+static void record_reply(once_record *record, const fc_slice *args, fc_slice reply)
 {
     size_t prefix = sizeof ONCE_PREFIX - 1;
     const fc_slice set[] = {{"set", 3}, {record->key, prefix + args[1].n}, reply, {"px", 2}, args[2]};
@@ -51,11 +49,11 @@ void kvs_once_record_reply(once_record *record, const fc_slice *args, fc_slice r
     memcpy(record->args, set, sizeof set);
 }
 
-bool kvs_once_put_stored_reply(shard *sh, uint8_t db, const fc_slice *args, uint64_t now_ms)
+static bool put_stored_reply(shard *sh, uint8_t db, const fc_slice *args, uint64_t now_ms)
 {
     once_record record;
     fc_slice reply = {NULL, 0};
-    kvs_once_record_reply(&record, args, reply);
+    record_reply(&record, args, reply);
     /* Check the version first, so that a new token does not count as a miss. */
     if (!fc_keyspace_version(sh->keyspace, db, record.args[1], now_ms) ||
         fc_keyspace_get(sh->keyspace, db, record.args[1], now_ms, &reply) < 0)
@@ -68,23 +66,23 @@ static void store_reply(shard *sh, const fc_slice *args, fc_slice reply, fc_call
 {
     fc_resp_out ignored = fc_resp_out_growing(1024, 2);
     once_record set;
-    kvs_once_record_reply(&set, args, reply);
+    record_reply(&set, args, reply);
     /* Ignore the memory limits: the command has run, and a retry would run it again unless its reply is stored. */
     call.memory = (fc_memory_limits){0, 0};
     fc_keyspace_run(sh->keyspace, fc_command_find(set.args[0]), set.args, FC_ARRAY_LEN(set.args), &call, &ignored);
     fc_resp_out_free(&ignored);
 }
 
-void kvs_once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call)
+static void run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call)
 {
     fc_resp_out *out = &sh->s->out;
-    if (kvs_once_put_stored_reply(sh, call->db, args, call->now_ms))
+    if (put_stored_reply(sh, call->db, args, call->now_ms))
         return;
     /* Capture the reply in a separate RESP2 buffer. The reply is stored for retries, so it must not depend on this
      * client's protocol version or on the output buffer limit. */
     fc_resp_out clients = *out;
     *out = fc_resp_out_growing(REPLY_MAX, 2);
-    kvs_run_command(sh, kvs_command_find(args[ONCE_INNER]), args + ONCE_INNER, argc - ONCE_INNER, call);
+    kvs_run_command(sh, kvs_command_find(args[WRAPPED_AT]), args + WRAPPED_AT, argc - WRAPPED_AT, call);
     fc_resp_out reply = *out;
     *out = clients;
     if (reply.failed) {
@@ -98,22 +96,46 @@ void kvs_once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call 
     fc_resp_out_free(&reply);
 }
 
-/* Placeholder for fc_command.run, which must not be NULL for a write. It is never called: kvs_run_command executes ONCE
- * with kvs_once_run. */
-static int once(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out) { abort(); }
+static const char *prepare(client *c, fc_slice *args, uint32_t argc)
+{
+    const char *error = validate(c->s, args, argc);
+    if (!error)
+        args[1] = kvs_acl_scope_token(c, args[1]);
+    return error;
+}
 
-const fc_command kvs_once_command = {.name = "once",
-                                     .arity = -5,
-                                     .flags = GROWS | NOSCRIPT,
-                                     .keys = {UNKNOWN_KEYS(UPDATES | KEY_ACCESS)},
-                                     .run = once,
-                                     .summary = "Executes a command at most once per token.",
-                                     .syntax = "token milliseconds command [arg...]",
-                                     .group = "generic",
-                                     .since = "fastcore"};
+static const fc_slice *storing_write(server *s, const fc_slice *args, fc_slice reply, uint32_t *argc)
+{
+    once_record *record = server_state(s, &kvs_once_feature);
+    record_reply(record, args, reply);
+    *argc = FC_ARRAY_LEN(record->args);
+    return record->args;
+}
 
-static const fc_command *const keyed_commands[] = {&kvs_once_command, NULL};
+static const idempotency_role role = {
+    .prepare = prepare,
+    .run = run,
+    .put_stored_reply = put_stored_reply,
+    .storing_write = storing_write,
+    .key_prefix = {ONCE_PREFIX, sizeof ONCE_PREFIX - 1},
+};
+
+static void init(server *s) { s->idempotency = &role; }
+
+static const fc_command once_command = {.name = "once",
+                                        .arity = -5,
+                                        .flags = GROWS | NOSCRIPT,
+                                        .keys = {UNKNOWN_KEYS(UPDATES | KEY_ACCESS)},
+                                        .run = kvs_wrapper_placeholder,
+                                        .summary = "Executes a command at most once per token.",
+                                        .syntax = "token milliseconds command [arg...]",
+                                        .group = "generic",
+                                        .since = "fastcore"};
+
+static const fc_command *const keyed_commands[] = {&once_command, NULL};
 
 feature kvs_once_feature = {
     .keyed_commands = keyed_commands,
+    .server_bytes = sizeof(once_record),
+    .init = init,
 };

@@ -5,7 +5,6 @@
 #include "fc/base/glob.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"
-#include "kv/features/once.h"
 
 static fc_slice tail(fc_slice word) { return (fc_slice){word.p + 1, word.n - 1}; }
 static fc_slice slice_of(const char *text) { return (fc_slice){text, strlen(text)}; }
@@ -118,10 +117,10 @@ static denial check_selector(const acl_selector *sel, const command_set *set, co
         return (denial){DENIED_COMMAND, slice_of(spec->name)};
     if ((spec->flags & FC_COMMAND_READS_ANY_KEY) && !reads_all_keys(sel))
         return (denial){DENIED_KEY, {"*", 1}};
-    if (spec == &kvs_once_command && argc > ONCE_INNER) {
-        const fc_command *inner = kvs_spec_of(args + ONCE_INNER, argc - ONCE_INNER);
-        return inner && inner != spec ? check_selector(sel, set, inner, args + ONCE_INNER, argc - ONCE_INNER)
-                                      : (denial){DENIED_COMMAND, args[ONCE_INNER]};
+    if (is_wrapper(spec) && argc > WRAPPED_AT) {
+        const fc_command *inner = kvs_spec_of(args + WRAPPED_AT, argc - WRAPPED_AT);
+        return inner && inner != spec ? check_selector(sel, set, inner, args + WRAPPED_AT, argc - WRAPPED_AT)
+                                      : (denial){DENIED_COMMAND, args[WRAPPED_AT]};
     }
     /* A request with an invalid number of keys passes, because the command fails with a more helpful error. */
     key_check keys = {.visitor.visit = check_key, .sel = sel};

@@ -6,7 +6,6 @@
 #include "kv/admin/admin.h"
 #include "kv/core/reply.h"
 #include "kv/features/blocking.h"
-#include "kv/features/once.h"
 #include "kv/features/pubsub/pubsub.h"
 
 #define ALL_PERMISSIONS "on nopass ~* &* +@all"
@@ -153,7 +152,7 @@ void kvs_acl_release_client(client *c) { release(user_of(c)); }
 
 fc_slice kvs_acl_scope_token(const client *c, fc_slice token)
 {
-    char text[USER_NAME_MAX + 1 + ONCE_TOKEN_MAX];
+    char text[USER_NAME_MAX + 1 + TOKEN_BYTES_MAX];
     size_t n = strlen(c->user->name) + 1;
     /* The default user's tokens are stored as they are, unless they could be those of another user. */
     if (user_of(c) == c->s->acl->default_user && !fc_arg_starts_with(token, SCOPED_TOKEN_PREFIX))

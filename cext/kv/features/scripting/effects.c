@@ -21,7 +21,6 @@
 #include "kv/core/reply.h"
 #include "kv/core/timing.h"
 #include "kv/features/acl/acl.h"
-#include "kv/features/once.h"
 #include "kv/features/tracking.h"
 #include "kv/features/transaction.h"
 #include "kv/topology/cluster/routing.h"
@@ -191,20 +190,20 @@ static void run_script_once(scripts *x, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &x->s->out;
     uint8_t db = x->db;
-    if (kvs_once_put_stored_reply(x->s->scripting, db, args, batch_time(x->output)))
+    if (x->s->idempotency->put_stored_reply(x->s->scripting, db, args, batch_time(x->output)))
         return;
     out->protocol = 2;
-    if (!kvs_script_run(x, kvs_command_find(args[ONCE_INNER]), args + ONCE_INNER, argc - ONCE_INNER) || x->stop)
+    if (!kvs_script_run(x, kvs_command_find(args[WRAPPED_AT]), args + WRAPPED_AT, argc - WRAPPED_AT) || x->stop)
         return;
     if (is_oom_error(out) && x->applied == x->applied_before)
         return;
-    once_record record;
     limit_reply(x);
     x->memory = (fc_memory_limits){0, 0};
     x->db = db;
     x->reply.n = 0;
-    kvs_once_record_reply(&record, args, (fc_slice){out->p, out->n});
-    kvs_script_execute(x, fc_command_find(record.args[0]), record.args, FC_ARRAY_LEN(record.args), &x->reply);
+    uint32_t write_argc;
+    const fc_slice *write = x->s->idempotency->storing_write(x->s, args, (fc_slice){out->p, out->n}, &write_argc);
+    kvs_script_execute(x, fc_command_find(write[0]), write, write_argc, &x->reply);
     x->memory = admitted_limits(x->batch_memory);
 }
 
@@ -223,7 +222,7 @@ static void run_script(scripts *x, const item *it)
     s->out.protocol = it->client->protocol;
     if (as_server_command(it->command)) /* A SCRIPT subcommand that was queued in a transaction. */
         as_server_command(it->command)->run(it->client, args, argc);
-    else if (it->command == &kvs_once_command)
+    else if (is_wrapper(it->command))
         run_script_once(x, args, argc);
     else
         kvs_script_run(x, it->command, args, argc);

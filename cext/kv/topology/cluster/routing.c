@@ -5,7 +5,6 @@
 #include "kv/core/database.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/levels.h"
-#include "kv/features/once.h"
 #include "routing.h"
 
 /* --- slots -------------------------------------------------------------------------------------------------------- */

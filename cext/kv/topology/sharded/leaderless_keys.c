@@ -12,7 +12,6 @@
 #include "kv/commands/rows.h"
 #include "kv/core/data_dir.h"
 #include "kv/core/reply.h"
-#include "kv/features/once.h"
 #include "leaderless_keys.h"
 
 struct leaderless_state {

@@ -4,7 +4,6 @@
 #include <stdlib.h>
 
 #include "fc/kv/args.h"
-#include "kv/features/once.h"
 #include "leaderless_keys.h"
 
 int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint32_t count)
