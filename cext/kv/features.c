@@ -15,6 +15,7 @@
     FEATURE(connection) \
     FEATURE(client_command) \
     FEATURE(transaction) \
+    FEATURE(tracking) \
     FEATURE(pubsub) \
     FEATURE(introspection) \
     FEATURE(config_command) \

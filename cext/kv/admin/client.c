@@ -284,7 +284,7 @@ static void client_command(client *c, const fc_slice *args, uint32_t argc)
     } else if (arg_is(subcommand, "trackinginfo")) {
         kvs_client_tracking_info(c);
     } else if (arg_is(subcommand, "getredir")) {
-        fc_resp_put_integer(out, tracking_redirect_id(c));
+        fc_resp_put_integer(out, kvs_tracking_redirect_id(c));
     } else {
         kvs_reply_subcommand_error(c, args);
     }

@@ -11,7 +11,6 @@
 #include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
 #include "kv/features/pubsub/pubsub.h"
-#include "kv/features/tracking.h"
 #include "kv/features/transaction.h"
 
 static void auth(client *c, const fc_slice *args, uint32_t argc)
@@ -120,7 +119,6 @@ void kvs_client_clear_state(client *c)
     kvs_clear_blocked(c);
     kvs_unsubscribe_all(c);
     kvs_monitor_end(c);
-    kvs_tracking_stop(c);
     kvs_backup_end(c);
     RUN_HOOK(client_reset, c);
 }

@@ -10,6 +10,7 @@
 #include "kv/core/reply.h"
 #include "kv/features/latency.h"
 #include "kv/features/memory.h"
+#include "kv/features/tracking.h"
 #include "kv/topology/cluster/routing.h"
 #include "kv/topology/wait.h"
 
@@ -59,7 +60,7 @@ static void append_clients(server *s, info_buffer *t)
     kvs_info_append(t,
                     "client_recent_max_input_buffer:%zu\r\nclient_recent_max_output_buffer:%zu\r\n"
                     "clients_in_timeout_table:%u\r\ntracking_clients:%u\r\n",
-                    input_max, output_max, with_timeout, s->connections.tracking_count);
+                    input_max, output_max, with_timeout, kvs_tracking_client_count(s));
 }
 
 static void append_memory(server *s, info_buffer *t)

@@ -10,7 +10,6 @@
 #include "kv/features/blocking.h"
 #include "kv/features/pubsub/notifications.h"
 #include "kv/features/pubsub/pubsub.h"
-#include "kv/features/tracking.h"
 #include "kv/features/transaction.h"
 #include "kv/topology/cluster/routing.h"
 #include "prefetch.h"
@@ -48,7 +47,7 @@ static void run_records(shard *sh, client *c, const char *p, const char *end, bo
         if (argc == 1) {
             kvs_on_key_missed(sh, db, args[0]);
         } else if (argc == 2) {
-            kvs_tracking_add_key(c, args[1]);
+            RUN_REQUEST_HOOK(sh->s, script_read, c, args[1]);
         } else {
             bool sharded = arg_is(args[0], "spublish");
             kvs_pubsub_publish(sh->s, sharded, args[1], args[2]);
@@ -87,7 +86,7 @@ static void run_keyed(shard *sh, const batch *b, const item *it, fc_slice *args,
     call.no_touch = c->no_touch;
     if (in_transaction)
         call.memory = admitted_limits(call.memory);
-    track_reads(c, it->command, args, argc);
+    RUN_REQUEST_HOOK(s, before_apply, c, it->command, args, argc);
     bool would_block = kvs_run_command(sh, it->command, args, argc, &call) == 1;
     uint64_t took_us = 0;
     count_if_error(s, it->command, from);

@@ -12,7 +12,6 @@
 #include "fc/base/event.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
-#include "kv/features/tracking.h"
 #include "kv/topology/wait.h"
 #include "prefetch.h"
 #include "reply.h"
@@ -261,7 +260,6 @@ void kvs_client_close(client *c)
     if (c->conn.dead)
         return;
     kvs_client_clear_state(c);
-    kvs_tracking_forget_target(c);
     kvs_wait_end(c);
     RUN_HOOK(client_close, c);
     kvs_client_drop_tail(c);
@@ -390,8 +388,6 @@ static size_t process_requests(client *c, const char *p, size_t n)
             break;
         }
         if (FC_UNLIKELY(c->replies.mode == REPLY_SKIPPED) && !end_skip(c))
-            break;
-        if (FC_UNLIKELY(c->tracking != NULL) && !kvs_tracking_before_request(c))
             break;
         if (at >= prefetched)
             prefetched = at + kvs_prefetch_requests(s, c->db, p + at, n - at);

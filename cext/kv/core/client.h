@@ -165,8 +165,8 @@ struct client {
     /* The value of server.snapshots.failures when this client requested a snapshot, used to detect later failures. */
     uint32_t snapshot_failures;
     blocked_state *blocked;
-    struct tracking_state *tracking; /* NULL unless CLIENT TRACKING is on. */
-    bool is_redirect_target;         /* Some client has redirected its invalidation messages to this one. */
+    bool is_tracking;  /* The client relies on invalidation messages, so it must be closed if any may have been lost. */
+    bool caches_reads; /* It may cache what its current request reads, so scripts record the keys that they read. */
     membership_list memberships[REGISTRY_KINDS];
     client_info info;
     /* Time by which the client must authenticate; 0 if it already has, or if there is no limit. */

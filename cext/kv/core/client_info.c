@@ -4,7 +4,6 @@
 #include <sys/socket.h>
 
 #include "client_info.h"
-#include "kv/features/tracking.h"
 #include "reply.h"
 
 static void format_address(fc_addr address, char to[CLIENT_ADDRESS_MAX])
@@ -30,34 +29,28 @@ void kvs_client_local_address(const client *c, char to[CLIENT_ADDRESS_MAX])
 size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
 {
     const server *s = c->s;
-    char address[CLIENT_ADDRESS_MAX], local[CLIENT_ADDRESS_MAX], flags[16];
-    size_t n = 0;
+    char address[CLIENT_ADDRESS_MAX], local[CLIENT_ADDRESS_MAX];
+    client_description d = {.redirect_id = -1};
     uint64_t now = fc_loop_now_ms(s->loop);
     kvs_client_address(c, address);
     kvs_client_local_address(c, local);
     if (is_monitor(c))
-        flags[n++] = 'O';
+        d.flags[d.flag_count++] = 'O';
     if (subscription_count(c))
-        flags[n++] = 'P';
+        d.flags[d.flag_count++] = 'P';
     if (c->multi.commands)
-        flags[n++] = 'x';
+        d.flags[d.flag_count++] = 'x';
     if (c->blocked)
-        flags[n++] = 'b';
-    if (c->tracking)
-        flags[n++] = 't';
-    if (c->tracking && c->tracking->redirect_broken)
-        flags[n++] = 'R';
-    if (c->tracking && c->tracking->mode == TRACK_BROADCAST)
-        flags[n++] = 'B';
+        d.flags[d.flag_count++] = 'b';
+    RUN_HOOK(describe_client, c, &d);
     if (c->readonly)
-        flags[n++] = 'r';
+        d.flags[d.flag_count++] = 'r';
     if (c->no_evict)
-        flags[n++] = 'e';
+        d.flags[d.flag_count++] = 'e';
     if (c->no_touch)
-        flags[n++] = 'T';
-    if (!n)
-        flags[n++] = 'N';
-    flags[n] = 0;
+        d.flags[d.flag_count++] = 'T';
+    if (!d.flag_count)
+        d.flags[d.flag_count++] = 'N';
     int length = snprintf(
         to, CLIENT_LINE_MAX,
         "id=%llu addr=%s laddr=%s fd=%d name=%.512s age=%llu idle=%llu flags=%s db=%u sub=%u psub=%u ssub=%u "
@@ -65,12 +58,12 @@ size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
         "cmd=%s user=%s redir=%lld resp=%u lib-name=%.512s lib-ver=%.512s\n",
         (unsigned long long)c->id, address, local, c->conn.io.fd, c->info.name ? c->info.name : "",
         (unsigned long long)(now - c->info.connected_ms) / 1000,
-        (unsigned long long)(now - c->info.last_input_ms) / 1000, flags, c->db, c->memberships[CHANNELS].count,
+        (unsigned long long)(now - c->info.last_input_ms) / 1000, d.flags, c->db, c->memberships[CHANNELS].count,
         c->memberships[PATTERNS].count, c->memberships[SHARD_CHANNELS].count,
         c->multi.commands ? (int)c->multi.commands->count : -1, c->in.len - c->in_at,
         c->multi.commands ? batch_bytes(c->multi.commands) : 0, c->conn.out.len, c->conn.out.bytes,
         sizeof *c + c->in.cap + c->conn.out.bytes, c->info.last_command ? c->info.last_command->name : "NULL",
-        c->user->name, (long long)tracking_redirect_id(c), c->protocol, c->info.lib_name ? c->info.lib_name : "",
+        c->user->name, (long long)d.redirect_id, c->protocol, c->info.lib_name ? c->info.lib_name : "",
         c->info.lib_version ? c->info.lib_version : "");
     return (size_t)length < CLIENT_LINE_MAX ? (size_t)length : CLIENT_LINE_MAX - 1;
 }

@@ -10,7 +10,6 @@
 #include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
 #include "kv/features/scripting/scripting.h"
-#include "kv/features/tracking.h"
 #include "kv/features/transaction.h"
 #include "kv/topology/cluster/routing.h"
 #include "kv/topology/sharded/leaderless_keys.h"
@@ -227,7 +226,7 @@ bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, c
     if (c->multi.commands)
         return kvs_transaction_queue(c, command, args, argc);
     if (!c->pending && mode == EXEC_LOCAL && !kvs_has_overdue_key(sh, c->db, command, args, argc)) {
-        track_reads(c, command, args, argc);
+        RUN_REQUEST_HOOK(c->s, before_apply, c, command, args, argc);
         if (command == c->s->get && !c->no_touch && try_fast_get(c->s, sh, c->db, args[1]))
             return true;
         if (FC_LIKELY(!needs_interpreter(command, args) && command != &kvs_change_command)) {
@@ -390,6 +389,9 @@ bool kvs_handle_request(client *c)
     if (FC_UNLIKELY(command && fc_command_first_key(command) >= argc) && kvs_find_keyless(command))
         command = &kvs_find_keyless(command)->c;
     size_t from = s->out.n;
+    FOR_HOOKS (f, s->active_features, admit)
+        if ((*f)->admit(c, command, args, argc) == ADMIT_LATER)
+            return false;
     bool is_observed = c->user->restricted || has_monitors(s) || s->users_unconfirmed;
     if (!(FC_UNLIKELY(is_observed) ? dispatch_observed : dispatch)(c, command, args, argc))
         return false;
@@ -412,4 +414,20 @@ bool kvs_handle_request(client *c)
     if (s->topology->after_request)
         s->topology->after_request(s, command);
     return true;
+}
+
+void kvs_each_read_key(client *c, const fc_command *command, const fc_slice *args, uint32_t argc,
+                       void (*each)(client *c, fc_slice key))
+{
+    if (command->flags & FC_COMMAND_WRITES)
+        return;
+    uint32_t *positions = malloc(argc * sizeof *positions);
+    if (!positions) {
+        kvs_client_close_after_reply(c);
+        return;
+    }
+    int count = fc_command_keys(command, args, argc, positions, argc);
+    for (int i = 0; i < count; i++)
+        each(c, args[positions[i]]);
+    free(positions);
 }

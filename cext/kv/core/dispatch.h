@@ -37,3 +37,20 @@ fc_slice *kvs_reserve_args(server *s, uint32_t argc);
 /* Runs a command as fc_keyspace_run does, but also supports wrappers. Appends
  * the reply to server.out. */
 int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call);
+
+/* Calls `each` for the keys of a command, unless it is a write. If memory is exhausted, closes the client instead,
+ * because it would keep a stale value in its cache. */
+void kvs_each_read_key(client *c, const fc_command *command, const fc_slice *args, uint32_t argc,
+                       void (*each)(client *c, fc_slice key));
+
+/* These end an `admit` hook: by holding the client for a HELD_* reason, or as kvs_reject does. */
+static inline admission admit_later(client *c, uint8_t reason)
+{
+    kvs_client_hold(c, reason);
+    return ADMIT_LATER;
+}
+static inline admission refuse_request(client *c, const fc_command *command, const char *reason, const fc_slice *args,
+                                       uint32_t argc)
+{
+    return kvs_reject(c, command, reason, args, argc) ? ADMIT_REFUSED : ADMIT_LATER;
+}

@@ -47,10 +47,9 @@ typedef struct connection_list {
     client *first, *last;
     client *held_first;
     uint64_t next_id;
-    char *in;                /* Read buffer shared by the clients that have no buffered input. */
-    fc_budget logins;        /* The clients that have not authenticated, by address. */
-    uint32_t tracking_count; /* Number of clients that use CLIENT TRACKING. */
-    uint32_t keepalive_s;    /* Idle seconds before TCP keepalive probes start; 0 disables them. */
+    char *in;             /* Read buffer shared by the clients that have no buffered input. */
+    fc_budget logins;     /* The clients that have not authenticated, by address. */
+    uint32_t keepalive_s; /* Idle seconds before TCP keepalive probes start; 0 disables them. */
     output_limit output_limits[CLIENT_CLASSES];
 } connection_list;
 

@@ -11,7 +11,6 @@
 #include "kv/features/blocking.h"
 #include "kv/features/pubsub/notifications.h"
 #include "kv/features/scripting/scripting.h"
-#include "kv/features/tracking.h"
 #include "kv/features/transaction.h"
 #include "shard.h"
 
@@ -55,15 +54,19 @@ static void release_keyspace(fc_keyspace *k)
 
 static void on_key_ready(void *owner, uint8_t db, fc_slice key) { kvs_on_key_ready(((shard *)owner)->s, db, key); }
 
+static void on_key_changed(void *owner, fc_slice key, bool by_command)
+{
+    RUN_HOOK(key_changed, owner, key, by_command);
+}
+
 void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
 {
     static const fc_keyspace_ops ops = {
-        .ready = on_key_ready, .event = kvs_on_key_event, .missed = kvs_on_key_missed, .changed = kvs_on_key_changed};
+        .ready = on_key_ready, .event = kvs_on_key_event, .missed = kvs_on_key_missed, .changed = on_key_changed};
     /* Cancel any running script. Its request stays queued and runs again on the new keyspace. */
     kvs_scripts_cancel(sh);
     bool replaces = sh->keyspace != NULL;
     if (replaces) {
-        kvs_tracking_invalidate_all(sh->s);
         kvs_watch_on_snapshot(sh);
     }
     release_keyspace(sh->keyspace);
@@ -71,6 +74,10 @@ void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
     sh->checksum = (replica_checksum){0};
     fc_keyspace_listen(k, &ops, sh);
     kvs_update_observed_events(sh->s);
+    if (replaces)
+        RUN_HOOK(keyspace_replaced, sh);
+    else
+        RUN_HOOK(shard_created, sh);
     if (replaces)
         kvs_acl_on_snapshot(sh->s);
     else
@@ -116,7 +123,7 @@ void kvs_shard_free(shard *sh)
         s->shards_end--;
     if (fc_timer_armed(&sh->linger))
         fc_loop_timer_cancel(s->loop, &sh->linger);
-    kvs_tracking_invalidate_all(s); /* This node will not see later changes to the shard's keys. */
+    RUN_HOOK(shard_removed, sh);
     release_keyspace(sh->keyspace);
     free(sh->skipped);
     free(sh->replica.relay.outbox.p);

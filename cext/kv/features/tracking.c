@@ -1,5 +1,6 @@
 #include <stdlib.h>
 
+#include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/features/pubsub/notifications.h"
 #include "tracking.h"
@@ -9,6 +10,54 @@
 #define TRACKED_KEYS_MAX 1000000u
 #define TRACKED_BYTES_MAX (256u << 20)
 #define PREFIXES_MAX 1024u /* Per client. Every write is compared with every prefix. */
+
+typedef enum tracking_mode {
+    TRACK_READS,     /* Every key that the client reads. */
+    TRACK_OPT_IN,    /* Only the keys that it reads after CLIENT CACHING YES. */
+    TRACK_OPT_OUT,   /* Not the keys that it reads after CLIENT CACHING NO. */
+    TRACK_BROADCAST, /* Every key with one of its prefixes. */
+} tracking_mode;
+
+typedef struct tracking_state {
+    tracking_mode mode;
+    bool no_loop;         /* The client is not told about its own writes. */
+    uint64_t redirect_id; /* The ID of the client that receives the messages instead, or 0. */
+    client *redirect;     /* That client, or NULL if it has disconnected. */
+    bool redirect_broken; /* A message was lost for that reason. */
+    bool caching;         /* CLIENT CACHING applies to the next or current command or transaction. */
+} tracking_state;
+
+typedef struct tracking_client {
+    tracking_state *tracking; /* NULL unless CLIENT TRACKING is on. */
+    bool is_redirect_target;  /* Some client has redirected its invalidation messages to this one. */
+} tracking_client;
+
+typedef struct tracking_server {
+    uint32_t client_count; /* Number of clients that use CLIENT TRACKING. */
+} tracking_server;
+
+extern feature kvs_tracking_feature;
+
+static tracking_server *server_of(const server *s) { return server_state(s, &kvs_tracking_feature); }
+static tracking_client *state_of(const client *c) { return client_state(c, &kvs_tracking_feature); }
+static tracking_state *tracking_of(const client *c) { return state_of(c)->tracking; }
+static bool is_in_use(const server *s) { return server_of(s)->client_count > 0; }
+
+uint32_t kvs_tracking_client_count(const server *s) { return server_of(s)->client_count; }
+
+int64_t kvs_tracking_redirect_id(const client *c)
+{
+    const tracking_state *t = tracking_of(c);
+    return t ? (int64_t)t->redirect_id : -1;
+}
+
+/* Derives the client's flags in the core from its tracking state. Call it after every change of that state. */
+static void update_flags(client *c)
+{
+    const tracking_state *t = tracking_of(c);
+    c->is_tracking = t != NULL;
+    c->caches_reads = t && t->mode != TRACK_BROADCAST && t->caching == (t->mode == TRACK_OPT_IN);
+}
 
 /* --- invalidation ------------------------------------------------------------------------------------------------- */
 
@@ -23,19 +72,19 @@ static void send_and_free(client *to, fc_resp_out *message)
 
 static void report_broken_redirect(client *c)
 {
-    c->tracking->redirect_broken = true;
+    tracking_of(c)->redirect_broken = true;
     if (c->protocol < 3)
         return;
     fc_resp_out message = fc_resp_out_growing(SIZE_MAX / 2, 3);
     fc_resp_put_aggregate(&message, FC_RESP_PUSH, 2);
     PUT_TEXT(&message, "tracking-redir-broken");
-    fc_resp_put_integer(&message, tracking_redirect_id(c));
+    fc_resp_put_integer(&message, kvs_tracking_redirect_id(c));
     send_and_free(c, &message);
 }
 
 static void send_invalidation(client *c, fc_slice key)
 {
-    client *to = c->tracking->redirect_id ? c->tracking->redirect : c;
+    client *to = tracking_of(c)->redirect_id ? tracking_of(c)->redirect : c;
     if (!to) {
         report_broken_redirect(c);
         return;
@@ -61,7 +110,7 @@ static void send_invalidation(client *c, fc_slice key)
 static void notify_clients(const registry_entry *p, fc_slice key, const client *writer)
 {
     for (const membership *m = p->first; m; m = m->next)
-        if (m->client != writer || !writer->tracking->no_loop)
+        if (m->client != writer || !tracking_of(writer)->no_loop)
             send_invalidation(m->client, key);
 }
 
@@ -73,21 +122,24 @@ static void invalidate_tracked(registry_entry *p, const client *writer)
         kvs_registry_remove(p->first->client, TRACKED_KEYS, registry_entry_name(p));
 }
 
-void kvs_tracking_invalidate_all(server *s)
+/* Tells the tracking clients to discard everything that they have cached. */
+static void invalidate_all(shard *sh)
 {
-    for (client *c = s->connections.tracking_count ? s->connections.first : NULL; c; c = c->next)
-        if (c->tracking) {
+    if (!is_in_use(sh->s))
+        return;
+    for (client *c = sh->s->connections.first; c; c = c->next)
+        if (tracking_of(c)) {
             send_invalidation(c, (fc_slice){NULL, 0});
             kvs_registry_remove_all(c, TRACKED_KEYS);
         }
 }
 
-void kvs_on_key_changed(void *owner, fc_slice key, bool by_command)
+static void on_key_changed(shard *sh, fc_slice key, bool by_command)
 {
-    server *s = ((shard *)owner)->s;
+    server *s = sh->s;
     const client *writer = by_command ? s->current : NULL;
     if (!key.p) {
-        kvs_tracking_invalidate_all(s);
+        invalidate_all(sh);
         return;
     }
     const registry *prefixes = &s->registries[TRACKED_PREFIXES];
@@ -102,27 +154,27 @@ void kvs_on_key_changed(void *owner, fc_slice key, bool by_command)
 
 /* --- tracking reads ----------------------------------------------------------------------------------------------- */
 
-bool kvs_tracking_before_request(client *c)
+/* Ends the effect of CLIENT CACHING once its command has run. The next request must wait for that. */
+static admission end_caching(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
-    if (!c->tracking->caching || c->multi.commands ||
-        (c->info.last_command && !strcmp(c->info.last_command->name, "client")))
-        return true;
+    tracking_state *t = tracking_of(c);
+    if (!t || !t->caching || c->multi.commands)
+        return ADMIT;
+    bool follows_client_command = c->info.last_command && !strcmp(c->info.last_command->name, "client");
+    if (follows_client_command)
+        return ADMIT;
     if (c->pending)
-        return defer_request(c, HELD_ORDER);
-    c->tracking->caching = false;
-    return true;
+        return admit_later(c, HELD_ORDER);
+    t->caching = false;
+    update_flags(c);
+    return ADMIT;
 }
 
-bool kvs_tracks_reads(const client *c)
-{
-    const tracking_state *t = c->tracking;
-    return t && t->mode != TRACK_BROADCAST && t->caching == (t->mode == TRACK_OPT_IN);
-}
-
-void kvs_tracking_add_key(client *c, fc_slice key)
+/* Arranges for the client to be told about the next change of `key`, in any database, if it tracks reads. */
+static void track_key(client *c, fc_slice key)
 {
     const registry *r = &c->s->registries[TRACKED_KEYS];
-    if (!kvs_tracks_reads(c))
+    if (!c->caches_reads)
         return;
     while (r->count >= TRACKED_KEYS_MAX || r->bytes > TRACKED_BYTES_MAX) {
         uint32_t i = (uint32_t)fc_hash_next(&c->s->rng);
@@ -134,36 +186,37 @@ void kvs_tracking_add_key(client *c, fc_slice key)
         send_invalidation(c, key);
 }
 
-void kvs_tracking_each_key(client *c, const fc_command *command, const fc_slice *args, uint32_t argc,
-                           void (*each)(client *c, fc_slice key))
+static void track_reads(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    if (command->flags & FC_COMMAND_WRITES)
-        return;
-    uint32_t *at = malloc(argc * sizeof *at);
-    if (!at) /* The client would keep a stale value. */
-        kvs_client_close_after_reply(c);
-    for (int i = 0, n = at ? fc_command_keys(command, args, argc, at, argc) : 0; i < n; i++)
-        each(c, args[at[i]]);
-    free(at);
+    if (c->caches_reads)
+        kvs_each_read_key(c, command, args, argc, track_key);
 }
 
-void kvs_tracking_stop(client *c)
+static void stop(client *c)
 {
-    if (!c->tracking)
+    tracking_client *state = state_of(c);
+    if (!state->tracking)
         return;
     kvs_registry_remove_all(c, TRACKED_KEYS);
     kvs_registry_remove_all(c, TRACKED_PREFIXES);
-    free(c->tracking);
-    c->tracking = NULL;
-    if (--c->s->connections.tracking_count == 0)
+    free(state->tracking);
+    state->tracking = NULL;
+    update_flags(c);
+    server_of(c->s)->client_count--;
+    if (!is_in_use(c->s))
         kvs_update_observed_events(c->s);
 }
 
-void kvs_tracking_forget_target(client *c)
+/* Ends the redirections to a client that is disconnecting. */
+static void forget_target(client *c)
 {
-    for (client *other = c->is_redirect_target ? c->s->connections.first : NULL; other; other = other->next)
-        if (other->tracking && other->tracking->redirect == c)
-            other->tracking->redirect = NULL;
+    if (!state_of(c)->is_redirect_target)
+        return;
+    for (client *other = c->s->connections.first; other; other = other->next) {
+        tracking_state *t = tracking_of(other);
+        if (t && t->redirect == c)
+            t->redirect = NULL;
+    }
 }
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
@@ -213,7 +266,7 @@ static const char *parse_options(const server *s, const fc_slice *args, uint32_t
 /* Returns the error if the options contradict each other or the client's current mode, or NULL. */
 static const char *check_mode(const client *c, const tracking_request *r)
 {
-    const tracking_state *t = c->tracking;
+    const tracking_state *t = tracking_of(c);
     if (r->prefix_count && !r->broadcast)
         return "ERR PREFIX option requires BCAST mode to be enabled";
     if (t && r->broadcast != (t->mode == TRACK_BROADCAST))
@@ -253,26 +306,38 @@ static bool reject_overlaps(client *c, const tracking_request *r)
     return false;
 }
 
+static tracking_mode mode_of(const tracking_request *r)
+{
+    if (r->broadcast)
+        return TRACK_BROADCAST;
+    if (r->opt_in)
+        return TRACK_OPT_IN;
+    return r->opt_out ? TRACK_OPT_OUT : TRACK_READS;
+}
+
 /* Returns false if memory is exhausted. */
 static bool start(client *c, tracking_request *r)
 {
-    if (!c->tracking) {
-        if (!(c->tracking = malloc(sizeof *c->tracking)))
+    tracking_client *state = state_of(c);
+    if (!state->tracking) {
+        state->tracking = malloc(sizeof *state->tracking);
+        if (!state->tracking)
             return false;
-        if (c->s->connections.tracking_count++ == 0)
+        server_of(c->s)->client_count++;
+        if (server_of(c->s)->client_count == 1) {
             kvs_update_observed_events(c->s);
+            kvs_update_active_features(c->s);
+        }
     }
-    *c->tracking = (tracking_state){
-        .mode = r->broadcast ? TRACK_BROADCAST
-                : r->opt_in  ? TRACK_OPT_IN
-                : r->opt_out ? TRACK_OPT_OUT
-                             : TRACK_READS,
+    *state->tracking = (tracking_state){
+        .mode = mode_of(r),
         .no_loop = r->no_loop,
         .redirect = r->redirect,
         .redirect_id = r->redirect ? r->redirect->id : 0,
     };
+    update_flags(c);
     if (r->redirect)
-        r->redirect->is_redirect_target = true;
+        state_of(r->redirect)->is_redirect_target = true;
     if (r->broadcast && !r->prefix_count)
         r->prefixes[r->prefix_count++] = (fc_slice){"", 0};
     for (uint32_t i = 0; i < r->prefix_count; i++)
@@ -294,7 +359,7 @@ void kvs_client_tracking(client *c, const fc_slice *args, uint32_t argc)
     if (error) {
         fc_resp_put_error(&c->s->out, error, strlen(error));
     } else if (!on) {
-        kvs_tracking_stop(c);
+        stop(c);
         PUT_OK(&c->s->out);
     } else if (reject_overlaps(c, &r)) {
         return;
@@ -309,16 +374,17 @@ void kvs_client_caching(client *c, fc_slice choice)
 {
     fc_resp_out *out = &c->s->out;
     bool yes = arg_is(choice, "yes");
-    if (!c->tracking) {
+    if (!tracking_of(c)) {
         PUT_ERROR(out, "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT "
                        "mode enabled");
     } else if (!yes && !arg_is(choice, "no")) {
         PUT_ERROR(out, "ERR syntax error");
-    } else if (c->tracking->mode != (yes ? TRACK_OPT_IN : TRACK_OPT_OUT)) {
+    } else if (tracking_of(c)->mode != (yes ? TRACK_OPT_IN : TRACK_OPT_OUT)) {
         kvs_reply_error(out, "ERR CLIENT CACHING %s is only valid when tracking is enabled in %s mode.",
                         yes ? "YES" : "NO", yes ? "OPTIN" : "OPTOUT");
     } else {
-        c->tracking->caching = true;
+        tracking_of(c)->caching = true;
+        update_flags(c);
         PUT_OK(out);
     }
 }
@@ -327,9 +393,9 @@ void kvs_client_tracking_info(client *c)
 {
     static const char *const MODES[] = {NULL, "optin", "optout", "bcast"};
     fc_resp_out *out = &c->s->out;
-    const tracking_state *t = c->tracking ? c->tracking : &(tracking_state){0};
+    const tracking_state *t = tracking_of(c) ? tracking_of(c) : &(tracking_state){0};
     const char *caching = t->mode == TRACK_OPT_IN ? "caching-yes" : "caching-no";
-    const char *flags[] = {c->tracking ? "on" : "off", MODES[t->mode], t->caching ? caching : NULL,
+    const char *flags[] = {tracking_of(c) ? "on" : "off", MODES[t->mode], t->caching ? caching : NULL,
                            t->no_loop ? "noloop" : NULL, t->redirect_broken ? "broken_redirect" : NULL};
     uint64_t count = 0;
     for (size_t i = 0; i < FC_ARRAY_LEN(flags); i++)
@@ -340,9 +406,41 @@ void kvs_client_tracking_info(client *c)
     for (size_t i = 0; i < FC_ARRAY_LEN(flags); i++)
         if (flags[i])
             kvs_reply_text(out, flags[i]);
-    put_integer_field(out, "redirect", tracking_redirect_id(c));
+    put_integer_field(out, "redirect", kvs_tracking_redirect_id(c));
     PUT_TEXT(out, "prefixes");
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, c->memberships[TRACKED_PREFIXES].count);
     for (const membership *m = c->memberships[TRACKED_PREFIXES].first; m; m = m->client_next)
         fc_resp_put_blob(out, m->entry->name, m->entry->n);
 }
+
+static void describe_client(const client *c, client_description *d)
+{
+    if (!c->is_tracking)
+        return;
+    /* The stand-in for a client of another node has no tracking state. */
+    const tracking_state *t = tracking_of(c) ? tracking_of(c) : &(tracking_state){0};
+    d->flags[d->flag_count++] = 't';
+    if (t->redirect_broken)
+        d->flags[d->flag_count++] = 'R';
+    if (t->mode == TRACK_BROADCAST)
+        d->flags[d->flag_count++] = 'B';
+    d->redirect_id = (int64_t)t->redirect_id;
+}
+
+static uint32_t observed_events(const server *s) { return is_in_use(s) ? FC_NOTIFY_CHANGES : 0; }
+
+feature kvs_tracking_feature = {
+    .server_bytes = sizeof(tracking_server),
+    .client_bytes = sizeof(tracking_client),
+    .client_reset = stop,
+    .client_close = forget_target,
+    .describe_client = describe_client,
+    .is_in_use = is_in_use,
+    .admit = end_caching,
+    .before_apply = track_reads,
+    .script_read = track_key,
+    .observed_events = observed_events,
+    .key_changed = on_key_changed,
+    .keyspace_replaced = invalidate_all,
+    .shard_removed = invalidate_all, /* This node will not see later changes of the shard's keys. */
+};

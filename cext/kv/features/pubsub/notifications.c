@@ -77,8 +77,9 @@ uint32_t kvs_notification_classes(const server *s)
 
 void kvs_update_observed_events(server *s)
 {
-    uint32_t classes = kvs_notification_classes(s) | (s->connections.tracking_count ? FC_NOTIFY_CHANGES : 0) |
-                       (s->registries[WATCHED_MISSING_KEYS].count ? FC_NOTIFY_NEW : 0);
+    uint32_t classes = kvs_notification_classes(s) | (s->registries[WATCHED_MISSING_KEYS].count ? FC_NOTIFY_NEW : 0);
+    FOR_HOOKS (f, kvs_features, observed_events)
+        classes |= (*f)->observed_events(s);
     FOR_SHARDS (s, sh)
         if (sh->number || !s->settings.id) /* Skip the cluster metadata. */
             fc_keyspace_observe(sh->keyspace, classes);

@@ -21,7 +21,6 @@
 #include "kv/core/reply.h"
 #include "kv/core/timing.h"
 #include "kv/features/acl/acl.h"
-#include "kv/features/tracking.h"
 #include "kv/features/transaction.h"
 #include "kv/topology/cluster/routing.h"
 
@@ -106,8 +105,8 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
         x->stop = TOO_MUCH_DATA;
     if (writes && !effects_fit(x, total_bytes(args, argc)))
         return;
-    if (x->follows_client_command || kvs_tracks_reads(x->client))
-        kvs_tracking_each_key(x->client, command, args, argc, record_read);
+    if (x->follows_client_command || x->client->caches_reads)
+        kvs_each_read_key(x->client, command, args, argc, record_read);
     if (fc_keyspace_run(k, command, args, argc, &call, out) == 1) /* A command never blocks in a script. */
         fc_resp_put_null_array(out);
     if (writes && is_oom_error(out)) {

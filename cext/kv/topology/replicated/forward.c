@@ -387,7 +387,7 @@ void kvs_forward_close_listeners(server *s, bool blocked)
         peer->relayed.epoch = 0;
     for (client *c = s->connections.first, *next; c; c = next) {
         next = c->next;
-        if (subscription_count(c) || c->tracking || (blocked && c->blocked))
+        if (subscription_count(c) || c->is_tracking || (blocked && c->blocked))
             kvs_client_close(c);
     }
 }

@@ -7,7 +7,6 @@
 
 #include "fc/base/event.h"
 #include "kv/features/acl/acl.h"
-#include "kv/features/tracking.h"
 
 enum { IS_LOGGED = 1, IS_SCRIPT = 2, USES_RESP3 = 4, NO_TOUCH = 8, TRACKS_READS = 16, IS_INTERNAL = 32 };
 #define CLIENT_FLAGS (USES_RESP3 | NO_TOUCH | TRACKS_READS | IS_INTERNAL)
@@ -46,8 +45,8 @@ static bool add_bytes(fc_grow *to, fc_slice bytes) { return !bytes.n || fc_grow_
 
 static uint32_t flags_of(const client *c)
 {
-    return (c->protocol == 3 ? USES_RESP3 : 0) | (c->no_touch ? NO_TOUCH : 0) |
-           (kvs_tracks_reads(c) ? TRACKS_READS : 0) | (c->user->is_internal ? IS_INTERNAL : 0);
+    return (c->protocol == 3 ? USES_RESP3 : 0) | (c->no_touch ? NO_TOUCH : 0) | (c->caches_reads ? TRACKS_READS : 0) |
+           (c->user->is_internal ? IS_INTERNAL : 0);
 }
 
 void kvs_encode_scripts(fc_grow *to, const batch *b)
@@ -63,7 +62,6 @@ void kvs_encode_scripts(fc_grow *to, const batch *b)
 
 static client *stand_in(server *s, batch *b, fc_slice user, uint32_t flags)
 {
-    static tracking_state tracking = {.mode = TRACK_READS};
     client *c = b->stand_ins;
     if (c && flags_of(c) == flags && c->login.at_ms != LOGIN_REVOKED &&
         fc_slice_equal(user, (fc_slice){c->user->name, strlen(c->user->name)}))
@@ -73,7 +71,8 @@ static client *stand_in(server *s, batch *b, fc_slice user, uint32_t flags)
     c->next = b->stand_ins;
     c->protocol = flags & USES_RESP3 ? 3 : 2;
     c->no_touch = flags & NO_TOUCH;
-    c->tracking = flags & TRACKS_READS ? &tracking : NULL;
+    c->is_tracking = flags & TRACKS_READS;
+    c->caches_reads = c->is_tracking;
     if (!(flags & IS_INTERNAL))
         kvs_acl_assume_user(c, user);
     return b->stand_ins = c;
