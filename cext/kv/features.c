@@ -16,8 +16,11 @@
     FEATURE(client_command) \
     FEATURE(transaction) \
     FEATURE(tracking) \
+    FEATURE(acl) \
     FEATURE(pubsub) \
     FEATURE(introspection) \
+    FEATURE(config) \
+    FEATURE(parameters) \
     FEATURE(config_command) \
     FEATURE(info) \
     FEATURE(slowlog) \

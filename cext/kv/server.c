@@ -8,13 +8,11 @@
 #include <sys/random.h>
 
 #include "fc/net/accept.h"
-#include "kv/admin/config/effective.h"
 #include "kv/assembly.h"
 #include "kv/core/capacity.h"
 #include "kv/core/data_dir.h"
 #include "kv/core/snapshot.h"
 #include "kv/core/timing.h"
-#include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
 #include "kv/features/pubsub/notifications.h"
 #include "kv/features/scripting/scripting.h"
@@ -204,7 +202,7 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     RUN_HOOK(init, s);
     kvs_update_active_features(s);
     kvs_update_timing(s);
-    if (init_buffer_and_seeds(s) && kvs_acl_init(s))
+    if (init_buffer_and_seeds(s))
         return s;
     fc_kvserver_free(s);
     return NULL;
@@ -217,8 +215,6 @@ int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_diagno
     if (!s)
         return -ENOMEM;
     int error = settings->id ? load_cluster_node(s, diagnostic) : load_standalone(s, diagnostic);
-    if (!error)
-        error = kvs_config_open(s, diagnostic);
     FOR_HOOKS (f, kvs_features, open)
         if (!error)
             error = (*f)->open(s, diagnostic);
@@ -271,7 +267,6 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
     s->started_ms = s->snapshots.last_ms = fc_loop_now_ms(loop);
     s->stats.last_snapshot_ms = fc_wall_ns() / FC_NS_PER_MS; /* As in Redis, the data counts as saved at the start. */
     s->users_unconfirmed = s->settings.replicated;
-    kvs_config_refresh(s);
     FOR_HOOKS (f, kvs_features, start)
         if (!error)
             error = (*f)->start(s);
@@ -314,7 +309,7 @@ int fc_kvserver_add_client(fc_kvserver *s, int fd)
 {
     int error = kvs_client_open(s, fd, &(fc_addr){0}, NULL);
     if (!error) {
-        kvs_acl_trust_client(s->connections.last);
+        s->access->trust(s->connections.last);
         kvs_client_update_limits(s->connections.last);
     }
     return error;
@@ -416,7 +411,6 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
     fc_loop *loop = ctx;
     server *s = FC_CONTAINER_OF(timer, server, housekeeping);
     kvs_clock_tick(s);
-    kvs_config_tick(s);
     RUN_HOOK(tick, s);
     kvs_update_active_features(s);
     FOR_SHARDS (s, sh) {
@@ -562,10 +556,6 @@ void fc_kvserver_free(fc_kvserver *s)
     kvs_registry_drop_node(s, 0);
     RUN_HOOK(free, s);
     kvs_counts_clear(&s->counts);
-    kvs_config_free(s);
-    kvs_acl_free(s);
-    for (uint32_t i = 0; i < PARAMETERS_MAX; i++)
-        free(s->remembered[i]);
     kvs_scripts_free(s->scripts);
     kvs_leaderless_free(s);
     free(s->cluster.refused);
@@ -634,8 +624,6 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
         stats.snapshot_bytes += sh->snapshot.bytes;
     }
     stats.ready = true;
-    const acl_user *anonymous = s->acl->default_user;
-    stats.requires_login = anonymous->principal.restricted || !anonymous->rules.enabled || !anonymous->rules.nopass;
     stats.users_unconfirmed = s->users_unconfirmed;
     stats.memory_max = s->settings.memory_bytes;
     stats.evicts = kvs_can_evict(s);

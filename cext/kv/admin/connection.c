@@ -18,7 +18,7 @@ static void auth(client *c, const fc_slice *args, uint32_t argc)
     fc_resp_out *out = &c->s->out;
     if (argc > 3)
         PUT_ERROR(out, "ERR syntax error");
-    else if (argc == 2 && c->s->acl->default_user->rules.nopass)
+    else if (argc == 2 && acl_of(c->s)->default_user->rules.nopass)
         PUT_ERROR(out,
                   "ERR AUTH <password> called without any password configured for the default user. Are you sure your "
                   "configuration is correct?");

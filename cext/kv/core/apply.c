@@ -5,8 +5,6 @@
 #include "capacity.h"
 #include "dispatch.h"
 #include "fc/base/event.h"
-#include "kv/admin/config/effective.h"
-#include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
 #include "kv/features/pubsub/notifications.h"
 #include "kv/features/pubsub/pubsub.h"
@@ -93,7 +91,7 @@ static void run_keyed(shard *sh, const batch *b, const item *it, fc_slice *args,
     if (kvs_record_timing(s, it->command, &took_us))
         kvs_report_slow_command(c, it->command, args, argc, took_us);
     if (FC_UNLIKELY(it->command == &kvs_change_command))
-        kvs_config_on_change(s, args, s->out.n > from && s->out.p[from] != FC_RESP_ERROR);
+        s->configuration->change_applied(s, args, s->out.n > from && s->out.p[from] != FC_RESP_ERROR);
     else if (it->kind == ITEM_RETRY)
         kvs_blocked_retry_done(c, !would_block);
     else if (would_block && in_transaction && it->command->keys[1].flags)
@@ -118,7 +116,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
         c->pipeline.caught_up = true;
         return;
     }
-    if (FC_UNLIKELY(b->settings_version != s->settings_version) && !it->logged && kvs_acl_is_outdated(s, b, it)) {
+    if (FC_UNLIKELY(b->settings_version != s->settings_version) && !it->logged && s->access->is_outdated(s, b, it)) {
         PUT_ERROR(&s->out, PERMISSION_REVOKED);
         kvs_blocked_retry_done(c, true);
         return;
@@ -223,7 +221,7 @@ static void process_items(shard *sh, const batch *b, bool rejected, const char *
         bool recheck = c->login.recheck && !c->conn.dead; /* Completion may free a closed client. */
         kvs_client_complete_pending(c, completed);
         if (FC_UNLIKELY(recheck))
-            kvs_acl_enforce(c);
+            s->access->enforce(c);
     }
     kvs_record_latency(s, b->read_ns, b->read_ns ? replied : 0);
     s->current = before;
@@ -287,7 +285,7 @@ static int replay_command(shard *sh, const fc_slice *args, uint32_t argc, fc_cal
     s->out.n = replies;
     s->out.failed = failed;
     if (FC_UNLIKELY(command == &kvs_change_command))
-        kvs_config_refresh(s);
+        s->configuration->change_applied(s, args, false);
     return 0;
 }
 

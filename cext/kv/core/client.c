@@ -10,7 +10,6 @@
 #include "client.h"
 #include "dispatch.h"
 #include "fc/base/event.h"
-#include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
 #include "kv/topology/wait.h"
 #include "prefetch.h"
@@ -94,7 +93,6 @@ static void free_client(client *c)
     for (uint32_t i = 0; i < c->replies.reorder_capacity; i++)
         free(c->replies.reorder[i]);
     free(c->replies.reorder);
-    kvs_acl_release_client(c);
     RUN_HOOK(client_free, c);
     fc_resp_request_free(&c->request);
     free(c->in.p);
@@ -211,7 +209,6 @@ int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
         return error;
     }
     enable_keepalive(fd, (int)s->connections.keepalive_s);
-    kvs_acl_reset_client(c);
     RUN_HOOK(client_open, c);
     c->conn.out_high = OUT_HIGH;
     c->conn.out_low = OUT_LOW;
@@ -240,7 +237,7 @@ client *kvs_client_for_call(server *s, fc_kv_call *call)
     if (!c)
         return NULL;
     c->call = call;
-    kvs_acl_trust_client(c);
+    s->access->trust(c);
     /* An internal client has no connection. Mark it as closed, so that it is freed as soon as its command completes. */
     c->conn.dead = c->closed = true;
     return c;

@@ -59,6 +59,10 @@ typedef struct principal {
     bool is_internal; /* The user of the control plane and of internal clients. */
 } principal;
 
+/* Special values of login.at_ms. */
+#define LOGIN_CONFIRMED 0u
+#define LOGIN_REVOKED UINT64_MAX
+
 /* How a client authenticated. A lagging replica checks this again when it learns of a change of the user. */
 typedef struct login {
     uint64_t generation, at_ms; /* acl_state.generation and its login_ms. */

@@ -3,6 +3,8 @@
 
 #include "batch.h"
 #include "change.h"
+#include "fc/base/slice.h"
+#include "fc/kv/args.h"
 
 /* A command that the server implements instead of the keyspace. `run` appends its reply, if any, to server.out. */
 typedef struct server_command {
@@ -98,3 +100,9 @@ bool kvs_is_help(const server_command *handler, const fc_slice *args, uint32_t a
 #define REDACTED ((fc_slice){"(redacted)", 10})
 /* Returns whether args[i] may be a password, which MONITOR and SLOWLOG must not show. */
 bool kvs_is_secret(const fc_slice *args, uint32_t i);
+
+/* Returns whether a command's name is the start of a line of an HTTP request, for which the client is closed. */
+static inline bool is_http_word(fc_slice name)
+{
+    return fc_arg_is(name, "post") || fc_slice_starts_with_nocase(name, "host:");
+}

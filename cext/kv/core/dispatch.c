@@ -7,11 +7,9 @@
 #include "dispatch.h"
 #include "fc/base/slice.h"
 #include "kv/admin/admin.h"
-#include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
 #include "kv/features/scripting/scripting.h"
 #include "kv/features/transaction.h"
-#include "kv/topology/cluster/routing.h"
 #include "kv/topology/sharded/leaderless_keys.h"
 #include "kv/topology/wait.h"
 #include "pause.h"
@@ -115,10 +113,17 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
 
 int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call)
 {
-    if (FC_LIKELY(!is_wrapper(command)))
-        return fc_keyspace_run(sh->keyspace, command, args, argc, call, &sh->s->out);
-    sh->s->idempotency->run(sh, args, argc, call);
-    return 0;
+    server *s = sh->s;
+    if (FC_UNLIKELY(is_wrapper(command))) {
+        s->idempotency->run(sh, args, argc, call);
+        return 0;
+    }
+    if (FC_UNLIKELY(command == &kvs_change_command)) {
+        fc_command change = kvs_change_command;
+        change.run = s->configuration->apply_change;
+        return fc_keyspace_run(sh->keyspace, &change, args, argc, call, &s->out);
+    }
+    return fc_keyspace_run(sh->keyspace, command, args, argc, call, &s->out);
 }
 
 static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)
@@ -171,8 +176,6 @@ static fc_slice *args_of(client *c)
         args[i] = fc_slice_at(r->base, r->args[i]);
     return args;
 }
-
-static bool is_http_word(fc_slice name) { return arg_is(name, "post") || fc_slice_starts_with_nocase(name, "host:"); }
 
 /* Returns whether an invalid command is really a line of an HTTP request. Without this check, a web page could attack
  * the server with an HTTP request whose body lines parse as commands. Like Redis, this detects `POST` and `Host:`. It
@@ -321,48 +324,16 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
     return handler ? dispatch_server_command(c, handler, args, argc) : s->topology->run_keyed(c, command, args, argc);
 }
 
-/* Returns whether the request exposes neither data nor secrets, and affects only its own connection. */
-static bool is_harmless(const fc_slice *args, uint32_t argc)
+bool kvs_is_known_request(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    const fc_command *spec = kvs_spec_of(args, argc);
-    return !spec || (kvs_spec_categories(spec) & (CAT_CONNECTION | CAT_ADMIN)) == CAT_CONNECTION ||
-           arg_is(args[0], "info") || arg_is(args[0], "role") || arg_is(args[0], "sentinel");
+    return command || (s->leaderless && kvs_has_leaderless_key(s, command, args, argc));
 }
 
-/* Checks a request of a user with restrictions. Returns false after setting *done, unless it is permitted. */
-static bool is_permitted(client *c, const fc_command *command, fc_slice *args, uint32_t argc, bool *done)
-{
-    const char *reason = NULL;
-    /* The check trusts the number of arguments, and the name of the internal command that changes settings. */
-    bool is_valid = command ? has_arity(command, argc) : kvs_spec_of(args, 1) != NULL;
-    if (is_valid && c->pending && kvs_acl_check(user_of(c), args, argc).reason)
-        *done = defer_request(c, HELD_ORDER); /* The denial must be logged only once. */
-    else if (!is_valid || (reason = kvs_acl_error(c, args, argc, c->multi.commands ? IN_TRANSACTION : IN_TOP_LEVEL)))
-        *done = kvs_reject(c, command, reason, args, argc);
-    else
-        return true;
-    return false;
-}
-
-/* Holds a request until this node knows the current users, or rejects it if the node is cut off. */
-static bool wait_for_users(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
-{
-    if (c->pending || exec_mode_of(c, kvs_shard_any(c->s), true, FC_KV_LINEARIZABLE) != EXEC_REDIRECT)
-        return defer_request(c, HELD_RETRY);
-    return kvs_reject(c, command, kvs_redirect_error(c->s, NO_SLOT), args, argc);
-}
-
-/* Dispatches a request that needs a permission check, or that monitors may see. */
-__attribute__((noinline)) static bool dispatch_observed(client *c, const fc_command *command, fc_slice *args,
-                                                        uint32_t argc)
+/* Dispatches a request that monitors may see. */
+static bool dispatch_observed(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
-    if (s->users_unconfirmed && !c->user->is_internal && !is_harmless(args, argc))
-        return wait_for_users(c, command, args, argc);
-    bool done, is_known = command || (s->leaderless && kvs_has_leaderless_key(s, command, args, argc));
-    if (c->authenticated && c->user->restricted && is_known && !is_http_word(args[0]) &&
-        !is_permitted(c, command, args, argc, &done))
-        return done;
+    bool is_known = kvs_is_known_request(s, command, args, argc);
     if (is_monitor(c) && command && command->run)
         return kvs_reject(c, command, "ERR Replica can't interact with the keyspace", args, argc);
     const server_command *handler = as_server_command(command);
@@ -374,6 +345,18 @@ __attribute__((noinline)) static bool dispatch_observed(client *c, const fc_comm
         (!command || count_of(&s->counts, command)->rejected == rejected) && (args = args_of(c)))
         kvs_monitor_feed(c, c->db, false, args, argc);
     return true;
+}
+
+/* Passes a request to the features, and dispatches it if all of them admit it. Returns false if it must wait. */
+static bool admit_and_dispatch(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
+{
+    server *s = c->s;
+    FOR_HOOKS (f, s->active_features, admit) {
+        admission verdict = (*f)->admit(c, command, args, argc);
+        if (FC_UNLIKELY(verdict != ADMIT))
+            return verdict == ADMIT_REFUSED;
+    }
+    return (has_monitors(s) ? dispatch_observed : dispatch)(c, command, args, argc);
 }
 
 bool kvs_handle_request(client *c)
@@ -389,11 +372,7 @@ bool kvs_handle_request(client *c)
     if (FC_UNLIKELY(command && fc_command_first_key(command) >= argc) && kvs_find_keyless(command))
         command = &kvs_find_keyless(command)->c;
     size_t from = s->out.n;
-    FOR_HOOKS (f, s->active_features, admit)
-        if ((*f)->admit(c, command, args, argc) == ADMIT_LATER)
-            return false;
-    bool is_observed = c->user->restricted || has_monitors(s) || s->users_unconfirmed;
-    if (!(FC_UNLIKELY(is_observed) ? dispatch_observed : dispatch)(c, command, args, argc))
+    if (!admit_and_dispatch(c, command, args, argc))
         return false;
     s->stats.commands++;
     c->info.last_command = command;

@@ -15,6 +15,8 @@ static inline bool is_logged_for(const client *c, const fc_command *command)
     return is_logged(command) ||
            (is_replicated_publish(c->s, command) && (c->multi.commands || c->pipeline.logs_messages));
 }
+/* Returns whether some part of the server implements the request. `command` is its result of kvs_command_find. */
+bool kvs_is_known_request(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Replies with the error `reason` or, if it is NULL, with that for an unknown command or a wrong number of arguments.
  * Returns false if the client's pending commands must run first, because they may remove the cause. */
 bool kvs_reject(client *c, const fc_command *command, const char *reason, const fc_slice *args, uint32_t argc);

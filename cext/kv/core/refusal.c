@@ -2,7 +2,6 @@
  * replaced with its error, and the rest of its batch continues. */
 #include <errno.h>
 
-#include "kv/features/acl/acl.h"
 #include "write_queue.h"
 
 #define FULL_MS 1000u /* How long writes that add data are rejected after ENOSPC. */
@@ -80,7 +79,7 @@ void kvs_shard_on_refused(shard *sh, int error)
 static bool is_no_longer_permitted(shard *sh, const batch *b, const item *request)
 {
     for (const item *it = request; it <= request + request->count; it++)
-        if (kvs_acl_is_outdated(sh->s, b, it))
+        if (sh->s->access->is_outdated(sh->s, b, it))
             return true;
     return false;
 }

@@ -19,3 +19,36 @@ typedef struct idempotency_role {
     const fc_slice *(*storing_write)(server *s, const fc_slice *args, fc_slice reply, uint32_t *argc);
     fc_slice key_prefix; /* The stored replies have this prefix, and are never evicted. */
 } idempotency_role;
+
+typedef enum acl_context { IN_TOP_LEVEL, IN_TRANSACTION, IN_SCRIPT, IN_EXEC } acl_context;
+
+#define PERMISSION_REVOKED "NOPERM the user was changed and no longer has the permissions that this command requires"
+
+/* Decides what a client may do, wherever an `admit` hook cannot: in scripts, in transactions and in queued batches. */
+typedef struct access_role {
+    /* Returns NULL if the client may send the request. Otherwise records the denial, and returns the error reply, which
+     * is valid until the next call. */
+    const char *(*authorize)(client *c, const fc_slice *args, uint32_t argc, acl_context context);
+    /* Like `authorize`, without a record. */
+    bool (*permits)(const client *c, const fc_slice *args, uint32_t argc);
+    /* Returns whether a queued command is no longer permitted. Overwrites server.args. */
+    bool (*is_outdated)(server *s, const batch *b, const item *it);
+    /* Ends whatever the client's user may no longer do. This may close the client. */
+    void (*enforce)(client *c);
+    /* Gives the client all permissions, regardless of the users. */
+    void (*trust)(client *c);
+    /* Gives the client a user that another node has authenticated. Its login is revoked if this node lacks that user.
+     */
+    void (*assume_user)(client *c, fc_slice name);
+    /* Returns the token under which the client's reply is stored, so that users cannot obtain each other's replies. The
+     * result is valid until the next call. */
+    fc_slice (*scope_token)(const client *c, fc_slice token);
+} access_role;
+
+/* Executes kvs_change_command. */
+typedef struct configuration_role {
+    /* Applies the steps to the keyspace, like fc_command.run. */
+    int (*apply_change)(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out);
+    /* Makes a committed change take effect. `succeeded_here` is true only on the node whose client requested it. */
+    void (*change_applied)(server *s, const fc_slice *args, bool succeeded_here);
+} configuration_role;

@@ -32,7 +32,6 @@
 
 #define HOUSEKEEPING_MS 100u  /* Interval of periodic maintenance. */
 #define REDIS_VERSION "7.4.6" /* The emulated Redis version. Clients use it to detect features. */
-#define PARAMETERS_MAX 256u   /* Capacity for the parameters of CONFIG. */
 
 /* The limits of client-output-buffer-limit for one class of clients. They apply in addition to settings.output_bytes.
  * A limit of 0 is disabled. */
@@ -124,6 +123,8 @@ struct fc_kvserver {
     /* The features whose hooks of the request path are called, followed by NULL. */
     const feature *active_features[FEATURES_MAX + 1];
     /* The features that fill the roles of roles.h. Never NULL. */
+    const access_role *access;
+    const configuration_role *configuration;
     const idempotency_role *idempotency;
 
     fc_kv_stats stats;
@@ -178,14 +179,11 @@ struct fc_kvserver {
     struct scripts *scripts;             /* Lua interpreter and script cache; NULL until the first script is loaded. */
     struct leaderless_state *leaderless; /* NULL if no leaderless prefix is configured. */
 
-    struct acl_state *acl;
-    struct config_state *config;
     uint64_t settings_version; /* Version of the overrides (config/overrides.h) that are in effect. */
     uint64_t users_version;    /* Its value when a user last changed. */
     /* Replicated mode: the node has not caught up with a leader since it started. Its users are those of its last
      * snapshot, which may be much older than those that it had before the restart. */
     bool users_unconfirmed;
-    char *remembered[PARAMETERS_MAX]; /* Values of the tuning options that CONFIG SET has changed. */
 };
 
 /* Returns the first shard whose number is at least `number`, or NULL. */

@@ -6,8 +6,6 @@
 #include <sys/random.h>
 
 #include "fc/base/thread.h"
-#include "kv/admin/config/effective.h"
-#include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
 #include "kv/features/pubsub/notifications.h"
 #include "kv/features/scripting/scripting.h"
@@ -78,10 +76,6 @@ void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
         RUN_HOOK(keyspace_replaced, sh);
     else
         RUN_HOOK(shard_created, sh);
-    if (replaces)
-        kvs_acl_on_snapshot(sh->s);
-    else
-        kvs_config_refresh(sh->s);
 }
 
 static void on_linger_over(fc_timer *timer, void *loop)

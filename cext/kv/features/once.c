@@ -10,7 +10,6 @@
 #include "kv/commands/rows.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
-#include "kv/features/acl/acl.h"
 #include "kv/topology/sharded/leaderless_keys.h"
 
 #define REPLY_MAX (64u << 20)
@@ -100,7 +99,7 @@ static const char *prepare(client *c, fc_slice *args, uint32_t argc)
 {
     const char *error = validate(c->s, args, argc);
     if (!error)
-        args[1] = kvs_acl_scope_token(c, args[1]);
+        args[1] = c->s->access->scope_token(c, args[1]);
     return error;
 }
 

@@ -11,7 +11,6 @@
 #include "kv/core/levels.h"
 #include "kv/core/pause.h"
 #include "kv/core/reply.h"
-#include "kv/features/acl/acl.h"
 #include "kv/features/pubsub/notifications.h"
 #include "kv/topology/cluster/routing.h"
 #include "kv/topology/wait.h"
@@ -250,7 +249,7 @@ static void check_permissions(client *c)
     for (uint32_t i = 0, argc; !c->multi.failed && i < queued->count; i++) {
         const fc_command *command = queued->items[i].command;
         const fc_slice *args = kvs_batch_args(c->s, queued, &queued->items[i], &argc);
-        const char *error = args ? kvs_acl_error(c, args, argc, IN_EXEC) : NULL;
+        const char *error = args ? c->s->access->authorize(c, args, argc, IN_EXEC) : NULL;
         if (!args || !(error ? kvs_batch_add(checked, c, &denied.c, ITEM_COMMAND, &(fc_slice){error, strlen(error)}, 1)
                              : kvs_batch_add(checked, c, command, ITEM_COMMAND, args, argc)))
             c->multi.failed = true;

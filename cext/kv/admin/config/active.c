@@ -79,22 +79,22 @@ static void set_keepalive(server *s, int64_t value) { s->connections.keepalive_s
 
 /* --- access control ----------------------------------------------------------------------------------------------- */
 
-static int64_t get_all_channels(const server *s) { return !s->acl->all_channels; }
-static void set_all_channels(server *s, int64_t value) { s->acl->all_channels = !value; }
-static int64_t get_protected_mode(const server *s) { return s->acl->protected_mode; }
-static void set_protected_mode(server *s, int64_t value) { s->acl->protected_mode = value; }
-static int64_t get_acl_log_max(const server *s) { return s->acl->log_max; }
+static int64_t get_all_channels(const server *s) { return !acl_of(s)->all_channels; }
+static void set_all_channels(server *s, int64_t value) { acl_of(s)->all_channels = !value; }
+static int64_t get_protected_mode(const server *s) { return acl_of(s)->protected_mode; }
+static void set_protected_mode(server *s, int64_t value) { acl_of(s)->protected_mode = value; }
+static int64_t get_acl_log_max(const server *s) { return acl_of(s)->log_max; }
 
 static void set_acl_log_max(server *s, int64_t value)
 {
-    s->acl->log_max = (uint32_t)value;
-    kvs_acl_log_trim(s, s->acl->log_max);
+    acl_of(s)->log_max = (uint32_t)value;
+    kvs_acl_log_trim(s, acl_of(s)->log_max);
 }
 
 /* The password is not stored, so this reports its hash, as the ACL rule "#<hash>". */
 static void get_password(const server *s, char value[PARAMETER_TEXT_MAX])
 {
-    fc_slice hashes = list_text(&s->acl->default_user->rules.passwords);
+    fc_slice hashes = list_text(&acl_of(s)->default_user->rules.passwords);
     snprintf(value, PARAMETER_TEXT_MAX, "%s%.*s", hashes.n ? "#" : "", hashes.n ? (int)PASSWORD_HASH_BYTES : 0,
              hashes.p);
 }

@@ -10,6 +10,7 @@
 #include "kv/features/acl/acl.h"
 #include "kv/topology/cluster/routing.h"
 #include "parameter.h"
+#include "user_file.h"
 
 #define HISTORY_FILE "configured"
 #define ADOPTION_RETRY_MS 1000u
@@ -27,6 +28,10 @@ typedef struct config_state {
     fc_kv_call call;      /* Receives the reply to `adoption`. on_reply is NULL unless that is pending. */
     uint64_t adopted_ms;  /* Loop time at which `adoption` was last submitted. */
 } config_state;
+
+extern feature kvs_config_feature;
+
+static config_state *config_of(const server *s) { return server_state(s, &kvs_config_feature); }
 
 /* --- configured settings ------------------------------------------------------------------------------------------ */
 
@@ -64,7 +69,7 @@ static void update_configured(config_state *x, setting_list *list, uint64_t now_
 
 static int read_history(server *s)
 {
-    fc_grow *text = &s->config->text;
+    fc_grow *text = &config_of(s)->text;
     fc_file *file;
     int error = fc_disk_file(s->disk, HISTORY_FILE, FC_FILE_READ, &file);
     if (error)
@@ -75,18 +80,16 @@ static int read_history(server *s)
                                                   : -EFBIG;
     fc_file_close(file);
     text->len = error ? 0 : (size_t)size;
-    kvs_settings_decode(&s->config->configured, list_text(text));
+    kvs_settings_decode(&config_of(s)->configured, list_text(text));
     return error;
 }
 
-int kvs_config_open(server *s, fc_kv_diagnostic *diagnostic)
+static int load_configured(server *s, fc_kv_diagnostic *diagnostic)
 {
-    config_state *x = s->config = calloc(1, sizeof *x);
+    config_state *x = config_of(s);
     char (*values)[PARAMETER_TEXT_MAX] = calloc(PARAMETERS_MAX, sizeof *values);
-    if (!x || !values) {
-        free(values);
+    if (!values)
         return -ENOMEM;
-    }
     fc_grow users = {.max = SIZE_MAX / 2};
     setting_list list = {0};
     x->text.max = HISTORY_BYTES_MAX;
@@ -115,25 +118,22 @@ int kvs_config_open(server *s, fc_kv_diagnostic *diagnostic)
     return error;
 }
 
-void kvs_config_free(server *s)
+static void free_state(server *s)
 {
-    if (!s->config)
-        return;
-    free(s->config->configured.items);
-    free(s->config->text.p);
-    free(s->config->adoption.steps.p);
-    free(s->config);
+    free(config_of(s)->configured.items);
+    free(config_of(s)->text.p);
+    free(config_of(s)->adoption.steps.p);
 }
 
 setting kvs_config_configured(const server *s, setting_kind kind, fc_slice name)
 {
-    const setting *found = kvs_settings_find(&s->config->configured, kind, name);
+    const setting *found = kvs_settings_find(&config_of(s)->configured, kind, name);
     return found ? *found : (setting){kind, name, 0, {"", 0}};
 }
 
 bool kvs_config_reload_users(server *s, fc_kv_diagnostic *error)
 {
-    config_state *x = s->config;
+    config_state *x = config_of(s);
     fc_grow users = {.max = SIZE_MAX / 2};
     setting_list list = {0};
     bool valid = kvs_acl_read_users(s, &users, error);
@@ -159,6 +159,17 @@ static void apply_parameter(server *s, const setting *item)
     kvs_parameter_set(s, (uint32_t)index, value);
 }
 
+static void apply_users(server *s, const setting *items, uint32_t count)
+{
+    user_definition *users = calloc(count + 1, sizeof *users);
+    if (!users)
+        fc_out_of_memory(0);
+    for (uint32_t i = 0; i < count; i++)
+        users[i] = (user_definition){items[i].name, items[i].value};
+    kvs_acl_set_users(s, users, count);
+    free(users);
+}
+
 /* Logs a disagreement between the configuration and an override from before this start, so that neither is ignored
  * silently. */
 static void report_conflict(const server *s, const setting *override, const setting *configured)
@@ -177,20 +188,20 @@ static void report_conflict(const server *s, const setting *override, const sett
 
 static void apply(server *s, fc_slice stored)
 {
-    const setting_list *configured = &s->config->configured;
-    change *adoption = &s->config->adoption;
+    const setting_list *configured = &config_of(s)->configured;
+    change *adoption = &config_of(s)->adoption;
     uint64_t latest_ms = 0;
     adoption->steps.len = 0;
     setting_list overrides = {0}, effective = {0};
     kvs_settings_decode(&overrides, stored);
-    kvs_settings_decode(&effective, list_text(&s->config->text));
+    kvs_settings_decode(&effective, list_text(&config_of(s)->text));
     const setting *others = kvs_settings_find(&overrides, SETTING_USER, OTHER_USERS);
     for (uint32_t i = 0; i < effective.count; i++)
         if (effective.items[i].kind == SETTING_USER && override_applies(others, &effective.items[i]))
             effective.items[i].value.n = 0;
     for (uint32_t i = 0; i < overrides.count; i++) {
         const setting *item = &overrides.items[i], *own = kvs_settings_find(configured, item->kind, item->name);
-        if (item->changed_ms > s->config->reported_ms)
+        if (item->changed_ms > config_of(s)->reported_ms)
             report_conflict(s, item, own);
         latest_ms = item->changed_ms > latest_ms ? item->changed_ms : latest_ms;
         if (override_applies(item, own))
@@ -198,12 +209,12 @@ static void apply(server *s, fc_slice stored)
         else if (adoption->steps.len < ADOPTION_BYTES_MAX)
             kvs_change_add(adoption, STEP_ADOPT, own, (fc_slice){"", 0});
     }
-    s->config->reported_ms = latest_ms;
+    config_of(s)->reported_ms = latest_ms;
     uint32_t i = 0;
     for (; i < effective.count && effective.items[i].kind == SETTING_PARAMETER; i++)
         if (!is_sharded(s)) /* There, CONFIG SET changes parameters directly. */
             apply_parameter(s, &effective.items[i]);
-    kvs_acl_set_users(s, effective.items + i, effective.count - i);
+    apply_users(s, effective.items + i, effective.count - i);
     free(overrides.items);
     free(effective.items);
 }
@@ -215,7 +226,7 @@ static shard *shard_of_overrides(const server *s)
 
 void kvs_config_refresh(server *s)
 {
-    config_state *x = s->config;
+    config_state *x = config_of(s);
     if (!s->loop || s->stopped || s->scripting) /* A running script's changes are tentative. */
         return;
     const shard *sh = shard_of_overrides(s);
@@ -234,7 +245,7 @@ void kvs_config_refresh(server *s)
     s->settings_version = version;
     apply(s, stored);
     int error = version && x->unsaved
-                    ? kvs_data_dir_replace(s->disk, HISTORY_FILE, HISTORY_FILE "~", list_text(&s->config->text))
+                    ? kvs_data_dir_replace(s->disk, HISTORY_FILE, HISTORY_FILE "~", list_text(&config_of(s)->text))
                     : 0;
     if (error)
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
@@ -244,7 +255,7 @@ void kvs_config_refresh(server *s)
     x->unsaved &= !version || error;
 }
 
-void kvs_config_on_change(server *s, const fc_slice *args, bool succeeded)
+static void on_change(server *s, const fc_slice *args, bool succeeded)
 {
     /* Otherwise the next start would take the loaded file for an edit that replaces later changes. */
     if (succeeded && arg_is(args[3], "load"))
@@ -252,22 +263,31 @@ void kvs_config_on_change(server *s, const fc_slice *args, bool succeeded)
     kvs_config_refresh(s);
 }
 
-void kvs_config_on_snapshot(server *s)
+static void on_keyspace_replaced(shard *sh)
 {
-    s->config->replaced = true;
+    config_of(sh->s)->replaced = true;
+    kvs_acl_reload_after_snapshot(sh->s, kvs_config_refresh);
+}
+
+static void on_shard_created(shard *sh) { kvs_config_refresh(sh->s); }
+
+static int start(server *s)
+{
     kvs_config_refresh(s);
+    return 0;
 }
 
 /* A failure needs no handling, because the steps are submitted again until the overrides have changed. */
 static void on_adopted(fc_kv_call *call, fc_slice reply) { call->on_reply = NULL; }
 
-void kvs_config_tick(server *s)
+/* Refreshes the settings, and logs the edits of the configuration that replace overrides, so that other nodes and
+ * backups do not keep the replaced values. */
+static void tick(server *s)
 {
-    config_state *x = s->config;
+    config_state *x = config_of(s);
     shard *sh = shard_of_overrides(s);
     uint64_t now_ms = fc_loop_now_ms(s->loop);
     kvs_config_refresh(s);
-    kvs_acl_confirm_logins(s);
     if (!x->adoption.steps.len || x->call.on_reply || !sh || s->scripting || s->stats.error ||
         now_ms < x->adopted_ms + ADOPTION_RETRY_MS)
         return;
@@ -287,3 +307,19 @@ void kvs_config_tick(server *s)
     x->call.on_reply = NULL;
     kvs_client_complete_pending(c, 0);
 }
+
+static const configuration_role role = {.apply_change = kvs_change_apply, .change_applied = on_change};
+
+static void init(server *s) { s->configuration = &role; }
+
+feature kvs_config_feature = {
+    .server_bytes = sizeof(config_state),
+    .init = init,
+    .open = load_configured,
+    .start = start,
+    .tick = tick,
+    .free = free_state,
+    .shard_created = on_shard_created,
+    .keyspace_replaced = on_keyspace_replaced,
+    .caught_up = kvs_config_refresh,
+};

@@ -13,18 +13,8 @@
     "ERR A sharded cluster does not replicate users or passwords. Define them in `acl_file` on every node, and run " \
     "ACL LOAD on each"
 
-/* Loads the configured settings. Returns 0, or -errno after filling `diagnostic`. */
-int kvs_config_open(server *s, fc_kv_diagnostic *diagnostic);
-void kvs_config_free(server *s);
 /* Applies the overrides if they have changed. This may disconnect clients. */
 void kvs_config_refresh(server *s);
-/* Refreshes the settings after kvs_change_command has run with `args` for a client of this node. */
-void kvs_config_on_change(server *s, const fc_slice *args, bool succeeded);
-/* Refreshes the settings after a snapshot has replaced the keyspace. */
-void kvs_config_on_snapshot(server *s);
-/* Refreshes the settings, and logs the edits of the configuration that replace overrides, so that other nodes and
- * backups do not keep the replaced values. Called periodically. */
-void kvs_config_tick(server *s);
 /* Returns the configured state of a setting; its value is empty if it has none. */
 setting kvs_config_configured(const server *s, setting_kind kind, fc_slice name);
 /* Reads the ACL file again, without counting its differences as edits that replace overrides. Returns false after

@@ -189,7 +189,7 @@ static void store(fc_keyspace *k, fc_slice text, fc_call call)
     fc_resp_out_free(&ignored);
 }
 
-static int run_change(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int kvs_change_apply(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     editor e = {.now_ms = call->now_ms, .definition.max = SIZE_MAX / 2, .deleted = -1};
     fc_grow text = {.max = SIZE_MAX / 2};
@@ -215,6 +215,3 @@ static int run_change(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     free(e.overrides.items);
     return 0;
 }
-
-const fc_command kvs_change_command = {
-    .name = "fastcore:change", .arity = 4, .flags = FC_COMMAND_WRITES, .run = run_change};

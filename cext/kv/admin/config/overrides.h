@@ -57,3 +57,5 @@ typedef enum change_step {
  * because other nodes may differ. */
 void kvs_change_add(change *ch, change_step step, const setting *configured, fc_slice operand);
 void kvs_change_fail(change *ch, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* Implements configuration_role.apply_change. */
+int kvs_change_apply(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out);

@@ -20,6 +20,11 @@ __attribute__((constructor)) static void register_parameters(void)
         }
 }
 
+extern feature kvs_parameters_feature;
+
+/* Returns the values that CONFIG SET has given to parameters without accessors, by position. The others are NULL. */
+static char **remembered_of(const server *s) { return server_state(s, &kvs_parameters_feature); }
+
 const parameter *kvs_parameter_at(uint32_t index) { return all[index]; }
 
 int kvs_parameter_find(fc_slice name)
@@ -129,7 +134,7 @@ void kvs_parameter_get(const server *s, uint32_t index, char value[PARAMETER_TEX
     else if (p->get_text)
         p->get_text(s, value);
     else
-        snprintf(value, PARAMETER_TEXT_MAX, "%s", s->remembered[index] ? s->remembered[index] : p->initial);
+        snprintf(value, PARAMETER_TEXT_MAX, "%s", remembered_of(s)[index] ? remembered_of(s)[index] : p->initial);
 }
 
 void kvs_parameter_set(server *s, uint32_t index, const char *value)
@@ -146,8 +151,16 @@ void kvs_parameter_set(server *s, uint32_t index, const char *value)
     } else if (p->set_text) {
         p->set_text(s, value);
     } else {
-        free(s->remembered[index]);
-        if (!(s->remembered[index] = strdup(value)))
+        free(remembered_of(s)[index]);
+        if (!(remembered_of(s)[index] = strdup(value)))
             fc_out_of_memory(0);
     }
 }
+
+static void free_values(server *s)
+{
+    for (uint32_t i = 0; i < PARAMETERS_MAX; i++)
+        free(remembered_of(s)[i]);
+}
+
+feature kvs_parameters_feature = {.server_bytes = PARAMETERS_MAX * sizeof(char *), .free = free_values};

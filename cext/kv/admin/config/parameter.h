@@ -7,6 +7,7 @@
 
 #include "kv/core/server.h"
 
+#define PARAMETERS_MAX 256u
 #define PARAMETER_TEXT_MAX 256u /* Capacity for a value or for the reason why a value is invalid. */
 
 typedef enum parameter_type { PARAM_TEXT, PARAM_BOOL, PARAM_INTEGER, PARAM_MEMORY, PARAM_ENUM } parameter_type;

@@ -7,6 +7,7 @@
 #include "kv/core/reply.h"
 #include "kv/features/acl/acl.h"
 #include "overrides.h"
+#include "user_file.h"
 
 #define DEFAULT_RULES "on nopass ~* &* +@all"
 
@@ -113,8 +114,8 @@ int kvs_acl_write_users(const server *s)
     if (fd < 0)
         return -errno;
     size_t bytes = 0;
-    for (uint32_t i = 0; !error && i < s->acl->count; i++) {
-        int n = dprintf(fd, "user %s %s\n", s->acl->users[i]->name, s->acl->users[i]->definition);
+    for (uint32_t i = 0; !error && i < acl_of(s)->count; i++) {
+        int n = dprintf(fd, "user %s %s\n", acl_of(s)->users[i]->name, acl_of(s)->users[i]->definition);
         error = n < 0 ? -errno : (bytes += (size_t)n) > SETTINGS_BYTES_MAX ? -EFBIG : 0;
     }
     if (!error && (fsync(fd) || rename(temporary, path)))

@@ -5,13 +5,11 @@
  *     logins.c    the confirmation of logins in replicated mode
  *     check.c     permission checks
  *     log.c       ACL LOG
- *     file.c      the ACL file
- *     command.c   the ACL command
+ *     admit.c     the check of each request, and the feature's other hooks
  *
- * The definitions of users come from kv/admin/config/effective.c. */
+ * kv/admin/config has the ACL command and the ACL file, and passes the definitions of users to kvs_acl_set_users. */
 #pragma once
 
-#include "kv/admin/config/overrides.h"
 #include "kv/core/server.h"
 #include "kv/core/spec.h"
 #include "rules.h"
@@ -41,6 +39,11 @@ typedef struct acl_user {
 
 static inline acl_user *user_of(const client *c) { return FC_CONTAINER_OF(c->user, acl_user, principal); }
 
+typedef struct user_definition {
+    fc_slice name;
+    fc_slice value; /* The rules. It is empty if the user was deleted. */
+} user_definition;
+
 typedef struct acl_state {
     server *s;
     acl_user **users; /* In the order of their names. */
@@ -61,12 +64,17 @@ typedef struct acl_state {
     char error[256];                /* The last result of kvs_acl_error. */
 } acl_state;
 
+extern feature kvs_acl_feature;
+
+static inline acl_state *acl_of(const server *s) { return server_state(s, &kvs_acl_feature); }
+
 /* --- users.c ------------------------------------------------------------------------------------------------------ */
 
-bool kvs_acl_init(server *s);
+/* Creates the default user, without permissions until kvs_acl_set_users defines it, and the internal user. */
+void kvs_acl_create_users(server *s);
 void kvs_acl_free(server *s);
 /* Replaces all users with `definitions`, which must be sorted, and ends whatever their clients may no longer do. */
-void kvs_acl_set_users(server *s, const setting *definitions, uint32_t count);
+void kvs_acl_set_users(server *s, const user_definition *definitions, uint32_t count);
 acl_user *kvs_acl_find_user(const server *s, fc_slice name);
 /* Makes the client the default user. It is authenticated if that user needs no password. */
 void kvs_acl_reset_client(client *c);
@@ -87,16 +95,12 @@ void kvs_acl_enforce(client *c);
 
 /* --- logins.c ----------------------------------------------------------------------------------------------------- */
 
-/* Special values of login.at_ms. */
-#define LOGIN_CONFIRMED 0u
-#define LOGIN_REVOKED UINT64_MAX
-
 /* Marks the client's login as unconfirmed, if this node's rules may be stale. */
 void kvs_acl_doubt_login(client *c);
 /* Starts the confirmation of the unconfirmed logins, unless one is pending. */
 void kvs_acl_confirm_logins(server *s);
-/* Applies the settings of a keyspace that has replaced the previous one. */
-void kvs_acl_on_snapshot(server *s);
+/* Calls `reload`, which sets the users of a keyspace that has replaced the previous one. */
+void kvs_acl_reload_after_snapshot(server *s, void (*reload)(server *s));
 
 /* --- check.c ------------------------------------------------------------------------------------------------------ */
 
@@ -115,8 +119,6 @@ typedef struct denial {
     fc_slice object; /* The name of the command, key, channel or option. */
 } denial;
 
-typedef enum acl_context { IN_TOP_LEVEL, IN_TRANSACTION, IN_SCRIPT, IN_EXEC } acl_context;
-
 void kvs_acl_compile(const acl_selector *sel, command_set *set);
 denial kvs_acl_check(const acl_user *u, const fc_slice *args, uint32_t argc);
 /* Returns whether the user may receive the messages of a channel or, if `is_pattern`, subscribe to that pattern. */
@@ -125,7 +127,6 @@ bool kvs_acl_allows_channel(const acl_user *u, fc_slice name, bool is_pattern);
  * reply, which is valid until the next call. */
 const char *kvs_acl_error(client *c, const fc_slice *args, uint32_t argc, acl_context context);
 
-#define PERMISSION_REVOKED "NOPERM the user was changed and no longer has the permissions that this command requires"
 /* Returns whether a queued command is no longer permitted. In replicated mode, a node admits commands according to its
  * own replica, which may lag, so it checks them again after catching up. Overwrites server.args. */
 bool kvs_acl_is_outdated(server *s, const batch *b, const item *it);
@@ -135,16 +136,3 @@ bool kvs_acl_is_outdated(server *s, const batch *b, const item *it);
 void kvs_acl_log_add(const client *c, denial d, acl_context context, fc_slice user);
 void kvs_acl_log_trim(server *s, uint32_t count);
 void kvs_acl_log_put(server *s, int64_t count);
-
-/* --- file.c ------------------------------------------------------------------------------------------------------- */
-
-/* Appends the configured users, encoded as settings: those of the ACL file, and the default user with the configured
- * password. Returns false after writing the reason to `error`. */
-bool kvs_acl_read_users(const server *s, fc_grow *to, fc_kv_diagnostic *error);
-/* Replaces the ACL file with the current users. Returns 0 or -errno. */
-int kvs_acl_write_users(const server *s);
-
-/* --- command.c ---------------------------------------------------------------------------------------------------- */
-
-/* Adds the step for ACL SETUSER to `ch`, or sets its error. */
-void kvs_acl_prepare_rules(server *s, fc_slice name, const fc_slice *rules, uint32_t count, change *ch);

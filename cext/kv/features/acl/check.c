@@ -154,7 +154,7 @@ denial kvs_acl_check(const acl_user *u, const fc_slice *args, uint32_t argc)
 
 const char *kvs_acl_error(client *c, const fc_slice *args, uint32_t argc, acl_context context)
 {
-    acl_state *a = c->s->acl;
+    acl_state *a = acl_of(c->s);
     denial d = kvs_acl_check(user_of(c), args, argc);
     int n = (int)(d.object.n < 64 ? d.object.n : 64);
     if (!d.reason)

@@ -28,7 +28,7 @@ static fc_slice copy_to(char **to, fc_slice text)
 
 void kvs_acl_log_add(const client *c, denial d, acl_context context, fc_slice user)
 {
-    acl_state *a = c->s->acl;
+    acl_state *a = acl_of(c->s);
     char line[CLIENT_LINE_MAX];
     fc_slice object = truncated(d.object), info = {line, kvs_client_describe(c, line) - 1};
     user = truncated(user);
@@ -62,7 +62,7 @@ void kvs_acl_log_add(const client *c, denial d, acl_context context, fc_slice us
 
 void kvs_acl_log_trim(server *s, uint32_t count)
 {
-    acl_log_entry **at = &s->acl->log;
+    acl_log_entry **at = &acl_of(s)->log;
     while (*at && count--)
         at = &(*at)->next;
     for (acl_log_entry *e; (e = *at); free(e))
@@ -82,10 +82,10 @@ void kvs_acl_log_put(server *s, int64_t count)
     static const char *const contexts[] = {"toplevel", "multi", "lua"};
     fc_resp_out *out = &s->out;
     int64_t found = 0;
-    for (const acl_log_entry *e = s->acl->log; e && found < count; e = e->next)
+    for (const acl_log_entry *e = acl_of(s)->log; e && found < count; e = e->next)
         found++;
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, (uint64_t)found);
-    for (const acl_log_entry *e = s->acl->log; found--; e = e->next) {
+    for (const acl_log_entry *e = acl_of(s)->log; found--; e = e->next) {
         fc_resp_put_aggregate(out, FC_RESP_MAP, 10);
         put_integer_field(out, "count", (int64_t)e->count);
         put_text_field(out, "reason", reasons[e->reason]);

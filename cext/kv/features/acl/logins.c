@@ -5,7 +5,6 @@
  * internal read. Until then, any change after which the user rejects the password closes the connection, because that
  * change may have preceded the login. The clocks of different nodes are never compared. */
 #include "acl.h"
-#include "kv/admin/config/effective.h"
 #include "kv/core/reply.h"
 #include "kv/topology/cluster/routing.h"
 
@@ -21,7 +20,7 @@ static void on_caught_up(fc_kv_call *call, fc_slice reply)
 {
     acl_state *a = FC_CONTAINER_OF(call, acl_state, confirmation);
     call->on_reply = NULL;
-    if (reply.p[0] != '+') /* kvs_config_tick tries again. */
+    if (reply.p[0] != '+') /* The next tick tries again. */
         return;
     a->confirmed_ms = a->confirming_ms;
     kvs_acl_confirm_logins(a->s);
@@ -29,7 +28,7 @@ static void on_caught_up(fc_kv_call *call, fc_slice reply)
 
 void kvs_acl_confirm_logins(server *s)
 {
-    acl_state *a = s->acl;
+    acl_state *a = acl_of(s);
     shard *sh = s->shards[FC_KV_REPLICATED_GROUP];
     if (a->login_ms < a->confirmed_ms || a->confirmation.on_reply || !sh)
         return;
@@ -48,7 +47,7 @@ void kvs_acl_confirm_logins(server *s)
 
 void kvs_acl_doubt_login(client *c)
 {
-    acl_state *a = c->s->acl;
+    acl_state *a = acl_of(c->s);
     if (!c->s->settings.replicated)
         return;
     uint64_t now_ms = kvs_clock_ms(c->s);
@@ -57,10 +56,11 @@ void kvs_acl_doubt_login(client *c)
 }
 
 /* The snapshot does not show whether a user was deleted and created again, so no login counts as confirmed. */
-void kvs_acl_on_snapshot(server *s)
+void kvs_acl_reload_after_snapshot(server *s, void (*reload)(server *s))
 {
-    uint64_t confirmed_ms = s->acl->confirmed_ms;
-    s->acl->confirmed_ms = LOGIN_CONFIRMED;
-    kvs_config_on_snapshot(s);
-    s->acl->confirmed_ms = confirmed_ms;
+    acl_state *a = acl_of(s);
+    uint64_t confirmed_ms = a->confirmed_ms;
+    a->confirmed_ms = LOGIN_CONFIRMED;
+    reload(s);
+    a->confirmed_ms = confirmed_ms;
 }

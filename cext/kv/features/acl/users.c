@@ -8,6 +8,7 @@
 #include "kv/features/blocking.h"
 #include "kv/features/pubsub/pubsub.h"
 
+#define DEFAULT_LOG_ENTRIES 128u
 #define ALL_PERMISSIONS "on nopass ~* &* +@all"
 
 static fc_slice name_of(const acl_user *u) { return (fc_slice){u->name, strlen(u->name)}; }
@@ -56,31 +57,26 @@ static void release(acl_user *u)
     free(u);
 }
 
-bool kvs_acl_init(server *s)
+void kvs_acl_create_users(server *s)
 {
-    if (!(s->acl = calloc(1, sizeof *s->acl)))
-        return false;
-    *s->acl = (acl_state){.s = s,
-                          .default_user = new_user(DEFAULT_USER, (fc_slice){"", 0}),
-                          .internal_user = new_user(DEFAULT_USER, (fc_slice){ALL_PERMISSIONS, strlen(ALL_PERMISSIONS)}),
-                          .log_max = 128,
-                          .confirmed_ms = LOGIN_CONFIRMED + 1,
-                          .protected_mode = true};
-    s->acl->internal_user->principal.is_internal = true;
-    return true;
+    acl_state *a = acl_of(s);
+    a->s = s;
+    a->default_user = new_user(DEFAULT_USER, (fc_slice){"", 0});
+    a->internal_user = new_user(DEFAULT_USER, (fc_slice){ALL_PERMISSIONS, strlen(ALL_PERMISSIONS)});
+    a->internal_user->principal.is_internal = true;
+    a->log_max = DEFAULT_LOG_ENTRIES;
+    a->confirmed_ms = LOGIN_CONFIRMED + 1;
+    a->protected_mode = true;
 }
 
 void kvs_acl_free(server *s)
 {
-    if (!s->acl)
-        return;
     kvs_acl_log_trim(s, 0);
-    for (uint32_t i = 0; i < s->acl->count; i++)
-        release(s->acl->users[i]);
-    release(s->acl->default_user);
-    release(s->acl->internal_user);
-    free(s->acl->users);
-    free(s->acl);
+    for (uint32_t i = 0; i < acl_of(s)->count; i++)
+        release(acl_of(s)->users[i]);
+    release(acl_of(s)->default_user);
+    release(acl_of(s)->internal_user);
+    free(acl_of(s)->users);
 }
 
 static int compare_name(const void *name, const void *user)
@@ -90,7 +86,7 @@ static int compare_name(const void *name, const void *user)
 
 acl_user *kvs_acl_find_user(const server *s, fc_slice name)
 {
-    const acl_state *a = s->acl;
+    const acl_state *a = acl_of(s);
     acl_user **found = a->count ? bsearch(&name, a->users, a->count, sizeof *a->users, compare_name) : NULL;
     return found ? *found : NULL;
 }
@@ -115,7 +111,7 @@ static bool is_local(const fc_addr *peer)
 
 static bool is_protected(const client *c, const acl_user *u)
 {
-    const acl_state *a = c->s->acl;
+    const acl_state *a = acl_of(c->s);
     return a->protected_mode && u == a->default_user && u->rules.nopass && !is_local(&c->peer);
 }
 
@@ -126,18 +122,18 @@ static void set_user(client *c, acl_user *u, bool authenticated)
         release(user_of(c));
     c->user = &u->principal;
     c->authenticated = authenticated;
-    c->login = (login){.generation = c->s->acl->generation, .at_ms = LOGIN_CONFIRMED};
+    c->login = (login){.generation = acl_of(c->s)->generation, .at_ms = LOGIN_CONFIRMED};
 }
 
 void kvs_acl_reset_client(client *c)
 {
-    acl_user *u = c->s->acl->default_user;
+    acl_user *u = acl_of(c->s)->default_user;
     set_user(c, u, u->rules.enabled && u->rules.nopass && !is_protected(c, u));
     if (c->authenticated)
         kvs_acl_doubt_login(c);
 }
 
-void kvs_acl_trust_client(client *c) { set_user(c, c->s->acl->internal_user, true); }
+void kvs_acl_trust_client(client *c) { set_user(c, acl_of(c->s)->internal_user, true); }
 
 void kvs_acl_assume_user(client *c, fc_slice name)
 {
@@ -155,12 +151,12 @@ fc_slice kvs_acl_scope_token(const client *c, fc_slice token)
     char text[USER_NAME_MAX + 1 + TOKEN_BYTES_MAX];
     size_t n = strlen(c->user->name) + 1;
     /* The default user's tokens are stored as they are, unless they could be those of another user. */
-    if (user_of(c) == c->s->acl->default_user && !fc_arg_starts_with(token, SCOPED_TOKEN_PREFIX))
+    if (user_of(c) == acl_of(c->s)->default_user && !fc_arg_starts_with(token, SCOPED_TOKEN_PREFIX))
         return token;
     fc_slice_write(fc_slice_write(text, (fc_slice){c->user->name, n}), token);
-    char *hash = fc_slice_write(c->s->acl->token, (fc_slice){SCOPED_TOKEN_PREFIX, strlen(SCOPED_TOKEN_PREFIX)});
+    char *hash = fc_slice_write(acl_of(c->s)->token, (fc_slice){SCOPED_TOKEN_PREFIX, strlen(SCOPED_TOKEN_PREFIX)});
     kvs_hash_password((fc_slice){text, n + token.n}, hash);
-    return (fc_slice){c->s->acl->token, SCOPED_TOKEN_BYTES};
+    return (fc_slice){acl_of(c->s)->token, SCOPED_TOKEN_BYTES};
 }
 
 bool kvs_acl_authenticate(client *c, fc_slice name, fc_slice password)
@@ -194,7 +190,7 @@ bool kvs_acl_is_revoked(const client *c)
     const acl_user *u = user_of(c);
     return u->deleted || c->login.at_ms == LOGIN_REVOKED ||
            (c->s->settings.replicated && c->authenticated && u->generation > c->login.generation &&
-            c->login.at_ms >= c->s->acl->confirmed_ms && !accepts(u, c->login.hash, sizeof c->login.hash));
+            c->login.at_ms >= acl_of(c->s)->confirmed_ms && !accepts(u, c->login.hash, sizeof c->login.hash));
 }
 
 /* --- changes ------------------------------------------------------------------------------------------------------ */
@@ -246,9 +242,9 @@ void kvs_acl_enforce(client *c)
     }
 }
 
-void kvs_acl_set_users(server *s, const setting *definitions, uint32_t count)
+void kvs_acl_set_users(server *s, const user_definition *definitions, uint32_t count)
 {
-    acl_state *a = s->acl;
+    acl_state *a = acl_of(s);
     acl_user **users = calloc(count + 1, sizeof *users);
     uint64_t generation = a->generation + 1;
     uint32_t kept = 0;
@@ -256,7 +252,7 @@ void kvs_acl_set_users(server *s, const setting *definitions, uint32_t count)
         fc_out_of_memory(0);
     for (uint32_t i = 0; i < a->count; i++)
         a->users[i]->deleted = a->users[i] != a->default_user;
-    for (const setting *d = definitions; d < definitions + count; d++) {
+    for (const user_definition *d = definitions; d < definitions + count; d++) {
         if (!d->value.n || d->name.n > USER_NAME_MAX)
             continue;
         acl_user *u = fc_slice_equal(d->name, DEFAULT_USER) ? a->default_user : kvs_acl_find_user(s, d->name);

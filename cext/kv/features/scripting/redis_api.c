@@ -10,7 +10,6 @@
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"
 #include "kv/core/timing.h"
-#include "kv/features/acl/acl.h"
 #include "kv/features/pubsub/pubsub.h"
 #include "kv/topology/cluster/routing.h"
 #include "kv/topology/sharded/leaderless_keys.h"
@@ -96,7 +95,7 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
         PUT_ERROR(out, "ERR Wrong number of args calling Redis command from script");
     } else if (spec->flags & FC_COMMAND_NOSCRIPT) {
         PUT_ERROR(out, "ERR This Redis command is not allowed from script");
-    } else if ((refusal = kvs_acl_error(x->client, args, argc, IN_SCRIPT))) {
+    } else if ((refusal = x->s->access->authorize(x->client, args, argc, IN_SCRIPT))) {
         fc_resp_put_error(out, refusal, strlen(refusal));
     } else if ((x->flags & SCRIPT_NO_WRITES) && counts_as_write(c)) {
         PUT_ERROR(out, "ERR Write commands are not allowed from read-only scripts.");
@@ -192,7 +191,7 @@ static int redis_acl_check_cmd(lua_State *L)
     if (!c || !spec)
         return fail(L, "ERR Invalid command passed to redis.acl_check_cmd()", true);
     const client *caller = kvs_script_context(L)->client;
-    lua_pushboolean(L, is_complete(c, spec, argc) ? !kvs_acl_check(user_of(caller), args, argc).reason
+    lua_pushboolean(L, is_complete(c, spec, argc) ? caller->s->access->permits(caller, args, argc)
                                                   : !caller->user->restricted);
     return 1;
 }

@@ -4,7 +4,6 @@
 
 #include "fc/base/event.h"
 #include "forward.h"
-#include "kv/admin/config/effective.h"
 #include "kv/features/blocking.h"
 #include "kv/features/scripting/scripting.h"
 
@@ -187,7 +186,7 @@ void kvs_forward_resume(shard *sh)
     f->synced = f->has_served = true;
     f->cut_off = false;
     f->available_ms = f->progress_ms = fc_loop_now_ms(sh->s->loop);
-    kvs_config_refresh(sh->s);
+    RUN_HOOK(caught_up, sh->s);
     kvs_relay_resend(sh);
     kvs_shard_requeue(sh);
     if (sh->s->users_unconfirmed)

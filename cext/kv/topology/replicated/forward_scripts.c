@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "fc/base/event.h"
-#include "kv/features/acl/acl.h"
+#include "kv/core/server.h"
 
 enum { IS_LOGGED = 1, IS_SCRIPT = 2, USES_RESP3 = 4, NO_TOUCH = 8, TRACKS_READS = 16, IS_INTERNAL = 32 };
 #define CLIENT_FLAGS (USES_RESP3 | NO_TOUCH | TRACKS_READS | IS_INTERNAL)
@@ -74,7 +74,7 @@ static client *stand_in(server *s, batch *b, fc_slice user, uint32_t flags)
     c->is_tracking = flags & TRACKS_READS;
     c->caches_reads = c->is_tracking;
     if (!(flags & IS_INTERNAL))
-        kvs_acl_assume_user(c, user);
+        s->access->assume_user(c, user);
     return b->stand_ins = c;
 }
 

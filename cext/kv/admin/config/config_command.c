@@ -1,4 +1,5 @@
 /* CONFIG GET, SET, RESETSTAT and REWRITE. */
+#include "acl_command.h"
 #include "effective.h"
 #include "fc/base/glob.h"
 #include "kv/commands/rows.h"

@@ -2,12 +2,14 @@
 #include <stdio.h>
 #include <sys/random.h>
 
-#include "kv/admin/config/effective.h"
+#include "acl_command.h"
+#include "effective.h"
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/introspection/introspection.h"
+#include "user_file.h"
 
 #define NOT_AN_INTEGER "ERR value is not an integer or out of range"
 #define NO_FILE                                                                                                      \
@@ -62,7 +64,7 @@ static bool try_rules(acl_rules *trial, const fc_slice *rules, uint32_t count, b
 void kvs_acl_prepare_rules(server *s, fc_slice name, const fc_slice *rules, uint32_t count, change *ch)
 {
     const acl_user *u = kvs_acl_find_user(s, name);
-    const char *current = u ? u->definition : s->acl->all_channels ? "&*" : "";
+    const char *current = u ? u->definition : acl_of(s)->all_channels ? "&*" : "";
     fc_grow text = {.max = DEFINITION_MAX};
     char error[RULE_ERROR_MAX];
     acl_rules trial;
@@ -72,11 +74,12 @@ void kvs_acl_prepare_rules(server *s, fc_slice name, const fc_slice *rules, uint
     } else if (!join_rules(rules, count, &text)) {
         kvs_change_fail(ch, DEFINITION_TOO_LONG);
     } else if (!kvs_rules_apply_text(&trial, (fc_slice){current, strlen(current)}, false, error) ||
-               !try_rules(&trial, rules, count, s->acl->all_channels, error)) {
+               !try_rules(&trial, rules, count, acl_of(s)->all_channels, error)) {
         kvs_change_fail(ch, "%s", error);
     } else {
         setting configured = kvs_config_configured(s, SETTING_USER, name);
-        kvs_change_add(ch, s->acl->all_channels ? STEP_RULES_ALL_CHANNELS : STEP_RULES, &configured, list_text(&text));
+        kvs_change_add(ch, acl_of(s)->all_channels ? STEP_RULES_ALL_CHANNELS : STEP_RULES, &configured,
+                       list_text(&text));
     }
     kvs_rules_free(&trial);
     free(text.p);
@@ -208,9 +211,9 @@ static void put_user(fc_resp_out *out, const acl_rules *r)
 
 static void put_users(server *s, bool with_rules)
 {
-    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, s->acl->count);
-    for (uint32_t i = 0; i < s->acl->count; i++) {
-        const acl_user *u = s->acl->users[i];
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, acl_of(s)->count);
+    for (uint32_t i = 0; i < acl_of(s)->count; i++) {
+        const acl_user *u = acl_of(s)->users[i];
         const fc_slice line[] = {
             {"user ", 5}, {u->name, strlen(u->name)}, {" ", 1}, {u->definition, strlen(u->definition)}};
         put_joined(&s->out, with_rules ? line : line + 1, with_rules ? FC_ARRAY_LEN(line) : 1);
