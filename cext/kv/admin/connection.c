@@ -118,7 +118,6 @@ void kvs_client_clear_state(client *c)
     kvs_transaction_end(c);
     kvs_clear_blocked(c);
     kvs_unsubscribe_all(c);
-    kvs_monitor_end(c);
     kvs_backup_end(c);
     RUN_HOOK(client_reset, c);
 }

@@ -6,7 +6,6 @@
 #include "capacity.h"
 #include "dispatch.h"
 #include "fc/base/slice.h"
-#include "kv/admin/admin.h"
 #include "kv/features/blocking.h"
 #include "kv/features/scripting/scripting.h"
 #include "kv/features/transaction.h"
@@ -329,24 +328,6 @@ bool kvs_is_known_request(const server *s, const fc_command *command, const fc_s
     return command || (s->leaderless && kvs_has_leaderless_key(s, command, args, argc));
 }
 
-/* Dispatches a request that monitors may see. */
-static bool dispatch_observed(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
-{
-    server *s = c->s;
-    bool is_known = kvs_is_known_request(s, command, args, argc);
-    if (is_monitor(c) && command && command->run)
-        return kvs_reject(c, command, "ERR Replica can't interact with the keyspace", args, argc);
-    const server_command *handler = as_server_command(command);
-    bool is_queued = c->multi.commands && !(handler && (handler->flags & CMD_NOT_QUEUED));
-    uint64_t rejected = command ? count_of(&s->counts, command)->rejected : 0;
-    if (!dispatch(c, command, args, argc))
-        return false;
-    if (has_monitors(s) && is_known && !is_queued &&
-        (!command || count_of(&s->counts, command)->rejected == rejected) && (args = args_of(c)))
-        kvs_monitor_feed(c, c->db, false, args, argc);
-    return true;
-}
-
 /* Passes a request to the features, and dispatches it if all of them admit it. Returns false if it must wait. */
 static bool admit_and_dispatch(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
@@ -356,7 +337,14 @@ static bool admit_and_dispatch(client *c, const fc_command *command, fc_slice *a
         if (FC_UNLIKELY(verdict != ADMIT))
             return verdict == ADMIT_REFUSED;
     }
-    return (has_monitors(s) ? dispatch_observed : dispatch)(c, command, args, argc);
+    if (!dispatch(c, command, args, argc))
+        return false;
+    FOR_HOOKS (f, s->active_features, after_command) {
+        args = args_of(c); /* EXEC has reused server.args, and the token of a wrapper may have been replaced. */
+        if (args)
+            (*f)->after_command(c, command, args, argc);
+    }
+    return true;
 }
 
 bool kvs_handle_request(client *c)

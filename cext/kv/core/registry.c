@@ -157,6 +157,15 @@ void kvs_registry_remove_all(client *c, registry_kind kind)
         remove_membership(c, kind, c->memberships[kind].first);
 }
 
+void kvs_registry_push(server *s, registry_kind kind, fc_slice name, fc_slice data)
+{
+    const registry_entry *entry = kvs_registry_find(s, kind, name);
+    if (!entry)
+        return;
+    for (const membership *m = entry->first; m; m = m->next)
+        kvs_client_push(m->client, data.p, data.n);
+}
+
 /* --- clients of other nodes --------------------------------------------------------------------------------------- */
 
 void kvs_registry_drop_remote(server *s, registry_kind kind, registry_entry *p, uint64_t node)

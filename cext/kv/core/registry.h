@@ -60,6 +60,8 @@ typedef enum registry_kind {
     REGISTRY_KINDS
 } registry_kind;
 
+#define ALL_COMMANDS ((fc_slice){"", 0}) /* The only name in MONITORS. */
+
 registry_entry *kvs_registry_find(const server *s, registry_kind kind, fc_slice name);
 /* Registers the client under `name`. Returns 1, 0 if it was already registered, or -ENOMEM. */
 int kvs_registry_add(client *c, registry_kind kind, fc_slice name);
@@ -71,6 +73,8 @@ bool kvs_registry_set_remote(server *s, registry_kind kind, fc_slice name, uint6
 void kvs_registry_drop_node(server *s, uint64_t node);
 /* Removes an entry's records of the clients of `node`, or of all other nodes if it is 0. May free the entry. */
 void kvs_registry_drop_remote(server *s, registry_kind kind, registry_entry *p, uint64_t node);
+/* Sends out-of-band data to this node's clients that are registered under `name`. */
+void kvs_registry_push(server *s, registry_kind kind, fc_slice name, fc_slice data);
 /* Returns the number of a channel's subscribers on all nodes. */
 static inline uint32_t registry_entry_subscribers(const registry_entry *p)
 {

@@ -42,6 +42,8 @@ typedef struct topology {
 
     /* Optional. Forwards a Pub/Sub message that is not in the log to the other nodes. */
     void (*publish)(server *s, bool sharded, fc_slice channel, fc_slice text);
+    /* Sends a line to the monitors of another node. Only a topology that shares its registries needs it. */
+    void (*send_to_monitors)(server *s, uint64_t node, fc_slice line);
     void (*tick)(server *s); /* Optional. Called every HOUSEKEEPING_MS. */
 } topology;
 

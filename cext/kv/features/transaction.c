@@ -4,7 +4,6 @@
  * looks out for its creation. */
 #include "transaction.h"
 #include "blocking.h"
-#include "kv/admin/admin.h"
 #include "kv/commands/rows.h"
 #include "kv/core/capacity.h"
 #include "kv/core/database.h"
@@ -260,8 +259,15 @@ static void check_permissions(client *c)
     kvs_batch_free(c->multi.failed ? checked : queued);
 }
 
-/* Shows a transaction's commands to the monitors, unless a watched key has already changed. */
-static void feed_monitors(client *c, shard *sh, const batch *commands)
+static bool observes_nested_commands(const server *s)
+{
+    FOR_HOOKS (f, s->active_features, nested_command)
+        return true;
+    return false;
+}
+
+/* Reports a transaction's commands to the features, unless a watched key has already changed. */
+static void report_commands(client *c, shard *sh, const batch *commands)
 {
     fc_grow watched = {.max = SIZE_MAX / 2};
     char count[FC_VARINT32_MAX];
@@ -272,7 +278,7 @@ static void feed_monitors(client *c, shard *sh, const batch *commands)
     for (uint32_t i = 0, argc; runs && i < commands->count; i++) {
         const fc_slice *args = kvs_batch_args(c->s, commands, &commands->items[i], &argc);
         if (args)
-            kvs_monitor_feed(c, commands->items[i].db, false, args, argc);
+            RUN_REQUEST_HOOK(c->s, nested_command, c, commands->items[i].db, false, args, argc);
     }
 }
 
@@ -319,8 +325,8 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
     } else if (is_over_memory_limit(s, commands)) {
         PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of: " FC_KEYSPACE_FULL);
     } else {
-        if (has_monitors(s))
-            feed_monitors(c, sh, commands);
+        if (observes_nested_commands(s))
+            report_commands(c, sh, commands);
         /* Temporarily take the client out of MULTI mode, so that the queued commands run as ordinary commands. */
         c->multi.commands = NULL;
         submit_transaction(c, sh, commands, immediate, wanted.write);

@@ -3,7 +3,6 @@
 
 #include "acl.h"
 #include "fc/base/event.h"
-#include "kv/admin/admin.h"
 #include "kv/core/reply.h"
 #include "kv/features/blocking.h"
 #include "kv/features/pubsub/pubsub.h"
@@ -229,7 +228,7 @@ void kvs_acl_enforce(client *c)
     if (revoked || (c->user->restricted && !may_keep_listening(c))) {
         if (c == c->s->current) { /* It must still receive the reply to its command. */
             kvs_unsubscribe_all(c);
-            kvs_monitor_end(c);
+            kvs_registry_remove_all(c, MONITORS);
             kvs_client_close_after_reply(c);
         } else {
             kvs_client_close(c);

@@ -4,7 +4,6 @@
 
 #include "fc/base/event.h"
 #include "interpreter.h"
-#include "kv/admin/admin.h"
 #include "kv/core/database.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
@@ -100,8 +99,7 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
     } else if ((x->flags & SCRIPT_NO_WRITES) && counts_as_write(c)) {
         PUT_ERROR(out, "ERR Write commands are not allowed from read-only scripts.");
     } else if (as_server_command(c)) {
-        if (has_monitors(x->s))
-            kvs_monitor_feed(x->client, x->db, true, args, argc);
+        RUN_REQUEST_HOOK(x->s, nested_command, x->client, x->db, true, args, argc);
         run_server_command(x, c, args, argc);
     } else if ((refusal = kvs_find_database_error(x->s, c, args, argc))) {
         fc_resp_put_error(out, refusal, strlen(refusal));
@@ -112,8 +110,7 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
     } else if (is_sharded(x->s) && !is_within_slot(x, c, args, argc)) {
         PUT_ERROR(out, "ERR Script attempted to access a key outside the slot of its declared keys");
     } else {
-        if (has_monitors(x->s))
-            kvs_monitor_feed(x->client, x->db, true, args, argc);
+        RUN_REQUEST_HOOK(x->s, nested_command, x->client, x->db, true, args, argc);
         kvs_script_execute(x, c, args, argc, out);
     }
 }

@@ -14,7 +14,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "kv/admin/admin.h"
 #include "kv/features/pubsub/pubsub.h"
 #include "kv/topology/replicated/shared_registry.h"
 #include "kv/topology/sharded/leaderless_keys.h"
@@ -365,7 +364,7 @@ void kvs_peers_receive(void *owner, uint64_t from, fc_slice text)
         kvs_shared_registry_receive(s, from, rest);
         break;
     case PEER_MONITOR:
-        kvs_monitor_deliver(s, rest);
+        kvs_registry_push(s, MONITORS, ALL_COMMANDS, rest);
         break;
     case PEER_AGENT:
         if (s->settings.ops)

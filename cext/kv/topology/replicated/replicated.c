@@ -128,6 +128,8 @@ static void publish(server *s, bool sharded, fc_slice channel, fc_slice text)
     kvs_relay_publish(data_shard(s), sharded, channel, text);
 }
 
+static void send_to_monitors(server *s, uint64_t node, fc_slice line) { kvs_peers_send(s, PEER_MONITOR, node, line); }
+
 static void tick(server *s)
 {
     kvs_forward_tick(s);
@@ -144,4 +146,5 @@ const topology kvs_replicated = {.run_keyed = run_keyed,
                                  .start_scripts = start_scripts,
                                  .finish_scripts = finish_scripts,
                                  .publish = publish,
+                                 .send_to_monitors = send_to_monitors,
                                  .tick = tick};

@@ -66,6 +66,7 @@ void kvs_shared_registry_receive(server *s, uint64_t from, fc_slice text)
     } else if (type == REGISTRY_UPDATE) {
         if (kvs_registry_set_remote(s, (registry_kind)kind, name, from, value) && version == peer->registry_version + 1)
             peer->registry_version = version;
+        RUN_HOOK(remote_clients_changed, s, (registry_kind)kind, name);
         if (kind == BLOCKING_KEYS)
             kvs_on_remote_waiter_changed(s, name);
     } else if (version != peer->registry_version && now_ms >= peer->registry_requested_ms + REQUEST_INTERVAL_MS) {
