@@ -15,6 +15,7 @@
     FEATURE(connection) \
     FEATURE(client_command) \
     FEATURE(transaction) \
+    FEATURE(blocking) \
     FEATURE(tracking) \
     FEATURE(acl) \
     FEATURE(pubsub) \

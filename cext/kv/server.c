@@ -13,7 +13,6 @@
 #include "kv/core/data_dir.h"
 #include "kv/core/snapshot.h"
 #include "kv/core/timing.h"
-#include "kv/features/blocking.h"
 #include "kv/features/pubsub/notifications.h"
 #include "kv/features/scripting/scripting.h"
 #include "kv/topology/cluster/routing.h"
@@ -457,7 +456,7 @@ void fc_kvserver_drain(fc_kvserver *s)
     if (s->loop && !s->draining_ms) {
         s->draining_ms = fc_loop_now_ms(s->loop);
         if (s->settings.replicated && s->shards[FC_KV_REPLICATED_GROUP])
-            kvs_dismiss_consumers(s->shards[FC_KV_REPLICATED_GROUP]);
+            s->blocking->dismiss_consumers(s->shards[FC_KV_REPLICATED_GROUP]);
         if (s->host && should_transfer_leadership(s))
             fc_raft_host_transfer_all(s->host);
     }

@@ -158,7 +158,7 @@ static void client_unblock(client *c, const fc_slice *args, uint32_t argc)
     client *other = kvs_client_find(c->s, (uint64_t)id);
     bool blocked = other && other->blocked && !kvs_is_being_served(other);
     if (blocked)
-        kvs_unblock_client(other, with_error ? "UNBLOCKED client unblocked via CLIENT UNBLOCK" : NULL);
+        other->s->blocking->unblock(other, with_error ? "UNBLOCKED client unblocked via CLIENT UNBLOCK" : NULL);
     fc_resp_put_integer(out, blocked);
 }
 

@@ -5,7 +5,6 @@
 #include "capacity.h"
 #include "dispatch.h"
 #include "fc/base/event.h"
-#include "kv/features/blocking.h"
 #include "kv/features/pubsub/notifications.h"
 #include "kv/features/pubsub/pubsub.h"
 #include "kv/features/transaction.h"
@@ -93,14 +92,14 @@ static void run_keyed(shard *sh, const batch *b, const item *it, fc_slice *args,
     if (FC_UNLIKELY(it->command == &kvs_change_command))
         s->configuration->change_applied(s, args, s->out.n > from && s->out.p[from] != FC_RESP_ERROR);
     else if (it->kind == ITEM_RETRY)
-        kvs_blocked_retry_done(c, !would_block);
+        c->s->blocking->retry_done(c, !would_block);
     else if (would_block && in_transaction && it->command->keys[1].flags)
         /* In a transaction, BLMOVE replies null like LMOVE instead of blocking. */
         fc_resp_put_null(&s->out);
     else if (would_block && in_transaction)
         fc_resp_put_null_array(&s->out);
     else if (would_block && !c->conn.dead)
-        kvs_block_client(c, sh, it->command, args, argc);
+        c->s->blocking->block(c, sh, it->command, args, argc);
 }
 
 static void run_item(shard *sh, const batch *b, const item *it, bool in_transaction)
@@ -109,7 +108,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     client *c = it->client;
     if (FC_UNLIKELY(it->kind == ITEM_RESULT)) {
         run_result(sh, b, it);
-        kvs_blocked_retry_done(c, true); /* If the client is blocked, this was the error for its retry. */
+        c->s->blocking->retry_done(c, true); /* If the client is blocked, this was the error for its retry. */
         return;
     }
     if (FC_UNLIKELY(it->kind == ITEM_BARRIER)) {
@@ -118,7 +117,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     }
     if (FC_UNLIKELY(b->settings_version != s->settings_version) && !it->logged && s->access->is_outdated(s, b, it)) {
         PUT_ERROR(&s->out, PERMISSION_REVOKED);
-        kvs_blocked_retry_done(c, true);
+        c->s->blocking->retry_done(c, true);
         return;
     }
     if (FC_UNLIKELY(s->out.failed || (c->conn.dead && !c->call)) && is_plain_read(it))
@@ -182,7 +181,7 @@ static void reject_item(shard *sh, const batch *b, const item *it, const char *r
     else
         put_rejection(sh->s, b, it, reason);
     if (it->kind == ITEM_RETRY || it->kind == ITEM_RESULT)
-        kvs_blocked_retry_done(it->client, true);
+        sh->s->blocking->retry_done(it->client, true);
 }
 
 /* Executes or rejects every item of a batch. Consecutive replies to one client are sent together. */

@@ -10,7 +10,6 @@
 #include "client.h"
 #include "dispatch.h"
 #include "fc/base/event.h"
-#include "kv/features/blocking.h"
 #include "kv/topology/wait.h"
 #include "prefetch.h"
 #include "reply.h"
@@ -499,7 +498,8 @@ static void on_read(fc_conn *conn)
     /* A blocked client must not be paused: its disconnect arrives after all its input, and until then it could take an
      * element. If its input buffer overflows, the blocking command fails instead. */
     if (c->blocked && c->in.len - c->in_at >= (size_t)s->settings.request_bytes + HELD_IN_BYTES)
-        kvs_unblock_client(c, "UNBLOCKED the requests sent after a blocking command must not exceed limits.request");
+        c->s->blocking->unblock(c,
+                                "UNBLOCKED the requests sent after a blocking command must not exceed limits.request");
     if (conn->dead)
         return;
     /* Stop reading if the input buffer is full and the client's requests are paused or about to resume. on_resume

@@ -191,3 +191,25 @@ bool kvs_is_secret(const fc_slice *args, uint32_t i)
                          fc_slice_starts_with_nocase(args[i - 1], "tls-"));
     return arg_is(args[0], "acl") && i > 1 && (arg_is(args[1], "setuser") || arg_is(args[1], "dryrun"));
 }
+
+bool kvs_may_block(const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    fc_stream_read r;
+    if (!reads_streams(command))
+        return command->flags & FC_COMMAND_BLOCKS;
+    return !fc_stream_read_parse(args, argc, &r) && r.blocks;
+}
+
+bool kvs_is_blocking_pop(const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    return is_blocking_write(command) && kvs_may_block(command, args, argc);
+}
+
+bool kvs_request_is_blocking_pop(server *s, const batch *b, const item *request)
+{
+    uint32_t argc;
+    if ((request->kind != ITEM_COMMAND && request->kind != ITEM_RETRY) || !is_blocking_write(request->command))
+        return false;
+    const fc_slice *args = kvs_batch_args(s, b, request, &argc);
+    return !args || kvs_may_block(request->command, args, argc);
+}

@@ -106,3 +106,14 @@ static inline bool is_http_word(fc_slice name)
 {
     return fc_arg_is(name, "post") || fc_slice_starts_with_nocase(name, "host:");
 }
+
+/* Returns whether the command blocks if it finds no data. XREAD and XREADGROUP do so only with BLOCK. */
+bool kvs_may_block(const fc_command *command, const fc_slice *args, uint32_t argc);
+/* Returns whether the command is a blocking write, such as BLPOP. */
+static inline bool is_blocking_write(const fc_command *c)
+{
+    return (c->flags & (FC_COMMAND_WRITES | FC_COMMAND_BLOCKS)) == (FC_COMMAND_WRITES | FC_COMMAND_BLOCKS);
+}
+/* Return whether a command, or a request of a batch, may wait for data and then consume it. */
+bool kvs_is_blocking_pop(const fc_command *command, const fc_slice *args, uint32_t argc);
+bool kvs_request_is_blocking_pop(server *s, const batch *b, const item *request);

@@ -2,7 +2,6 @@
 #include <errno.h>
 
 #include "fc/base/event.h"
-#include "kv/features/blocking.h"
 #include "kv/features/scripting/scripting.h"
 #include "write_queue.h"
 
@@ -114,7 +113,7 @@ static void fail_expensive_requests(shard *sh, batch *b)
     b->is_suspect = false;
 }
 
-/* Closes the dismissed consumers (kvs_dismiss_consumers) whose pops have not been committed. */
+/* Closes the dismissed consumers (blocking_role.dismiss_consumers) whose pops have not been committed. */
 static void close_dismissed_consumers(shard *sh, const batch *b)
 {
     for (uint32_t i = b->first; i < b->count; i += 1 + b->items[i].count)

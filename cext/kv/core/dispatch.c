@@ -6,7 +6,6 @@
 #include "capacity.h"
 #include "dispatch.h"
 #include "fc/base/slice.h"
-#include "kv/features/blocking.h"
 #include "kv/features/scripting/scripting.h"
 #include "kv/features/transaction.h"
 #include "kv/topology/sharded/leaderless_keys.h"
@@ -105,7 +104,7 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
     kvs_shard_on_enqueued(sh, b, c);
     if (is_logged(command)) {
         c->wait.written_groups |= group_bit(sh);
-        kvs_retry_blocked(s, c->db, command, args, argc);
+        RUN_REQUEST_HOOK(s, after_enqueue, s, c->db, command, args, argc);
     }
     return true;
 }
@@ -136,7 +135,7 @@ static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *a
     }
     size_t from = c->s->out.n;
     if (kvs_run_command(sh, command, args, argc, &call) == 1)
-        kvs_block_client(c, sh, command, args, argc);
+        c->s->blocking->block(c, sh, command, args, argc);
     count_if_error(c->s, command, from);
 }
 
@@ -238,11 +237,11 @@ bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, c
     }
     if (FC_UNLIKELY(c->pipeline.only_reads) && mode == EXEC_LOCAL) /* This node may be unable to confirm the read. */
         return defer_request(c, HELD_ORDER);
-    /* A node that is leaving starts no blocking pop (kvs_dismiss_consumers). Closing the connection now would only make
-     * the client reconnect in a loop, so it is held until the node stops listening. */
+    /* A node that is leaving starts no blocking pop (blocking_role.dismiss_consumers). Closing the connection now would
+     * only make the client reconnect in a loop, so it is held until the node stops listening. */
     if (FC_UNLIKELY(c->s->draining_ms) && c->s->settings.replicated && kvs_is_blocking_pop(command, args, argc))
         return defer_request(c, HELD_RETRY);
-    if (!c->pending && is_blocking_write(command) && kvs_finds_nothing(c, sh, command, args, argc)) {
+    if (!c->pending && is_blocking_write(command) && c->s->blocking->finds_nothing(c, sh, command, args, argc)) {
         run_now(c, sh, command, args, argc);
         return true;
     }

@@ -52,3 +52,24 @@ typedef struct configuration_role {
     /* Makes a committed change take effect. `succeeded_here` is true only on the node whose client requested it. */
     void (*change_applied)(server *s, const fc_slice *args, bool succeeded_here);
 } configuration_role;
+
+/* Makes clients wait for keys (client.blocked). */
+typedef struct blocking_role {
+    /* Returns whether a blocking write would find no data now. Such a command changes nothing and need not be logged.
+     */
+    bool (*finds_nothing)(client *c, shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc);
+    /* Blocks the client on the keys of a command that has found no data. */
+    void (*block)(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc);
+    /* Ends a retry of the client's command, if it is blocked; `served` is true if the retry has replied. The client is
+     * unblocked if it was served, or if its wait ended during the retry. */
+    void (*retry_done)(client *c, bool served);
+    /* Unblocks the client and replies with `error`, or with the timeout reply if `error` is NULL. */
+    void (*unblock)(client *c, const char *error);
+    /* Closes the connections that wait in a blocking pop. One whose pop is already in the log first gets its element.
+     *
+     * Clients that follow the leader through Sentinel discovery may abandon such a connection without closing it, and
+     * would lose what it pops later. So this precedes the moment at which they can learn of a new leader. */
+    void (*dismiss_consumers)(shard *sh);
+    /* Retries the blocked clients of all keys that have data. */
+    void (*retry_all)(server *s);
+} blocking_role;

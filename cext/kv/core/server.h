@@ -74,7 +74,6 @@ typedef struct batch_pool {
 /* What a node knows of its cluster (kv/cluster). Unused on a standalone node. */
 typedef struct cluster_state {
     uint64_t registry_version;  /* Number of registry updates that were sent to the other nodes. */
-    bool yielding;              /* A blocked client may be waiting for its turn after a client of another node. */
     script_state remote_script; /* In replicated mode: whether another node is running a long script. */
     struct slot_group *groups;  /* Routing table with FC_KV_GROUPS_MAX entries. */
     uint16_t *group_of;         /* Group number of each slot; 0 if the slot is unassigned. */
@@ -124,6 +123,7 @@ struct fc_kvserver {
     const feature *active_features[FEATURES_MAX + 1];
     /* The features that fill the roles of roles.h. Never NULL. */
     const access_role *access;
+    const blocking_role *blocking;
     const configuration_role *configuration;
     const idempotency_role *idempotency;
 

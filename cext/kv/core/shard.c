@@ -6,7 +6,6 @@
 #include <sys/random.h>
 
 #include "fc/base/thread.h"
-#include "kv/features/blocking.h"
 #include "kv/features/pubsub/notifications.h"
 #include "kv/features/scripting/scripting.h"
 #include "kv/features/transaction.h"
@@ -50,7 +49,11 @@ static void release_keyspace(fc_keyspace *k)
         fc_keyspace_free(k);
 }
 
-static void on_key_ready(void *owner, uint8_t db, fc_slice key) { kvs_on_key_ready(((shard *)owner)->s, db, key); }
+static void on_key_ready(void *owner, uint8_t db, fc_slice key)
+{
+    const shard *sh = owner;
+    RUN_HOOK(key_ready, sh->s, db, key);
+}
 
 static void on_key_changed(void *owner, fc_slice key, bool by_command)
 {

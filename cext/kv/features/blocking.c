@@ -25,6 +25,18 @@
 /* Maximum number of a stream's groups for which only one reader is woken. Of further groups, all readers are. */
 #define GROUPS_MAX 64u
 
+typedef struct blocking_state {
+    bool yielding; /* A blocked client may be waiting for its turn after a client of another node. */
+} blocking_state;
+
+extern feature kvs_blocking_feature;
+
+static blocking_state *state_of(const server *s) { return server_state(s, &kvs_blocking_feature); }
+
+static void unblock(client *c, const char *error);
+static void on_key_ready(server *s, uint8_t db, fc_slice key);
+static void retry_all(server *s);
+
 static bool is_listening(const client *c, uint8_t db) { return c->db == db && !c->conn.peer_closed && !c->closing; }
 
 static fc_group_state group_state(const client *c, fc_slice key)
@@ -89,15 +101,7 @@ static bool groups_are_idle(client *c, shard *sh, const fc_slice *args, uint32_t
     return true;
 }
 
-bool kvs_may_block(const fc_command *command, const fc_slice *args, uint32_t argc)
-{
-    fc_stream_read r;
-    if (!reads_streams(command))
-        return command->flags & FC_COMMAND_BLOCKS;
-    return !fc_stream_read_parse(args, argc, &r) && r.blocks;
-}
-
-bool kvs_finds_nothing(client *c, shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
+static bool finds_nothing(client *c, shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t at[KEYS_MAX];
     if (reads_streams(command))
@@ -163,7 +167,8 @@ static bool must_yield(const membership *m)
             !reads_streams(c->blocked->command)) {
             if (!m->entry->yielded_ms)
                 m->entry->yielded_ms = fc_loop_now_ms(c->s->loop);
-            return c->s->cluster.yielding = true;
+            state_of(c->s)->yielding = true;
+            return true;
         }
     return false;
 }
@@ -198,10 +203,10 @@ static void on_timeout(fc_timer *timer, void *ctx)
     if (c->s->host)
         queue_retry_as(c, c->blocked->group.p ? &confirm_idle_group : c->blocked->command);
     if (c->blocked)
-        kvs_unblock_client(c, NULL);
+        unblock(c, NULL);
 }
 
-void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)
+static void block(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
     uint32_t at[KEYS_MAX];
@@ -243,6 +248,8 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
     }
     c->blocked = w;
     s->stats.blocked++;
+    if (s->stats.blocked == 1)
+        kvs_update_active_features(s);
     kvs_client_hold(c, HELD_BLOCKED);
     /* Keep reading from the socket, so that a disconnect is noticed while the client is blocked. */
     fc_conn_resume(&c->conn);
@@ -278,7 +285,7 @@ static uint32_t choose_next_clients(const client *c, client *chosen[KEYS_MAX])
     return count;
 }
 
-void kvs_clear_blocked(client *c)
+static void clear_blocked(client *c)
 {
     blocked_state *w = c->blocked;
     if (!w)
@@ -304,7 +311,7 @@ static void put_unblock_reply(fc_resp_out *out, const char *error)
         fc_resp_put_null_array(out);
 }
 
-void kvs_unblock_client(client *c, const char *error)
+static void unblock(client *c, const char *error)
 {
     server *s = c->s;
     blocked_state *w = c->blocked;
@@ -318,7 +325,7 @@ void kvs_unblock_client(client *c, const char *error)
     fc_resp_out shared = s->out;
     s->out = fc_resp_out_growing(shared.max, c->protocol);
     put_unblock_reply(&s->out, error);
-    kvs_clear_blocked(c);
+    clear_blocked(c);
     kvs_client_finish_reply(c, 0);
     kvs_client_deliver(c, 0);
     fc_resp_out_free(&s->out);
@@ -334,29 +341,6 @@ bool kvs_is_being_served(const client *c)
     return false;
 }
 
-void kvs_unblock_all(const shard *sh, const char *error)
-{
-    for (client *c = sh->s->connections.first, *next; c; c = next) {
-        next = c->next;
-        if (c->blocked && c->blocked->shard == sh)
-            kvs_unblock_client(c, error);
-    }
-}
-
-bool kvs_is_blocking_pop(const fc_command *command, const fc_slice *args, uint32_t argc)
-{
-    return is_blocking_write(command) && kvs_may_block(command, args, argc);
-}
-
-bool kvs_request_is_blocking_pop(server *s, const batch *b, const item *request)
-{
-    uint32_t argc;
-    if ((request->kind != ITEM_COMMAND && request->kind != ITEM_RETRY) || !is_blocking_write(request->command))
-        return false;
-    const fc_slice *args = kvs_batch_args(s, b, request, &argc);
-    return !args || kvs_may_block(request->command, args, argc);
-}
-
 /* Marks the clients whose blocking pops are in a list of batches, so that they neither block nor are retried. */
 static void dismiss_pending_consumers(server *s, const batch *b)
 {
@@ -366,7 +350,7 @@ static void dismiss_pending_consumers(server *s, const batch *b)
                 kvs_client_close_after_reply(b->items[i].client);
 }
 
-void kvs_dismiss_consumers(shard *sh)
+static void dismiss_consumers(shard *sh)
 {
     dismiss_pending_consumers(sh->s, sh->proposed);
     dismiss_pending_consumers(sh->s, sh->queued);
@@ -375,9 +359,9 @@ void kvs_dismiss_consumers(shard *sh)
         if (!c->blocked || only_reads(c))
             continue;
         kvs_client_close_after_reply(c);
-        if (c->blocked->retry_pending) /* It may still get an element, which kvs_blocked_retry_done then delivers. */
+        if (c->blocked->retry_pending) /* It may still get an element, which retry_done then delivers. */
             continue;
-        kvs_clear_blocked(c);
+        clear_blocked(c);
         kvs_client_release(c, HELD_BLOCKED);
     }
 }
@@ -396,13 +380,13 @@ static void on_database_ready(server *s, uint8_t db)
     for (size_t at = 0; at < names.len;) {
         uint32_t n;
         memcpy(&n, names.p + at, sizeof n);
-        kvs_on_key_ready(s, db, (fc_slice){names.p + at + sizeof n, n});
+        on_key_ready(s, db, (fc_slice){names.p + at + sizeof n, n});
         at += sizeof n + n;
     }
     free(names.p);
 }
 
-void kvs_on_key_ready(server *s, uint8_t db, fc_slice key)
+static void on_key_ready(server *s, uint8_t db, fc_slice key)
 {
     if (FC_UNLIKELY(!key.p)) {
         on_database_ready(s, db);
@@ -430,23 +414,25 @@ void kvs_on_key_ready(server *s, uint8_t db, fc_slice key)
     free(chosen.p);
 }
 
-void kvs_on_remote_waiter_changed(server *s, fc_slice key)
+/* Retries the clients of `key` whose turn has come after a client of another node. */
+static void on_remote_waiter_changed(server *s, fc_slice key)
 {
     registry_entry *p = kvs_registry_find(s, BLOCKING_KEYS, key);
     if (!p || !p->yielded_ms || s->scripting)
         return;
     p->yielded_ms = 0;
     for (uint8_t db = 0; db < FC_DATABASES; db++)
-        kvs_on_key_ready(s, db, key);
+        on_key_ready(s, db, key);
 }
 
-void kvs_blocked_stop_yielding(server *s)
+/* Serves the clients that have waited for settings.stall_ms for another node to serve its own. */
+static void stop_yielding(server *s)
 {
-    if (!s->cluster.yielding || s->scripting)
+    if (!state_of(s)->yielding || s->scripting)
         return;
     const registry *r = &s->registries[BLOCKING_KEYS];
     bool overdue = false;
-    s->cluster.yielding = false;
+    state_of(s)->yielding = false;
     for (uint32_t i = 0; i < r->capacity; i++)
         for (registry_entry *p = r->slots[i], *next; p; p = next) {
             next = p->next;
@@ -455,20 +441,22 @@ void kvs_blocked_stop_yielding(server *s)
                 overdue = true;
                 kvs_registry_drop_remote(s, BLOCKING_KEYS, p, 0);
             } else if (p->yielded_ms) {
-                s->cluster.yielding = true;
+                state_of(s)->yielding = true;
             }
         }
     if (overdue)
-        kvs_retry_all_blocked(s);
+        retry_all(s);
 }
 
-void kvs_retry_all_blocked(server *s)
+static void retry_all(server *s)
 {
     for (uint8_t db = 0; db < FC_DATABASES; db++)
         on_database_ready(s, db);
 }
 
-void kvs_retry_blocked(server *s, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc)
+/* Queues retries for the clients that are blocked on the keys of a write that was just batched. The retries share the
+ * write's log entry, which saves a second commit. */
+static void retry_after_write(server *s, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t at[KEYS_MAX];
     if (FC_LIKELY(!s->registries[BLOCKING_KEYS].count) || !(command->flags & FC_COMMAND_GROWS))
@@ -502,7 +490,7 @@ static bool can_serve_any_key(const client *c)
     return false;
 }
 
-void kvs_blocked_retry_done(client *c, bool served)
+static void retry_done(client *c, bool served)
 {
     blocked_state *w = c->blocked;
     if (!w)
@@ -519,6 +507,40 @@ void kvs_blocked_retry_done(client *c, bool served)
         return;
     if (!served && w->last_retry)
         put_unblock_reply(&c->s->out, w->error);
-    kvs_clear_blocked(c);
+    clear_blocked(c);
     kvs_client_release(c, HELD_BLOCKED);
 }
+
+static void on_remote_clients_changed(server *s, registry_kind kind, fc_slice name)
+{
+    if (kind != BLOCKING_KEYS)
+        return;
+    if (name.p)
+        on_remote_waiter_changed(s, name);
+    else if (state_of(s)->yielding && !s->scripting)
+        retry_all(s);
+}
+
+static bool has_blocked_clients(const server *s) { return s->stats.blocked > 0; }
+
+static const blocking_role role = {
+    .finds_nothing = finds_nothing,
+    .block = block,
+    .retry_done = retry_done,
+    .unblock = unblock,
+    .dismiss_consumers = dismiss_consumers,
+    .retry_all = retry_all,
+};
+
+static void init(server *s) { s->blocking = &role; }
+
+feature kvs_blocking_feature = {
+    .server_bytes = sizeof(blocking_state),
+    .init = init,
+    .tick = stop_yielding,
+    .client_reset = clear_blocked,
+    .is_in_use = has_blocked_clients,
+    .after_enqueue = retry_after_write,
+    .key_ready = on_key_ready,
+    .remote_clients_changed = on_remote_clients_changed,
+};

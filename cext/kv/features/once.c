@@ -6,7 +6,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "blocking.h"
 #include "kv/commands/rows.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"

@@ -3,7 +3,6 @@
  * entry. A missing key has no version that would show that it was created and deleted again, so the client's own node
  * looks out for its creation. */
 #include "transaction.h"
-#include "blocking.h"
 #include "kv/commands/rows.h"
 #include "kv/core/capacity.h"
 #include "kv/core/database.h"
@@ -118,16 +117,16 @@ static void discard(client *c, const fc_slice *args, uint32_t argc)
     PUT_OK(&c->s->out);
 }
 
-/* Wakes the clients that are blocked on keys that transaction `b` writes. Their commands are retried after the whole
- * transaction. */
-static void retry_blocked_clients(server *s, const batch *b)
+/* Reports the writes of transaction `b`, which has just been added to a batch. The clients that are blocked on their
+ * keys are retried after the whole transaction. */
+static void report_writes(server *s, const batch *b)
 {
-    if (s->registries[BLOCKING_KEYS].count)
-        for (uint32_t i = 0; i < b->count; i++) {
+    FOR_HOOKS (f, s->active_features, after_enqueue)
+        for (const item *it = b->items; it < b->items + b->count; it++) {
             uint32_t argc;
-            fc_slice *args = b->items[i].logged ? kvs_batch_args(s, b, &b->items[i], &argc) : NULL;
+            const fc_slice *args = it->logged ? kvs_batch_args(s, b, it, &argc) : NULL;
             if (args)
-                kvs_retry_blocked(s, b->items[i].db, b->items[i].command, args, argc);
+                (*f)->after_enqueue(s, it->db, it->command, args, argc);
         }
 }
 
@@ -186,7 +185,7 @@ static void submit_transaction(client *c, shard *sh, const batch *commands, bool
         kvs_shard_on_enqueued(sh, b, c);
         if (affects_later_requests(s, commands))
             kvs_client_hold(c, HELD_ORDER);
-        retry_blocked_clients(s, commands);
+        report_writes(s, commands);
     }
     if (immediate && b)
         kvs_batch_recycle(s, b);

@@ -4,7 +4,6 @@
 #include "acl.h"
 #include "fc/base/event.h"
 #include "kv/core/reply.h"
-#include "kv/features/blocking.h"
 #include "kv/features/pubsub/pubsub.h"
 
 #define DEFAULT_LOG_ENTRIES 128u
@@ -234,7 +233,7 @@ void kvs_acl_enforce(client *c)
             kvs_client_close(c);
         }
     } else if (c->blocked && c->user->restricted && !may_stay_blocked(c)) {
-        kvs_unblock_client(c, "NOPERM this user no longer has the permissions that the blocked command requires");
+        c->s->blocking->unblock(c, "NOPERM this user no longer has the permissions that the blocked command requires");
     } else if (!c->authenticated) { /* The default user may no longer need a password. */
         kvs_acl_reset_client(c);
         kvs_client_update_limits(c);

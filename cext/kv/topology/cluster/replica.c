@@ -10,7 +10,6 @@
 #include "fc/base/event.h"
 #include "kv/core/data_dir.h"
 #include "kv/core/snapshot.h"
-#include "kv/features/blocking.h"
 #include "kv/topology/wait.h"
 #include "replica.h"
 
@@ -78,6 +77,15 @@ static int read_index(kv_log *log, uint64_t *number)
     return sh->replica.is_leader ? start_read_round(sh, number) : -EREMOTE;
 }
 
+static void unblock_all(const shard *sh)
+{
+    for (client *c = sh->s->connections.first, *next; c; c = next) {
+        next = c->next;
+        if (c->blocked && c->blocked->shard == sh)
+            sh->s->blocking->unblock(c, UNBLOCKED);
+    }
+}
+
 /* Fails the requests that this node can no longer complete, so that their clients turn to the new leader. */
 static void fail_requests(shard *sh, bool was_leader)
 {
@@ -85,7 +93,7 @@ static void fail_requests(shard *sh, bool was_leader)
     kvs_shard_reject_waiting(sh, NULL);
     if (was_leader && !is_replicated(sh)) {
         kvs_wait_leadership_lost(sh);
-        kvs_unblock_all(sh, UNBLOCKED);
+        unblock_all(sh);
     }
 }
 
@@ -290,5 +298,5 @@ void kvs_replica_drop(shard *sh)
         kvs_forward_close_listeners(s, true);
         s->cluster.remote_script = SCRIPT_IDLE;
     }
-    kvs_unblock_all(sh, UNBLOCKED);
+    unblock_all(sh);
 }

@@ -4,7 +4,6 @@
 
 #include "fc/base/event.h"
 #include "forward.h"
-#include "kv/features/blocking.h"
 #include "kv/features/scripting/scripting.h"
 
 #define HOLD_ELECTIONS 6u   /* The default of settings.failover_ms, in election timeouts. */
@@ -168,7 +167,7 @@ void kvs_forward_on_leader_changed(shard *sh, bool was_leader)
             follow_term(sh);
         return;
     }
-    kvs_dismiss_consumers(sh);
+    sh->s->blocking->dismiss_consumers(sh);
     /* The next leader may commit this node's proposals, or other entries at their indexes. */
     for (batch *b = sh->proposed; b; b = b->next) {
         b->position = POSITION_UNKNOWN;
@@ -401,7 +400,7 @@ void kvs_forward_on_snapshot(shard *sh)
         kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
         start_session(sh);
     }
-    kvs_retry_all_blocked(sh->s);
+    sh->s->blocking->retry_all(sh->s);
     kvs_forward_advance(sh);
 }
 

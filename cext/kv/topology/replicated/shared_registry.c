@@ -1,7 +1,7 @@
 /* A PEER_REGISTRY message has a type, the sender's version, a registry kind and a value (varints), and then a name.
  * Every update increases the version by one. A node that notices a gap requests all entries again. */
 #include "shared_registry.h"
-#include "kv/features/blocking.h"
+#include "kv/core/server.h"
 
 #define REQUEST_INTERVAL_MS 500u
 
@@ -67,8 +67,6 @@ void kvs_shared_registry_receive(server *s, uint64_t from, fc_slice text)
         if (kvs_registry_set_remote(s, (registry_kind)kind, name, from, value) && version == peer->registry_version + 1)
             peer->registry_version = version;
         RUN_HOOK(remote_clients_changed, s, (registry_kind)kind, name);
-        if (kind == BLOCKING_KEYS)
-            kvs_on_remote_waiter_changed(s, name);
     } else if (version != peer->registry_version && now_ms >= peer->registry_requested_ms + REQUEST_INTERVAL_MS) {
         peer->registry_requested_ms = now_ms;
         send_message(s, from, REGISTRY_REQUEST, 0, 0, NULL);
@@ -82,9 +80,8 @@ void kvs_shared_registry_tick(server *s)
             kvs_registry_drop_node(s, peer->id);
             peer->has_clients = false;
             peer->registry_version = 0;
-            if (s->cluster.yielding && !s->scripting)
-                kvs_retry_all_blocked(s);
+            for (registry_kind kind = 0; kind <= BLOCKING_KEYS; kind++)
+                RUN_HOOK(remote_clients_changed, s, kind, (fc_slice){NULL, 0});
         }
     send_message(s, 0, REGISTRY_VERSION, s->cluster.registry_version, 0, NULL);
-    kvs_blocked_stop_yielding(s);
 }
