@@ -7,7 +7,6 @@
 #include "fc/base/event.h"
 #include "kv/features/pubsub/notifications.h"
 #include "kv/features/pubsub/pubsub.h"
-#include "kv/features/transaction.h"
 #include "kv/topology/cluster/routing.h"
 #include "prefetch.h"
 #include "reply.h"
@@ -137,6 +136,25 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
         kvs_run_handler(c, handler, args, argc);
     c->is_broadcasting = false;
     count_if_error(s, it->command, from);
+}
+
+bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t now_ms)
+{
+    uint32_t count = 0;
+    bool unchanged = true;
+    *p = fc_get_varint32(*p, end, &count);
+    for (uint32_t i = 0; *p && i < count; i++) {
+        uint32_t n;
+        uint8_t db;
+        *p = entry_get_count(*p, end, &n, &db);
+        if (!*p || (size_t)(end - *p) < (size_t)n + 8) {
+            *p = NULL;
+            return false;
+        }
+        unchanged = unchanged && fc_keyspace_version(sh->keyspace, db, (fc_slice){*p, n}, now_ms) == fc_get64(*p + n);
+        *p += n + 8;
+    }
+    return unchanged;
 }
 
 static bool check_watches(shard *sh, const batch *b, const item *it)

@@ -207,6 +207,9 @@ fc_slice *kvs_batch_args(server *s, const batch *b, const item *it, uint32_t *ar
 void kvs_batch_run(shard *sh, batch *b);
 /* Executes a batch that consists of one transaction of the current client. The reply is left in server.out. */
 void kvs_batch_run_transaction(shard *sh, const batch *b);
+/* Returns whether the watched keys encoded at *p still have their recorded versions. Advances *p, or sets it to NULL if
+ * the data is malformed. */
+bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t now_ms);
 /* Applies a log entry for which no local client is waiting. Returns 0, or -1 if it is malformed. */
 int kvs_batch_replay(shard *sh, fc_slice entry);
 /* Fails all keyspace commands of a batch with `reason`; server commands still run. A NULL `reason` means that nothing

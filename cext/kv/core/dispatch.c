@@ -7,7 +7,6 @@
 #include "dispatch.h"
 #include "fc/base/slice.h"
 #include "kv/features/scripting/scripting.h"
-#include "kv/features/transaction.h"
 #include "kv/topology/sharded/leaderless_keys.h"
 #include "kv/topology/wait.h"
 #include "pause.h"
@@ -212,7 +211,7 @@ bool kvs_reject(client *c, const fc_command *command, const char *reason, const 
     } else if (arg_is(args[0], "exec")) { /* Clients take any reply to EXEC as the end of the transaction. */
         kvs_reply_error(out, "EXECABORT Transaction discarded because of: %s",
                         strncmp(reason, "ERR ", 4) ? reason : reason + 4);
-        kvs_transaction_end(c);
+        c->s->transactions->discard(c);
     } else {
         fc_resp_put_error(out, reason, strlen(reason));
     }
@@ -221,11 +220,17 @@ bool kvs_reject(client *c, const fc_command *command, const char *reason, const 
     return true;
 }
 
+static bool queue_in_transaction(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    c->s->transactions->queue(c, command, args, argc);
+    return true;
+}
+
 bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, const fc_command *command,
                       fc_slice *args, uint32_t argc)
 {
     if (c->multi.commands)
-        return kvs_transaction_queue(c, command, args, argc);
+        return queue_in_transaction(c, command, args, argc);
     if (!c->pending && mode == EXEC_LOCAL && !kvs_has_overdue_key(sh, c->db, command, args, argc)) {
         RUN_REQUEST_HOOK(c->s, before_apply, c, command, args, argc);
         if (command == c->s->get && !c->no_touch && try_fast_get(c->s, sh, c->db, args[1]))
@@ -295,7 +300,7 @@ __attribute__((noinline)) static bool dispatch_server_command(client *c, const s
     if (c->multi.commands && (handler->c.flags & FC_COMMAND_NO_MULTI))
         return kvs_reject(c, &handler->c, "ERR Command not allowed inside a transaction", args, argc);
     if (c->multi.commands && !(handler->flags & CMD_NOT_QUEUED))
-        return kvs_transaction_queue(c, &handler->c, args, argc);
+        return queue_in_transaction(c, &handler->c, args, argc);
     return c->s->topology->run_server_command(c, handler, args, argc);
 }
 

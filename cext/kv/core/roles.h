@@ -73,3 +73,11 @@ typedef struct blocking_role {
     /* Retries the blocked clients of all keys that have data. */
     void (*retry_all)(server *s);
 } blocking_role;
+
+/* Collects the commands after MULTI (client.multi). */
+typedef struct transaction_role {
+    /* Adds a command to the client's transaction, and replies with QUEUED or an error. */
+    void (*queue)(client *c, const fc_command *command, const fc_slice *args, uint32_t argc);
+    /* Discards the commands that the client has queued since MULTI, and its watched keys. */
+    void (*discard)(client *c);
+} transaction_role;

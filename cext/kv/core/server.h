@@ -126,6 +126,7 @@ struct fc_kvserver {
     const blocking_role *blocking;
     const configuration_role *configuration;
     const idempotency_role *idempotency;
+    const transaction_role *transactions;
 
     fc_kv_stats stats;
     uint64_t started_ms; /* Event loop time at which the server started. */

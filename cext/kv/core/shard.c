@@ -8,7 +8,6 @@
 #include "fc/base/thread.h"
 #include "kv/features/pubsub/notifications.h"
 #include "kv/features/scripting/scripting.h"
-#include "kv/features/transaction.h"
 #include "shard.h"
 
 /* The nodes of replicated mode share their hash seed, so that a SCAN cursor is valid on all of them. It is derived from
@@ -60,16 +59,29 @@ static void on_key_changed(void *owner, fc_slice key, bool by_command)
     RUN_HOOK(key_changed, owner, key, by_command);
 }
 
+static void on_key_event(void *owner, uint8_t db, const char *event, fc_slice key)
+{
+    RUN_HOOK(key_event, owner, db, event, key);
+    kvs_on_key_event(owner, db, event, key);
+}
+
+void kvs_update_observed_events(server *s)
+{
+    uint32_t classes = kvs_notification_classes(s);
+    FOR_HOOKS (f, kvs_features, observed_events)
+        classes |= (*f)->observed_events(s);
+    FOR_SHARDS (s, sh)
+        if (sh->number || !s->settings.id) /* Skip the cluster metadata. */
+            fc_keyspace_observe(sh->keyspace, classes);
+}
+
 void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
 {
     static const fc_keyspace_ops ops = {
-        .ready = on_key_ready, .event = kvs_on_key_event, .missed = kvs_on_key_missed, .changed = on_key_changed};
+        .ready = on_key_ready, .event = on_key_event, .missed = kvs_on_key_missed, .changed = on_key_changed};
     /* Cancel any running script. Its request stays queued and runs again on the new keyspace. */
     kvs_scripts_cancel(sh);
     bool replaces = sh->keyspace != NULL;
-    if (replaces) {
-        kvs_watch_on_snapshot(sh);
-    }
     release_keyspace(sh->keyspace);
     sh->keyspace = k;
     sh->checksum = (replica_checksum){0};

@@ -60,6 +60,8 @@ shard *kvs_shard_get_or_create(server *s, uint32_t number);
 void kvs_shard_free(shard *sh);
 /* Creates an empty keyspace. Returns NULL on failure. */
 fc_keyspace *kvs_keyspace_new(server *s);
+/* Tells the keyspaces of all shards which events the server needs. */
+void kvs_update_observed_events(server *s);
 /* Replaces the shard's keyspace and frees the old one. */
 void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k);
 

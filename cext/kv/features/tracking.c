@@ -2,7 +2,6 @@
 
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
-#include "kv/features/pubsub/notifications.h"
 #include "tracking.h"
 
 #define CHANNEL "__redis__:invalidate" /* RESP2 clients receive the messages on this channel. */

@@ -2,14 +2,12 @@
  * stored in one log entry with the versions of its watched keys, which each replica checks when it applies the
  * entry. A missing key has no version that would show that it was created and deleted again, so the client's own node
  * looks out for its creation. */
-#include "transaction.h"
 #include "kv/commands/rows.h"
 #include "kv/core/capacity.h"
 #include "kv/core/database.h"
 #include "kv/core/levels.h"
 #include "kv/core/pause.h"
 #include "kv/core/reply.h"
-#include "kv/features/pubsub/notifications.h"
 #include "kv/topology/cluster/routing.h"
 #include "kv/topology/wait.h"
 
@@ -23,15 +21,26 @@ static fc_slice registry_name(const server *s, uint8_t db, fc_slice key, char na
 /* Makes the client's next EXEC fail, by giving its last watched key a version that no key has. */
 static void invalidate_watches(client *c) { fc_put64(c->multi.watched.p + c->multi.watched.len - 8, UINT64_MAX); }
 
-void kvs_watch_on_key_created(server *s, uint8_t db, fc_slice key)
+/* Aborts the next transaction of each client that watches a missing key, once that key is created. */
+static void on_key_event(shard *sh, uint8_t db, const char *event, fc_slice key)
 {
+    if (strcmp(event, "new") != 0)
+        return;
     char name[8];
-    const registry_entry *p = kvs_registry_find(s, WATCHED_MISSING_KEYS, registry_name(s, db, key, name));
-    for (const membership *m = p ? p->first : NULL; m; m = m->next)
+    const registry_entry *p = kvs_registry_find(sh->s, WATCHED_MISSING_KEYS, registry_name(sh->s, db, key, name));
+    if (!p)
+        return;
+    for (const membership *m = p->first; m; m = m->next)
         invalidate_watches(m->client);
 }
 
-void kvs_watch_on_snapshot(const shard *sh)
+static uint32_t observed_events(const server *s)
+{
+    return s->registries[WATCHED_MISSING_KEYS].count ? FC_NOTIFY_NEW : 0;
+}
+
+/* The snapshot may have created any of the missing keys. */
+static void on_keyspace_replaced(shard *sh)
 {
     for (client *c = sh->s->connections.first; c; c = c->next)
         if (c->memberships[WATCHED_MISSING_KEYS].count && kvs_shard_of_slot(sh->s, c->multi.slot) == sh)
@@ -50,7 +59,7 @@ static void unwatch_all(client *c)
         c->multi.slot = NO_SLOT;
 }
 
-void kvs_transaction_end(client *c)
+static void end_transaction(client *c)
 {
     if (c->multi.commands)
         kvs_batch_recycle(c->s, c->multi.commands);
@@ -80,7 +89,7 @@ static bool is_login(const fc_slice *args, uint32_t argc)
     return arg_is(args[0], "auth") || (arg_is(args[0], "hello") && argc > 4);
 }
 
-bool kvs_transaction_queue(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+static void queue(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
     batch *b = c->multi.commands;
@@ -104,7 +113,6 @@ bool kvs_transaction_queue(client *c, const fc_command *command, const fc_slice 
         kvs_predict_select(c->s, command, args, &c->multi.db);
         PUT_RAW(out, "+QUEUED\r\n");
     }
-    return true;
 }
 
 static void discard(client *c, const fc_slice *args, uint32_t argc)
@@ -113,7 +121,7 @@ static void discard(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(&c->s->out, "ERR DISCARD without MULTI");
         return;
     }
-    kvs_transaction_end(c);
+    end_transaction(c);
     PUT_OK(&c->s->out);
 }
 
@@ -331,7 +339,7 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
         submit_transaction(c, sh, commands, immediate, wanted.write);
         c->multi.commands = commands;
     }
-    kvs_transaction_end(c);
+    end_transaction(c);
 }
 
 static void watch(client *c, const fc_slice *args, uint32_t argc)
@@ -385,25 +393,6 @@ static void unwatch(client *c, const fc_slice *args, uint32_t argc)
     PUT_OK(&c->s->out);
 }
 
-bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t now_ms)
-{
-    uint32_t count = 0;
-    bool unchanged = true;
-    *p = fc_get_varint32(*p, end, &count);
-    for (uint32_t i = 0; *p && i < count; i++) {
-        uint32_t n;
-        uint8_t db;
-        *p = entry_get_count(*p, end, &n, &db);
-        if (!*p || (size_t)(end - *p) < (size_t)n + 8) {
-            *p = NULL;
-            return false;
-        }
-        unchanged = unchanged && fc_keyspace_version(sh->keyspace, db, (fc_slice){*p, n}, now_ms) == fc_get64(*p + n);
-        *p += n + 8;
-    }
-    return unchanged;
-}
-
 static const server_command transaction_commands[] = {
     {COMMAND("multi", 1, "transactions", "1.2.0", "Starts a transaction.",
              NOSCRIPT | ANY_STATE | FAST | FC_COMMAND_ALLOW_BUSY, CAT_TRANSACTION),
@@ -424,6 +413,15 @@ static const server_command transaction_commands[] = {
     {.c = {0}},
 };
 
+static const transaction_role role = {.queue = queue, .discard = end_transaction};
+
+static void init(server *s) { s->transactions = &role; }
+
 feature kvs_transaction_feature = {
     .commands = transaction_commands,
+    .init = init,
+    .client_reset = end_transaction,
+    .observed_events = observed_events,
+    .key_event = on_key_event,
+    .keyspace_replaced = on_keyspace_replaced,
 };

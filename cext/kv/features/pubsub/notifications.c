@@ -5,7 +5,6 @@
 #include "fc/base/slice.h"
 #include "kv/admin/config/parameter.h"
 #include "kv/features/scripting/scripting.h"
-#include "kv/features/transaction.h"
 #include "notifications.h"
 #include "pubsub.h"
 
@@ -75,16 +74,6 @@ uint32_t kvs_notification_classes(const server *s)
     return s->notifications & (KEYSPACE_CHANNELS | KEYEVENT_CHANNELS) ? s->notifications & (MODULE - 1) : 0;
 }
 
-void kvs_update_observed_events(server *s)
-{
-    uint32_t classes = kvs_notification_classes(s) | (s->registries[WATCHED_MISSING_KEYS].count ? FC_NOTIFY_NEW : 0);
-    FOR_HOOKS (f, kvs_features, observed_events)
-        classes |= (*f)->observed_events(s);
-    FOR_SHARDS (s, sh)
-        if (sh->number || !s->settings.id) /* Skip the cluster metadata. */
-            fc_keyspace_observe(sh->keyspace, classes);
-}
-
 /* --- publishing --------------------------------------------------------------------------------------------------- */
 
 /* Publishes `text` on the channel `__<kind>@<db>__:<suffix>`. */
@@ -117,11 +106,8 @@ static void publish_event(server *s, uint8_t db, const char *event, fc_slice key
 void kvs_on_key_event(void *owner, uint8_t db, const char *event, fc_slice key)
 {
     shard *sh = owner;
-    if (!strcmp(event, "new")) {
-        kvs_watch_on_key_created(sh->s, db, key);
-        if (!(sh->s->notifications & FC_NOTIFY_NEW))
-            return;
-    }
+    if (!strcmp(event, "new") && !(sh->s->notifications & FC_NOTIFY_NEW)) /* Another feature observes this class. */
+        return;
     if (!is_sharded(sh->s) || sh->replica.is_leader)
         publish_event(sh->s, db, event, key, false);
 }

@@ -16,8 +16,6 @@ void kvs_notifications_set(server *s, const char *value);
 
 /* Returns the FC_NOTIFY_* classes that are published. */
 uint32_t kvs_notification_classes(const server *s);
-/* Tells the keyspaces of all shards which events the server needs. */
-void kvs_update_observed_events(server *s);
 /* Callbacks for fc_keyspace_ops. `owner` is the shard. */
 void kvs_on_key_event(void *owner, uint8_t db, const char *event, fc_slice key);
 void kvs_on_key_missed(void *owner, uint8_t db, fc_slice key);

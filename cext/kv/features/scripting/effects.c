@@ -20,7 +20,6 @@
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/core/timing.h"
-#include "kv/features/transaction.h"
 #include "kv/topology/cluster/routing.h"
 
 #define SLICE_NS (10 * FC_NS_PER_MS)
