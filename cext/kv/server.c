@@ -14,7 +14,6 @@
 #include "kv/core/snapshot.h"
 #include "kv/core/timing.h"
 #include "kv/features/pubsub/notifications.h"
-#include "kv/features/scripting/scripting.h"
 #include "kv/topology/cluster/routing.h"
 #include "kv/topology/sharded/leaderless_keys.h"
 
@@ -555,7 +554,6 @@ void fc_kvserver_free(fc_kvserver *s)
     kvs_registry_drop_node(s, 0);
     RUN_HOOK(free, s);
     kvs_counts_clear(&s->counts);
-    kvs_scripts_free(s->scripts);
     kvs_leaderless_free(s);
     free(s->cluster.refused);
     fc_resp_out_free(&s->out);

@@ -213,3 +213,14 @@ bool kvs_request_is_blocking_pop(server *s, const batch *b, const item *request)
     const fc_slice *args = kvs_batch_args(s, b, request, &argc);
     return !args || kvs_may_block(request->command, args, argc);
 }
+
+bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    static const char *const ALLOWED[] = {"auth", "hello", "quit", "reset", "client", "multi", "discard", "shutdown"};
+    for (size_t i = 0; i < FC_ARRAY_LEN(ALLOWED); i++)
+        if (!strcmp(command->name, ALLOWED[i]))
+            return false;
+    if (argc == 2 && !strcmp(command->name, "function"))
+        return !arg_is(args[1], "kill") && !arg_is(args[1], "stats");
+    return !(argc == 2 && !strcmp(command->name, "script") && arg_is(args[1], "kill"));
+}

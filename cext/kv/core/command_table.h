@@ -117,3 +117,6 @@ static inline bool is_blocking_write(const fc_command *c)
 /* Return whether a command, or a request of a batch, may wait for data and then consume it. */
 bool kvs_is_blocking_pop(const fc_command *command, const fc_slice *args, uint32_t argc);
 bool kvs_request_is_blocking_pop(server *s, const batch *b, const item *request);
+/* Returns whether the command must wait while a script is running. Only a few, such as AUTH and SCRIPT KILL, need not.
+ */
+bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t argc);

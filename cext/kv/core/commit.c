@@ -2,7 +2,6 @@
 #include <errno.h>
 
 #include "fc/base/event.h"
-#include "kv/features/scripting/scripting.h"
 #include "write_queue.h"
 
 /* Returns whether batch `b` may run now that the log is committed up to `position`. A read-only batch needs proof that
@@ -77,7 +76,7 @@ static void release_rejected(shard *sh, batch *b)
 
 void kvs_shard_reject_waiting(shard *sh, const char *reason)
 {
-    kvs_scripts_cancel(sh);
+    sh->s->interpreter->cancel(sh);
     kvs_reads_reject(sh, reason);
     while (first_waiting(sh)) {
         batch *b = take_waiting(sh);

@@ -6,7 +6,6 @@
 #include "capacity.h"
 #include "dispatch.h"
 #include "fc/base/slice.h"
-#include "kv/features/scripting/scripting.h"
 #include "kv/topology/sharded/leaderless_keys.h"
 #include "kv/topology/wait.h"
 #include "pause.h"
@@ -262,7 +261,7 @@ bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, c
  * script_busy_ms, rejects it with BUSY. */
 static bool wait_for_script(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    const char *busy = kvs_script_busy_error(c->s);
+    const char *busy = c->s->interpreter->busy_error(c->s);
     return busy ? kvs_reject(c, command, busy, args, argc) : defer_request(c, HELD_RETRY);
 }
 

@@ -1,7 +1,6 @@
 /* Takes a shard's batches through their states (batch.h) and into the log. */
 #include <errno.h>
 
-#include "kv/features/scripting/scripting.h"
 #include "write_queue.h"
 
 batch *kvs_shard_open_batch(shard *sh)
@@ -224,7 +223,7 @@ void kvs_shard_start_scripts(shard *sh)
     if (output && kvs_batch_begin_entry(sh->s, output)) {
         if (b->origin)
             fc_put64(output->entry.p + 8, b->script_seed);
-        if (kvs_scripts_start(sh, b, output))
+        if (sh->s->interpreter->start(sh, b, output))
             return;
     }
     kvs_batch_free(output);
@@ -303,7 +302,7 @@ void kvs_shard_drop_forwarded(shard *sh, uint64_t origin)
             continue;
         }
         if (at == &sh->queued)
-            kvs_scripts_cancel(sh);
+            sh->s->interpreter->cancel(sh);
         *at = b->next;
         kvs_batch_recycle(sh->s, b);
         fc_loop_later(sh->s->loop, &sh->propose);

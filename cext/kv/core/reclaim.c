@@ -3,7 +3,6 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include "kv/features/scripting/scripting.h"
 #include "pause.h"
 #include "reclaim.h"
 
@@ -53,7 +52,7 @@ static bool return_pages(server *s, bool may_start, uint64_t until_ns)
             return false;
         r->blocks_left = 1 + s->bytes_peak / BLOCK_BYTES;
         r->peak = used;
-        kvs_scripts_collect_garbage(s); /* It is scattered among the deleted keys, and would pin their pages. */
+        s->interpreter->collect_garbage(s); /* It is scattered among the deleted keys, and would pin their pages. */
     }
     while (discard_block(r) && --r->blocks_left > 0)
         if (fc_monotonic_ns() >= until_ns)

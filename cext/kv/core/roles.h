@@ -81,3 +81,19 @@ typedef struct transaction_role {
     /* Discards the commands that the client has queued since MULTI, and its watched keys. */
     void (*discard)(client *c);
 } transaction_role;
+
+/* Runs the batches that need a trial (batch.needs_trial). server.scripting is set for as long as one is running. */
+typedef struct script_role {
+    /* Starts the trial of `input`, and records the results in `output`. Calls kvs_shard_scripts_done on completion,
+     * possibly before returning. Returns false if memory is exhausted. REQUIRES: all of the shard's log entries are
+     * applied, no script is running, and the entry of `output` has been started. */
+    bool (*start)(shard *sh, batch *input, batch *output);
+    /* Discards the shard's running scripts and their output, if there are any. */
+    void (*cancel)(shard *sh);
+    /* Aborts the script that this node is running, if any, as SCRIPT KILL does. */
+    void (*stop)(server *s);
+    /* Returns the BUSY error for a command that waits for the running script, or NULL if it should keep waiting. */
+    const char *(*busy_error)(const server *s);
+    /* Frees the values that finished scripts have left behind. Does nothing while a script is running. */
+    void (*collect_garbage)(server *s);
+} script_role;

@@ -126,6 +126,7 @@ struct fc_kvserver {
     const blocking_role *blocking;
     const configuration_role *configuration;
     const idempotency_role *idempotency;
+    const script_role *interpreter;
     const transaction_role *transactions;
 
     fc_kv_stats stats;
@@ -177,7 +178,6 @@ struct fc_kvserver {
     uint64_t bytes_peak; /* Peak memory used by keys and values. */
     pause_state pause;
 
-    struct scripts *scripts;             /* Lua interpreter and script cache; NULL until the first script is loaded. */
     struct leaderless_state *leaderless; /* NULL if no leaderless prefix is configured. */
 
     uint64_t settings_version; /* Version of the overrides (config/overrides.h) that are in effect. */

@@ -4,7 +4,6 @@
 
 #include "fc/base/slice.h"
 #include "kv/admin/config/parameter.h"
-#include "kv/features/scripting/scripting.h"
 #include "notifications.h"
 #include "pubsub.h"
 
@@ -116,6 +115,6 @@ void kvs_on_key_event(void *owner, uint8_t db, const char *event, fc_slice key)
 void kvs_on_key_missed(void *owner, uint8_t db, fc_slice key)
 {
     server *s = ((shard *)owner)->s;
-    if (!kvs_script_defer_miss(s->scripts, db, key))
-        publish_event(s, db, "keymiss", key, s->settings.replicated);
+
+    publish_event(s, db, "keymiss", key, s->settings.replicated);
 }

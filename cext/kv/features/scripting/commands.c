@@ -150,7 +150,13 @@ static const fc_command *const keyed_commands[] = {&kvs_eval_command,
                                                    &kvs_fcall_ro_command,
                                                    NULL};
 
+static void init(server *s) { s->interpreter = &kvs_script_role; }
+
 feature kvs_scripting_feature = {
     .keyed_commands = keyed_commands,
     .commands = commands,
+    .server_bytes = sizeof(scripts *),
+    .init = init,
+    .free = kvs_scripts_free,
+    .key_missed = kvs_script_defer_miss,
 };

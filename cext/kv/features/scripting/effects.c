@@ -73,7 +73,7 @@ static size_t total_bytes(const fc_slice *args, uint32_t argc)
 
 static void record_read(client *c, fc_slice key)
 {
-    scripts *x = c->s->scripts;
+    scripts *x = existing_scripts(c->s);
     if (effects_fit(x, key.n))
         require_memory(kvs_args_pack(&x->output->unlogged, 0, (fc_slice[]){{"", 0}, key}, 2));
 }
@@ -124,8 +124,9 @@ void kvs_script_publish(scripts *x, const fc_slice *args)
         require_memory(kvs_args_pack(x->s->settings.replicated ? &x->output->entry : &x->output->unlogged, 0, args, 3));
 }
 
-bool kvs_script_defer_miss(scripts *x, uint8_t db, fc_slice key)
+bool kvs_script_defer_miss(shard *sh, uint8_t db, fc_slice key)
 {
+    scripts *x = existing_scripts(sh->s);
     if (!x || !x->on_fiber)
         return false;
     size_t before = x->output->unlogged.len;
@@ -491,8 +492,8 @@ static void continue_trial(fc_loop *loop, fc_task *task)
 
 scripts *kvs_scripts_of(server *s)
 {
-    if (s->scripts)
-        return s->scripts;
+    if (existing_scripts(s))
+        return existing_scripts(s);
     scripts *x = calloc(1, sizeof *x);
     if (!x || !(x->fiber = kvs_fiber_new(run_trial, x))) {
         free(x);
@@ -503,10 +504,11 @@ scripts *kvs_scripts_of(server *s)
     /* The buffers exceed the output limit, because a writer reserves more than it uses, and an error must always fit.
      */
     x->out = x->reply = fc_resp_out_growing(s->settings.output_bytes + RETAINED_BYTES, 2);
-    return s->scripts = x;
+    *scripts_slot(s) = x;
+    return x;
 }
 
-bool kvs_scripts_start(shard *sh, batch *input, batch *output)
+static bool start_trial(shard *sh, batch *input, batch *output)
 {
     scripts *x = kvs_scripts_of(sh->s);
     if (!x)
@@ -520,9 +522,9 @@ bool kvs_scripts_start(shard *sh, batch *input, batch *output)
     return true;
 }
 
-void kvs_scripts_cancel(shard *sh)
+static void cancel_trial(shard *sh)
 {
-    scripts *x = sh->s->scripts;
+    scripts *x = existing_scripts(sh->s);
     if (sh->s->scripting != sh)
         return;
     x->stop = KILLED;
@@ -531,8 +533,9 @@ void kvs_scripts_cancel(shard *sh)
     kvs_batch_free(x->output);
 }
 
-void kvs_scripts_free(scripts *x)
+void kvs_scripts_free(server *s)
 {
+    scripts *x = existing_scripts(s);
     if (!x)
         return;
     kvs_script_close_interpreter(x);
@@ -545,48 +548,45 @@ void kvs_scripts_free(scripts *x)
 
 /* --- other clients ------------------------------------------------------------------------------------------------ */
 
-bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t argc)
-{
-    static const char *const ALLOWED[] = {"auth", "hello", "quit", "reset", "client", "multi", "discard", "shutdown"};
-    for (size_t i = 0; i < FC_ARRAY_LEN(ALLOWED); i++)
-        if (!strcmp(command->name, ALLOWED[i]))
-            return false;
-    if (argc == 2 && !strcmp(command->name, "function"))
-        return !arg_is(args[1], "kill") && !arg_is(args[1], "stats");
-    return !(argc == 2 && !strcmp(command->name, "script") && arg_is(args[1], "kill"));
-}
-
-const char *kvs_script_busy_error(const server *s)
+static const char *busy_error(const server *s)
 {
     if (!s->scripting)
         return s->cluster.remote_script == SCRIPT_BUSY ? BUSY : NULL;
-    return !is_busy(s->scripts) ? NULL : s->scripts->function ? BUSY_FUNCTION : BUSY;
+    return !is_busy(existing_scripts(s)) ? NULL : existing_scripts(s)->function ? BUSY_FUNCTION : BUSY;
 }
 
-void kvs_script_stop(server *s)
+static void stop_script(server *s)
 {
     if (!s->scripting)
         return;
-    if (!s->scripts->stop)
+    if (!existing_scripts(s)->stop)
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "a script was stopped with SCRIPT KILL");
-    s->scripts->stop = KILLED;
+    existing_scripts(s)->stop = KILLED;
 }
 
 /* Unlike in Redis, this also kills a script that has modified keys; its changes are rolled
  * back. */
 void kvs_script_kill(server *s, bool function)
 {
-    if (s->scripting ? s->scripts->on_fiber : !s->cluster.remote_script) {
+    if (s->scripting ? existing_scripts(s)->on_fiber : !s->cluster.remote_script) {
         PUT_ERROR(&s->out, "NOTBUSY No scripts in execution right now.");
         return;
     }
-    if (s->scripting && function != (s->scripts->function != NULL)) {
+    if (s->scripting && function != (existing_scripts(s)->function != NULL)) {
         kvs_reply_error(&s->out, "%s", function ? BUSY : BUSY_FUNCTION);
         return;
     }
     if (s->scripting)
-        kvs_script_stop(s);
+        stop_script(s);
     else
         kvs_forward_kill_script(s);
     PUT_OK(&s->out);
 }
+
+const script_role kvs_script_role = {
+    .start = start_trial,
+    .cancel = cancel_trial,
+    .stop = stop_script,
+    .busy_error = busy_error,
+    .collect_garbage = kvs_scripts_collect_garbage,
+};

@@ -6,7 +6,14 @@
 
 #include "block_cache.h"
 #include "fiber.h"
-#include "scripting.h"
+#include "kv/core/server.h"
+
+typedef struct scripts scripts;
+
+extern feature kvs_scripting_feature;
+extern const fc_command kvs_eval_command, kvs_evalsha_command, kvs_eval_ro_command, kvs_evalsha_ro_command,
+    kvs_fcall_command, kvs_fcall_ro_command;
+extern const script_role kvs_script_role;
 
 #define NO_EFFECT " The script had no effect."
 
@@ -92,6 +99,13 @@ struct scripts {
     uint32_t log_count;
 };
 
+/* Returns where the server keeps its scripting state, which is NULL until first use. */
+static inline scripts **scripts_slot(const server *s) { return server_state(s, &kvs_scripting_feature); }
+static inline scripts *existing_scripts(const server *s) { return *scripts_slot(s); }
+/* Frees that state. */
+void kvs_scripts_free(server *s);
+/* If a script is executing, records a `keymiss` event among its messages and returns true. */
+bool kvs_script_defer_miss(shard *sh, uint8_t db, fc_slice key);
 /* Returns the server's scripting state, creating it on first use. Returns NULL if memory is exhausted. */
 scripts *kvs_scripts_of(server *s);
 /* Lets the event loop run if the time slice is used up. */
@@ -118,5 +132,7 @@ bool kvs_script_run(scripts *x, const fc_command *command, const fc_slice *args,
 /* Runs SCRIPT. */
 void kvs_script_command(client *c, const fc_slice *args, uint32_t argc);
 void kvs_function_stats(server *s);
+/* Implements script_role.collect_garbage. */
+void kvs_scripts_collect_garbage(server *s);
 /* Frees the interpreter and with it all compiled code. */
 void kvs_script_close_interpreter(scripts *x);

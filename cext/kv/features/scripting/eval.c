@@ -137,23 +137,23 @@ void kvs_script_command(client *c, const fc_slice *args, uint32_t argc)
         kvs_script_name(t.source, t.name);
         /* Applying a log entry must not run the parser: if that stalled or crashed, it would do so on every replica and
          * at every start. */
-        bool is_from_log = s->settings.replicated && !(s->scripts && s->scripts->on_fiber);
+        bool is_from_log = s->settings.replicated && !(existing_scripts(s) && existing_scripts(s)->on_fiber);
         if (kvs_script_protect(s, is_from_log ? store_task : load_task, &t)) {
             kvs_reply_text(&s->out, t.name);
-            kvs_script_broadcast(s->scripts, args, argc);
+            kvs_script_broadcast(existing_scripts(s), args, argc);
         }
     } else if (arg_is(args[1], "exists") && argc > 2) {
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, argc - 2);
         for (uint32_t i = 2; i < argc; i++)
-            fc_resp_put_integer(&s->out, is_cached(s->scripts, args[i]));
+            fc_resp_put_integer(&s->out, is_cached(existing_scripts(s), args[i]));
     } else if (arg_is(args[1], "flush")) {
         if (argc > 3 || (argc == 3 && !arg_is(args[2], "sync") && !arg_is(args[2], "async"))) {
             PUT_ERROR(&s->out, "ERR SCRIPT FLUSH only support SYNC|ASYNC option");
             return;
         }
-        if (s->scripts && s->scripts->L && !kvs_script_protect(s, kvs_script_flush_cache, NULL))
+        if (existing_scripts(s) && existing_scripts(s)->L && !kvs_script_protect(s, kvs_script_flush_cache, NULL))
             return;
-        kvs_script_broadcast(s->scripts, args, argc);
+        kvs_script_broadcast(existing_scripts(s), args, argc);
         PUT_OK(&s->out);
     } else if (arg_is(args[1], "kill") && argc == 2) {
         kvs_script_kill(s, false);

@@ -173,7 +173,7 @@ static bool count_key(void *ctx, fc_slice key)
 void kvs_function_stats(server *s)
 {
     fc_resp_out *out = &s->out;
-    const script_call *running = s->scripting ? s->scripts->function : NULL;
+    const script_call *running = s->scripting ? existing_scripts(s)->function : NULL;
     shard *sh = kvs_shard_any(s);
     inventory v = {0};
     if (sh || (sh = shard_next(s, 1)))
@@ -188,7 +188,8 @@ void kvs_function_stats(server *s)
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, running->argc);
         for (uint32_t i = 0; i < running->argc; i++)
             fc_resp_put_blob(out, running->args[i].p, running->args[i].n);
-        put_integer_field(out, "duration_ms", (int64_t)((kvs_coarse_ns() - s->scripts->started_ns) / FC_NS_PER_MS));
+        put_integer_field(out, "duration_ms",
+                          (int64_t)((kvs_coarse_ns() - existing_scripts(s)->started_ns) / FC_NS_PER_MS));
     } else {
         fc_resp_put_null(out);
     }

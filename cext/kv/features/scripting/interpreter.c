@@ -148,8 +148,8 @@ static void run_collector(scripts *x)
 
 void kvs_scripts_collect_garbage(server *s)
 {
-    if (s->scripts && s->scripts->L && !s->scripting)
-        run_collector(s->scripts);
+    if (existing_scripts(s) && existing_scripts(s)->L && !s->scripting)
+        run_collector(existing_scripts(s));
 }
 
 int kvs_script_flush_cache(lua_State *L)

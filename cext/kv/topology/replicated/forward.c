@@ -4,7 +4,7 @@
 
 #include "fc/base/event.h"
 #include "forward.h"
-#include "kv/features/scripting/scripting.h"
+#include "kv/core/server.h"
 
 #define HOLD_ELECTIONS 6u   /* The default of settings.failover_ms, in election timeouts. */
 #define STALL_ELECTIONS 40u /* Election timeouts after which a leader that completes no request is given up. */
@@ -133,7 +133,7 @@ void kvs_forward_refresh_matches(shard *sh)
 static void start_session(shard *sh)
 {
     forwarder *f = &sh->replica.forwarder;
-    kvs_scripts_cancel(sh);
+    sh->s->interpreter->cancel(sh);
     f->term = fc_raft_group_status_of(sh->replica.group).raft.term;
     f->session = fc_hash_next(&sh->s->rng) | 1;
     f->sequence = f->round = f->match_count = 0;
@@ -334,7 +334,7 @@ void kvs_forward_announce_script(shard *sh)
 {
     server *s = sh->s;
     forwarder *f = &sh->replica.forwarder;
-    script_state state = !s->scripting ? SCRIPT_IDLE : kvs_script_busy_error(s) ? SCRIPT_BUSY : SCRIPT_RUNNING;
+    script_state state = !s->scripting ? SCRIPT_IDLE : s->interpreter->busy_error(s) ? SCRIPT_BUSY : SCRIPT_RUNNING;
     if (state != SCRIPT_IDLE || f->announced_script)
         kvs_forward_send(s, 0, &(forward_message){.type = FORWARD_SCRIPT_STATE, .flags = state});
     f->announced_script = state != SCRIPT_IDLE;
@@ -370,7 +370,7 @@ void kvs_forward_receive(server *s, uint64_t from, fc_slice text)
         if (forwarded_scripts(sh) && sh->queued->script_seed == m.seed)
             sh->queued->is_suspect = m.flags;
     } else if (m.type == FORWARD_KILL) {
-        kvs_script_stop(s);
+        s->interpreter->stop(s);
     } else if (m.session == sh->replica.forwarder.session) {
         on_response(sh, &m);
     }

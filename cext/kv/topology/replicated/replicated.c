@@ -3,7 +3,6 @@
 #include <string.h>
 
 #include "kv/core/dispatch.h"
-#include "kv/features/scripting/scripting.h"
 #include "kv/topology/cluster/routing.h"
 #include "shared_registry.h"
 
