@@ -37,6 +37,7 @@
     FEATURE(memory) \
     FEATURE(leaderless) \
     FEATURE(once) \
+    FEATURE(notifications) \
     FEATURE(unsupported)
 /* clang-format on */
 

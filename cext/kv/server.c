@@ -13,7 +13,6 @@
 #include "kv/core/data_dir.h"
 #include "kv/core/snapshot.h"
 #include "kv/core/timing.h"
-#include "kv/features/pubsub/notifications.h"
 #include "kv/topology/cluster/routing.h"
 #include "kv/topology/sharded/leaderless_keys.h"
 
@@ -194,7 +193,6 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     /* The limit applies to each reply. The extra space holds the unsent replies that precede it: those of the pipeline
      * that is being read, and those of a batch that is applied meanwhile. */
     s->out = fc_resp_out_growing(s->settings.output_bytes + 2 * OUT_FLUSH_BYTES, 2);
-    kvs_notifications_set(s, s->settings.notify_events);
     s->get = fc_command_find((fc_slice){"get", 3});
     s->connections.keepalive_s = KEEPALIVE_S;
     RUN_HOOK(init, s);

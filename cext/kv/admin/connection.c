@@ -9,7 +9,6 @@
 #include "kv/core/database.h"
 #include "kv/core/reply.h"
 #include "kv/features/acl/acl.h"
-#include "kv/features/pubsub/pubsub.h"
 
 static void auth(client *c, const fc_slice *args, uint32_t argc)
 {
@@ -113,7 +112,6 @@ static void reset(client *c, const fc_slice *args, uint32_t argc)
 
 void kvs_client_clear_state(client *c)
 {
-    kvs_unsubscribe_all(c);
     kvs_backup_end(c);
     RUN_HOOK(client_reset, c);
 }

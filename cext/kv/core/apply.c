@@ -5,8 +5,6 @@
 #include "capacity.h"
 #include "dispatch.h"
 #include "fc/base/event.h"
-#include "kv/features/pubsub/notifications.h"
-#include "kv/features/pubsub/pubsub.h"
 #include "kv/topology/cluster/routing.h"
 #include "prefetch.h"
 #include "reply.h"
@@ -41,12 +39,12 @@ static void run_records(shard *sh, client *c, const char *p, const char *end, bo
         if (reads != (argc == 2))
             continue;
         if (argc == 1) {
-            kvs_on_key_missed(sh, db, args[0]);
+            kvs_report_missed_key(sh, db, args[0]);
         } else if (argc == 2) {
             RUN_REQUEST_HOOK(sh->s, script_read, c, args[1]);
         } else {
             bool sharded = arg_is(args[0], "spublish");
-            kvs_pubsub_publish(sh->s, sharded, args[1], args[2]);
+            sh->s->pubsub->deliver(sh->s, sharded, args[1], args[2]);
             if (sh->s->topology->publish)
                 sh->s->topology->publish(sh->s, sharded, args[1], args[2]);
         }

@@ -83,7 +83,7 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
     bool has_keys = command->run || fc_command_first_key(command);
     bool logs_time = !logged && has_keys && kvs_has_overdue_key(sh, c->db, command, args, argc);
     bool is_read = !logged && !logs_time && !is_script;
-    bool may_publish = is_script || (logged && s->notifications);
+    bool may_publish = is_script || (logged && s->writes_may_publish);
     if (would_overtake(c, is_read, may_publish))
         return defer_request(c, HELD_ORDER);
     batch *b = kvs_shard_batch_for(sh, c, is_read);

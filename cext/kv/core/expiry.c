@@ -8,7 +8,7 @@
  * it could reappear after a restart, or under a leader with a slower clock. A read of an overdue key therefore waits
  * for a new entry, much as Redis logs a DEL. Followers hide overdue keys by their own clocks, like Redis replicas,
  * except in replicated mode, where they request a new entry like the leader. */
-#include "kv/features/pubsub/notifications.h"
+#include "server.h"
 
 /* Minimum interval between log entries that hold only a timestamp, which are written to expire keys. It does not apply
  * if `expired` events are published. */
@@ -79,7 +79,7 @@ void kvs_shard_log_time(shard *sh)
         return;
     }
     bool rewinds = now_ms + LOG_TIME_MS < sh->written_ms;
-    bool notifies = kvs_notification_classes(sh->s) & (FC_NOTIFY_EXPIRED | FC_NOTIFY_HASH);
+    bool notifies = sh->s->publishes_expiry;
     bool expires = (notifies || now_ms >= sh->written_ms + LOG_TIME_MS) && kvs_shard_may_have_overdue_keys(sh);
     batch *b = (rewinds || expires) && !shard_is_busy(sh) ? kvs_shard_open_batch(sh) : NULL;
     if (b && kvs_batch_begin_entry(sh->s, b)) {

@@ -97,3 +97,12 @@ typedef struct script_role {
     /* Frees the values that finished scripts have left behind. Does nothing while a script is running. */
     void (*collect_garbage)(server *s);
 } script_role;
+
+/* Delivers Pub/Sub messages to this node's subscribers. `sharded` selects the shard channels. */
+typedef struct pubsub_role {
+    /* Sends a message, and returns the number of its subscribers on all nodes that share their registries. */
+    uint32_t (*deliver)(server *s, bool sharded, fc_slice channel, fc_slice text);
+    /* Returns that number without sending a message. */
+    uint32_t (*count_receivers)(server *s, bool sharded, fc_slice channel);
+    void (*unsubscribe_all)(client *c);
+} pubsub_role;

@@ -126,6 +126,7 @@ struct fc_kvserver {
     const blocking_role *blocking;
     const configuration_role *configuration;
     const idempotency_role *idempotency;
+    const pubsub_role *pubsub;
     const script_role *interpreter;
     const transaction_role *transactions;
 
@@ -146,7 +147,8 @@ struct fc_kvserver {
     registry registries[REGISTRY_KINDS];
     cluster_state cluster;
     fc_hash_key hash_key;
-    uint32_t notifications; /* The flags of notify-keyspace-events (notifications.c). */
+    bool writes_may_publish; /* A write may cause Pub/Sub messages, so it must keep its order with PUBLISH. */
+    bool publishes_expiry;   /* Subscribers are told when keys expire, so that must not be put off. */
 
     const fc_command *get;
     shard *scripting; /* The shard in which a script is running or suspended, or NULL. */

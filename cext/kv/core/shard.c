@@ -6,7 +6,7 @@
 #include <sys/random.h>
 
 #include "fc/base/thread.h"
-#include "kv/features/pubsub/notifications.h"
+#include "server.h"
 #include "shard.h"
 
 /* The nodes of replicated mode share their hash seed, so that a SCAN cursor is valid on all of them. It is derived from
@@ -61,20 +61,18 @@ static void on_key_changed(void *owner, fc_slice key, bool by_command)
 static void on_key_event(void *owner, uint8_t db, const char *event, fc_slice key)
 {
     RUN_HOOK(key_event, owner, db, event, key);
-    kvs_on_key_event(owner, db, event, key);
 }
 
-static void on_key_missed(void *owner, uint8_t db, fc_slice key)
+void kvs_report_missed_key(void *owner, uint8_t db, fc_slice key)
 {
     FOR_HOOKS (f, kvs_features, key_missed)
         if ((*f)->key_missed(owner, db, key))
             return;
-    kvs_on_key_missed(owner, db, key);
 }
 
 void kvs_update_observed_events(server *s)
 {
-    uint32_t classes = kvs_notification_classes(s);
+    uint32_t classes = 0;
     FOR_HOOKS (f, kvs_features, observed_events)
         classes |= (*f)->observed_events(s);
     FOR_SHARDS (s, sh)
@@ -85,7 +83,7 @@ void kvs_update_observed_events(server *s)
 void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
 {
     static const fc_keyspace_ops ops = {
-        .ready = on_key_ready, .event = on_key_event, .missed = on_key_missed, .changed = on_key_changed};
+        .ready = on_key_ready, .event = on_key_event, .missed = kvs_report_missed_key, .changed = on_key_changed};
     /* Cancel any running script. Its request stays queued and runs again on the new keyspace. */
     sh->s->interpreter->cancel(sh);
     bool replaces = sh->keyspace != NULL;

@@ -62,6 +62,8 @@ void kvs_shard_free(shard *sh);
 fc_keyspace *kvs_keyspace_new(server *s);
 /* Tells the keyspaces of all shards which events the server needs. */
 void kvs_update_observed_events(server *s);
+/* Runs the `key_missed` hooks. `owner` is the shard. */
+void kvs_report_missed_key(void *owner, uint8_t db, fc_slice key);
 /* Replaces the shard's keyspace and frees the old one. */
 void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k);
 

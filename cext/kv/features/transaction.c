@@ -168,7 +168,7 @@ static bool affects_later_requests(server *s, const batch *commands)
 static bool logs_messages(const server *s, const batch *commands)
 {
     for (const item *it = commands->items; it < commands->items + commands->count; it++)
-        if (it->script || (it->logged && (!it->command->run || s->notifications)))
+        if (it->script || (it->logged && (!it->command->run || s->writes_may_publish)))
             return true;
     return false;
 }

@@ -7,7 +7,7 @@
 #include "kv/core/timing.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/latency.h"
-#include "kv/features/pubsub/notifications.h"
+#include "kv/features/notifications.h"
 #include "kv/features/slowlog.h"
 #include "parameter.h"
 
@@ -76,6 +76,20 @@ static void set_latency_tracking(server *s, int64_t value)
 
 static int64_t get_keepalive(const server *s) { return s->connections.keepalive_s; }
 static void set_keepalive(server *s, int64_t value) { s->connections.keepalive_s = (uint32_t)value; }
+
+static const char *check_notifications(const server *s, fc_slice text, char value[PARAMETER_TEXT_MAX])
+{
+    uint32_t bits;
+    if (!kvs_notifications_parse(text, &bits))
+        return "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
+    kvs_notifications_format(bits, value);
+    return NULL;
+}
+
+static void get_notifications(const server *s, char value[PARAMETER_TEXT_MAX])
+{
+    kvs_notifications_format(kvs_notifications_get(s), value);
+}
 
 /* --- access control ----------------------------------------------------------------------------------------------- */
 
@@ -207,8 +221,8 @@ const parameter kvs_active_parameters[] = {
     {"maxmemory-policy", NULL, ENUM(POLICIES), SETTING(policy)},
     {"maxmemory-samples", NULL, INTEGER(1, INT32_MAX), SETTING(samples)},
     {"maxclients", NULL, INTEGER(1, UINT32_MAX), .get = get_clients, .set = set_clients, .check = check_clients},
-    {"notify-keyspace-events", NULL, .get_text = kvs_notifications_get, .set_text = kvs_notifications_set,
-     .check = kvs_notifications_check},
+    {"notify-keyspace-events", NULL, .get_text = get_notifications, .set_text = kvs_notifications_set,
+     .check = check_notifications},
     {"slowlog-log-slower-than", NULL, INTEGER(-1, INT64_MAX), .get = get_slowlog_threshold,
      .set = set_slowlog_threshold},
     {"slowlog-max-len", NULL, INTEGER(0, 100000), .get = get_slowlog_max_len, .set = set_slowlog_max_len},

@@ -4,7 +4,6 @@
 #include "acl.h"
 #include "fc/base/event.h"
 #include "kv/core/reply.h"
-#include "kv/features/pubsub/pubsub.h"
 
 #define DEFAULT_LOG_ENTRIES 128u
 #define ALL_PERMISSIONS "on nopass ~* &* +@all"
@@ -226,7 +225,7 @@ void kvs_acl_enforce(client *c)
         c->login.at_ms = LOGIN_REVOKED;
     if (revoked || (c->user->restricted && !may_keep_listening(c))) {
         if (c == c->s->current) { /* It must still receive the reply to its command. */
-            kvs_unsubscribe_all(c);
+            c->s->pubsub->unsubscribe_all(c);
             kvs_registry_remove_all(c, MONITORS);
             kvs_client_close_after_reply(c);
         } else {

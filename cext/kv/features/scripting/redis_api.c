@@ -9,7 +9,6 @@
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"
 #include "kv/core/timing.h"
-#include "kv/features/pubsub/pubsub.h"
 #include "kv/topology/cluster/routing.h"
 #include "kv/topology/sharded/leaderless_keys.h"
 
@@ -57,7 +56,7 @@ static void run_server_command(scripts *x, const fc_command *c, const fc_slice *
     bool sharded = !strcmp(c->name, "spublish");
     if (sharded || !strcmp(c->name, "publish")) {
         kvs_script_publish(x, args);
-        fc_resp_put_integer(&x->reply, kvs_pubsub_count_receivers(x->s, sharded, args[1]));
+        fc_resp_put_integer(&x->reply, x->s->pubsub->count_receivers(x->s, sharded, args[1]));
         return;
     }
     fc_resp_out outer = x->s->out;

@@ -14,7 +14,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "kv/features/pubsub/pubsub.h"
 #include "kv/topology/replicated/shared_registry.h"
 #include "kv/topology/sharded/leaderless_keys.h"
 #include "peers.h"
@@ -325,7 +324,7 @@ static void on_publish(server *s, bool shard, fc_slice text)
     fc_slice channel;
     const char *end = text.p + text.n, *p = fc_get_slice(text.p, end, &channel);
     if (p)
-        kvs_pubsub_publish(s, shard, channel, (fc_slice){p, (size_t)(end - p)});
+        s->pubsub->deliver(s, shard, channel, (fc_slice){p, (size_t)(end - p)});
 }
 
 void kvs_peers_receive(void *owner, uint64_t from, fc_slice text)

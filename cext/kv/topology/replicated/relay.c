@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "fc/base/event.h"
-#include "kv/features/pubsub/pubsub.h"
+#include "kv/core/server.h"
 #include "relay.h"
 
 #define MESSAGE_HEAD_BYTES 13u
@@ -157,8 +157,8 @@ void kvs_relay_deliver(shard *sh)
     while (at < inbox->len && fc_get64(inbox->p + at + 4) <= sh->committed) {
         fc_slice message = next_message(inbox, &at),
                  channel = {message.p + MESSAGE_HEAD_BYTES, fc_get32(message.p + 9)};
-        kvs_pubsub_publish(sh->s, message.p[8], channel,
-                           (fc_slice){channel.p + channel.n, message.n - MESSAGE_HEAD_BYTES - channel.n});
+        sh->s->pubsub->deliver(sh->s, message.p[8], channel,
+                               (fc_slice){channel.p + channel.n, message.n - MESSAGE_HEAD_BYTES - channel.n});
     }
     if (at)
         remove_prefix(inbox, at);

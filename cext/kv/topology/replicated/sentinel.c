@@ -7,7 +7,6 @@
 
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
-#include "kv/features/pubsub/pubsub.h"
 #include "kv/topology/cluster/routing.h"
 #include "sentinel.h"
 
@@ -43,7 +42,7 @@ static void track_leader(server *s, const node_view *leader)
         char text[FC_KV_MASTER_NAME_MAX + 2 * (FC_KV_HOST_MAX + 8)];
         int n = snprintf(text, sizeof text, "%s %s %u %s %u", s->settings.master_name, m->host, m->port, leader->host,
                          leader->port);
-        kvs_pubsub_publish(s, false, (fc_slice){SWITCH_CHANNEL, sizeof SWITCH_CHANNEL - 1},
+        s->pubsub->deliver(s, false, (fc_slice){SWITCH_CHANNEL, sizeof SWITCH_CHANNEL - 1},
                            (fc_slice){text, (size_t)n});
     }
     *m = (known_master){.id = leader->id, .seen_ms = fc_loop_now_ms(s->loop), .port = leader->port};

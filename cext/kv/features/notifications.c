@@ -3,11 +3,9 @@
 #include <string.h>
 
 #include "fc/base/slice.h"
-#include "kv/admin/config/parameter.h"
 #include "notifications.h"
-#include "pubsub.h"
 
-/* Bits of server.notifications besides the FC_NOTIFY_* classes. */
+/* Bits of notify-keyspace-events besides the FC_NOTIFY_* classes. */
 enum {
     MODULE = 1 << 16, /* This class is valid, but has no events because there are no modules. */
     KEYSPACE_CHANNELS = 1 << 17,
@@ -27,7 +25,7 @@ static const struct {
              {'e', FC_NOTIFY_EVICTED}, {'t', FC_NOTIFY_STREAM},  {'d', MODULE},           {'n', FC_NOTIFY_NEW},
              {'K', KEYSPACE_CHANNELS}, {'E', KEYEVENT_CHANNELS}, {'m', FC_NOTIFY_MISS}};
 
-static bool parse_flags(fc_slice text, uint32_t *bits)
+bool kvs_notifications_parse(fc_slice text, uint32_t *bits)
 {
     *bits = 0;
     for (size_t at = 0; at < text.n; at++) {
@@ -41,7 +39,7 @@ static bool parse_flags(fc_slice text, uint32_t *bits)
     return true;
 }
 
-static void format_flags(uint32_t bits, char *text)
+void kvs_notifications_format(uint32_t bits, char text[NOTIFICATION_FLAGS_MAX])
 {
     for (size_t i = 0; i < FC_ARRAY_LEN(FLAGS); i++)
         if ((bits & FLAGS[i].bits) == FLAGS[i].bits) {
@@ -51,26 +49,25 @@ static void format_flags(uint32_t bits, char *text)
     *text = 0;
 }
 
-const char *kvs_notifications_check(const server *s, fc_slice text, char value[PARAMETER_TEXT_MAX])
+extern feature kvs_notifications_feature;
+
+static uint32_t *flags_of(const server *s) { return server_state(s, &kvs_notifications_feature); }
+
+uint32_t kvs_notifications_get(const server *s) { return *flags_of(s); }
+
+static uint32_t published_classes(const server *s)
 {
-    uint32_t bits;
-    if (!parse_flags(text, &bits))
-        return "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
-    format_flags(bits, value);
-    return NULL;
+    uint32_t flags = *flags_of(s);
+    bool has_channels = flags & (KEYSPACE_CHANNELS | KEYEVENT_CHANNELS);
+    return has_channels ? flags & (MODULE - 1) : 0;
 }
 
-void kvs_notifications_get(const server *s, char value[PARAMETER_TEXT_MAX]) { format_flags(s->notifications, value); }
-
-void kvs_notifications_set(server *s, const char *value)
+void kvs_notifications_set(server *s, const char *text)
 {
-    parse_flags((fc_slice){value, strlen(value)}, &s->notifications);
+    kvs_notifications_parse((fc_slice){text, strlen(text)}, flags_of(s));
+    s->writes_may_publish = *flags_of(s) != 0;
+    s->publishes_expiry = published_classes(s) & (FC_NOTIFY_EXPIRED | FC_NOTIFY_HASH);
     kvs_update_observed_events(s);
-}
-
-uint32_t kvs_notification_classes(const server *s)
-{
-    return s->notifications & (KEYSPACE_CHANNELS | KEYEVENT_CHANNELS) ? s->notifications & (MODULE - 1) : 0;
 }
 
 /* --- publishing --------------------------------------------------------------------------------------------------- */
@@ -85,7 +82,7 @@ static void publish(server *s, const char *kind, uint8_t db, fc_slice suffix, fc
         return;
     char *end = fc_slice_write(name + snprintf(name, capacity, "__%s@%u__:", kind, db), suffix);
     fc_slice channel = {name, (size_t)(end - name)};
-    if (kvs_pubsub_publish(s, false, channel, text) && to_peers) /* The count includes other nodes' subscribers. */
+    if (s->pubsub->deliver(s, false, channel, text) && to_peers) /* The count includes other nodes' subscribers. */
         kvs_peers_send_publish(s, false, channel, text);
     if (name != small)
         free(name);
@@ -96,25 +93,33 @@ static void publish_event(server *s, uint8_t db, const char *event, fc_slice key
     fc_slice name = {event, strlen(event)};
     if (!s->stats.subscribers && !to_peers)
         return;
-    if (s->notifications & KEYSPACE_CHANNELS)
+    if (*flags_of(s) & KEYSPACE_CHANNELS)
         publish(s, "keyspace", db, key, name, to_peers);
-    if (s->notifications & KEYEVENT_CHANNELS)
+    if (*flags_of(s) & KEYEVENT_CHANNELS)
         publish(s, "keyevent", db, name, key, to_peers);
 }
 
-void kvs_on_key_event(void *owner, uint8_t db, const char *event, fc_slice key)
+static void on_key_event(shard *sh, uint8_t db, const char *event, fc_slice key)
 {
-    shard *sh = owner;
-    if (!strcmp(event, "new") && !(sh->s->notifications & FC_NOTIFY_NEW)) /* Another feature observes this class. */
+    if (!strcmp(event, "new") && !(*flags_of(sh->s) & FC_NOTIFY_NEW)) /* Another feature observes this class. */
         return;
     if (!is_sharded(sh->s) || sh->replica.is_leader)
         publish_event(sh->s, db, event, key, false);
 }
 
 /* Reads are not in the log, so the other nodes of a replicated store must be told. */
-void kvs_on_key_missed(void *owner, uint8_t db, fc_slice key)
+static bool on_key_missed(shard *sh, uint8_t db, fc_slice key)
 {
-    server *s = ((shard *)owner)->s;
-
-    publish_event(s, db, "keymiss", key, s->settings.replicated);
+    publish_event(sh->s, db, "keymiss", key, sh->s->settings.replicated);
+    return false;
 }
+
+static void init(server *s) { kvs_notifications_set(s, s->settings.notify_events); }
+
+feature kvs_notifications_feature = {
+    .server_bytes = sizeof(uint32_t),
+    .init = init,
+    .observed_events = published_classes,
+    .key_event = on_key_event,
+    .key_missed = on_key_missed,
+};

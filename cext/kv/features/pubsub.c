@@ -5,7 +5,6 @@
 #include "fc/base/glob.h"
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
-#include "pubsub.h"
 
 /* --- subscribing -------------------------------------------------------------------------------------------------- */
 
@@ -83,7 +82,7 @@ static void remove_subscriptions(client *c, const fc_slice *args, uint32_t argc,
     announce(c->s);
 }
 
-void kvs_unsubscribe_all(client *c)
+static void unsubscribe_all(client *c)
 {
     c->s->stats.subscribers -= subscription_count(c) > 0;
     for (registry_kind kind = CHANNELS; kind <= SHARD_CHANNELS; kind++)
@@ -145,7 +144,7 @@ static uint32_t send_to(registry_entry *p, message *m)
     return registry_entry_subscribers(p);
 }
 
-uint32_t kvs_pubsub_publish(server *s, bool sharded, fc_slice channel, fc_slice text)
+static uint32_t deliver(server *s, bool sharded, fc_slice channel, fc_slice text)
 {
     message direct = {.kind = sharded ? "smessage" : "message", .channel = channel, .text = text};
     registry_entry *exact = kvs_registry_find(s, sharded ? SHARD_CHANNELS : CHANNELS, channel);
@@ -163,7 +162,7 @@ uint32_t kvs_pubsub_publish(server *s, bool sharded, fc_slice channel, fc_slice 
     return reached;
 }
 
-uint32_t kvs_pubsub_count_receivers(server *s, bool sharded, fc_slice channel)
+static uint32_t count_receivers(server *s, bool sharded, fc_slice channel)
 {
     const registry *patterns = &s->registries[PATTERNS];
     const registry_entry *exact = kvs_registry_find(s, sharded ? SHARD_CHANNELS : CHANNELS, channel);
@@ -178,7 +177,7 @@ uint32_t kvs_pubsub_count_receivers(server *s, bool sharded, fc_slice channel)
 static void publish(client *c, const fc_slice *args, uint32_t argc)
 {
     bool sharded = arg_is(args[0], "spublish");
-    uint32_t receivers = kvs_pubsub_publish(c->s, sharded, args[1], args[2]);
+    uint32_t receivers = deliver(c->s, sharded, args[1], args[2]);
     /* As in Redis 7.0, a publisher receives its own message before the reply. */
     if (!c->multi.executing && c->replies.mode == REPLY_ON)
         client_release_pushes(c, &c->s->out);
@@ -278,6 +277,13 @@ static const server_command commands[] = {
     {.c = {0}},
 };
 
+static const pubsub_role role = {
+    .deliver = deliver, .count_receivers = count_receivers, .unsubscribe_all = unsubscribe_all};
+
+static void init(server *s) { s->pubsub = &role; }
+
 feature kvs_pubsub_feature = {
     .commands = commands,
+    .init = init,
+    .client_reset = unsubscribe_all,
 };
