@@ -5,16 +5,15 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from fastcore_client._shared import logformat
+from fastcore_client._shared import logformat, worker_command
 from fastcore_client._shared.exits import CONFIG, USAGE, CommandError
-from fastcore_client._worker import command
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command with the arguments `argv`, by default those of the process, and return its exit status."""
     parser = argparse.ArgumentParser(prog="fastcore-client", description="The client of fastcore's task queue.")
     subparsers = parser.add_subparsers(metavar="COMMAND", required=True)
-    command.add(subparsers, "Run the jobs of an App.")
+    worker_command.add(subparsers, "Run the jobs of an App.")
     summary = "List what a Celery project uses that fastcore_client.celery lacks. The exit status is then 1."
     check = subparsers.add_parser("celery-check", help=summary, description=summary)
     check.add_argument("paths", metavar="PATH", nargs="*", type=Path, help="files or directories (default: .)")

@@ -23,10 +23,10 @@ from fastcore_client._internal.middleware import (
 from fastcore_client._internal.operation import Operation, arun, run
 from fastcore_client._internal.schedules import Schedule, build_manifest
 from fastcore_client._internal.task_registry import TaskRegistry, default_name
-from fastcore_client._internal.timing import NAME_MAX
 from fastcore_client._internal.tracing import is_tracing, send_span
 from fastcore_client._internal.type_registry import TypeRegistry
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
+from fastcore_client._shared.schedule_timing import NAME_MAX
 from fastcore_client.client import Client
 from fastcore_client.codecs import MSGPACK, Codec
 from fastcore_client.commands import Commands, Transport, TransportAdapter, from_json

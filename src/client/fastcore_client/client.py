@@ -13,19 +13,14 @@ from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import Any, NoReturn, TypeVar
 
-from fastcore_client._internal.address import Address, Brokers, describe, read_addresses
 from fastcore_client._internal.async_connection import AsyncConnection
 from fastcore_client._internal.connection import Connection
 from fastcore_client._internal.forks import after_fork
-from fastcore_client._internal.handshake import (
-    RESPONSIVE_SECONDS,
-    BaseConnection,
-    ConnectionLostError,
-    check_long_request,
-)
+from fastcore_client._internal.handshake import RESPONSIVE_SECONDS, BaseConnection, ConnectionLostError
 from fastcore_client._internal.operation import Operation, arun, run, step
-from fastcore_client._internal.values import to_json
 from fastcore_client._internal.watcher import Watcher
+from fastcore_client._shared.broker_address import Address, Brokers, describe, read_addresses
+from fastcore_client._shared.requests import check_long_request, to_json
 from fastcore_client.commands import WAIT_SECONDS, Commands, JobStatus, from_json
 from fastcore_client.errors import RejectedError, UnavailableError
 from fastcore_client.job import WORKFLOW_JOBTYPE, Job

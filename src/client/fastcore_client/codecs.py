@@ -22,9 +22,10 @@ from fastcore_client._internal.converters import (
     UnsupportedValueError,
     type_name,
 )
-from fastcore_client._internal.masking import MASKED, SECRET_PREFIX
 from fastcore_client._internal.type_registry import TypeRegistry
-from fastcore_client._internal.values import MAX_DEPTH, TAG, ValuePathError, is_plain, to_json
+from fastcore_client._internal.values import MAX_DEPTH, TAG, ValuePathError, is_plain
+from fastcore_client._shared.masking import MASKED, SECRET_PREFIX
+from fastcore_client._shared.requests import to_json
 
 EXTENSION_TYPE = 1
 CODEC_TAG = "codec"

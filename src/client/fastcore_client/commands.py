@@ -14,8 +14,8 @@ from msgspec import Struct
 
 from fastcore_client._internal import transactional
 from fastcore_client._internal.operation import Operation, run, step
-from fastcore_client._internal.values import to_json
 from fastcore_client._shared.job_options import NAME_MAX
+from fastcore_client._shared.requests import to_json
 from fastcore_client.errors import RejectedError, TooLargeError
 from fastcore_client.job import WORKFLOW_JOBTYPE, Job
 from fastcore_client.outcome import Done, Failed, Released

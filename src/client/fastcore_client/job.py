@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from fastcore_client._internal.masking import masked_repr
+from fastcore_client._shared.masking import masked_repr
 
 WORKFLOW_JOBTYPE = "fastcore.workflow"
 """The type of a job that describes a workflow. Its id is the workflow's id, and its arguments are the steps."""

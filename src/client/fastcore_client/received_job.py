@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from fastcore_client._internal.masking import masked_repr
+from fastcore_client._shared.masking import masked_repr
 
 
 class Failure(Struct):

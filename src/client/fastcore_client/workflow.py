@@ -13,7 +13,7 @@ from uuid import UUID
 
 from fastcore_client._internal.durations import Duration, time_after, to_timestamp
 from fastcore_client._internal.operation import Operation, arun, run
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
 from fastcore_client.errors import TooLargeError
 from fastcore_client.handle import Handle
 from fastcore_client.job import (

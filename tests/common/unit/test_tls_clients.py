@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 import trustme
 
-from fastcore_client._internal.address import read_addresses
+from fastcore_client._shared.broker_address import read_addresses
 from fastcore_client._shared.units import Address
 from fastcore_client._worker.supervisor import Supervisor
 from fastcore_client.django.settings import Tls as DjangoTls

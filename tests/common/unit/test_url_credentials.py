@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from fastcore_client._internal.address import read_addresses
+from fastcore_client._shared.broker_address import read_addresses
 from fastcore_services.common.config.masking import mask_text
 from fastcore_services.gateway.config import load_settings
 from tests.support.waiting import SECONDS

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 from unittest import mock
 
-from fastcore_client._worker import command as worker
+from fastcore_client._shared import worker_command as worker
 from fastcore_services.cli.commands import check
 from fastcore_services.cli.main import parser
 

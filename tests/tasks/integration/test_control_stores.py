@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from fastcore_client._internal.masking import MASKED
+from fastcore_client._shared.masking import MASKED
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import SECONDS, eventually
 from tests.tasks.support.broker_process import BrokerProcess

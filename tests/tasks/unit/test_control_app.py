@@ -9,7 +9,7 @@ import falcon.testing
 import pytest
 from prometheus_client.openmetrics import parser as openmetrics
 
-from fastcore_client._internal.masking import MASKED, SECRET_PREFIX
+from fastcore_client._shared.masking import MASKED, SECRET_PREFIX
 from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.service import TasksApp
 from tests.tasks.support.control_plane import ControlPlane

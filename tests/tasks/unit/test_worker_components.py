@@ -16,10 +16,10 @@ from fastcore_client import App
 from fastcore_client._internal import eventloop
 from fastcore_client._shared.cgroups import available_cpus
 from fastcore_client._shared.exits import CommandError
+from fastcore_client._shared.worker_command import settings
 from fastcore_client._worker import guardian, job_log, messages, process_tree
 from fastcore_client._worker.asyncio_pool import AsyncioPool
 from fastcore_client._worker.autoscaler import ScaleReply
-from fastcore_client._worker.command import settings
 from fastcore_client._worker.crash_report import Tail, describe_exit
 from fastcore_client._worker.escalation import Escalation, Shutdown, Step
 from fastcore_client._worker.file_watcher import FileWatcher

@@ -12,7 +12,8 @@ from gunicorn.workers.ggevent import GeventWorker
 
 from fastcore._compat import gevent as gevent_compat
 from fastcore._compat.gunicorn import take_over_gevent_workers
-from fastcore_client._compat.opentelemetry import EXPORT_LOGGERS, HEADER_LOGGER, export_encoded
+from fastcore._compat.opentelemetry import export_encoded
+from fastcore_client._compat.opentelemetry import EXPORT_LOGGERS, HEADER_LOGGER
 
 
 def test_finding_the_hub_does_not_create_one() -> None:

@@ -1,6 +1,4 @@
-"""Uses of OpenTelemetry's internals: the names of its loggers, which are those of its modules, and its HTTP client."""
-
-from typing import Any
+"""Uses of OpenTelemetry's internals: the names of its loggers, which are those of its modules."""
 
 # The loggers that can quote the endpoint. urllib3 logs the target of each request at the debug level.
 EXPORT_LOGGERS = (
@@ -14,11 +12,3 @@ EXPORT_LOGGERS = (
     *(f"urllib3.{name}" for name in ("connection", "connectionpool", "poolmanager", "util.retry")),
 )
 HEADER_LOGGER = "opentelemetry.util.re"  # It quotes a malformed OTEL_EXPORTER_OTLP_HEADERS.
-
-
-def export_encoded(exporter: Any, request: bytes) -> bool:
-    """Send an encoded request with an OTLPSpanExporter's TLS, compression and retries. Return whether it succeeded."""
-    try:
-        return bool(exporter._client.export(request).success)
-    except AttributeError as error:
-        raise ImportError(f"this version of OpenTelemetry's OTLP exporter is not supported: {error}") from None

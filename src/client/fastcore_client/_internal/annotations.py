@@ -12,7 +12,8 @@ from typing import Any, Literal, get_args, get_origin
 import msgspec
 
 from fastcore_client._internal.converters import derive_converter, type_name
-from fastcore_client._internal.values import ValuePathError, to_json
+from fastcore_client._internal.values import ValuePathError
+from fastcore_client._shared.requests import to_json
 
 _UNIONS = (typing.Union, types.UnionType)
 # As in PEP 484, an int is accepted for a float, and both are accepted for a complex.

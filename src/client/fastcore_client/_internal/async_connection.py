@@ -20,7 +20,6 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Any
 
-from fastcore_client._internal.address import Address
 from fastcore_client._internal.handshake import (
     CHUNK,
     RESPONSIVE_SECONDS,
@@ -29,7 +28,8 @@ from fastcore_client._internal.handshake import (
     describe_error,
 )
 from fastcore_client._internal.operation import arun
-from fastcore_client._internal.replies import PENDING, ProtocolError
+from fastcore_client._shared.broker_address import Address
+from fastcore_client._shared.replies import PENDING, ProtocolError
 
 
 class _Socket(socket.socket):

@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 from fastcore_client._internal import step_delivery
 from fastcore_client._internal.operation import Operation
-from fastcore_client._internal.values import ValuePathError, to_json
+from fastcore_client._internal.values import ValuePathError
+from fastcore_client._shared.requests import to_json
 from fastcore_client.codecs import Decoder, Encoder
 from fastcore_client.commands import from_json
 from fastcore_client.errors import RejectedError, SerializationError, StepError, TooLargeError

@@ -15,10 +15,10 @@ from msgspec import Raw
 from fastcore_client._internal import deploys, django_project, eventloop, sentry
 from fastcore_client._internal.failures import log_failure
 from fastcore_client._internal.forks import exit_process, is_greenlet_exit
-from fastcore_client._internal.masking import mask_secrets
 from fastcore_client._internal.middleware import RunMiddleware, apply_middleware
 from fastcore_client._internal.tracing import job_span
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.masking import mask_secrets
+from fastcore_client._shared.requests import to_json
 from fastcore_client.context import Context, Discard, Retry, Snooze
 from fastcore_client.errors import JobCancelled, SerializationError, StepError, WorkerShutdown
 from fastcore_client.job import DEAD_LETTER_TASK

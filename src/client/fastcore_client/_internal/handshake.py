@@ -1,4 +1,4 @@
-"""The part of a broker connection that blocking and asyncio clients share: TLS, the handshake and the size limits."""
+"""The part of a broker connection that blocking and asyncio clients share: TLS and the handshake."""
 
 import asyncio
 import contextlib
@@ -14,12 +14,12 @@ from typing import Any
 
 import msgspec
 
-from fastcore_client._internal.address import Address
 from fastcore_client._internal.operation import Operation, step
-from fastcore_client._internal.replies import PENDING, ProtocolError, ReplyReader
 from fastcore_client._internal.tls import TlsSession
-from fastcore_client.errors import AuthenticationError, RejectedError, TooLargeError, UnavailableError
-from fastcore_client.job import WORKFLOW_BYTES_MAX
+from fastcore_client._shared.broker_address import Address
+from fastcore_client._shared.replies import PENDING, ProtocolError, ReplyReader
+from fastcore_client._shared.requests import check_long_request
+from fastcore_client.errors import AuthenticationError, RejectedError, UnavailableError
 
 CHUNK = 1 << 18
 # Maximum unsent bytes in the kernel's socket buffer. A small buffer makes send() follow the real upload speed, so that
@@ -28,7 +28,6 @@ UNSENT_MAX = 1 << 15
 TCP_NOTSENT_LOWAT = 25  # From <linux/tcp.h>. The socket module lacks it in builds of Python against old headers.
 ROUNDS_MAX = 1_000_000  # Maximum password hash iterations. Faktory uses 4,000 to 8,000.
 KEEPALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
-WORKFLOW_PUSH = b"WORKFLOW PUSH "
 RESPONSIVE_SECONDS = 1.0  # A broker counts as responsive for this long after it has sent data.
 
 
@@ -40,30 +39,6 @@ def describe_error(error: Exception) -> str:
     if isinstance(error, ConnectionError) and error.errno:
         return os.strerror(error.errno)  # asyncio replaces `strerror` with a message that omits the cause.
     return getattr(error, "strerror", None) or str(error) or "timed out"
-
-
-def check_long_request(request: bytes, line_bytes: int, result_bytes: int) -> None:
-    """Raise TooLargeError for a request of more than `line_bytes`, unless it is an allowed result or workflow.
-
-    The broker would close the connection on such a request, which other callers share.
-    """
-    if request.startswith(WORKFLOW_PUSH):
-        if (size := len(request) - len(WORKFLOW_PUSH) - len(b"\r\n")) > WORKFLOW_BYTES_MAX:
-            raise TooLargeError(f"a workflow must have at most {WORKFLOW_BYTES_MAX} bytes, not {size}")
-        return
-    subject = "job" if request.startswith(b"PUSH") else "request"
-    setting = "line_bytes"
-    limit = line_bytes
-    if result_bytes and request.startswith(b"REPORT "):
-        if len(request) <= line_bytes + result_bytes:
-            return
-        subject = "result"
-        setting = "result_bytes"
-        limit = result_bytes
-    raise TooLargeError(
-        f"the {subject} has {len(request)} bytes, but the broker accepts at most {limit} (limits.{setting}); store "
-        "large data elsewhere and pass a reference to it, or raise the limit"
-    )
 
 
 class BaseConnection:

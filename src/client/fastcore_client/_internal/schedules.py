@@ -4,8 +4,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
-from fastcore_client._internal.timing import check_schedule
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
+from fastcore_client._shared.schedule_timing import check_schedule
 from fastcore_client.commands import from_json
 from fastcore_client.task import Task
 from fastcore_client.workflow import Part, Workflow

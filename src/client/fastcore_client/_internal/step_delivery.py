@@ -11,7 +11,7 @@ import time
 from typing import Any
 
 from fastcore_client._internal.operation import Operation, step
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
 from fastcore_client.commands import Commands
 from fastcore_client.errors import AuthenticationError, RejectedError, UnavailableError
 from fastcore_client.received_job import ReceivedJob

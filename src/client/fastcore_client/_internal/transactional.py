@@ -10,7 +10,7 @@ import msgspec
 
 from fastcore_client._internal.databases import Database
 from fastcore_client._internal.operation import Operation
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
 from fastcore_client.errors import AuthenticationError, RejectedError, TasksError, TooLargeError, UnavailableError
 from fastcore_client.job import Job
 

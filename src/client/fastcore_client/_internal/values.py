@@ -1,13 +1,9 @@
-"""Plain JSON values and their encoding, and errors that locate an invalid item in a nested value."""
+"""Plain JSON values, and errors that locate an invalid item in a nested value."""
 
 import math
 import re
 from collections.abc import Iterable
 from typing import Any, Self
-
-import msgspec
-
-from fastcore_client.errors import SerializationError
 
 PATH_MAX = 12  # Maximum number of keys and indexes that an error message shows to locate an item inside a nested value.
 MAX_DEPTH = 200
@@ -16,7 +12,6 @@ TAG = "$fastcore"
 
 _INT64 = range(-(2**63), 2**63)
 _has_surrogates = re.compile(r"[\ud800-\udfff]").search
-_encode = msgspec.json.Encoder().encode
 
 
 class ValuePathError(ValueError):
@@ -68,13 +63,3 @@ def are_plain(values: Iterable[Any], depth: int = 0) -> bool:
         elif not (value is None or cls is bool or (cls is float and math.isfinite(value))):
             return False
     return True
-
-
-def to_json(value: Any) -> bytes:
-    """Encode a request as JSON. Task arguments and results in it must already be serialized. Raises
-    SerializationError.
-    """
-    try:
-        return _encode(value)
-    except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise SerializationError(str(error)) from None

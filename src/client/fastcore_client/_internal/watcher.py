@@ -10,7 +10,7 @@ import msgspec
 from msgspec import Raw
 
 from fastcore_client._internal.async_connection import AsyncConnection
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
 from fastcore_client.commands import WAIT_SECONDS, JobStatus
 
 REQUEST_JOBS = 200  # Maximum number of job ids that one request adds.

@@ -7,7 +7,7 @@ import time
 
 from msgspec import Struct, field
 
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
 from fastcore_client._worker.process_group import ProcessGroup
 from fastcore_client._worker.stabilization import Stabilizer
 from fastcore_client.client import Client

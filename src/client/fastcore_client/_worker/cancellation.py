@@ -5,7 +5,7 @@ Heartbeat replies list cancelled jobs too, which covers lost notifications.
 
 import time
 
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
 from fastcore_client._worker.inflight import InFlightJobs
 from fastcore_client.client import Client
 from fastcore_client.commands import from_json

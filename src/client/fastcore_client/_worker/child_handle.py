@@ -8,8 +8,8 @@ import time
 
 from msgspec import Struct
 
-from fastcore_client._internal.address import Brokers
-from fastcore_client._internal.masking import mask_secrets
+from fastcore_client._shared.broker_address import Brokers
+from fastcore_client._shared.masking import mask_secrets
 from fastcore_client._worker import crash_report, messages
 from fastcore_client._worker.escalation import Escalation, Shutdown, Step
 from fastcore_client._worker.heartbeat import Heartbeat, Report

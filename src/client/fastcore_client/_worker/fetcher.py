@@ -10,8 +10,8 @@ from typing import Any
 import msgspec
 from msgspec import Raw, Struct
 
-from fastcore_client._internal.address import Brokers
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.broker_address import Brokers
+from fastcore_client._shared.requests import to_json
 from fastcore_client._worker.critical_thread import critical_thread
 from fastcore_client._worker.inflight import InFlightJobs
 from fastcore_client._worker.job_table import FETCHED

@@ -12,9 +12,9 @@ from collections.abc import Callable, Sequence
 
 from msgspec import Struct
 
-from fastcore_client._internal.address import Brokers
 from fastcore_client._internal.failures import CANCELLED, DEAD, RETRIED
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.broker_address import Brokers
+from fastcore_client._shared.requests import to_json
 from fastcore_client.client import Client
 from fastcore_client.errors import RejectedError, TasksError, UnavailableError
 from fastcore_client.job import format_time

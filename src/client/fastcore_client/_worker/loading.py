@@ -9,10 +9,10 @@ from fastcore_client._internal.django_project import is_django_project
 from fastcore_client._internal.middleware import RunMiddleware
 from fastcore_client._internal.schedules import build_manifest
 from fastcore_client._internal.tracing import traceparent
-from fastcore_client._internal.values import to_json
 from fastcore_client._shared import logformat, trace_log
 from fastcore_client._shared.auto_instrumentation import instrument_if_requested
 from fastcore_client._shared.exits import CONFIG
+from fastcore_client._shared.requests import to_json
 from fastcore_client._worker.settings import GroupConfig, Settings
 from fastcore_client.app import App
 from fastcore_client.client import Client

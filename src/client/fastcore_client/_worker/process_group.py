@@ -3,7 +3,7 @@
 import random
 import time
 
-from fastcore_client._internal.address import Address
+from fastcore_client._shared.broker_address import Address
 from fastcore_client._worker.child_handle import ChildHandle
 from fastcore_client._worker.job_table import FREE
 from fastcore_client._worker.settings import GroupConfig

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from fastcore_client._internal import step_delivery
 from fastcore_client._internal.failures import log_final_failure
 from fastcore_client._internal.operation import run
-from fastcore_client._internal.values import to_json
 from fastcore_client._shared import logformat
+from fastcore_client._shared.requests import to_json
 from fastcore_client._worker.critical_thread import critical_thread
 from fastcore_client._worker.inflight import InFlightJobs
 from fastcore_client._worker.job_log import JobLog

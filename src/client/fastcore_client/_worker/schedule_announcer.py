@@ -9,7 +9,7 @@ import threading
 from collections.abc import Iterable
 from typing import Any
 
-from fastcore_client._internal.address import Brokers
+from fastcore_client._shared.broker_address import Brokers
 from fastcore_client.client import Client
 from fastcore_client.commands import from_json
 from fastcore_client.errors import RejectedError, UnavailableError

@@ -11,7 +11,7 @@ import ssl
 import time
 from collections import Counter, deque
 
-from fastcore_client._internal.address import Address, describe
+from fastcore_client._shared.broker_address import Address, describe
 from fastcore_client._shared.exits import CONFIG
 from fastcore_client._worker import crash_report, messages
 from fastcore_client._worker.child_handle import ChildHandle, Isolation

@@ -17,7 +17,7 @@ from msgspec import Meta, Struct
 from fastcore_client._internal.annotations import signature_of
 from fastcore_client._internal.django_project import TASK_MEMBER
 from fastcore_client._internal.operation import Operation, arun, run, step
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
 from fastcore_client.codecs import Decoder
 from fastcore_client.commands import POLL_SECONDS, JobStatus
 from fastcore_client.django import api_tasks

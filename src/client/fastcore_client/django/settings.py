@@ -11,9 +11,9 @@ from django.conf import settings as project_settings
 from django.core.exceptions import ImproperlyConfigured
 from msgspec import Meta, Struct
 
-from fastcore_client._internal.address import read_addresses
-from fastcore_client._internal.timing import NAME_MAX
 from fastcore_client._internal.transactional import configured_schema
+from fastcore_client._shared.broker_address import read_addresses
+from fastcore_client._shared.schedule_timing import NAME_MAX
 from fastcore_client.options import check_defaults
 
 NAME = "FASTCORE_TASKS"

@@ -16,9 +16,8 @@ import msgspec
 
 from fastcore_client._internal.execution import outcome_from_error
 from fastcore_client._internal.failures import DEFAULT_RETRIES
-from fastcore_client._internal.handshake import check_long_request
-from fastcore_client._internal.values import to_json
 from fastcore_client._shared.job_options import DEFAULT_PRIORITY, Custom
+from fastcore_client._shared.requests import check_long_request, to_json
 from fastcore_client.commands import JobStatus, from_json
 from fastcore_client.context import Retry, active_contexts
 from fastcore_client.errors import JobFailedError, RejectedError

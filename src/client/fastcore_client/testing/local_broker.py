@@ -4,12 +4,12 @@ import functools
 import logging
 import math
 import weakref
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from fastcore_client._internal import execution, sentry
 from fastcore_client._internal.operation import Operation
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
 from fastcore_client.commands import Commands, JobStatus, from_json
 from fastcore_client.context import Context
 from fastcore_client.job import Job
@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from fastcore_client.app import App
 
 log = logging.getLogger("fastcore.tasks")
+
+R = TypeVar("R")
 
 
 class _UncommittedId:
@@ -49,7 +51,7 @@ class LocalBroker(Commands):
 
     def run_until_idle(self) -> int:
         """Run all due jobs, including those that they enqueue, and return how many ran."""
-        return call_off_loop(self._drain)
+        return self._run_jobs_with(self._drain)
 
     async def arun_until_idle(self) -> int:
         """Run jobs like `run_until_idle`, without blocking the event loop. Async tasks run on the caller's loop."""
@@ -61,7 +63,7 @@ class LocalBroker(Commands):
         Raises:
             RuntimeError: No timeout was given, and the job cannot end.
         """
-        return call_off_loop(functools.partial(self._wait, jid, timeout))
+        return self._run_jobs_with(functools.partial(self._wait, jid, timeout))
 
     async def await_job(self, jid: str, timeout: float = math.inf) -> JobStatus:
         """Wait for a job like `wait`, without blocking the event loop."""
@@ -89,6 +91,10 @@ class LocalBroker(Commands):
 
         yield from after_commit_op(connection, delivery)
         return created
+
+    def _run_jobs_with(self, function: Callable[[], R]) -> R:
+        """Call a function that runs jobs, on a thread that tasks may use: one without an event loop."""
+        return call_off_loop(function)
 
     def _has_task(self, name: str) -> bool:
         try:

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from fastcore_client._internal.masking import MASKED, SECRET_PREFIX
+from fastcore_client._shared.masking import MASKED, SECRET_PREFIX
 from fastcore_services.tasks.core.finished import TEXT_BYTES_MAX, FinishedJob, Outcome
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.core.timestamps import format_time

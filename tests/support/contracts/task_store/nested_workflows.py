@@ -10,7 +10,7 @@ import pytest
 from msgspec import Raw
 
 from fastcore_client import App, chain, chord, group
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
 from fastcore_client.workflow import Part
 from fastcore_services.tasks.core.reports import Done, Failed
 from fastcore_services.tasks.store import workflow_changes

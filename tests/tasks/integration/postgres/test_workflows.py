@@ -11,7 +11,7 @@ import pytest
 from msgspec import Raw
 
 from fastcore_client import App, chord
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool

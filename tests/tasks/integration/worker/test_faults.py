@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_client._internal.address import read_addresses
+from fastcore_client._shared.broker_address import read_addresses
 from fastcore_client._worker.fetcher import Fetcher
 from fastcore_client._worker.inflight import InFlightJobs
 from fastcore_client._worker.job_table import JobPipe, JobTable

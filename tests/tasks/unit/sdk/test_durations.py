@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from fastcore_client import App, DelayList, Exponential, Fixed, Linear, Retry, Snooze, Task, TooLargeError
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
 from fastcore_services.tasks.testing import Broker
 
 START = datetime(2030, 1, 1, tzinfo=UTC)

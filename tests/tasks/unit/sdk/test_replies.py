@@ -3,7 +3,7 @@
 import pytest
 
 from fastcore_client import NotUniqueError
-from fastcore_client._internal.replies import LINE_MAX, PENDING, ProtocolError, ReplyReader
+from fastcore_client._shared.replies import LINE_MAX, PENDING, ProtocolError, ReplyReader
 
 STREAM = b"+OK\r\n$4\r\na\r\nb\r\n$-1\r\n$0\r\n\r\n-NOTUNIQUE held\r\n"
 

@@ -2,9 +2,9 @@
 
 import argparse
 
-from fastcore_client._worker import command
+from fastcore_client._shared import worker_command
 from fastcore_services.cli.commands import SUMMARIES
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    command.add(subparsers, SUMMARIES["worker"])
+    worker_command.add(subparsers, SUMMARIES["worker"])

@@ -18,9 +18,9 @@ from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.trace import INVALID_SPAN_CONTEXT
 
 from fastcore import __version__
+from fastcore._compat.opentelemetry import export_encoded
 from fastcore._internal.proxy.spans import Span, SpanQueue, encode_field, encode_span
 from fastcore.shm import Region
-from fastcore_client._compat.opentelemetry import export_encoded
 from fastcore_client._shared.auto_instrumentation import hide_exporter_credentials
 from fastcore_services.common.process.helper_process import configure_helper_logging
 

@@ -5,7 +5,7 @@ from typing import Any
 import falcon
 import msgspec
 
-from fastcore_client._internal.masking import mask_secrets
+from fastcore_client._shared.masking import mask_secrets
 from fastcore_services.common.config.credentials import accepted_values
 from fastcore_services.common.control import openapi
 from fastcore_services.common.control.app import create_control_app

@@ -5,8 +5,8 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
-from fastcore_client._internal.masking import MASKED
 from fastcore_client._shared.job_options import Name
+from fastcore_client._shared.masking import MASKED
 from fastcore_client.job import WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core.finished import TRACK_STATES, FinishedJob, Outcome
 from fastcore_services.tasks.core.job import RETRIES_MAX, InvalidJobError, Job

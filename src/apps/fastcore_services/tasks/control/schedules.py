@@ -7,8 +7,8 @@ import falcon
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
-from fastcore_client._internal.masking import MASKED, mask_secrets
-from fastcore_client._internal.timing import EVERY_MAX, MISSED_MAX
+from fastcore_client._shared.masking import MASKED, mask_secrets
+from fastcore_client._shared.schedule_timing import EVERY_MAX, MISSED_MAX
 from fastcore_services.common.control.inputs import decode_body
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.idempotency import identify_job

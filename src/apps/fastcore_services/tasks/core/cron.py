@@ -16,8 +16,8 @@ from zoneinfo import ZoneInfo
 import msgspec
 from msgspec import Meta, Raw, Struct
 
-from fastcore_client._internal.timing import EVERY_MAX, MISSED_MAX, NAME_MAX, check_schedule, run_times
 from fastcore_client._shared.job_options import YEAR
+from fastcore_client._shared.schedule_timing import EVERY_MAX, MISSED_MAX, NAME_MAX, check_schedule, run_times
 from fastcore_client.job import WORKFLOW_JOBTYPE
 from fastcore_services.tasks.core.job import InvalidJobError, Job, build_job, read_job, to_json
 from fastcore_services.tasks.core.timestamps import format_time

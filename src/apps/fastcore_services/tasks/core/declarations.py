@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from fastcore_client._internal.timing import NAME_MAX, is_valid_name
+from fastcore_client._shared.schedule_timing import NAME_MAX, is_valid_name
 from fastcore_services.tasks.core.cron import Declaration, Schedule, ScheduleTable, put_schedule
 from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.core.workers import QUEUES_MAX

@@ -5,7 +5,7 @@ from typing import Literal
 import msgspec
 from msgspec import Struct
 
-from fastcore_client._internal.masking import mask_secrets
+from fastcore_client._shared.masking import mask_secrets
 from fastcore_services.tasks.core.job import Checkpoint, Failure, Job, to_json
 
 Outcome = Literal["success", "failed", "cancelled", "expired", "discarded"]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import gevent
 
 from fastcore.reactor import Connection, Protocol, WriteState
-from fastcore_client._internal.handshake import WORKFLOW_PUSH
+from fastcore_client._shared.requests import WORKFLOW_PUSH
 from fastcore_client.job import WORKFLOW_BYTES_MAX
 from fastcore_services.common.runtime.budget import account_of
 from fastcore_services.common.runtime.time_slice import yield_to_loop

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from fastcore_client._internal.address import Address
+from fastcore_client._shared.broker_address import Address
 from fastcore_client.client import Client
 from fastcore_client.errors import RejectedError, UnavailableError
 from fastcore_services.tasks.rpc.errors import CallError

@@ -11,7 +11,7 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from fastcore._internal.descriptors import raise_file_limit
-from fastcore_client._internal.address import Address
+from fastcore_client._shared.broker_address import Address
 from fastcore_services.common.runtime import background
 from fastcore_services.tasks.rpc.authentication import Authenticator, Reporter
 from fastcore_services.tasks.rpc.broker_client import BrokerClient, BrokerEndpoint

@@ -15,8 +15,8 @@ import msgspec
 from msgspec import Struct
 
 from fastcore._internal import redis_glob
-from fastcore_client._internal.masking import mask_secrets
 from fastcore_client._shared.job_options import Limit
+from fastcore_client._shared.masking import mask_secrets
 from fastcore_services.common.runtime.store_errors import StoreUnavailableError as StoreUnavailableError
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.declarations import Manifest

@@ -7,9 +7,8 @@ from collections.abc import Callable, Sequence
 from contextvars import copy_context
 
 from fastcore_client import App, RejectedError
-from fastcore_client._internal.handshake import check_long_request
-from fastcore_client._internal.replies import ReplyReader
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.replies import ReplyReader
+from fastcore_client._shared.requests import check_long_request, to_json
 from fastcore_client.commands import JobStatus, from_json
 from fastcore_client.context import active_contexts, running
 from fastcore_client.errors import TooLargeError

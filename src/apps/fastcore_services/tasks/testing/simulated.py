@@ -10,7 +10,6 @@ from typing import Self
 from fastcore_client import App, SoftTimeLimitError
 from fastcore_client.context import running
 from fastcore_client.received_job import ReceivedJob
-from fastcore_client.testing._threads import call_off_loop
 from fastcore_services.tasks.store.interface import Filter, State, StoreRules, all_jobs
 from fastcore_services.tasks.testing.in_process import InProcessBroker, to_received
 
@@ -98,7 +97,7 @@ class Broker(InProcessBroker):
                 "the clock can only move forward; the target must not be before the current simulated time"
             )
         if (context := running()) is None:
-            call_off_loop(functools.partial(self._run_jobs_until, end))
+            self._run_jobs_with(functools.partial(self._run_jobs_until, end))
             return
         # The caller is a running task. Jobs run one at a time, so advance the clock without starting other jobs.
         last = round(context.deadline * 1000) - 1  # One millisecond later, the job's lease may expire.

@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 from zoneinfo import ZoneInfo
 
 import fastcore_client
-from fastcore_client._internal.address import SCHEMES
+from fastcore_client._shared.broker_address import SCHEMES
 from fastcore_client.celery import canvas, exceptions, result, signals
 from fastcore_client.celery.app import worker
 from fastcore_client.celery.app.control import Connection, Control

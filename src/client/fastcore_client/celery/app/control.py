@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from fastcore_client._internal.operation import run
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
 from fastcore_client.celery import signals
 from fastcore_client.celery.app.trace import REVOKED, read_request
 from fastcore_client.commands import from_json

@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from fastcore_client._internal.durations import YEAR
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
 from fastcore_client.celery import serialization, signals
 from fastcore_client.celery.app.settings import find_route
 from fastcore_client.celery.local import current_task

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from fastcore_client._internal.annotations import signature_of
-from fastcore_client._internal.values import to_json
+from fastcore_client._shared.requests import to_json
 from fastcore_client.celery import canvas, exceptions, serialization
 from fastcore_client.celery.app import trace
 from fastcore_client.celery.app.message import as_list, encode_call, present

@@ -1,4 +1,7 @@
-"""The flags of the worker command. The SDK is imported only when the command runs, so that `--help` is fast."""
+"""The `worker` subcommand of both `fastcore` and `fastcore-client`.
+
+The SDK is imported only when the command runs, so that `--help` is fast.
+"""
 
 import argparse
 import os
@@ -198,7 +201,7 @@ def _one_of(literal: Any) -> Callable[[str], str]:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    from fastcore_client._internal.address import read_addresses
+    from fastcore_client._shared.broker_address import read_addresses
 
     arguments.broker = ",".join(arguments.broker or ()) or os.environ.get(f"{ENV_PREFIX}BROKER")
     if arguments.broker:
