@@ -62,7 +62,7 @@ def server_api(service: Service, secret: str) -> bool:
 
 def key_browser(service: Service, secret: str) -> bool:
     headers = {"Authorization": f"Bearer {service.token}"}
-    return post(service.control, "/commands", headers, command="PING", login={"password": secret}) == 200
+    return post(service.control, "/login", headers, login={"password": secret}) == 200
 
 
 def resp_auth(service: Service, secret: str, command: str = "AUTH") -> bool:

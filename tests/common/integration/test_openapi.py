@@ -71,7 +71,9 @@ def populate(name: str, service: ServiceProcess) -> None:
     elif name == "realtime":
         service.post("/channels/news/publish", {"text": "hello"})
     else:
-        service.post("/commands", {"command": "HSET a:b field value"})
+        assert isinstance(service, KvProcess)
+        with service.client() as client:
+            client.hset("a:b", "field", "value")
 
 
 @contextlib.contextmanager

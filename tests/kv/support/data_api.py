@@ -1,4 +1,4 @@
-"""Calls the endpoints of the KV store's key browser and command console."""
+"""Calls the endpoints of the KV store's key browser."""
 
 import json
 from contextlib import closing
@@ -39,10 +39,3 @@ def read_rows(node: KvProcess, key: str, **body: Any) -> list[list[str]]:
     """Return the texts of all rows of a key's value."""
     pages = read_pages(node, "/keys/value", key=key, **body)
     return [[cell["text"] for cell in row] for page in pages for row in page["rows"]]
-
-
-def run(node: KvProcess, command: str, **body: Any) -> str:
-    """Return the output of a console command."""
-    status, result = call(node, "/commands", command=command, **body)
-    assert status == 200, result
-    return str(result["output"])

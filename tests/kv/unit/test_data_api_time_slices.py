@@ -1,4 +1,4 @@
-"""Long inputs and replies of the key browser and the command console let the event loop serve other clients."""
+"""Long inputs and replies of the key browser let the event loop serve other clients."""
 
 import io
 from collections.abc import Callable
@@ -6,16 +6,14 @@ from collections.abc import Callable
 import pytest
 
 from fastcore_services.common.runtime import time_slice
-from fastcore_services.kv.control.data_api.quoting import split_command, unescape
-from fastcore_services.kv.control.data_api.replies import ReplyParser, format_reply
+from fastcore_services.kv.control.data_api.quoting import unescape
+from fastcore_services.kv.control.data_api.replies import ReplyParser
 from fastcore_services.kv.control.data_api.session import BROWSING
 
 COUNT = 1000
 WORK = {
     "escapes": lambda: unescape(r"\x00" * COUNT),
-    "arguments": lambda: split_command(b"a " * COUNT),
     "parsing": lambda: ReplyParser(io.BytesIO(b"*%d\r\n" % COUNT + b":1\r\n" * COUNT), BROWSING).read(),
-    "formatting": lambda: format_reply([1] * COUNT),
 }
 
 

@@ -1,10 +1,8 @@
-"""The endpoints of the key browser and the command console: data, access control and clusters."""
+"""The endpoints of the key browser: data, access control and clusters."""
 
+import functools
 import json
-import socket
-import subprocess
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.error import HTTPError
 
@@ -15,10 +13,10 @@ import trustme
 from fastcore_services.common.clients.http import WIRE_BYTES_MAX
 from fastcore_services.kv.config import load_settings
 from tests.kv.support.cluster import SMALL_LOG, KvCluster, sharded_node
-from tests.kv.support.data_api import call, read_pages, read_rows, run, scan
+from tests.kv.support.data_api import call, read_pages, read_rows, scan
 from tests.kv.support.process import KvProcess
 from tests.support.sanitizers.environment import ASAN
-from tests.support.waiting import SECONDS, eventually
+from tests.support.waiting import eventually
 
 LEADERLESS = (
     "leaderless: [{prefix: 'tags:', kind: set, n: 2, r: 1, w: 2}, {prefix: 'cart:', kind: siblings, n: 2, r: 2, w: 1},"
@@ -30,7 +28,6 @@ REQUESTS = {
     "/keys/value": {"key": "k"},
     "/keys/delete": {"key": "k"},
     "/keys/expire": {"key": "k", "seconds": 1},
-    "/commands": {"command": "GET k"},
 }
 
 
@@ -52,11 +49,17 @@ def statuses(node: KvProcess, headers: dict[str, str] | None = None, **body: obj
     return {call(node, path, headers, **fields, **body)[0] for path, fields in REQUESTS.items()}
 
 
+def read_status(node: KvProcess, key: str, **body: object) -> int:
+    """Return the status of a request for a key's value. 404 means that the user may read the key, which is absent."""
+    return call(node, "/keys/value", None, key=key, **body)[0]
+
+
 def test_scan_pages_through_the_keys_of_a_pattern_type_and_database(node: KvProcess, client: redis.Redis) -> None:
     names = sorted(f"user:{number}" for number in range(350))
     client.mset(dict.fromkeys(names, "x"))
     client.hset("user:hash", "a", "b")
-    run(node, "SET user:elsewhere 1", db=3)
+    with node.client(db=3) as third_database:
+        third_database.set("user:elsewhere", 1)
     assert len(read_pages(node, "/keys/scan", pattern="user:*")) > 1
     assert scan(node, pattern="user:*", type="string") == names
     assert scan(node, type="hash") == ["user:hash"]
@@ -176,40 +179,6 @@ def test_ttl_can_be_set_and_removed(node: KvProcess, client: redis.Redis) -> Non
     assert call(node, "/keys/expire", key="missing", seconds=None)[0] == 404
 
 
-def test_console_parses_and_prints_like_redis_cli(node: KvProcess, client: redis.Redis) -> None:
-    lines = [
-        r'''SET "a b" "\x00\xFF\xzz\n\a\q\"\\é"''',
-        "  GET\t'a b'  ",
-        r"""RPUSH l '' "" 'it\'s\n' a"b c" a\b 5 6 7 8 9""",
-        "LRANGE l 0 -1",
-        "LRANGE nothing 0 -1",
-        "GET nothing",
-        "GET l",
-        "INCRBY n 9223372036854775807",
-        "EVAL \"return {1, {2, {}, {'x', false}}, {ok='fine'}, {err='ERR bad'}}\" 0",
-        "NOSUCH x",
-    ]
-    invalid = ['ECHO "a', "ECHO 'a", 'ECHO "a"b', "ECHO 'a''b'", r'ECHO "a\"', r"ECHO 'a\'"]
-    ours = [run(node, line) for line in lines]
-    assert {call(node, "/commands", command=line)[0] for line in [*invalid, " "]} == {400}
-    client.flushall()
-    command = ["redis-cli", "--no-raw", "-p", str(node.port)]
-    text = "\n".join(lines + invalid)
-    theirs = subprocess.run(command, input=text, capture_output=True, text=True, check=True, timeout=SECONDS).stdout
-    printed = [line for line in theirs.splitlines() if not line.endswith("s)") or not line[1].isdigit()]  # No timings.
-    assert printed == "\n".join(ours).splitlines() + ["Invalid argument(s)"] * len(invalid)
-    assert run(node, "INFO server").startswith("# Server\n")
-
-
-def test_console_bounds_replies(node: KvProcess, client: redis.Redis) -> None:
-    client.set("string", "x" * 1_000_000)
-    client.rpush("list", *range(20_000))
-    assert run(node, "GET string").endswith('x" (934,464 more bytes)')
-    for command in "LRANGE list 0 -1", "MGET" + " string" * 20:
-        result = call(node, "/commands", command=command)[1]
-        assert len(result["output"]) < 400_000 and "only its beginning" in result["notes"][0]
-
-
 def test_oversized_names_cursors_and_patterns_are_rejected(node: KvProcess) -> None:
     assert call(node, "/keys/value", key=r"\xff" * 65_536)[0] == 404
     for path in "/keys/value", "/keys/delete":
@@ -240,40 +209,13 @@ def test_huge_elements_among_small_ones_are_not_read_at_once(node: KvProcess, cl
     assert [int(row[0]["text"]) for row in first["rows"] + second["rows"]] == list(range(len(first["rows"]) + 100))
 
 
-def test_console_selects_databases_and_rejects_commands_that_need_a_connection(node: KvProcess) -> None:
-    assert [call(node, "/commands", command=f"SELECT {db}", db=1)[1]["db"] for db in (2, 99)] == [2, 1]
-    for command in [
-        "multi",
-        "EXEC",
-        "WATCH k",
-        "AUTH x",
-        "HELLO 3",
-        "RESET",
-        "QUIT",
-        "MONITOR",
-        "SUBSCRIBE c",
-        "BLPOP k 0",
-        "WAIT 1 0",
-        "READONLY",
-        "client reply off",
-        "CLIENT SETNAME x",
-        "CONSISTENCY READ any",
-        "XREAD COUNT 1 block 0 STREAMS s $",
-    ]:
-        status, problem = call(node, "/commands", command=command)
-        assert status == 422 and command.split()[0].upper() in problem["detail"]
-    assert run(node, "XREAD STREAMS block 0") == "(nil)"
-    assert "NOGROUP" in run(node, "XREADGROUP GROUP block block STREAMS s >")
-
-
-def test_changes_are_logged_without_values_or_secrets(node: KvProcess) -> None:
-    for command in "SET logged hush1", "ACL SETUSER ann >hush2", "hush3", "CONFIG hush4", "AUTH hush5", 'SET k "hush6':
-        call(node, "/commands", command=command)
-    call(node, "/commands", command="PING", login={"username": "hush7", "password": "hush8"})
+def test_changes_are_logged_without_values_or_secrets(node: KvProcess, client: redis.Redis) -> None:
+    client.set("logged", "hush1")
+    call(node, "/keys/delete", key="logged", login={"username": "hush2", "password": "hush3"})
+    call(node, "/keys/expire", key="logged", seconds=1000)
     call(node, "/keys/delete", key="logged")
     node.wait_for_line('"command": "DEL", "keys": ."logged"')
-    assert '"user": "default", "db": 0, "command": "SET", "keys": ["logged"], "failed": false' in node.log_text()
-    assert '"command": "ACL SETUSER"' in node.log_text()
+    assert '"user": "default", "db": 0, "command": "EXPIRE", "keys": ["logged"]' in node.log_text()
     assert "hush" not in node.log_text()
 
 
@@ -297,24 +239,6 @@ def test_store_without_a_password_is_closed_to_web_pages_and_proxied_callers(nod
         assert statuses(node, {name: value}) == {403}, name
 
 
-def test_runaway_script_can_be_killed_by_a_user_with_a_password(node: KvProcess, client: redis.Redis) -> None:
-    client.execute_command("ACL", "SETUSER", "operator", "on", ">pw", "+@all")
-    client.config_set("busy-reply-threshold", 1)
-    proxied = {"Forwarded": "for=192.0.2.1"}
-    login = {"username": "operator", "password": "pw"}
-    with socket.create_connection(("127.0.0.1", node.port), SECONDS) as script:
-        script.sendall(b"EVAL 'while true do end' 0\r\n")
-        try:
-            eventually(lambda: "BUSY" in run(node, "GET k"), "the script to block the node")
-            assert call(node, "/commands", proxied, command="SCRIPT KILL", login={"password": "any"})[0] == 403
-            status, result = call(node, "/commands", proxied, command="SCRIPT KILL", login=login, db=2)
-            assert (status, result.get("output"), result.get("db")) == (200, "OK", 2), result
-        finally:
-            run(node, "SCRIPT KILL")
-        assert script.recv(100).startswith(b"-")
-    client.config_set("busy-reply-threshold", 5000)
-
-
 def test_control_token_grants_only_the_permissions_of_a_user_with_a_password(tmp_path: Path) -> None:
     node = KvProcess(tmp_path, f"{SMALL_LOG}control_token: the-token-of-prometheus\n")
     node.token = "the-token-of-prometheus"
@@ -328,7 +252,6 @@ def test_control_token_grants_only_the_permissions_of_a_user_with_a_password(tmp
                 assert statuses(node, login=login) == {403}, login
             assert statuses(node, {"Authorization": ""}, login=ann) == {401}
             assert read_rows(node, "open:1", login=ann) == [["public"]]
-            assert "NOPERM" in run(node, "GET k", login=ann)
             assert call(node, "/keys/value", key="k", login=ann)[0] == 403
             assert call(node, "/keys/delete", key="open:1", login=ann)[0] == 403
             page = call(node, "/keys/scan", login=ann)[1]
@@ -346,8 +269,7 @@ def test_password_as_bearer_token_has_the_permissions_of_the_default_user(tmp_pa
     try:
         assert statuses(node) == {401}
         node.token = "pw"
-        assert run(node, "SET open:1 x") == "OK"
-        assert "NOPERM" in run(node, "GET k") and "NOPERM" in run(node, "ACL SETUSER default ~*")
+        assert [read_status(node, key) for key in ("open:1", "k")] == [404, 403]
     finally:
         node.stop()
 
@@ -357,12 +279,13 @@ def test_trusted_access_still_applies_the_rules_of_the_default_user(tmp_path: Pa
     node = KvProcess(tmp_path, f"{SMALL_LOG}control_token: the-operators-token\ndata_api: {{access: trusted}}\n")
     node.token = "the-operators-token"
     try:
-        assert run(node, "ACL SETUSER default resetkeys ~open:*") == "OK"
-        assert "NOPERM" in run(node, "GET k")
-        assert run(node, "CONFIG SET requirepass pw") == "OK"
-        assert "NOAUTH" in run(node, "GET open:1")
+        with node.client() as client:
+            client.execute_command("ACL", "SETUSER", "default", "resetkeys", "~open:*")
+            assert [read_status(node, key) for key in ("open:1", "k")] == [404, 403]
+            client.config_set("requirepass", "pw")
+        assert read_status(node, "open:1") == 403
         assert call(node, "/login")[0] == call(node, "/keys/scan")[0] == 403
-        assert run(node, "GET open:1", login={"password": "pw"}) == "(nil)"
+        assert read_status(node, "open:1", login={"password": "pw"}) == 404
     finally:
         node.stop()
 
@@ -376,10 +299,11 @@ def test_token_access_signs_the_holder_of_the_token_in_as_the_default_user(tmp_p
         assert statuses(node) == statuses(node, {"Authorization": "Bearer pw"}) == {401}
         node.token = "the-token"
         assert statuses(node, login={"password": "wrong"}) == {403}
-        assert run(node, "ACL SETUSER admin on nopass ~* +@all") == "OK"
-        assert statuses(node, login={"username": "admin"}) == {403}
-        assert run(node, "ACL SETUSER default resetkeys ~open:*") == run(node, "SET open:1 x") == "OK"
-        assert "NOPERM" in run(node, "GET k")
+        with node.client(password="pw") as client:
+            client.execute_command("ACL", "SETUSER", "admin", "on", "nopass", "~*", "+@all")
+            assert statuses(node, login={"username": "admin"}) == {403}
+            client.execute_command("ACL", "SETUSER", "default", "resetkeys", "~open:*")
+        assert [read_status(node, key) for key in ("open:1", "k")] == [404, 403]
     finally:
         node.stop()
 
@@ -390,6 +314,21 @@ def write_certificates(directory: Path) -> str:
     authority.cert_pem.write_to_path(directory / "ca.pem")
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(directory / "node.pem")
     return f"tls: {{certificate: {directory}/node.pem, key: {directory}/node.pem, ca_file: {directory}/ca.pem}}\n"
+
+
+def execute_with_certificate(directory: Path, port: int, *command: str) -> object:
+    """Run a command on a new connection with the files of `write_certificates`, and follow a redirect.
+
+    Return None if the node replies with an error.
+    """
+    files = {"ssl_ca_certs": str(directory / "ca.pem"), "ssl_certfile": str(directory / "node.pem")}
+    with redis.Redis("127.0.0.1", port, password="pw", ssl=True, **files) as client:
+        try:
+            return client.execute_command(*command)
+        except redis.exceptions.MovedError as redirect:
+            return execute_with_certificate(directory, redirect.port, *command)
+        except redis.ResponseError:
+            return None
 
 
 @pytest.mark.full
@@ -409,6 +348,7 @@ def test_endpoints_are_disabled_by_client_certificates_or_the_setting(tmp_path: 
 def test_every_node_of_a_cluster_serves_all_keys(tmp_path: Path, mode: str) -> None:
     settings = write_certificates(tmp_path) + "password: pw\n" + f"{LEADERLESS}replicas: 2\n" * (mode == "sharded")
     settings += f"data_api: {{access: trusted, ca_file: {tmp_path}/ca.pem}}\n"
+    execute = functools.partial(execute_with_certificate, tmp_path)
     cluster = KvCluster(tmp_path, 3, settings, groups=5, replicated=mode == "replicated")
     try:
         nodes = list(cluster.nodes.values())
@@ -418,38 +358,27 @@ def test_every_node_of_a_cluster_serves_all_keys(tmp_path: Path, mode: str) -> N
             cluster.wait_until_balanced()
         names = [f"{{{tag}}}{number}" for tag in range(10) for number in range(150)]
         for start in range(0, len(names), 150):
-            assert run(nodes[0], "MSET " + " ".join(f"{name} v" for name in names[start : start + 150])) == "OK"
+            pairs = [word for name in names[start : start + 150] for word in (name, "v")]
+            assert execute(nodes[0].port, "MSET", *pairs)
         leaderless = []
         if mode == "sharded":
             leaderless = [f"{prefix}:{number}" for prefix in ("tags", "views") for number in range(6)]
             for name in leaderless:
                 command = f"SADD {name} a" if name.startswith("tags") else f"INCR {name}"
-                eventually(lambda command=command: run(nodes[1], command) == "(integer) 1", command)
-            assert [run(nodes[2], f"SET cart:1 {value}") for value in "ab"] == ["OK", "OK"]
+                eventually(lambda command=command: execute(nodes[1].port, *command.split()) == 1, command)
+            assert all(execute(nodes[2].port, "SET", "cart:1", value) for value in "ab")
             leaderless.append("cart:1")
         for node in nodes:
             eventually(lambda node=node: scan(node) == sorted([*names, *leaderless]), "all keys")
             assert [read_rows(node, name) for name in names[::150]] == [[["v"]]] * 10
-            assert run(node, "DBSIZE") == "(integer) 1500"
             if leaderless:
                 assert scan(node, pattern="*s:[1]") == ["tags:1", "views:1"]
                 assert sorted(read_rows(node, "cart:1")) == [["a"], ["b"]]
                 assert (read_rows(node, "tags:1"), read_rows(node, "views:1")) == ([["a"]], [["1"]])
         assert {call(nodes[2], "/keys/delete", key=name)[0] for name in [*names[::150], *leaderless[:1]]} == {200}
-        forged = run(nodes[0], "EVAL \"return redis.error_reply('MOVED 1 127.0.0.1:1')\" 1 k")
-        assert forged == "(error) MOVED 1 127.0.0.1:1"
-        assert run(nodes[1], "FLUSHALL") == "OK"
-        assert scan(nodes[0], pattern="{*") == []
+        assert len(scan(nodes[0], pattern="{*")) == len(names) - 10
         if mode == "sharded":
             assert call(nodes[0], "/keys/scan", db=1)[0] == 409
-            assert "NOTBUSY" in run(nodes[0], "SCRIPT KILL")
-            remote = next(
-                name for name in names[::150] if call(nodes[0], "/commands", command=f"GET {name}")[1]["notes"]
-            )
-            with ThreadPoolExecutor() as pool:
-                script = pool.submit(run, nodes[0], f"EVAL 'while true do end' 1 {remote}")
-                eventually(lambda: run(nodes[0], "SCRIPT KILL") == "OK", "the script on another node to be killed")
-                assert script.result().startswith("(error)")
             nodes[2].kill()
             eventually(lambda: any(page["warnings"] for page in read_pages(nodes[0], "/keys/scan")), "a warning")
     finally:

@@ -64,23 +64,10 @@ def run_slow_script(client: redis.Redis) -> None:
     eventually(is_logged, "the script to appear in the slow log", 60)
 
 
-def run_in_console(browser: Browser, text: str, expected: str) -> None:
-    browser.page.fill("[name=command]", text)
-    browser.press("Enter")
-    browser.wait_for(expected)
-
-
-def test_key_written_in_the_console_can_be_found_changed_and_deleted(browser: Browser, cluster: KvCluster) -> None:
+def test_key_can_be_found_changed_and_deleted(browser: Browser, cluster: KvCluster) -> None:
     cluster.wait_until_balanced()
     name = f"../{HOSTILE}?#%"
-    quoted = json.dumps(name)
-    navigate(browser, "commands")
-    run_in_console(browser, f"HINCRBY {quoted} {json.dumps(HOSTILE)} 9007199254740993", "(integer) 9007199254740993")
-    run_in_console(browser, f"HKEYS {quoted}\nMULTI\nDEL {quoted}", "The remaining line was not run.")
-    assert browser.sees(f"1) {json.dumps(HOSTILE)}") and browser.sees("does not support MULTI")
-    for _ in range(3):
-        browser.press("ArrowUp")
-    assert browser.page.input_value("[name=command]") == f"HKEYS {quoted}"
+    cluster.retry("HSET", name, HOSTILE, 9007199254740993)
     navigate(browser, "keys")
     browser.page.fill("[name=pattern]", "../*")
     browser.press("Enter")
@@ -119,9 +106,6 @@ def test_keys_are_grouped_by_prefix_and_json_is_indented_exactly(browser: Browse
 @pytest.mark.full
 def test_views_pass_the_audit(browser: Browser, cluster: KvCluster) -> None:
     cluster.wait_until_balanced()
-    navigate(browser, "commands")
-    run_in_console(browser, f"ECHO {'e' * 300}\nINFO\nNOSUCH", "unknown command")
-    audit(browser.page)
     navigate(browser, "overview")
     for number, node in cluster.nodes.items():
         cells = browser.page.locator(f"tr[data-key='{number}'] [data-title='Groups led']")
@@ -220,9 +204,8 @@ def test_standalone_ui_requires_login_and_hides_the_groups_page(tmp_path: Path) 
             browser.wait_for("1\nkey")
             audit(browser.page)
             client.execute_command("ACL", "SETUSER", "ann", "on", ">pw", "+@read")
-            navigate(browser, "commands")
-            run_in_console(browser, "SELECT 2\nSET in-two 2\nACL SETUSER bob >hush\nECHO done", '"done"')
-            assert "hush" not in browser.run("JSON.stringify(sessionStorage)")
+            with standalone.client(password="secret", db=2) as second_database:
+                second_database.set("in-two", 2)
             navigate(browser, "keys")
             browser.page.select_option("[name=db]", "2")
             browser.click("Scan")
@@ -235,10 +218,9 @@ def test_standalone_ui_requires_login_and_hides_the_groups_page(tmp_path: Path) 
             browser.press("Enter")
             browser.wait_for("NOPERM")
             audit(browser.page)
-            navigate(browser, "commands")
+            navigate(browser, "keys")
             browser.click("Forget password")
             browser.wait_for("User: default")
-            assert not browser.sees("hush")
         assert browser.errors == []
     finally:
         browser.close()

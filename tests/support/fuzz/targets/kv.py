@@ -220,7 +220,6 @@ class Kv(Target):
         for path, fields in (
             ("/keys/scan", {"pattern": "a*"}),
             ("/keys/value", {"key": "a"}),
-            ("/commands", {"command": "HGETALL 'a'"}),
         ):
             body = json.dumps({"login": {"username": "app", "password": "secret"}, **fields})
             yield steps("c", "HSET\ta\tb\t\xff") + steps("m", request(path, token, JSON, body=body)), b" 200 "

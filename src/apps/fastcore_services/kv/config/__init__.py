@@ -233,7 +233,7 @@ class Kv(ProcessSettings):
     of a file to append to.
     """
     data_api: DataApi = DataApi()
-    """The [key browser and the command console](key-browser.md) of the web console."""
+    """The [key browser](key-browser.md) of the web console."""
     timeouts: Timeouts = Timeouts()
     """Timeouts for clients, the disk and elections."""
     limits: Limits = Limits()

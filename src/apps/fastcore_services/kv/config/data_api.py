@@ -1,4 +1,4 @@
-"""Settings of the key browser and the command console."""
+"""Settings of the key browser."""
 
 from typing import Literal
 
@@ -7,7 +7,7 @@ from fastcore_services.common.config.base import Section
 
 class DataApi(Section):
     access: Literal["login", "trusted", "token", "disabled"] = "login"
-    """Who may use them, besides passing the control plane's own checks. `login`: callers with the password of an ACL
+    """Who may use it, besides passing the control plane's own checks. `login`: callers with the password of an ACL
     user, and local callers if neither the store nor the control plane has credentials; nobody if `tls` requires client
     certificates. `trusted`: every caller counts as a local client with a valid certificate. `token`: the
     `control_token` logs in as the default user, also in place of a certificate. ACLs always apply.

@@ -1,1 +1,1 @@
-"""The endpoints behind the key browser and the command console, which act as an ordinary client of the store."""
+"""The endpoints behind the key browser, which acts as an ordinary client of the store."""

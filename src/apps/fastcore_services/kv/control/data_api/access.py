@@ -22,13 +22,13 @@ class Login(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def check_enabled(settings: Kv) -> None:
-    """Raise HTTP 404 if the settings allow nobody to use the key browser and the command console."""
+    """Raise HTTP 404 if the settings allow nobody to use the key browser."""
     if settings.data_api.access == "disabled":
-        raise falcon.HTTPNotFound(description="the key browser and the command console are disabled by data_api.access")
+        raise falcon.HTTPNotFound(description="the key browser is disabled by data_api.access")
     if settings.data_api.access == "login" and settings.tls and settings.tls.requires_client_certificate():
         raise falcon.HTTPNotFound(
-            description="the key browser and the command console are disabled because they would bypass the store's "
-            "client certificates; to allow that, set data_api.access to trusted"
+            description="the key browser is disabled because it would bypass the store's client certificates; "
+            "to allow that, set data_api.access to trusted"
         )
 
 

@@ -1,4 +1,4 @@
-"""The HTTP endpoints of the key browser and the command console.
+"""The HTTP endpoints of the key browser.
 
 All of them use POST, which keeps passwords and key names out of URLs, and makes a browser ask for a CORS preflight.
 """
@@ -15,8 +15,8 @@ from fastcore_services.common.control import audit
 from fastcore_services.common.control.inputs import decode_body
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.common.runtime.failed_logins import failed_logins
-from fastcore_services.kv.control.data_api import access, commands
-from fastcore_services.kv.control.data_api.quoting import split_command, unescape, unescape_pattern
+from fastcore_services.kv.control.data_api import access
+from fastcore_services.kv.control.data_api.quoting import unescape, unescape_pattern
 from fastcore_services.kv.control.data_api.scan import KeyPage, PrefixPage, Scan
 from fastcore_services.kv.control.data_api.session import KEY_BYTES, LOCAL, Session, checked
 from fastcore_services.kv.control.data_api.values import ValuePage, read_value
@@ -29,7 +29,6 @@ DATABASES = 16
 TIMEOUT = 15.0
 CONCURRENT_MAX = 16
 BODY_BYTES = 1 << 20
-LOGGED_KEYS = 4
 LOGGED_KEY_LENGTH = 64
 ERRORS = {
     400: "the request is invalid",
@@ -64,10 +63,6 @@ class ExpireRequest(KeyRequest, frozen=True):
     """The new TTL, or null to remove it."""
 
 
-class CommandRequest(Request, frozen=True):
-    command: Annotated[str, Meta(min_length=1, max_length=65_536)]
-
-
 class Identity(Struct, frozen=True):
     user: str
     databases: int
@@ -91,7 +86,6 @@ class DataViews:
             self._endpoint("/keys/value", "Get a page of a key's value.", ValueRequest, _read, ValuePage),
             self._endpoint("/keys/delete", "Delete a key.", KeyRequest, _delete, dict),
             self._endpoint("/keys/expire", "Set or remove a key's TTL.", ExpireRequest, _expire, dict),
-            self._endpoint("/commands", "Run a redis-cli command line.", CommandRequest, _run, commands.CommandResult),
         ]
 
     def _endpoint(
@@ -150,13 +144,13 @@ def _read(session: Session, body: ValueRequest, logged: AuditFields) -> ValuePag
 
 
 def _delete(session: Session, body: KeyRequest, logged: AuditFields) -> dict[str, Any]:
-    logged.update(command="DEL", keys=_shorten([body.key]))
+    logged.update(command="DEL", keys=[_shorten(body.key)])
     return _require_key(session.execute("DEL", unescape(body.key)))
 
 
 def _expire(session: Session, body: ExpireRequest, logged: AuditFields) -> dict[str, Any]:
     key = unescape(body.key)
-    logged.update(command="EXPIRE" if body.seconds else "PERSIST", keys=_shorten([body.key]))
+    logged.update(command="EXPIRE" if body.seconds else "PERSIST", keys=[_shorten(body.key)])
     if body.seconds:
         return _require_key(session.execute("EXPIRE", key, str(body.seconds)))
     return _require_key(session.execute("PERSIST", key) or session.execute("EXISTS", key))
@@ -168,20 +162,5 @@ def _require_key(count: int) -> dict[str, Any]:
     return {}
 
 
-def _run(session: Session, body: CommandRequest, logged: AuditFields) -> commands.CommandResult:
-    try:
-        arguments = split_command(body.command.encode())
-    except ValueError as error:
-        raise falcon.HTTPBadRequest(description=str(error)) from None
-    if not arguments:
-        raise falcon.HTTPBadRequest(description="the command must not be empty")
-    logged["command"] = commands.command_name(arguments) or "unknown"
-    logged["keys"] = _shorten(commands.command_keys(session, arguments))
-    result = commands.run_command(session, arguments)
-    logged["failed"] = result.is_error  # The text of an error may quote the arguments.
-    return result
-
-
-def _shorten(keys: list[str]) -> list[str]:
-    shown = [key if len(key) <= LOGGED_KEY_LENGTH else f"{key[:LOGGED_KEY_LENGTH]}..." for key in keys[:LOGGED_KEYS]]
-    return shown + ([f"({len(keys) - LOGGED_KEYS} more)"] if len(keys) > LOGGED_KEYS else [])
+def _shorten(key: str) -> str:
+    return key if len(key) <= LOGGED_KEY_LENGTH else f"{key[:LOGGED_KEY_LENGTH]}..."

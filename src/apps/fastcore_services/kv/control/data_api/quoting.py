@@ -1,43 +1,11 @@
-"""Conversions between the bytes of keys, values and commands, and the text that a person reads or types."""
+"""Conversions between the bytes of keys and values, and the text that a person reads or types."""
 
 import re
 
 from fastcore_services.common.runtime.time_slice import checkpoint
 
 _HEX = rb"\\x([0-9a-fA-F]{2})"
-_CONTROLS = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
-_QUOTED = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 127}
-_QUOTED |= {value[0]: f"\\{name.decode()}" for name, value in _CONTROLS.items()} | {ord("\\"): "\\\\", ord('"'): '\\"'}
 _ESCAPED = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 127} | {ord("\\"): "\\\\"}
-_ARGUMENT = re.compile(rb"""([^ \t\r\n"']*+)(?:"((?:\\.|[^\\"])*+)"|'((?:\\'|[^'])*+)')?(?:\s+|\Z)""", re.DOTALL)
-
-
-def split_command(line: bytes) -> list[bytes]:
-    """Split a command line into arguments by the rules of redis-cli. Raises ValueError if the quoting is invalid."""
-    line = line.lstrip()
-    position = 0
-    arguments = list[bytes]()
-    while position < len(line):
-        if not (match := _ARGUMENT.match(line, position)):
-            raise ValueError(
-                f"Invalid argument(s): each quote in argument {len(arguments) + 1} must be closed, and a closing quote "
-                "must be followed by a space"
-            )
-        bare, double, single = match.groups(b"")
-        arguments.append(bare + re.sub(_HEX + rb"|\\([\s\S])", _decode_escape, double) + single.replace(b"\\'", b"'"))
-        position = match.end()
-        checkpoint()
-    return arguments
-
-
-def _decode_escape(match: re.Match[bytes]) -> bytes:
-    checkpoint()
-    return bytes([int(match[1], 16)]) if match[1] else _CONTROLS.get(match[2], match[2])
-
-
-def quote(data: bytes) -> str:
-    """Return `data` in double quotes, escaped as redis-cli prints a string."""
-    return f'"{data.decode("latin-1").translate(_QUOTED)}"'
 
 
 def as_text(data: bytes, allowed: str = "") -> str | None:
@@ -63,6 +31,11 @@ def unescape(text: str) -> bytes:
 def unescape_pattern(text: str) -> bytes:
     r"""Return the glob pattern `text`, with each \xNN replaced by that byte as a literal character."""
     return re.sub(_HEX + rb"|\\.", _decode_pattern_escape, text.encode())
+
+
+def _decode_escape(match: re.Match[bytes]) -> bytes:
+    checkpoint()
+    return bytes([int(match[1], 16)]) if match[1] else match[2]
 
 
 def _decode_pattern_escape(match: re.Match[bytes]) -> bytes:

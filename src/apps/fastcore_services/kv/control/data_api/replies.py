@@ -1,16 +1,13 @@
-"""Reads RESP2 replies in bounded memory, and formats them as redis-cli does.
+"""Reads RESP2 replies in bounded memory.
 
-`fastcore.resp.Reader` does not fit here: it cannot return the start of a huge reply, and it does not distinguish status
-replies from strings.
+`fastcore.resp.Reader` does not fit here: it cannot return the start of a huge reply.
 """
 
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import IO, Any
 
-from fastcore.resp import ReplyError, SimpleString
+from fastcore.resp import ReplyError
 from fastcore_services.common.runtime.time_slice import checkpoint
-from fastcore_services.kv.control.data_api.quoting import quote
 
 CHUNK_BYTES = 65_536
 DEPTH_MAX = 32
@@ -53,7 +50,7 @@ class ReplyParser:
         self._elements_left -= 1
         checkpoint()
         if kind == b"+":
-            return SimpleString(text)
+            return text
         if kind == b"-":
             return ReplyError(text.decode(errors="replace"))
         if kind not in b":$*" or not text.removeprefix(b"-").isdigit():
@@ -88,34 +85,3 @@ class ReplyParser:
         start = Truncated(data)
         start.size = size
         return start
-
-
-def format_reply(reply: Any, is_text: bool = False) -> str:
-    """Return `reply` as redis-cli prints it on a terminal. `is_text` prints a string without quotes, as for INFO."""
-    if is_text and isinstance(reply, bytes):
-        return reply.decode(errors="replace").replace("\r\n", "\n").rstrip("\n") + _omitted(reply)
-    return "\n".join(_format_lines(reply))
-
-
-def _omitted(data: bytes) -> str:
-    count = data.size - len(data) if isinstance(data, Truncated) else 0
-    return f" ({count:,} more {'byte' if count == 1 else 'bytes'})" if count else ""
-
-
-def _format_lines(reply: Any) -> Iterator[str]:
-    checkpoint()
-    if isinstance(reply, list) and reply:
-        width = len(str(len(reply)))
-        for number, item in enumerate(reply, 1):
-            for index, line in enumerate(_format_lines(item)):
-                yield (" " * (width + 2) if index else f"{number:{width}}) ") + line
-    elif isinstance(reply, list):
-        yield "(empty array)"
-    elif isinstance(reply, SimpleString):
-        yield reply.decode(errors="replace")
-    elif isinstance(reply, bytes):
-        yield quote(reply) + _omitted(reply)
-    elif isinstance(reply, ReplyError):
-        yield f"(error) {reply}"
-    else:
-        yield "(nil)" if reply is None else f"(integer) {reply}"

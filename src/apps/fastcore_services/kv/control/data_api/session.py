@@ -2,7 +2,6 @@
 
 import contextlib
 import functools
-import secrets
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
@@ -55,8 +54,6 @@ class Session(contextlib.ExitStack):
         self.db = db
         self._login = login
         self.username = (login or Login()).username
-        self.was_truncated = False
-        """Whether a reply has exceeded its limits."""
         self._connections: dict[int, tuple[socket.socket, Any]] = {}
         self._databases: dict[int, int] = {}
         self._failures: dict[int, UnreachableError] = {}
@@ -98,16 +95,14 @@ class Session(contextlib.ExitStack):
         """Run a command on the node that serves its keys, and return its reply unless that is an error."""
         return checked(self.route([command])[0][1])
 
-    def route(
-        self, commands: Sequence[Command], node: int = LOCAL, limits: ReplyLimits = BROWSING
-    ) -> list[tuple[int, Any]]:
+    def route(self, commands: Sequence[Command], node: int = LOCAL) -> list[tuple[int, Any]]:
         """Send `commands` to `node` and follow redirects. Return the final node and the reply for each command."""
         results: dict[int, tuple[int, Any]] = {}
         pending = {node: list(range(len(commands)))}
         for _ in range(3):
             redirected = defaultdict[int, list[int]](list)
             for target, indexes in pending.items():
-                replies = self.pipeline(target, [commands[index] for index in indexes], limits)
+                replies = self.pipeline(target, [commands[index] for index in indexes])
                 for index, reply in zip(indexes, replies, strict=True):
                     results[index] = target, reply
                     if (leader := self._redirect_target(reply)) not in (None, self._normalize(target)):
@@ -118,7 +113,7 @@ class Session(contextlib.ExitStack):
     def _redirect_target(self, reply: Any) -> int | None:
         if not (isinstance(reply, ReplyError) and str(reply).startswith("MOVED ") and self.sharded_cluster):
             return None
-        # A script can forge a redirect, so the credentials go only to members of the cluster.
+        # The credentials go only to members of the cluster.
         address = _split_address(str(reply).rpartition(" ")[2])
         members = (node.id for node in self.sharded_cluster.nodes if _split_address(node.clients) == address)
         return next(map(self._normalize, members), None)
@@ -126,11 +121,8 @@ class Session(contextlib.ExitStack):
     def _normalize(self, node: int) -> int:
         return LOCAL if self.cluster and node == self.cluster.node else node
 
-    def pipeline(self, node: int, commands: Sequence[Command], limits: ReplyLimits = BROWSING) -> list[Any]:
-        """Send `commands` to `node` and return the replies, including errors.
-
-        With limits other than BROWSING, there must be one command, whose reply may be incomplete (`was_truncated`).
-        """
+    def pipeline(self, node: int, commands: Sequence[Command]) -> list[Any]:
+        """Send `commands` to `node` and return the replies, including errors."""
         node = self._normalize(node)
         if node not in self._connections:
             self._connect(node)
@@ -138,24 +130,22 @@ class Session(contextlib.ExitStack):
             if self._databases[node] != self.db:
                 checked(self._exchange(node, [("SELECT", self.db)])[0])
                 self._databases[node] = self.db
-            return self._exchange(node, commands, limits)
+            return self._exchange(node, commands)
         except OSError as error:
             raise falcon.HTTPServiceUnavailable(
                 description=f"no reply arrived, so the command may or may not have been executed: {error}"
             ) from None
 
-    def _exchange(self, node: int, commands: Sequence[Command], limits: ReplyLimits = BROWSING) -> list[Any]:
+    def _exchange(self, node: int, commands: Sequence[Command]) -> list[Any]:
         connection, stream = self._connections[node]
         connection.sendall(pack_many(map(tuple, commands)))
-        parser = ReplyParser(stream, limits)
+        parser = ReplyParser(stream, BROWSING)
         replies = []
         for _ in commands:
             replies.append(parser.read())
             if parser.is_exhausted:
                 del self._connections[node]
-                self.was_truncated = True
-                if limits is BROWSING:
-                    raise falcon.HTTPConflict(description="the store's reply is too large; use a Redis client instead")
+                raise falcon.HTTPConflict(description="the store's reply is too large; use a Redis client instead")
         return replies
 
     def _connect(self, node: int) -> None:
@@ -211,20 +201,8 @@ class Session(contextlib.ExitStack):
 
 def _accepts_any_password(service: ServiceState, username: str) -> bool:
     """Return whether the user has the `nopass` flag. Raises LocalCommandError."""
-    try:
-        rules = local_client.execute(service, "ACL", "GETUSER", username)
-        return bool(rules) and "nopass" in rules[rules.index("flags") + 1]
-    except local_client.LocalCommandError as error:
-        if not str(error).startswith("BUSY"):
-            raise
-    # SCRIPT KILL needs a login while a script blocks ACL GETUSER. AUTH still works, but its failure enters ACL LOG.
-    try:
-        local_client.execute(service, "AUTH", username, secrets.token_hex())
-    except local_client.LocalCommandError as error:
-        if not str(error).startswith("WRONGPASS"):
-            raise
-        return False
-    return True
+    rules = local_client.execute(service, "ACL", "GETUSER", username)
+    return bool(rules) and "nopass" in rules[rules.index("flags") + 1]
 
 
 def _split_address(address: str) -> tuple[str, str]:

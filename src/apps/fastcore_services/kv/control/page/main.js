@@ -1,7 +1,6 @@
 // The entry point and navigation of the key-value store's web console.
 
 import { clients } from "./clients.js";
-import { commands } from "./commands.js";
 import { groups } from "./groups.js";
 import { key, keys } from "./keys.js";
 import { overview } from "./overview.js";
@@ -13,7 +12,6 @@ const PAGES = {
   overview: { load: overview },
   keys: storePage("Keys", keys),
   key: storePage("Key", key),
-  commands: storePage("Command console", commands),
   groups: { load: groups },
   slow: { load: slow },
   clients: { load: clients },
@@ -24,7 +22,6 @@ start("fastcore kv", PAGES, (status, at) => {
   return [
     link("overview", "Overview"),
     link("keys", "Keys", { here: at.name === "keys" || at.name === "key" }),
-    link("commands", "Console"),
     ...(status.mode === "sharded" ? [link("groups", "Groups", { count: status.groups_without_leader, bad: true })] : []),
     link("slow", "Slow log"),
     link("clients", "Clients", { count: status.clients }),

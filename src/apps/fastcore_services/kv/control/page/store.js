@@ -12,7 +12,7 @@ export const send = (parts, body = {}) => post(parts, { login, ...body });
 const signIn = () =>
   openDialog({
     title: "Sign in to the store",
-    text: "Commands run with the permissions of this user.",
+    text: "The key browser has the permissions of this user.",
     fields: [
       { name: "username", label: "User", value: login?.username ?? "default", required: true },
       { name: "password", label: "Password", type: "password" },
@@ -25,7 +25,7 @@ const signIn = () =>
     },
   });
 
-// A reload also discards the console's output, and the commands with passwords in its history.
+// A reload also discards the keys and values that the user has read.
 const signOut = () => location.reload();
 
 /** Renders the name of the current user, and the buttons that change it. */
