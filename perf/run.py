@@ -49,7 +49,7 @@ def _modification_times(directory: Path) -> dict[Path, int]:
 
 
 def publish(saved: Sequence[Result]) -> None:
-    """Copy the results to a tracked directory. Those of the suite also replace the documentation's tables and chart.
+    """Save summaries in a tracked directory. The suite's results also replace the documentation's tables and chart.
 
     Raises:
         SystemExit: The results include only a part of the suite, so the documentation would mix several runs.
@@ -67,7 +67,7 @@ def publish(saved: Sequence[Result]) -> None:
             results.path_of(result.name, PUBLISHED_RESULTS).unlink()
     for each in groups.values():
         for result in each:
-            results.save(result, PUBLISHED_RESULTS)
+            results.save_summary(result, PUBLISHED_RESULTS)
 
 
 def main(argv: Sequence[str]) -> int:

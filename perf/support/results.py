@@ -1,5 +1,6 @@
 """The results of load tests and microbenchmarks, and the JSON files through which they reach the report."""
 
+import dataclasses
 import datetime
 import json
 import math
@@ -179,6 +180,30 @@ def save(result: Result, directory: Path) -> Path:
     file = path_of(result.name, directory)
     file.write_text(json.dumps(result, indent=1, default=vars) + "\n")
     return file
+
+
+def save_summary(result: Result, directory: Path) -> None:
+    """Save only what the report shows of `result`, with one line for each row and each curve."""
+    fields = dataclasses.asdict(result)
+    del fields["raw"]
+    for curve in fields["curves"]:
+        curve["points"] = [(x, _summarize_samples(samples)) for x, samples in curve["points"]]
+    members = []
+    for name, value in fields.items():
+        if name in ("rows", "curves") and value:
+            lines = ",\n".join(f"  {json.dumps(item)}" for item in value)
+            members.append(f' "{name}": [\n{lines}\n ]')
+        else:
+            members.append(f' "{name}": {json.dumps(value)}')
+    directory.mkdir(parents=True, exist_ok=True)
+    path_of(result.name, directory).write_text("{\n" + ",\n".join(members) + "\n}\n")
+
+
+def _summarize_samples(samples: Sequence[float]) -> list[float]:
+    """Return at most three samples with the same minimum, median and maximum, which are all that a chart draws."""
+    if len(samples) > 3:
+        return [min(samples), statistics.median(samples), max(samples)]
+    return list(samples)
 
 
 def load(directory: Path) -> list[Result]:

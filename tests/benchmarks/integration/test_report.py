@@ -79,6 +79,16 @@ def test_docs_option_publishes_a_whole_suite_against_the_strongest_peers(
     tables.replace_results((programs.ROOT / "docs/benchmarks.md").read_text(), {})
 
 
+def test_published_result_keeps_only_what_the_report_shows(report: Path) -> None:
+    curve = results.Curve("latency", "ms", "seconds", [(1, [5, 1, 2, 9, 4, 3]), (2, [7])])
+    rows = [row("gets", "ms", [1, 2], [3, 4])]
+    run.publish([Result("one", "fake", rows=rows, curves=[curve], raw={"runs": [1, 2]})])
+    [published] = results.load(run.PUBLISHED_RESULTS)
+    assert published.raw is None
+    assert published.curves[0].points == [[1, [1, 3.5, 9]], [2, [7]]]
+    assert tables.row_cells(published.rows[0]) == tables.row_cells(rows[0])
+
+
 def test_summary_lists_only_losses_against_peers(report: Path) -> None:
     rows = [
         row("clear-loss", "", [1] * 9 + [3] * 2, [2] * 11),
