@@ -1,14 +1,3 @@
-"""Turns Redis's RDB files and the store's snapshot files into batches of RESTORE requests.
-
-    batcher = Batcher(1 << 20, 1 << 28)
-    with SnapshotReader("backup/3.copy") as snapshot:     # or RdbReader(file, memory_max)
-        while snapshot.read(batcher):
-            for batch in batcher.take():
-                ...
-
-No Python object is created per key. About a megabyte is in memory at a time, or one value if that is larger.
-"""
-
 import os
 from collections.abc import Mapping
 from typing import IO, NamedTuple, Self, final
@@ -30,14 +19,6 @@ class LargeValue(NamedTuple):
 
 @final
 class Batcher:
-    """Collects what a reader finds. Keys become a Batch of `size` encoded requests for one database, or a LargeValue.
-
-    Args:
-        batch_bytes: The size at which a batch ends. With 0, keys are only counted.
-        value_bytes: The size of a key and its payload above which they become a LargeValue.
-        databases: The target's database for each database to keep. If empty, all keep their numbers.
-        replace: Whether the requests overwrite existing keys.
-    """
     def __new__(
         cls,
         batch_bytes: int = 0,
@@ -55,12 +36,9 @@ class Batcher:
     def libraries(self) -> list[bytes]: ...
     @property
     def system(self) -> dict[bytes, bytes]: ...
-    def take(self, is_last: bool = False) -> list[Batch | LargeValue]:
-        """Remove and return the complete batches and large values. With `is_last`, complete the open batch first."""
+    def take(self, is_last: bool = False) -> list[Batch | LargeValue]: ...
 
 class RdbError(Exception):
-    """The file is corrupt, or has something that the store cannot hold."""
-
     offset: int
     db: int
     key: bytes | None
@@ -71,28 +49,17 @@ class RdbError(Exception):
 
 @final
 class RdbReader:
-    """Reads a binary RDB file, from its current position. Raises RdbError and OSError.
-
-    Args:
-        memory_max: Maximum size of one value in bytes, in the file and when decoded.
-    """
     def __new__(cls, file: IO[bytes], memory_max: int) -> Self: ...
     @property
-    def position(self) -> int:
-        """The number of bytes parsed so far."""
-    def read(self, batcher: Batcher) -> bool:
-        """Validate the next megabyte and pass its contents to `batcher`. Return False at the end of an intact file."""
+    def position(self) -> int: ...
+    def read(self, batcher: Batcher) -> bool: ...
 
 @final
 class SnapshotReader:
-    """Reads the snapshot file `path`. Its methods raise OSError, with EBADMSG if the file is damaged."""
     def __init__(self, path: str | os.PathLike[str]) -> None: ...
-    def read(self, batcher: Batcher | None = None) -> bool:
-        """Verify the next block, and pass its keys to `batcher`, if any. Return False at the end of an intact file."""
+    def read(self, batcher: Batcher | None = None) -> bool: ...
     @property
-    def position(self) -> int:
-        """The number of bytes read so far."""
-    def close(self) -> None:
-        """Close the file. Further calls have no effect."""
+    def position(self) -> int: ...
+    def close(self) -> None: ...
     def __enter__(self) -> Self: ...
     def __exit__(self, *error: object) -> None: ...

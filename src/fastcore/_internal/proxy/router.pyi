@@ -1,5 +1,3 @@
-"""Request routing. The precedence rules are described in cext/include/fc/proxy/router.h."""
-
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, final
@@ -11,16 +9,6 @@ VISIBLE: Final[str]
 
 @dataclass(frozen=True)
 class Match:
-    """The result of routing a request.
-
-    Attributes:
-        outcome: "found", "none" (404), "method" (405, see `allowed`), "bad path" (400, see `error`) or "ambiguous"
-            (400, because an upstream could interpret the request as belonging to another route).
-        index: Index of the matched route.
-        path: The path to forward.
-        params: Undecoded path parameters by name. Unnamed regex groups are keyed by their number.
-    """
-
     outcome: str
     index: int | None = None
     path: bytes = b""
@@ -30,15 +18,6 @@ class Match:
 
 @final
 class RouterBuilder:
-    """Collects routes and builds an immutable Router. A builder can be used only once.
-
-    Args:
-        path_max: Maximum length of a request path in bytes.
-        segments_max: Maximum number of path segments in a route.
-        visits_max: Maximum number of nodes, rules and regexes that matching one request may visit.
-        bytes_max: Maximum memory of the table.
-        key: A 16-byte hash key. Random by default.
-    """
     def __new__(
         cls,
         *,
@@ -72,42 +51,11 @@ class RouterBuilder:
         only_checks: bool = False,
         strips_prefix: bool = False,
         name: str | None = None,
-    ) -> None:
-        """Add a route. Exactly one of `path`, `prefix`, `template` and `regex` must be given.
-
-        Args:
-            index: The value of `Match.index` for this route.
-            regex: A pattern in RE2's syntax, in which "." also matches a newline.
-            headers: Conditions by name: True (present), False (absent), str or bytes (equal), or a Regex (full match).
-            query: Conditions on query parameters, in the same form as `headers`.
-            scheme: "http" or "https". None matches both.
-            listeners: Names of the listeners whose requests match. Empty matches all.
-            guards: Hashable values that name the route's protections, such as authentication. They prevent bypasses: a
-                request that matches a route without one of these guards is rejected as "ambiguous" if an upstream could
-                interpret it as a request for this route.
-            access_guards: The guards that can deny access. For these, the check also assumes that an upstream may
-                ignore letter case or a trailing slash.
-            overwritten_headers, overwritten_query: The names whose values from the client the route discards, headers
-                in lower case. Each is a guard for the requests that have it.
-            backend: Routes with different non-zero values forward to different servers.
-            forwards: False if the route's requests never reach an upstream.
-            only_checks: The route only checks access, so it does not count as allowing an overridden method.
-            strips_prefix: The upstream never sees the slashes at the start of the path.
-            name: Name for error messages. Defaults to the index.
-
-        Raises:
-            ValueError: The route is invalid.
-        """
-    def build(self) -> Router:
-        """Build the Router. This releases the GIL, and takes milliseconds for thousands of routes.
-
-        Raises:
-            ValueError: Two routes have the same match rules, or the table exceeds a limit.
-        """
+    ) -> None: ...
+    def build(self) -> Router: ...
 
 @final
 class Router:
-    """An immutable route table, created by RouterBuilder."""
     def __init__(self, *args: object, **kwargs: object) -> None: ...
     def match(
         self,
@@ -119,18 +67,7 @@ class Router:
         *,
         scheme: str = "http",
         listener: str | None = None,
-    ) -> Match:
-        """Route one request and return a Match. `headers` is an iterable of (name, value) pairs."""
-    def measure(self, requests: Iterable[Sequence[object]], rounds: int = 1) -> float:
-        """Benchmark the C matcher and return the mean nanoseconds per match.
-
-        Args:
-            requests: Tuples of arguments for `match`.
-            rounds: How often to match each request.
-        """
+    ) -> Match: ...
+    def measure(self, requests: Iterable[Sequence[object]], rounds: int = 1) -> float: ...
     @property
-    def stats(self) -> dict[str, int]:
-        """A dict of route table statistics, such as its match `rules`, path trie `nodes` and memory in `bytes`.
-
-        `visits_worst` is the largest number of nodes, rules and regexes that matching one request can visit.
-        """
+    def stats(self) -> dict[str, int]: ...
