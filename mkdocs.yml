@@ -204,6 +204,7 @@ nav:
           - toolkit/reactor.md
       - Persistence and replication:
           - toolkit/lsm.md
+          - toolkit/memtable.md
           - toolkit/wal.md
       - Storage engine:
           - storage/index.md

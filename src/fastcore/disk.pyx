@@ -69,7 +69,8 @@ cdef int collect(void *ctx, const char *name) noexcept with gil:
 
 
 cdef class Disk:
-    """File access rooted at the directory `path`, which is created if it is missing and `create` is true.
+    """Disk(path, *, create=True)\n--\n
+    File access rooted at the directory `path`, which is created if it is missing and `create` is true.
 
     The constructor and all methods raise OSError or a subclass on I/O errors. Methods raise ValueError after `close()`.
     """
@@ -245,7 +246,8 @@ cdef int sim_options(fc_disk_sim_options *o, seed, capacity, crash_at, write_fai
 
 @cython.final
 cdef class SimDisk(Disk):
-    """An in-memory disk that simulates power loss and I/O errors deterministically.
+    """SimDisk(seed=0, *, capacity=None, crash_at=None, write_fail=0.0, sync_fail=0.0, sync_stall=0.0)\n--\n
+    An in-memory disk that simulates power loss and I/O errors deterministically.
 
     Args:
         seed: Random seed. The same seed and sequence of operations produce the same faults.
@@ -317,7 +319,9 @@ cdef class SimDisk(Disk):
 @cython.final
 @cython.no_gc_clear   # __dealloc__ calls self.disk.unpin(), so the garbage collector must not clear self.disk first.
 cdef class File:
-    """An open file, returned by `Disk.lock`."""
+    """File()\n--\n
+    An open file, returned by `Disk.lock`.
+    """
 
     def __init__(self, *args, **kwargs):
         raise TypeError("File cannot be instantiated directly; use Disk.lock")

@@ -56,7 +56,8 @@ cdef dict collect_nodes(nodes):
 
 @cython.final
 cdef class Rendezvous:
-    """Maps keys to nodes by rendezvous (highest random weight) hashing (Thaler and Ravishankar 1996).
+    """Rendezvous(nodes=(), *, key=...)\n--\n
+    Maps keys to nodes by rendezvous (highest random weight) hashing (Thaler and Ravishankar 1996).
 
     Shares match any positive weights exactly, replicas from `lookup_n` are spread evenly, and adding or removing a node
     moves only that node's keys. Lookups take O(nodes), which suits up to a few hundred nodes. They are thread-safe, and

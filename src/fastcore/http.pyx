@@ -410,7 +410,10 @@ cdef class Parser:
 
 @cython.final
 cdef class RequestParser(Parser):
-    """Parses the requests of one connection, for servers.
+    """RequestParser(*, max_head_bytes=32768, max_target_bytes=8192, max_fields=100, max_chunk_ext_bytes=256,
+        max_trailer_bytes=8192, allow_bare_lf=False, allow_obs_fold=False, allow_target_bytes=False,
+        allow_repeated_length=False, allow_missing_host=False)\n--\n
+    Parses the requests of one connection, for servers.
 
     Args:
         max_head_bytes: Limit on the request line and headers. Exceeding it is an error with status 431.
@@ -467,7 +470,10 @@ cdef class RequestParser(Parser):
 
 @cython.final
 cdef class ResponseParser(Parser):
-    """Parses the responses of one connection, for clients. Call `expect` for each request sent.
+    """ResponseParser(*, max_head_bytes=32768, max_fields=100, max_chunk_ext_bytes=256, max_trailer_bytes=8192,
+        allow_bare_lf=False, allow_obs_fold=False, allow_space_before_colon=False, allow_repeated_length=False,
+        allow_missing_reason_space=False)\n--\n
+    Parses the responses of one connection, for clients. Call `expect` for each request sent.
 
     Parse errors have status 502. Unsolicited data is an error, after which the connection must not be reused. See
     RequestParser for the options not listed here.

@@ -8,7 +8,8 @@ cdef tuple METHODS = tuple((<bytes>fc_http_method_name(<fc_http_method>i)).decod
 @cython.final
 @cython.freelist(32)
 cdef class Headers:
-    """A lazy, read-only sequence of a message's headers, as `(name, value)` pairs of bytes in received order.
+    """Headers()\n--\n
+    A lazy, read-only sequence of a message's headers, as `(name, value)` pairs of bytes in received order.
 
     Names keep their original case, and lookups are case-insensitive. Values are stripped of surrounding whitespace.
     """
@@ -132,7 +133,8 @@ cdef inline bytes name_bytes(const char *text, fc_span span):
 
 
 cdef class Message:
-    """Base class of Request and Response.
+    """Message()\n--\n
+    Base class of Request and Response.
 
     Attributes:
         headers: The message's Headers.
@@ -265,7 +267,9 @@ cdef class Response(Message):
 
 @cython.final
 cdef class Data:
-    """An event with part of a message body. `data` is never empty."""
+    """Data(data)\n--\n
+    An event with part of a message body. `data` is never empty.
+    """
 
     cdef readonly bytes data
 
@@ -281,7 +285,8 @@ cdef class Data:
 
 @cython.final
 cdef class EndOfMessage:
-    """An event that marks the end of an HTTP message.
+    """EndOfMessage()\n--\n
+    An event that marks the end of an HTTP message.
 
     `trailers` holds the fields sent after a chunked body, unfiltered. Do not merge them into the headers (RFC 9110
     6.5.1).

@@ -52,9 +52,15 @@ cdef uint8_t[256] digit_values = [DIGITS[:16].find(code) & 255 for code in range
 class JobIndexFullError(RuntimeError):
     """The index has reached `max_jobs`, `max_queues` or `max_bytes`. The message names the limit."""
 
+    def __init__(self, *args):
+        super().__init__(*args)
+
 
 class DuplicateJobError(ValueError):
     """A job with the same ID is already in the index."""
+
+    def __init__(self, *args):
+        super().__init__(*args)
 
 
 cdef uint64_t bounded_int(object value, uint64_t maximum, str what) except? 0xFFFFFFFFFFFFFFFF:
@@ -177,7 +183,8 @@ cdef QueueNumbers numbers_of(JobIndex index, object queues):
 
 @cython.final
 cdef class JobIndex:
-    """An index of pending jobs, ordered by (queue, priority, run_at, id), with O(1) lookup by ID.
+    """JobIndex(*, max_jobs=None, max_queues=65536, max_bytes=None, oldest_every=16)\n--\n
+    An index of pending jobs, ordered by (queue, priority, run_at, id), with O(1) lookup by ID.
 
     An ID is an int from 0 to 2**64 - 1, or a str or bytes of at most 255 bytes. Priorities range from 0 to 255, highest
     first. Times are integer milliseconds from 0 to 2**48 - 1 since any epoch; the caller supplies the current time.

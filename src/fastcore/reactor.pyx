@@ -50,7 +50,8 @@ class WriteState(IntEnum):
 
 
 cdef class Reactor:
-    """An event loop for raw sockets, nested in a gevent or asyncio loop.
+    """Reactor(*, buffer_bytes=1_073_741_824, client_bytes=0, budget=0.002)\n--\n
+    An event loop for raw sockets, nested in a gevent or asyncio loop.
 
     A reactor must be used only by the process and thread that created it, so create it after forking.
 
@@ -168,7 +169,9 @@ cdef class Reactor:
 
 
 cdef class Timer:
-    """A scheduled call, returned by `Reactor.call_later`."""
+    """Timer()\n--\n
+    A scheduled call, returned by `Reactor.call_later`.
+    """
 
     def cancel(self):
         """Cancel the call. Does nothing if it has already run or been cancelled."""
@@ -199,7 +202,9 @@ cdef void on_timer(fc_timer *timer, void *ctx) noexcept with gil:
 
 
 cdef class Transport:
-    """Holds a connection's TLS session while it passes between owners, such as from HTTP to WebSocket."""
+    """Transport()\n--\n
+    Holds a connection's TLS session while it passes between owners, such as from HTTP to WebSocket.
+    """
 
     def __dealloc__(self):
         if self.state is not NULL:
@@ -240,7 +245,8 @@ class Protocol:
 
 
 cdef class Connection:
-    """A connected stream socket with a bounded output queue and one deadline.
+    """Connection(reactor, sock, protocol, *, high=262_144, low=65_536)\n--\n
+    A connected stream socket with a bounded output queue and one deadline.
 
     Server creates these for accepted sockets. To wrap another socket, construct one directly.
 
@@ -452,7 +458,9 @@ cdef int ACCEPT_BATCH = 16
 
 
 cdef class Server:
-    """Accepts connections on a listening socket and creates a Protocol for each.
+    """Server(reactor, sock, factory, *, connections_max=65536, high=262_144, low=65_536, tls=None,
+        rejection=None)\n--\n
+    Accepts connections on a listening socket and creates a Protocol for each.
 
     A client that would use a reserved file descriptor is always rejected (see `descriptor_share`).
 

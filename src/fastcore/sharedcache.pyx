@@ -207,7 +207,9 @@ def section_size(
 @cython.final
 @cython.no_gc_clear  # __dealloc__ calls self.region.unpin(), so the garbage collector must not clear self.region first.
 cdef class SharedCache:
-    """A cache shared between processes, with CLOCK eviction, TTLs and tag-based invalidation.
+    """SharedCache(region=None, *, capacity=None, item_max=None, shards=None, block=None, tag_slots=None, wait=0.01,
+        section="cache")\n--\n
+    A cache shared between processes, with CLOCK eviction, TTLs and tag-based invalidation.
 
     Reads are lock-free and never return a partially written value. Writers lock one shard for about a microsecond. If a
     process is killed at any point, the cache stays usable and its unfinished write is discarded.
@@ -608,7 +610,9 @@ cdef class SharedCache:
 # first.
 @cython.no_gc_clear
 cdef class Writer:
-    """Writes one value to a SharedCache in chunks. Create it with `SharedCache.writer`."""
+    """Writer()\n--\n
+    Writes one value to a SharedCache in chunks. Create it with `SharedCache.writer`.
+    """
 
     def __init__(self, *args, **kwargs):
         raise TypeError("a Writer must be created by SharedCache.writer()")

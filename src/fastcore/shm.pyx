@@ -19,6 +19,9 @@ SectionInfo.__doc__ = "A section's offset from the start of its region and its s
 class RegionError(RuntimeError):
     """A shared memory region is full or incompatible, or a section of it exists with a different layout."""
 
+    def __init__(self, *args):
+        super().__init__(*args)
+
 
 cdef int fail(int64_t error, str subject) except -1:
     cdef int number = errno
@@ -69,7 +72,8 @@ cdef class _View:
 
 @cython.final
 cdef class Region:
-    """Memory shared with forked children and with any process that receives its file descriptor.
+    """Region(size=None, *, fd=None)\n--\n
+    Memory shared with forked children and with any process that receives its file descriptor.
 
     To share a region across exec, call `set_inheritable(True)`, pass `region.fd` in the environment and call
     `Region.attach` in the new program. The memory is freed when no process maps it or holds a descriptor. The region

@@ -18,6 +18,9 @@ cdef uint64_t ZERO = 1ull << 63
 class TimerWheelFullError(RuntimeError):
     """The timer wheel already holds `max_timers` timers."""
 
+    def __init__(self, *args):
+        super().__init__(*args)
+
 
 @cython.final
 cdef class _WheelLink:
@@ -27,7 +30,9 @@ cdef class _WheelLink:
 @cython.final
 @cython.freelist(256)
 cdef class Timer:
-    """A handle to a scheduled item, returned by `TimerWheel.set`."""
+    """Timer()\n--\n
+    A handle to a scheduled item, returned by `TimerWheel.set`.
+    """
 
     def __init__(self, *args, **kwargs):
         raise TypeError("a Timer must be created by TimerWheel.set()")
@@ -75,7 +80,8 @@ cdef class Timer:
 
 @cython.final
 cdef class TimerWheel:
-    """A hierarchical timer wheel with O(1) set, cancel and reset.
+    """TimerWheel(now=0, tick=0.001, max_timers=None)\n--\n
+    A hierarchical timer wheel with O(1) set, cancel and reset.
 
     The wheel reads no clock and runs no callbacks: call `advance` with the current time to collect the due items. A
     timer becomes due no earlier than its deadline and less than one tick later. Float times within a millionth of a

@@ -72,6 +72,9 @@ class LogError(OSError):
     After a failed disk write or sync, the state on disk is unknown, so the log rejects appends until it is reopened.
     """
 
+    def __init__(self, *args):
+        super().__init__(*args)
+
 
 class CorruptionError(LogError):
     """Durable data is damaged or missing at `file` and `offset`. `file` is "*.wal" if the whole log is missing."""
@@ -237,7 +240,9 @@ cdef enum:
 @cython.final
 @cython.no_gc_clear
 cdef class Log:
-    """An append-only write-ahead log, stored in preallocated segment files.
+    """Log(location, *, segment_bytes=67_108_864, record_bytes_max=None, buffer_bytes_max=None, ballast=True,
+        threaded=None, salvage=False)\n--\n
+    An append-only write-ahead log, stored in preallocated segment files.
 
     A log is safe to share between threads and greenlets. Using it in a forked child raises ForkedError, and the child
     keeps the directory locked until it exits or calls exec. After a crash, opening the log truncates incomplete records

@@ -13,7 +13,9 @@ cdef struct RecordSpan:
 @cython.final
 @cython.no_gc_clear
 cdef class Records:
-    """An iterator of Record tuples, returned by `Log.read_from`."""
+    """Records(log, position=0)\n--\n
+    An iterator of Record tuples, returned by `Log.read_from`.
+    """
 
     def __cinit__(self):
         self.batch = []

@@ -55,7 +55,8 @@ include "pickling.pxi"
 
 @cython.collection_type("mapping")
 cdef class LRUCache(Cache):
-    """A bounded mapping that evicts the least recently used items.
+    """LRUCache(maxsize, getsizeof=None, *, on_evict=None)\n--\n
+    A bounded mapping that evicts the least recently used items.
 
     Args:
         maxsize: Maximum total size of all items. May be a float, including infinity.
@@ -102,7 +103,8 @@ cdef class LRUCache(Cache):
 
 @cython.collection_type("mapping")
 cdef class TTLCache(Cache):
-    """An LRU cache whose items expire `ttl` after they were stored.
+    """TTLCache(maxsize, ttl, timer=..., getsizeof=None, *, on_evict=None)\n--\n
+    An LRU cache whose items expire `ttl` after they were stored.
 
     Expired items are treated as absent and are removed lazily by later calls.
 

@@ -278,7 +278,9 @@ os.register_at_fork(after_in_child=_after_fork)
 
 @cython.final
 cdef class SingleFlight:
-    """Merges concurrent calls with the same key into one computation, like Go's singleflight.Group."""
+    """SingleFlight()\n--\n
+    Merges concurrent calls with the same key into one computation, like Go's singleflight.Group.
+    """
 
     def __cinit__(self):
         self.in_flight = {}

@@ -53,7 +53,8 @@ cdef dict ON_TABLE_FULL = {"open": FC_LIMITER_FULL_OPEN, "closed": FC_LIMITER_FU
 @cython.freelist(64)
 @cython.collection_type("sequence")
 cdef class RateLimitResult:
-    """The result of a rate limit check. It is truthy if the request was allowed.
+    """RateLimitResult()\n--\n
+    The result of a rate limit check. It is truthy if the request was allowed.
 
     It compares and unpacks like the tuple `(allowed, limit, remaining, retry_after, reset_after)`, which corresponds to
     the reply of redis-cell.
@@ -225,7 +226,9 @@ cdef object encode_part(object o, Part *part):
 # first.
 @cython.no_gc_clear
 cdef class RateLimiter:
-    """A rate limiter that allows each key `rate` units per `period` seconds.
+    """RateLimiter(rate, period=1.0, burst=None, region=None, *, name="", section="limiter", capacity=None,
+        log_entries=None, on_table_full="closed")\n--\n
+    A rate limiter that allows each key `rate` units per `period` seconds.
 
     Without `burst`, it is a sliding window: no interval of `period` seconds admits more than `rate` units.
 

@@ -4,7 +4,9 @@
 @cython.final
 @cython.collection_type("sequence")
 cdef class RateLimitResults:
-    """A sequence with one RateLimitResult per limit. It is truthy if all limits allowed the request."""
+    """RateLimitResults(found)\n--\n
+    A sequence with one RateLimitResult per limit. It is truthy if all limits allowed the request.
+    """
 
     cdef readonly tuple results
 
@@ -63,7 +65,8 @@ cdef class RateLimitResults:
 
 @cython.final
 cdef class RateLimits:
-    """Several rate limits applied together, for example 10 per second and 1,000 per hour.
+    """RateLimits(*limiters)\n--\n
+    Several rate limits applied together, for example 10 per second and 1,000 per hour.
 
     A request is charged to all limits or to none. No limit is ever exceeded, but the limits are charged in sequence.
     Another process may therefore be rejected because of a charge that is about to be rolled back, and a process killed

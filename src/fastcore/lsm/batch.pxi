@@ -4,7 +4,8 @@
 # The garbage collector must not clear the batch's references while the store may still be writing the batch.
 @cython.no_gc_clear
 cdef class WriteBatch(Exclusive):
-    """A group of writes that are applied atomically. Create one with `write_batch()`.
+    """WriteBatch()\n--\n
+    A group of writes that are applied atomically. Create one with `write_batch()`.
 
     As a context manager, the batch is written when the block ends. By default it is discarded if the block raises.
     Methods that take `keyspace` can target any keyspace of the same store; the default is the one that created the

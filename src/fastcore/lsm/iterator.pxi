@@ -42,7 +42,8 @@ cdef Iterator new_iterator(Reader reader, object start, object stop, object pref
 @cython.final
 @cython.no_gc_clear
 cdef class Iterator(Exclusive):
-    """A bidirectional iterator over a key range, returned by `iterator()`, `scan()` and `iter()`.
+    """Iterator()\n--\n
+    A bidirectional iterator over a key range, returned by `iterator()`, `scan()` and `iter()`.
 
     As in plyvel, the cursor lies between entries, so `prev()` after `next()` returns the same entry again. A reverse
     iterator swaps the two directions. The iterator does not see writes made after its creation. Its resources are

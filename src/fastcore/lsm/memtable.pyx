@@ -24,6 +24,9 @@ __all__ = ["Memtable", "MemtableFullError", "MemtableScan"]
 class MemtableFullError(Exception):
     """The write would exceed the memtable's `max_bytes`. The memtable is unchanged."""
 
+    def __init__(self, *args):
+        super().__init__(*args)
+
 
 # --- keys and bounds -------------------------------------------------------------------------------------------------
 
@@ -76,7 +79,8 @@ cdef uint64_t snapshot_of(Memtable table, object at) except? 0:
 
 @cython.final
 cdef class Memtable:
-    """A thread-safe, ordered in-memory map that keeps every version of each key.
+    """Memtable(max_bytes=67_108_864)\n--\n
+    A thread-safe, ordered in-memory map that keeps every version of each key.
 
     Each write returns the next sequence number. Pass it as `at` to read the state just after that write. Scans do not
     see writes made after they were created.
@@ -189,7 +193,9 @@ cdef class Memtable:
 @cython.final
 @cython.no_gc_clear   # The memtable must still be alive in __dealloc__.
 cdef class MemtableScan:
-    """An iterator of (key, value) pairs, returned by `Memtable.scan`."""
+    """MemtableScan(table, start, stop, prefix, reverse, at)\n--\n
+    An iterator of (key, value) pairs, returned by `Memtable.scan`.
+    """
 
     cdef Memtable table
     cdef bytes lower, upper

@@ -38,7 +38,9 @@ cdef inline bint is_empty(bytes lower, bytes upper) noexcept:
 
 @cython.no_gc_clear
 cdef class Reader:
-    """The read methods that Store, Keyspace and Snapshot share."""
+    """Reader()\n--\n
+    The read methods that Store, Keyspace and Snapshot share.
+    """
 
     def __cinit__(self):
         self.core = UNOPENED_CORE
@@ -263,7 +265,8 @@ cdef class Reader:
 @cython.final
 @cython.no_gc_clear
 cdef class Snapshot(Reader):
-    """A read-only, point-in-time view of a store, returned by `snapshot()`.
+    """Snapshot()\n--\n
+    A read-only, point-in-time view of a store, returned by `snapshot()`.
 
     It reads the keyspace and prefix that it was created from; use `keyspace()` to read others. An open snapshot
     prevents compaction from reclaiming old versions, so close it promptly or use it as a context manager.

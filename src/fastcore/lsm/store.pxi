@@ -87,7 +87,9 @@ cdef bytes keyspace_name(object name):
 @cython.final
 @cython.no_gc_clear
 cdef class Store(Writer):
-    """A persistent, ordered key-value store. Its read and write methods use the keyspace "default".
+    """Store(location, *, create_if_missing=True, error_if_exists=False, cache_bytes=None, log_bytes_max=1_073_741_824,
+        segment_bytes=67_108_864, buffer_bytes_max=None, ballast=True, threaded=None, clock=None, **options)\n--\n
+    A persistent, ordered key-value store. Its read and write methods use the keyspace "default".
 
     A store is safe to share between threads and greenlets. Using it in a forked child raises ForkedError. After a
     crash, opening it truncates incomplete records at the end of the log, logs a warning and reports them in

@@ -25,7 +25,8 @@ cdef inline unsigned int flags_of(Durability level, bint urgent) noexcept:
 
 @cython.no_gc_clear
 cdef class Writer(Reader):
-    """The write methods that Store and Keyspace share.
+    """Writer()\n--\n
+    The write methods that Store and Keyspace share.
 
     Each takes `durability`, which sets what the write survives once the method has returned:
 
@@ -283,7 +284,9 @@ cdef WriteBatch new_batch(Writer writer, bint transaction, Durability level):
 @cython.final
 @cython.no_gc_clear
 cdef class Keyspace(Writer):
-    """A separate namespace of keys within a store, returned by `Store.keyspace()` and `prefixed()`."""
+    """Keyspace()\n--\n
+    A separate namespace of keys within a store, returned by `Store.keyspace()` and `prefixed()`.
+    """
 
     def __init__(self, *args, **kwargs):
         raise TypeError("Keyspace cannot be instantiated directly; use Store.keyspace()")

@@ -125,7 +125,8 @@ cdef dict parse_labels(fc_slice text):
 # first.
 @cython.no_gc_clear
 cdef class Metrics:
-    """A metrics registry in shared memory. Each process records its own values, which are summed on reading.
+    """Metrics(region=None, *, series_max=None, slots_max=None, section="metrics")\n--\n
+    A metrics registry in shared memory. Each process records its own values, which are summed on reading.
 
     Series can be defined in any process, before or after fork, and are identified by name and labels. A process claims
     a worker slot when it first records a value. After it dies, `release(pid)` or a later claim frees the slot: its
@@ -414,7 +415,9 @@ cdef inline int64_t integer(object n) except? -1:
 
 @cython.no_gc_clear  # __dealloc__ needs `metrics`.
 cdef class Instrument:
-    """Base class for a handle to one series. Handles with the same name and labels share their value."""
+    """Instrument()\n--\n
+    Base class for a handle to one series. Handles with the same name and labels share their value.
+    """
 
     def __init__(self, *args, **kwargs):
         raise TypeError("instruments must be created by Metrics.counter(), Metrics.gauge() or Metrics.histogram()")
@@ -494,7 +497,9 @@ cdef class Histogram(Instrument):
 
 @cython.final
 cdef class HistogramValue:
-    """An immutable snapshot of a histogram."""
+    """HistogramValue()\n--\n
+    An immutable snapshot of a histogram.
+    """
 
     def __init__(self, *args, **kwargs):
         raise TypeError("HistogramValue must be created by Metrics.collect() or Histogram.value")

@@ -11,7 +11,10 @@ cdef enum Codec:
 
 
 cdef class Reader:
-    """An incremental RESP2 and RESP3 reply parser, and a drop-in replacement for hiredis.Reader.
+    """Reader(protocolError=..., replyError=..., encoding=None, errors=None, notEnoughData=False,
+        convertSetsToLists=True, *, max_string=536_870_912, max_line=65536, max_elements=4_294_967_295,
+        max_depth=1024)\n--\n
+    An incremental RESP2 and RESP3 reply parser, and a drop-in replacement for hiredis.Reader.
 
     Input that exceeds one of the `max_*` limits is a protocol error.
 

@@ -2,7 +2,9 @@
 
 
 cdef class RequestReader:
-    """An incremental parser for Redis commands, sent as arrays of bulk strings or as inline commands.
+    """RequestReader(*, max_arguments=1_048_576, max_argument_bytes=536_870_912, max_request_bytes=1_073_741_824,
+        max_inline_bytes=65536)\n--\n
+    An incremental parser for Redis commands, sent as arrays of bulk strings or as inline commands.
 
     Input that exceeds a limit is a protocol error. The defaults match Redis. Use `limit()` to change limits later; for
     example, Redis allows only 10 arguments of 16,384 bytes before authentication.

@@ -22,6 +22,9 @@ cdef extern from "fc/base/slice.h":
 class SkipListFullError(MemoryError):
     """The skip list has no space for the new entry. The list is unchanged."""
 
+    def __init__(self, *args):
+        super().__init__(*args)
+
 
 cdef int fail(int error, object bound) except -1:
     if error == FC_SKIPLIST_EFULL:
@@ -69,7 +72,8 @@ cdef object missing = object()
 @cython.no_gc_clear
 @cython.trashcan(True)
 cdef class SkipList:
-    """A mutable mapping sorted by key, with range, rank and nearest-key queries.
+    """SkipList(items=(), /, *, key=None, max_bytes=...)\n--\n
+    A mutable mapping sorted by key, with range, rank and nearest-key queries.
 
     All keys have the same type: int (64-bit), float, str, bytes, or tuples of these with one type per position. Float
     keys also accept ints that convert exactly. Insertions and lookups raise TypeError for another type, OverflowError

@@ -19,7 +19,8 @@ os.register_at_fork(after_in_child=_after_fork)
 @cython.final
 @cython.no_gc_clear  # __dealloc__ needs the region to release the write lock.
 cdef class SharedSkipList:
-    """A sorted mapping of keys to bytes in shared memory, with one writer process and any number of readers.
+    """SharedSkipList(region, name, size, *, key, writer=False, timeout=0.0)\n--\n
+    A sorted mapping of keys to bytes in shared memory, with one writer process and any number of readers.
 
     Reads return copies and never block, even if the writer dies. The next writer then repairs the list, at about 0.3 us
     per key. Iteration is ordered and yields each key that is present throughout exactly once; keys added or removed

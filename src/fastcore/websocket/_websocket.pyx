@@ -24,7 +24,9 @@ cdef tuple ROLES = ("server", "client", "either")
 
 
 cdef class FrameParser:
-    """An incremental parser for the incoming frames of one WebSocket connection.
+    """FrameParser(role="server", *, max_message_bytes=1048576, max_frame_bytes=None, deflate=None, assemble=True,
+        decode_text=True, keep_bytes=4096)\n--\n
+    An incremental parser for the incoming frames of one WebSocket connection.
 
     Args:
         role: The local side: "server" (frames must be masked), "client" (frames must not be masked) or "either".

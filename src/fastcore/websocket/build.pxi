@@ -181,7 +181,8 @@ cdef fc_deflater *new_deflater(int bits, bint takeover, bint keep_memory, level,
 
 
 cdef class Encoder:
-    """Encodes the outgoing frames of one WebSocket connection. Each method returns the bytes to send.
+    """Encoder(role="server", *, deflate=None, compress_min_bytes=64, level=6, mem_level=8, keep_memory=False)\n--\n
+    Encodes the outgoing frames of one WebSocket connection. Each method returns the bytes to send.
 
     The encoder remains usable after any exception except MemoryError, which closes it because the compression state may
     no longer match the peer's.
@@ -400,7 +401,8 @@ cdef Compressor shared_compressor(int bits, int level, int mem_level):
 
 @cython.final
 cdef class PreparedMessage:
-    """A message for broadcasting, which is framed and compressed only once per compression window size.
+    """PreparedMessage(data, *, compress_min_bytes=64, level=6, mem_level=8)\n--\n
+    A message for broadcasting, which is framed and compressed only once per compression window size.
 
     `data` is a str (text) or bytes-like (binary). See Encoder for the other arguments. Send it with `Encoder.prepared`.
     """

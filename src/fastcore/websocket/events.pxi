@@ -44,7 +44,8 @@ cdef object local_error(str message, str name):
 
 
 cdef class Message:
-    """Base class of Text and Binary: a complete message, or part of one if the parser has `assemble=False`.
+    """Message(data, *, first=True, last=True, frame_last=True)\n--\n
+    Base class of Text and Binary: a complete message, or part of one if the parser has `assemble=False`.
 
     Attributes:
         first, last: Whether this event starts or ends the message. Both are true for a complete message.
@@ -108,7 +109,9 @@ cdef class Binary(Message):
 
 @cython.freelist(16)
 cdef class _Control:
-    """The base class of Ping and Pong."""
+    """_Control(data=b"")\n--\n
+    The base class of Ping and Pong.
+    """
 
     cdef readonly bytes data
     __match_args__ = ("data",)
@@ -140,7 +143,9 @@ cdef class Pong(_Control):
 
 @cython.final
 cdef class Close:
-    """A Close frame, which is always the last event. `code` is 1005 if the frame had none (RFC 6455 7.1.5)."""
+    """Close(code=1005, reason="")\n--\n
+    A Close frame, which is always the last event. `code` is 1005 if the frame had none (RFC 6455 7.1.5).
+    """
 
     cdef readonly int code
     cdef readonly str reason

@@ -71,7 +71,9 @@ cdef tuple VERSION = (b"Sec-WebSocket-Version", b"13")
 
 @cython.final
 cdef class Deflate:
-    """Immutable permessage-deflate parameters (RFC 7692 7.1). Window bits must be from 8 to 15.
+    """Deflate(*, server_no_context_takeover=False, client_no_context_takeover=False, server_max_window_bits=15,
+        client_max_window_bits=15)\n--\n
+    Immutable permessage-deflate parameters (RFC 7692 7.1). Window bits must be from 8 to 15.
 
     Pass an instance to `server_handshake` as the server's limits, or to `client_headers` as the client's offer.
     `Handshake.deflate` holds the negotiated parameters, which FrameParser and Encoder need.
@@ -129,7 +131,8 @@ cdef class Deflate:
 
 @cython.final
 cdef class Handshake:
-    """The result of a successful opening handshake.
+    """Handshake()\n--\n
+    The result of a successful opening handshake.
 
     Attributes:
         protocol: The selected subprotocol, or None.
