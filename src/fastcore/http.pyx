@@ -347,11 +347,12 @@ cdef class Parser:
             LocalProtocolError: The parser is paused or has already failed.
         """
         cdef Py_buffer view
-        if self.state == FAILED or self.state == PAUSED:
+        if self.state == PAUSED:
+            raise LocalProtocolError("the parser is paused; call resume() first", code="paused", status=500, offset=0)
+        if self.state == FAILED:
             raise LocalProtocolError(
-                "the parser is paused; call resume() first" if self.state == PAUSED
-                else "the parser has failed on earlier invalid input and cannot be used again",
-                code="paused" if self.state == PAUSED else "failed", status=500, offset=0)
+                "the parser has failed on earlier invalid input and cannot be used again",
+                code="failed", status=500, offset=0)
         PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
         try:
             return self.run_events(<const char *>view.buf, view.len)

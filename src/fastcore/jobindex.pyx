@@ -403,7 +403,8 @@ cdef class JobIndex:
             JobIndexFullError: A queue or memory limit has been reached.
         """
         cdef fc_job job
-        cdef uint32_t c_priority = 0, number
+        cdef uint32_t c_priority = 0
+        cdef uint32_t number
         cdef uint64_t c_run_at = 0
         if priority is not None:
             c_priority = <uint32_t>bounded_int(priority, FC_JOB_PRIORITY_MAX, "priority")
@@ -415,10 +416,11 @@ cdef class JobIndex:
             number = self.ensure_queue(queue)
             self.find(id, &job)
         self.changes += 1
-        cdef int error = fc_jobindex_move(
-            self.index, &job, number, job.priority if priority is None else c_priority,
-            job.run_at if run_at is None else c_run_at,
-        )
+        if priority is None:
+            c_priority = job.priority
+        if run_at is None:
+            c_run_at = job.run_at
+        cdef int error = fc_jobindex_move(self.index, &job, number, c_priority, c_run_at)
         if error < 0:
             self.fail(error, id)
 
@@ -546,12 +548,14 @@ cdef class JobIndex:
             more = fc_jobindex_first(self.index, <uint32_t>number, &job)
         else:
             more = fc_jobindex_after(self.index, <uint32_t>number, cursor, &job)
-        more = more and (unfiltered or fc_jobindex_seek_due(self.index, wants_due, now, &job))
+        if more and not unfiltered:
+            more = fc_jobindex_seek_due(self.index, wants_due, now, &job)
         while more and len(jobs) < maximum:
             cursor.n = fc_jobindex_cursor(self.index, &job, key)
             jobs.append(self.to_python(&job))
             more = fc_jobindex_after(self.index, <uint32_t>number, cursor, &job)
-            more = more and (unfiltered or fc_jobindex_seek_due(self.index, wants_due, now, &job))
+            if more and not unfiltered:
+                more = fc_jobindex_seek_due(self.index, wants_due, now, &job)
         return jobs, PyBytes_FromStringAndSize(key, <Py_ssize_t>cursor.n) if more else None
 
     def pause(self, str queue not None):

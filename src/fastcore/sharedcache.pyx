@@ -158,6 +158,13 @@ cdef uint64_t stale_deadline(uint64_t fresh_until, object stale) except? 0:
     return fresh_until + <uint64_t>(span * 1e9)
 
 
+cdef object seconds_until(uint64_t deadline_ns, uint64_t now_ns):
+    """Return the time that remains, which is negative after the deadline, or None if there is no deadline."""
+    if deadline_ns == FC_CACHE_NEVER:
+        return None
+    return (<double>deadline_ns - <double>now_ns) / 1e9
+
+
 cdef fc_cache_options options_of(object capacity, object item_max, object shards, object block,
                                  object tag_slots) except *:
     cdef fc_cache_options o
@@ -403,19 +410,16 @@ cdef class SharedCache:
                 break
             meta = PyBytes_FromStringAndSize(NULL, item.meta_len)
             value = PyBytes_FromStringAndSize(NULL, item.value_len)
-            if fc_cache_read_meta(&self.c, &item, PyBytes_AS_STRING(meta)) and fc_cache_read(
-                &self.c, &item, 0, PyBytes_AS_STRING(value), item.value_len
-            ):
-                fc_cache_count(&self.c, True)
-                return Entry(
-                    value,
-                    meta,
-                    item.flags,
-                    item.state == FC_CACHE_FRESH,
-                    (<double>ns - <double>item.stored) / 1e9,
-                    None if item.fresh_until == FC_CACHE_NEVER else (<double>item.fresh_until - <double>ns) / 1e9,
-                    None if item.keep_until == FC_CACHE_NEVER else (<double>item.keep_until - <double>ns) / 1e9,
-                )
+            # A read fails if another process has changed the entry since it was found.
+            if not fc_cache_read_meta(&self.c, &item, PyBytes_AS_STRING(meta)):
+                continue
+            if not fc_cache_read(&self.c, &item, 0, PyBytes_AS_STRING(value), item.value_len):
+                continue
+            fc_cache_count(&self.c, True)
+            age = (<double>ns - <double>item.stored) / 1e9
+            ttl = seconds_until(item.fresh_until, ns)
+            keep = seconds_until(item.keep_until, ns)
+            return Entry(value, meta, item.flags, item.state == FC_CACHE_FRESH, age, ttl, keep)
         fc_cache_count(&self.c, False)
         return None
 

@@ -291,7 +291,9 @@ cdef class Log:
         if self.owns_disk:
             directories.require(location, directories.Format.LOG, FormatError)
         core.disk = Disk(location) if self.owns_disk else location
-        core.threaded = not isinstance(location, SimDisk) if threaded is None else threaded
+        if threaded is None:
+            threaded = not isinstance(location, SimDisk)
+        core.threaded = threaded
         options.threaded = core.threaded
         if isinstance(location, SimDisk) and not options.threaded:
             options.salt_seed = (<SimDisk>location).stream()
@@ -583,12 +585,18 @@ cdef object report_of(fc_wal *w):
     cdef fc_wal_pos end = fc_wal_end(w)
     cdef int i
     fc_wal_get_report(w, &r)
-    times = [(fc_hist_floor(FC_WAL_SYNC_US, i + 1) / 1e6, r.sync_us[FC_HIST_FIRST + i])
-             for i in range(FC_WAL_SYNC_CELLS - FC_HIST_FIRST) if r.sync_us[FC_HIST_FIRST + i] > 0]
+    times = []  # The upper bound in seconds and the count of each histogram bucket that is not empty.
+    for i in range(FC_WAL_SYNC_CELLS - FC_HIST_FIRST):
+        count = r.sync_us[FC_HIST_FIRST + i]
+        if count > 0:
+            times.append((fc_hist_floor(FC_WAL_SYNC_US, i + 1) / 1e6, count))
+    torn_file = None
+    torn_offset = None
+    if r.torn_bytes:
+        torn_file = (<bytes>r.torn_name).decode()
+        torn_offset = r.torn_offset
     return LogReport(r.first, r.end, end, r.records, r.torn_bytes, r.appends, r.bytes, r.batches, r.syncs,
-                     r.sync_ns_total / 1e9, r.sync_ns_max / 1e9, tuple(times),
-                     (<bytes>r.torn_name).decode() if r.torn_bytes else None, r.torn_offset if r.torn_bytes else None,
-                     bool(r.full))
+                     r.sync_ns_total / 1e9, r.sync_ns_max / 1e9, tuple(times), torn_file, torn_offset, bool(r.full))
 
 
 cdef object warn_if_torn_tail(fc_wal *w, str display_path):

@@ -322,9 +322,10 @@ class Client(Commands):
             "hostname": socket.gethostname(),
             "pid": os.getpid(),
             "labels": ["python"],
-            **({"wid": self.wid} if self.wid else {}),
-            **(self._hello() if callable(self._hello) else self._hello),
         }
+        if self.wid:
+            hello["wid"] = self.wid
+        hello.update(self._hello() if callable(self._hello) else self._hello)
         # Split the timeout among the brokers, so that one unresponsive broker leaves time to try the others.
         timeout = max(self.timeout / len(self.addresses), min(self.timeout / 2, ATTEMPT_SECONDS_MIN))
         return self.addresses[0], hello, timeout
@@ -375,9 +376,9 @@ class _Retries:
                 raise error
             return 0.0
         tried_all = self._failures % len(client.addresses) == 0
-        if time.monotonic() + pause * tried_all >= self._deadline or (
-            self._command in NON_RETRYABLE and (connection.was_opened or tried_all)
-        ):
+        next_attempt_at = time.monotonic() + (pause if tried_all else 0)
+        must_not_repeat = self._command in NON_RETRYABLE and (connection.was_opened or tried_all)
+        if next_attempt_at >= self._deadline or must_not_repeat:
             brokers = describe(sorted(client.addresses, key=str))
             raise UnavailableError(f"no response from the task queue at {brokers}: {error}")
         if not tried_all:

@@ -167,7 +167,7 @@ class Encoder:
 
     def _encode_dict(self, value: dict[Any, Any], depth: int) -> Any:
         is_object = TAG not in value and all(type(key) is str and is_plain(key) for key in value)
-        depth += 1 if is_object else 3
+        depth += 1 if is_object else 3  # A tagged list of pairs nests its items more deeply than an object does.
         pairs = []
         for key, item in value.items():
             try:
@@ -275,8 +275,9 @@ class Decoder:
             )
         self._saw_tags = True
         try:
-            state = self._decode(msgspec.json.decode(_read_base64(state)) if converter.secret else state)
-            return converter.load(state)
+            if converter.secret:
+                state = msgspec.json.decode(_read_base64(state))
+            return converter.load(self._decode(state))
         except ValuePathError as error:
             if not converter.secret:
                 raise

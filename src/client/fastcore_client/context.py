@@ -146,7 +146,8 @@ class Context:
         """Run a step like `step`, without blocking the event loop. What `function` returns is awaited if possible."""
 
         async def call() -> Any:
-            return await result if inspect.isawaitable(result := function(*args, **kwargs)) else result
+            result = function(*args, **kwargs)
+            return await result if inspect.isawaitable(result) else result
 
         if (steps := self._get_steps()) is None:
             return await call()

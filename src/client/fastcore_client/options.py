@@ -127,7 +127,8 @@ class Options(Struct, frozen=True, kw_only=True):
             check_name(self.id, "the job id")
         check_name(self.queue, "the queue name")
         for name in ("unique_key", "limit_key"):
-            if (key := getattr(self, name)) is not None and not callable(key):
+            key = getattr(self, name)
+            if key is not None and not callable(key):
                 check_key(key, name)
         if self.unique_for is None and (self.unique_key is not None or self.unique_until != "success"):
             raise ValueError(
@@ -154,7 +155,9 @@ class Options(Struct, frozen=True, kw_only=True):
                 if not minimum <= value <= maximum:
                     raise ValueError(f"{name} must be from {minimum} to {maximum}, not {value!r}")
         for name, bounds in DURATION_RANGES.items():
-            if (value := getattr(self, name)) is not None and not (name == "track" and isinstance(value, bool)):
+            value = getattr(self, name)
+            is_switch = name == "track" and isinstance(value, bool)
+            if value is not None and not is_switch:
                 force_setattr(self, name, to_seconds(value, name, *bounds))
         if isinstance(self.expires, datetime):
             to_timestamp(self.expires, "expires")
@@ -177,7 +180,11 @@ class Options(Struct, frozen=True, kw_only=True):
         0 means not at all, 1 means the default duration, and higher values are seconds. Because 1 is reserved, a
         duration of one second or less is sent as 2.
         """
-        return int(self.track) if self.track is True or not self.track else max(2, math.ceil(self.track))
+        if not self.track:
+            return 0
+        if self.track is True:
+            return 1
+        return max(2, math.ceil(self.track))
 
     def static_custom(self, name: str) -> dict[str, Any]:
         """Return the job metadata (the `custom` field) that is the same for all jobs of the task called `name`."""
@@ -250,10 +257,11 @@ def parse_rate(rate: float | str) -> tuple[int, float]:
     count = rate
     period = 1.0
     if isinstance(rate, str):
-        if (found := _RATE.fullmatch(rate.lower())) is None or found[3] not in _RATE_UNITS:
+        found = _RATE.fullmatch(rate.lower())
+        if found is None or found[3] not in _RATE_UNITS:
             raise ValueError(f"rate must be like '100/minute' or '10 per 15 s', in s, m, h, d or w, not {rate!r}")
-        count = found[1]
-        period = float(found[2] or 1) * _RATE_UNITS[found[3]]
+        count, number_of_units, unit = found.groups()
+        period = float(number_of_units or 1) * _RATE_UNITS[unit]
     if not (0 < float(count) < math.inf and period):
         raise ValueError(f"the task's rate must be positive, not {rate!r}")
     # A fraction becomes whole jobs in a longer period: 0.1 per second is one in ten seconds.

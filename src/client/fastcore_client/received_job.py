@@ -64,4 +64,6 @@ class ReceivedJob(Struct):
     @property
     def failures(self) -> int:
         """The number of earlier failures that count against `retry`."""
-        return 0 if self.failure is None or self.failure.uncounted else self.failure.retry_count + 1
+        if self.failure is None or self.failure.uncounted:
+            return 0
+        return self.failure.retry_count + 1

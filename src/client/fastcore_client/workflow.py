@@ -87,7 +87,11 @@ class _Enqueueable(Generic[H]):
         app = self._find_app()
         if app is None:
             return self.build()[1]
-        start = time_after(app.clock(), in_) if in_ is not None else None if at is None else to_timestamp(at)
+        start = None
+        if in_ is not None:
+            start = time_after(app.clock(), in_)
+        elif at is not None:
+            start = to_timestamp(at)
         job, handle = self.build(start, app)
         handle.created = yield from app.send_op(job, connection)
         return handle
@@ -201,12 +205,15 @@ class Workflow(_Enqueueable[WorkflowHandle[R]], Generic[R]):
         own_app = self._find_app()
         app = app or own_app
         custom = {"name": self._name or repr(self)[:200], "result": result, **options.static_custom("")}
-        # The token lets the broker recognize a resent request, which would otherwise start the workflow again.
-        custom |= new_enqueue_token(app.timeout) if app else {}
+        if app:
+            # The token lets the broker recognize a resent request, which would otherwise start the workflow again.
+            custom |= new_enqueue_token(app.timeout)
         start = None if at is None else format_time(at)
         job = Job(jid=options.id or new_jid(), jobtype=WORKFLOW_JOBTYPE, args=steps, at=start, custom=custom)
         _check_limits(job)
-        return job, WorkflowHandle(app, job.jid) if app else WorkflowHandle.without_jobs(job.jid, _empty_result(steps))
+        if not app:
+            return job, WorkflowHandle.without_jobs(job.jid, _empty_result(steps))
+        return job, WorkflowHandle(app, job.jid)
 
     def _compile(self, steps: list[dict[str, Any]], edges: Edges, at: float | None) -> int:
         """Append the steps, of which those that start first get `edges`. Return the number of the result's step."""
@@ -280,8 +287,13 @@ def _empty_result(steps: list[dict[str, Any]]) -> list[Any]:
 
 def _flatten(parts: tuple[Any, ...], kind: type[Workflow[Any]]) -> Iterator[Any]:
     """Yield the arguments of `chain` or `group`, replacing each workflow of the same `kind` with its parts."""
-    for part in parts[0] if len(parts) == 1 and isinstance(parts[0], Iterable) else parts:
-        yield from part._parts if isinstance(part, kind) and part.workflow_options is None else [part]
+    is_one_iterable = len(parts) == 1 and isinstance(parts[0], Iterable)
+    arguments = parts[0] if is_one_iterable else parts
+    for part in arguments:
+        if isinstance(part, kind) and part.workflow_options is None:
+            yield from part._parts
+        else:
+            yield part
 
 
 def chain(*steps: Part[Any] | Iterable[Part[Any]]) -> Workflow[Any]:

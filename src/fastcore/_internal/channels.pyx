@@ -216,7 +216,8 @@ cdef class Channels:
             exception that `publish` would raise, or ChannelsError if there are too many channels.
         """
         cdef fc_channels_position position
-        cdef bytes name, head, publisher_name = encode_name(publisher)
+        cdef bytes name, head
+        cdef bytes publisher_name = encode_name(publisher)
         cdef fc_publication p = describe(before, after, tail, ttl, publisher_name)
         cdef uint64_t now = now_ms()
         p.history = history
@@ -233,7 +234,10 @@ cdef class Channels:
                 p.head = slice_of(head)
             try:
                 check(fc_channels_publish(&self.c, slice_of(name), &p, now, &position), channel)
-                outcomes.append((position.offset if history else 0, position.epoch if history else 0))
+                if history:
+                    outcomes.append((position.offset, position.epoch))
+                else:
+                    outcomes.append((0, 0))
             except (ChannelsError, TimeoutError, ValueError) as error:
                 outcomes.append(error)
         return outcomes

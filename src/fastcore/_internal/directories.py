@@ -77,13 +77,12 @@ def identify(path: AnyPath) -> Format | None:
         return Format.INCOMPLETE_RESTORE
     if has(r"MANIFEST-\d+", b"fcman") or has("CURRENT", rb"MANIFEST-\d+ [0-9a-f]{8}\n") or has(r"\d{6,}\.tbl"):
         return Format.STORE
-    if (
-        has(r"\d+-[0-9a-f]{16}\.copy|(snapshot-\d+|available)\.expected")
-        or has(r"repair-backup-\d+|repair\.pending")
-        or has("node", rb"[0-9a-f]{40}\Z")
-        or has(r"cluster\.json", rb'\{"node":')
-        or (has(r"node|cluster\.json|available") and has(r"wal\.lock"))
-    ):
+    has_snapshots = has(r"\d+-[0-9a-f]{16}\.copy|(snapshot-\d+|available)\.expected")
+    if has_snapshots or has(r"repair-backup-\d+|repair\.pending"):
+        return Format.KV
+    if has("node", rb"[0-9a-f]{40}\Z") or has(r"cluster\.json", rb'\{"node":'):
+        return Format.KV
+    if has(r"node|cluster\.json|available") and has(r"wal\.lock"):
         return Format.KV
     if has(LOG_FILE):
         return Format.STORE if has("LOCK") else Format.LOG

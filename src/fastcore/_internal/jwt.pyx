@@ -231,11 +231,14 @@ cpdef object numeric_date(dict claims, str name):
     Raises:
         CredentialError: The claim is not a finite number.
     """
-    if (value := claims.get(name, claims)) is claims:
+    value = claims.get(name, claims)  # The dict itself stands for an absent claim, because None is an invalid one.
+    if value is claims:
         return None
     try:
-        if (type(value) is int or type(value) is float) and isfinite(seconds := float(value)):
-            return seconds
+        if type(value) is int or type(value) is float:
+            seconds = float(value)
+            if isfinite(seconds):
+                return seconds
     except OverflowError:
         pass
     raise CredentialError("malformed", f"the claim {name} must be a Unix time in seconds")

@@ -170,6 +170,20 @@ cdef dict read_histogram(const uint64_t *cells):
             for i in range(FC_WAL_SYNC_CELLS - FC_HIST_FIRST) if cells[FC_HIST_FIRST + i] > 0}
 
 
+cdef int errno_of(int error) except -1:
+    """Return the errno for a negative error code. The library's own codes are -10000 and below, and become EIO."""
+    return -error if error > -10000 else errno.EIO
+
+
+cdef int errno_of_open(int error) except -1:
+    """Return the errno for an error of fc_kvserver_open, so that callers can recognize a lock and corruption."""
+    if error == FC_WAL_ELOCKED:
+        return errno.EAGAIN
+    if error in (FC_WAL_ECORRUPT, FC_STORE_ECORRUPT, FC_DISK_SHORT):
+        return errno.EILSEQ
+    return errno_of(error)
+
+
 @cython.final
 @cython.no_gc_clear  # __dealloc__ uses self.disk and self.reactor, so the garbage collector must not clear them first.
 cdef class Node:
@@ -318,13 +332,11 @@ cdef class Node:
         with nogil:
             error = fc_kvserver_open(disk, &settings, &open_error, &self.s)
         if error < 0:
-            number = errno.EAGAIN if error == FC_WAL_ELOCKED else -error if error > -10000 else errno.EIO
-            if error in (FC_WAL_ECORRUPT, FC_STORE_ECORRUPT, FC_DISK_SHORT):
-                number = errno.EILSEQ
-            raise OSError(number, open_error.text.decode(errors="replace"), os.fspath(path))
+            raise OSError(errno_of_open(error), open_error.text.decode(errors="replace"), os.fspath(path))
         self.disk.pin()
 
     cdef int store_rules(self, rules) except -1:
+        """Copy (prefix, read, write) tuples to a C array, in which -1 stands for a level that a rule does not set."""
         self.prefixes = [prefix.encode() if isinstance(prefix, str) else bytes(prefix) for prefix, _, _ in rules]
         self.rules = <fc_kv_rule *>malloc((len(self.prefixes) + 1) * sizeof(fc_kv_rule))
         if self.rules == NULL:
@@ -569,7 +581,9 @@ cdef class Node:
         if slices == NULL or call == NULL or not texts:
             free(slices)
             free(call)
-            raise ValueError("args must contain a command name") if not texts else MemoryError()
+            if not texts:
+                raise ValueError("args must contain a command name")
+            raise MemoryError()
         for i, text in enumerate(texts):
             slices[i] = fc_slice(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
         call.call.on_reply = on_reply
@@ -617,7 +631,7 @@ cdef class Node:
         error = fc_kvserver_stop(s)
         if error < 0:
             raise OSError(
-                -error if error > -10000 else errno.EIO,
+                errno_of(error),
                 "cannot persist the last writes to disk while stopping the node", self.disk.root
             )
 

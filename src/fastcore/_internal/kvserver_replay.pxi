@@ -120,7 +120,7 @@ def crdt_is_permanent(bytes state not None):
 
 cdef int check_log(int error) except -1:
     if error < 0:
-        number = errno.ENOTSUP if error == FC_WAL_EFORMAT else -error if error > -10000 else errno.EIO
+        number = errno.ENOTSUP if error == FC_WAL_EFORMAT else errno_of(error)
         raise OSError(number, fc_wal_strerror(error).decode())
     return 0
 

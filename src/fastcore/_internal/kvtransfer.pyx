@@ -133,13 +133,20 @@ cdef class Batcher:
             self.end_batch()  # A snapshot may repeat a key, and its last value counts.
             self.ready.append(LargeValue(self.target, key.p[:key.n], expires_ms, payload.p[:payload.n]))
             return 0
-        fc_resp_put_aggregate(&self.out, b"*", 4 + (expires_ms != 0) + self.replace)
+        cdef size_t arguments = 4
+        if expires_ms:
+            arguments += 1
+        if self.replace:
+            arguments += 1
+        fc_resp_put_aggregate(&self.out, b"*", arguments)
         fc_resp_put_raw(&self.out, b"$7\r\nRESTORE\r\n", 13)
         fc_resp_put_blob(&self.out, key.p, key.n)
         fc_resp_put_blob(&self.out, digits, fc_resp_format_integer(digits, <int64_t>expires_ms))
         fc_resp_put_blob(&self.out, payload.p, payload.n)
-        fc_resp_put_raw(&self.out, b"$6\r\nABSTTL\r\n", 12 if expires_ms else 0)
-        fc_resp_put_raw(&self.out, b"$7\r\nREPLACE\r\n", 13 if self.replace else 0)
+        if expires_ms:
+            fc_resp_put_raw(&self.out, b"$6\r\nABSTTL\r\n", 12)
+        if self.replace:
+            fc_resp_put_raw(&self.out, b"$7\r\nREPLACE\r\n", 13)
         self.count += 1
         if self.out.n >= self.batch_bytes:
             self.end_batch()

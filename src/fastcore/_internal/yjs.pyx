@@ -245,6 +245,7 @@ cdef class Document:
     # Apply the structs of an update in dependency order, and the pending ones that it unblocks. When both kinds are
     # ready, the update's own go first, so that loading the stored updates gives the same document.
     cdef int integrate(self, Update update, Change change) except -1:
+        """Apply the runs of `update`, and the pending ones that they unblock. Keep those that stay blocked pending."""
         cdef Run run
         cdef list runs = list(update.runs)
         cdef list ready = list(range(len(runs)))  # A heap of indexes into `runs`.
@@ -256,7 +257,8 @@ cdef class Document:
             run = runs[index]
             try:
                 if stop := self.advance(run, change):
-                    heappush(blocked.setdefault(stop[0], []), (stop[1], stop[2], index))
+                    missing_client, missing, resume = stop
+                    heappush(blocked.setdefault(missing_client, []), (missing, resume, index))
             except MalformedError as error:
                 # Drop the rest of a run that is nested too deeply, unless its sender can be told.
                 if isinstance(error, TooLargeError) or (index < len(update.runs) and not change.is_stored):
@@ -264,9 +266,10 @@ cdef class Document:
             client = <object>run.client
             clock = self.clock(client)
             while (waiting := blocked.get(client)) and waiting[0][0] < clock:
-                heappush(ready, heappop(waiting)[2])
+                _, _, unblocked = heappop(waiting)
+                heappush(ready, unblocked)
             while (waiting := self.awaited.get(client)) and waiting[0][0] < clock:
-                released = heappop(self.modify_awaited(client, change))[1]
+                _, released = heappop(self.modify_awaited(client, change))
                 self.pending.remove(released)
                 change.released.append(released)
                 heappush(ready, len(runs))
@@ -340,7 +343,10 @@ cdef class Document:
         cdef int index
         for index in range(header.count):
             target = header.targets[index]
-            history = own if own is not None and own.client == target.client else self.histories.get(target.client)
+            if own is not None and own.client == target.client:
+                history = own
+            else:
+                history = self.histories.get(target.client)
             if history is None or target.clock >= history.end:
                 return target.client, target.clock
             work(2)

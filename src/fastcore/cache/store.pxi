@@ -53,7 +53,8 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
     cdef uint32_t i, other
     cdef PyObject *old_key = NULL
     cdef PyObject *old_value = NULL
-    if not (self.measure(value, &size) if t.sized else t.limit >= 1):
+    cdef bint fits = self.measure(value, &size) if t.sized else t.limit >= 1
+    if not fits:
         self.purge_expired()   # cachetools calls `expire` before it checks the size.
         if flags & LENIENT:
             return 0
@@ -84,6 +85,7 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
     if i != 0 and flags & KEEP:
         touch(t, i)
     elif i == 0 and not t.sized and t.used >= t.limit and self.on_evict is None:
+        # A full cache without sizes or a callback gives its least recently used entry directly to the new item.
         self.evictions += 1
         self.insertions += 1
         i = t.entries[END].newer
@@ -93,7 +95,7 @@ cdef int store(Cache self, object key, object value, object ttl, int flags, PyOb
         if t.timed:
             schedule(t, i, at, ttl is not None and at != now + self.default_ttl)
     else:
-        while True:
+        while True:  # Remove items until the new one fits: first expired ones, then the least recently used.
             if not t.sized:
                 if i != 0 or t.used < t.limit:
                     break

@@ -50,9 +50,10 @@ cdef class Timer:
     cdef double number(self, object instant) except? -1.0:
         cdef double found
         if not self.plain and self.origin is None:
-            self.plain = isinstance(instant, float) or (
-                instant.bit_length() <= EXACT_BITS if isinstance(instant, int) else hasattr(instant, "__float__")
-            )
+            if isinstance(instant, int):
+                self.plain = instant.bit_length() <= EXACT_BITS
+            else:
+                self.plain = isinstance(instant, float) or hasattr(instant, "__float__")
             if not self.plain:
                 self.origin = instant
         if self.plain:

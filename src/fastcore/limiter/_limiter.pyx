@@ -271,7 +271,8 @@ cdef class RateLimiter:
         str on_table_full not None="closed",
     ):
         cdef fc_hash_key random
-        cdef bytes seed = os.urandom(16), scope
+        cdef bytes seed = os.urandom(16)
+        cdef bytes scope
         if burst is not None and not burst and not isinstance(burst, bool):
             raise ValueError(f"burst must be at least 1, not {burst!r}")
         self.quota = Quota(rate, period, 0 if burst is None else burst)
@@ -332,6 +333,8 @@ cdef class RateLimiter:
                 f"cannot open the rate limiter: shared memory section {section!r} has an incompatible layout or "
                 "capacity"
             )
+        # Derive a hash seed for each type of key from the table's random key, which all processes have in common. Two
+        # limiters therefore share their counts if they have the same name or, without a name, the same quota.
         scope = (f"name {name}" if name else f"quota {quota}").encode()
         for kind in range(4):
             first = bytes([kind, 0]) + scope

@@ -158,11 +158,14 @@ cdef class Iterator(Exclusive):
         return 0
 
     cdef Py_ssize_t collect(self, bint forward) except -1:
+        """Replace `items` with the next chunk in this direction, and return its length, which is 0 at the end."""
         cdef fc_view *v = self.view
         cdef list items = []
-        cdef bytes skip, nearest = None, farthest
+        cdef bytes skip, farthest
+        cdef bytes nearest = None
         cdef size_t used = 0
-        cdef Py_ssize_t n = 0, max_entries
+        cdef Py_ssize_t n = 0
+        cdef Py_ssize_t max_entries
         cdef int this_end = VIEW_LAST if forward else VIEW_FIRST
         # Resuming the scan later requires the first and last key of this chunk. They can be taken from the fetched
         # items if those contain complete keys. Otherwise they are copied separately.

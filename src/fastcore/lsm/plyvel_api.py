@@ -56,12 +56,15 @@ def translate_options(options: dict[str, Any]) -> dict[str, Any]:
 def format_property(stats: StoreStats, name: bytes) -> bytes | None:
     """Return the LevelDB property `name`, totaled over all keyspaces, or None if there is no such property."""
     keyspaces = stats.keyspaces.values()
-    levels = [
-        (sum(level.tables for level in same), sum(level.bytes for level in same))
-        for same in zip(*(keyspace.levels for keyspace in keyspaces), strict=True)
-    ]
-    if (match := re.fullmatch(rb"leveldb\.num-files-at-level(\d+)", name)) and int(match[1]) < len(levels):
-        return b"%d" % levels[int(match[1])][0]
+    levels = []  # The number of tables and their size in bytes, for each level.
+    for same in zip(*(keyspace.levels for keyspace in keyspaces), strict=True):
+        tables = sum(level.tables for level in same)
+        size = sum(level.bytes for level in same)
+        levels.append((tables, size))
+    match = re.fullmatch(rb"leveldb\.num-files-at-level(\d+)", name)
+    if match and int(match[1]) < len(levels):
+        tables, _ = levels[int(match[1])]
+        return b"%d" % tables
     if name == b"leveldb.approximate-memory-usage":
         return b"%d" % (stats.cache.bytes + sum(each.memtable_bytes + each.table_memory for each in keyspaces))
     if name == b"leveldb.stats":

@@ -138,7 +138,9 @@ cdef class Store(Writer):
         o.create = create_if_missing
         o.must_create = error_if_exists
         from fastcore.lsm.plyvel_api import translate_options
-        options = translate_options(options if cache_bytes is None else {**options, "cache_bytes": cache_bytes})
+        if cache_bytes is not None:
+            options = {**options, "cache_bytes": cache_bytes}
+        options = translate_options(options)
         o.cache_bytes = checked_uint(options.pop("cache_bytes", o.cache_bytes), "cache_bytes", 1 << 50)
         o.log_bytes_max = checked_uint(log_bytes_max, "log_bytes_max", 1 << 50)
         o.log.segment_bytes = segment_bytes
@@ -150,7 +152,9 @@ cdef class Store(Writer):
         if self.owns_disk:
             directories.require(location, directories.Format.STORE, FormatError)
         core.disk = Disk(location, create=create_if_missing) if self.owns_disk else location
-        core.threaded = not isinstance(location, SimDisk) if threaded is None else threaded
+        if threaded is None:
+            threaded = not isinstance(location, SimDisk)
+        core.threaded = threaded
         o.threaded = core.threaded
         if isinstance(location, SimDisk) and not o.threaded:
             o.seed = (<SimDisk>location).stream()

@@ -20,7 +20,12 @@ cdef Durability level_of(object durability, bint sync) except? MEMORY:
 
 
 cdef inline unsigned int flags_of(Durability level, bint urgent) noexcept:
-    return (FC_WRITE_UNSYNCED if level == WRITTEN else 0) | (FC_WRITE_URGENT if urgent else 0)
+    cdef unsigned int flags = 0
+    if level == WRITTEN:
+        flags |= FC_WRITE_UNSYNCED
+    if urgent:
+        flags |= FC_WRITE_URGENT
+    return flags
 
 
 @cython.no_gc_clear

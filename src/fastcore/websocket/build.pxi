@@ -101,7 +101,12 @@ def build_frame(int opcode, payload=b"", *, mask=None, bint fin=True, bint rsv1=
         next_mask_key(&key)
     elif masked:
         key = key_of(mask)
-    return frame(opcode | (FC_WS_FIN if fin else 0) | (FC_WS_RSV1 if rsv1 else 0), p, n, &key if masked else NULL)
+    cdef int first_byte = opcode
+    if fin:
+        first_byte |= FC_WS_FIN
+    if rsv1:
+        first_byte |= FC_WS_RSV1
+    return frame(first_byte, p, n, &key if masked else NULL)
 
 
 cdef uint32_t key_of(object mask) except? 0:
@@ -205,10 +210,13 @@ cdef class Encoder:
             raise ValueError(f"compress_min_bytes must be from 0 to 2**62, not {compress_min_bytes!r}")
         self.client = role == "client"
         if deflate is not None:
-            deflater = new_deflater(
-                deflate.params.client_max_window_bits if self.client else deflate.params.server_max_window_bits,
-                not (deflate.params.client_no_context_takeover if self.client
-                     else deflate.params.server_no_context_takeover), keep_memory, level, mem_level)
+            if self.client:
+                window_bits = deflate.params.client_max_window_bits
+                keeps_context = not deflate.params.client_no_context_takeover
+            else:
+                window_bits = deflate.params.server_max_window_bits
+                keeps_context = not deflate.params.server_no_context_takeover
+            deflater = new_deflater(window_bits, keeps_context, keep_memory, level, mem_level)
         fc_deflater_free(self.deflater)
         self.deflater = deflater
         self.deflate = deflate
@@ -259,9 +267,12 @@ cdef class Encoder:
             next_mask_key(&o.key)
         if first:
             compressed = self.deflater != NULL and compress and (o.n >= self.compress_min or not last)
-        o.byte0 = (opcode if first else FC_WS_CONTINUATION) | (FC_WS_FIN if last else 0)
+        o.byte0 = opcode if first else FC_WS_CONTINUATION
+        if last:
+            o.byte0 |= FC_WS_FIN
         if compressed:
-            o.byte0 |= FC_WS_RSV1 if first else 0
+            if first:
+                o.byte0 |= FC_WS_RSV1
             self.compress_fragment(o, last)
         self.open = 0 if last else opcode
         self.open_compressed = compressed and not last

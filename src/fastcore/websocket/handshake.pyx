@@ -228,7 +228,9 @@ cdef list read_protocols(dict fields):
     value = fields.get(b"sec-websocket-protocol")
     if not value:
         return []
-    return split_list(value) if value.count(b",") < PROTOCOLS_MAX and is_protocol_list(value) else None
+    if value.count(b",") >= PROTOCOLS_MAX or not is_protocol_list(value):
+        return None
+    return split_list(value)
 
 
 cdef list read_extensions(dict fields):
@@ -236,7 +238,9 @@ cdef list read_extensions(dict fields):
     value = fields.get(b"sec-websocket-extensions")
     if value is None:
         return []
-    return (split_list(value) or None) if len(value) <= EXTENSIONS_BYTES_MAX and is_extension_list(value) else None
+    if len(value) > EXTENSIONS_BYTES_MAX or not is_extension_list(value):
+        return None
+    return split_list(value) or None
 
 
 cdef list checked_protocols(object protocols):
@@ -346,7 +350,8 @@ def server_handshake(str method not None, headers, *, str http_version not None=
         raise handshake_error("no_upgrade")
     if fields.get(b"sec-websocket-version") != b"13":
         raise handshake_error("bad_version")
-    if not is_key(key := fields.get(b"sec-websocket-key", b"")):
+    key = fields.get(b"sec-websocket-key", b"")
+    if not is_key(key):
         raise handshake_error("bad_key")
     if (offered := read_protocols(fields)) is None:
         raise handshake_error("bad_protocols")
@@ -408,11 +413,16 @@ def client_handshake(key, int status, headers, *, protocols=(), Deflate deflate=
     if fields.get(b"sec-websocket-accept") != accept:
         raise handshake_error("bad_accept", False)
     protocol = fields.get(b"sec-websocket-protocol")
-    if protocol is not None and (protocol := protocol.strip(b" \t")) not in offered:
-        raise handshake_error("bad_protocols", False)
+    if protocol is not None:
+        protocol = protocol.strip(b" \t")
+        if protocol not in offered:
+            raise handshake_error("bad_protocols", False)
     agreed = None
-    if (extensions := read_extensions(fields)) != []:
-        response = read_parameters(extensions[0]) if extensions and len(extensions) == 1 else None
+    extensions = read_extensions(fields)
+    if extensions is None or len(extensions) > 1:
+        raise handshake_error("bad_extensions", False)
+    if extensions:
+        response = read_parameters(extensions[0])
         if response is None or deflate is None or not satisfies(response, deflate.params):
             raise handshake_error("bad_extensions", False)
         agreed = combine(deflate.params, response)

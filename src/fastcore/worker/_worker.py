@@ -274,18 +274,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self.reactor = Reactor(client_bytes=0 if self.service is None else SERVICE_CLIENT_BYTES)
         self.reactor.start()
         _isolate_from_forks(self.reactor)
-        listeners: list[socket.socket] = list(self.sockets)
         rejections = RejectionReporter(self.reactor, self.metrics, self.log.error_log)
-        service_listeners = self.service.start(self, self.reactor, listeners) if self.service is not None else []
-        wsgi_listeners = [listener for listener in listeners if listener not in service_listeners]
-        if self.service is not None:
-            for listener in wsgi_listeners:
-                _restrict_to_owner(listener, self.log)
-        if wsgi_listeners:
-            self.server = wsgi_server(self, self.reactor)
-            parse = functools.partial(parse_proxy_header, self.cfg) if is_set(self.cfg, "proxy_protocol") else None
-            for listener in wsgi_listeners:
-                self.server.listen(listener, self.tls, admin=self.service is not None, parse_proxy_header=parse)
+        self._start_listening(self.reactor)
         logstream.publish_drops(self.metrics)
         self._announce_start()
         try:
@@ -302,6 +292,22 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             if self.service is not None:
                 self.service.stop()
             logstream.publish_drops(self.metrics)
+
+    def _start_listening(self, reactor: Reactor) -> None:
+        """Start the service, if there is one, and serve the WSGI application on the listeners that it leaves."""
+        listeners: list[socket.socket] = list(self.sockets)
+        wsgi_listeners = listeners
+        if self.service is not None:
+            service_listeners = self.service.start(self, reactor, listeners)
+            wsgi_listeners = [listener for listener in listeners if listener not in service_listeners]
+            for listener in wsgi_listeners:
+                _restrict_to_owner(listener, self.log)
+        if not wsgi_listeners:
+            return
+        self.server = wsgi_server(self, reactor)
+        parse = functools.partial(parse_proxy_header, self.cfg) if is_set(self.cfg, "proxy_protocol") else None
+        for listener in wsgi_listeners:
+            self.server.listen(listener, self.tls, admin=self.service is not None, parse_proxy_header=parse)
 
     def _apply_settings(self) -> list[str]:
         """Set up TLS, and return the settings that require gunicorn's HTTP code. Exit if the settings cannot work."""
@@ -361,6 +367,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         return time_left
 
     def _drain(self, time_left: Callable[[], float]) -> None:
+        """Stop accepting connections, and wait for the work in progress. Abort it when no time is left."""
         idle = gevent.event.Event()
         if self.server is not None:
             self.server.drain(idle.set)
@@ -373,25 +380,21 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
                 listener.close()
         while (left := time_left()) > 0:
             self.notify()
-            if self.service is not None:
-                has_work = not self.service.drained()
-            else:  # The application may still be running for a client that has disconnected.
-                has_work = self.server is not None and self.server.active > 0
-            if not has_work and (self.server is None or idle.is_set()):
-                return
-            if has_work:
+            if self._has_work():
                 gevent.sleep(SERVICE_POLL)
+            elif self.server is None or idle.is_set():
+                return
             else:
                 idle.wait(min(left, 1.0))
         self.log.warning("Worker graceful timeout (pid:%s)", self.pid)
         if self.server is not None:
-            self.server.stop()
-            gevent.sleep(0)  # Let blocked request greenlets see the disconnect.
-            for greenlet in self.server.greenlets:
-                gevent.kill(greenlet)
-            deadline = time.monotonic() + CLEANUP_SECONDS
-            while self.server.greenlets and time.monotonic() < deadline:
-                gevent.sleep(SERVICE_POLL)
+            _abort_requests(self.server)
+
+    def _has_work(self) -> bool:
+        if self.service is not None:
+            return not self.service.drained()
+        # The application may still be running for a client that has disconnected.
+        return self.server is not None and self.server.active > 0
 
     def limit_reached(self) -> None:
         """Begin a graceful shutdown after `max_requests`, so that the master starts a new worker."""
@@ -399,6 +402,17 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             self.log.info("Autorestarting worker after current request.")
             self.alive = False
             self._stopping.set()
+
+
+def _abort_requests(server: WSGIServer) -> None:
+    """Close the connections, kill the requests that are still running, and give them CLEANUP_SECONDS to end."""
+    server.stop()
+    gevent.sleep(0)  # Let blocked request greenlets see the disconnect.
+    for greenlet in server.greenlets:
+        gevent.kill(greenlet)
+    deadline = time.monotonic() + CLEANUP_SECONDS
+    while server.greenlets and time.monotonic() < deadline:
+        gevent.sleep(SERVICE_POLL)
 
 
 def _isolate_from_forks(reactor: Reactor) -> None:

@@ -91,7 +91,8 @@ def _client_timeout(variable: str) -> float:
     """Read a timeout in seconds from the environment variable, or return the default. Raises ValueError if invalid."""
     text = os.environ.get(variable)
     with contextlib.suppress(ValueError):
-        if (seconds := CLIENT_TIMEOUT_SECONDS if text is None else float(text)) >= 0:
+        seconds = CLIENT_TIMEOUT_SECONDS if text is None else float(text)
+        if seconds >= 0:
             return seconds
     raise ValueError(f"{variable} must be a number of seconds, or 0 for no limit, not {text!r}")
 

@@ -97,7 +97,9 @@ def is_json_type(annotation: Any, depth: int = 0) -> bool:
     if origin in (dict, Mapping) and args and args[0] not in (str, Any):
         return False
     is_json = origin in _UNIONS or (origin or annotation) in _JSON_CLASSES
-    return is_json and depth < 8 and all(is_json_type(arg, depth + 1) for arg in args)  # An alias may be recursive.
+    if not is_json or depth >= 8:  # An alias may be recursive.
+        return False
+    return all(is_json_type(arg, depth + 1) for arg in args)
 
 
 def _checked_class(cls: Any) -> Any:
@@ -130,6 +132,7 @@ def compile_check(annotation: Any, compiled: dict[int, tuple[Any, Check]] | None
 
 
 def _compile(annotation: Any, compile_inner: Callable[[Any], Check]) -> Check:
+    """Return a function that raises ValuePathError for a value that does not match `annotation`."""
     origin = get_origin(annotation)
     args = get_args(annotation)
     cls = origin or annotation
@@ -158,7 +161,8 @@ def _compile(annotation: Any, compile_inner: Callable[[Any], Check]) -> Check:
                 try:
                     return choice(value)
                 except ValuePathError as error:
-                    deepest = error if error.path else deepest
+                    if error.path:  # The value has this choice's type, so its error is the more precise one.
+                        deepest = error
             raise deepest or mismatch(value)
 
         return check_union
@@ -175,6 +179,7 @@ def _compile(annotation: Any, compile_inner: Callable[[Any], Check]) -> Check:
 
 
 def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any], Check]) -> Check | None:
+    """Return a function that checks the items of a container of type `cls[*args]`, or None if they are not checked."""
     if _is_typed_dict(cls):
         fields = {name: compile_inner(annotation) for name, annotation in _field_annotations(cls).items()}
         # If annotations are strings, TypedDict wrongly lists NotRequired keys in `__required_keys__`. Exclude those

@@ -49,9 +49,11 @@ def _dump_bytes(value: bytes) -> str:
 def _dump_datetime(value: datetime | time) -> Any:
     """Encode a datetime or time as ISO 8601 text, or as [text, tzinfo, fold] if text alone would be lossy."""
     zone = value.tzinfo
-    if zone is not None and type(zone) is not timezone and not (isinstance(zone, ZoneInfo) and zone.key):
+    is_named_zone = isinstance(zone, ZoneInfo) and zone.key
+    if zone is not None and type(zone) is not timezone and not is_named_zone:
         # Other zones, such as those of pytz and dateutil, are reduced to their offset at this moment.
-        zone = None if (offset := value.utcoffset()) is None else timezone(offset)
+        offset = value.utcoffset()
+        zone = None if offset is None else timezone(offset)
         value = value.replace(tzinfo=zone)
     is_simple = zone is None or (type(zone) is timezone and len(_dump_timezone(zone)) == 1)
     if is_simple and not value.fold and not (value.utcoffset() or timedelta()).microseconds:
@@ -234,15 +236,19 @@ def _check_fields(received: Collection[str], fields: Collection[str], defaults: 
 
 def _other_attributes(value: Any, fields: Collection[str]) -> dict[str, Any]:
     """Return the instance attributes of `value`, except declared `fields`, dunder names and cached properties."""
-    slots = [name for base in type(value).__mro__ for name, slot in vars(base).items() if ismemberdescriptor(slot)]
-    attributes = {name: getattr(value, name) for name in slots if hasattr(value, name)} | getattr(value, "__dict__", {})
-    return {
-        name: attribute
-        for name, attribute in attributes.items()
-        if name not in fields
-        and not name.startswith("__")
-        and not isinstance(getattr(type(value), name, None), functools.cached_property)
-    }
+    cls = type(value)
+    slots = []
+    for base in cls.__mro__:
+        slots += [name for name, slot in vars(base).items() if ismemberdescriptor(slot)]
+    attributes = {name: getattr(value, name) for name in slots if hasattr(value, name)}
+    attributes |= getattr(value, "__dict__", {})
+    others = {}
+    for name, attribute in attributes.items():
+        if name in fields or name.startswith("__"):
+            continue
+        if not isinstance(getattr(cls, name, None), functools.cached_property):
+            others[name] = attribute
+    return others
 
 
 def _with_attributes(value: Any, fields: dict[str, Any]) -> dict[str, Any]:
@@ -339,7 +345,9 @@ def _dump_model(model: Any) -> dict[str, Any]:
 
 
 def _load_model(cls: Any, state: dict[str, Any]) -> Any:
-    extra = state.pop("__extra__", {} if cls.model_config.get("extra") == "allow" else None)
+    """Restore a pydantic model from its encoded state, without running its validators."""
+    allows_extra = cls.model_config.get("extra") == "allow"
+    extra = state.pop("__extra__", {} if allows_extra else None)
     private = state.pop("__private__", None)
     others = state.pop("__dict__", {})
     fields_set = state.pop("__fields_set__", None)
@@ -347,14 +355,14 @@ def _load_model(cls: Any, state: dict[str, Any]) -> Any:
     _check_fields(state, fields, [name for name, field in fields.items() if not field.is_required()])
     values: dict[str, Any] = {}
     for name, field in fields.items():
-        values[name] = (
-            state[name] if name in state else field.get_default(call_default_factory=True, validated_data=values)
-        )
+        if name in state:
+            values[name] = state[name]
+        else:
+            values[name] = field.get_default(call_default_factory=True, validated_data=values)
     model = cls.__new__(cls)
     object.__setattr__(model, "__dict__", values | others)
-    object.__setattr__(
-        model, "__pydantic_fields_set__", set(state if fields_set is None else _require(list, fields_set))
-    )
+    given_fields = state if fields_set is None else _require(list, fields_set)
+    object.__setattr__(model, "__pydantic_fields_set__", set(given_fields))
     if not cls.__pydantic_root_model__:
         object.__setattr__(model, "__pydantic_extra__", extra)
     if not cls.__pydantic_root_model__ or private is not None:

@@ -124,4 +124,7 @@ def _require_postgresql(vendor: str) -> None:
 
 def _only_column(row: Any) -> str:
     """Return a row's only column, whichever row factory the application's connection has."""
-    return row if isinstance(row, str) else str(next(iter(row.values() if isinstance(row, Mapping) else row)))
+    if isinstance(row, str):
+        return row
+    columns = row.values() if isinstance(row, Mapping) else row
+    return str(next(iter(columns)))

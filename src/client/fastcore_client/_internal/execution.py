@@ -142,7 +142,10 @@ def _outcome_of_attempt(app: "App", job: ReceivedJob, error: BaseException) -> O
 
 
 def _cause(error: BaseException) -> BaseException:
-    return error.__cause__ or error if isinstance(error, Retry) else error
+    """Return the error to record, which for a Retry is the one that caused it."""
+    if isinstance(error, Retry):
+        return error.__cause__ or error
+    return error
 
 
 def is_async(app: "App", job: ReceivedJob) -> bool:
@@ -173,7 +176,8 @@ def run(task: Task[..., Any], context: Context) -> Any:
             # A decorator has hidden that the task is async, so the async forms of the middleware have not run yet.
             pending = result
             result = None
-            result = eventloop.run(_call_async(lambda: pending, [m for m in middleware if m.has_two_forms], context))
+            remaining = [each for each in middleware if each.has_two_forms]
+            result = eventloop.run(_call_async(lambda: pending, remaining, context))
     return result
 
 
@@ -254,6 +258,23 @@ def outcome_from_result(task: Task[..., Any], job: ReceivedJob, result: Any) -> 
         raise _UnserializableResultError(reason) from error
 
 
+def _error_type_name(kind: type[BaseException]) -> str:
+    """Return the name of an exception class, with its module unless it is built in or the SDK's."""
+    if kind.__module__ == "builtins" or kind.__module__.startswith(_SDK_PACKAGE):
+        return kind.__qualname__
+    return f"{kind.__module__}.{kind.__qualname__}"
+
+
+def _backtrace_lines(error: BaseException) -> list[str]:
+    trace = error.__traceback__
+    while trace is not None and str(trace.tb_frame.f_globals.get("__name__")).startswith(_SDK_PACKAGE):
+        trace = trace.tb_next  # Omit the SDK's own frames.
+    lines = []
+    for text in traceback.format_exception(type(error), error, trace):
+        lines += text.rstrip("\n").split("\n")
+    return lines
+
+
 def outcome_from_error(job: ReceivedJob, error: BaseException) -> Outcome:
     """Return the outcome of a task that raised `error`."""
     if isinstance(error, Snooze):
@@ -264,14 +285,8 @@ def outcome_from_error(job: ReceivedJob, error: BaseException) -> Outcome:
         return Failed(job.jid, job.token, "SerializationError", _sanitize(str(error), MESSAGE_MAX), final=True)
     retry_in = error.in_ if isinstance(error, Retry) else None
     error = _cause(error)
-    kind = type(error)
-    omit_module = kind.__module__ == "builtins" or kind.__module__.startswith(_SDK_PACKAGE)
-    name = kind.__qualname__ if omit_module else f"{kind.__module__}.{kind.__qualname__}"
-    trace = error.__traceback__
-    while trace is not None and str(trace.tb_frame.f_globals.get("__name__")).startswith(_SDK_PACKAGE):
-        trace = trace.tb_next  # Omit the SDK's own frames.
-    formatted = traceback.format_exception(kind, error, trace)
-    lines = [line for text in formatted for line in text.rstrip("\n").split("\n")]
+    name = _error_type_name(type(error))
+    lines = _backtrace_lines(error)
     try:
         message = str(error)
     except Exception as problem:

@@ -37,9 +37,11 @@ def _predict_fate(job: ReceivedJob, outcome: Failed) -> str:
     """Describe what the broker will do with a failed job. Waiting for its reply would delay the log in an outage."""
     if job.retry == 0 and not outcome.final:
         return "is discarded"
-    if outcome.final or job.failures >= (DEFAULT_RETRIES if job.retry is None else job.retry):
+    retries = DEFAULT_RETRIES if job.retry is None else job.retry
+    if outcome.final or job.failures >= retries:
         return DEAD
-    if (job.custom.get("backoff") or {}).get("max_age") is not None:
+    backoff = job.custom.get("backoff") or {}
+    if backoff.get("max_age") is not None:
         return f"{RETRIED} unless that exceeds its max_age"
     return RETRIED
 

@@ -17,14 +17,18 @@ def find_application(target: str, kind: type) -> Any:
         module: Any = importlib.import_module(name)
     except ModuleNotFoundError as error:
         parent, _, last = name.rpartition(".")
-        if attribute or error.name != name or not parent or not hasattr(pkgutil.resolve_name(parent), last):
+        # "package.app" may name an attribute of the package instead of a module.
+        may_be_attribute = not attribute and error.name == name and parent
+        if not may_be_attribute or not hasattr(pkgutil.resolve_name(parent), last):
             raise
         return find_application(f"{parent}:{last}", kind)
-    found = [getattr(module, each, None) for each in ([attribute] if attribute else ["app", "celery"])]
-    if not attribute:
-        if hasattr(module, "__path__") and importlib.util.find_spec(f"{name}.celery") and not _first(found, kind):
-            found.append(find_application(f"{name}.celery", kind))
-        found += vars(module).values()
+    if attribute:
+        return _first([getattr(module, attribute, None)], kind)
+    found = [getattr(module, each, None) for each in ("app", "celery")]
+    has_celery_module = hasattr(module, "__path__") and importlib.util.find_spec(f"{name}.celery")
+    if has_celery_module and not _first(found, kind):
+        found.append(find_application(f"{name}.celery", kind))
+    found += vars(module).values()
     return _first(found, kind)
 
 

@@ -20,7 +20,9 @@ _NULL_CONTEXT: AbstractContextManager[None] = contextlib.nullcontext()
 def job_scope(job: ReceivedJob) -> AbstractContextManager[None]:
     """Return a context manager that keeps a job's tags and breadcrumbs apart from those of other jobs."""
     sdk: Any = sys.modules.get("sentry_sdk")
-    return _NULL_CONTEXT if sdk is None or not hasattr(sdk, "isolation_scope") else _isolate(sdk, job)
+    if sdk is None or not hasattr(sdk, "isolation_scope"):
+        return _NULL_CONTEXT
+    return _isolate(sdk, job)
 
 
 @contextlib.contextmanager

@@ -142,9 +142,9 @@ class Signature:
             must_match = is_strict or not (is_typed or slot.is_json)
             return self._decode(decoder if is_typed or is_result else None, slot, value, must_match)
 
-        first = 0 if custom.get("takes_result") else None
+        result_index = 0 if custom.get("takes_result") else None
         return (
-            [restore(annotations.at(index), value, index == first) for index, value in enumerate(args)],
+            [restore(annotations.at(index), value, index == result_index) for index, value in enumerate(args)],
             {name: restore(annotations.named(name), value) for name, value in kwargs.items()},
         )
 

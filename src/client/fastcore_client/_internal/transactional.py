@@ -34,7 +34,8 @@ def check_schema(schema: str) -> str:
 
 def configured_schema(schema: str | None) -> str | None:
     """Return the PostgreSQL schema name: `schema` if given, or else FASTCORE_TASKS_STORE_SCHEMA, or else None."""
-    schema = os.environ.get(SCHEMA_VARIABLE) or None if schema is None else schema
+    if schema is None:
+        schema = os.environ.get(SCHEMA_VARIABLE) or None
     return None if schema is None else check_schema(schema)
 
 

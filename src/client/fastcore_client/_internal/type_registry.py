@@ -78,10 +78,10 @@ class TypeRegistry:
         """
         if (converter := BUILTIN_BY_CLASS.get(cls)) is not None:
             return converter
-        if cls.__module__ == "pydantic.types" and (
-            found := [secret for secret in secret_converters() if secret.cls is cls]
-        ):
-            return found[0]
+        if cls.__module__ == "pydantic.types":
+            for secret in secret_converters():
+                if secret.cls is cls:
+                    return secret
         for registry in self._lookup_order:
             if (converter := registry._by_class.get(cls)) is not None:
                 return converter if self.for_name(converter.name) is converter else None

@@ -71,7 +71,8 @@ class Watcher:
 
     def _unwatch(self, *jids: str) -> None:
         """Stop watching `jids`. Like any request, this also makes the broker reply to the pending WATCH."""
-        if (connection := self._connection) is not None and connection.was_opened and connection.error is None:
+        connection = self._connection
+        if connection is not None and connection.was_opened and connection.error is None:
             self._is_blocked = False
             connection.send(b"UNWATCH %b\r\n" % to_json(jids))
 

@@ -66,7 +66,8 @@ def _parse_url(url: str, tls: ssl.SSLContext | None) -> Address:
     if not urls.is_well_formed(url):
         raise ValueError(f"the broker's URL {urls.mask_url(url)!r} is invalid; {urls.ENCODING_ADVICE}")
     parts = urlsplit(url)
-    if parts.scheme not in SCHEMES or not (parts.path if parts.scheme == "unix" else parts.hostname):
+    location = parts.path if parts.scheme == "unix" else parts.hostname
+    if parts.scheme not in SCHEMES or not location:
         raise ValueError(
             "broker URL must have the form tcp://:password@host:7419, tls://host:7419 or unix:///path, not "
             f"{urls.mask_url(url)!r}"

@@ -33,24 +33,31 @@ def available_cpus(root: Path = Path("/")) -> Cpus:
     usable = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     affinity = usable
     for directory in _directories(root, "cpu"):
-        quota, period, *_ = *_read_numbers(directory, "cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"), 0, 0
+        # Version 2 of cgroups has both numbers in one file, and version 1 has a file for each. Any may be missing.
+        numbers = _read_numbers(directory, "cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us")
+        quota, period, *_ = [*numbers, 0, 0]
         if quota:
-            usable = min(usable, -(-quota // (period or DEFAULT_PERIOD_MICROSECONDS)))
+            period = period or DEFAULT_PERIOD_MICROSECONDS
+            cpus_rounded_up = (quota + period - 1) // period
+            usable = min(usable, cpus_rounded_up)
     return Cpus(usable, affinity)
 
 
 def memory_limit(root: Path = Path("/")) -> int:
     """Return the memory limit in bytes, or 0 if there is none."""
-    found = (_read_numbers(path, "memory.max", "memory.limit_in_bytes") for path in _directories(root, "memory"))
-    return min((limit for limits in found for limit in limits if limit), default=0)
+    limits = []
+    for directory in _directories(root, "memory"):
+        limits += _read_numbers(directory, "memory.max", "memory.limit_in_bytes")
+    return min((limit for limit in limits if limit), default=0)
 
 
 def _directories(root: Path, controller: str) -> set[Path]:
-    return {
-        root / mount.lstrip("/") / ancestor
-        for mount, path in _locate(root, controller)
-        for ancestor in (path, *path.parents)
-    }
+    """Return the directories of this process's cgroups and of their ancestors, whose limits also apply."""
+    directories = set()
+    for mount, path in _locate(root, controller):
+        for ancestor in (path, *path.parents):
+            directories.add(root / mount.lstrip("/") / ancestor)
+    return directories
 
 
 def _locate(root: Path, controller: str) -> Iterator[tuple[str, PurePosixPath]]:
@@ -75,7 +82,10 @@ def _unescape(path: str) -> str:
 
 def _read_numbers(directory: Path, *names: str) -> list[int]:
     """Return the words of the files as positive numbers, with 0 for any other word, such as "max" or -1."""
-    return [int(word) if word.isdecimal() else 0 for name in names for word in _read(directory / name).split()]
+    words = []
+    for name in names:
+        words += _read(directory / name).split()
+    return [int(word) if word.isdecimal() else 0 for word in words]
 
 
 def _read(path: Path) -> str:

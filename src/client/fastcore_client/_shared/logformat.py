@@ -51,10 +51,16 @@ class LogFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         timestamp = f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(record.created))}.{int(record.msecs):03d}Z"
         extra = getattr(record, "fields", None)
-        merged = {**(self.context() or _current_span_fields()), **(extra if isinstance(extra, dict) else {})}
+        merged = dict(self.context() or _current_span_fields())
+        if isinstance(extra, dict):
+            merged.update(extra)
         fields = {str(name): self._simplify(value) for name, value in merged.items() if value is not None}
         exception = record.exc_text or (record.exc_info and self.formatException(record.exc_info))
-        stacks = {name: text for name, text in (("exception", exception), ("stack", record.stack_info)) if text}
+        stacks = {}
+        if exception:
+            stacks["exception"] = exception
+        if record.stack_info:
+            stacks["stack"] = record.stack_info
         if self.is_json:
             standard = {
                 "time": timestamp,
@@ -65,10 +71,10 @@ class LogFormatter(logging.Formatter):
             }
             # `standard` appears twice so that its keys come first and custom fields cannot override them.
             return _to_json({**standard, **fields, **standard, **stacks})
-        pairs = "".join(
-            f" {name}={value if isinstance(value, str) and _UNQUOTED_VALUE.fullmatch(value) else _to_json(value)}"
-            for name, value in fields.items()
-        )
+        pairs = ""
+        for name, value in fields.items():
+            is_bare = isinstance(value, str) and _UNQUOTED_VALUE.fullmatch(value)
+            pairs += f" {name}={value if is_bare else _to_json(value)}"
         line = f"{timestamp} [{record.process}] {record.levelname} {record.getMessage()}{pairs}"
         return "\n".join([line, *stacks.values()])
 
@@ -86,10 +92,14 @@ def resolve_format(log_format: LogFormat = "auto") -> LogFormat:
     Raises:
         ValueError: The environment variable has an invalid value.
     """
-    name = (os.environ.get(FORMAT_VARIABLE) or "auto") if log_format == "auto" else log_format
+    name: str = log_format
+    if name == "auto":
+        name = os.environ.get(FORMAT_VARIABLE) or "auto"
     if name not in get_args(LogFormat):
         raise ValueError(f"{FORMAT_VARIABLE} must be auto, json or console, not {name!r}")
-    return "console" if name == "console" or (name == "auto" and os.isatty(2)) else "json"
+    if name == "auto":
+        return "console" if os.isatty(2) else "json"
+    return "console" if name == "console" else "json"
 
 
 def set_format(log_format: LogFormat) -> None:
@@ -122,7 +132,10 @@ def has_root_handler() -> bool:
 
 def parse_trace_id(traceparent: object) -> str | None:
     """Return the trace ID in a `traceparent` header (W3C Trace Context, section 3.2), or None if it has none."""
-    return match[1] if isinstance(traceparent, str) and (match := _TRACEPARENT.match(traceparent)) else None
+    if not isinstance(traceparent, str):
+        return None
+    match = _TRACEPARENT.match(traceparent)
+    return match[1] if match else None
 
 
 def _current_span_fields() -> dict[str, object]:

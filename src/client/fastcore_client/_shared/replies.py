@@ -33,9 +33,8 @@ class ReplyReader:
             raise ProtocolError(f"a reply must be a line that starts with +, - or $, not {bytes(buffer[:40])!r}")
         if end < 0:
             return PENDING
-        reply: Any
-        reply = bytes(buffer[1:end])
-        line = reply
+        line = bytes(buffer[1:end])
+        reply: Any = line
         if kind in b"-":
             reply = RejectedError.from_reply(line.decode("utf-8", "replace"))
         elif kind in b"$" and line == b"-1":

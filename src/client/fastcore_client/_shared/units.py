@@ -50,9 +50,12 @@ def parse_size(value: Any) -> int:
     match = _SIZE.fullmatch(str(value).strip())
     if not match:
         raise ValueError(f"{value!r} is not a valid size: write 64KB, 1MB, 2GB, or a number of bytes")
+    number = match[1]
     unit = match[2].upper()
-    factor = _SIZE_UNITS[unit if unit.endswith("B") or not unit else unit + "B"]
-    size = int(match[1]) * factor if "." not in match[1] else int(float(match[1]) * factor)
+    if unit and not unit.endswith("B"):
+        unit += "B"
+    factor = _SIZE_UNITS[unit]
+    size = int(float(number) * factor) if "." in number else int(number) * factor
     if size >= 1 << 62:
         raise ValueError(f"{value!r} is too large: a size must be less than 2^62 bytes")
     return size
@@ -124,7 +127,8 @@ def parse_address(value: Any) -> Address:
     host, colon, port_text = value.rpartition(":")
     if not colon or not port_text:
         raise ValueError(f"{value!r} has no port: {hint}")
-    if not port_text.isascii() or not port_text.isdigit() or len(port_text) > 5 or not 1 <= int(port_text) <= 65535:
+    is_short_number = port_text.isascii() and port_text.isdigit() and len(port_text) <= 5
+    if not is_short_number or not 1 <= int(port_text) <= 65535:
         raise ValueError(f"{value!r}: the port must be a number from 1 to 65535")
     if host.startswith("[") and host.endswith("]"):
         try:

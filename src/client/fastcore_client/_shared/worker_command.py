@@ -165,12 +165,8 @@ def _directory(text: str) -> str:
 
 def _range(text: str) -> tuple[int, int]:
     min_children, _, max_children = text.partition(":")
-    if not (
-        min_children.isdigit()
-        and max_children.isdigit()
-        and int(min_children) <= int(max_children)
-        and int(max_children)
-    ):
+    are_numbers = min_children.isdigit() and max_children.isdigit()
+    if not are_numbers or int(min_children) > int(max_children) or int(max_children) == 0:
         raise argparse.ArgumentTypeError(f"the number of processes must be a range MIN:MAX such as 1:20, not {text!r}")
     return int(min_children), int(max_children)
 
@@ -268,10 +264,11 @@ def _with_weights(groups: "list[GroupConfig]", arguments: argparse.Namespace) ->
     unnamed = tuple(queue for queue in weights if not any(queue in group.queues for group in groups))
     if unnamed and groups[0].queues:
         raise CommandError(f"--weight names the queue {unnamed[0]!r}, which is not listed with --queue", USAGE)
-    return tuple(
-        replace(group, weights={queue: weights[queue] for queue in group.queues or unnamed if queue in weights})
-        for group in groups
-    )
+    weighted = []
+    for group in groups:
+        queues = group.queues or unnamed
+        weighted.append(replace(group, weights={queue: weights[queue] for queue in queues if queue in weights}))
+    return tuple(weighted)
 
 
 def _dedicated_group(names: str, spec: str) -> "GroupConfig":

@@ -91,7 +91,10 @@ class AsyncioPool(Pool):
         started = time.monotonic()
         job = self._inflight.begin(index, started)
         try:
-            outcome = await (execute_async(self._app, job) if is_async(self._app, job) else self._in_thread(index, job))
+            if is_async(self._app, job):
+                outcome = await execute_async(self._app, job)
+            else:
+                outcome = await self._in_thread(index, job)
         except BaseException as error:
             if isinstance(error, asyncio.CancelledError) and (cause := self._inflight.table.interruption(index)):
                 error = cause().with_traceback(error.__traceback__)

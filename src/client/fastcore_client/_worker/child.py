@@ -127,7 +127,8 @@ class Child:
         self._config = config
         self._tag = request.tag
         self._control = control
-        self._suspect = None if request.owner is None else read_suspect(fds[3])
+        table_fd, pipe_read_fd, pipe_write_fd, *isolation_fds = fds
+        self._suspect = None if request.owner is None else read_suspect(isolation_fds[0])
         settings = config.settings
         brokers = broker.addresses
         group = config.group if self._suspect is None else replace(config.group, slots=1)
@@ -135,8 +136,8 @@ class Child:
         self._memory_file = None if settings.max_memory is None else os.open("/proc/self/statm", os.O_RDONLY)
         self._is_retiring = self._suspect is not None
         wid = app.hooks.worker_id(request.wid) if self._suspect is None else request.wid
-        table = JobTable(fds[0])
-        pipe = JobPipe(fds[1], fds[2])
+        table = JobTable(table_fd)
+        pipe = JobPipe(pipe_read_fd, pipe_write_fd)
         signals.close_in_forks([pipe.fd])
         runner = Runner(app, broker, group, wid, hello, table, pipe, settings.max_jobs, self._on_max_jobs)
         self._runner = runner

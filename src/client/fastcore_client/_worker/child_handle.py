@@ -90,9 +90,11 @@ class ChildHandle(ProcessHandle):
         super().__init__(template.group)
         self.template = template
         self.isolation = isolation
-        self.wid: str = (
-            isolation.owner.wid if isolation else f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
-        )
+        self.wid: str
+        if isolation:
+            self.wid = isolation.owner.wid
+        else:
+            self.wid = f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
         self._busy_at = time.monotonic()
         self.is_active = False
         """Whether the child has been allowed to fetch jobs."""
@@ -109,7 +111,10 @@ class ChildHandle(ProcessHandle):
         self._escalation = Escalation(self.table, settings.cleanup_timeout, shutdown)
         fds = [*self._child_fds, memory, read]
         request = Fork(self.wid, self.tag, isolation.owner.pid if isolation else None)
-        template.fork(request, [*fds, self._write, *([isolation.json] if isolation else [])])
+        passed_fds = [*fds, self._write]
+        if isolation:
+            passed_fds.append(isolation.json)
+        template.fork(request, passed_fds)
         for fd in fds:
             os.close(fd)
         if isolation is not None:
@@ -176,8 +181,10 @@ class ChildHandle(ProcessHandle):
             self.is_active = True
             self.table.times[FETCHED] = now
             messages.send(self.control, Start())
-        if self.table.times[OVERDUE] < now and (indexes := self._pipe.reclaim()):
-            self.release(indexes)
+        if self.table.times[OVERDUE] < now:
+            overdue = self._pipe.reclaim()
+            if overdue:
+                self.release(overdue)
         # Isolated jobs and lent slots may occupy all slots, so that the child does not fetch.
         if self.table.count(ISOLATED) or self.table.lent[0] or self.table.count(RUNNING):
             self._busy_at = now
@@ -217,7 +224,8 @@ class ChildHandle(ProcessHandle):
         """Reap the exited child, kill its subprocesses, report its jobs to the broker, and return how it exited."""
         status, cause = self.wait()
         running = [self.table.read(index) for index in self.table.indexes(RUNNING)]
-        if (heartbeat := (self.isolation.owner if self.isolation else self).heartbeat) is not None:
+        owner = self.isolation.owner if self.isolation else self
+        if (heartbeat := owner.heartbeat) is not None:
             del heartbeat.processes[self.tag]
             heartbeat.report(self._final_report(cause, running, list(heartbeat.processes.values())))
         if self.isolation is not None:

@@ -98,7 +98,9 @@ class Escalation:
 
     def cleanup(self, index: int, error: type[BaseException]) -> float:
         """Return the seconds from raising `error` in a job to the kill. A job may choose them for its time limit."""
-        return (self._table.cleanups[index] if error is SoftTimeLimitError else 0) or self._cleanup
+        if error is SoftTimeLimitError:
+            return self._table.cleanups[index] or self._cleanup
+        return self._cleanup
 
     def _steps_from(self, raise_at: float, cleanup: float) -> list[tuple[float, Step]]:
         end = raise_at + cleanup

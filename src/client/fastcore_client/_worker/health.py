@@ -84,9 +84,15 @@ class Health:
             return 200, "text/plain; version=0.0.4; charset=utf-8", self.metrics()
         if path not in ("/livez", "/readyz"):
             return 404, "text/plain", "not found; the endpoints are /livez, /readyz and /metrics\n"
-        reason, good = (self.liveness_failure(), "alive") if path == "/livez" else (self.readiness_failure(), "ready")
-        body = {"status": f"not {good}", "reasons": [reason]} if reason else {"status": good}
-        return 503 if reason else 200, "application/json", json.dumps(body)
+        if path == "/livez":
+            state = "alive"
+            failure = self.liveness_failure()
+        else:
+            state = "ready"
+            failure = self.readiness_failure()
+        if failure:
+            return 503, "application/json", json.dumps({"status": f"not {state}", "reasons": [failure]})
+        return 200, "application/json", json.dumps({"status": state})
 
 
 class _Handler(BaseHTTPRequestHandler):

@@ -68,9 +68,9 @@ class InFlightJobs:
         job = self.jobs[index]
         assert job is not None
         seconds = job.reserve_for or RESERVE_SECONDS
-        self.table.deadlines[index] = now + (
-            seconds if seconds < LEASE_SECONDS_MIN - LEASE_MARGIN else seconds - LEASE_MARGIN
-        )
+        if seconds >= LEASE_SECONDS_MIN - LEASE_MARGIN:
+            seconds -= LEASE_MARGIN
+        self.table.deadlines[index] = now + seconds
         cleanup = job.custom.get("cleanup_for")
         self.table.cleanups[index] = cleanup if type(cleanup) is int and 0 < cleanup <= YEAR else 0
         self.table.states[index] = RUNNING

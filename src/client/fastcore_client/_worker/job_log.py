@@ -35,8 +35,14 @@ class JobLog:
         self._lines += len(finished)
         self.omitted += len(finished[allowed:])
         for index, outcome, seconds in finished[:allowed]:
-            if seconds and isinstance(outcome, Done | Released) and (job := self._jobs[index]) is not None:
-                verb = "succeeded" if isinstance(outcome, Done) else "stopped" if outcome.interrupted else "snoozed"
+            job = self._jobs[index]
+            if seconds and isinstance(outcome, Done | Released) and job is not None:
+                if isinstance(outcome, Done):
+                    verb = "succeeded"
+                elif outcome.interrupted:
+                    verb = "stopped"
+                else:
+                    verb = "snoozed"
                 fields = {"job_id": job.jid, "trace_id": logformat.parse_trace_id(job.custom.get("traceparent"))}
                 log.info("%s %s %s after %.3f s", job.jobtype, job.jid, verb, seconds, extra={"fields": fields})
 

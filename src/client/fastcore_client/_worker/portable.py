@@ -114,15 +114,18 @@ def _run(settings: Settings, runner: Runner, slots: list[ThreadSlot], heartbeat:
     for thread in (*threads, finisher):
         thread.start()
     is_fetching = False
-    logged = ""
+    logged_outage = ""
     while finisher.is_alive() and (now := time.monotonic()) < shutdown.kill_at:
         if not is_fetching and heartbeat.last_reply_at is not None:
             is_fetching = True
             runner.fetcher.start()
-        if (outage := "" if heartbeat.is_broker_reachable(now) else heartbeat.last_error) != logged:
-            log.warning("%s", (logged := outage) or "the task queue is reachable again")
+        outage = "" if heartbeat.is_broker_reachable(now) else heartbeat.last_error
+        if outage != logged_outage:
+            logged_outage = outage
+            log.warning("%s", outage or "the task queue is reachable again")
         if received or (heartbeat.state == "terminate" and not shutdown.has_begun):
-            shutdown.request(now, settings.grace, signal.Signals(received.pop()).name if received else "terminated")
+            reason = signal.Signals(received.pop()).name if received else "terminated"
+            shutdown.request(now, settings.grace, reason)
             Context.stopping = True
             runner.stop()
         if table.times[OVERDUE] < now:

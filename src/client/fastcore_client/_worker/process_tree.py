@@ -54,15 +54,26 @@ def _read(pid: int | str, name: str) -> bytes:
 
 
 def _status(pid: int) -> _Status | None:
-    if not has_own_proc() or not (fields := _read(pid, "stat").rpartition(b")")[2].split()):
+    """Parse /proc/PID/stat, as described in proc(5). Return None if there is no such process."""
+    if not has_own_proc():
         return None
-    is_alive = fields[0] not in b"ZX" or int(fields[17]) > 1  # Other threads may outlive the main thread.
-    return _Status(Process(pid, int(fields[19])), int(fields[1]), int(fields[3]), is_alive)
+    _, _, after_name = _read(pid, "stat").rpartition(b")")
+    fields = after_name.split()
+    if not fields:
+        return None
+    state = fields[0]
+    parent = int(fields[1])
+    session = int(fields[3])
+    threads = int(fields[17])
+    start_time = int(fields[19])
+    is_alive = state not in b"ZX" or threads > 1  # Other threads may outlive the main thread.
+    return _Status(Process(pid, start_time), parent, session, is_alive)
 
 
 def find(pid: int) -> Process | None:
     """Return the process with this id, or None if there is none. It may be a zombie."""
-    return None if (status := _status(pid)) is None else status.process
+    status = _status(pid)
+    return None if status is None else status.process
 
 
 def _started_since(ticks: float) -> list[_Status]:

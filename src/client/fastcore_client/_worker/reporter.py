@@ -106,19 +106,22 @@ class Reporter:
     def _send(self, finished: list[FinishedJob]) -> None:
         """Report outcomes, retrying indefinitely while the broker is unreachable."""
         text = _encode_report(finished)
+        reply = None  # Without a reply, the report is too large and is sent in two halves.
         try:
-            reply = self._call_with_retry(text) if len(text) <= FRAME_BYTES or len(finished) == 1 else None
+            if len(text) <= FRAME_BYTES or len(finished) == 1:
+                reply = self._call_with_retry(text)
         except TooLargeError as error:
-            if len(finished) > 1:
-                reply = None
-            elif isinstance(done := finished[0][1], Done):
-                failed = Failed(done.jid, done.token, "ResultTooLarge", f"the task succeeded, but {error}", final=True)
-                if (job := self._inflight.jobs[finished[0][0]]) is not None:
-                    log_final_failure(job, failed)
-                self._send([(finished[0][0], failed, finished[0][2])])
-                return
-            else:  # Sending it again cannot succeed. The broker fails the job when its lease expires.
-                reply = to_json({finished[0][1].jid: str(error)})
+            if len(finished) == 1:
+                [(index, outcome, seconds)] = finished
+                if isinstance(outcome, Done):
+                    message = f"the task succeeded, but {error}"
+                    failed = Failed(outcome.jid, outcome.token, "ResultTooLarge", message, final=True)
+                    if (job := self._inflight.jobs[index]) is not None:
+                        log_final_failure(job, failed)
+                    self._send([(index, failed, seconds)])
+                    return
+                # Sending it again cannot succeed. The broker fails the job when its lease expires.
+                reply = to_json({outcome.jid: str(error)})
         if reply is None:
             half = len(finished) // 2
             self._send(finished[:half])

@@ -207,31 +207,36 @@ class Supervisor:
         elif isinstance(message, Suspect):
             self._isolate(child, message, fds)
         elif isinstance(message, Ready):
-            process_group = self._group_of(child)
-            template = child.template
-            process_group.brokers = [
-                Address(host, port, path, password, self._tls if tls else None)
-                for host, port, path, password, tls in message.brokers
-            ]
-            process_group.queues = message.queues
-            process_group.fork_backoff = Backoff()
-            self._heartbeats.append(child.start_heartbeat(process_group.brokers, message.wid))
-            self._forward_crashes()
-            if template.manifest and template is process_group.template:
-                queues = (queue for group in self.process_groups for queue in group.queues)
-                self._announcer.update(process_group.brokers, template.manifest, queues)
-                template.manifest = ""
+            self._on_ready(child, message)
         elif isinstance(message, Retiring):
             child.retire_reason = message.reason
             child.is_over_memory = message.is_over_memory
             child.stop_requested = True
+
+    def _on_ready(self, child: ChildHandle, message: Ready) -> None:
+        """Start the heartbeat of a child that has loaded the App, and announce the schedules of a new template."""
+        process_group = self._group_of(child)
+        template = child.template
+        process_group.brokers = [
+            Address(host, port, path, password, self._tls if tls else None)
+            for host, port, path, password, tls in message.brokers
+        ]
+        process_group.queues = message.queues
+        process_group.fork_backoff = Backoff()
+        self._heartbeats.append(child.start_heartbeat(process_group.brokers, message.wid))
+        self._forward_crashes()
+        if template.manifest and template is process_group.template:
+            queues = (queue for group in self.process_groups for queue in group.queues)
+            self._announcer.update(process_group.brokers, template.manifest, queues)
+            template.manifest = ""
 
     def _isolate(self, owner: ChildHandle, suspect: Suspect, fds: list[int]) -> None:
         """Start a process for a job that `owner` has fetched, or requeue the job if that is not possible now."""
         job = owner.table.read(suspect.table_index)
         assert owner.heartbeat is not None
         template = owner.template if owner.template in self._templates else self._group_of(owner).template
-        if fds and template and not self._shutdown.has_begun and len(self.children) < self._children_max:
+        may_start_child = not self._shutdown.has_begun and len(self.children) < self._children_max
+        if fds and template and may_start_child:
             log.info("%s %s may have killed its last process, so it runs in one of its own", job.jobtype, job.jid)
             owner.heartbeat.extend_lease(job.jid, suspect.timeout)  # The start hooks must not shorten the job's time.
             self._start(template, Isolation(owner, job, fds[0]))

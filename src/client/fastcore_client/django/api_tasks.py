@@ -291,14 +291,17 @@ class _Attempt:
             return False
         job = self._context.job
         record = self.record
-        recorded = (error.__cause__ or error) if isinstance(error, Retry) else error
+        recorded = error
+        if isinstance(error, Retry):
+            recorded = error.__cause__ or error
         if (module := type(recorded).__module__) != "builtins":
             path = f"{module}.{type(recorded).__qualname__}"
             recorded.add_note(_CLASS_NOTE + signing.Signer(salt=_CLASS_SALT).sign(path))
         recorded.add_note(_NOTE.format(record.last_attempted_at, record.worker_ids[-1], record.started_at))
         failed = outcome_from_error(job, error)
         assert isinstance(failed, Failed)
-        if not failed.final and job.attempt <= (DEFAULT_RETRIES if job.retry is None else job.retry):
+        retries = DEFAULT_RETRIES if job.retry is None else job.retry
+        if not failed.final and job.attempt <= retries:
             return False
         record.failure = Failure(errtype=failed.errtype, message=failed.message, backtrace=list(failed.backtrace))
         self._finish("FAILED")

@@ -149,7 +149,8 @@ class DjangoApp(App):
                     raise ValueError(f"there is no task named {entry.task!r}; is its module missing from IMPORTS?")
                 job = self.tasks[entry.task].options(**entry.options).job(*entry.args, **entry.kwargs)
                 job.task.build_job(entry.args, entry.kwargs)  # Check the arguments.
-                tz = entry.tz or (django_settings.TIME_ZONE if entry.cron else None) or "UTC"
+                project_tz = django_settings.TIME_ZONE if entry.cron else None
+                tz = entry.tz or project_tz or "UTC"
                 self.declare_schedule(name, job, cron=entry.cron, every=entry.every, tz=tz, missed=entry.missed)
             except (ValueError, TypeError) as error:
                 raise ImproperlyConfigured(f"{NAME}['SCHEDULES'][{name!r}] is invalid: {error}") from None

@@ -48,10 +48,13 @@ class EagerWorkflow:
         """Update the statuses of the workflow and its waiting steps, and yield the jobs that must be enqueued."""
         is_settled: list[bool] = []  # Whether nothing that the step depends on can still run.
         for step, edges in zip(self.steps, self._edges, strict=True):
-            needs = [*edges.get("join", ()), *([edges["after"]] if "after" in edges else ())]
+            needs = list(edges.get("join", ()))
+            if "after" in edges:
+                needs.append(edges["after"])
             trigger = edges.get("on_end", edges.get("on_failure"))
             if not step.is_started:
                 inputs = [self.steps[number] for number in needs]
+                has_succeeded_inputs = all(each.status.state == "success" for each in inputs)
                 step.cause = None
                 step.status = JobStatus("pending", workflow=self.whole.job.jid)
                 if blocker := next((each for each in inputs if each.status.state in UNSUCCESSFUL), None):
@@ -59,10 +62,8 @@ class EagerWorkflow:
                     step.status = blocker.status
                 elif self.whole.is_cancelled or step.is_cancelled:
                     step.status.state = "cancelled"
-                elif any(each.status.state != "success" for each in inputs) or not (
-                    trigger is None or is_settled[trigger]
-                ):
-                    pass
+                elif not has_succeeded_inputs or (trigger is not None and not is_settled[trigger]):
+                    pass  # The step keeps waiting.
                 elif "on_failure" in edges and self.steps[edges["on_failure"]].status.state == "success":
                     step.status.state = "skipped"
                 elif "join" in edges:
@@ -74,6 +75,10 @@ class EagerWorkflow:
                     yield step
             has_ended = step.status.state in ("success", *UNSUCCESSFUL)
             is_settled.append(has_ended and all(is_settled[number] for number in needs))
+        self._update_status()
+
+    def _update_status(self) -> None:
+        """Give the workflow the status of its result step, with the share of its jobs that have succeeded."""
         result = self.steps[self.whole.job.custom["result"]].status
         succeeded = sum(step.status.state == "success" for step in self.jobs)
         percent = 100 if result.state == "success" else 100 * succeeded // max(len(self.jobs), 1)
@@ -91,9 +96,13 @@ class EagerWorkflow:
 
     def describe_steps(self) -> dict[str, Any]:
         """Return the reply to WORKFLOW GET."""
-        steps = [
-            {"jid": step.job.jid, "jobtype": step.job.jobtype}
-            | ({"state": "blocked"} if step.cause else {"state": step.status.state, **(step.status.failure or {})})
-            for step in self.jobs
-        ]
+        steps = []
+        for step in self.jobs:
+            described: dict[str, Any] = {"jid": step.job.jid, "jobtype": step.job.jobtype}
+            if step.cause:
+                described["state"] = "blocked"
+            else:
+                described["state"] = step.status.state
+                described.update(step.status.failure or {})
+            steps.append(described)
         return {"size": len(steps), "steps": steps}

@@ -21,9 +21,16 @@ _deadline: ContextVar[float | None] = ContextVar("fastcore_client.testing.deadli
 @contextlib.contextmanager
 def time_limit(seconds: float | None, is_async: bool) -> Iterator[None]:
     """Raise SoftTimeLimitError in the block after `seconds`. For an async task, `until_deadline` does that."""
-    _deadline.set(time.monotonic() + seconds if is_async and seconds is not None else None)
-    with contextlib.nullcontext() if is_async or seconds is None else _interrupt_after(seconds):
+    if seconds is None:
+        _deadline.set(None)
         yield
+    elif is_async:
+        _deadline.set(time.monotonic() + seconds)
+        yield
+    else:
+        _deadline.set(None)
+        with _interrupt_after(seconds):
+            yield
 
 
 def until_deadline(coroutine: Coroutine[Any, Any, R]) -> Coroutine[Any, Any, R]:

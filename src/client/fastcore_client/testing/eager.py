@@ -79,10 +79,14 @@ class EagerMode(LocalBroker):
         """Execute a protocol command, run the jobs that it enqueues, and return the broker's reply."""
         if self._starts_run(command):
             return call_off_loop(functools.partial(self._call_in_run, command, argument))
-        _check_size(request := b"%b %b" % (command.encode(), argument))
+        request = b"%b %b" % (command.encode(), argument)
+        _check_size(request)
+        has_subcommand = argument[:1].isalpha()
         with self._mutex:
-            reply = self._execute(request.decode().split(" ", 2 if argument[:1].isalpha() else 1))
-        return reply if reply is None or isinstance(reply, bytes) else to_json(reply)
+            reply = self._execute(request.decode().split(" ", 2 if has_subcommand else 1))
+        if reply is None or isinstance(reply, bytes):
+            return reply
+        return to_json(reply)
 
     async def acall(self, command: str, argument: bytes = b"") -> bytes | None:
         """Execute a command like `call`, without blocking the event loop."""
@@ -110,12 +114,14 @@ class EagerMode(LocalBroker):
                 status.percent = update["percent"]
                 status.desc = update["desc"]
             case ["CHECKPOINT", text]:
-                if self._status(jid := from_json(text)["jid"]).state != "working":
+                jid = from_json(text)["jid"]
+                if self._status(jid).state != "working":
                     raise RejectedError.from_reply(f"STALE job {jid} is not running")
                 self._by_id[jid].job.checkpoints.append(from_json(text, type=Checkpoint))
                 self._by_id[jid].has_progressed = True
             case ["WORKFLOW", "GET", text]:
-                return (workflow := self._workflow(from_json(text)["id"])) and workflow.describe_steps()
+                workflow = self._workflow(from_json(text)["id"])
+                return workflow.describe_steps() if workflow else None
             case ["WORKFLOW", "CANCEL", id]:
                 return self._cancel(self._by_id[id] if self._workflow(id) else None).encode()
             case ["WORKFLOW", "RESUME", id]:
@@ -131,7 +137,9 @@ class EagerMode(LocalBroker):
 
     def _workflow(self, id: str) -> EagerWorkflow | None:
         found = self._by_id.get(id)
-        return found.workflow if found is not None and found.job.jobtype == WORKFLOW_JOBTYPE else None
+        if found is None or found.job.jobtype != WORKFLOW_JOBTYPE:
+            return None
+        return found.workflow
 
     def _is_duplicate(self, job: Job) -> bool:
         _check_size(b"%b %b" % (b"WORKFLOW PUSH" if job.jobtype == WORKFLOW_JOBTYPE else b"PUSH", to_json(job)))
@@ -176,11 +184,14 @@ class EagerMode(LocalBroker):
         """Take the uniqueness lock of a job that has `unique_for`, or raise NotUniqueError."""
         if (unique_for := _read_options(new.job).unique_for) is None:
             return
-        holder, expires = self._unique.get(key := _unique_key(new.job), (new, 0.0))
+        key = _unique_key(new.job)
+        holder, expires = self._unique.get(key, (new, 0.0))
         until = _read_options(holder.job).unique_until
         state = holder.status.state
-        has_started = state not in ("scheduled", "enqueued")
-        is_released = has_started if until == "start" else until == "success" and state in ("success", "cancelled")
+        if until == "start":
+            is_released = state not in ("scheduled", "enqueued")
+        else:
+            is_released = until == "success" and state in ("success", "cancelled")
         if time.time() < expires and not is_released:
             raise RejectedError.from_reply(
                 f"NOTUNIQUE job is not unique: the unique key is held by job {holder.job.jid}"
@@ -188,11 +199,14 @@ class EagerMode(LocalBroker):
         self._unique[key] = new, time.time() + unique_for
 
     def _cancel(self, target: EagerJob | None) -> str:
-        workflow = target.workflow if target else None
+        """Cancel a job or a workflow. Return "cancelled", "told" if a job is running, or "unknown" if none is left."""
+        if target is None:
+            return "unknown"
+        workflow = target.workflow
         outcome = "cancelled"
         steps = workflow.jobs if workflow and target is workflow.whole else []
         ended = ("success", "cancelled") if steps else ("success", "cancelled", "dead")
-        if target is None or target.status.state in ended:
+        if target.status.state in ended:
             return "unknown"
         for each in (target, *steps):
             each.is_cancelled = True
@@ -242,7 +256,10 @@ class EagerMode(LocalBroker):
         del self.jobs[: -len(self._history)]
 
     def _forget(self, old: EagerJob) -> None:
-        for each in (old, old.workflow.whole) if old.workflow and old.workflow.whole.status.is_final else (old,):
+        forgotten = [old]
+        if old.workflow and old.workflow.whole.status.is_final:
+            forgotten.append(old.workflow.whole)
+        for each in forgotten:
             if self._by_id.get(each.job.jid) is each:
                 del self._by_id[each.job.jid]
         if _read_options(old.job).unique_for is not None:
@@ -251,18 +268,21 @@ class EagerMode(LocalBroker):
     def _enqueue(self, waiting: EagerJob, start: float, state: str = "") -> None:
         parent = _parent.get() or waiting
         waiting.generations = parent.generations + 1
-        waiting.delays = parent.delays + bool(start)
+        waiting.delays = parent.delays + 1 if start else parent.delays
         waiting.status.state = state or ("scheduled" if start else "enqueued")
         waiting.job.enqueued_at = format_time(time.time())
         if self._has_task(waiting.job.jobtype):  # Another program's job keeps waiting.
             priority = _read_options(waiting.job).priority
-            entry = start, -(DEFAULT_PRIORITY if priority is None else priority), next(self._sequence), waiting
+            if priority is None:
+                priority = DEFAULT_PRIORITY
+            entry = start, -priority, next(self._sequence), waiting
             heapq.heappush((self._run() or self._held).queue, entry)
 
     # --- running jobs ---
 
     def _run(self) -> _Run | None:
-        return run if (run := _current_run.get()) in self._runs else None
+        run = _current_run.get()
+        return run if run in self._runs else None
 
     def _starts_run(self, command: str) -> bool:
         return self._runs_jobs and command not in ("TRACK", "CHECKPOINT") and self._run() is None
@@ -333,7 +353,8 @@ class EagerMode(LocalBroker):
                 self._advance(taken.workflow)
             self._mutex.notify_all()
         if taken.status.state == "dead":
-            run.error = run.error or (error if self._raises else None)
+            if self._raises:
+                run.error = run.error or error
             self._app.hooks.run_dead_letter(taken.job)
 
     def _finish(self, ended: EagerJob, outcome: Outcome | None, error: BaseException | None) -> None:
@@ -353,7 +374,9 @@ class EagerMode(LocalBroker):
         elif isinstance(outcome, Failed):
             # Unless the test asks for retries, a bug would be repeated 25 times before the test sees it.
             wants_retries = not self._raises or _read_options(job).backoff is not None or isinstance(error, Retry)
-            retries = DEFAULT_RETRIES * wants_retries if job.retry is None else job.retry
+            retries = job.retry
+            if retries is None:
+                retries = DEFAULT_RETRIES if wants_retries else 0
             is_retried = not outcome.final and job.failures < retries
             is_timeout = outcome.errtype in TIMEOUT_ERRORS and outcome.retry_in is None
             resumes = is_retried and is_timeout and ended.has_progressed
@@ -384,7 +407,8 @@ class EagerMode(LocalBroker):
                 lambda: self._status(jid).is_final or (timeout == math.inf and self._runs <= {run}),
                 min(timeout, threading.TIMEOUT_MAX),
             )
-        if not (status := self.track(jid)).is_final and timeout == math.inf:
+        status = self.track(jid)
+        if not status.is_final and timeout == math.inf:
             raise RuntimeError(
                 f"job {jid} would never finish: it waits for run_until_idle(), for its caller or for another program"
             )

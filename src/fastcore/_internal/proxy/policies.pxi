@@ -152,7 +152,12 @@ cdef int _cookie_edits(_Memory memory, fc_route *r, dict spec) except -1:
     r.cookie_edits = edits
     for cookie in sorted(spec, key=lambda name: (not name.endswith("*"), len(name))):  # The most specific is last.
         for attribute, value in spec[cookie].items():
-            text = attribute if value is True else "" if value is False else f"{attribute}={value}"
+            if value is True:
+                text = attribute
+            elif value is False:
+                text = ""
+            else:
+                text = f"{attribute}={value}"
             edits[r.cookie_edits_len] = fc_cookie_edit(memory.slice(cookie), memory.slice(attribute), memory.slice(text))
             r.cookie_edits_len += 1
     return 0

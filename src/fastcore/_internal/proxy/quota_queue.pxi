@@ -92,32 +92,44 @@ cdef class Batch:
 
     cdef int group_requests(self) except -1:
         """Create the calls. Refunds come first, so that the other calls can use their units."""
-        cdef uint32_t i, size = 1
+        cdef uint32_t size = 1
         cdef fc_quota_wait *wait = self.waits
-        cdef fc_quota_request *request
-        cdef script_call **link
         while wait is not NULL:
             size = size + wait.n
             wait = wait.next
         self.calls = <script_call *>calloc(size, sizeof(script_call))
         if self.calls is NULL:
             raise MemoryError
-        for is_refund in True, False:
-            wait = self.waits
-            while wait is not NULL:
-                if is_refund and wait.n and wait.requests[0].refund:
-                    self.add_call(wait, wait.requests)
-                for i in range(0 if is_refund or wait.owner is NULL else wait.n):
-                    request = &wait.requests[i]
-                    link = &self.calls[request.fingerprint % size].bucket
-                    while link[0] and (link[0].request.fingerprint != request.fingerprint
-                                       or link[0].request.cost != request.cost):
-                        link = &link[0].next
-                    if link[0] is NULL:
-                        link[0] = self.add_call(wait, request)
-                    link[0].waiting += 1
-                    request.call = link[0]
-                wait = wait.next
+        wait = self.waits
+        while wait is not NULL:
+            if wait.n and wait.requests[0].refund:
+                self.add_call(wait, wait.requests)
+            wait = wait.next
+        wait = self.waits
+        while wait is not NULL:
+            if wait.owner is not NULL:
+                self.join_calls(wait, size)
+            wait = wait.next
+        return 0
+
+    cdef int join_calls(self, fc_quota_wait *wait, uint32_t buckets) except -1:
+        """Add each request of `wait` to the call with its fingerprint and cost, which is created if necessary.
+
+        The array of calls also holds the `buckets` chains of a hash table by fingerprint.
+        """
+        cdef uint32_t i
+        cdef fc_quota_request *request
+        cdef script_call **link
+        for i in range(wait.n):
+            request = &wait.requests[i]
+            link = &self.calls[request.fingerprint % buckets].bucket
+            while link[0] and (link[0].request.fingerprint != request.fingerprint
+                               or link[0].request.cost != request.cost):
+                link = &link[0].next
+            if link[0] is NULL:
+                link[0] = self.add_call(wait, request)
+            link[0].waiting += 1
+            request.call = link[0]
         return 0
 
     cdef script_call *add_call(self, const fc_quota_wait *wait, const fc_quota_request *request) except NULL:

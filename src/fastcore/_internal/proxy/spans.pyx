@@ -156,10 +156,19 @@ def encode_span(span, str name not None, dict attributes not None, *, bint is_cl
 
     Attributes whose value is None or "" are omitted.
     """
-    own, parent = (span.client, span.span) if is_client else (span.span, span.parent)
-    start = span.upstream_start or span.start if is_client else span.start
+    if is_client:
+        own = span.client
+        parent = span.span
+        start = span.upstream_start or span.start
+    else:
+        own = span.span
+        parent = span.parent
+        start = span.start
+    # The numbers of the fields are 1 trace_id, 2 span_id, 4 parent_span_id, 5 name, 6 kind, 7 and 8 the start and end
+    # times, 9 attributes, 15 status and 16 flags.
     cdef list fields = [encode_field(1, span.trace.to_bytes(16, "big")), encode_field(2, own.to_bytes(8, "big"))]
-    fields.append(encode_field(4, parent.to_bytes(8, "big")) if parent else b"")
+    if parent:
+        fields.append(encode_field(4, parent.to_bytes(8, "big")))
     fields.append(encode_field(5, name.encode()))
     flags = HAS_IS_REMOTE | (IS_REMOTE if parent and not is_client else 0)
     fields.append(FIXED_FIELDS.pack(6 << 3, CLIENT if is_client else SERVER, 7 << 3 | 1, start, 8 << 3 | 1, span.end,

@@ -117,9 +117,10 @@ cdef class _Table:
             r.limits = limits.for_route(route.rate_limits, route.auth is not None)
         r.limit_key = self.memory.slice(source.limit_key(route)) if r.limits else r.name
         self.table.has_cors |= r.cors is not NULL
-        if (r.auth and proxy.authenticator is None) or (r.hooks and proxy.hooks is None) or (
-            r.cache and proxy.cache is None
-        ):
+        cdef bint lacks_auth = r.auth is not NULL and proxy.authenticator is None
+        cdef bint lacks_hooks = r.hooks is not NULL and proxy.hooks is None
+        cdef bint lacks_cache = r.cache is not NULL and proxy.cache is None
+        if lacks_auth or lacks_hooks or lacks_cache:
             raise ValueError(f"route {name} requires a call of use_auth, use_hooks or use_cache before set_routes")
         if proxy.metrics is not None:
             proxy.register_route_metrics(self, r, name, upstream)

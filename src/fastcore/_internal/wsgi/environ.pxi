@@ -183,7 +183,10 @@ cdef int set_server_keys(dict env) except -1:
         return 0
     parts = host.split(":")
     env["SERVER_NAME"] = parts[0]
-    env["SERVER_PORT"] = parts[1] if len(parts) > 1 else "443" if env["wsgi.url_scheme"] == "https" else "80"
+    if len(parts) > 1:
+        env["SERVER_PORT"] = parts[1]
+    else:
+        env["SERVER_PORT"] = "443" if env["wsgi.url_scheme"] == "https" else "80"
     return 0
 
 

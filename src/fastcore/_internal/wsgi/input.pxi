@@ -27,10 +27,9 @@ cdef class Input:
         self.wanted = wanted if wanted < INPUT_HIGH else INPUT_HIGH
         while self.available < self.wanted and not self.eof:
             if r is None or r.req is NULL:
-                raise ClientDisconnectedError(
-                    r.failure if r is not None and r.failure else
-                    "cannot read wsgi.input: the request has already ended"
-                )
+                if r is not None and r.failure:
+                    raise ClientDisconnectedError(r.failure)
+                raise ClientDisconnectedError("cannot read wsgi.input: the request has already ended")
             r.sync_clock()
             fc_http_send_continue(r.req)
             self.resume()

@@ -56,6 +56,17 @@ cdef enum:
     FIELD_PLAIN, FIELD_LENGTH, FIELD_CONNECTION, FIELD_UPGRADE, FIELD_HOP
 
 
+cdef inline bint is_status(const uint8_t *p, Py_ssize_t n) noexcept:
+    """Return whether the text is three digits, optionally followed by a space and a reason."""
+    if n < 3:
+        return False
+    if not (c'0' <= p[0] <= c'9' and c'0' <= p[1] <= c'9' and c'0' <= p[2] <= c'9'):
+        return False
+    if n > 3 and p[3] != c' ':
+        return False
+    return all_allowed(p, n, 2)
+
+
 cdef int field_kind(const uint8_t *p, Py_ssize_t n) noexcept:
     """Classify a response header name. FIELD_HOP marks those to drop: hop-by-hop headers, Server and Date."""
     cdef uint8_t low[20]
@@ -372,9 +383,7 @@ cdef class Request:
             raise TypeError(f"status must be a str, not {status!r}")
         n = PyUnicode_GET_LENGTH(status)
         p = <const uint8_t *>PyUnicode_DATA(status)
-        if (PyUnicode_KIND(status) != 1 or n < 3
-                or not (c'0' <= p[0] <= c'9' and c'0' <= p[1] <= c'9' and c'0' <= p[2] <= c'9')
-                or (n > 3 and p[3] != c' ') or not all_allowed(p, n, 2)):
+        if PyUnicode_KIND(status) != 1 or not is_status(p, n):
             raise ValueError(
                 f"Invalid status {status!r}: it must be three digits and an optional reason, such as '200 OK'"
             )
@@ -386,8 +395,9 @@ cdef class Request:
             self.add_header(name, value)
         self.status = PyUnicode_FromObject(status)   # Converts a subclass of str, such as a StrEnum member.
         self.code = (p[0] - c'0') * 100 + (p[1] - c'0') * 10 + p[2] - c'0'
-        self.no_body = self.is_head or self.code == 204 or self.code == 304 or 100 <= self.code < 200
-        if self.length >= 0 and (self.code == 204 or 100 <= self.code < 200):
+        cdef bint forbids_length = self.code == 204 or 100 <= self.code < 200
+        self.no_body = self.is_head or forbids_length or self.code == 304
+        if self.length >= 0 and forbids_length:
             self.headers = [(k, v) for k, v in self.headers if k.lower() != "content-length"]
             self.length = -1
         self.chunked = self.length < 0 and self.minor > 0 and not self.no_body
@@ -481,7 +491,8 @@ cdef class Request:
             name = name.decode("latin-1") if isinstance(name, bytes) else name
             value = value.decode("latin-1") if isinstance(value, bytes) else value
             check_field(name, value)
-            lines.append(f"{name}: {value.strip(' ' + chr(9))}\r\n")
+            value = value.strip(" \t")
+            lines.append(f"{name}: {value}\r\n")
         lines.append("\r\n")
         hints = "".join(lines).encode("latin-1")
         self.put_bytes(PyBytes_AS_STRING(hints), PyBytes_GET_SIZE(hints))
@@ -558,6 +569,17 @@ cdef class Request:
         self.require_active()
         return 0
 
+    cdef inline bint can_keep_alive(self) noexcept:
+        """Return whether the connection may serve another request after this response."""
+        if not self.server.keepalive or self.must_close or not fc_http_can_keep_alive(self.req):
+            return False
+        if self.server.idle_max and self.req.server.stats.idle >= self.server.idle_max:
+            return False
+        if self.req.head.method_id == FC_METHOD_CONNECT:
+            return False
+        # Without one of these, only closing the connection can mark the end of the body.
+        return self.length >= 0 or self.chunked or self.no_body
+
     cdef int send_head(self, size_t extra) except -1:
         """Queue the status line and headers. If possible, leave `extra` bytes free in the same buffer for the start of
         the body.
@@ -580,10 +602,7 @@ cdef class Request:
             large_head = PyBytes_FromStringAndSize(NULL, size)
             start = PyBytes_AS_STRING(large_head)
             at = start
-        self.keep = (server.keepalive and not self.must_close and fc_http_can_keep_alive(self.req)
-                     and (not server.idle_max or self.req.server.stats.idle < server.idle_max)
-                     and self.req.head.method_id != FC_METHOD_CONNECT
-                     and (self.length >= 0 or self.chunked or self.no_body))
+        self.keep = self.can_keep_alive()
         at = put(at, PROTOCOL[self.minor], 9)
         at = put_str(at, self.status)
         at = put(at, PyBytes_AS_STRING(server.server_field), PyBytes_GET_SIZE(server.server_field))
@@ -664,7 +683,10 @@ cdef class Request:
         The descriptor is duplicated, so the caller may close the file immediately.
         """
         cdef char line[20]
-        if not self.server.sendfile or self.status is None or (file := plain_file(wrapper.filelike)) is None:
+        if not self.server.sendfile or self.status is None:
+            return False
+        file = plain_file(wrapper.filelike)
+        if file is None:
             return False
         try:
             file.flush()
