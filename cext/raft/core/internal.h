@@ -16,14 +16,22 @@ typedef struct entry_run {
     uint64_t end; /* Like slot.end, for the last entry. */
 } entry_run;
 
+/* The log has three consecutive parts: compacted entries up to snapshot_index, evicted entries up to evicted_index,
+ * and entries in memory. Thus snapshot_index <= evicted_index <= raft_log_last_index. Terms never decrease along the
+ * log. The log owns both arrays and all payloads. */
 typedef struct raft_log {
-    slot *slots; /* The entries after evicted_index. */
+    /* The entries in memory: slots[head + i] has the index evicted_index + 1 + i, for each i < len. An append may move
+     * the slots, but not their payloads. */
+    slot *slots;
     uint32_t head, len, cap;
-    entry_run *runs; /* The entries after snapshot_index, up to evicted_index. */
+    /* The evicted entries, in log order and without gaps. Only the caller's disk has their payloads. There are no runs
+     * if evicted_index equals snapshot_index; otherwise the last run ends at evicted_index. */
+    entry_run *runs;
     uint32_t runs_len, runs_cap;
     uint64_t evicted_index;
+    /* The last compacted entry. Its term is kept for the consistency check of the entry that follows it. */
     uint64_t snapshot_index, snapshot_term;
-    uint64_t compacted_bytes;
+    uint64_t compacted_bytes; /* Like slot.end, for snapshot_index. Only differences between such sums have meaning. */
 } raft_log;
 
 static inline uint64_t raft_log_last_index(const raft_log *l) { return l->evicted_index + l->len; }
@@ -69,27 +77,61 @@ typedef struct config_entry {
 
 /* --- member state ------------------------------------------------------------------------------------------------- */
 
+/* How the leader sends entries to one follower. Each follower starts a term in PROBE. The transitions are:
+ *
+ *   any state -> REPLICATE   The follower accepts entries up to the leader's snapshot index or beyond.
+ *   any state -> SNAPSHOT    The entry at next_index has been compacted.
+ *   any state -> PROBE       The follower reports a new power loss.
+ *   REPLICATE -> PROBE       The follower rejects entries, or its connection is lost.
+ *   SNAPSHOT  -> PROBE       The caller reports the end of the transfer, successful or not.
+ */
 typedef enum progress_state {
     PROGRESS_PROBE,     /* Send one AppendEntries at a time until match_index is found. */
     PROGRESS_REPLICATE, /* Pipeline AppendEntries without waiting for responses. */
     PROGRESS_SNAPSHOT,  /* Wait for a snapshot transfer to finish. */
 } progress_state;
 
+/* What a leader knows about one member. A new leader starts afresh, so nothing here outlives a term. A candidate uses
+ * only `id` and `vote`. The local member has an item too, but quorums take its values from fc_raft instead. */
 typedef struct progress {
-    uint64_t id, match_index, next_index;
-    uint64_t durable_index;  /* Highest matching index that the follower has synced to disk. */
-    uint64_t loss_count;     /* Number of power losses that the follower has reported. */
-    uint64_t recovery_index; /* Index that the follower must reach to recover from a power loss. */
+    uint64_t id;
+    /* The follower's log is known to equal the leader's up to this index, though perhaps only in its page cache. It
+     * never decreases, except that a power loss resets it to 0. */
+    uint64_t match_index;
+    /* The first entry of the next AppendEntries. Invariant: match_index < next_index. In REPLICATE, the entries between
+     * the two are in flight. In PROBE, it is a guess, which sending does not advance. */
+    uint64_t next_index;
+    /* Highest matching index that the follower has synced to disk. Invariant: durable_index <= match_index. */
+    uint64_t durable_index;
+    /* Number of power losses that the follower has reported. An AppendEntries response with a lower count is ignored,
+     * because it may acknowledge entries that no longer exist. */
+    uint64_t loss_count;
+    /* Index that the follower must reach to recover from a power loss. It never decreases, and heartbeats tell the
+     * follower that it has not recovered while match_index is lower. */
+    uint64_t recovery_index;
+    /* The commit index in the latest AppendEntries or heartbeat. A heartbeat has no consistency check, so it announces
+     * at most match_index, and this value can decrease. */
     uint64_t sent_commit;
-    uint64_t round;        /* Latest heartbeat round that the follower acknowledged. */
+    /* Latest heartbeat round that the follower acknowledged. It never decreases. The follower was still in the leader's
+     * term after that round began. */
+    uint64_t round;
     uint64_t last_contact; /* Time of the follower's last message, on the fc_raft.time clock. */
-    uint64_t last_busy;    /* Time of the last fc_raft_peer_busy for the follower. */
-    uint64_t lease_until;  /* The follower grants no votes until this time, on the leader's now_ms clock. */
-    uint32_t vote;         /* Vote in the current election: 0 pending, 1 granted, 2 rejected. */
-    uint8_t state;
-    bool paused;             /* Send no more AppendEntries until the follower responds. */
-    bool needs_probe;        /* Send an empty AppendEntries to detect lost messages. */
-    bool snapshot_requested; /* InstallSnapshot has been queued for this follower. */
+    /* Time of the last fc_raft_peer_busy for the follower. It keeps the leader from stepping down, but it neither
+     * confirms a read nor extends the lease. */
+    uint64_t last_busy;
+    /* The follower grants no votes until this time, on the leader's now_ms clock, except in a leadership transfer. It
+     * never decreases. */
+    uint64_t lease_until;
+    uint32_t vote; /* Vote in the current election: 0 pending, 1 granted, 2 rejected. */
+    uint8_t state; /* A progress_state. */
+    /* A probe is unanswered, so no further one is sent. A heartbeat response also clears this flag, so that a lost
+     * probe is repeated. It is always false in REPLICATE. */
+    bool paused;
+    /* The follower answered a heartbeat while entries were in flight. Send an empty AppendEntries to detect lost
+     * messages. It has an effect only in REPLICATE. */
+    bool needs_probe;
+    /* InstallSnapshot has been queued for this follower. Between calls, it is true exactly in SNAPSHOT. */
+    bool snapshot_requested;
 } progress;
 
 typedef struct queued_message {
@@ -99,37 +141,59 @@ typedef struct queued_message {
     uint64_t after;
 } queued_message;
 
+/* A write that fc_raft_to_save has handed to the caller, and that is not durable yet. */
 typedef struct pending_save {
-    uint64_t number, last;
+    uint64_t number; /* The sequence number of the last change that it covers. */
+    uint64_t last; /* The last log index that it covers. A truncation lowers it, so that it vouches for no new entry. */
     bool must_sync, written;
 } pending_save;
 
+/* One member of one group. The caller owns it and serializes all calls. The core does no I/O, reads no clock and has no
+ * callbacks, so the invariants below hold between any two calls, once the log has been loaded. */
 struct fc_raft {
     fc_raft_options o;
-    uint64_t current_term, voted_for, leader, commit_index;
+    uint64_t current_term; /* It never decreases. A PreVote round does not change it. */
+    uint64_t voted_for;    /* The vote in current_term, or 0. Once set, it changes only with the term. */
+    uint64_t leader;       /* The leader of current_term, or 0 if none is known or this member is campaigning. */
+    /* Invariant: log.snapshot_index <= commit_index <= the last log index. It may exceed durable_index, because a
+     * quorum need not include this member. It decreases only when the leader resets the log after a power loss. */
+    uint64_t commit_index;
+    /* A follower becomes a pre-candidate, then a candidate, then the leader. A leadership transfer skips the
+     * pre-candidate, and a candidate that times out returns to it. Any role can fall back to follower, and a leader can
+     * do nothing else. */
     fc_raft_role role;
     raft_log log;
-    config_entry *configs; /* Configurations in log order; the first is the one at log.snapshot_index. */
+    /* Configurations in log order. There is always at least one: the first is the one at log.snapshot_index, and the
+     * last is the active one. */
+    config_entry *configs;
     uint32_t configs_len, configs_cap;
 
     uint64_t now_ms; /* Latest time supplied by the caller. */
     /* Clock for timeouts, in milliseconds. Each step is capped at heartbeat_ms, so that a process that was paused reads
      * its pending messages before any timeout fires. */
     uint64_t time;
-    uint64_t election_at, heartbeat_at;
+    uint64_t election_at,
+        heartbeat_at;      /* Deadlines on that clock. A leader uses only the second, others only the first. */
     uint64_t last_contact; /* Time of the last message from a leader, or of startup. */
     uint32_t promise_ms;   /* How long votes are withheld after last_contact, to protect the leader's lease. */
     bool leader_in_doubt;  /* Since last_contact, the leader has disconnected or campaigned, so it may have resigned. */
     uint64_t rng;
 
-    /* Persistence. Each change to the persistent state gets a sequence number. */
+    /* Persistence. Each change to the persistent state gets a sequence number. A change is first issued by
+     * fc_raft_to_save, then written to the page cache, then durable, and changes pass each stage in order:
+     *
+     *   durable_seq <= written_seq <= issued_seq <= change_seq
+     *   log.snapshot_index <= durable_index <= written_index < unsaved_from <= the last log index + 1
+     *
+     * Sequence numbers never decrease, but a truncation lowers the indexes. Messages therefore wait for sequence
+     * numbers. */
     uint64_t change_seq;    /* Sequence number of the latest change. */
     uint64_t term_seq;      /* Sequence number of the latest change to current_term, voted_for or promise_ms. */
     uint64_t must_sync_seq; /* Sequence number of the latest change that requires an fsync. */
     uint64_t issued_seq, written_seq, durable_seq;
     uint64_t unsaved_from;                 /* First log index not yet returned by fc_raft_to_save. */
     uint64_t durable_index, written_index; /* Last log index synced to disk, and written to the page cache. */
-    pending_save saves[FC_RAFT_SAVES];
+    pending_save saves[FC_RAFT_SAVES];     /* In the order of their numbers. While it is full, no change is issued. */
     uint32_t saves_len;
 
     /* Power-loss recovery (power_loss.c). */
@@ -138,24 +202,36 @@ struct fc_raft {
      * is durable. */
     uint64_t boot_id_seq;
     uint64_t last_unsynced_at;
+    /* This member may have lost entries that it acknowledged. Until that ends, it neither votes nor campaigns. */
     bool recovering;
     /* Whether the current leader's log is known to contain all of this follower's committed entries. Standard Raft
      * guarantees that, but here a power loss can erase entries that were committed before their fsync. */
     bool leader_verified;
 
     /* Volatile state on leaders. */
+    /* On a leader or candidate, peers[i] belongs to member i of the active configuration, which quorum calculations
+     * rely on. On a follower, the array is stale. A membership change moves the items. */
     progress peers[FC_RAFT_MEMBERS];
     uint32_t peers_len;
+    /* The index of this leader's no-op. Until it commits, commit_index may lag behind that of an earlier leader, so
+     * reads wait for it, and there is no lease and no membership change. */
     uint64_t term_start_index;
+    /* The latest round of heartbeats (see ROUND_SHIFT). It never decreases. A read waits until a quorum has
+     * acknowledged a round that began after the read did, so all reads between two rounds share the second. */
     uint64_t round;
-    bool read_pending;
+    bool read_pending; /* A read waits for a round that has not begun. The next fc_raft_flush begins it. */
+    /* The member that is to take over, or 0, and when the attempt is abandoned. Only a leader has a target, and it
+     * refuses proposals and membership changes meanwhile. */
     uint64_t transfer_target, transfer_deadline;
     bool timeout_now_sent; /* TimeoutNow has been sent to transfer_target. */
     bool lease_revoked;    /* A TimeoutNow was sent in this term, so lease reads are unsafe. */
 
+    /* The outgoing messages. During a pass of fc_raft_outgoing, those before out_kept still wait for the disk, and
+     * those from out_next have not been examined. Both are 0 between passes. A message that waits does not delay later
+     * ones. Messages refer to entries by index, and own no memory. */
     queued_message *out;
     uint32_t out_len, out_cap, out_next, out_kept;
-    fc_raft_message current_out;
+    fc_raft_message current_out; /* The result of fc_raft_outgoing: a copy, because `out` may move. */
 };
 
 /* --- power_loss.c ------------------------------------------------------------------------------------------------- */

@@ -147,22 +147,36 @@ typedef struct snapshot_in {        /* State of an incoming snapshot transfer. *
     bool complete;
 } snapshot_in;
 
+/* One Raft group on this node. The host owns it, and only the event loop's thread uses it.
+ *
+ * A group is running, then perhaps failed, then closed, and never goes back. Events only update the core and schedule
+ * the group. Applying entries, saving them and sending messages happen in raft_group_process, at the end of the loop
+ * iteration, so that all events of an iteration share one write. */
 struct fc_raft_group {
-    uint64_t number;
+    uint64_t number; /* It must be the first field (see id_map), and is never 0. */
     int64_t event_group;
     host *h;
-    fc_raft *r;
-    const fc_raft_group_ops *ops;
+    fc_raft *r;                   /* The group owns its core. */
+    const fc_raft_group_ops *ops; /* The state machine. The group borrows `ops` and `owner`. */
     void *owner;
     group *next_scheduled;
-    bool scheduled, closed;
-    bool failed; /* The group has stopped after a WAL failure. */
+    bool scheduled; /* The group is waiting for raft_group_process, so it must not be queued again. */
+    /* A closed group is no longer in host.groups, but it is scheduled. It is freed when its turn comes, so a callback
+     * may close the group that called it. */
+    bool closed;
+    bool failed; /* The group has stopped after a WAL failure. Its core gets no more ticks or messages. */
+    /* The last entry that was passed to the state machine or added to `parts`. It exceeds the commit index only after a
+     * power loss has reset the log; reads and snapshots then wait until the leader has restored it. */
     uint64_t last_applied;
     fc_grow parts;        /* The entries up to last_applied that belong to an incomplete proposal. */
     uint64_t parts_after; /* The index before the first of those entries. */
     uint64_t leader;      /* Leader last reported through ops->leader_changed. */
-    uint64_t leader_term; /* Term in which this node was reported as leader, or 0 if it is not the leader. */
+    /* Term in which this node was reported as leader, or 0 if it is not the leader. It lags behind the core until a
+     * deposed leader has applied what was committed. Proposals are accepted only while it equals the core's term. */
+    uint64_t leader_term;
     uint64_t leader_since_ms;
+    /* The reads that wait for their round or for last_applied, oldest first. They complete in that order. Their callers
+     * own them, and each leaves the list before its single call of `done`. reads_end points to the final NULL link. */
     fc_raft_pending_read *reads, **reads_end;
     uint64_t compact_index;  /* Index of a new snapshot to compact the log to, or 0. */
     bool paused;             /* Applying is suspended by fc_raft_group_pause. */
@@ -298,13 +312,15 @@ typedef struct snapshot_out { /* State of an outgoing snapshot transfer. */
     int64_t allowance; /* Bytes that the rate limit allows until the next tick. */
 } snapshot_out;
 
+/* Another node. The host owns it, and all groups share its one connection. */
 struct peer {
-    uint64_t id;
+    uint64_t id; /* It must be the first field (see id_map). */
     host *h;
     fc_addr addr;
-    link_t *link;
+    link_t *link; /* The connection, this node's attempt to connect, or NULL. A link frees itself after it closes. */
+    /* `link` has completed its handshake. Otherwise `out` is empty: messages are dropped, and Raft repeats them. */
     bool connected;
-    bool dropped;
+    bool dropped;        /* The peer is freed at the end of the loop iteration, unless it is added or connects again. */
     bool full;           /* The peer has reported on this connection that its disk is full. */
     bool announced_full; /* The value of host.full that was last sent on this connection. */
     uint64_t since_ms;
@@ -387,20 +403,26 @@ void raft_peer_is_busy(peer *p);
 
 /* --- host.c ------------------------------------------------------------------------------------------------------- */
 
+/* All Raft groups of one node, with the WAL and the connections that they share. Except for `busy`, only the event
+ * loop's thread changes it. */
 struct fc_raft_host {
     fc_raft_host_options o;
     char cluster_id[FC_RAFT_CLUSTER_ID];
     fc_loop *loop;
     journal journal;
     busy_signal busy;
+    /* The host owns the items of these maps. Opening a group consumes its image, so no number is in both `images` and
+     * `groups`. */
     id_map images, groups, peers;
+    /* The groups with pending work, oldest first and each at most once. scheduled_end points to the final NULL link. A
+     * group that is scheduled during its own turn waits for the next pass. */
     group *scheduled, **scheduled_end;
     fc_task process_task;
     fc_timer tick;
     struct fc_listener *listeners;
     link_t *links;
-    uint32_t unauthenticated;
-    fc_grow scratch; /* Buffer for encoding one Raft message. */
+    uint32_t unauthenticated; /* The number of `links` that have no peer. */
+    fc_grow scratch;          /* Buffer for encoding one Raft message. */
     uint64_t rng;
     bool full; /* The disk is full. */
     uint64_t failed_at_ms, bulk_until_ms;
