@@ -30,13 +30,17 @@ typedef struct request {
 
 static uint32_t count_of(const source *s)
 {
-    return s->plain ? dict_count(s->plain) : s->sorted ? zset_count(s->sorted) : 0;
+    if (s->plain)
+        return dict_count(s->plain);
+    return s->sorted ? zset_count(s->sorted) : 0;
 }
 
 static bool find_in(const source *s, fc_slice name, double *score)
 {
     *score = 1;
-    return s->plain ? dict_find(s->plain, name, NULL) : s->sorted && zset_find(s->sorted, name, score);
+    if (s->plain)
+        return dict_find(s->plain, name, NULL);
+    return s->sorted && zset_find(s->sorted, name, score);
 }
 
 /* An iterator over a set or a sorted set. */
@@ -72,7 +76,11 @@ static double weighted(const source *s, double score) { return nan_to_zero(s->we
 
 static double aggregate_scores(aggregate by, double a, double b)
 {
-    return by == SUM ? nan_to_zero(a + b) : by == MIN ? (b < a ? b : a) : b > a ? b : a;
+    if (by == SUM)
+        return nan_to_zero(a + b);
+    if (by == MIN)
+        return b < a ? b : a;
+    return b > a ? b : a;
 }
 
 /* --- intersection, union and difference --------------------------------------------------------------------------- */
@@ -88,10 +96,14 @@ static void put(void *to, const request *r, zset_item item)
 /* Orders the input sets by size, for qsort. Redis adds scores in this order, which affects floating-point sums. */
 static int smaller_first(const void *a, const void *b)
 {
-    uint32_t x = count_of(a), y = count_of(b), i = ((const source *)a)->index, j = ((const source *)b)->index;
-    return x != y ? (x > y) - (x < y) : (i > j) - (i < j);
+    const source *x = a;
+    const source *y = b;
+    if (count_of(x) != count_of(y))
+        return count_of(x) < count_of(y) ? -1 : 1;
+    return (x->index > y->index) - (x->index < y->index);
 }
 
+/* Returns whether all other inputs contain an item of the first. If so, its score becomes the aggregate score. */
 static bool is_in_all(const request *r, zset_item *item)
 {
     double score;
@@ -137,6 +149,14 @@ static bool is_in_another(const request *r, fc_slice name)
     return false;
 }
 
+static void remove_member(void *from, const request *r, fc_slice name)
+{
+    if (r->type == KV_SET)
+        dict_remove(from, name);
+    else
+        zset_remove(from, name);
+}
+
 static void subtract(void *to, const request *r)
 {
     zset_item item;
@@ -145,9 +165,11 @@ static void subtract(void *to, const request *r)
     for (source_iter w = begin(r->from); next(r->from, &w, &item);)
         if (by_removal || !is_in_another(r, item.name))
             put(to, r, item);
-    for (uint32_t i = 1; by_removal && i < r->n; i++)
+    if (!by_removal)
+        return;
+    for (uint32_t i = 1; i < r->n; i++)
         for (source_iter w = begin(&r->from[i]); next(&r->from[i], &w, &item);)
-            r->type == KV_SET ? dict_remove(to, item.name) : zset_remove(to, item.name);
+            remove_member(to, r, item.name);
 }
 
 /* --- arguments ---------------------------------------------------------------------------------------------------- */
@@ -183,10 +205,15 @@ static bool read_weights(const fc_slice *args, request *r, fc_resp_out *out)
 
 static bool read_aggregate(fc_slice word, request *r, fc_resp_out *out)
 {
-    r->aggregate = fc_arg_is(word, "min") ? MIN : fc_arg_is(word, "max") ? MAX : SUM;
-    if (r->aggregate != SUM || fc_arg_is(word, "sum"))
-        return true;
-    return ks_reply_syntax(out);
+    if (fc_arg_is(word, "min"))
+        r->aggregate = MIN;
+    else if (fc_arg_is(word, "max"))
+        r->aggregate = MAX;
+    else if (fc_arg_is(word, "sum"))
+        r->aggregate = SUM;
+    else
+        return ks_reply_syntax(out);
+    return true;
 }
 
 static bool read_options(const fc_slice *args, uint32_t argc, request *r, options allowed, fc_resp_out *out)
@@ -223,8 +250,10 @@ static bool read_request(fc_keyspace *k, const fc_slice *args, uint32_t argc, ui
     *r = (request){.type = KV_ZSET};
     if (!ks_read_integer_or_reply(args[at], &n, out))
         return false;
-    if (n < 1 || n > argc - at - 1)
-        return ks_reply_error(out, n < 1 ? no_keys : "ERR syntax error");
+    if (n < 1)
+        return ks_reply_error(out, no_keys);
+    if (n > argc - at - 1)
+        return ks_reply_syntax(out);
     r->n = (uint32_t)n;
     const fc_slice *keys = args + at + 1;
     return find_sources(k, keys, r, call, out) && read_options(keys + n, argc - at - 1 - r->n, r, allowed, out);
@@ -237,7 +266,11 @@ typedef void set_operation(void *to, const request *r);
 /* Returns an upper bound on the size of the result. */
 static uint64_t result_bytes(const request *r, set_operation *op)
 {
-    return op == unite ? r->sizes.distinct : op == subtract ? r->sizes.first : r->sizes.smallest;
+    if (op == unite)
+        return r->sizes.distinct;
+    if (op == subtract)
+        return r->sizes.first;
+    return r->sizes.smallest;
 }
 
 static void reply_cardinality(const request *r, fc_resp_out *out)
@@ -245,8 +278,10 @@ static void reply_cardinality(const request *r, fc_resp_out *out)
     int64_t count = 0;
     zset_item item;
     qsort(r->from, r->n, sizeof *r->from, smaller_first);
-    for (source_iter w = begin(r->from); (r->limit == 0 || count < r->limit) && next(r->from, &w, &item);)
-        count += is_in_all(r, &item);
+    int64_t limit = r->limit == 0 ? INT64_MAX : r->limit;
+    for (source_iter w = begin(r->from); count < limit && next(r->from, &w, &item);)
+        if (is_in_all(r, &item))
+            count++;
     fc_resp_put_integer(out, count);
 }
 

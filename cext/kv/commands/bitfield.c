@@ -10,10 +10,16 @@ static uint64_t bytes_for(uint64_t bits) { return (bits + 7) / 8; }
 
 bool bitmap_parse_offset(fc_slice text, uint32_t width, uint64_t *offset)
 {
+    /* The offset "#n" counts in fields of `width` bits. */
     bool scaled = width > 0 && text.n > 0 && text.p[0] == '#';
+    if (scaled)
+        text = (fc_slice){text.p + 1, text.n - 1};
     int64_t n;
-    return ks_read_integer((fc_slice){text.p + scaled, text.n - scaled}, &n) &&
-           !__builtin_mul_overflow(n, scaled ? width : 1, offset) && *offset / 8 < FC_STRING_MAX;
+    if (!ks_read_integer(text, &n))
+        return false;
+    if (__builtin_mul_overflow(n, scaled ? width : 1, offset))
+        return false;
+    return *offset / 8 < FC_STRING_MAX;
 }
 
 /* Returns the bytes from `from` up to `to` as a big-endian integer. */
@@ -28,7 +34,9 @@ static wide read_bytes(fc_slice s, uint64_t from, uint64_t to)
 uint64_t bitmap_read(fc_slice s, uint64_t offset, uint32_t width)
 {
     uint64_t end = bytes_for(offset + width);
-    return (uint64_t)(read_bytes(s, offset / 8, end) >> (end * 8 - offset - width) & mask_of(width));
+    uint64_t bits_after_field = end * 8 - offset - width;
+    wide bytes = read_bytes(s, offset / 8, end);
+    return (uint64_t)((bytes >> bits_after_field) & mask_of(width));
 }
 
 static void overwrite(bitmap_edit *x, uint64_t at, fc_slice bytes)
@@ -40,10 +48,12 @@ static void overwrite(bitmap_edit *x, uint64_t at, fc_slice bytes)
 bool bitmap_edit_begin(bitmap_edit *x, fc_keyspace *k, fc_slice key, uint64_t bits, const fc_call *call,
                        fc_resp_out *out)
 {
-    *x = (bitmap_edit){.k = k, .call = call, .key = key, .e = (bits ? ks_find : ks_find_source)(k, key, call)};
+    entry *e = bits > 0 ? ks_find(k, key, call) : ks_find_source(k, key, call);
+    *x = (bitmap_edit){.k = k, .call = call, .key = key, .e = e};
     if (!ks_check_type(x->e, KV_STRING, out))
         return false;
-    uint64_t length = x->e != NULL ? string_of(x->e).n : 0, needed = bytes_for(bits);
+    uint64_t length = x->e != NULL ? string_of(x->e).n : 0;
+    uint64_t needed = bytes_for(bits);
     if (needed <= length)
         return true;
     if (needed > FC_STRING_MAX)
@@ -56,7 +66,9 @@ bool bitmap_edit_begin(bitmap_edit *x, fc_keyspace *k, fc_slice key, uint64_t bi
 
 void bitmap_write(bitmap_edit *x, uint64_t offset, uint32_t width, uint64_t value)
 {
-    uint64_t from = offset / 8, end = bytes_for(offset + width), shift = end * 8 - offset - width;
+    uint64_t from = offset / 8;
+    uint64_t end = bytes_for(offset + width);
+    uint64_t shift = end * 8 - offset - width;
     wide old = read_bytes(string_of(x->e), from, end);
     wide new = (old & ~(mask_of(width) << shift)) | (value & mask_of(width)) << shift;
     if (new == old)
@@ -96,21 +108,23 @@ static bool fail(field_operation *o, const char *error)
     return false;
 }
 
+/* Parses a field type: "i1" to "i64", or "u1" to "u63". */
 static bool parse_encoding(field_operation *o, fc_slice text)
 {
+    if (text.n < 2 || (text.p[0] != 'i' && text.p[0] != 'u'))
+        return false;
     int64_t width;
-    if (text.n < 2 || (text.p[0] != 'i' && text.p[0] != 'u') ||
-        !ks_read_integer((fc_slice){text.p + 1, text.n - 1}, &width))
+    if (!ks_read_integer((fc_slice){text.p + 1, text.n - 1}, &width))
         return false;
     o->is_signed = text.p[0] == 'i';
     o->width = (uint32_t)width;
-    return width >= 1 && width <= 63 + o->is_signed;
+    return width >= 1 && width <= (o->is_signed ? 64 : 63);
 }
 
-/* Advances to the next operation. Returns false after the last one, or after setting o->error. */
-static bool next_operation(field_operation *o)
+/* Consumes the OVERFLOW options before the next operation. The last one applies to all following operations. */
+static bool read_overflow_modes(field_operation *o)
 {
-    for (; o->end - o->next >= 2 && fc_arg_is(o->next[0], "overflow"); o->next += 2)
+    for (; o->end - o->next >= 2 && fc_arg_is(o->next[0], "overflow"); o->next += 2) {
         if (fc_arg_is(o->next[1], "wrap"))
             o->overflow = OVERFLOW_WRAP;
         else if (fc_arg_is(o->next[1], "sat"))
@@ -119,12 +133,26 @@ static bool next_operation(field_operation *o)
             o->overflow = OVERFLOW_FAIL;
         else
             return fail(o, "ERR Invalid OVERFLOW type specified");
-    if (o->next == o->end)
+    }
+    return true;
+}
+
+/* Advances to the next operation. Returns false after the last one, or after setting o->error. */
+static bool next_operation(field_operation *o)
+{
+    if (!read_overflow_modes(o) || o->next == o->end)
         return false;
     const fc_slice *args = o->next;
-    o->action = fc_arg_is(args[0], "set") ? FIELD_SET : fc_arg_is(args[0], "incrby") ? FIELD_INCRBY : FIELD_GET;
+    if (fc_arg_is(args[0], "set"))
+        o->action = FIELD_SET;
+    else if (fc_arg_is(args[0], "incrby"))
+        o->action = FIELD_INCRBY;
+    else if (fc_arg_is(args[0], "get"))
+        o->action = FIELD_GET;
+    else
+        return fail(o, "ERR syntax error");
     int count = o->action == FIELD_GET ? 3 : 4;
-    if (o->end - args < count || (o->action == FIELD_GET && !fc_arg_is(args[0], "get")))
+    if (o->end - args < count)
         return fail(o, "ERR syntax error");
     o->next += count;
     if (!parse_encoding(o, args[1]))
@@ -132,8 +160,9 @@ static bool next_operation(field_operation *o)
                        "is.");
     if (!bitmap_parse_offset(args[2], o->width, &o->offset))
         return fail(o, BAD_BIT_OFFSET);
-    return o->action == FIELD_GET || ks_read_integer(args[3], &o->operand) ||
-           fail(o, "ERR value is not an integer or out of range");
+    if (o->action != FIELD_GET && !ks_read_integer(args[3], &o->operand))
+        return fail(o, "ERR value is not an integer or out of range");
+    return true;
 }
 
 static field_operation operations_of(const fc_slice *args, uint32_t argc)
@@ -162,23 +191,28 @@ uint64_t ks_bitfield_length(const fc_slice *args, uint32_t argc)
 static wide wrap(const field_operation *o, wide value)
 {
     value &= mask_of(o->width);
-    return o->is_signed && value >> (o->width - 1) ? value - mask_of(o->width) - 1 : value;
+    bool is_negative = o->is_signed && (value >> (o->width - 1)) != 0;
+    return is_negative ? value - mask_of(o->width) - 1 : value;
 }
 
 static void run_operation(bitmap_edit *x, const field_operation *o, fc_resp_out *out)
 {
-    wide old = x->e != NULL ? wrap(o, bitmap_read(string_of(x->e), o->offset, o->width)) : 0, new = old;
+    wide old = x->e != NULL ? wrap(o, bitmap_read(string_of(x->e), o->offset, o->width)) : 0;
+    wide new = old;
     if (o->action == FIELD_INCRBY)
         new += o->operand;
     else if (o->action == FIELD_SET) /* As in Redis, a negative value is too large for an unsigned field. */
         new = o->is_signed ? (wide)o->operand : (wide)(uint64_t)o->operand;
-    wide max = mask_of(o->width - o->is_signed), min = o->is_signed ? -max - 1 : 0;
+    wide max = mask_of(o->is_signed ? o->width - 1 : o->width);
+    wide min = o->is_signed ? -max - 1 : 0;
     if ((new < min || new > max) && o->overflow == OVERFLOW_FAIL) {
         fc_resp_put_null(out);
         return;
     }
-    if (o->overflow == OVERFLOW_SATURATE)
-        new = new < min ? min : new > max ? max : new;
+    if (o->overflow == OVERFLOW_SATURATE && new < min)
+        new = min;
+    if (o->overflow == OVERFLOW_SATURATE && new > max)
+        new = max;
     if (o->action != FIELD_GET)
         bitmap_write(x, o->offset, o->width, (uint64_t)new);
     fc_resp_put_integer(out, (int64_t)(o->action == FIELD_INCRBY ? wrap(o, new) : old));

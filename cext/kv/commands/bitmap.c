@@ -44,22 +44,37 @@ typedef struct bit_range {
     int64_t first, last;
 } bit_range;
 
+/* Parses BIT or BYTE, and stores the number of bits in that unit. */
 static bool read_unit(fc_slice text, int64_t *bits, fc_resp_out *out)
 {
-    *bits = fc_arg_is(text, "bit") ? 1 : 8;
-    return *bits == 1 || fc_arg_is(text, "byte") || ks_reply_syntax(out);
+    if (fc_arg_is(text, "bit"))
+        *bits = 1;
+    else if (fc_arg_is(text, "byte"))
+        *bits = 8;
+    else
+        return ks_reply_syntax(out);
+    return true;
 }
 
 /* Converts a range in units of `unit` bits, in which negative indexes count from the end, to bit offsets within `s`. */
 static bit_range resolve_range(fc_slice s, bit_range r, int64_t unit)
 {
     int64_t length = (int64_t)s.n * 8 / unit;
-    r.first = r.first < 0 ? r.first + length : r.first;
-    r.last = r.last < 0 ? r.last + length : r.last;
-    r.first = r.first < 0 ? 0 : r.first;
-    r.last = r.last < 0 ? 0 : r.last;
-    r.last = r.last < length ? r.last : length - 1;
-    return r.first > r.last ? (bit_range){1, 0} : (bit_range){r.first * unit, (r.last + 1) * unit - 1};
+    if (r.first < 0)
+        r.first += length;
+    if (r.last < 0)
+        r.last += length;
+
+    if (r.first < 0)
+        r.first = 0;
+    if (r.last < 0)
+        r.last = 0;
+    if (r.last >= length)
+        r.last = length - 1;
+
+    if (r.first > r.last)
+        return (bit_range){1, 0};
+    return (bit_range){r.first * unit, (r.last + 1) * unit - 1};
 }
 
 /* Returns whether the range continues with 64 bits that start at a byte boundary, and stores them in *word. */
@@ -87,13 +102,16 @@ static int64_t count_bits(fc_slice s, bit_range r)
 /* Returns the offset of the first bit in the range that equals `bit`, or -1. */
 static int64_t find_bit(fc_slice s, bit_range r, bool bit)
 {
-    for (uint64_t word; r.first <= r.last;)
-        if (peek_word(s, r, &word) && word == (bit ? 0 : UINT64_MAX))
+    uint64_t word_without_bit = bit ? 0 : UINT64_MAX;
+    while (r.first <= r.last) {
+        uint64_t word;
+        if (peek_word(s, r, &word) && word == word_without_bit)
             r.first += 64;
         else if (bit_at(s, (uint64_t)r.first) == bit)
             return r.first;
         else
             r.first++;
+    }
     return -1;
 }
 
@@ -119,20 +137,24 @@ static int bitcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 static int bitpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     bit_range r = {0, -1};
-    int64_t bit, unit = 8;
+    int64_t bit;
+    int64_t unit = 8;
     if (!ks_read_integer_or_reply(args[2], &bit, out))
         return 0;
     if (bit != 0 && bit != 1)
         return ks_reply_error(out, "ERR The bit argument must be 1 or 0.");
     entry *e = ks_find(k, args[1], call);
     if (e == NULL)
-        return ks_reply_integer(out, -bit);
+        return ks_reply_integer(out, bit ? -1 : 0);
     if (!ks_check_type(e, KV_STRING, out))
         return 0;
     if (argc > 6)
         return ks_reply_syntax(out);
-    if ((argc > 3 && !ks_read_integer_or_reply(args[3], &r.first, out)) ||
-        (argc > 5 && !read_unit(args[5], &unit, out)) || (argc > 4 && !ks_read_integer_or_reply(args[4], &r.last, out)))
+    if (argc > 3 && !ks_read_integer_or_reply(args[3], &r.first, out))
+        return 0;
+    if (argc > 5 && !read_unit(args[5], &unit, out))
+        return 0;
+    if (argc > 4 && !ks_read_integer_or_reply(args[4], &r.last, out))
         return 0;
     r = resolve_range(string_of(e), r, unit);
     int64_t found = find_bit(string_of(e), r, bit);
@@ -147,7 +169,11 @@ typedef enum bit_operation { BIT_AND, BIT_OR, BIT_XOR, BIT_NOT, BIT_OPERATIONS }
 
 static inline uint64_t combine_word(bit_operation operation, uint64_t a, uint64_t b)
 {
-    return operation == BIT_AND ? a & b : operation == BIT_OR ? a | b : a ^ b;
+    if (operation == BIT_AND)
+        return a & b;
+    if (operation == BIT_OR)
+        return a | b;
+    return a ^ b;
 }
 
 static void combine(bit_operation operation, char *to, fc_slice from)
@@ -168,7 +194,9 @@ static char *combine_all(const fc_keyspace *k, bit_operation operation, const fc
                          size_t longest, const fc_call *call)
 {
     /* NOT is computed as XOR with all ones. */
-    char *result = memset(ks_malloc(longest), operation == BIT_AND || operation == BIT_NOT ? 0xFF : 0, longest);
+    bool starts_with_ones = operation == BIT_AND || operation == BIT_NOT;
+    char *result = ks_malloc(longest);
+    memset(result, starts_with_ones ? 0xFF : 0, longest);
     size_t shortest = longest;
     for (uint32_t i = 0; i < n; i++) {
         const entry *e = ks_peek(k, keys[i], call->now_ms);

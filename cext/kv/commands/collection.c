@@ -18,6 +18,13 @@ KS_VARIANT(ks_cmd_llen, count_members, KV_LIST);
 KS_VARIANT(ks_cmd_scard, count_members, KV_SET);
 KS_VARIANT(ks_cmd_zcard, count_members, KV_ZSET);
 
+static const char *removal_event(kv_type type)
+{
+    if (type == KV_ZSET)
+        return "zrem";
+    return type == KV_SET ? "srem" : "hdel";
+}
+
 static int remove_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                           kv_type type)
 {
@@ -25,9 +32,12 @@ static int remove_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, c
     if (x.value == NULL)
         return 0;
     int64_t removed = 0;
-    for (uint32_t i = 2; i < argc; i++)
-        removed += type == KV_ZSET ? zset_remove(x.value, args[i]) : dict_remove(x.value, args[i]);
-    edit_end_with_event(&x, removed > 0, type == KV_ZSET ? "zrem" : type == KV_SET ? "srem" : "hdel");
+    for (uint32_t i = 2; i < argc; i++) {
+        bool existed = type == KV_ZSET ? zset_remove(x.value, args[i]) : dict_remove(x.value, args[i]);
+        if (existed)
+            removed++;
+    }
+    edit_end_with_event(&x, removed > 0, removal_event(type));
     return ks_reply_integer(out, removed);
 }
 

@@ -27,7 +27,7 @@ static void reply_dict_item(scan *s, dict_item item)
     bool with_value = s->type == KV_HASH && !s->options.no_values;
     if (with_value)
         ks_reply_text(s->out, item.value);
-    s->reply_count += 1 + with_value;
+    s->reply_count += with_value ? 2 : 1;
 }
 
 static void reply_zset_item(scan *s, zset_item item)
@@ -52,6 +52,24 @@ static void reply_small(scan *s, const void *value)
             reply_dict_item(s, pair);
 }
 
+/* Replies with up to COUNT members below the index `cursor`, and returns the next cursor. */
+static uint64_t reply_batch(scan *s, const void *value, uint64_t cursor)
+{
+    uint64_t n = ks_collection_count(s->type, value);
+    uint64_t end = cursor == 0 || cursor > n ? n : cursor;
+    uint64_t start = end > s->options.count ? end - s->options.count : 0;
+    if (s->type == KV_ZSET) {
+        for (uint64_t i = end; i > start; i--)
+            reply_zset_item(s, zset_member(value, (uint32_t)(i - 1)));
+    } else {
+        dict_item item;
+        dict_iter w = dict_from(value, (uint32_t)start);
+        while (w.index < end && dict_next(value, &w, &item))
+            reply_dict_item(s, item);
+    }
+    return start;
+}
+
 static void reply_empty_scan(fc_resp_out *out) { ks_reply_scanned(out, 0, 0); }
 
 static int scan_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
@@ -71,19 +89,12 @@ static int scan_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
 
     const void *value = entry_value(e);
     bool small = type == KV_ZSET ? ((const zset *)value)->pack != NULL : !((const dict *)value)->large;
-    uint64_t n = ks_collection_count(type, value), from = small ? 0 : cursor == 0 || cursor > n ? n : cursor;
-    uint64_t to = from > s.options.count ? from - s.options.count : 0;
-    dict_item item;
+    uint64_t next_cursor = 0;
     if (small)
         reply_small(&s, value);
-    else if (type == KV_ZSET)
-        for (uint64_t i = from; i-- > to;)
-            reply_zset_item(&s, zset_member(value, (uint32_t)i));
     else
-        for (dict_iter w = dict_from(value, (uint32_t)to); w.index < from && dict_next(value, &w, &item);)
-            reply_dict_item(&s, item);
-
-    ks_reply_scanned(out, to, s.reply_count);
+        next_cursor = reply_batch(&s, value, cursor);
+    ks_reply_scanned(out, next_cursor, s.reply_count);
     ks_reply_buffered(out, &members);
     return 0;
 }

@@ -26,14 +26,17 @@ static int dbsize(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 /* ASYNC and SYNC are equivalent: keys disappear immediately and their memory is freed lazily. */
 static int flush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, bool all)
 {
-    if (argc > 2 || (argc == 2 && !fc_arg_is(args[1], "async") && !fc_arg_is(args[1], "sync")))
+    bool has_mode = argc == 2 && (fc_arg_is(args[1], "async") || fc_arg_is(args[1], "sync"));
+    if (argc > 1 && !has_mode)
         return ks_reply_syntax(out);
     ks_notify_expired(k);
-    FOR_DATABASES (k, db)
-        if (all ? db != FC_SYSTEM_DB : db == call->db) {
+    FOR_DATABASES (k, db) {
+        bool is_flushed = all ? db != FC_SYSTEM_DB : db == call->db;
+        if (is_flushed) {
             ks_flush_database(k, db);
             ks_signal_database_ready(k, db); /* Readers of consumer groups stop waiting. */
         }
+    }
     if (all || call->db != FC_SYSTEM_DB)
         ks_notify_flushed(k);
     return ks_reply_ok(out);

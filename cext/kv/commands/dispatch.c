@@ -52,13 +52,16 @@ static inline name read_name(fc_slice text)
     return name;
 }
 
+/* Returns the slot that holds `name`, or else the empty slot where it belongs. The table is never full. */
 static inline uint32_t find_slot(name name)
 {
     uint64_t hash = (name.first ^ name.last * 31) * 0x9E3779B97F4A7C15ull;
     uint32_t i = (uint32_t)(hash >> 40) % SLOTS;
     for (;; i = (i + 1) % SLOTS) {
         const slot *s = &by_name[i];
-        if (s->command == NULL || (s->name.first == name.first && s->name.last == name.last && s->name.n == name.n))
+        if (s->command == NULL)
+            return i;
+        if (s->name.first == name.first && s->name.last == name.last && s->name.n == name.n)
             return i;
     }
 }
@@ -109,7 +112,9 @@ const fc_command *const *fc_commands(uint32_t *count)
 
 const char *fc_command_check(const fc_command *c, uint32_t argc)
 {
-    if (FC_LIKELY(c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity))
+    /* A negative arity is a minimum. */
+    bool is_valid = c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity;
+    if (FC_LIKELY(is_valid))
         return NULL;
     return arity_errors[find_slot(read_name((fc_slice){c->name, strlen(c->name)}))];
 }

@@ -70,7 +70,8 @@ static bool read_request(restore_request *q, const fc_slice *args, uint32_t argc
     bool absolute = false;
     int64_t ttl;
     q->key = args[1];
-    q->idle_seconds = q->frequency = -1;
+    q->idle_seconds = -1;
+    q->frequency = -1;
     if (!read_options(q, args, argc, &absolute))
         return false;
     if (!q->replace && ks_find(q->k, q->key, q->call) != NULL)
@@ -117,6 +118,8 @@ static bool decode(restore_request *q, fc_slice payload, rdb_value *v)
     return r.error == NULL;
 }
 
+/* Replaces the key with the decoded value, and takes over its collection. An expiry in the past only deletes the key.
+ */
 static void store(const restore_request *q, rdb_value *v)
 {
     fc_keyspace *k = q->k;

@@ -10,8 +10,9 @@ bool ks_read_expiry(fc_slice text, time_unit unit, bool from_now, const char *co
     int64_t v;
     if (!ks_read_integer_or_reply(text, &v, out))
         return false;
-    if (__builtin_mul_overflow(v, (int64_t)unit, &v) ||
-        (from_now && __builtin_add_overflow(v, (int64_t)call->now_ms, &v)))
+    if (__builtin_mul_overflow(v, (int64_t)unit, &v))
+        return ks_reply_bad_expiry(out, command);
+    if (from_now && __builtin_add_overflow(v, (int64_t)call->now_ms, &v))
         return ks_reply_bad_expiry(out, command);
     *at_ms = v;
     return true;
@@ -26,15 +27,25 @@ bool ks_reply_bad_expiry(fc_resp_out *out, const char *command)
 
 /* --- EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT ------------------------------------------------------------------------- */
 
+/* Returns the flag of a condition, or 0 if the word is unknown. */
+static unsigned condition_named(fc_slice word)
+{
+    if (fc_arg_is(word, "nx"))
+        return NX;
+    if (fc_arg_is(word, "xx"))
+        return XX;
+    if (fc_arg_is(word, "gt"))
+        return GT;
+    if (fc_arg_is(word, "lt"))
+        return LT;
+    return 0;
+}
+
 static bool read_conditions(const fc_slice *args, uint32_t argc, unsigned *conditions, fc_resp_out *out)
 {
-    static const char *const WORDS[] = {"nx", "xx", "gt", "lt"};
     unsigned found = 0;
     for (uint32_t i = 3; i < argc; i++) {
-        unsigned one = 0;
-        for (unsigned w = 0; w < FC_ARRAY_LEN(WORDS); w++)
-            if (fc_arg_is(args[i], WORDS[w]))
-                one = 1u << w;
+        unsigned one = condition_named(args[i]);
         if (one == 0) {
             char text[160];
             int shown = (int)(args[i].n < 128 ? args[i].n : 128);
@@ -60,15 +71,16 @@ static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
         !ks_read_expiry(args[2], unit, from_now, name, call, &at, out))
         return 0;
     entry *e = ks_find(k, args[1], call);
-    bool refused = e == NULL || !ks_meets_conditions(conditions, (int64_t)entry_expires(e), at);
-    if (!refused && at <= (int64_t)time_of(k, call->now_ms)) {
+    if (e == NULL || !ks_meets_conditions(conditions, (int64_t)entry_expires(e), at))
+        return ks_reply_integer(out, 0);
+    if (at <= (int64_t)time_of(k, call->now_ms)) {
         ks_delete_key(k, e);
-    } else if (!refused) {
+    } else {
         ks_before_change(k, e);
         ks_after_change(ks_set_expiry(k, e, (uint64_t)at), call);
         ks_notify(k, FC_NOTIFY_GENERIC, "expire", args[1]);
     }
-    return ks_reply_integer(out, !refused);
+    return ks_reply_integer(out, 1);
 }
 
 static KS_VARIANT(expire, expire_by, "expire", SECONDS, true);
@@ -102,12 +114,16 @@ static int pauseexpiry(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
 
 /* --- TTL, PTTL, EXPIRETIME, PEXPIRETIME --------------------------------------------------------------------------- */
 
+enum { TTL_NO_KEY = -2, TTL_NO_EXPIRY = -1 };
+
 static int reply_time(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                       time_unit unit, bool from_now)
 {
     entry *e = ks_find_at(k, args[1], call->now_ms);
-    if (e == NULL || entry_expires(e) == 0)
-        return ks_reply_integer(out, e == NULL ? -2 : -1);
+    if (e == NULL)
+        return ks_reply_integer(out, TTL_NO_KEY);
+    if (entry_expires(e) == 0)
+        return ks_reply_integer(out, TTL_NO_EXPIRY);
     uint64_t since = from_now ? ttl_clock_of(k, call) : 0;
     uint64_t ms = entry_expires(e) > since ? entry_expires(e) - since : 0;
     return ks_reply_integer(out, (int64_t)(unit == SECONDS ? (ms + 500) / 1000 : ms));

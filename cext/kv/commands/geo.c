@@ -22,12 +22,17 @@ bool geo_read_point(const fc_slice *args, geo_point *p, fc_resp_out *out)
 
 bool geo_read_unit(fc_slice text, double *metres, fc_resp_out *out)
 {
-    *metres = fc_arg_is(text, "m")    ? 1
-              : fc_arg_is(text, "km") ? 1000
-              : fc_arg_is(text, "ft") ? 0.3048
-              : fc_arg_is(text, "mi") ? 1609.34
-                                      : 0;
-    return *metres > 0 || ks_reply_error(out, "ERR unsupported unit provided. please use M, KM, FT, MI");
+    if (fc_arg_is(text, "m"))
+        *metres = 1;
+    else if (fc_arg_is(text, "km"))
+        *metres = 1000;
+    else if (fc_arg_is(text, "ft"))
+        *metres = 0.3048;
+    else if (fc_arg_is(text, "mi"))
+        *metres = 1609.34;
+    else
+        return ks_reply_error(out, "ERR unsupported unit provided. please use M, KM, FT, MI");
+    return true;
 }
 
 /* Redis prints 17 decimals of a coordinate, which fc_resp_put_double would shorten. */
@@ -62,7 +67,8 @@ void geo_reply_distance(double distance, fc_resp_out *out)
 static int geoadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     uint32_t at = 2;
-    bool nx = false, xx = false;
+    bool nx = false;
+    bool xx = false;
     for (; at < argc; at++)
         if (fc_arg_is(args[at], "nx"))
             nx = true;
@@ -72,12 +78,15 @@ static int geoadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
             break;
     if ((argc - at) % 3 || (nx && xx))
         return ks_reply_syntax(out);
-    fc_slice *zadd = memcpy(ks_malloc(argc * sizeof *zadd), args, at * sizeof *args);
+    /* Each `longitude latitude member` becomes `score member`, after the same key and options. */
+    fc_slice *zadd = ks_malloc(argc * sizeof *zadd);
+    memcpy(zadd, args, at * sizeof *args);
     char (*scores)[21] = ks_malloc(argc / 3 * sizeof *scores);
     uint32_t n = at;
     geo_point p;
     for (uint32_t i = 0; at < argc && geo_read_point(args + at, &p, out); at += 3, i++) {
-        zadd[n++] = (fc_slice){scores[i], (size_t)snprintf(scores[i], sizeof *scores, "%" PRIu64, geo_encode(p))};
+        int length = snprintf(scores[i], sizeof *scores, "%" PRIu64, geo_encode(p));
+        zadd[n++] = (fc_slice){scores[i], (size_t)length};
         zadd[n++] = args[at + 2];
     }
     if (at == argc)

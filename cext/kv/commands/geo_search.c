@@ -47,8 +47,10 @@ static bool read_radius(search *q, const fc_slice *args, fc_resp_out *out)
         return ks_reply_error(out, "ERR radius cannot be negative");
     if (!geo_read_unit(args[1], &q->unit, out))
         return false;
-    q->area.half_width = q->area.half_height = radius * q->unit;
-    return q->by_radius = true;
+    q->area.half_width = radius * q->unit;
+    q->area.half_height = q->area.half_width;
+    q->by_radius = true;
+    return true;
 }
 
 static bool read_box(search *q, const fc_slice *args, fc_resp_out *out)
@@ -64,27 +66,38 @@ static bool read_box(search *q, const fc_slice *args, fc_resp_out *out)
         return false;
     q->area.half_width = width * q->unit / 2;
     q->area.half_height = height * q->unit / 2;
-    return q->area.is_box = true;
+    q->area.is_box = true;
+    return true;
 }
 
+/* Returns the field that an option without a value sets, or NULL if `word` is not such an option. */
 static bool *flag_of(search *q, fc_slice word)
 {
+    if (fc_arg_is(word, "withdist"))
+        return &q->with_distance;
+    if (fc_arg_is(word, "withhash"))
+        return &q->with_hash;
+    if (fc_arg_is(word, "withcoord"))
+        return &q->with_point;
+    if (fc_arg_is(word, "any"))
+        return &q->any;
     bool is_search_store = q->form == BY_OPTIONS && q->writes;
-    return fc_arg_is(word, "withdist")                       ? &q->with_distance
-           : fc_arg_is(word, "withhash")                     ? &q->with_hash
-           : fc_arg_is(word, "withcoord")                    ? &q->with_point
-           : fc_arg_is(word, "any")                          ? &q->any
-           : is_search_store && fc_arg_is(word, "storedist") ? &q->stores_distance
-                                                             : NULL;
+    if (is_search_store && fc_arg_is(word, "storedist"))
+        return &q->stores_distance;
+    return NULL;
 }
 
 /* Parses an option of GEOSEARCH that describes the area. The result is that of read_option. */
 static uint32_t read_area_option(search *q, const fc_slice *args, uint32_t left, fc_resp_out *out)
 {
-    if (left >= 2 && !q->from_point && fc_arg_is(args[0], "frommember"))
-        return (q->from_member = read_member(q, args[1], out)) ? 2 : 0;
-    if (left >= 3 && !q->from_member && fc_arg_is(args[0], "fromlonlat"))
-        return (q->from_point = geo_read_point(args + 1, &q->area.center, out)) ? 3 : 0;
+    if (left >= 2 && !q->from_point && fc_arg_is(args[0], "frommember")) {
+        q->from_member = read_member(q, args[1], out);
+        return q->from_member ? 2 : 0;
+    }
+    if (left >= 3 && !q->from_member && fc_arg_is(args[0], "fromlonlat")) {
+        q->from_point = geo_read_point(args + 1, &q->area.center, out);
+        return q->from_point ? 3 : 0;
+    }
     if (left >= 3 && !q->area.is_box && fc_arg_is(args[0], "byradius"))
         return read_radius(q, args + 1, out) ? 3 : 0;
     if (left >= 4 && !q->by_radius && fc_arg_is(args[0], "bybox"))
@@ -96,8 +109,10 @@ static uint32_t read_area_option(search *q, const fc_slice *args, uint32_t left,
 static uint32_t read_option(search *q, const fc_slice *args, uint32_t left, fc_resp_out *out)
 {
     bool *flag = flag_of(q, args[0]);
-    if (flag != NULL)
-        return *flag = true;
+    if (flag != NULL) {
+        *flag = true;
+        return 1;
+    }
     if (fc_arg_is(args[0], "asc") || fc_arg_is(args[0], "desc")) {
         q->order = fc_arg_is(args[0], "asc") ? 1 : -1;
         return 1;
@@ -110,7 +125,10 @@ static uint32_t read_option(search *q, const fc_slice *args, uint32_t left, fc_r
     if (q->form != BY_OPTIONS) {
         q->stores_distance = fc_arg_is(args[0], "storedist");
         q->destination = &args[1];
-        return left >= 2 && q->writes && (q->stores_distance || fc_arg_is(args[0], "store")) ? 2 : ks_reply_syntax(out);
+        bool stores = q->stores_distance || fc_arg_is(args[0], "store");
+        if (left < 2 || !q->writes || !stores)
+            return ks_reply_syntax(out);
+        return 2;
     }
     return read_area_option(q, args, left, out);
 }
@@ -134,20 +152,32 @@ static bool check_options(const search *q, fc_slice command, fc_resp_out *out)
         return reply_missing("FROMMEMBER or FROMLONLAT", command, out);
     if (q->form == BY_OPTIONS && !q->by_radius && !q->area.is_box)
         return reply_missing("BYRADIUS and BYBOX", command, out);
-    return !q->any || q->count > 0 || ks_reply_error(out, "ERR the ANY argument requires COUNT argument");
+    if (q->any && q->count <= 0)
+        return ks_reply_error(out, "ERR the ANY argument requires COUNT argument");
+    return true;
 }
 
 static bool read_search(search *q, const fc_slice *args, uint32_t argc, fc_resp_out *out)
 {
-    uint32_t at = q->form == AROUND_POINT ? 6 : q->form == AROUND_MEMBER ? 5 : 2 + q->writes;
-    if (q->form == AROUND_POINT && !(geo_read_point(args + 2, &q->area.center, out) && read_radius(q, args + 4, out)))
-        return false;
-    /* As in Redis, the radius around a member of a missing key is not validated. */
-    if (q->form == AROUND_MEMBER && q->source && !(read_member(q, args[2], out) && read_radius(q, args + 3, out)))
-        return false;
-    for (uint32_t used; at < argc; at += used)
-        if ((used = read_option(q, args + at, argc - at, out)) == 0)
+    uint32_t at; /* The first option. */
+    if (q->form == AROUND_POINT) {
+        if (!geo_read_point(args + 2, &q->area.center, out) || !read_radius(q, args + 4, out))
             return false;
+        at = 6;
+    } else if (q->form == AROUND_MEMBER) {
+        /* As in Redis, the radius around a member of a missing key is not validated. */
+        if (q->source && (!read_member(q, args[2], out) || !read_radius(q, args + 3, out)))
+            return false;
+        at = 5;
+    } else {
+        at = q->writes ? 3 : 2;
+    }
+    while (at < argc) {
+        uint32_t used = read_option(q, args + at, argc - at, out);
+        if (used == 0)
+            return false;
+        at += used;
+    }
     if (q->count > 0 && q->order == 0 && !q->any)
         q->order = 1;
     return check_options(q, args[0], out);
@@ -163,9 +193,11 @@ typedef struct match {
 
 static int by_distance(const void *a, const void *b, void *order)
 {
-    const match *x = a, *y = b;
+    const match *x = a;
+    const match *y = b;
+    int direction = *(const int *)order;
     if (x->metres != y->metres)
-        return (x->metres > y->metres ? 1 : -1) * *(const int *)order;
+        return x->metres > y->metres ? direction : -direction;
     return (x->rank > y->rank) - (x->rank < y->rank);
 }
 
@@ -173,18 +205,22 @@ static int by_distance(const void *a, const void *b, void *order)
 static match *find_matches(search *q, uint32_t *n)
 {
     geo_score_range ranges[GEO_RANGES_MAX];
-    match *matches = NULL, m;
+    match *matches = NULL;
+    match m;
     size_t capacity = 0;
     int64_t enough = q->any ? q->count : INT64_MAX;
     *n = 0;
-    for (uint32_t i = 0, count = q->source != NULL ? geo_cover(&q->area, ranges) : 0; i < count; i++) {
+    uint32_t range_count = q->source != NULL ? geo_cover(&q->area, ranges) : 0;
+    for (uint32_t i = 0; i < range_count; i++) {
         m.rank = zset_below(q->source, &(zset_bound){.by = BY_SCORE, .score = (double)ranges[i].from});
         zset_iter members = zset_from(q->source, m.rank, false);
         for (; *n < enough && zset_next(&members, &m.item) && m.item.score < (double)ranges[i].to; m.rank++) {
             if (!geo_contains(&q->area, geo_decode(m.item.score), &m.metres))
                 continue;
-            if (*n == capacity)
-                matches = ks_realloc(matches, (capacity = 2 * capacity + 16) * sizeof *matches);
+            if (*n == capacity) {
+                capacity = 2 * capacity + 16;
+                matches = ks_realloc(matches, capacity * sizeof *matches);
+            }
             matches[(*n)++] = m;
         }
     }

@@ -18,7 +18,8 @@ static long double sine(long double x)
 {
     if (fabsl(x) > M_PI_2l)
         x = (x > 0 ? M_PIl : -M_PIl) - x;
-    long double sum = 0, term = x;
+    long double sum = 0;
+    long double term = x;
     for (int n = 2; sum + term != sum; n += 2) {
         sum += term;
         term *= -x * x / (n * (n + 1));
@@ -33,7 +34,8 @@ static long double arcsine(long double x)
 {
     if (x > 0.5) /* The series converges slowly near 1. */
         return M_PI_2l - 2 * arcsine(sqrtl((1 - x) / 2));
-    long double sum = 0, term = x;
+    long double sum = 0;
+    long double term = x;
     for (int n = 1; sum + term != sum; n += 2) {
         sum += term;
         term *= x * x * (n * n) / ((n + 1) * (n + 2));
@@ -46,6 +48,7 @@ static double degrees(double radians) { return radians * (180 / M_PI); }
 
 /* --- geohashes ---------------------------------------------------------------------------------------------------- */
 
+/* Moves bit i of a 32-bit value to bit 2 * i. */
 static uint64_t spread_bits(uint64_t v)
 {
     v = (v | v << 16) & 0x0000FFFF0000FFFFull;
@@ -55,6 +58,7 @@ static uint64_t spread_bits(uint64_t v)
     return (v | v << 1) & 0x5555555555555555ull;
 }
 
+/* Moves bit 2 * i to bit i, which reverses spread_bits. */
 static uint32_t even_bits(uint64_t v)
 {
     v &= 0x5555555555555555ull;
@@ -67,14 +71,20 @@ static uint32_t even_bits(uint64_t v)
 
 static uint64_t interleave(uint32_t column, uint32_t row) { return spread_bits(column) << 1 | spread_bits(row); }
 
-static double clamp(double v, double limit) { return v < -limit ? -limit : v > limit ? limit : v; }
+static double clamp(double v, double limit)
+{
+    if (v < -limit)
+        return -limit;
+    return v > limit ? limit : v;
+}
 
 /* Returns the cell of a coordinate on an axis from -limit to limit. As in Redis, `limit` itself is in cell CELLS. */
 static uint32_t cell_of(double v, double limit) { return (uint32_t)((clamp(v, limit) + limit) / (2 * limit) * CELLS); }
 
 static double center_of(uint32_t cell, double limit)
 {
-    double low = (double)cell / CELLS * (2 * limit) - limit, high = ((double)cell + 1) / CELLS * (2 * limit) - limit;
+    double low = (double)cell / CELLS * (2 * limit) - limit;
+    double high = ((double)cell + 1) / CELLS * (2 * limit) - limit;
     return clamp((low + high) / 2, limit);
 }
 
@@ -93,8 +103,10 @@ geo_point geo_decode(double score)
 void geo_write_text(geo_point p, char text[GEO_TEXT_BYTES])
 {
     uint64_t bits = interleave(cell_of(p.longitude, GEO_LONGITUDE_MAX), cell_of(p.latitude, 90));
+    /* Each character encodes the next 5 of the 52 bits, starting with the highest. */
+    static const char BASE32[] = "0123456789bcdefghjkmnpqrstuvwxyz";
     for (uint32_t i = 0; i < GEO_TEXT_BYTES - 1; i++)
-        text[i] = "0123456789bcdefghjkmnpqrstuvwxyz"[bits >> (47 - 5 * i) & 31];
+        text[i] = BASE32[(bits >> (47 - 5 * i)) & 31];
     text[GEO_TEXT_BYTES - 1] = '0'; /* Only two bits are left, which Redis omits. */
 }
 
@@ -118,16 +130,21 @@ double geo_distance(geo_point a, geo_point b)
 
 bool geo_contains(const geo_area *area, geo_point p, double *metres)
 {
-    if (area->is_box && (north_south_distance(p, area->center) > area->half_height ||
-                         geo_distance(p, (geo_point){area->center.longitude, p.latitude}) > area->half_width))
-        return false;
+    if (area->is_box) {
+        if (north_south_distance(p, area->center) > area->half_height)
+            return false;
+        geo_point on_central_meridian = {area->center.longitude, p.latitude};
+        if (geo_distance(p, on_central_meridian) > area->half_width)
+            return false;
+    }
     *metres = geo_distance(area->center, p);
     return area->is_box || *metres <= area->half_width;
 }
 
 static int by_start(const void *a, const void *b)
 {
-    uint64_t x = ((const geo_score_range *)a)->from, y = ((const geo_score_range *)b)->from;
+    uint64_t x = ((const geo_score_range *)a)->from;
+    uint64_t y = ((const geo_score_range *)b)->from;
     return (x > y) - (x < y);
 }
 
@@ -144,10 +161,25 @@ static cell_span span_of(double low, double high, double limit)
 
 static bool is_too_fine(cell_span s, uint32_t shift) { return (s.last >> shift) - (s.first >> shift) >= COVER_SPAN; }
 
+/* Sorts the ranges and joins those that touch. Returns how many remain. */
+static uint32_t merge_ranges(geo_score_range *ranges, uint32_t n)
+{
+    qsort(ranges, n, sizeof *ranges, by_start);
+    uint32_t distinct = 0;
+    for (uint32_t i = 0; i < n; i++) {
+        if (distinct > 0 && ranges[i].from <= ranges[distinct - 1].to)
+            ranges[distinct - 1].to = ranges[i].to;
+        else
+            ranges[distinct++] = ranges[i];
+    }
+    return distinct;
+}
+
 uint32_t geo_cover(const geo_area *area, geo_score_range ranges[GEO_RANGES_MAX])
 {
     geo_point c = area->center;
-    double height = degrees(area->half_height / EARTH_RADIUS), width = GEO_LONGITUDE_MAX;
+    double height = degrees(area->half_height / EARTH_RADIUS);
+    double width = GEO_LONGITUDE_MAX;
     /* The area spans the most longitude on the parallel that is nearest to a pole. */
     double parallel = cosine(radians(clamp(fabs(c.latitude) + height, GEO_LATITUDE_MAX)));
     double half_angle = area->half_width / EARTH_RADIUS / 2;
@@ -159,7 +191,11 @@ uint32_t geo_cover(const geo_area *area, geo_score_range ranges[GEO_RANGES_MAX])
     double wrapped = c.longitude + (c.longitude < 0 ? 360 : -360);
     cell_span columns[2] = {span_of(c.longitude - width, c.longitude + width, GEO_LONGITUDE_MAX),
                             span_of(wrapped - width, wrapped + width, GEO_LONGITUDE_MAX)};
-    uint32_t shift = 0, n = 0, distinct = 0, spans = fabs(c.longitude) + width + 1e-5 < GEO_LONGITUDE_MAX ? 1 : 2;
+    uint32_t spans = fabs(c.longitude) + width + 1e-5 < GEO_LONGITUDE_MAX ? 1 : 2;
+
+    /* Cover the area with a few squares of 2^shift cells per side. The geohashes in a square are consecutive. */
+    uint32_t shift = 0;
+    uint32_t n = 0;
     while (is_too_fine(rows, shift) || is_too_fine(columns[0], shift) || is_too_fine(columns[1], shift))
         shift++;
     for (const cell_span *s = columns; s < columns + spans; s++)
@@ -168,11 +204,5 @@ uint32_t geo_cover(const geo_area *area, geo_score_range ranges[GEO_RANGES_MAX])
                 uint64_t square = interleave(column, row);
                 ranges[n++] = (geo_score_range){square << 2 * shift, (square + 1) << 2 * shift};
             }
-    qsort(ranges, n, sizeof *ranges, by_start);
-    for (uint32_t i = 0; i < n; i++)
-        if (distinct > 0 && ranges[i].from <= ranges[distinct - 1].to)
-            ranges[distinct - 1].to = ranges[i].to;
-        else
-            ranges[distinct++] = ranges[i];
-    return distinct;
+    return merge_ranges(ranges, n);
 }

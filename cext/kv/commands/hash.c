@@ -46,14 +46,16 @@ static int hsetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 
 static int hincrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    int64_t by, v = 0;
+    int64_t by;
+    int64_t v = 0;
     if (!ks_read_integer_or_reply(args[3], &by, out))
         return 0;
     edit x = edit_begin(k, args[1], KV_HASH, call, out);
     if (x.value == NULL)
         return 0;
     fc_slice old;
-    bool exists = dict_find(x.value, args[2], &old), ok = false;
+    bool exists = dict_find(x.value, args[2], &old);
+    bool ok = false;
     if (exists && !ks_read_integer(old, &v)) {
         ks_reply_error(out, "ERR hash value is not an integer");
     } else if (__builtin_add_overflow(v, by, &v)) {
@@ -70,7 +72,8 @@ static int hincrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 
 static int hincrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    long double by, v = 0;
+    long double by;
+    long double v = 0;
     if (!ks_read_long_double(args[3], &by))
         return ks_reply_not_float(out);
     if (isinf(by))
@@ -79,7 +82,8 @@ static int hincrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
     if (x.value == NULL)
         return 0;
     fc_slice old;
-    bool exists = dict_find(x.value, args[2], &old), ok = false;
+    bool exists = dict_find(x.value, args[2], &old);
+    bool ok = false;
     if (exists && !ks_read_long_double(old, &v)) {
         ks_reply_error(out, "ERR hash value is not a float");
     } else if (!isfinite(v + by)) {

@@ -27,60 +27,91 @@ static bool read_time(request *r, fc_slice text, unsigned option, const fc_call 
 {
     if (ks_read_integer(text, &r->at_ms) && r->at_ms < 0)
         return ks_reply_error(out, "ERR invalid expire time, must be >= 0");
-    return ks_read_expiry(text, option & (EX | EXAT) ? SECONDS : MILLISECONDS, option & (EX | PX), r->command, call,
-                          &r->at_ms, out) &&
-           (r->at_ms <= DICT_DEADLINE_MAX || ks_reply_bad_expiry(out, r->command));
+    time_unit unit = option & (EX | EXAT) ? SECONDS : MILLISECONDS;
+    bool from_now = option & (EX | PX);
+    if (!ks_read_expiry(text, unit, from_now, r->command, call, &r->at_ms, out))
+        return false;
+    if (r->at_ms > DICT_DEADLINE_MAX)
+        return ks_reply_bad_expiry(out, r->command);
+    return true;
 }
 
+/* Returns the flag of an option, or 0 if the word is unknown. */
+static unsigned option_named(fc_slice word)
+{
+    for (unsigned i = 0; i < FC_ARRAY_LEN(OPTIONS); i++)
+        if (fc_arg_is(word, OPTIONS[i]))
+            return 1u << i;
+    return 0;
+}
+
+/* Adds an option to the request and stores its flag in *option, unless it conflicts with an earlier one. */
 static bool add_option(request *r, fc_slice word, unsigned *option, fc_resp_out *out)
 {
     char text[160];
-    *option = 0;
-    for (unsigned i = 0; i < FC_ARRAY_LEN(OPTIONS); i++)
-        *option |= fc_arg_is(word, OPTIONS[i]) ? r->allowed & 1u << i : 0;
-    if (*option == 0)
+    *option = option_named(word) & r->allowed;
+    if (*option == 0) {
         snprintf(text, sizeof text, "ERR unknown argument: %.*s", (int)(word.n < 128 ? word.n : 128), word.p);
-    else if (*option & CONDITIONS && r->options & ~*option)
-        strcpy(text, "ERR Multiple condition flags specified");
-    else if (*option & (FNX | FXX) && r->options & (FNX | FXX))
-        strcpy(text, "ERR Only one of FXX or FNX arguments can be specified");
-    else if (*option >= EX && r->options >= EX)
+        return ks_reply_error(out, text);
+    }
+    if ((*option & CONDITIONS) && (r->options & ~*option))
+        return ks_reply_error(out, "ERR Multiple condition flags specified");
+    if ((*option & (FNX | FXX)) && (r->options & (FNX | FXX)))
+        return ks_reply_error(out, "ERR Only one of FXX or FNX arguments can be specified");
+    const unsigned ttl_options = TIMES | PERSIST | KEEPTTL;
+    if ((*option & ttl_options) && (r->options & ttl_options)) {
         snprintf(text, sizeof text, "ERR Only one of EX, PX, EXAT, PXAT or %s arguments can be specified",
                  r->allowed & PERSIST ? "PERSIST" : "KEEPTTL");
-    else
-        return r->options |= *option;
-    return ks_reply_error(out, text);
+        return ks_reply_error(out, text);
+    }
+    r->options |= *option;
+    return true;
+}
+
+/* Parses `numfields field...` from the `argc` arguments that follow FIELDS. Each field takes `step` arguments. */
+static bool read_field_list(request *r, const fc_slice *args, uint32_t argc, uint32_t step, fc_resp_out *out)
+{
+    if (r->fields != NULL)
+        return ks_reply_error(out, "ERR FIELDS keyword specified multiple times");
+    if (argc == 0)
+        return ks_reply_error(out, "ERR wrong number of arguments");
+    const char *bad_count =
+        r->allowed & NX ? "ERR Parameter `numFields` should be greater than 0" : "ERR invalid number of fields";
+    int64_t count;
+    if (!ks_read_integer(args[0], &count) || count < 1 || count > INT32_MAX)
+        return ks_reply_error(out, bad_count);
+    if (count > (argc - 1) / step)
+        return ks_reply_error(out, "ERR wrong number of arguments");
+    r->fields = args + 1;
+    r->count = (uint32_t)count;
+    return true;
 }
 
 /* Parses options and the FIELDS list, in any order. Each field takes `step` arguments. */
 static bool read_request(request *r, const fc_slice *args, uint32_t argc, uint32_t step, const fc_call *call,
                          fc_resp_out *out)
 {
-    const char *bad_count =
-        r->allowed & NX ? "ERR Parameter `numFields` should be greater than 0" : "ERR invalid number of fields";
     for (uint32_t i = 0; i < argc; i++) {
-        unsigned option;
-        int64_t count = 0;
-        if (!fc_arg_is(args[i], "fields")) {
-            if (!add_option(r, args[i], &option, out))
+        if (fc_arg_is(args[i], "fields")) {
+            if (!read_field_list(r, args + i + 1, argc - i - 1, step, out))
                 return false;
-            if (option & TIMES && ++i == argc)
-                return ks_reply_error(out, "ERR missing expire time");
-            if (option & TIMES && !read_time(r, args[i], option, call, out))
-                return false;
+            i += 1 + r->count * step;
             continue;
         }
-        if (r->fields != NULL)
-            return ks_reply_error(out, "ERR FIELDS keyword specified multiple times");
-        if (++i < argc && (!ks_read_integer(args[i], &count) || count < 1 || count > INT32_MAX))
-            return ks_reply_error(out, bad_count);
-        if (i == argc || count > (argc - i - 1) / step)
-            return ks_reply_error(out, "ERR wrong number of arguments");
-        r->fields = args + i + 1;
-        r->count = (uint32_t)count;
-        i += r->count * step;
+        unsigned option;
+        if (!add_option(r, args[i], &option, out))
+            return false;
+        if (option & TIMES) {
+            i++;
+            if (i == argc)
+                return ks_reply_error(out, "ERR missing expire time");
+            if (!read_time(r, args[i], option, call, out))
+                return false;
+        }
     }
-    return r->fields != NULL || ks_reply_error(out, "ERR missing FIELDS argument");
+    if (r->fields == NULL)
+        return ks_reply_error(out, "ERR missing FIELDS argument");
+    return true;
 }
 
 /* Parses the arguments of a command that has no options. */
@@ -91,9 +122,11 @@ static bool read_fields(request *r, const fc_slice *args, uint32_t argc, fc_resp
     r->count = argc - 4;
     if (!fc_arg_is(args[2], "fields"))
         return ks_reply_error(out, "ERR Mandatory argument FIELDS is missing or not at the right position");
-    return ks_read_at_least(args[3], 1, "ERR Number of fields must be a positive integer", &count, out) &&
-           (count == r->count ||
-            ks_reply_error(out, "ERR The `numfields` parameter must match the number of arguments"));
+    if (!ks_read_at_least(args[3], 1, "ERR Number of fields must be a positive integer", &count, out))
+        return false;
+    if (count != r->count)
+        return ks_reply_error(out, "ERR The `numfields` parameter must match the number of arguments");
+    return true;
 }
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
@@ -106,8 +139,10 @@ static int change_field(dict *d, fc_slice field, const request *r, uint64_t now_
         return NO_TTL;
     if (!ks_meets_conditions(r->options, current, r->at_ms))
         return REFUSED;
-    if (!(r->options & PERSIST) && r->at_ms <= (int64_t)now_ms)
-        return dict_remove(d, field), DELETED;
+    if (!(r->options & PERSIST) && r->at_ms <= (int64_t)now_ms) {
+        dict_remove(d, field);
+        return DELETED;
+    }
     dict_set_deadline(d, field, (uint64_t)r->at_ms);
     return CHANGED;
 }
@@ -125,13 +160,15 @@ static int change_fields(fc_keyspace *k, entry *e, const request *r, bool values
             ks_reply_text(out, value);
         else if (values)
             fc_resp_put_null(out);
-        int result = !exists      ? NO_FIELD
-                     : r->options ? change_field(x.value, r->fields[i], r, time_of(k, call->now_ms))
-                                  : REFUSED;
+        int result = exists ? REFUSED : NO_FIELD;
+        if (exists && r->options)
+            result = change_field(x.value, r->fields[i], r, time_of(k, call->now_ms));
         if (!values)
             fc_resp_put_integer(out, result);
-        if (result > REFUSED)
-            event = result == DELETED ? "hdel" : r->options & PERSIST ? "hpersist" : "hexpire";
+        if (result == DELETED)
+            event = "hdel";
+        else if (result == CHANGED)
+            event = r->options & PERSIST ? "hpersist" : "hexpire";
     }
     if (e != NULL)
         edit_end_with_event(&x, event != NULL, event);
@@ -155,13 +192,16 @@ static KS_VARIANT(hpexpire, expire_by, "hpexpire", PX);
 static KS_VARIANT(hexpireat, expire_by, "hexpireat", EXAT);
 static KS_VARIANT(hpexpireat, expire_by, "hpexpireat", PXAT);
 
+/* Implements the commands that apply a fixed `option` to their fields, and HGETEX, for which it is 0. */
 static int change_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                      unsigned option, bool values)
 {
     request r = {.command = "hgetex", .allowed = TIMES | PERSIST, .options = option};
     entry *e = ks_find(k, args[1], call);
-    if (ks_check_type(e, KV_HASH, out) &&
-        (option ? read_fields(&r, args, argc, out) : read_request(&r, args + 2, argc - 2, 1, call, out)))
+    if (!ks_check_type(e, KV_HASH, out))
+        return 0;
+    bool is_valid = option ? read_fields(&r, args, argc, out) : read_request(&r, args + 2, argc - 2, 1, call, out);
+    if (is_valid)
         change_fields(k, e, &r, values, call, out);
     return 0;
 }
@@ -170,16 +210,27 @@ static KS_VARIANT(hpersist, change_by, PERSIST, false);
 static KS_VARIANT(hgetdel, change_by, PXAT, true); /* The time 0 is in the past. */
 static KS_VARIANT(hgetex, change_by, 0, true);
 
+/* Returns whether HSETEX may set its fields: FNX requires that none of them exists, and FXX that all do. */
+static bool may_set_fields(const dict *d, const request *r)
+{
+    if (!(r->options & (FNX | FXX)))
+        return true;
+    bool must_exist = !(r->options & FNX);
+    for (uint32_t i = 0; i < r->count; i++)
+        if (dict_find(d, r->fields[2 * i], NULL) != must_exist)
+            return false;
+    return true;
+}
+
 static int hsetex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     request r = {.command = "hsetex", .allowed = FNX | FXX | TIMES | KEEPTTL};
-    edit x =
-        read_request(&r, args + 2, argc - 2, 2, call, out) ? edit_begin(k, args[1], KV_HASH, call, out) : (edit){0};
+    if (!read_request(&r, args + 2, argc - 2, 2, call, out))
+        return 0;
+    edit x = edit_begin(k, args[1], KV_HASH, call, out);
     if (x.value == NULL)
         return 0;
-    bool sets = true;
-    for (uint32_t i = 0; r.options & (FNX | FXX) && i < r.count; i++)
-        sets &= dict_find(x.value, r.fields[2 * i], NULL) == !(r.options & FNX);
+    bool sets = may_set_fields(x.value, &r);
     for (uint32_t i = 0; sets && i < r.count; i++) {
         dict_put(x.value, r.fields[2 * i], r.fields[2 * i + 1]);
         if (!(r.options & (TIMES | KEEPTTL)))
@@ -205,9 +256,14 @@ static int reply_times(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, r.count);
     for (uint32_t i = 0; i < r.count; i++) {
         bool exists = e != NULL && dict_find(e->value, r.fields[i], NULL);
-        uint64_t at = exists ? dict_deadline(e->value, r.fields[i]) : 0, since = from_now ? ttl_clock_of(k, call) : 0;
-        uint64_t left = at > since ? (at - since + unit - 1) / unit : 0;
-        fc_resp_put_integer(out, !exists ? NO_FIELD : at == 0 ? NO_TTL : (int64_t)left);
+        if (!exists) {
+            fc_resp_put_integer(out, NO_FIELD);
+            continue;
+        }
+        uint64_t at = dict_deadline(e->value, r.fields[i]);
+        uint64_t since = from_now ? ttl_clock_of(k, call) : 0;
+        uint64_t rounded_up = at > since ? (at - since + unit - 1) / unit : 0;
+        fc_resp_put_integer(out, at == 0 ? NO_TTL : (int64_t)rounded_up);
     }
     return 0;
 }

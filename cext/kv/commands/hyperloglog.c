@@ -30,6 +30,7 @@
 #define CORRUPT "INVALIDOBJ Corrupted HLL object detected"
 
 enum { DENSE, SPARSE };
+enum { CODE_LONG_ZEROS = 0x40, CODE_VALUES = 0x80 }; /* The prefixes 01 and 1 of the sparse codes. */
 
 typedef struct sketch {
     uint8_t registers[REGISTERS];
@@ -60,13 +61,17 @@ static uint8_t dense_get(const char *encoded, uint32_t index)
 {
     const uint8_t *p = (const uint8_t *)encoded + HEADER_BYTES + index * 6 / 8;
     uint32_t shift = index * 6 % 8;
-    return (uint8_t)((p[0] | (shift > 2 ? p[1] << 8 : 0)) >> shift & 63);
+    uint32_t bits = p[0];
+    if (shift > 2) /* The register continues in the next byte. */
+        bits |= (uint32_t)p[1] << 8;
+    return (uint8_t)((bits >> shift) & 63);
 }
 
 static void dense_set(char *encoded, uint32_t index, uint8_t value)
 {
     uint8_t *p = (uint8_t *)encoded + HEADER_BYTES + index * 6 / 8;
-    uint32_t shift = index * 6 % 8, difference = (uint32_t)(dense_get(encoded, index) ^ value) << shift;
+    uint32_t shift = index * 6 % 8;
+    uint32_t difference = (uint32_t)(dense_get(encoded, index) ^ value) << shift;
     p[0] ^= (uint8_t)difference;
     if (shift > 2)
         p[1] ^= (uint8_t)(difference >> 8);
@@ -83,22 +88,25 @@ static bool merge(sketch *s, fc_slice encoded)
     if (encoded.p[ENCODING_AT] == DENSE) {
         for (uint32_t i = 0; i < REGISTERS; i++)
             raise_register(s, i, dense_get(encoded.p, i));
-        return s->dense = true;
+        s->dense = true;
+        return true;
     }
-    const uint8_t *p = (const uint8_t *)encoded.p + HEADER_BYTES, *end = (const uint8_t *)encoded.p + encoded.n;
+    const uint8_t *p = (const uint8_t *)encoded.p + HEADER_BYTES;
+    const uint8_t *end = (const uint8_t *)encoded.p + encoded.n;
     uint32_t index = 0;
     while (p < end && index < REGISTERS) {
         uint32_t code = *p++;
-        if (code < 0x40) {
+        if (code < CODE_LONG_ZEROS) {
             index += code + 1;
-        } else if (code < 0x80) {
+        } else if (code < CODE_VALUES) {
             if (p == end)
                 return false;
             index += ((code & 0x3F) << 8 | *p++) + 1;
         } else {
+            uint8_t value = (uint8_t)(((code >> 2) & 31) + 1);
             for (uint32_t run = (code & 3) + 1; run > 0; run--, index++)
                 if (index < REGISTERS)
-                    raise_register(s, index, (uint8_t)((code >> 2 & 31) + 1));
+                    raise_register(s, index, value);
         }
     }
     return p == end && index == REGISTERS;
@@ -124,9 +132,14 @@ static size_t encode_sparse(const sketch *s, char *encoded)
     for (uint32_t index = 0, run; index < REGISTERS; index += run) {
         uint32_t value = s->registers[index];
         run = run_length(s, index);
-        if (value == 0 && run > 64)
-            encoded[n++] = (char)(0x40 | (run - 1) >> 8);
-        encoded[n++] = (char)(value == 0 ? run - 1 : 0x80 | (value - 1) << 2 | (run - 1));
+        if (value != 0) {
+            encoded[n++] = (char)(CODE_VALUES | (value - 1) << 2 | (run - 1));
+        } else if (run > 64) {
+            encoded[n++] = (char)(CODE_LONG_ZEROS | (run - 1) >> 8);
+            encoded[n++] = (char)(run - 1);
+        } else {
+            encoded[n++] = (char)(run - 1);
+        }
         if (value > SPARSE_VALUE_MAX || n > SPARSE_BYTES_MAX)
             return 0;
     }
@@ -145,21 +158,34 @@ static void store(fc_keyspace *k, fc_slice key, entry *e, const sketch *s, const
 {
     char encoded[DENSE_BYTES] = "HYLL";
     size_t n = s->dense ? 0 : encode_sparse(s, encoded);
-    encoded[ENCODING_AT] = n > 0 ? SPARSE : DENSE;
-    for (uint32_t i = 0; n == 0 && i < REGISTERS; i++)
-        dense_set(encoded, i, s->registers[i]);
-    store_encoded(k, key, e, encoded, n > 0 ? n : DENSE_BYTES, call);
+    if (n > 0) {
+        encoded[ENCODING_AT] = SPARSE;
+    } else {
+        encoded[ENCODING_AT] = DENSE;
+        for (uint32_t i = 0; i < REGISTERS; i++)
+            dense_set(encoded, i, s->registers[i]);
+        n = DENSE_BYTES;
+    }
+    store_encoded(k, key, e, encoded, n, call);
+}
+
+static bool has_sketch_header(fc_slice s)
+{
+    if (s.n < HEADER_BYTES || memcmp(s.p, "HYLL", 4) != 0)
+        return false;
+    return s.p[ENCODING_AT] == SPARSE || (s.p[ENCODING_AT] == DENSE && s.n == DENSE_BYTES);
 }
 
 /* Returns true if `e` is NULL or has the header of a sketch. Otherwise replies with an error. */
 static bool check_sketch(const entry *e, fc_resp_out *out)
 {
-    if (e == NULL || !ks_check_type(e, KV_STRING, out))
-        return e == NULL;
-    fc_slice s = string_of(e);
-    return (s.n >= HEADER_BYTES && memcmp(s.p, "HYLL", 4) == 0 &&
-            (s.p[ENCODING_AT] == SPARSE || (s.p[ENCODING_AT] == DENSE && s.n == DENSE_BYTES))) ||
-           ks_reply_error(out, "WRONGTYPE Key is not a valid HyperLogLog string value.");
+    if (e == NULL)
+        return true;
+    if (!ks_check_type(e, KV_STRING, out))
+        return false;
+    if (!has_sketch_header(string_of(e)))
+        return ks_reply_error(out, "WRONGTYPE Key is not a valid HyperLogLog string value.");
+    return true;
 }
 
 /* Adds the sketches at `keys` to `s`. Returns false after an error reply. */
@@ -235,7 +261,8 @@ static bool add_to_dense(fc_keyspace *k, entry *e, const fc_slice *args, uint32_
 {
     char copy[DENSE_BYTES];
     const char *encoded = string_of(e).p;
-    for (uint32_t i = 2, index; i < argc; i++) {
+    for (uint32_t i = 2; i < argc; i++) {
+        uint32_t index;
         uint8_t rank = rank_of(args[i], &index);
         if (rank <= dense_get(encoded, index))
             continue;
@@ -259,7 +286,8 @@ static int pfadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     bool changed = e == NULL;
     if (e != NULL && !merge(&s, string_of(e)))
         return ks_reply_error(out, CORRUPT);
-    for (uint32_t i = 2, index; i < argc; i++) {
+    for (uint32_t i = 2; i < argc; i++) {
+        uint32_t index;
         uint8_t rank = rank_of(args[i], &index);
         changed |= rank > s.registers[index];
         raise_register(&s, index, rank);

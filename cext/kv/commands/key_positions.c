@@ -9,13 +9,19 @@ bool fc_command_visit_keys(const fc_command *c, const fc_slice *args, uint32_t a
         return true;
     }
     for (const fc_key_spec *k = c->keys; k < c->keys + FC_KEY_SPECS_MAX && k->flags; k++) {
-        int64_t first = k->index, last = k->last < 0 ? (int64_t)argc + k->last : first + k->last, count;
         if (k->search > FC_SEARCH_COUNTED || (k->flags & KEY_NOT_KEY))
             continue;
+        int64_t first = k->index;
+        int64_t last = k->last < 0 ? (int64_t)argc + k->last : first + k->last;
         if (k->search == FC_SEARCH_COUNTED) {
-            if (first >= argc || !ks_read_integer(args[first], &count) || count < 0 || count >= argc - first)
+            /* The argument at `first` is the number of keys that follow it. */
+            int64_t count;
+            if (first >= argc || !ks_read_integer(args[first], &count))
                 return false;
-            last = first++ + count;
+            if (count < 0 || count >= argc - first)
+                return false;
+            last = first + count;
+            first++;
         }
         for (int64_t i = first; i <= last && i < argc; i += k->step)
             v->visit(v, &args[i], k->flags);
@@ -74,7 +80,8 @@ void ks_find_sort_keys(const fc_slice *args, uint32_t argc, fc_key_visitor *v)
             store = &args[++i];
         } else if (by || fc_arg_is(args[i], "get")) {
             i++;
-            if (!v->pattern_option && (!by || memchr(args[i].p, '*', args[i].n)))
+            bool reads_other_keys = !by || memchr(args[i].p, '*', args[i].n);
+            if (!v->pattern_option && reads_other_keys)
                 v->pattern_option = by ? "BY" : "GET";
         }
     }
@@ -93,8 +100,18 @@ void ks_find_georadius_keys(const fc_slice *args, uint32_t argc, fc_key_visitor 
 void ks_find_xread_keys(const fc_slice *args, uint32_t argc, fc_key_visitor *v)
 {
     uint32_t i = 1;
-    while (i < argc && !fc_arg_is(args[i], "streams"))
-        i += fc_arg_is(args[i], "group") ? 3 : fc_arg_is(args[i], "noack") ? 1 : 2;
-    for (uint32_t left = i < argc ? (argc - i - 1) / 2 : 0; left; left--)
-        v->visit(v, &args[++i], KEY_RO | KEY_ACCESS);
+    while (i < argc && !fc_arg_is(args[i], "streams")) {
+        if (fc_arg_is(args[i], "group"))
+            i += 3;
+        else if (fc_arg_is(args[i], "noack"))
+            i += 1;
+        else
+            i += 2;
+    }
+    if (i >= argc)
+        return;
+    /* STREAMS is followed by the keys, and then by as many IDs. */
+    uint32_t key_count = (argc - i - 1) / 2;
+    for (uint32_t n = 1; n <= key_count; n++)
+        v->visit(v, &args[i + n], KEY_RO | KEY_ACCESS);
 }

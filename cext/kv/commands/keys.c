@@ -31,9 +31,10 @@ static int touch(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     int64_t n = 0;
     for (uint32_t i = 1; i < argc; i++) {
         entry *e = ks_find_at(k, args[i], call->now_ms);
-        if (e != NULL)
+        if (e != NULL) {
             record_access(k, e);
-        n += e != NULL;
+            n++;
+        }
     }
     return ks_reply_integer(out, n);
 }
@@ -120,15 +121,15 @@ static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     use_database(k, db);
     entry *target = e != NULL ? ks_find(k, args[2], call) : NULL;
     bool can_copy = e != NULL && (target == NULL || replace);
-    if (can_copy && !ks_reserve_memory(k, entry_bytes(e), call, out))
+    if (!can_copy)
+        return ks_reply_integer(out, 0);
+    if (!ks_reserve_memory(k, entry_bytes(e), call, out))
         return 0;
-    if (can_copy) {
-        if (target != NULL)
-            ks_remove_entry(k, target);
-        signal_if_awaited(k, ks_copy_entry(k, e, args[2], call));
-        ks_notify(k, FC_NOTIFY_GENERIC, "copy_to", args[2]);
-    }
-    return ks_reply_integer(out, can_copy);
+    if (target != NULL)
+        ks_remove_entry(k, target);
+    signal_if_awaited(k, ks_copy_entry(k, e, args[2], call));
+    ks_notify(k, FC_NOTIFY_GENERIC, "copy_to", args[2]);
+    return ks_reply_integer(out, 1);
 }
 
 /* --- OBJECT, MEMORY ----------------------------------------------------------------------------------------------- */
@@ -146,6 +147,8 @@ static void reply_no_subcommand(fc_resp_out *out, const char *command, fc_slice 
     ks_reply_error(out, text);
 }
 
+#define EMBSTR_BYTES_MAX 44u /* The longest string that Redis embeds in its object. */
+
 /* Reports the encoding that Redis would use for a string, because client test suites and tools check it. */
 static const char *encoding_of(const entry *e)
 {
@@ -155,7 +158,9 @@ static const char *encoding_of(const entry *e)
     fc_slice s = string_of(e);
     if (e->flags & EDITED)
         return "raw";
-    return ks_read_integer(s, &number) ? "int" : s.n <= 44 ? "embstr" : "raw";
+    if (ks_read_integer(s, &number))
+        return "int";
+    return s.n <= EMBSTR_BYTES_MAX ? "embstr" : "raw";
 }
 
 /* The end of Redis's errors for OBJECT IDLETIME and OBJECT FREQ. */
@@ -165,6 +170,7 @@ static const char *encoding_of(const entry *e)
 
 static int object(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
+    enum { ENCODING, REFCOUNT, IDLETIME, FREQ };
     static const char *const NAMES[] = {"encoding", "refcount", "idletime", "freq"};
     const char *name = NULL;
     k->count_lookups = false; /* Inspecting a key is not a hit or a miss. */
@@ -180,13 +186,13 @@ static int object(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         ks_expand(k, e);
     if (e == NULL)
         fc_resp_put_null(out);
-    else if (name == NAMES[0])
+    else if (name == NAMES[ENCODING])
         fc_resp_put_blob(out, encoding_of(e), strlen(encoding_of(e)));
-    else if (name == NAMES[1])
+    else if (name == NAMES[REFCOUNT])
         fc_resp_put_integer(out, 1);
-    else if (name == NAMES[2] && counts_accesses(k))
+    else if (name == NAMES[IDLETIME] && counts_accesses(k))
         ks_reply_error(out, "ERR An LFU maxmemory policy is selected, idle time" POLICY_NOTE);
-    else if (name == NAMES[2])
+    else if (name == NAMES[IDLETIME])
         fc_resp_put_integer(out, ks_idle_ticks(k, e) / ACCESS_TICKS_PER_S);
     else if (!counts_accesses(k))
         ks_reply_error(out, "ERR An LFU maxmemory policy is not selected, access frequency" POLICY_NOTE);

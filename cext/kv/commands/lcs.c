@@ -39,10 +39,17 @@ static uint32_t *compare(fc_slice a, fc_slice b)
 {
     size_t row = b.n + 1;
     uint32_t *table = calloc((a.n + 1) * row, sizeof *table);
-    for (size_t i = 1; table != NULL && i <= a.n; i++)
+    if (table == NULL)
+        return NULL;
+    for (size_t i = 1; i <= a.n; i++)
         for (size_t j = 1; j <= b.n; j++) {
-            uint32_t *at = &table[i * row + j], left = at[-1], up = *(at - row);
-            *at = a.p[i - 1] == b.p[j - 1] ? *(at - row - 1) + 1 : left > up ? left : up;
+            uint32_t *cell = &table[i * row + j];
+            uint32_t left = *(cell - 1);
+            uint32_t up = *(cell - row);
+            if (a.p[i - 1] == b.p[j - 1])
+                *cell = *(cell - row - 1) + 1;
+            else
+                *cell = left > up ? left : up;
         }
     return table;
 }
@@ -82,8 +89,12 @@ static void reply_matches(const match *matches, size_t count, uint32_t length, c
 /* Backtracks through the table and replies. The order of matches (last first) and tie-breaking follow Redis. */
 static void backtrack(const uint32_t *table, fc_slice a, fc_slice b, const options *o, fc_resp_out *out)
 {
-    size_t row = b.n + 1, i = a.n, j = b.n, count = 0;
-    uint32_t length = table[i * row + j], left = length;
+    size_t row = b.n + 1;
+    size_t i = a.n;
+    size_t j = b.n;
+    size_t count = 0;
+    uint32_t length = table[i * row + j];
+    uint32_t left = length;
     char *common = ks_malloc(length + 1);
     match *matches = ks_malloc((length + 1) * sizeof *matches);
     while (left > 0) {
@@ -94,9 +105,12 @@ static void backtrack(const uint32_t *table, fc_slice a, fc_slice b, const optio
                 j--;
             continue;
         }
-        common[--left] = a.p[--i];
+        i--;
         j--;
-        if (count > 0 && matches[count - 1].a == i + 1 && matches[count - 1].b == j + 1)
+        left--;
+        common[left] = a.p[i];
+        bool extends_match = count > 0 && matches[count - 1].a == i + 1 && matches[count - 1].b == j + 1;
+        if (extends_match)
             matches[count - 1] = (match){i, j, matches[count - 1].n + 1};
         else
             matches[count++] = (match){i, j, 1};
@@ -112,13 +126,15 @@ static void backtrack(const uint32_t *table, fc_slice a, fc_slice b, const optio
 static int lcs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     options o = {0};
-    entry *a = ks_find(k, args[1], call), *b = ks_find(k, args[2], call);
+    entry *a = ks_find(k, args[1], call);
+    entry *b = ks_find(k, args[2], call);
     if ((a != NULL && a->type != KV_STRING) || (b != NULL && b->type != KV_STRING))
         return ks_reply_error(out, "ERR The specified keys must contain string values");
     if (!read_options(args, argc, &o, out))
         return 0;
     const fc_slice nothing = {"", 0};
-    const fc_slice one = a != NULL ? string_of(a) : nothing, two = b != NULL ? string_of(b) : nothing;
+    const fc_slice one = a != NULL ? string_of(a) : nothing;
+    const fc_slice two = b != NULL ? string_of(b) : nothing;
     uint32_t *table = NULL;
     if ((one.n + 1) * (two.n + 1) * sizeof *table <= FC_STRING_MAX)
         table = compare(one, two);

@@ -24,6 +24,7 @@ bool fc_command_grows(const fc_command *c, const fc_slice *args, uint32_t argc)
         return ks_bitfield_length(args, argc) > 0;
     if (strcmp(c->name, "xgroup") == 0)
         return argc < 2 || fc_arg_is(args[1], "create") || fc_arg_is(args[1], "createconsumer");
+    /* SORT and GEORADIUS grow only with a destination, which is their second key. */
     uint32_t at[2];
     bool may_store = c->find_keys == ks_find_sort_keys || c->find_keys == ks_find_georadius_keys;
     return !may_store || fc_command_keys(c, args, argc, at, FC_ARRAY_LEN(at)) > 1;
@@ -35,14 +36,16 @@ bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_r
         return ks_reply_error(out, "OOM command not allowed because its result would not fit in the server's memory");
     /* Free some already deleted values, in proportion to `bytes`. Values that wait to be freed do not count towards the
      * memory limit, so they could otherwise pile up. */
-    for (uint64_t rounds = bytes / 1024; rounds > 0 && ks_lazy_free_step(k, 64); rounds--)
-        ;
+    for (uint64_t rounds = bytes / 1024; rounds > 0; rounds--)
+        if (!ks_lazy_free_step(k, 64))
+            break;
     return true;
 }
 
 static int by_address(const void *a, const void *b)
 {
-    uintptr_t x = (uintptr_t)*(const entry *const *)a, y = (uintptr_t)*(const entry *const *)b;
+    uintptr_t x = (uintptr_t)*(const entry *const *)a;
+    uintptr_t y = (uintptr_t)*(const entry *const *)b;
     return (x > y) - (x < y);
 }
 
@@ -57,8 +60,11 @@ source_sizes ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n
     qsort(sources, n, sizeof *sources, by_address);
     for (uint32_t i = 0; i < n; i++) {
         uint64_t size = size_of(sources[i]);
-        sizes.distinct += i == 0 || sources[i] != sources[i - 1] ? size : 0;
-        sizes.smallest = size < sizes.smallest ? size : sizes.smallest;
+        bool is_repeat = i > 0 && sources[i] == sources[i - 1];
+        if (!is_repeat)
+            sizes.distinct += size;
+        if (size < sizes.smallest)
+            sizes.smallest = size;
     }
     free(sources);
     return sizes;

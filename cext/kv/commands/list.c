@@ -58,7 +58,12 @@ static void range_in(int64_t start, int64_t stop, uint64_t n, uint64_t *from, ui
     start = index_in(start, n);
     stop = index_in(stop, n);
     *from = start < 0 ? 0 : (uint64_t)start;
-    *to = stop < 0 ? 0 : (uint64_t)stop < n ? (uint64_t)stop + 1 : n;
+    if (stop < 0)
+        *to = 0;
+    else if ((uint64_t)stop < n)
+        *to = (uint64_t)stop + 1;
+    else
+        *to = n;
     if (*from > *to)
         *from = *to;
 }
@@ -140,6 +145,9 @@ static int ltrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 
 /* --- commands that search for a value ----------------------------------------------------------------------------- */
 
+/* Returns the absolute value, which is also defined for INT64_MIN. */
+static uint64_t magnitude(int64_t v) { return v < 0 ? 0 - (uint64_t)v : (uint64_t)v; }
+
 static int lrem(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t count;
@@ -149,16 +157,18 @@ static int lrem(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if (x.value == NULL)
         return 0;
     list *l = x.value;
-    uint64_t left = count == 0 ? UINT64_MAX : count < 0 ? 0 - (uint64_t)count : (uint64_t)count, before = l->count;
-    list_pos at = list_seek(l, count < 0 ? l->count : 0);
+    bool backwards = count < 0;
+    uint64_t left = count == 0 ? UINT64_MAX : magnitude(count);
+    uint64_t before = l->count;
+    list_pos at = list_seek(l, backwards ? l->count : 0);
     for (uint64_t i = l->count; i > 0 && left > 0; i--) {
-        if (count < 0)
+        if (backwards)
             at = list_before(l, at);
         bool matches = fc_slice_equal(list_get(l, at), args[3]);
         if (matches) {
             at = list_remove(l, at);
             left--;
-        } else if (count >= 0) {
+        } else if (!backwards) {
             at = list_after(l, at);
         }
     }
@@ -176,22 +186,53 @@ static bool read_search(const fc_slice *args, uint32_t argc, search *s, fc_resp_
 {
     *s = (search){.rank = 1, .count = 1};
     for (uint32_t i = 3; i < argc; i += 2) {
-        bool rank = fc_arg_is(args[i], "rank"), count = fc_arg_is(args[i], "count");
-        if (i + 1 == argc || !(rank || count || fc_arg_is(args[i], "maxlen")))
+        if (i + 1 == argc)
             return ks_reply_syntax(out);
-        if (rank && !ks_read_integer_or_reply(args[i + 1], &s->rank, out))
-            return false;
-        if (rank && s->rank == 0)
-            return ks_reply_error(
-                out, "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use "
-                     "negative to start from the end of the list");
-        if (count && !ks_read_at_least(args[i + 1], 0, "ERR COUNT can't be negative", &s->count, out))
-            return false;
-        if (!rank && !count && !ks_read_at_least(args[i + 1], 0, "ERR MAXLEN can't be negative", &s->maxlen, out))
-            return false;
-        s->has_count |= count;
+        if (fc_arg_is(args[i], "rank")) {
+            if (!ks_read_integer_or_reply(args[i + 1], &s->rank, out))
+                return false;
+            if (s->rank == 0)
+                return ks_reply_error(
+                    out, "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use "
+                         "negative to start from the end of the list");
+        } else if (fc_arg_is(args[i], "count")) {
+            if (!ks_read_at_least(args[i + 1], 0, "ERR COUNT can't be negative", &s->count, out))
+                return false;
+            s->has_count = true;
+        } else if (fc_arg_is(args[i], "maxlen")) {
+            if (!ks_read_at_least(args[i + 1], 0, "ERR MAXLEN can't be negative", &s->maxlen, out))
+                return false;
+        } else {
+            return ks_reply_syntax(out);
+        }
     }
     return true;
+}
+
+/* Writes the indexes of the items that LPOS reports, and returns their number. A negative rank searches backwards. */
+static uint64_t find_positions(const list *l, fc_slice value, const search *s, fc_resp_out *indexes)
+{
+    bool forwards = s->rank > 0;
+    uint64_t skip = magnitude(s->rank) - 1;
+    uint64_t wanted = s->count == 0 ? UINT64_MAX : (uint64_t)s->count;
+    uint64_t maxlen = s->maxlen && (uint64_t)s->maxlen < l->count ? (uint64_t)s->maxlen : l->count;
+    uint64_t found = 0;
+    list_pos at = list_seek(l, forwards ? 0 : l->count);
+    for (uint64_t i = 0; i < maxlen && found < wanted; i++) {
+        if (!forwards)
+            at = list_before(l, at);
+        if (fc_slice_equal(list_get(l, at), value)) {
+            if (skip > 0) {
+                skip--;
+            } else {
+                fc_resp_put_integer(indexes, (int64_t)(forwards ? i : l->count - 1 - i));
+                found++;
+            }
+        }
+        if (forwards)
+            at = list_after(l, at);
+    }
+    return found;
 }
 
 static int lpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -203,26 +244,8 @@ static int lpos(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         ks_find_typed(k, args[1], KV_LIST, call, out, s.has_count ? ks_reply_empty_array : fc_resp_put_null);
     if (e == NULL)
         return 0;
-    const list *l = entry_value(e);
-    bool up = s.rank > 0;
-    uint64_t skip = (up ? (uint64_t)s.rank : 0 - (uint64_t)s.rank) - 1, found = 0;
-    uint64_t maxlen = s.maxlen && (uint64_t)s.maxlen < l->count ? (uint64_t)s.maxlen : l->count;
     fc_resp_out indexes = fc_resp_out_growing(SIZE_MAX / 2, out->protocol);
-    list_pos at = list_seek(l, up ? 0 : l->count);
-    for (uint64_t i = 0; i < maxlen && (s.count == 0 || found < (uint64_t)s.count); i++) {
-        if (!up)
-            at = list_before(l, at);
-        if (fc_slice_equal(list_get(l, at), args[2])) {
-            if (skip > 0) {
-                skip--;
-            } else {
-                fc_resp_put_integer(&indexes, (int64_t)(up ? i : l->count - 1 - i));
-                found++;
-            }
-        }
-        if (up)
-            at = list_after(l, at);
-    }
+    uint64_t found = find_positions(entry_value(e), args[2], &s, &indexes);
     if (s.has_count)
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, found);
     else if (found == 0)

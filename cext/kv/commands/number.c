@@ -53,20 +53,23 @@ static int decrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 static int incrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     entry *e = ks_find(k, args[1], call);
-    long double v = 0, by;
-    if (e != NULL && e->type != KV_STRING) {
-        ks_reply_wrong_type(out);
-    } else if ((e != NULL && !ks_read_long_double(string_of(e), &v)) || !ks_read_long_double(args[2], &by)) {
-        ks_reply_not_float(out);
-    } else if (v += by, !isfinite(v)) {
-        ks_reply_error(out, "ERR increment would produce NaN or Infinity");
-    } else {
-        char text[LONG_DOUBLE_MAX];
-        size_t n = ks_write_long_double(text, v);
-        ks_put_string(k, args[1], e, (fc_slice){text, n}, true, call);
-        ks_notify(k, FC_NOTIFY_STRING, "incrbyfloat", args[1]);
-        fc_resp_put_blob(out, text, n);
-    }
+    if (e != NULL && e->type != KV_STRING)
+        return ks_reply_wrong_type(out);
+    long double v = 0;
+    if (e != NULL && !ks_read_long_double(string_of(e), &v))
+        return ks_reply_not_float(out);
+    long double by;
+    if (!ks_read_long_double(args[2], &by))
+        return ks_reply_not_float(out);
+    v += by;
+    if (!isfinite(v))
+        return ks_reply_error(out, "ERR increment would produce NaN or Infinity");
+
+    char text[LONG_DOUBLE_MAX];
+    size_t n = ks_write_long_double(text, v);
+    ks_put_string(k, args[1], e, (fc_slice){text, n}, true, call);
+    ks_notify(k, FC_NOTIFY_STRING, "incrbyfloat", args[1]);
+    fc_resp_put_blob(out, text, n);
     return 0;
 }
 

@@ -120,7 +120,7 @@ static int pop_first(fc_keyspace *k, kv_type type, pop_request r, const fc_call 
 static int pop_one(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                    kv_type type, bool last)
 {
-    pop_request r = {args + 1, argc - 2, last, 0};
+    pop_request r = {.keys = args + 1, .key_n = argc - 2, .last = last, .count = 0};
     return ks_check_timeout(args[argc - 1], out) ? pop_first(k, type, r, call, out) : 0;
 }
 
@@ -134,15 +134,17 @@ static int pop_many(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
                     kv_type type, bool blocks)
 {
     int64_t n;
-    uint32_t at = 1 + blocks;
+    uint32_t at = blocks ? 2 : 1;
     if (!ks_read_at_least(args[at], 1, "ERR numkeys should be greater than 0", &n, out))
         return 0;
     if (n >= argc - at - 1)
         return ks_reply_syntax(out);
     uint32_t where = at + 1 + (uint32_t)n;
-    pop_request r = {args + at + 1, (uint32_t)n, fc_arg_is(args[where], type == KV_LIST ? "right" : "max"), 1};
+    const char *first_end = type == KV_LIST ? "left" : "min";
+    const char *last_end = type == KV_LIST ? "right" : "max";
+    pop_request r = {.keys = args + at + 1, .key_n = (uint32_t)n, .last = fc_arg_is(args[where], last_end), .count = 1};
     bool has_count = argc >= where + 3 && fc_arg_is(args[where + 1], "count");
-    if (!r.last && !fc_arg_is(args[where], type == KV_LIST ? "left" : "min"))
+    if (!r.last && !fc_arg_is(args[where], first_end))
         return ks_reply_syntax(out);
     if (has_count && !ks_read_at_least(args[where + 2], 1, "ERR count should be greater than 0", &r.count, out))
         return 0;
@@ -222,8 +224,9 @@ int ks_cmd_brpoplpush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
 int ks_cmd_lmove(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     bool from_back, to_back;
-    if (read_sides(args + 3, &from_back, &to_back, out) &&
-        move(k, args[1], args[2], from_back, to_back, call, out) == 1)
+    if (!read_sides(args + 3, &from_back, &to_back, out))
+        return 0;
+    if (move(k, args[1], args[2], from_back, to_back, call, out) == 1)
         fc_resp_put_null(out);
     return 0;
 }

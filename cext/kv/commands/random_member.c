@@ -32,24 +32,33 @@ static void reply_member(const sampler *d, uint32_t index)
         ks_reply_text(d->out, item.value);
 }
 
+/* Adds an index to a hash set with mask + 1 slots. Returns false if it was already there. Each index is stored plus
+ * one, so that 0 can mark an empty slot. */
+static bool take_index(uint32_t *taken, uint32_t mask, uint32_t index)
+{
+    uint32_t at = index & mask;
+    for (; taken[at]; at = (at + 1) & mask)
+        if (taken[at] == index + 1)
+            return false;
+    taken[at] = index + 1;
+    return true;
+}
+
 /* Samples `wanted` distinct indexes out of n uniformly, in O(wanted) time (Floyd's algorithm; Bentley, Programming
  * Pearls, CACM 30.9). */
 static void reply_distinct(const sampler *d, uint32_t n, uint32_t wanted, uint64_t rng)
 {
-    uint32_t mask = UINT32_MAX >> __builtin_clz(2 * wanted | 1), *taken = ks_malloc((mask + 1ull) * sizeof *taken);
-    /* `taken` is a hash set of the indexes chosen so far. Each is stored plus one, so that 0 can mark an empty slot. */
-    memset(taken, 0, (mask + 1ull) * sizeof *taken);
+    /* The number of slots is a power of two that exceeds 2 * wanted. */
+    uint32_t mask = UINT32_MAX >> __builtin_clz(2 * wanted | 1);
+    size_t bytes = (mask + 1ull) * sizeof(uint32_t);
+    uint32_t *taken = ks_malloc(bytes);
+    memset(taken, 0, bytes);
     for (uint32_t i = n - wanted; i < n; i++) {
         uint32_t index = (uint32_t)(fc_hash_next(&rng) % (i + 1ull));
-        for (uint32_t at = index & mask; taken[at]; at = (at + 1) & mask)
-            if (taken[at] == index + 1) {
-                index = i;
-                break;
-            }
-        uint32_t at = index & mask;
-        while (taken[at])
-            at = (at + 1) & mask;
-        taken[at] = index + 1;
+        if (!take_index(taken, mask, index)) {
+            index = i; /* All earlier choices are lower than i. */
+            take_index(taken, mask, index);
+        }
         reply_member(d, index);
     }
     free(taken);
@@ -64,9 +73,14 @@ static void reply_with_repeats(const sampler *d, uint32_t n, uint64_t count, uin
         out->failed = true;
         return;
     }
+    /* Where each member first appears in the reply. It is recorded only if repeats are certain. */
     struct {
         size_t at, n;
-    } *first = count > n ? memset(ks_malloc(n * sizeof *first), 0, n * sizeof *first) : NULL;
+    } *first = NULL;
+    if (count > n) {
+        first = ks_malloc(n * sizeof *first);
+        memset(first, 0, n * sizeof *first);
+    }
     ks_reply_scored_head(count, d->with_values, out);
     for (; count > 0 && !out->failed; count--) {
         uint32_t index = (uint32_t)(fc_hash_next(&rng) % n);
@@ -97,7 +111,8 @@ static void reply_sample(const sampler *d, int64_t count, uint64_t rng)
         return;
     }
     /* Large samples use selection sampling (Knuth 3.4.2, Algorithm S). */
-    for (uint32_t i = 0, left = count < n ? (uint32_t)count : n; left > 0; i++)
+    uint32_t left = count < n ? (uint32_t)count : n;
+    for (uint32_t i = 0; left > 0; i++)
         if (fc_hash_next(&rng) % (n - i) < left) {
             reply_member(d, i);
             left--;
@@ -111,17 +126,20 @@ static int random_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, c
 {
     int64_t count = 0;
     sampler d = {.type = type, .with_values = argc > 3, .out = out};
-    if (argc > 2 && (with || argc == 3) && !ks_read_signed_count(args[2], &count, out))
+    bool has_count = argc > 2;
+    bool parses_count = with ? has_count : argc == 3;
+    if (parses_count && !ks_read_signed_count(args[2], &count, out))
         return 0;
-    if (argc > (with ? 4 : 3) || (d.with_values && !fc_arg_is(args[3], with)))
+    uint32_t argc_max = with ? 4 : 3;
+    if (argc > argc_max || (d.with_values && !fc_arg_is(args[3], with)))
         return ks_reply_syntax(out);
     if (d.with_values && (count < -(INT64_MAX / 2) || count > INT64_MAX / 2))
         return ks_reply_error(out, "ERR value is out of range");
-    const entry *e = ks_find_typed(k, args[1], type, call, out, argc > 2 ? ks_reply_empty_array : fc_resp_put_null);
+    const entry *e = ks_find_typed(k, args[1], type, call, out, has_count ? ks_reply_empty_array : fc_resp_put_null);
     if (e == NULL)
         return 0;
     d.value = entry_value(e);
-    if (argc > 2)
+    if (has_count)
         reply_sample(&d, count, call->seed);
     else
         reply_member(&d, (uint32_t)(fc_hash_mix(call->seed) % ks_collection_count(type, d.value)));

@@ -11,19 +11,24 @@
 
 bool ks_read_integer(fc_slice text, int64_t *v)
 {
-    size_t at = text.n > 0 && text.p[0] == '-', begin = at;
-    uint64_t n = 0;
-    if (at == text.n || text.n - at > 19 || (text.p[at] == '0' && text.n > 1))
+    bool negative = text.n > 0 && text.p[0] == '-';
+    size_t at = negative ? 1 : 0;
+    size_t digits = text.n - at;
+    if (digits == 0 || digits > 19)
         return false;
+    if (text.p[at] == '0' && text.n > 1) /* A leading zero, or "-0". */
+        return false;
+    uint64_t n = 0;
     for (; at < text.n; at++) {
         unsigned digit = (unsigned)(uint8_t)text.p[at] - '0';
         if (digit > 9)
             return false;
         n = n * 10 + digit; /* 19 digits cannot overflow. */
     }
-    if (n > (uint64_t)INT64_MAX + begin)
+    uint64_t max = negative ? (uint64_t)INT64_MAX + 1 : (uint64_t)INT64_MAX;
+    if (n > max)
         return false;
-    *v = begin ? (int64_t)(0 - n) : (int64_t)n;
+    *v = negative ? (int64_t)(0 - n) : (int64_t)n;
     return true;
 }
 
@@ -58,7 +63,8 @@ bool ks_read_double(fc_slice text, double *v)
     locale_t c = other_locale();
     errno = 0;
     *v = c != NULL ? strtod_l(copy, &end, c) : strtod(copy, &end);
-    return end == copy + text.n && !isnan(*v) && !(errno == ERANGE && (isinf(*v) || *v == 0));
+    bool out_of_range = errno == ERANGE && (isinf(*v) || *v == 0);
+    return end == copy + text.n && !isnan(*v) && !out_of_range;
 }
 
 bool ks_read_lenient_double(fc_slice text, double *v)
@@ -83,21 +89,26 @@ bool ks_read_long_double(fc_slice text, long double *v)
     locale_t c = other_locale();
     errno = 0;
     *v = c != NULL ? strtold_l(copy, &end, c) : strtold(copy, &end);
-    return end == copy + text.n && !isnan(*v) && !(errno == ERANGE && (isinf(*v) || *v == 0));
+    bool out_of_range = errno == ERANGE && (isinf(*v) || *v == 0);
+    return end == copy + text.n && !isnan(*v) && !out_of_range;
 }
 
 /* Writes `v` to `out` with 17 decimal places, strips trailing zeros, and returns the length. */
 size_t ks_write_long_double(char out[LONG_DOUBLE_MAX], long double v)
 {
-    locale_t c = other_locale(), before = c != NULL ? uselocale(c) : NULL;
+    locale_t c = other_locale();
+    locale_t before = c != NULL ? uselocale(c) : NULL;
     size_t n = (size_t)snprintf(out, LONG_DOUBLE_MAX, "%.17Lf", v);
     if (before != NULL)
         uselocale(before);
     while (out[n - 1] == '0')
         n--;
-    n -= out[n - 1] == '.';
-    if (n == 2 && memcmp(out, "-0", 2) == 0)
-        out[0] = '0', n = 1;
+    if (out[n - 1] == '.')
+        n--;
+    if (n == 2 && memcmp(out, "-0", 2) == 0) {
+        out[0] = '0';
+        n = 1;
+    }
     return n;
 }
 

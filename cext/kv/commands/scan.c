@@ -14,46 +14,45 @@ bool ks_read_cursor(fc_slice text, uint64_t *cursor, fc_resp_out *out)
     uint64_t v = 0;
     /* Accept negative cursors, because some clients store the unsigned 64-bit cursor in a signed integer. */
     bool negative = text.n > 0 && text.p[0] == '-';
-    bool ok = text.n > negative;
-    for (size_t i = negative; i < text.n && ok; i++) {
+    size_t start = negative ? 1 : 0;
+    if (text.n == start)
+        return ks_reply_error(out, "ERR invalid cursor");
+    for (size_t i = start; i < text.n; i++) {
         unsigned digit = (unsigned)(uint8_t)text.p[i] - '0';
-        ok = digit <= 9 && !__builtin_mul_overflow(v, 10u, &v) && !__builtin_add_overflow(v, digit, &v);
+        if (digit > 9 || __builtin_mul_overflow(v, 10u, &v) || __builtin_add_overflow(v, digit, &v))
+            return ks_reply_error(out, "ERR invalid cursor");
     }
-    if (!ok)
-        ks_reply_error(out, "ERR invalid cursor");
     *cursor = negative ? 0 - v : v;
-    return ok;
+    return true;
 }
 
 bool ks_read_scan_options(const fc_slice *args, uint32_t argc, uint32_t at, bool types, scan_options *o,
                           fc_resp_out *out)
 {
     *o = (scan_options){.all = true, .count = 10};
-    for (; at < argc; at += 2) {
-        int64_t count;
-        if (at + 1 < argc && fc_arg_is(args[at], "count")) {
-            if (!ks_read_integer_or_reply(args[at + 1], &count, out))
+    for (; at < argc; at++) {
+        bool has_value = at + 1 < argc;
+        if (has_value && fc_arg_is(args[at], "count")) {
+            int64_t count;
+            if (!ks_read_integer_or_reply(args[++at], &count, out))
                 return false;
             if (count < 1)
-                break;
+                return ks_reply_syntax(out);
             o->count = (uint64_t)count;
-        } else if (at + 1 < argc && fc_arg_is(args[at], "match")) {
-            o->pattern = args[at + 1];
+        } else if (has_value && fc_arg_is(args[at], "match")) {
+            o->pattern = args[++at];
             o->all = o->pattern.n == 1 && o->pattern.p[0] == '*';
-        } else if (at + 1 < argc && types && fc_arg_is(args[at], "type")) {
-            o->type = args[at + 1];
+        } else if (has_value && types && fc_arg_is(args[at], "type")) {
+            o->type = args[++at];
         } else if (fc_arg_is(args[at], "novalues")) {
             if (!fc_arg_is(args[0], "hscan"))
                 return ks_reply_error(out, "ERR NOVALUES option can only be used in HSCAN");
             o->no_values = true;
-            at--;
         } else {
-            break;
+            return ks_reply_syntax(out);
         }
     }
-    if (at < argc)
-        ks_reply_syntax(out);
-    return at >= argc;
+    return true;
 }
 
 void ks_reply_scanned(fc_resp_out *out, uint64_t cursor, uint64_t items)
@@ -74,6 +73,13 @@ static void reply_keys(const entry_array *f, fc_resp_out *out)
         fc_resp_put_blob(out, f->at[i]->bytes, f->at[i]->key_n);
 }
 
+static bool matches_options(const entry *e, const scan_options *o)
+{
+    if (o->type.n > 0 && !fc_arg_is(o->type, ks_type_name(e->type)))
+        return false;
+    return o->all || fc_glob(o->pattern, entry_key(e), false);
+}
+
 /* Collects a bucket's matching keys and returns the number of keys examined. */
 static uint64_t scan_bucket(const bucket *b, const scan_options *o, uint64_t now_ms, entry_array *f)
 {
@@ -81,8 +87,7 @@ static uint64_t scan_bucket(const bucket *b, const scan_options *o, uint64_t now
     for (; b != NULL; b = b->next)
         for (uint32_t i = 0; i < b->used; i++, seen++) {
             entry *e = b->slot[i];
-            if (!is_expired(e, now_ms) && (o->type.n == 0 || fc_arg_is(o->type, ks_type_name(e->type))) &&
-                (o->all || fc_glob(o->pattern, entry_key(e), false)))
+            if (!is_expired(e, now_ms) && matches_options(e, o))
                 entry_array_add(f, e);
         }
     return seen;
@@ -90,12 +95,14 @@ static uint64_t scan_bucket(const bucket *b, const scan_options *o, uint64_t now
 
 static int scan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    uint64_t cursor, now_ms = clock_of(k, call);
+    uint64_t cursor;
+    uint64_t now_ms = clock_of(k, call);
     scan_options o;
     if (!ks_read_cursor(args[1], &cursor, out) || !ks_read_scan_options(args, argc, 2, true, &o, out))
         return 0;
     entry_array f = {0};
-    uint64_t at = reversed(cursor), seen = 0;
+    uint64_t at = reversed(cursor);
+    uint64_t seen = 0;
     do {
         uint64_t n = scan_bucket(table_bucket_at(k->t, at, &at), &o, now_ms, &f);
         seen += n > 0 ? n : 1; /* An empty bucket also counts towards COUNT. */
@@ -110,7 +117,8 @@ static int keys(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 {
     scan_options o = {.all = args[1].n == 1 && args[1].p[0] == '*', .pattern = args[1]};
     entry_array f = {0};
-    uint64_t at = 0, now_ms = clock_of(k, call);
+    uint64_t at = 0;
+    uint64_t now_ms = clock_of(k, call);
     do
         scan_bucket(table_bucket_at(k->t, at, &at), &o, now_ms, &f);
     while (at != 0);
@@ -120,11 +128,14 @@ static int keys(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     return 0;
 }
 
+/* Replies with a key from the first bucket that has a live one, starting at a random bucket. */
 static int randomkey(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     const scan_options any = {.all = true};
     entry_array f = {0};
-    uint64_t at = fc_hash_mix(call->seed), now_ms = clock_of(k, call), left = k->t->buckets + 1;
+    uint64_t at = fc_hash_mix(call->seed);
+    uint64_t now_ms = clock_of(k, call);
+    uint64_t left = k->t->buckets + 1;
     while (f.n == 0 && left-- > 0)
         scan_bucket(table_bucket_at(k->t, at, &at), &any, now_ms, &f);
     if (f.n > 0)

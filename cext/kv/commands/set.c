@@ -50,7 +50,8 @@ static int spop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     edit x = edit_existing(k, args[1], KV_SET, call, out, argc == 3 ? reply_empty_set : fc_resp_put_null);
     if (x.value == NULL)
         return 0;
-    uint32_t n = dict_count(x.value), left = count < n ? n - (uint32_t)count : 0;
+    uint32_t n = dict_count(x.value);
+    uint32_t left = count < n ? n - (uint32_t)count : 0;
     uint64_t rng = call->seed;
     if (argc == 3)
         fc_resp_put_aggregate(out, FC_RESP_SET, n - left);

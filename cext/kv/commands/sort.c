@@ -69,8 +69,10 @@ static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const f
 {
     if (pattern.n == 1 && pattern.p[0] == '#')
         return text;
-    const char *star = memchr(pattern.p, '*', pattern.n), *end = pattern.p + pattern.n;
-    fc_slice field = {NULL, 0}, value = {NULL, 0};
+    const char *star = memchr(pattern.p, '*', pattern.n);
+    const char *end = pattern.p + pattern.n;
+    fc_slice field = {NULL, 0};
+    fc_slice value = {NULL, 0};
     if (star == NULL)
         return value;
     const char *arrow = memmem(star + 1, (size_t)(end - star - 1), "->", 2);
@@ -78,7 +80,8 @@ static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const f
         field = (fc_slice){arrow + 2, (size_t)(end - arrow - 2)};
         end = arrow;
     }
-    size_t before = (size_t)(star - pattern.p), after = (size_t)(end - star - 1);
+    size_t before = (size_t)(star - pattern.p);
+    size_t after = (size_t)(end - star - 1);
     char *name = ks_malloc(before + text.n + after + 1);
     memcpy(name, pattern.p, before);
     memcpy(name + before, text.p, text.n);
@@ -88,7 +91,8 @@ static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const f
     free(name);
     if (e != NULL && field.p == NULL && e->type == KV_STRING)
         return string_of(e);
-    if (e == NULL || field.p == NULL || e->type != KV_HASH)
+    bool is_hash_field = e != NULL && field.p != NULL && e->type == KV_HASH;
+    if (!is_hash_field)
         return (fc_slice){NULL, 0};
     ks_expand(k, e);
     if (!dict_find(e->value, field, &value))
@@ -102,17 +106,24 @@ static int in_order(const item *a, const item *b) { return (a->at > b->at) - (a-
 
 static int by_number(const void *x, const void *y)
 {
-    const item *a = x, *b = y;
-    int order = a->number != b->number ? (a->number > b->number ? 1 : -1) : fc_slice_compare(a->text, b->text);
+    const item *a = x;
+    const item *b = y;
+    if (a->number != b->number)
+        return a->number > b->number ? 1 : -1;
+    int order = fc_slice_compare(a->text, b->text);
     return order ? order : in_order(a, b);
 }
 
 /* Compares sort keys bytewise, for ALPHA. Items whose BY key is missing sort first. */
 static int by_weight(const void *x, const void *y)
 {
-    const item *a = x, *b = y;
-    int order = a->weight.p == NULL || b->weight.p == NULL ? (a->weight.p != NULL) - (b->weight.p != NULL)
-                                                           : fc_slice_compare(a->weight, b->weight);
+    const item *a = x;
+    const item *b = y;
+    bool a_has_weight = a->weight.p != NULL;
+    bool b_has_weight = b->weight.p != NULL;
+    if (a_has_weight != b_has_weight)
+        return a_has_weight ? 1 : -1;
+    int order = a_has_weight ? fc_slice_compare(a->weight, b->weight) : 0;
     return order ? order : in_order(a, b);
 }
 
@@ -142,6 +153,7 @@ static bool sort_by_weights(fc_keyspace *k, const request *r, item *items, size_
 
 /* --- items -------------------------------------------------------------------------------------------------------- */
 
+/* Returns the elements of a list, set or sorted set, in an array that the caller frees. */
 static item *items_of(const entry *e, size_t *count)
 {
     size_t n = 0;
@@ -152,17 +164,22 @@ static item *items_of(const entry *e, size_t *count)
     char *texts = (char *)(items + *count);
     dict_item member;
     zset_item scored;
-    if (e->type == KV_LIST)
+    if (e->type == KV_LIST) {
         for (list_pos at = list_seek(e->value, 0); n < *count; at = list_after(e->value, at))
             items[n++].text = list_get(e->value, at);
-    else if (e->type == KV_SET)
-        for (dict_iter w = {0}; dict_next(e->value, &w, &member); n++)
-            items[n].text = copies ? (fc_slice){memcpy(texts + n * FC_RESP_INTEGER_MAX, member.name.p, member.name.n),
-                                                member.name.n}
-                                   : member.name;
-    else
+    } else if (e->type == KV_SET) {
+        for (dict_iter w = {0}; dict_next(e->value, &w, &member); n++) {
+            items[n].text = member.name;
+            if (copies) {
+                char *copy = texts + n * FC_RESP_INTEGER_MAX;
+                memcpy(copy, member.name.p, member.name.n);
+                items[n].text.p = copy;
+            }
+        }
+    } else {
         for (zset_iter w = zset_from(e->value, 0, false); zset_next(&w, &scored);)
             items[n++].text = scored.name;
+    }
     for (size_t i = 0; i < n; i++)
         items[i] = (item){.text = items[i].text, .at = i};
     return items;
@@ -225,8 +242,13 @@ static int sort_key(fc_keyspace *k, fc_slice key, request r, const fc_call *call
         free(items);
         return 0;
     }
-    size_t from = r.offset < 0 ? 0 : (uint64_t)r.offset < n ? (size_t)r.offset : n;
-    size_t count = r.count < 0 || (uint64_t)r.count > n - from ? n - from : (size_t)r.count;
+    /* Apply LIMIT. A negative count selects all remaining items. */
+    size_t from = r.offset < 0 ? 0 : (size_t)r.offset;
+    if (from > n)
+        from = n;
+    size_t count = n - from;
+    if (r.count >= 0 && (uint64_t)r.count < count)
+        count = (size_t)r.count;
     if (r.store.p != NULL) {
         store_items(k, &r, items + from, count, call, out);
     } else {

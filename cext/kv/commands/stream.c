@@ -7,13 +7,16 @@
 
 /* --- IDs in arguments --------------------------------------------------------------------------------------------- */
 
+/* Parses an unsigned decimal number that fills the range from `p` to `end`. */
 static bool read_number(const char *p, const char *end, uint64_t *v)
 {
     *v = 0;
-    for (const char *at = p; at < end; at++)
-        if (*at < '0' || *at > '9' || __builtin_mul_overflow(*v, 10, v) ||
-            __builtin_add_overflow(*v, (uint64_t)(*at - '0'), v))
+    for (const char *at = p; at < end; at++) {
+        if (*at < '0' || *at > '9')
             return false;
+        if (__builtin_mul_overflow(*v, 10, v) || __builtin_add_overflow(*v, (uint64_t)(*at - '0'), v))
+            return false;
+    }
     return p < end;
 }
 
@@ -21,11 +24,15 @@ static bool read_number(const char *p, const char *end, uint64_t *v)
  * accepted, and sets *any_seq. */
 static bool read_id(fc_slice text, stream_id *id, bool *any_seq)
 {
-    const char *end = text.p + text.n, *dash = memchr(text.p, '-', text.n);
+    const char *end = text.p + text.n;
+    const char *dash = memchr(text.p, '-', text.n);
     if (any_seq)
         *any_seq = dash && end - dash == 2 && dash[1] == '*';
-    return read_number(text.p, dash ? dash : end, &id->ms) &&
-           (!dash || (any_seq && *any_seq) || read_number(dash + 1, end, &id->seq));
+    if (!read_number(text.p, dash ? dash : end, &id->ms))
+        return false;
+    if (!dash || (any_seq && *any_seq))
+        return true;
+    return read_number(dash + 1, end, &id->seq);
 }
 
 static bool read_exact_id(fc_slice text, stream_id *id, bool *any_seq, fc_resp_out *out)
@@ -52,10 +59,15 @@ bool ks_read_stream_bound(fc_slice text, bool upper, stream_id *id, fc_resp_out 
         return true;
     }
     *id = upper ? STREAM_ID_MAX : STREAM_ID_MIN;
-    if (!read_id((fc_slice){text.p + open, text.n - open}, id, NULL)) {
+    if (open)
+        text = (fc_slice){text.p + 1, text.n - 1};
+    if (!read_id(text, id, NULL))
         return ks_reply_error(out, "ERR Invalid stream ID specified as stream command argument");
-    }
-    if (!open || (upper ? stream_id_decrement(id) : stream_id_increment(id)))
+    if (!open)
+        return true;
+    /* An exclusive bound becomes the adjacent ID, if there is one. */
+    bool has_neighbour = upper ? stream_id_decrement(id) : stream_id_increment(id);
+    if (has_neighbour)
         return true;
     return ks_reply_error(out, upper ? "ERR invalid end ID for the interval" : "ERR invalid start ID for the interval");
 }
@@ -95,9 +107,11 @@ static bool read_trim(const fc_slice *args, uint32_t argc, uint32_t *i, trim *t,
     if (t->by != ALL)
         return ks_reply_error(out, "ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
     t->by = by_count ? BY_COUNT : BY_ID;
-    bool sign = *i + 2 < argc && args[*i + 1].n == 1 && (args[*i + 1].p[0] == '~' || args[*i + 1].p[0] == '=');
-    t->approximate = sign && args[*i + 1].p[0] == '~';
-    *i += 1 + sign;
+    ++*i;
+    bool has_sign = *i + 1 < argc && (is_symbol(args[*i], '~') || is_symbol(args[*i], '='));
+    t->approximate = has_sign && is_symbol(args[*i], '~');
+    if (has_sign)
+        ++*i;
     return by_count ? read_count(args[*i], "ERR The MAXLEN argument must be >= 0.", &t->count, out)
                     : read_exact_id(args[*i], &t->id, NULL, out);
 }
@@ -116,15 +130,21 @@ static bool check_trim(const trim *t, fc_resp_out *out)
                                    : "ERR syntax error, LIMIT cannot be used without the special ~ option");
 }
 
+/* Returns whether MAXLEN or MINID requires the removal of the oldest entry, which is at `first`. */
+static bool exceeds_threshold(const stream *s, const trim *t, list_pos first)
+{
+    if (t->by == BY_COUNT)
+        return stream_count(s) > (uint64_t)t->count;
+    return t->by == BY_ID && stream_compare(stream_id_at(s, first), t->id) < 0;
+}
+
 /* Trims the stream and returns the number of entries removed. */
 static uint64_t apply_trim(stream *s, const trim *t)
 {
     uint64_t before = stream_count(s);
     uint64_t kept = t->limit > 0 && (uint64_t)t->limit < before ? before - (uint64_t)t->limit : 0;
     list_pos first = list_seek(s->entries, 1);
-    while (
-        t->by != ALL && stream_count(s) > kept &&
-        (t->by == BY_COUNT ? stream_count(s) > (uint64_t)t->count : stream_compare(stream_id_at(s, first), t->id) < 0))
+    while (stream_count(s) > kept && exceeds_threshold(s, t, first))
         first = list_remove(s->entries, first);
     return before - stream_count(s);
 }
@@ -163,15 +183,16 @@ static const char *choose_id(const stream *s, bool any, bool any_seq, uint64_t n
         *id = last;
         stream_id_increment(id);
     }
-    return stream_compare(*id, last) > 0
-               ? NULL
-               : "ERR The ID specified in XADD is equal or smaller than the target stream top item";
+    if (stream_compare(*id, last) <= 0)
+        return "ERR The ID specified in XADD is equal or smaller than the target stream top item";
+    return NULL;
 }
 
 static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     trim t = {0};
-    bool must_exist = false, any, any_seq = false;
+    bool must_exist = false;
+    bool any_seq = false;
     stream_id id = STREAM_ID_MIN;
     uint32_t i = 2;
     for (; i < argc; i++) {
@@ -182,9 +203,12 @@ static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         else if (!read_trim(args, argc, &i, &t, out))
             return 0;
     }
-    any = i < argc && args[i].n == 1 && args[i].p[0] == '*';
-    if ((i < argc && !any && !read_exact_id(args[i], &id, &any_seq, out)) || !check_trim(&t, out))
+    bool any = i < argc && is_symbol(args[i], '*');
+    if (i < argc && !any && !read_exact_id(args[i], &id, &any_seq, out))
         return 0;
+    if (!check_trim(&t, out))
+        return 0;
+    /* The ID must be followed by one or more pairs of a field and a value. */
     if (argc < i + 3 || (argc - i) % 2 == 0)
         return ks_reply_error(out, "ERR wrong number of arguments for 'xadd' command");
     if (!any && !any_seq && stream_compare(id, STREAM_ID_MIN) == 0)
@@ -195,19 +219,18 @@ static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         return 0;
     /* choose_id cannot fail for a new stream, so an error never leaves an empty stream behind. */
     const char *error = choose_id(x.value, any, any_seq, call->now_ms, &id);
-    bool trimmed = false;
     if (error) {
         ks_reply_error(out, error);
-    } else {
-        stream_add(x.value, id, args + i + 1, argc - i - 1);
-        trimmed = apply_trim(x.value, &t) > 0;
-        stream_reply_id(id, out);
+        edit_end_with_event(&x, false, "xadd");
+        return 0;
     }
-    edit_end_with_event(&x, !error, "xadd");
+    stream_add(x.value, id, args + i + 1, argc - i - 1);
+    bool trimmed = apply_trim(x.value, &t) > 0;
+    stream_reply_id(id, out);
+    edit_end_with_event(&x, true, "xadd");
     if (trimmed)
         ks_notify(k, FC_NOTIFY_STREAM, "xtrim", args[1]);
-    if (!error)
-        ks_signal_ready(k, args[1]);
+    ks_signal_ready(k, args[1]);
     return 0;
 }
 
@@ -239,7 +262,8 @@ static int xdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 static int xsetid(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    stream_id id, max_deleted = STREAM_ID_MIN;
+    stream_id id;
+    stream_id max_deleted = STREAM_ID_MIN;
     int64_t added = -1;
     if (!ks_read_stream_id(args[2], &id, out))
         return 0;
@@ -278,25 +302,41 @@ static int xsetid(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
+/* Writes up to `limit` entries of the inclusive range, oldest first, and returns their number. */
+static uint64_t write_forwards(const stream *s, stream_id from, stream_id to, uint64_t limit, fc_resp_out *out)
+{
+    uint64_t found = 0;
+    list_pos at = stream_seek(s, from);
+    while (found < limit && !stream_at_end(s, at) && stream_compare(stream_id_at(s, at), to) <= 0) {
+        stream_reply(s, at, out);
+        at = list_after(s->entries, at);
+        found++;
+    }
+    return found;
+}
+
+/* Like write_forwards, but starts with the newest entry. */
+static uint64_t write_backwards(const stream *s, stream_id from, stream_id to, uint64_t limit, fc_resp_out *out)
+{
+    if (stream_compare(from, to) > 0)
+        return 0;
+    list_pos first = stream_seek(s, from);
+    stream_id after = to;
+    list_pos at = stream_id_increment(&after) ? stream_seek(s, after) : list_seek(s->entries, s->entries->count);
+    uint64_t found = 0;
+    while (found < limit && (at.pack != first.pack || at.at != first.at)) {
+        at = list_before(s->entries, at);
+        stream_reply(s, at, out);
+        found++;
+    }
+    return found;
+}
+
 void ks_reply_stream_range(const stream *s, stream_id from, stream_id to, bool back, uint64_t limit, fc_resp_out *out)
 {
     fc_resp_out entries = reply_buffer_for(out);
-    list_pos first = stream_seek(s, from), at = first;
-    uint64_t found = 0;
-    if (back) {
-        bool empty = stream_compare(from, to) > 0;
-        at = stream_id_increment(&to) ? stream_seek(s, to) : list_seek(s->entries, s->entries->count);
-        while (!empty && found < limit && (at.pack != first.pack || at.at != first.at)) {
-            at = list_before(s->entries, at);
-            stream_reply(s, at, &entries);
-            found++;
-        }
-    } else {
-        for (; found < limit && !stream_at_end(s, at) && stream_compare(stream_id_at(s, at), to) <= 0; found++) {
-            stream_reply(s, at, &entries);
-            at = list_after(s->entries, at);
-        }
-    }
+    uint64_t found =
+        back ? write_backwards(s, from, to, limit, &entries) : write_forwards(s, from, to, limit, &entries);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, found);
     ks_reply_buffered(out, &entries);
 }
@@ -305,8 +345,9 @@ static int range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 {
     stream_id from, to;
     int64_t count = INT64_MAX;
-    if (!ks_read_stream_bound(args[2 + back], false, &from, out) ||
-        !ks_read_stream_bound(args[3 - back], true, &to, out))
+    fc_slice lower = back ? args[3] : args[2];
+    fc_slice upper = back ? args[2] : args[3];
+    if (!ks_read_stream_bound(lower, false, &from, out) || !ks_read_stream_bound(upper, true, &to, out))
         return 0;
     for (uint32_t i = 4; i < argc; i += 2) {
         if (i + 1 == argc || !fc_arg_is(args[i], "count"))

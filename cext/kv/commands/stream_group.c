@@ -49,7 +49,8 @@ int ks_run_stream_subcommand(fc_keyspace *k, const fc_slice *args, uint32_t argc
     const stream_subcommand *c = table;
     while (c->name && !fc_arg_is(args[1], c->name))
         c++;
-    if (c->name && (c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity))
+    bool arity_matches = c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity;
+    if (c->name && arity_matches)
         return c->run(k, args, argc, call, out);
     if (c->name || fc_arg_is(args[1], "help")) /* The server handles HELP, unless it has arguments. */
         return reply_errorf(out, "ERR wrong number of arguments for '%s|%s' command", command,
@@ -137,7 +138,9 @@ static int set_id(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 {
     int64_t entries_read;
     stream_group g;
-    entry *e = read_group_options(args, argc, NULL, &entries_read, out) ? find_group(k, args, call, &g, out) : NULL;
+    if (!read_group_options(args, argc, NULL, &entries_read, out))
+        return 0;
+    entry *e = find_group(k, args, call, &g, out);
     if (e == NULL)
         return 0;
     if (argc > 7)
@@ -226,9 +229,11 @@ int ks_cmd_xack(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     stream_group g;
     int64_t removed = 0;
     entry *e = ks_find_source(k, args[1], call);
-    if (e == NULL)
+    if (e == NULL) {
         ks_reply_zero(out);
-    if (e == NULL || !ks_check_type(e, KV_STREAM, out))
+        return 0;
+    }
+    if (!ks_check_type(e, KV_STREAM, out))
         return 0;
     if (!stream_group_find(entry_value(e), args[2], &g)) {
         ks_reply_zero(out);
@@ -239,7 +244,8 @@ int ks_cmd_xack(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
             return 0;
     edit x = edit_entry(k, e, KV_STREAM, call, out);
     for (uint32_t i = 3; i < argc; i++)
-        removed += ks_parse_stream_id(args[i], &id) && stream_pending_remove(x.value, &g, id);
+        if (ks_parse_stream_id(args[i], &id) && stream_pending_remove(x.value, &g, id))
+            removed++;
     if (removed > 0)
         stream_group_save(x.value, &g);
     edit_end(&x, removed > 0);
@@ -282,8 +288,12 @@ static void transfer(claim *c, stream_pending p, list_pos at)
     if (created)
         ks_notify(c->x.k, FC_NOTIFY_STREAM, "xgroup-createconsumer", entry_key(c->x.e));
     p.consumer = c->consumer;
-    p.delivered_ms = c->delivered_ms >= 0 && (uint64_t)c->delivered_ms < now_ms ? (uint64_t)c->delivered_ms : now_ms;
-    p.deliveries = c->deliveries >= 0 ? (uint64_t)c->deliveries : p.deliveries + !c->just_ids;
+    bool has_past_time = c->delivered_ms >= 0 && (uint64_t)c->delivered_ms < now_ms;
+    p.delivered_ms = has_past_time ? (uint64_t)c->delivered_ms : now_ms;
+    if (c->deliveries >= 0)
+        p.deliveries = (uint64_t)c->deliveries;
+    else if (!c->just_ids)
+        p.deliveries++;
     stream_pending_put(c->x.value, &c->group, &p);
     if (c->just_ids)
         stream_reply_id(p.id, &c->claimed);
@@ -304,7 +314,9 @@ static void finish_claim(claim *c, fc_resp_out *out)
 
 static bool read_claim_number(fc_slice text, const char *option, int64_t *v, fc_resp_out *out)
 {
-    return ks_read_integer(text, v) || reply_errorf(out, "ERR Invalid %s argument for XCLAIM", option);
+    if (!ks_read_integer(text, v))
+        return reply_errorf(out, "ERR Invalid %s argument for XCLAIM", option);
+    return true;
 }
 
 /* Parses the option of XCLAIM at args[*i], leaving *i on its last argument. */
@@ -313,10 +325,14 @@ static bool read_claim_option(const fc_slice *args, uint32_t argc, uint32_t *i, 
 {
     fc_slice option = args[*i];
     bool has_value = *i + 1 < argc;
-    if (fc_arg_is(option, "force"))
-        return c->force = true;
-    if (fc_arg_is(option, "justid"))
-        return c->just_ids = true;
+    if (fc_arg_is(option, "force")) {
+        c->force = true;
+        return true;
+    }
+    if (fc_arg_is(option, "justid")) {
+        c->just_ids = true;
+        return true;
+    }
     if (has_value && fc_arg_is(option, "time"))
         return read_claim_number(args[++*i], "TIME option", &c->delivered_ms, out);
     if (has_value && fc_arg_is(option, "retrycount"))
@@ -331,20 +347,26 @@ static bool read_claim_option(const fc_slice *args, uint32_t argc, uint32_t *i, 
     return true;
 }
 
+/* Claims one entry for XCLAIM. If it has been deleted from the stream, it only stops being pending. */
 static void claim_id(claim *c, stream_id id)
 {
     list_pos at;
-    stream_pending p = {.id = id, .deliveries = 1};
-    if (!stream_find(c->x.value, id, &at))
+    if (!stream_find(c->x.value, id, &at)) {
         c->changed |= stream_pending_remove(c->x.value, &c->group, id);
-    else if (stream_pending_find(c->x.value, &c->group, id, &p) ? is_idle_enough(c, &p) : c->force)
+        return;
+    }
+    stream_pending p = {.id = id, .deliveries = 1};
+    bool is_pending = stream_pending_find(c->x.value, &c->group, id, &p);
+    bool may_claim = is_pending ? is_idle_enough(c, &p) : c->force;
+    if (may_claim)
         transfer(c, p, at);
 }
 
 int ks_cmd_xclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     claim c = claim_new(args, out);
-    stream_id id, last_id = STREAM_ID_MIN;
+    stream_id id;
+    stream_id last_id = STREAM_ID_MIN;
     uint32_t options = 5;
     entry *e = ks_find_stream_group(k, args, call, &c.group, out);
     if (e == NULL || !read_claim_number(args[4], "min-idle-time", &c.min_idle_ms, out))
@@ -354,8 +376,9 @@ int ks_cmd_xclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     for (uint32_t i = options; i < argc; i++)
         if (!read_claim_option(args, argc, &i, call, &c, &last_id, out))
             return 0;
-    if (!ks_reserve_memory(k, stream_pending_growth(entry_value(e), &c.group, c.name, c.force ? options - 5 : 0), call,
-                           out))
+    uint32_t new_entries_max = c.force ? options - 5 : 0;
+    uint64_t growth = stream_pending_growth(entry_value(e), &c.group, c.name, new_entries_max);
+    if (!ks_reserve_memory(k, growth, call, out))
         return 0;
     c.x = edit_entry(k, e, KV_STREAM, call, out);
     c.changed = stream_compare(last_id, c.group.last_id) > 0;
@@ -370,6 +393,22 @@ int ks_cmd_xclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 
 #define AUTOCLAIM_DEFAULT_COUNT 100
 #define AUTOCLAIM_SCAN_FACTOR 10 /* XAUTOCLAIM examines at most this many times COUNT pending entries. */
+
+static bool read_autoclaim_options(const fc_slice *args, uint32_t argc, claim *c, int64_t *limit, fc_resp_out *out)
+{
+    for (uint32_t i = 6; i < argc; i++) {
+        if (fc_arg_is(args[i], "justid")) {
+            c->just_ids = true;
+            continue;
+        }
+        if (i + 1 == argc || !fc_arg_is(args[i], "count"))
+            return ks_reply_syntax(out);
+        i++;
+        if (!ks_read_integer(args[i], limit) || *limit < 1 || *limit > INT64_MAX / 16)
+            return ks_reply_error(out, "ERR COUNT must be > 0");
+    }
+    return true;
+}
 
 static bool first_pending_from(const claim *c, stream_id from, stream_pending *p)
 {
@@ -387,14 +426,8 @@ int ks_cmd_xautoclaim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
         return ks_reply_error(out, "ERR Invalid min-idle-time argument for XAUTOCLAIM");
     if (!ks_read_stream_bound(args[5], false, &from, out))
         return 0;
-    for (uint32_t i = 6; i < argc; i++) {
-        if (fc_arg_is(args[i], "justid"))
-            c.just_ids = true;
-        else if (i + 1 == argc || !fc_arg_is(args[i], "count"))
-            return ks_reply_syntax(out);
-        else if (!ks_read_integer(args[++i], &limit) || limit < 1 || limit > INT64_MAX / 16)
-            return ks_reply_error(out, "ERR COUNT must be > 0");
-    }
+    if (!read_autoclaim_options(args, argc, &c, &limit, out))
+        return 0;
     entry *e = ks_find_stream_group(k, args, call, &c.group, out);
     if (e == NULL || !ks_reserve_memory(k, stream_pending_growth(entry_value(e), &c.group, c.name, 0), call, out))
         return 0;

@@ -49,6 +49,7 @@ typedef struct pending_query {
     const fc_slice *consumer; /* NULL for all consumers. */
 } pending_query;
 
+/* Parses `[IDLE min-idle-time] start end count [consumer]`, starting at args[3]. */
 static bool read_pending_query(const fc_slice *args, uint32_t argc, pending_query *q, fc_resp_out *out)
 {
     if (argc < 6 || argc > 9)
@@ -59,9 +60,11 @@ static bool read_pending_query(const fc_slice *args, uint32_t argc, pending_quer
     if (argc < at + 3)
         return ks_reply_syntax(out);
     q->consumer = at + 3 < argc ? &args[at + 3] : NULL;
-    return ks_read_integer_or_reply(args[at + 2], &q->limit, out) &&
-           ks_read_stream_bound(args[at], false, &q->from, out) &&
-           ks_read_stream_bound(args[at + 1], true, &q->to, out);
+    if (!ks_read_integer_or_reply(args[at + 2], &q->limit, out))
+        return false;
+    if (!ks_read_stream_bound(args[at], false, &q->from, out))
+        return false;
+    return ks_read_stream_bound(args[at + 1], true, &q->to, out);
 }
 
 static void reply_pending_range(const stream *s, const stream_group *g, const pending_query *q, uint64_t now_ms,
@@ -75,8 +78,10 @@ static void reply_pending_range(const stream *s, const stream_group *g, const pe
         return;
     }
     fc_resp_out rows = reply_buffer_for(out);
-    for (stream_iter it = stream_pending_from(s, g, c.number, q->from);
-         count < q->limit && stream_next_pending(&it, &p) && stream_compare(p.id, q->to) <= 0;) {
+    stream_iter it = stream_pending_from(s, g, c.number, q->from);
+    while (count < q->limit && stream_next_pending(&it, &p)) {
+        if (stream_compare(p.id, q->to) > 0)
+            break;
         if (elapsed_ms(now_ms, p.delivered_ms) < q->min_idle_ms)
             continue;
         fc_resp_put_aggregate(&rows, FC_RESP_ARRAY, 4);
@@ -183,7 +188,8 @@ static void put_pending(const stream *s, const stream_group *g, const stream_con
                         fc_resp_out *out)
 {
     stream_pending p;
-    uint64_t size = c ? c->pending : g->pending, left = size < limit ? size : limit;
+    uint64_t size = c ? c->pending : g->pending;
+    uint64_t left = size < limit ? size : limit;
     put_count(out, "pel-count", size);
     fc_resp_put_aggregate(field(out, "pending"), FC_RESP_ARRAY, left);
     stream_iter it = stream_pending_from(s, g, c ? c->number : 0, STREAM_ID_MIN);
@@ -235,12 +241,16 @@ static int info_stream(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     const entry *e = ks_find_typed(k, args[2], KV_STREAM, call, out, ks_reply_no_such_key);
     if (e == NULL)
         return 0;
-    if (full && !(fc_arg_is(args[3], "full") && (argc == 4 || (argc == 6 && fc_arg_is(args[4], "count")))))
+    bool has_count = argc == 6 && fc_arg_is(args[4], "count");
+    bool is_valid_full = (argc == 4 || has_count) && fc_arg_is(args[3], "full");
+    if (full && !is_valid_full)
         return ks_reply_subcommand_syntax(out, "xinfo", args[1]);
-    if (argc == 6 && !ks_read_integer_or_reply(args[5], &count, out))
+    if (has_count && !ks_read_integer_or_reply(args[5], &count, out))
         return 0;
     const stream *s = entry_value(e);
-    uint64_t limit = count < 0 ? FULL_DEFAULT_COUNT : count == 0 ? UINT64_MAX : (uint64_t)count;
+    uint64_t limit = count < 0 ? FULL_DEFAULT_COUNT : (uint64_t)count;
+    if (limit == 0)
+        limit = UINT64_MAX;
     uint64_t groups = stream_count_names(stream_groups(s));
     fc_resp_put_aggregate(out, FC_RESP_MAP, full ? 9 : 10);
     put_count(out, "length", stream_count(s));

@@ -53,7 +53,8 @@ const char *fc_stream_read_parse(const fc_slice *args, uint32_t argc, fc_stream_
 static bool read_last_seen(const fc_stream_read *r, fc_slice text, stream_id *id, fc_resp_out *out)
 {
     *id = STREAM_ID_MAX;
-    if (is_symbol(text, r->group ? '>' : '$') || (!r->group && is_symbol(text, '+')))
+    bool is_special = r->group ? is_symbol(text, '>') : is_symbol(text, '$') || is_symbol(text, '+');
+    if (is_special)
         return true;
     if (is_symbol(text, '>'))
         return ks_reply_error(out, "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> "
@@ -87,6 +88,18 @@ static int finish(const fc_stream_read *r, uint32_t found, fc_resp_out *streams,
 
 /* --- XREAD -------------------------------------------------------------------------------------------------------- */
 
+/* Turns the last seen ID into the first ID to read. Returns false if the stream has nothing to read. */
+static bool find_start(const stream *s, fc_slice last_seen, stream_id *id)
+{
+    if (is_symbol(last_seen, '+') && stream_count(s) > 0) {
+        *id = stream_top(s);
+        return true;
+    }
+    if (stream_compare(stream_top(s), *id) <= 0)
+        return false;
+    return stream_id_increment(id);
+}
+
 int ks_cmd_xread(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     fc_stream_read r;
@@ -98,15 +111,15 @@ int ks_cmd_xread(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     for (uint32_t i = r.first; i < r.first + r.keys; i++) {
         stream_id from;
         const entry *e = ks_find(k, args[i], call);
-        if ((!call->waited && !ks_check_type(e, KV_STREAM, out)) || !read_last_seen(&r, args[i + r.keys], &from, out)) {
+        fc_slice last_seen = args[i + r.keys];
+        bool type_is_allowed = call->waited || ks_check_type(e, KV_STREAM, out);
+        if (!type_is_allowed || !read_last_seen(&r, last_seen, &from, out)) {
             fc_resp_out_free(&streams);
             return 0;
         }
         if (!e || entry_type(e) != KV_STREAM)
             continue;
-        if (is_symbol(args[i + r.keys], '+') && stream_count(entry_value(e)) > 0)
-            from = stream_top(entry_value(e));
-        else if (stream_compare(stream_top(entry_value(e)), from) <= 0 || !stream_id_increment(&from))
+        if (!find_start(entry_value(e), last_seen, &from))
             continue;
         begin_stream(args[i], &streams);
         ks_reply_stream_range(entry_value(e), from, STREAM_ID_MAX, false, r.count, &streams);
@@ -152,15 +165,16 @@ static bool check_streams(fc_keyspace *k, const fc_slice *args, const fc_stream_
             return ks_reply_error(out, "UNBLOCKED the stream key no longer exists");
         if (!ks_check_type(e, KV_STREAM, out))
             return false;
-        if (e == NULL || !stream_group_find(entry_value(e), args[r->group], &g))
-            return call->waited
-                       ? ks_reply_error(out, "NOGROUP the consumer group this client was blocked on no longer exists")
-                       : ks_reply_no_key_or_group(out, args[i], args[r->group], " in XREADGROUP with GROUP option");
+        bool has_group = e != NULL && stream_group_find(entry_value(e), args[r->group], &g);
+        if (!has_group && call->waited)
+            return ks_reply_error(out, "NOGROUP the consumer group this client was blocked on no longer exists");
+        if (!has_group)
+            return ks_reply_no_key_or_group(out, args[i], args[r->group], " in XREADGROUP with GROUP option");
         if (!read_last_seen(r, args[i + r->keys], &id, out))
             return false;
         bool adds_pending = !r->no_ack && stream_compare(id, STREAM_ID_MAX) == 0;
-        growth += stream_pending_growth(entry_value(e), &g, args[r->group + 1],
-                                        adds_pending ? count_new(entry_value(e), &g, r->count) : 0);
+        uint64_t new_pending = adds_pending ? count_new(entry_value(e), &g, r->count) : 0;
+        growth += stream_pending_growth(entry_value(e), &g, args[r->group + 1], new_pending);
     }
     /* The log does not record the memory limits of a retry. */
     return call->waited || ks_reserve_memory(k, growth, call, out);
@@ -184,8 +198,10 @@ static uint64_t deliver_new(delivery *d)
     for (list_pos at = stream_seek(d->s, from); count < d->request->count && !stream_at_end(d->s, at); count++) {
         stream_id id = stream_id_at(d->s, at);
         stream_group_advance(d->s, &d->group, id);
-        if (!d->request->no_ack)
-            stream_pending_put(d->s, &d->group, &(stream_pending){id, d->consumer, d->now_ms, 1});
+        if (!d->request->no_ack) {
+            stream_pending p = {.id = id, .consumer = d->consumer, .delivered_ms = d->now_ms, .deliveries = 1};
+            stream_pending_put(d->s, &d->group, &p);
+        }
         stream_reply(d->s, at, &d->entries);
         at = stream_after(d->s, at);
     }
@@ -204,7 +220,9 @@ static uint64_t deliver_history(delivery *d, stream_id after)
             break;
         after = p.id;
         if (stream_find(d->s, p.id, &at)) {
-            stream_pending_put(d->s, &d->group, &(stream_pending){p.id, p.consumer, d->now_ms, p.deliveries + 1});
+            p.delivered_ms = d->now_ms;
+            p.deliveries++;
+            stream_pending_put(d->s, &d->group, &p);
             stream_reply(d->s, at, &d->entries);
         } else {
             fc_resp_put_aggregate(&d->entries, FC_RESP_ARRAY, 2);
@@ -252,6 +270,7 @@ int ks_cmd_xreadgroup(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
         return 0;
     fc_resp_out streams = reply_buffer_for(out);
     for (uint32_t i = r.first; i < r.first + r.keys; i++)
-        found += serve_stream(k, args, &r, i, call, &streams);
+        if (serve_stream(k, args, &r, i, call, &streams))
+            found++;
     return finish(&r, found, &streams, out);
 }

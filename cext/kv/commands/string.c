@@ -24,6 +24,7 @@ typedef struct options {
     bool from_now;
 } options;
 
+/* Parses EX, PX, EXAT or PXAT, leaving *at on its value. Returns false for any other word, or for a conflict. */
 static bool read_time_option(const fc_slice *args, uint32_t argc, uint32_t *at, options *o)
 {
     static const struct {
@@ -35,14 +36,36 @@ static bool read_time_option(const fc_slice *args, uint32_t argc, uint32_t *at, 
     for (size_t i = 0; i < FC_ARRAY_LEN(TIME_OPTIONS); i++) {
         if (!fc_arg_is(args[*at], TIME_OPTIONS[i].word))
             continue;
+        if (*at + 1 == argc || (o->given & (KEEPTTL | PERSIST)))
+            return false;
         bool again = o->given & TIMES;
         bool same = o->unit == TIME_OPTIONS[i].unit && o->from_now == TIME_OPTIONS[i].from_now;
-        if (*at + 1 == argc || o->given & (KEEPTTL | PERSIST) || (again && !same))
+        if (again && !same)
             return false;
-        *o = (options){o->given | TIMES, o->expected, args[++*at], TIME_OPTIONS[i].unit, TIME_OPTIONS[i].from_now};
+        o->given |= TIMES;
+        o->time = args[++*at];
+        o->unit = TIME_OPTIONS[i].unit;
+        o->from_now = TIME_OPTIONS[i].from_now;
         return true;
     }
     return false;
+}
+
+/* Returns the flag of an option other than a time. Returns 0 unless it is `allowed` and compatible with those `given`.
+ */
+static unsigned option_named(fc_slice word, unsigned allowed, unsigned given)
+{
+    static const struct {
+        const char *word;
+        unsigned option, excludes;
+    } OPTIONS[] = {{"nx", NX, XX | IFEQ}, {"xx", XX, NX | IFEQ},       {"ifeq", IFEQ, NX | XX},
+                   {"get", GET, 0},       {"keepttl", KEEPTTL, TIMES}, {"persist", PERSIST, TIMES}};
+    for (size_t i = 0; i < FC_ARRAY_LEN(OPTIONS); i++) {
+        bool is_possible = (OPTIONS[i].option & allowed) && !(OPTIONS[i].excludes & given);
+        if (is_possible && fc_arg_is(word, OPTIONS[i].word))
+            return OPTIONS[i].option;
+    }
+    return 0;
 }
 
 /* Parses SET-style options, starting at args[at]. EX, PX, EXAT and PXAT are always recognized; `allowed` is a bit mask
@@ -50,22 +73,17 @@ static bool read_time_option(const fc_slice *args, uint32_t argc, uint32_t *at, 
 static bool read_options(const fc_slice *args, uint32_t argc, uint32_t at, unsigned allowed, options *o,
                          fc_resp_out *out)
 {
-    static const struct {
-        const char *word;
-        unsigned option, excludes;
-    } OPTIONS[] = {{"nx", NX, XX | IFEQ}, {"xx", XX, NX | IFEQ},       {"ifeq", IFEQ, NX | XX},
-                   {"get", GET, 0},       {"keepttl", KEEPTTL, TIMES}, {"persist", PERSIST, TIMES}};
     *o = (options){0};
     for (; at < argc; at++) {
-        unsigned option = 0;
-        for (size_t i = 0; i < FC_ARRAY_LEN(OPTIONS); i++)
-            if (OPTIONS[i].option & allowed && !(OPTIONS[i].excludes & o->given) &&
-                fc_arg_is(args[at], OPTIONS[i].word))
-                option = OPTIONS[i].option;
-        if (option == IFEQ && ++at < argc)
-            o->expected = args[at];
-        if (at == argc || (option == 0 && !read_time_option(args, argc, &at, o)))
+        unsigned option = option_named(args[at], allowed, o->given);
+        if (option == 0 && !read_time_option(args, argc, &at, o))
             return ks_reply_syntax(out);
+        if (option == IFEQ) {
+            at++;
+            if (at == argc)
+                return ks_reply_syntax(out);
+            o->expected = args[at];
+        }
         o->given |= option;
     }
     return true;
@@ -114,18 +132,30 @@ static entry *read_string(fc_keyspace *k, fc_slice key, const fc_call *call, fc_
 
 /* --- SET and related commands ------------------------------------------------------------------------------------- */
 
+/* Returns whether NX, XX or IFEQ forbids SET to write the key, whose entry is `e` or NULL. */
+static inline bool is_refused(const options *o, const entry *e)
+{
+    if (e == NULL)
+        return o->given & (XX | IFEQ);
+    if (o->given & NX)
+        return true;
+    return (o->given & IFEQ) && !fc_slice_equal(string_of(e), o->expected);
+}
+
 static int set(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     options o = {0};
     int64_t at_ms = 0;
-    if (argc > 3 && (!read_options(args, argc, 3, NX | XX | IFEQ | GET | KEEPTTL, &o, out) ||
-                     !read_time(&o, "set", call, &at_ms, out)))
-        return 0;
-    entry *e = (o.given & GET ? ks_find_source : ks_find)(k, args[1], call);
+    if (argc > 3) {
+        if (!read_options(args, argc, 3, NX | XX | IFEQ | GET | KEEPTTL, &o, out))
+            return 0;
+        if (!read_time(&o, "set", call, &at_ms, out))
+            return 0;
+    }
+    entry *e = o.given & GET ? ks_find_source(k, args[1], call) : ks_find(k, args[1], call);
     if (e != NULL && e->type != KV_STRING && o.given & (GET | IFEQ))
         return ks_reply_wrong_type(out);
-    bool refused = (o.given & NX && e != NULL) || (o.given & XX && e == NULL) ||
-                   (o.given & IFEQ && (e == NULL || !fc_slice_equal(string_of(e), o.expected)));
+    bool refused = is_refused(&o, e);
     if (o.given & GET && e != NULL)
         ks_reply_text(out, string_of(e));
     else if (o.given & GET || refused)
@@ -155,7 +185,9 @@ static int set_with_ttl(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
     int64_t at_ms;
     if (!read_time(&o, name, call, &at_ms, out))
         return 0;
-    expire_at(k, put(k, args[1], ks_find(k, args[1], call), args[3], false, call), at_ms, call);
+    entry *e = ks_find(k, args[1], call);
+    e = put(k, args[1], e, args[3], false, call);
+    expire_at(k, e, at_ms, call);
     return ks_reply_ok(out);
 }
 

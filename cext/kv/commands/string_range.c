@@ -48,7 +48,9 @@ static int setrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     if (args[3].n == 0)
         return ks_reply_integer(out, (int64_t)old_len);
     uint64_t end = (uint64_t)offset + args[3].n; /* The sum cannot overflow: both terms are below 2**63. */
-    if (!fits(end, out) || (end > old_len && !ks_reserve_memory(k, end - old_len, call, out)))
+    if (!fits(end, out))
+        return 0;
+    if (end > old_len && !ks_reserve_memory(k, end - old_len, call, out))
         return 0;
     e = ks_overwrite_string(k, args[1], e, (size_t)offset, args[3], call);
     ks_notify(k, FC_NOTIFY_STRING, "setrange", args[1]);
@@ -68,11 +70,17 @@ static int getrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     fc_slice s = string_of(e);
     int64_t n = (int64_t)s.n;
     bool backwards = from < 0 && to < 0 && from > to;
-    from = from < 0 ? from + n : from;
-    to = to < 0 ? to + n : to;
-    from = from < 0 ? 0 : from;
-    to = to < 0 ? 0 : to;
-    to = to < n ? to : n - 1;
+    if (from < 0)
+        from += n;
+    if (to < 0)
+        to += n;
+
+    if (from < 0)
+        from = 0;
+    if (to < 0)
+        to = 0;
+    if (to >= n)
+        to = n - 1;
     if (backwards || from > to)
         reply_empty(out);
     else

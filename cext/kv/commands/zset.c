@@ -15,15 +15,22 @@ typedef struct zadd_options {
     bool increment;      /* INCR option: add to the score instead of replacing it. */
 } zadd_options;
 
+/* Returns the field that an option of ZADD sets, or NULL if `word` is not an option. */
 static bool *option_of(zadd_options *r, fc_slice word)
 {
-    return fc_arg_is(word, "nx")     ? &r->only_new
-           : fc_arg_is(word, "xx")   ? &r->only_existing
-           : fc_arg_is(word, "gt")   ? &r->only_greater
-           : fc_arg_is(word, "lt")   ? &r->only_less
-           : fc_arg_is(word, "ch")   ? &r->counts_changed
-           : fc_arg_is(word, "incr") ? &r->increment
-                                     : NULL;
+    if (fc_arg_is(word, "nx"))
+        return &r->only_new;
+    if (fc_arg_is(word, "xx"))
+        return &r->only_existing;
+    if (fc_arg_is(word, "gt"))
+        return &r->only_greater;
+    if (fc_arg_is(word, "lt"))
+        return &r->only_less;
+    if (fc_arg_is(word, "ch"))
+        return &r->counts_changed;
+    if (fc_arg_is(word, "incr"))
+        return &r->increment;
+    return NULL;
 }
 
 /* Parses ZADD's options. Returns the index of the first score, or 0 after an error reply. */
@@ -31,13 +38,18 @@ static uint32_t read_zadd_options(const fc_slice *args, uint32_t argc, zadd_opti
 {
     uint32_t at = 2;
     *r = (zadd_options){0};
-    for (bool *option; at < argc && (option = option_of(r, args[at])) != NULL; at++)
+    for (; at < argc; at++) {
+        bool *option = option_of(r, args[at]);
+        if (option == NULL)
+            break;
         *option = true;
+    }
     if (at == argc || (argc - at) % 2)
         return ks_reply_syntax(out);
     if (r->only_new && r->only_existing)
         return ks_reply_error(out, "ERR XX and NX options at the same time are not compatible");
-    if (r->only_greater + r->only_less + r->only_new > 1)
+    bool compares = r->only_greater || r->only_less;
+    if ((r->only_greater && r->only_less) || (compares && r->only_new))
         return ks_reply_error(out, "ERR GT, LT, and/or NX options at the same time are not compatible");
     if (r->increment && argc - at > 2)
         return ks_reply_error(out, "ERR INCR option supports a single increment-element pair");
@@ -69,25 +81,33 @@ static outcome put(zset *z, const zadd_options *r, fc_slice name, double *score)
     return UPDATED;
 }
 
+/* Parses the scores of `count` pairs. Returns false after an error reply. */
+static bool read_scores(const fc_slice *pairs, uint32_t count, double *scores, fc_resp_out *out)
+{
+    for (uint32_t i = 0; i < count; i++)
+        if (!ks_read_double(pairs[2 * i], &scores[i]))
+            return ks_reply_not_float(out);
+    return true;
+}
+
 /* Adds members to the sorted set or updates their scores, and writes the reply. `pairs` holds `n` arguments: score,
  * member, score, member and so on. With INCR there is exactly one pair. */
 static int put_all(fc_keyspace *k, fc_slice key, const fc_slice *pairs, uint32_t n, const zadd_options *r,
                    const fc_call *call, fc_resp_out *out)
 {
-    double stack_scores[8],
-        *scores = n > 2 * FC_ARRAY_LEN(stack_scores) ? ks_malloc(n / 2 * sizeof *scores) : stack_scores;
-    bool numbers = true;
-    for (uint32_t i = 0; i < n / 2 && numbers; i++)
-        numbers = ks_read_double(pairs[2 * i], &scores[i]);
-    if (!numbers)
-        ks_reply_not_float(out);
+    double stack_scores[8];
+    double *scores = stack_scores;
+    if (n > 2 * FC_ARRAY_LEN(stack_scores))
+        scores = ks_malloc(n / 2 * sizeof *scores);
     edit x = {0};
-    if (numbers)
+    if (read_scores(pairs, n / 2, scores, out))
         x = edit_begin(k, key, KV_ZSET, call, out);
     if (x.value) {
         int64_t outcomes[NOT_A_NUMBER + 1] = {0};
-        for (uint32_t i = 0; i < n / 2; i++)
-            outcomes[put(x.value, r, pairs[2 * i + 1], &scores[i])]++;
+        for (uint32_t i = 0; i < n / 2; i++) {
+            outcome result = put(x.value, r, pairs[2 * i + 1], &scores[i]);
+            outcomes[result]++;
+        }
         if (outcomes[NOT_A_NUMBER])
             ks_reply_error(out, "ERR resulting score is not a number (NaN)");
         else if (r->increment && outcomes[SKIPPED])
@@ -119,7 +139,9 @@ static int zincrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 
 void ks_reply_scored_head(uint64_t n, bool scores, fc_resp_out *out)
 {
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, n << (scores && out->protocol < 3));
+    /* RESP3 nests each member with its score, but RESP2 has one flat array. */
+    bool is_flat = scores && out->protocol < 3;
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, is_flat ? 2 * n : n);
 }
 
 void ks_reply_scored(fc_slice name, double score, bool scores, fc_resp_out *out)
@@ -165,21 +187,25 @@ static int reply_rank(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     if (argc > 4)
         return ks_reply_error(out, reverse ? "ERR wrong number of arguments for 'zrevrank' command"
                                            : "ERR wrong number of arguments for 'zrank' command");
-    if (argc == 4 && !fc_arg_is(args[3], "withscore"))
+    bool with_score = argc == 4;
+    if (with_score && !fc_arg_is(args[3], "withscore"))
         return ks_reply_syntax(out);
     const entry *e = ks_find(k, args[1], call);
     zset_bound bound = {.by = BY_BOTH, .name = args[2]};
     if (!ks_check_type(e, KV_ZSET, out))
         return 0;
     if (e == NULL || !zset_find(entry_value(e), args[2], &bound.score)) {
-        (argc == 4 ? fc_resp_put_null_array : fc_resp_put_null)(out);
+        if (with_score)
+            fc_resp_put_null_array(out);
+        else
+            fc_resp_put_null(out);
         return 0;
     }
     uint32_t rank = zset_below(entry_value(e), &bound);
-    if (argc == 4)
+    if (with_score)
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
     fc_resp_put_integer(out, reverse ? zset_count(entry_value(e)) - 1 - rank : rank);
-    if (argc == 4)
+    if (with_score)
         fc_resp_put_double(out, bound.score);
     return 0;
 }

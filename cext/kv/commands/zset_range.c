@@ -23,9 +23,12 @@ static bool read_score(fc_slice text, bool is_max, zset_bound *e)
 {
     bool open = text.n > 0 && text.p[0] == '(';
     *e = (zset_bound){.by = BY_SCORE, .after = open != is_max};
-    return ks_read_lenient_double((fc_slice){text.p + open, text.n - open}, &e->score);
+    if (open)
+        text = (fc_slice){text.p + 1, text.n - 1};
+    return ks_read_lenient_double(text, &e->score);
 }
 
+/* Parses a bound of a lexicographic range: "-", "+", "[name" (inclusive) or "(name" (exclusive). */
 static bool read_name(fc_slice text, bool is_max, zset_bound *e)
 {
     char first = text.n > 0 ? text.p[0] : '\0';
@@ -40,7 +43,8 @@ static bool read_name(fc_slice text, bool is_max, zset_bound *e)
 /* Parses both bounds. In reversed score and lexicographic ranges, the upper bound comes first. */
 static bool read_bounds(const fc_slice *args, range *r, fc_resp_out *out)
 {
-    const fc_slice min = args[r->reverse], max = args[!r->reverse];
+    const fc_slice min = r->reverse ? args[1] : args[0];
+    const fc_slice max = r->reverse ? args[0] : args[1];
     if (r->kind == RANKS && !(ks_read_integer(args[0], &r->start) && ks_read_integer(args[1], &r->stop)))
         return ks_reply_not_integer(out);
     if (r->kind == SCORES && !(read_score(min, false, &r->min) && read_score(max, true, &r->max)))
@@ -52,26 +56,36 @@ static bool read_bounds(const fc_slice *args, range *r, fc_resp_out *out)
 
 /* --- ranks -------------------------------------------------------------------------------------------------------- */
 
+/* Converts inclusive indexes, which may be negative, to the ascending ranks [*first, *end) among n members. */
+static void resolve_indexes(const range *r, int64_t n, int64_t *first, int64_t *end)
+{
+    int64_t start = r->start < 0 ? r->start + n : r->start;
+    if (start < 0)
+        start = 0;
+    if (start > n)
+        start = n;
+    int64_t stop = r->stop < 0 ? r->stop + n : r->stop;
+    if (stop >= n)
+        stop = n - 1;
+    int64_t after = stop < start ? start : stop + 1;
+    *first = r->reverse ? n - after : start;
+    *end = r->reverse ? n - start : after;
+}
+
+/* Stores the ascending ranks [*from, *to) that the range selects, after its LIMIT. */
 static void ranks_of(const zset *z, const range *r, uint32_t *from, uint32_t *to)
 {
-    int64_t n = zset_count(z), first, end;
+    int64_t first, end;
     if (r->kind == RANKS) {
-        first = r->start < 0 ? r->start + n : r->start;
-        end = (r->stop < 0 ? r->stop + n : r->stop < n ? r->stop : n - 1) + 1;
-        first = first < 0 ? 0 : first < n ? first : n;
-        end = end < first ? first : end;
-        if (r->reverse) {
-            int64_t reversed_end = n - first;
-            first = n - end;
-            end = reversed_end;
-        }
+        resolve_indexes(r, zset_count(z), &first, &end);
     } else {
         first = zset_below(z, &r->min);
         end = zset_below(z, &r->max);
     }
     int64_t count = end - first;
     if (r->offset < 0 || r->offset >= count) {
-        *from = *to = 0;
+        *from = 0;
+        *to = 0;
         return;
     }
     count -= r->offset;
@@ -106,7 +120,8 @@ static bool read_range(const fc_slice *args, uint32_t argc, range *r, bool direc
             limited = r->limit != -1;
             i += 2;
         } else if (!directed && fc_arg_is(args[i], "rev")) {
-            r->reverse = directed = true;
+            r->reverse = true;
+            directed = true;
         } else if (r->kind == ANY && (fc_arg_is(args[i], "bylex") || fc_arg_is(args[i], "byscore"))) {
             r->kind = fc_arg_is(args[i], "bylex") ? NAMES : SCORES;
         } else {
@@ -129,9 +144,9 @@ static int reply_range(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
                        range r, bool directed)
 {
     bool scores = false;
-    const entry *e = read_range(args + 1, argc - 1, &r, directed, &scores, out)
-                         ? ks_find_typed(k, args[1], KV_ZSET, call, out, ks_reply_empty_array)
-                         : NULL;
+    if (!read_range(args + 1, argc - 1, &r, directed, &scores, out))
+        return 0;
+    const entry *e = ks_find_typed(k, args[1], KV_ZSET, call, out, ks_reply_empty_array);
     if (e == NULL)
         return 0;
     uint32_t from, to;
@@ -158,7 +173,8 @@ int ks_cmd_zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
     const entry *e = ks_find_source(k, args[2], call);
     if (!ks_check_type(e, KV_ZSET, out))
         return 0;
-    uint32_t from = 0, to = 0;
+    uint32_t from = 0;
+    uint32_t to = 0;
     uint64_t bytes = 0;
     zset_item item;
     if (e) {
@@ -181,8 +197,9 @@ int ks_cmd_zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
 static int count(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, kind by)
 {
     range r = {.kind = by, .limit = -1};
-    const entry *e =
-        read_bounds(args + 2, &r, out) ? ks_find_typed(k, args[1], KV_ZSET, call, out, ks_reply_zero) : NULL;
+    if (!read_bounds(args + 2, &r, out))
+        return 0;
+    const entry *e = ks_find_typed(k, args[1], KV_ZSET, call, out, ks_reply_zero);
     if (e) {
         uint32_t from, to;
         ranks_of(entry_value(e), &r, &from, &to);
@@ -193,6 +210,9 @@ static int count(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 
 KS_VARIANT(ks_cmd_zcount, count, SCORES);
 KS_VARIANT(ks_cmd_zlexcount, count, NAMES);
+
+static const char *const REMOVAL_EVENTS[] = {
+    [RANKS] = "zremrangebyrank", [SCORES] = "zremrangebyscore", [NAMES] = "zremrangebylex"};
 
 static int remove_range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                         kind by)
@@ -206,10 +226,7 @@ static int remove_range(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
     uint32_t from, to;
     ranks_of(x.value, &r, &from, &to);
     zset_remove_ranks(x.value, from, to);
-    edit_end_with_event(&x, to > from,
-                        by == RANKS    ? "zremrangebyrank"
-                        : by == SCORES ? "zremrangebyscore"
-                                       : "zremrangebylex");
+    edit_end_with_event(&x, to > from, REMOVAL_EVENTS[by]);
     return ks_reply_integer(out, to - from);
 }
 

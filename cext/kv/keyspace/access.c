@@ -36,7 +36,10 @@ uint8_t ks_frequency(const fc_keyspace *k, const entry *e)
 {
     uint64_t period = (uint64_t)k->access.options.lfu_decay_minutes * 60 * ACCESS_TICKS_PER_S;
     uint64_t count = e->counted ? e->accessed & FRACTION_MASK : INITIAL_FREQUENCY;
-    uint64_t periods = period ? (ks_idle_ticks(k, e) + (period - 1 - k->access.now % period)) / period : 0;
+    if (period == 0)
+        return (uint8_t)count;
+    uint64_t left_in_period = period - 1 - k->access.now % period;
+    uint64_t periods = (ks_idle_ticks(k, e) + left_in_period) / period;
     return (uint8_t)(count > periods ? count - periods : 0);
 }
 
@@ -54,11 +57,15 @@ void ks_set_frequency(const fc_keyspace *k, entry *e, uint8_t frequency)
     e->counted = true;
 }
 
+/* Raises the key's counter with a probability that falls as the counter grows. */
 static void count_access(fc_keyspace *k, entry *e)
 {
-    uint32_t count = ks_frequency(k, e), above = count > INITIAL_FREQUENCY ? count - INITIAL_FREQUENCY : 0;
+    uint32_t count = ks_frequency(k, e);
+    uint32_t above = count > INITIAL_FREQUENCY ? count - INITIAL_FREQUENCY : 0;
     uint64_t odds = (uint64_t)above * k->access.options.lfu_log_factor + 1;
-    ks_set_frequency(k, e, (uint8_t)(count + (count < UINT8_MAX && fc_hash_next(&k->access.rng) % odds == 0)));
+    if (count < UINT8_MAX && fc_hash_next(&k->access.rng) % odds == 0)
+        count++;
+    ks_set_frequency(k, e, (uint8_t)count);
 }
 
 /* --- reports of reads: the database and the counter (a byte each) and the length-prefixed name of each key -------- */
@@ -79,8 +86,10 @@ void ks_track_access(fc_keyspace *k, entry *e)
         count_access(k, e);
     else
         ks_set_idle_seconds(k, e, 0);
-    if (k->access.options.reports_reads && k->count_lookups &&
-        (before ^ e->accessed) >> (e->counted ? 0 : REPORT_SHIFT))
+    if (!k->access.options.reports_reads || !k->count_lookups)
+        return;
+    uint32_t ignored_bits = e->counted ? 0 : REPORT_SHIFT;
+    if ((before >> ignored_bits) != (e->accessed >> ignored_bits))
         report_read(k, e);
 }
 
@@ -95,9 +104,15 @@ void fc_keyspace_merge_reads(fc_keyspace *k, fc_slice report)
 {
     uint8_t selected = k->db;
     fc_slice key;
-    for (const char *p = report.p, *end = p + report.n; end - p > 2;) {
-        uint8_t db = (uint8_t)p[0], theirs = (uint8_t)p[1];
-        if (db >= FC_DATABASES || (p = fc_get_slice(p + 2, end, &key)) == NULL)
+    const char *p = report.p;
+    const char *end = p + report.n;
+    while (end - p > 2) {
+        uint8_t db = (uint8_t)p[0];
+        uint8_t theirs = (uint8_t)p[1];
+        if (db >= FC_DATABASES)
+            break;
+        p = fc_get_slice(p + 2, end, &key);
+        if (p == NULL)
             break;
         use_database(k, db);
         entry *e = ks_peek(k, key, 0);

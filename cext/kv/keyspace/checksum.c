@@ -65,7 +65,8 @@ static const char *add_member(value_checksum *v, kv_type type, const char *p, co
         add_item(v, type, (fc_slice){p, sizeof(double)});
         p += sizeof(double);
     }
-    if ((p = fc_get_slice(p, end, &text)) == NULL)
+    p = fc_get_slice(p, end, &text);
+    if (p == NULL)
         fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
     add_item(v, type, text);
     return p;
@@ -74,11 +75,13 @@ static const char *add_member(value_checksum *v, kv_type type, const char *p, co
 /* Adds a serialized collection, or the next part of a large one, to the checksum `v`. An item never spans two parts. */
 static void add_serialized(value_checksum *v, kv_type type, const fc_grow *bytes)
 {
-    const char *p = bytes->p, *end = p + bytes->len;
+    const char *p = bytes->p;
+    const char *end = p + bytes->len;
     bool packed = type == KV_LIST || type == KV_STREAM;
     if (!packed && !v->started) {
         uint32_t members = 0;
-        p += type != KV_ZSET && dict_has_mark(p, bytes->len) ? DICT_MARK_BYTES : 0;
+        if (type != KV_ZSET && dict_has_mark(p, bytes->len))
+            p += DICT_MARK_BYTES;
         p = fc_get_varint32(p, end, &members);
         packed = members == 0;
     }
@@ -89,13 +92,16 @@ static void add_serialized(value_checksum *v, kv_type type, const fc_grow *bytes
 
 /* --- keys --------------------------------------------------------------------------------------------------------- */
 
+/* Adds a key to the checksum. A large collection is only queued, and add_part hashes it in steps. */
 static void add_key(fc_keyspace *k, uint8_t db, const entry *e)
 {
     keyspace_checksum *c = &k->snapshot.checksum;
     c->work += KEY_COST + e->key_n;
     if (is_expired(e, c->now_ms))
         return;
-    value_checksum v = {.key = combine(combine(hash_text(entry_key(e)), e->type), entry_expires(e))};
+    value_checksum v = {.key = hash_text(entry_key(e))};
+    v.key = combine(v.key, e->type);
+    v.key = combine(v.key, entry_expires(e));
     v.key = combine(v.key, db);
     if (e->type == KV_STREAM) {
         char counters[STREAM_COUNTERS_BYTES];
@@ -180,7 +186,8 @@ int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms)
 bool fc_keyspace_checksum_next(fc_keyspace *k, size_t bytes, uint64_t *checksum)
 {
     keyspace_checksum *c = &k->snapshot.checksum;
-    for (c->work = 0; k->snapshot.view_n > 0 || !is_scan_complete(k);) {
+    c->work = 0;
+    while (k->snapshot.view_n > 0 || !is_scan_complete(k)) {
         if (c->work >= bytes)
             return true;
         if (k->snapshot.view_n > 0)

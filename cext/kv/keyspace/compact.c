@@ -27,6 +27,9 @@
 
 enum { LARGE_DICT = 1, INTSET = 2 };
 
+/* The low bits of an item's varint. An even varint is an integer instead, shifted left by one bit. */
+enum { TAG_BITS = 2, TAG_MASK = 3, TAG_BYTES = 1, TAG_NEGATIVE = 3, TAG_HUNDREDTHS = 1, TAG_DOUBLE = 3 };
+
 #define QUEUE_LENGTH 128u
 /* These limits keep a conversion within a few microseconds. Hash tables are slower to rebuild than packs. With 1,000
  * items, HSET on a random key took ten times as long as in Redis. */
@@ -47,11 +50,17 @@ enum { LARGE_DICT = 1, INTSET = 2 };
 static char *put_text(char *p, fc_slice text)
 {
     int64_t v;
-    if (text.n > 0 && text.n <= INTEGER_DIGITS_MAX && text.p[0] <= '9' && ks_read_integer(text, &v))
-        return fc_put_varint(p, v >= 0 ? (uint64_t)v << 1 : (uint64_t)-v << 2 | 3);
-    return fc_slice_write(fc_put_varint(p, text.n << 2 | 1), text);
+    bool may_be_integer = text.n > 0 && text.n <= INTEGER_DIGITS_MAX && text.p[0] <= '9';
+    if (may_be_integer && ks_read_integer(text, &v)) {
+        if (v >= 0)
+            return fc_put_varint(p, (uint64_t)v << 1);
+        return fc_put_varint(p, (uint64_t)-v << TAG_BITS | TAG_NEGATIVE);
+    }
+    p = fc_put_varint(p, text.n << TAG_BITS | TAG_BYTES);
+    return fc_slice_write(p, text);
 }
 
+/* Maps 0, -1, 1, -2 and so on to 0, 1, 2, 3, so that small negative numbers have short varints. */
 static uint64_t zigzag(int64_t v) { return (uint64_t)v << 1 ^ (uint64_t)(v >> 63); }
 static int64_t unzigzag(uint64_t v) { return (int64_t)(v >> 1) ^ -(int64_t)(v & 1); }
 
@@ -62,9 +71,9 @@ static char *put_score(char *p, double score)
         if ((double)(int64_t)score == score)
             return fc_put_varint(p, zigzag((int64_t)score) << 1);
         if ((double)hundredths / 100 == score)
-            return fc_put_varint(p, zigzag(hundredths) << 2 | 1);
+            return fc_put_varint(p, zigzag(hundredths) << TAG_BITS | TAG_HUNDREDTHS);
     }
-    *p++ = 3;
+    *p++ = TAG_DOUBLE;
     return fc_slice_write(p, (fc_slice){(const char *)&score, sizeof score});
 }
 
@@ -78,24 +87,33 @@ typedef struct packs {
 
 static packs packs_of(kv_type type, const void *value)
 {
-    const list *l = value;
-    if (type == KV_LIST)
-        return l->view == NULL ? (packs){l->packs + l->first, l->used, l->count, l->bytes} : (packs){0};
-    if (type == KV_SET && ((const dict *)value)->width)
+    if (type == KV_LIST) {
+        const list *l = value;
+        if (l->view != NULL)
+            return (packs){0};
+        return (packs){.at = l->packs + l->first, .n = l->used, .items = l->count, .bytes = l->bytes};
+    }
+    const zset *z = value;
+    const dict *d = value;
+    if (type == KV_SET && d->width)
         return (packs){0};
-    pack *const *p = type == KV_ZSET ? &((const zset *)value)->pack : &((const dict *)value)->pack;
-    return *p != NULL ? (packs){p, 1, (*p)->count, pack_used(*p)} : (packs){0};
+    pack *const *p = type == KV_ZSET ? &z->pack : &d->pack;
+    if (*p == NULL)
+        return (packs){0};
+    return (packs){.at = p, .n = 1, .items = (*p)->count, .bytes = pack_used(*p)};
 }
 
 /* Returns whether the first or last string is an integer, which suggests that many are. */
 static bool has_integers(packs all)
 {
     int64_t v;
-    const pack *first = all.at[0], *last = all.at[all.n - 1];
+    const pack *first = all.at[0];
+    const pack *last = all.at[all.n - 1];
     return ks_read_integer(pack_get(first, first->begin, NULL), &v) ||
            ks_read_integer(pack_get(last, pack_before(last, last->end), NULL), &v);
 }
 
+/* Returns whether a collection is within the limits of the compact form. */
 static bool is_small(kv_type type, const void *value)
 {
     if (type == KV_STRING || type == KV_STREAM)
@@ -106,11 +124,14 @@ static bool is_small(kv_type type, const void *value)
         return false;
     if (type == KV_SET && d->width)
         return dict_count(d) <= INTSET_MEMBERS_MAX;
-    if (all.n == 0)
-        return (type == KV_HASH || type == KV_SET) && d->table->count <= TABLE_MEMBERS_MAX && d->table->view == NULL &&
-               dict_bytes(d) <= TEXT_BYTES_MAX;
-    return all.items <= ITEMS_MAX &&
-           (all.bytes <= TEXT_BYTES_MAX || (all.bytes <= BYTES_MAX && (type == KV_ZSET || has_integers(all))));
+    if (all.n == 0) {
+        if (type != KV_HASH && type != KV_SET)
+            return false;
+        return d->table->count <= TABLE_MEMBERS_MAX && d->table->view == NULL && dict_bytes(d) <= TEXT_BYTES_MAX;
+    }
+    if (all.items > ITEMS_MAX || all.bytes > BYTES_MAX)
+        return false;
+    return all.bytes <= TEXT_BYTES_MAX || type == KV_ZSET || has_integers(all);
 }
 
 static char *put_pack(char *p, kv_type type, const pack *items)
@@ -128,21 +149,36 @@ static char *put_pack(char *p, kv_type type, const pack *items)
     return p;
 }
 
+static unsigned form_of(kv_type type, const void *value)
+{
+    if (type != KV_HASH && type != KV_SET)
+        return 0;
+    const dict *d = value;
+    if (d->large)
+        return LARGE_DICT;
+    return d->width ? INTSET : 0;
+}
+
 /* Writes the compact form of a small collection, without its length. Returns the end. */
 static char *encode(char *p, kv_type type, const void *value)
 {
     packs all = packs_of(type, value);
-    const dict *d = value;
-    unsigned form = type != KV_HASH && type != KV_SET ? 0 : d->large ? LARGE_DICT : d->width ? INTSET : 0;
-    p = fc_put_varint(p, ks_ops_of(type)->bytes(value) << 2 | form);
+    p = fc_put_varint(p, ks_ops_of(type)->bytes(value) << 2 | form_of(type, value));
     for (uint32_t i = 0; i < all.n; i++) {
-        if (all.n > 1)
-            p = fc_put_varint(fc_put_varint(p, NODE_START), pack_used(all.at[i]));
+        if (all.n > 1) {
+            p = fc_put_varint(p, NODE_START);
+            p = fc_put_varint(p, pack_used(all.at[i]));
+        }
         p = put_pack(p, type, all.at[i]);
     }
+    if (all.n > 0)
+        return p;
     dict_item item;
-    for (dict_iter w = {0}; all.n == 0 && dict_next(value, &w, &item);)
-        p = type == KV_HASH ? put_text(put_text(p, item.name), item.value) : put_text(p, item.name);
+    for (dict_iter w = {0}; dict_next(value, &w, &item);) {
+        p = put_text(p, item.name);
+        if (type == KV_HASH)
+            p = put_text(p, item.value);
+    }
     return p;
 }
 
@@ -159,6 +195,7 @@ static uint64_t get_varint(reader *r)
     return v;
 }
 
+/* Returns a reader of the compact form, after its length. That length is a varint of at most two bytes. */
 static reader read_form(const entry *e)
 {
     reader r = {e->bytes + e->key_n, e->bytes + e->key_n + 2};
@@ -170,16 +207,19 @@ static reader read_form(const entry *e)
 static fc_slice get_text(reader *r, char *digits_end)
 {
     uint64_t v = get_varint(r);
-    if ((v & 3) == 1) {
-        r->p += v >> 2;
-        return (fc_slice){r->p - (v >> 2), v >> 2};
+    if ((v & TAG_MASK) == TAG_BYTES) {
+        fc_slice text = {r->p, v >> TAG_BITS};
+        r->p += text.n;
+        return text;
     }
+    bool negative = (v & TAG_MASK) == TAG_NEGATIVE;
+    uint64_t rest = negative ? v >> TAG_BITS : v >> 1;
     char *p = digits_end;
-    uint64_t rest = v & 1 ? v >> 2 : v >> 1;
-    do
+    do {
         *--p = (char)('0' + rest % 10);
-    while (rest /= 10);
-    if (v & 1)
+        rest /= 10;
+    } while (rest > 0);
+    if (negative)
         *--p = '-';
     return (fc_slice){p, (size_t)(digits_end - p)};
 }
@@ -187,9 +227,11 @@ static fc_slice get_text(reader *r, char *digits_end)
 static double get_score(reader *r)
 {
     uint64_t v = get_varint(r);
+    if (v % 2 == 0)
+        return (double)unzigzag(v >> 1);
+    if ((v & TAG_MASK) == TAG_HUNDREDTHS)
+        return (double)unzigzag(v >> TAG_BITS) / 100;
     double score;
-    if ((v & 3) != 3)
-        return v & 1 ? (double)unzigzag(v >> 2) / 100 : (double)unzigzag(v >> 1);
     memcpy(&score, r->p, sizeof score);
     r->p += sizeof score;
     return score;
@@ -213,7 +255,8 @@ static pack *get_pack(reader *r, kv_type type, uint64_t capacity)
         fc_slice text = get_text(r, digits + sizeof digits);
         if (type == KV_ZSET) {
             memcpy(scored, &score, sizeof score);
-            text = (fc_slice){scored, (size_t)(fc_slice_write(scored + sizeof score, text) - scored)};
+            fc_slice_write(scored + sizeof score, text);
+            text = (fc_slice){scored, sizeof score + text.n};
         }
         pack_append(items, text);
     }
@@ -237,17 +280,20 @@ static void *decode(const entry *e, const fc_hash_key *key)
 {
     reader r = read_form(e);
     uint64_t head = get_varint(&r);
+    uint64_t logical_bytes = head >> 2;
     if (e->type == KV_LIST)
-        return get_list(&r, head >> 2);
+        return get_list(&r, logical_bytes);
     if (head & INTSET) {
         dict *d = dict_new(false, key);
-        for (char digits[INTEGER_DIGITS_MAX + 1]; r.p < r.end;)
+        char digits[INTEGER_DIGITS_MAX + 1];
+        while (r.p < r.end)
             dict_put(d, get_text(&r, digits + sizeof digits), (fc_slice){0});
         return d;
     }
-    pack *items = get_pack(&r, e->type, head >> 2);
-    return e->type == KV_ZSET ? (void *)zset_from_pack(items, key)
-                              : dict_from_pack(items, e->type == KV_HASH, head & LARGE_DICT, key);
+    pack *items = get_pack(&r, e->type, logical_bytes);
+    if (e->type == KV_ZSET)
+        return zset_from_pack(items, key);
+    return dict_from_pack(items, e->type == KV_HASH, head & LARGE_DICT, key);
 }
 
 static void free_copy(kv_type type, void *value) { ks_ops_of(type)->free(value, UINT32_MAX); }
@@ -294,8 +340,10 @@ static bool is_worthwhile(const entry *e, size_t n)
 entry *ks_compact(fc_keyspace *k, entry *e)
 {
     e->queued = false;
+    if (e->type == KV_STRING || e->value == NULL)
+        return e;
     /* The undo log may refer to the entry's address and value, so a trial only drops copies that it has not seen. */
-    if (e->type == KV_STRING || e->value == NULL || (k->trial.on && (!e->compact || e->flags & SAVED)))
+    if (k->trial.on && (!e->compact || (e->flags & SAVED)))
         return e;
     if (!e->compact) {
         char form[FORM_BYTES_MAX], length[FC_VARINT32_MAX];

@@ -6,14 +6,17 @@ static void update_selection(fc_keyspace *k)
     k->t = k->tables[k->db];
     k->other_bytes = 0;
     FOR_DATABASES (k, db)
-        k->other_bytes += db != k->db ? k->tables[db]->bytes : 0;
+        if (db != k->db)
+            k->other_bytes += k->tables[db]->bytes;
 }
 
 table *ks_replace_table(fc_keyspace *k, uint8_t db, table *t)
 {
     table *old = k->tables[db];
-    if (t == NULL)
-        table_init(t = ks_malloc(sizeof *t), k->now_ms);
+    if (t == NULL) {
+        t = ks_malloc(sizeof *t);
+        table_init(t, k->now_ms);
+    }
     k->tables[db] = t;
     k->allocated |= 1u << db;
     update_selection(k);
@@ -52,7 +55,8 @@ void ks_flush_database(fc_keyspace *k, uint8_t db)
 
 void ks_exchange_tables(fc_keyspace *k, uint8_t a, uint8_t b)
 {
-    table *first = table_of(k, a), *second = table_of(k, b);
+    table *first = table_of(k, a);
+    table *second = table_of(k, b);
     k->tables[a] = second;
     k->tables[b] = first;
     update_selection(k);
@@ -65,8 +69,9 @@ fc_keyspace_stats fc_keyspace_database_stats(const fc_keyspace *k, uint8_t db)
         return (fc_keyspace_stats){.keys = k->trial.tables[db].keys,
                                    .expires = k->trial.tables[db].expires,
                                    .bytes = k->trial.tables[db].footprint};
-    return t ? (fc_keyspace_stats){.keys = t->keys, .expires = t->wheel.count, .bytes = t->footprint}
-             : (fc_keyspace_stats){0};
+    if (t == NULL)
+        return (fc_keyspace_stats){0};
+    return (fc_keyspace_stats){.keys = t->keys, .expires = t->wheel.count, .bytes = t->footprint};
 }
 
 /* --- the system database ------------------------------------------------------------------------------------------ */

@@ -44,7 +44,9 @@ bool dict_free(void *value, uint32_t items)
 {
     dict *d = value;
     /* A snapshot that still reads the table also reads the deadlines. */
-    if (d->deadlines && ((!d->pack && d->table->view) || !zset_free(d->deadlines, items)))
+    if (d->deadlines && !d->pack && d->table->view)
+        return false;
+    if (d->deadlines && !zset_free(d->deadlines, items))
         return false;
     d->deadlines = NULL;
     if (d->pack)
@@ -70,8 +72,11 @@ uint64_t dict_bytes(const void *value)
 static uint64_t dict_footprint(const void *value)
 {
     const dict *d = value;
-    return ks_chunk_size(sizeof *d) + (d->pack ? pack_footprint(d->pack) : members_footprint(d->table)) +
-           (d->deadlines ? ks_zset_ops.footprint(d->deadlines) + DEADLINE_COST : 0); /* With table.expiring. */
+    uint64_t n = ks_chunk_size(sizeof *d);
+    n += d->pack ? pack_footprint(d->pack) : members_footprint(d->table);
+    if (d->deadlines)
+        n += ks_zset_ops.footprint(d->deadlines) + DEADLINE_COST; /* With table.expiring. */
+    return n;
 }
 
 static pair *pair_new(fc_slice name, fc_slice value)
@@ -96,7 +101,8 @@ static void undo_add_pair(const undo_record *r)
 
 static void undo_replace_pair(const undo_record *r)
 {
-    member *old = r->old, *current = members_at(r->target, old->at);
+    member *old = r->old;
+    member *current = members_at(r->target, old->at);
     old->next = current->next;
     members_replace(r->target, current, old);
     free(current);
@@ -128,7 +134,8 @@ static void convert_to_table(dict *d)
     d->large = true;
     d->table = members_new(d->key);
     for (uint32_t at = p->begin; at < p->end;) {
-        fc_slice name = pack_get(p, at, &at), value = {0};
+        fc_slice name = pack_get(p, at, &at);
+        fc_slice value = {0};
         if (d->has_values)
             value = pack_get(p, at, &at);
         add_pair(d, name, value);
@@ -140,7 +147,10 @@ static void convert_to_table(dict *d)
  * once. */
 static void limit_pack(dict *d)
 {
-    if (d->large && (!d->has_values || d->deadlines || dict_count(d) > DICT_PACK_FIELDS || dict_bytes(d) > VIEW_MIN))
+    if (!d->large)
+        return;
+    bool needs_table = !d->has_values || d->deadlines;
+    if (needs_table || dict_count(d) > DICT_PACK_FIELDS || dict_bytes(d) > VIEW_MIN)
         convert_to_table(d);
 }
 
@@ -171,8 +181,8 @@ static uint32_t find_packed(const dict *d, fc_slice name, uint32_t *value)
     for (uint32_t at = p->begin, next; at < p->end; at = next) {
         fc_slice text = pack_get(p, at, &next);
         /* Names often share a prefix, so the last byte rules out most of them without a call of memcmp. */
-        if (text.n == name.n && (name.n == 0 || text.p[name.n - 1] == name.p[name.n - 1]) &&
-            fc_slice_equal(text, name)) {
+        bool may_match = text.n == name.n && (name.n == 0 || text.p[name.n - 1] == name.p[name.n - 1]);
+        if (may_match && fc_slice_equal(text, name)) {
             *value = next;
             return at;
         }
@@ -249,11 +259,13 @@ static void convert_integers(dict *d, uint8_t width)
     if (old.pack->count == 0)
         return;
     d->pack = pack_new();
-    for (dict_iter w = {0}; dict_next(&old, &w, &item);)
+    dict_iter w = {0};
+    for (uint32_t i = 0; dict_next(&old, &w, &item); i++) {
         if (width)
-            intset_insert(&d->pack, width, w.index - 1, intset_at(old.pack, old.width, w.index - 1));
+            intset_insert(&d->pack, width, i, intset_at(old.pack, old.width, i));
         else
             append(d, item.name, item.value);
+    }
     free(old.pack);
 }
 
@@ -291,7 +303,8 @@ bool dict_put(dict *d, fc_slice name, fc_slice value)
 static uint32_t move_last_field(pack *p, uint32_t at)
 {
     char field[2 * (DICT_PACK_TEXT + PACK_SHORT_COST)];
-    uint32_t last = pack_before(p, pack_before(p, p->end)), n = p->end - last;
+    uint32_t last = pack_before(p, pack_before(p, p->end));
+    uint32_t n = p->end - last;
     memcpy(field, p->bytes + last, n);
     memmove(p->bytes + at + n, p->bytes + at, last - at);
     memcpy(p->bytes + at, field, n);
@@ -312,7 +325,8 @@ static bool remove_integer(dict *d, fc_slice name)
 static bool remove_text(dict *d, fc_slice name)
 {
     if (d->pack) {
-        uint32_t next, at = find_packed(d, name, &next);
+        uint32_t next;
+        uint32_t at = find_packed(d, name, &next);
         if (at == d->pack->end)
             return false;
         if (d->has_values)
@@ -320,7 +334,7 @@ static bool remove_text(dict *d, fc_slice name)
         uint32_t n = next - at;
         if (d->large && next < d->pack->end)
             at = move_last_field(d->pack, at);
-        pack_remove(&d->pack, at, at + n, 1u + d->has_values);
+        pack_remove(&d->pack, at, at + n, d->has_values ? 2 : 1);
         return true;
     }
     pair *p = (pair *)members_find(d->table, name);
@@ -394,8 +408,10 @@ bool dict_next(const dict *d, dict_iter *w, dict_item *item)
 
 dict_iter dict_from(const dict *d, uint32_t index)
 {
-    return (dict_iter){.index = index,
-                       .offset = d->pack && !d->width ? pack_offset(d->pack, index << d->has_values) : 0};
+    dict_iter w = {.index = index};
+    if (d->pack && !d->width)
+        w.offset = pack_offset(d->pack, d->has_values ? 2 * index : index);
+    return w;
 }
 
 dict_item dict_item_at(const dict *d, uint32_t index, dict_iter *w)
@@ -408,11 +424,15 @@ dict_item dict_item_at(const dict *d, uint32_t index, dict_iter *w)
 
 dict *dict_clone(const dict *d)
 {
-    dict *copy =
-        d->pack ? new_pack(pack_clone(d->pack), d->has_values, d->key) : new_table(d->has_values, d->table->key);
-    dict_item item;
-    for (dict_iter w = {0}; !d->pack && dict_next(d, &w, &item);)
-        add_pair(copy, item.name, item.value);
+    dict *copy;
+    if (d->pack) {
+        copy = new_pack(pack_clone(d->pack), d->has_values, d->key);
+    } else {
+        copy = new_table(d->has_values, d->table->key);
+        dict_item item;
+        for (dict_iter w = {0}; dict_next(d, &w, &item);)
+            add_pair(copy, item.name, item.value);
+    }
     copy->large = d->large;
     copy->width = d->width;
     copy->deadlines = d->deadlines ? ks_zset_ops.clone(d->deadlines) : NULL;
@@ -421,7 +441,9 @@ dict *dict_clone(const dict *d)
 
 static void undo_from_clone(const undo_record *r)
 {
-    dict *d = r->target, *clone = r->old, current = *d;
+    dict *d = r->target;
+    dict *clone = r->old;
+    dict current = *d;
     *d = *clone;
     *clone = current;
     dict_free(clone, UINT32_MAX);
@@ -440,6 +462,15 @@ static void dict_track(void *value)
         ks_zset_ops.track(d->deadlines);
 }
 
+#define DEADLINE_BYTES 8u
+
+static bool write_varint(fc_grow *out, uint64_t v)
+{
+    char bytes[FC_VARINT64_MAX];
+    char *end = fc_put_varint(bytes, v);
+    return fc_grow_add(out, bytes, (size_t)(end - bytes));
+}
+
 /* In a snapshot, a small dict is a 0 byte followed by its compact encoding (pack.h). A large one is the member count
  * followed by the length-prefixed names and values. A loaded dict is large if it was when it was saved,
  * because HSCAN and SSCAN cursors work differently for the two.
@@ -449,13 +480,16 @@ static void dict_track(void *value)
 
 static bool write_item(const dict *d, dict_item item, bool timed, fc_grow *out)
 {
-    char length[FC_VARINT64_MAX], at_ms[8];
+    if (!write_text(out, item.name))
+        return false;
     if (!timed)
-        return write_text(out, item.name) && (!d->has_values || write_text(out, item.value));
+        return !d->has_values || write_text(out, item.value);
+
+    char at_ms[DEADLINE_BYTES];
     fc_put64(at_ms, dict_deadline(d, item.name));
-    return write_text(out, item.name) &&
-           fc_grow_add(out, length, (size_t)(fc_put_varint(length, item.value.n + sizeof at_ms) - length)) &&
-           fc_grow_add(out, item.value.p, item.value.n) && fc_grow_add(out, at_ms, sizeof at_ms);
+    if (!write_varint(out, item.value.n + sizeof at_ms))
+        return false;
+    return fc_grow_add(out, item.value.p, item.value.n) && fc_grow_add(out, at_ms, sizeof at_ms);
 }
 
 static bool write_plain(const void *d, const member *m, fc_grow *out)
@@ -477,15 +511,19 @@ int dict_write(const void *value, fc_grow *out)
 {
     const dict *d = value;
     bool timed = dict_deadline_count(d) > 0, marked = timed || d->width;
-    char count[FC_VARINT32_MAX];
+    if (!d->large && !marked) {
+        bool written = fc_grow_add(out, "\0", 1) && pack_write(d->pack, out);
+        return written ? 0 : -1;
+    }
+    if (marked && !write_mark(d->large, out))
+        return -1;
+    if (!write_varint(out, dict_count(d)))
+        return -1;
     dict_item item;
-    if (!d->large && !marked)
-        return fc_grow_add(out, "\0", 1) && pack_write(d->pack, out) ? 0 : -1;
-    bool written = (!marked || write_mark(d->large, out)) &&
-                   fc_grow_add(out, count, (size_t)(fc_put_varint(count, dict_count(d)) - count));
-    for (dict_iter w = {0}; written && dict_next(d, &w, &item);)
-        written = write_item(d, item, timed, out);
-    return written ? 0 : -1;
+    for (dict_iter w = {0}; dict_next(d, &w, &item);)
+        if (!write_item(d, item, timed, out))
+            return -1;
+    return 0;
 }
 
 static void dict_view_begin(void *value)
@@ -510,37 +548,59 @@ static bool read_items(dict *d, const char *p, const char *end, uint32_t count, 
 {
     bool timed = marked && d->has_values;
     for (; count > 0; count--) {
-        fc_slice name, value = {0};
+        fc_slice name;
+        fc_slice value = {0};
         p = fc_get_slice(p, end, &name);
         if (p && d->has_values)
             p = fc_get_slice(p, end, &value);
-        if (p == NULL || (timed && (value.n < 8 || fc_get64(p - 8) > DICT_DEADLINE_MAX)))
+        if (p == NULL)
             return false;
+        uint64_t deadline = 0;
+        if (timed) {
+            if (value.n < DEADLINE_BYTES)
+                return false;
+            value.n -= DEADLINE_BYTES;
+            deadline = fc_get64(value.p + value.n);
+            if (deadline > DICT_DEADLINE_MAX)
+                return false;
+        }
         if (!marked)
             append(d, name, value);
-        else if (!dict_put(d, name, (fc_slice){value.p, value.n - 8 * timed}))
+        else if (!dict_put(d, name, value))
             return false;
         if (timed)
-            dict_set_deadline(d, name, fc_get64(p - 8));
+            dict_set_deadline(d, name, deadline);
     }
     return p == end;
+}
+
+/* Loads a small dict from its compact encoding. Returns NULL if the data is corrupt. */
+static dict *read_packed(const char *p, const char *end, bool has_values, const fc_hash_key *key)
+{
+    pack *items = pack_read(&p, end);
+    if (items == NULL)
+        return NULL;
+    bool lacks_last_value = has_values && items->count % 2 != 0;
+    if (p != end || items->count == 0 || lacks_last_value) {
+        free(items);
+        return NULL;
+    }
+    return dict_from_pack(items, has_values, false, key);
 }
 
 dict *dict_read(const char *p, size_t n, bool has_values, const fc_hash_key *key)
 {
     const char *end = p + n;
-    bool marked = dict_has_mark(p, n), small = marked && !p[DICT_MARK_BYTES - 1];
+    bool marked = dict_has_mark(p, n);
+    bool small = marked && !p[DICT_MARK_BYTES - 1];
     uint32_t count;
     p = fc_get_varint32(p + (marked ? DICT_MARK_BYTES : 0), end, &count);
     if (p == NULL)
         return NULL;
-    pack *items = count == 0 ? pack_read(&p, end) : NULL;
-    if (count == 0 && items == NULL)
-        return NULL;
-    dict *d = small && !items ? dict_new(has_values, key)
-                              : dict_from_pack(items ? items : pack_new(), has_values, !items, key);
-    if (items ? p == end && items->count > 0 && (!has_values || items->count % 2 == 0)
-              : read_items(d, p, end, count, marked))
+    if (count == 0)
+        return read_packed(p, end, has_values, key);
+    dict *d = small ? dict_new(has_values, key) : dict_from_pack(pack_new(), has_values, true, key);
+    if (read_items(d, p, end, count, marked))
         return d;
     dict_free(d, UINT32_MAX);
     return NULL;
@@ -553,7 +613,11 @@ static void *clone_dict(const void *d) { return dict_clone(d); }
 static const char *encoding_of(const void *value)
 {
     const dict *d = value;
-    return d->large ? "hashtable" : d->width ? "intset" : dict_deadline_count(d) ? "listpackex" : "listpack";
+    if (d->large)
+        return "hashtable";
+    if (d->width)
+        return "intset";
+    return dict_deadline_count(d) ? "listpackex" : "listpack";
 }
 
 #define DICT_OPS                                                                                                   \

@@ -65,9 +65,11 @@ static inline uint32_t dict_deadline_count(const dict *d) { return d->deadlines 
 /* Returns the lowest score of a sorted set of expiry times, or UINT64_MAX if it is empty or NULL. */
 static inline uint64_t first_deadline(const zset *z)
 {
+    if (z == NULL)
+        return UINT64_MAX;
     zset_item item;
-    zset_iter w = z != NULL ? zset_from(z, 0, false) : (zset_iter){0};
-    return w.left > 0 && zset_next(&w, &item) ? (uint64_t)item.score : UINT64_MAX;
+    zset_iter w = zset_from(z, 0, false);
+    return zset_next(&w, &item) ? (uint64_t)item.score : UINT64_MAX;
 }
 
 /* An iterator. Usage: dict_iter w = {0}; while (dict_next(d, &w, &item)) ... */

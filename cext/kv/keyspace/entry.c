@@ -73,7 +73,8 @@ void ks_uncount_entry(fc_keyspace *k, const entry *e)
 static inline uint32_t inline_capacity(uint32_t key_n, size_t n)
 {
     size_t size = HEADER_BYTES + key_n + n;
-    return (uint32_t)(n + (((size + 7) & ~(size_t)15) + 8 - size));
+    size_t usable = ((size + 7) & ~(size_t)15) + 8; /* A chunk has 8 usable bytes more than a multiple of 16. */
+    return (uint32_t)(n + usable - size);
 }
 
 static entry *new_entry(fc_slice key, uint64_t hash, kv_type type, uint32_t capacity)
@@ -82,7 +83,10 @@ static entry *new_entry(fc_slice key, uint64_t hash, kv_type type, uint32_t capa
     e->hash = hash;
     e->key_n = (uint32_t)key.n;
     e->type = type & 7;
-    e->compact = e->queued = e->counted = e->victim = 0;
+    e->compact = false;
+    e->queued = false;
+    e->counted = false;
+    e->victim = 0;
     e->flags = 0;
     e->inlined.n = 0;
     e->inlined.capacity = capacity;
@@ -96,7 +100,9 @@ static entry *realloc_entry(fc_keyspace *k, entry *e, uint32_t capacity, bool ti
 {
     entry **slot = table_slot(k->t, e);
     uint64_t at = entry_expires(e);
-    size_t old_head = entry_head(e), head = timer ? sizeof(fc_timer) : 0, size = HEADER_BYTES + e->key_n + capacity;
+    size_t old_head = entry_head(e);
+    size_t head = timer ? sizeof(fc_timer) : 0;
+    size_t size = HEADER_BYTES + e->key_n + capacity;
     char *p = (char *)e - old_head;
     if (at)
         fc_wheel_cancel(&k->t->wheel, entry_timer(e));
@@ -109,7 +115,8 @@ static entry *realloc_entry(fc_keyspace *k, entry *e, uint32_t capacity, bool ti
         memcpy(p + head, e, used < size ? used : size);
         free((char *)e - old_head);
     }
-    e = *slot = (entry *)(void *)(p + head);
+    e = (entry *)(void *)(p + head);
+    *slot = e;
     e->flags = (uint8_t)(timer ? e->flags | HAS_TIMER : e->flags & ~HAS_TIMER);
     if (at)
         fc_wheel_add(&k->t->wheel, entry_timer(e), at);
@@ -185,7 +192,10 @@ const fc_hash_key *ks_hash_key(const fc_keyspace *k) { return &k->key; }
 
 static inline void count_lookup(fc_keyspace *k, fc_slice key, const entry *found)
 {
-    *(found != NULL ? &k->stats.hits : &k->stats.misses) += 1;
+    if (found != NULL)
+        k->stats.hits++;
+    else
+        k->stats.misses++;
     if (FC_UNLIKELY(k->observed) && found == NULL)
         ks_notify_miss(k, key);
 }
@@ -200,8 +210,11 @@ entry *ks_find_at(fc_keyspace *k, fc_slice key, uint64_t now_ms)
             ks_expire_entry(k, e);
         e = NULL;
     }
-    if (e != NULL && has_expired_fields(e, k->now_ms) && !ks_expire_fields(k, e, &(uint64_t){UINT64_MAX}))
-        e = NULL;
+    if (e != NULL && has_expired_fields(e, k->now_ms)) {
+        uint64_t unlimited = UINT64_MAX;
+        if (!ks_expire_fields(k, e, &unlimited))
+            e = NULL;
+    }
     if (k->count_lookups)
         count_lookup(k, key, e);
     return e;
@@ -297,8 +310,10 @@ static entry *resize_external(fc_keyspace *k, entry *e, size_t n, bool edits, ch
 {
     bool was_inline = !(e->flags & EXTERNAL);
     external_string *external = was_inline ? NULL : e->external;
-    if (was_inline || n > external->capacity || (!edits && n < external->capacity / 2)) {
-        size_t capacity = edits ? n + (n / 2 < STRING_SLACK_MAX ? n / 2 : STRING_SLACK_MAX) : n;
+    bool is_oversized = !was_inline && !edits && n < external->capacity / 2;
+    if (was_inline || n > external->capacity || is_oversized) {
+        size_t slack = n / 2 < STRING_SLACK_MAX ? n / 2 : STRING_SLACK_MAX;
+        size_t capacity = edits ? n + slack : n;
         external = ks_realloc(external, sizeof *external + capacity);
         external->capacity = capacity;
     }
@@ -326,6 +341,16 @@ static entry *resize_inline(fc_keyspace *k, entry *e, size_t n, char **p)
     return e;
 }
 
+/* Returns whether the entry's value must be dropped, because its storage cannot be reused for a string of n bytes. */
+static inline bool must_drop_value(const entry *e, size_t n, bool edits)
+{
+    if (e->type != KV_STRING)
+        return true;
+    if (!(e->flags & EXTERNAL))
+        return false;
+    return n <= INLINE_MAX || ((e->flags & BORROWED) && !edits);
+}
+
 /* Resizes the string at `key` to n bytes and sets *p to its data. A missing key is created, and a value of another type
  * is replaced. If `edits` is set, the old contents are kept. The caller must pass the returned entry to ks_count_entry.
  */
@@ -337,13 +362,15 @@ static entry *resize_string(fc_keyspace *k, fc_slice key, entry *e, size_t n, bo
         ks_before_change(k, e);
         ks_uncount_entry(k, e);
     }
-    if (e->type != KV_STRING || (e->flags & EXTERNAL && (n <= INLINE_MAX || (e->flags & BORROWED && !edits)))) {
+    if (must_drop_value(e, n, edits)) {
         signal_if_stream(k, e);
         ks_free_value(k, e);
         e->type = KV_STRING;
-        e->compact = e->queued = false;
+        e->compact = false;
+        e->queued = false;
         e->flags &= (uint8_t)~EXTERNAL;
-        e->inlined.n = e->inlined.capacity = 0;
+        e->inlined.n = 0;
+        e->inlined.capacity = 0;
     }
     return n > INLINE_MAX ? resize_external(k, e, n, edits, p) : resize_inline(k, e, n, p);
 }
@@ -362,7 +389,8 @@ entry *ks_put_string(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, boo
 entry *ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset, fc_slice text, const fc_call *call)
 {
     char *p;
-    size_t old_len = e != NULL ? string_of(e).n : 0, n = offset + text.n > old_len ? offset + text.n : old_len;
+    size_t old_len = e != NULL ? string_of(e).n : 0;
+    size_t n = offset + text.n > old_len ? offset + text.n : old_len;
     if (FC_UNLIKELY(k->trial.on) && e != NULL)
         ks_trial_before_overwrite(k, e, offset, text.n);
     e = resize_string(k, key, e, n, true, &p);
@@ -381,11 +409,12 @@ entry *ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset
  * string is copied. Otherwise the new entry takes ownership of `value`. */
 static entry *add_entry_like(fc_keyspace *k, const entry *from, fc_slice key, void *value, const fc_call *call)
 {
-    fc_slice inlined = from->type == KV_STRING && !(from->flags & EXTERNAL) ? string_of(from) : (fc_slice){NULL, 0};
-    entry *e = add_entry(k, key, from->type, inlined.p != NULL ? inline_capacity((uint32_t)key.n, inlined.n) : 0);
+    bool is_inline = from->type == KV_STRING && !(from->flags & EXTERNAL);
+    fc_slice inlined = is_inline ? string_of(from) : (fc_slice){NULL, 0};
+    entry *e = add_entry(k, key, from->type, is_inline ? inline_capacity((uint32_t)key.n, inlined.n) : 0);
     e->flags |= from->flags & (EXTERNAL | EDITED);
     e->version = call->index;
-    if (inlined.p != NULL) {
+    if (is_inline) {
         e->inlined.n = (uint32_t)inlined.n;
         memcpy(e->bytes + e->key_n, inlined.p, inlined.n);
     } else {

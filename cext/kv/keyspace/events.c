@@ -14,9 +14,11 @@ void ks_notify(fc_keyspace *k, uint32_t class, const char *event, fc_slice key)
 {
     if (FC_LIKELY(k->observed == 0) || k->trial.on || k->db == FC_SYSTEM_DB)
         return;
-    if ((k->observed & FC_NOTIFY_CHANGES) && !(class & (FC_NOTIFY_MISS | FC_NOTIFY_NEW)))
-        k->ops->changed(k->owner, key,
-                        !(class & (FC_NOTIFY_EXPIRED | FC_NOTIFY_EVICTED)) && strcmp(event, "hexpired") != 0);
+    bool is_change = !(class & (FC_NOTIFY_MISS | FC_NOTIFY_NEW));
+    if ((k->observed & FC_NOTIFY_CHANGES) && is_change) {
+        bool is_automatic = (class & (FC_NOTIFY_EXPIRED | FC_NOTIFY_EVICTED)) || strcmp(event, "hexpired") == 0;
+        k->ops->changed(k->owner, key, !is_automatic);
+    }
     if (k->observed & class)
         k->ops->event(k->owner, k->db, event, key);
 }

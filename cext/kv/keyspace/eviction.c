@@ -35,9 +35,13 @@ uint64_t fc_keyspace_evictable_keys(const fc_keyspace *k)
 
 static bool is_candidate(const fc_keyspace *k, const entry *e)
 {
+    if (e->victim == k->eviction.mark)
+        return false;
+    if (is_volatile(k->access.options.policy) && !(e->flags & EXPIRES))
+        return false;
     fc_slice exempt = k->access.options.exempt_prefix;
-    return e->victim != k->eviction.mark && (e->flags & EXPIRES || !is_volatile(k->access.options.policy)) &&
-           !(exempt.n > 0 && e->key_n >= exempt.n && memcmp(e->bytes, exempt.p, exempt.n) == 0);
+    bool is_exempt = exempt.n > 0 && e->key_n >= exempt.n && memcmp(e->bytes, exempt.p, exempt.n) == 0;
+    return !is_exempt;
 }
 
 /* Returns a number that is higher for keys that should be evicted sooner. */
@@ -70,7 +74,7 @@ static bool examine(sampler *s, const entry *e)
 {
     eviction_pool *pool = &s->k->eviction;
     if (is_candidate(s->k, e)) {
-        candidate c = {score_of(s->k, e), e->hash, e->accessed, s->db};
+        candidate c = {.score = score_of(s->k, e), .hash = e->hash, .accessed = e->accessed, .db = s->db};
         uint32_t at = pool->count < POOL_SIZE ? pool->count++ : POOL_SIZE;
         for (; at > 0 && pool->candidates[at - 1].score < c.score; at--)
             if (at < POOL_SIZE)
@@ -79,7 +83,8 @@ static bool examine(sampler *s, const entry *e)
             pool->candidates[at] = c;
         s->found++;
     }
-    return ++s->visited >= VISITS_MAX || s->found >= s->wanted;
+    s->visited++;
+    return s->visited >= VISITS_MAX || s->found >= s->wanted;
 }
 
 static int examine_timer(fc_timer *timer, void *s) { return examine(s, entry_of_timer(timer)); }
@@ -102,13 +107,16 @@ static void sample_table(sampler *s)
 static void fill_pool(fc_keyspace *k)
 {
     uint64_t samples = k->access.options.samples < SAMPLES_MAX ? k->access.options.samples : SAMPLES_MAX;
-    uint64_t per_victim = SAMPLE_FACTOR * (samples ? samples : 1), total = fc_keyspace_evictable_keys(k), found = 0;
+    uint64_t per_victim = SAMPLE_FACTOR * (samples ? samples : 1);
+    uint64_t total = fc_keyspace_evictable_keys(k);
+    uint64_t found = 0;
     FOR_DATABASES (k, db) {
         uint64_t eligible = eligible_keys(k, db);
         if (eligible == 0)
             continue;
         /* Round at random, so that small databases are neither spared nor emptied first. */
-        sampler s = {k, db, (POOL_SIZE * per_victim * eligible + fc_hash_next(&k->access.rng) % total) / total, 0, 0};
+        uint64_t rounding = fc_hash_next(&k->access.rng) % total;
+        sampler s = {.k = k, .db = db, .wanted = (POOL_SIZE * per_victim * eligible + rounding) / total};
         if (s.wanted > 0 && eligible >= k->tables[db]->keys / SPARSE_RATIO) {
             sample_table(&s);
         } else if (s.wanted > 0) {
@@ -126,14 +134,16 @@ static void fill_pool(fc_keyspace *k)
 static entry *next_victim(fc_keyspace *k, uint8_t *db)
 {
     eviction_pool *pool = &k->eviction;
-    for (bool filled = false; pool->count > 0 || !filled;) {
+    bool filled = false;
+    while (pool->count > 0 || !filled) {
         if (pool->count == 0) {
             fill_pool(k);
             filled = true;
             continue;
         }
         candidate c = pool->candidates[0];
-        memmove(pool->candidates, pool->candidates + 1, --pool->count * sizeof c);
+        pool->count--;
+        memmove(pool->candidates, pool->candidates + 1, pool->count * sizeof c);
         entry *e = table_find_hash(k->tables[c.db], c.hash);
         *db = c.db;
         if (e != NULL && e->accessed == c.accessed && is_candidate(k, e))

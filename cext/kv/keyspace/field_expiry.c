@@ -60,7 +60,9 @@ uint64_t ks_remove_expired_fields(fc_keyspace *k, uint64_t limit)
 {
     uint64_t left = limit;
     zset_item item;
-    for (uint32_t rank = 0; left > 0 && k->t->expiring != NULL; rank += k->trial.on) {
+    /* Each visit removes a hash from the front of table.expiring, except in a trial, which must step over it. */
+    uint32_t step = k->trial.on ? 1 : 0;
+    for (uint32_t rank = 0; left > 0 && k->t->expiring != NULL; rank += step) {
         zset_iter w = zset_from(k->t->expiring, rank, false);
         if (!zset_next(&w, &item) || (uint64_t)item.score > k->now_ms)
             break;

@@ -6,19 +6,30 @@
 
 #include "pack.h"
 
-static inline uint8_t intset_width(int64_t v) { return v == (int16_t)v ? 2 : v == (int32_t)v ? 4 : 8; }
+/* Returns the number of bytes that `v` needs. */
+static inline uint8_t intset_width(int64_t v)
+{
+    if (v == (int16_t)v)
+        return 2;
+    return v == (int32_t)v ? 4 : 8;
+}
 
 static inline int64_t intset_at(const pack *p, uint8_t width, uint32_t index)
 {
     const char *at = p->bytes + p->begin + index * width;
-    union {
+    if (width == 2) {
         int16_t small;
+        memcpy(&small, at, sizeof small);
+        return small;
+    }
+    if (width == 4) {
         int32_t medium;
-        int64_t large;
-    } v;
-    return width == 2   ? (memcpy(&v, at, 2), v.small)
-           : width == 4 ? (memcpy(&v, at, 4), v.medium)
-                        : (memcpy(&v, at, 8), v.large);
+        memcpy(&medium, at, sizeof medium);
+        return medium;
+    }
+    int64_t large;
+    memcpy(&large, at, sizeof large);
+    return large;
 }
 
 /* Returns whether `v` is a member, and stores the index that it has or would get. */

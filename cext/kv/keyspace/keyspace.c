@@ -86,6 +86,23 @@ __attribute__((noinline)) static int read_ahead(fc_keyspace *k, const fc_command
     return waits;
 }
 
+/* Returns whether the soft memory limit refuses a write. */
+static inline bool is_out_of_memory(fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc,
+                                    const fc_call *call)
+{
+    if (FC_LIKELY(total_bytes(k) <= call->memory.soft) || !call->memory.soft || call->waited)
+        return false;
+    return fc_command_grows(c, args, argc) && ks_exceeds_limit(k, 0, call->memory.soft);
+}
+
+/* Returns whether a field of the selected database expires by `now_ms`, a time that the keyspace has not reached. */
+static inline bool has_fields_expiring_by(const fc_keyspace *k, uint64_t now_ms)
+{
+    if (FC_LIKELY(k->t->expiring == NULL))
+        return false;
+    return time_of(k, now_ms) > k->now_ms && first_deadline(k->t->expiring) <= now_ms;
+}
+
 int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc, const fc_call *call,
                     fc_resp_out *out)
 {
@@ -96,11 +113,9 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
         k->index = call->index;
         if (FC_UNLIKELY(k->lazy_free_n > 0 || k->flushed != NULL))
             ks_lazy_free_step(k, 16);
-        if (FC_UNLIKELY(total_bytes(k) > call->memory.soft) && call->memory.soft && !call->waited &&
-            fc_command_grows(c, args, argc) && ks_exceeds_limit(k, 0, call->memory.soft))
+        if (is_out_of_memory(k, c, args, argc, call))
             return ks_reply_error(out, FC_KEYSPACE_FULL);
-    } else if (FC_UNLIKELY(k->t->expiring != NULL) && time_of(k, call->now_ms) > k->now_ms &&
-               first_deadline(k->t->expiring) <= call->now_ms) {
+    } else if (has_fields_expiring_by(k, call->now_ms)) {
         return read_ahead(k, c, args, argc, call, out);
     }
     k->count_lookups = (c->flags & FC_COMMAND_READS) && !call->waited;
@@ -146,8 +161,10 @@ uint64_t fc_keyspace_version(fc_keyspace *k, uint8_t db, fc_slice key, uint64_t 
 {
     use_database(k, db);
     entry *e = ks_find_at(k, key, now_ms);
-    if (e == NULL || deadlines_of(e) == NULL)
-        return e != NULL ? e->version : 0;
+    if (e == NULL)
+        return 0;
+    if (deadlines_of(e) == NULL)
+        return e->version;
     return e->version + ((uint64_t)dict_deadline_count(e->value) << 40); /* A field that expires is a change. */
 }
 

@@ -9,22 +9,26 @@
 
 static pack **pack_at(const list *l, uint32_t i) { return &l->packs[l->first + i]; }
 
+/* Makes room at both ends of the node array by moving the nodes to its middle. The array grows if it is half full. */
+static void recenter(list *l)
+{
+    uint32_t capacity = l->used < l->capacity / 2 ? l->capacity : 2 * l->capacity + 1, first = (capacity - l->used) / 2;
+    pack **packs = l->packs;
+    if (capacity > l->capacity)
+        l->packs = ks_malloc(capacity * sizeof *packs);
+    if (l->used)
+        memmove(l->packs + first, packs + l->first, l->used * sizeof *packs);
+    if (capacity > l->capacity)
+        free(packs);
+    l->first = first;
+    l->capacity = capacity;
+}
+
 /* Inserts the list node `p` at index i of the node array, shifting whichever side of the array is shorter. */
 static void link_pack(list *l, uint32_t i, pack *p)
 {
-    if (l->first == 0 || l->first + l->used == l->capacity) {
-        uint32_t capacity = l->used < l->capacity / 2 ? l->capacity : 2 * l->capacity + 1,
-                 first = (capacity - l->used) / 2;
-        pack **packs = l->packs;
-        if (capacity > l->capacity)
-            l->packs = ks_malloc(capacity * sizeof *packs);
-        if (l->used)
-            memmove(l->packs + first, packs + l->first, l->used * sizeof *packs);
-        if (capacity > l->capacity)
-            free(packs);
-        l->first = first;
-        l->capacity = capacity;
-    }
+    if (l->first == 0 || l->first + l->used == l->capacity)
+        recenter(l);
     pack **at = pack_at(l, i);
     if (i < l->used / 2) {
         memmove(l->packs + l->first - 1, l->packs + l->first, i * sizeof *at);
@@ -188,8 +192,10 @@ fc_slice list_end(const list *l, bool back)
 
 void list_drop_end(list *l, bool back)
 {
-    const pack *p = *pack_at(l, back ? l->used - 1 : 0);
-    list_remove(l, (list_pos){back ? l->used - 1 : 0, back ? pack_before(p, p->end) : p->begin});
+    uint32_t i = back ? l->used - 1 : 0;
+    const pack *p = *pack_at(l, i);
+    uint32_t at = back ? pack_before(p, p->end) : p->begin;
+    list_remove(l, (list_pos){i, at});
 }
 
 void list_trim(list *l, uint64_t from, uint64_t to)
@@ -267,7 +273,7 @@ void list_insert(list *l, list_pos where, fc_slice text)
     }
     pack **p = own_pack(l, where.pack);
     bool after = where.at > (*p)->begin;
-    if (after && where.at < (*p)->end) {
+    if (after && where.at < (*p)->end) { /* The position is inside a full node, so split the node there. */
         uint32_t index = 0;
         for (uint32_t at = (*p)->begin; at < where.at; index++)
             pack_get(*p, at, &at);
@@ -275,7 +281,7 @@ void list_insert(list *l, list_pos where, fc_slice text)
         end_resize(l, p);
         add_pack(l, where.pack + 1, rest);
     }
-    insert_between(l, where.pack + after, text);
+    insert_between(l, after ? where.pack + 1 : where.pack, text);
 }
 
 void list_set(list *l, list_pos where, fc_slice text)
@@ -295,7 +301,8 @@ void list_set(list *l, list_pos where, fc_slice text)
 
 list_pos list_remove(list *l, list_pos where)
 {
-    uint32_t next, before = where.at - (*pack_at(l, where.pack))->begin;
+    uint32_t next;
+    uint32_t before = where.at - (*pack_at(l, where.pack))->begin;
     pack_get(*pack_at(l, where.pack), where.at, &next);
     remove_from(l, where.pack, where.at, next, 1);
     const pack *p = *pack_at(l, where.pack);
@@ -352,7 +359,8 @@ static void *clone_list(const void *value)
 
 static void undo_track(const undo_record *r)
 {
-    list *l = r->target, *before = r->old;
+    list *l = r->target;
+    list *before = r->old;
     l->tracked = false;
     l->count = before->count;
     l->bytes = before->bytes;
@@ -363,7 +371,9 @@ static void undo_track(const undo_record *r)
 static void track_list(void *value)
 {
     list *l = value;
-    undo_add((undo_record){undo_track, l, memcpy(ks_malloc(sizeof *l), l, sizeof *l), 0}, sizeof *l);
+    list *before = ks_malloc(sizeof *before);
+    *before = *l;
+    undo_add((undo_record){undo_track, l, before, 0}, sizeof *l);
     l->tracked = true;
 }
 

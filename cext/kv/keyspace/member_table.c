@@ -12,9 +12,11 @@
 /* Returns the bucket that bucket n (n > 0) was split from: n without its highest bit. */
 static uint32_t parent_of(uint32_t n) { return n & ~(1u << (31 - __builtin_clz(n))); }
 
+/* Maps a hash to its bucket. If that bucket does not exist yet, returns the one that it will be split from. */
 static uint32_t bucket_of(const members *t, uint32_t hash)
 {
-    uint32_t last = t->count - 1, mask = last ? UINT32_MAX >> __builtin_clz(last) : 0;
+    uint32_t last = t->count - 1;
+    uint32_t mask = last ? UINT32_MAX >> __builtin_clz(last) : 0;
     uint32_t bucket = hash & mask;
     return bucket <= last ? bucket : bucket & (mask >> 1);
 }
@@ -30,12 +32,18 @@ members *members_new(const fc_hash_key *key)
 
 uint64_t members_bytes(const members *t) { return MEMBERS_LOGICAL_OVERHEAD + t->bytes; }
 
+/* Returns the capacity that a table reaches when it grows to `count` members. */
+static uint64_t slots_for(uint32_t count)
+{
+    if (count > MEMBER_SLOTS)
+        return ((uint64_t)count + MEMBER_SLOTS - 1) / MEMBER_SLOTS * MEMBER_SLOTS;
+    return count > 1 ? 1u << (32 - __builtin_clz(count - 1)) : 1; /* The next power of two. */
+}
+
 /* The number of slots is derived from the count, because a rollback does not restore the capacity. */
 uint64_t members_footprint(const members *t)
 {
-    uint64_t slots = t->count > MEMBER_SLOTS ? ((uint64_t)t->count + MEMBER_SLOTS - 1) / MEMBER_SLOTS * MEMBER_SLOTS
-                     : t->count > 1          ? 1u << (32 - __builtin_clz(t->count - 1))
-                                             : 1;
+    uint64_t slots = slots_for(t->count);
     return ks_chunk_size(sizeof *t) + ks_chunk_size(sizeof *t->segments) + ks_chunk_size(slots * sizeof(member_slot)) +
            t->allocated;
 }
@@ -47,10 +55,10 @@ member *members_find(const members *t, fc_slice name)
     if (t->count == 0)
         return NULL;
     uint32_t hash = hash_of(t, name);
-    member *m = members_slot(t, bucket_of(t, hash))->chain;
-    while (m && !(m->hash == hash && m->n == name.n && memcmp((char *)m + m->name, name.p, name.n) == 0))
-        m = m->next;
-    return m;
+    for (member *m = members_slot(t, bucket_of(t, hash))->chain; m != NULL; m = m->next)
+        if (m->hash == hash && m->n == name.n && memcmp(member_name(m).p, name.p, name.n) == 0)
+            return m;
+    return NULL;
 }
 
 /* Returns the link that points to `m` in its bucket's chain, or the chain's final NULL link. */
@@ -66,15 +74,18 @@ static void grow(members *t)
 {
     uint32_t segments = (t->capacity + MEMBER_SLOTS - 1) / MEMBER_SLOTS;
     if (t->capacity < MEMBER_SLOTS) {
-        if (t->capacity == 0)
-            t->segments = ks_malloc(sizeof *t->segments), t->segments[0] = NULL;
+        if (t->capacity == 0) {
+            t->segments = ks_malloc(sizeof *t->segments);
+            t->segments[0] = NULL;
+        }
         /* Start with one slot, because the table may stay tiny: even a Redis hash with one field uses a table if its
          * value is long. */
         t->capacity = t->capacity ? 2 * t->capacity : 1;
         t->segments[0] = ks_realloc(t->segments[0], t->capacity * sizeof **t->segments);
         return;
     }
-    if ((segments & (segments - 1)) == 0)
+    bool is_power_of_two = (segments & (segments - 1)) == 0;
+    if (is_power_of_two)
         t->segments = ks_realloc(t->segments, 2 * (size_t)segments * sizeof *t->segments);
     t->segments[segments] = ks_malloc(MEMBER_SLOTS * sizeof **t->segments);
     t->capacity += MEMBER_SLOTS;
@@ -90,6 +101,23 @@ static void shrink(members *t)
     }
 }
 
+/* Moves the members that now belong to the new, last bucket out of its parent's chain. */
+static inline void split_bucket(members *t, uint32_t bucket)
+{
+    member **from = &members_slot(t, parent_of(bucket))->chain, **to = &members_slot(t, bucket)->chain;
+    while (*from) {
+        member *other = *from;
+        if (bucket_of(t, other->hash) == bucket) {
+            *from = other->next;
+            *to = other;
+            to = &other->next;
+        } else {
+            from = &other->next;
+        }
+    }
+    *to = NULL;
+}
+
 void members_add(members *t, member *m)
 {
     if (t->count == t->capacity)
@@ -99,20 +127,8 @@ void members_add(members *t, member *m)
     t->allocated += footprint_of(m);
     member_slot *slot = members_slot(t, m->at);
     *slot = (member_slot){.member = m};
-    if (m->at > 0) {
-        member **from = &members_slot(t, parent_of(m->at))->chain, **to = &slot->chain;
-        while (*from) {
-            member *other = *from;
-            if (bucket_of(t, other->hash) == m->at) {
-                *from = other->next;
-                *to = other;
-                to = &other->next;
-            } else {
-                from = &other->next;
-            }
-        }
-        *to = NULL;
-    }
+    if (m->at > 0)
+        split_bucket(t, m->at);
     member **chain = &members_slot(t, bucket_of(t, m->hash))->chain;
     m->next = *chain;
     *chain = m;
@@ -124,11 +140,13 @@ void members_remove(members *t, member *m)
     members_save_for_view(t, t->count - 1);
     *link_of(t, m->hash, m) = m->next;
     t->allocated -= footprint_of(m);
+    /* Move the last member into the gap, and append the last bucket's chain to that of its parent. */
     member_slot *last = members_slot(t, t->count - 1);
     last->member->at = m->at;
     members_slot(t, m->at)->member = last->member;
     member *chain = last->chain;
-    if (--t->count > 0) {
+    t->count--;
+    if (t->count > 0) {
         member **end = &members_slot(t, parent_of(t->count))->chain;
         while (*end)
             end = &(*end)->next;
@@ -223,17 +241,32 @@ void members_save_for_view(members *t, uint32_t at)
         *segment = ks_malloc(MEMBER_SLOTS * sizeof **segment);
         memset(*segment, 0, MEMBER_SLOTS * sizeof **segment);
     }
-    saved_member **k = &(*segment)[at % MEMBER_SLOTS];
-    if (*k != NULL)
+    saved_member **slot = &(*segment)[at % MEMBER_SLOTS];
+    if (*slot != NULL)
         return;
     fc_grow text;
     fc_grow_init(&text, SIZE_MAX);
     if (!p->write(p->owner, members_at(t, at), &text))
         fc_out_of_memory(0);
-    *k = ks_malloc(sizeof **k + text.len);
-    (*k)->n = text.len;
-    memcpy((*k)->p, text.p, text.len);
+    saved_member *saved = ks_malloc(sizeof *saved + text.len);
+    saved->n = text.len;
+    memcpy(saved->p, text.p, text.len);
+    *slot = saved;
     fc_grow_reset(&text, 0);
+}
+
+/* Writes the view's next member: its saved copy if it has changed, and otherwise the member itself. */
+static bool write_next_member(members *t, fc_grow *out)
+{
+    members_view *p = t->view;
+    saved_member **segment = p->segments[p->at / MEMBER_SLOTS], *saved = segment ? segment[p->at % MEMBER_SLOTS] : NULL;
+    if (saved == NULL)
+        return p->write(p->owner, members_at(t, p->at), out);
+    if (!fc_grow_add(out, saved->p, saved->n))
+        return false;
+    free(saved);
+    segment[p->at % MEMBER_SLOTS] = NULL;
+    return true;
 }
 
 int members_view_write(members *t, size_t bytes, fc_grow *out)
@@ -243,14 +276,10 @@ int members_view_write(members *t, size_t bytes, fc_grow *out)
     if (p->at == 0 && !write_count(p->count, out))
         return -1;
     do {
-        saved_member **segment = p->segments[p->at / MEMBER_SLOTS], *k = segment ? segment[p->at % MEMBER_SLOTS] : NULL;
-        if (!(k ? fc_grow_add(out, k->p, k->n) : p->write(p->owner, members_at(t, p->at), out)))
+        if (!write_next_member(t, out))
             return -1;
-        if (k) {
-            free(k);
-            segment[p->at % MEMBER_SLOTS] = NULL;
-        }
-    } while (++p->at < p->count && out->len - begin < bytes);
+        p->at++;
+    } while (p->at < p->count && out->len - begin < bytes);
     return p->at < p->count;
 }
 

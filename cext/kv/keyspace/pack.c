@@ -82,12 +82,15 @@ uint32_t pack_offset(const pack *p, uint32_t index)
 uint32_t pack_open_gap(pack **where, uint32_t at, uint32_t n)
 {
     pack *p = *where;
-    uint32_t used = pack_used(p), offset = at - p->begin;
+    uint32_t used = pack_used(p);
+    uint32_t offset = at - p->begin;
     bool front = offset == 0 && p->count > 0;
-    if (front ? p->begin < n : p->capacity - p->end < n) {
+    uint32_t room = front ? p->begin : p->capacity - p->end;
+    if (room < n) {
         if (p->capacity - used < n) {
             uint64_t wanted = (uint64_t)used + n + (used < SMALL_BYTES ? used / 8 : used / 16);
-            p = *where = resize(p, wanted > CAPACITY_MAX ? CAPACITY_MAX : (uint32_t)wanted);
+            p = resize(p, wanted > CAPACITY_MAX ? CAPACITY_MAX : (uint32_t)wanted);
+            *where = p;
         }
         uint32_t begin = front ? p->capacity - used : 0;
         if (begin != p->begin)
@@ -105,6 +108,7 @@ uint32_t pack_open_gap(pack **where, uint32_t at, uint32_t n)
     return at;
 }
 
+/* Writes an entry's trailer: `size` as a varint with its bytes in reverse order, so that it can be read backwards. */
 static void put_tail(char *to, uint32_t size)
 {
     for (uint32_t i = pack_varint_size(size); i-- > 0; size >>= 7)
@@ -126,7 +130,9 @@ void pack_insert(pack **where, uint32_t at, fc_slice text)
 void pack_append(pack *p, fc_slice text)
 {
     uint32_t size = pack_varint_size((uint32_t)text.n) + (uint32_t)text.n;
-    put_tail(fc_slice_write(fc_put_varint(p->bytes + p->end, text.n), text), size);
+    char *to = fc_put_varint(p->bytes + p->end, text.n);
+    to = fc_slice_write(to, text);
+    put_tail(to, size);
     p->end += size + pack_varint_size(size);
     p->count++;
 }
@@ -173,13 +179,16 @@ bool pack_write(const pack *p, fc_grow *out)
 /* Returns whether the pack consists of exactly `count` well-formed entries. */
 static bool is_valid(const pack *p)
 {
-    uint32_t at = p->begin, count = 0;
+    uint32_t at = p->begin;
+    uint32_t count = 0;
     for (; at < p->end; count++) {
         uint64_t n;
-        const char *end = p->bytes + p->end, *text = fc_get_varint(p->bytes + at, end, &n);
+        const char *end = p->bytes + p->end;
+        const char *text = fc_get_varint(p->bytes + at, end, &n);
         if (text == NULL || n >= (size_t)(end - text))
             return false;
-        uint32_t size = (uint32_t)(text - p->bytes) - at + (uint32_t)n, next = at + size + pack_varint_size(size);
+        uint32_t size = (uint32_t)(text - p->bytes) - at + (uint32_t)n;
+        uint32_t next = at + size + pack_varint_size(size);
         char tail[FC_VARINT32_MAX];
         put_tail(tail, size);
         if (next > p->end || memcmp(tail, p->bytes + at + size, next - at - size) != 0)

@@ -35,7 +35,13 @@ static inline uint32_t pack_used(const pack *p) { return p->end - p->begin; }
 /* Returns the bytes that `size` takes as a varint, which is the format of an entry's length prefix and trailer. */
 static inline uint32_t pack_varint_size(uint32_t size)
 {
-    return size < 1u << 7 ? 1 : size < 1u << 14 ? 2 : size < 1u << 21 ? 3 : size < 1u << 28 ? 4 : 5;
+    if (size < 1u << 7)
+        return 1;
+    if (size < 1u << 14)
+        return 2;
+    if (size < 1u << 21)
+        return 3;
+    return size < 1u << 28 ? 4 : 5;
 }
 
 /* Returns the entry at offset `at`. Stores the offset of the next entry unless `next` is NULL. */
@@ -69,7 +75,8 @@ void pack_append(pack *p, fc_slice text);
 void pack_remove(pack **p, uint32_t from, uint32_t to, uint32_t count);
 static inline void pack_replace(pack **p, uint32_t at, fc_slice text)
 {
-    uint32_t next, begin = (*p)->begin;
+    uint32_t next;
+    uint32_t begin = (*p)->begin;
     pack_get(*p, at, &next);
     pack_remove(p, at, next, 1);
     pack_insert(p, at - begin + (*p)->begin, text);

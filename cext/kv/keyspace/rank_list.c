@@ -17,6 +17,7 @@ bool ranks_is_before(double score, fc_slice name, const zset_bound *e)
 
 rank_node *ranks_new_node(ranks *r, double score, fc_slice name)
 {
+    /* Each further level has a probability of one in four. */
     uint32_t height = 1;
     for (uint64_t rng = fc_hash_next(&r->rng); height < RANKS_HEIGHT && (rng & 3) == 0; rng >>= 2)
         height++;
@@ -43,7 +44,10 @@ static path path_to(ranks *r, const zset_bound *e)
     rank_link *links = r->head;
     uint32_t rank = 0;
     for (uint32_t level = RANKS_HEIGHT; level-- > 0;) {
-        for (rank_node *m; (m = links[level].next) && ranks_is_before(m->score, member_name(&m->member), e);) {
+        while (links[level].next) {
+            rank_node *m = links[level].next;
+            if (!ranks_is_before(m->score, member_name(&m->member), e))
+                break;
             rank += links[level].span;
             links = m->links;
             search.before = m;

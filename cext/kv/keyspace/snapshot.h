@@ -26,8 +26,11 @@
  * during the snapshot has only newer entries. */
 static inline bool needs_snapshot(const fc_keyspace *k, const table *t, const entry *e)
 {
-    return e->version <= k->snapshot.since &&
-           (t->snapshot_db == k->snapshot.db ? reversed(e->hash) >= k->snapshot.at : t->snapshot_db > k->snapshot.db);
+    if (e->version > k->snapshot.since)
+        return false;
+    if (t->snapshot_db != k->snapshot.db)
+        return t->snapshot_db > k->snapshot.db;
+    return reversed(e->hash) >= k->snapshot.at;
 }
 
 static inline bool is_scan_complete(const fc_keyspace *k) { return k->snapshot.db == TABLES; }

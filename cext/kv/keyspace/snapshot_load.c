@@ -39,11 +39,14 @@ static const char *load_header(fc_keyspace *k, const char *p, const char *end)
         return NULL;
     p = fc_get_varint(p + 2, end, &k->now_ms);
     fc_keyspace_set_access_time(k, k->now_ms);
-    p = p != NULL ? fc_get_varint(p, end, &k->paused_until_ms) : NULL;
-    p = p != NULL ? fc_get_varint(p, end, &k->index) : NULL;
+    if (p != NULL)
+        p = fc_get_varint(p, end, &k->paused_until_ms);
+    if (p != NULL)
+        p = fc_get_varint(p, end, &k->index);
     for (uint8_t db = 0; p != NULL && db < TABLES; db++) {
         uint64_t keys;
-        if ((p = fc_get_varint(p, end, &keys)) != NULL)
+        p = fc_get_varint(p, end, &keys);
+        if (p != NULL)
             reserve(k, db, keys);
     }
     return p;
@@ -82,10 +85,17 @@ static const char *read_record(const char *p, const char *end, record *r)
 /* Validates a record. Its version must not exceed the log index in the snapshot header. */
 static bool is_valid(const fc_keyspace *k, const record *r)
 {
+    if (r->version > k->index || r->type >= KV_TYPES || r->key.n > FC_STRING_MAX)
+        return false;
+    if (r->flags & ~(EXPIRES | EDITED | SNAPSHOT_IN_PARTS))
+        return false;
+    bool expires = r->flags & EXPIRES;
+    if (expires != (r->expires != 0))
+        return false;
     bool in_parts = r->flags & SNAPSHOT_IN_PARTS;
-    return r->version <= k->index && r->type < KV_TYPES && !(r->flags & ~(EXPIRES | EDITED | SNAPSHOT_IN_PARTS)) &&
-           !(r->flags & EXPIRES) == (r->expires == 0) && r->key.n <= FC_STRING_MAX &&
-           (r->type != KV_STRING || (r->value.n <= FC_STRING_MAX && !in_parts)) && in_parts <= (k->parts.len > 0);
+    if (r->type == KV_STRING)
+        return r->value.n <= FC_STRING_MAX && !in_parts;
+    return !in_parts || k->parts.len > 0;
 }
 
 static bool load_key(fc_keyspace *k, const record *r)
@@ -130,7 +140,8 @@ static void load_suspect(fc_keyspace *k, record *r)
 void fc_keyspace_load_gap(fc_keyspace *k)
 {
     fc_grow_reset(&k->parts, 0);
-    k->salvaging = k->parts_suspect = true;
+    k->salvaging = true;
+    k->parts_suspect = true;
 }
 
 static const char *load_record(fc_keyspace *k, const char *p, const char *end)
@@ -177,13 +188,18 @@ void fc_keyspace_reserve(fc_keyspace *k, uint64_t keys) { k->expected_keys = key
 
 int fc_keyspace_load(fc_keyspace *k, const char *p, size_t n, size_t *used)
 {
-    const char *at = p, *end = p + n, *prefetched = p;
+    const char *at = p;
+    const char *end = p + n;
+    const char *prefetched = p;
     for (*used = 0; *used < n; *used = (size_t)(at - p)) {
         if (at >= prefetched)
             prefetched = prefetch_records(k, at, end);
-        at = *at == SNAPSHOT_HEADER ? load_header(k, at, end)
-             : *at == SNAPSHOT_PART ? load_part(k, at, end)
-                                    : load_record(k, at, end);
+        if (*at == SNAPSHOT_HEADER)
+            at = load_header(k, at, end);
+        else if (*at == SNAPSHOT_PART)
+            at = load_part(k, at, end);
+        else
+            at = load_record(k, at, end);
         if (at == NULL)
             return -1;
     }

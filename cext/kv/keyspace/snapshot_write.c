@@ -14,6 +14,15 @@
 
 /* --- records ------------------------------------------------------------------------------------------------------ */
 
+#define LENGTH_BYTES 8u
+
+/* Appends a length of zero, which the caller may overwrite once it has written the data. */
+static bool add_length(fc_grow *out)
+{
+    static const char zero[LENGTH_BYTES];
+    return fc_grow_add(out, zero, sizeof zero);
+}
+
 /* Writes a key record up to, but excluding, the value's length. */
 static bool write_head(uint8_t db, const entry *e, uint8_t more_flags, fc_grow *out)
 {
@@ -38,18 +47,26 @@ static bool write_head(uint8_t db, const entry *e, uint8_t more_flags, fc_grow *
     return true;
 }
 
+static bool write_value(const entry *e, fc_grow *out)
+{
+    if (e->type == KV_STRING)
+        return fc_grow_add(out, string_of(e).p, string_of(e).n);
+    return ks_write_collection(e, out) >= 0;
+}
+
+/* Writes a key record with its value. On failure, `out` is unchanged. */
 static bool write_whole(uint8_t db, const entry *e, fc_grow *out)
 {
-    size_t begin = out->len, value;
-    bool written = write_head(db, e, 0, out) && fc_grow_add(out, "\0\0\0\0\0\0\0", 8);
-    value = out->len;
-    written = written && (e->type == KV_STRING ? fc_grow_add(out, string_of(e).p, string_of(e).n)
-                                               : ks_write_collection(e, out) >= 0);
-    if (written)
-        fc_put64(out->p + value - 8, out->len - value);
-    else
-        out->len = begin;
-    return written;
+    size_t begin = out->len;
+    if (write_head(db, e, 0, out) && add_length(out)) {
+        size_t value_at = out->len;
+        if (write_value(e, out)) {
+            fc_put64(out->p + value_at - LENGTH_BYTES, out->len - value_at);
+            return true;
+        }
+    }
+    out->len = begin;
+    return false;
 }
 
 /* --- views of large collections ----------------------------------------------------------------------------------- */
@@ -73,7 +90,7 @@ bool ks_queue_view(fc_keyspace *k, uint8_t db, const entry *e)
     view *p = &k->snapshot.views[k->snapshot.view_n];
     *p = (view){.value = e->value, .type = e->type};
     fc_grow_init(&p->head, SIZE_MAX);
-    if (!write_head(db, e, SNAPSHOT_IN_PARTS, &p->head) || !fc_grow_add(&p->head, "\0\0\0\0\0\0\0", 8))
+    if (!write_head(db, e, SNAPSHOT_IN_PARTS, &p->head) || !add_length(&p->head))
         return false;
     k->snapshot.view_n++;
     ks_ops_of(p->type)->view_begin(p->value);
@@ -91,21 +108,24 @@ bool ks_snapshot_adopt(fc_keyspace *k, const void *value)
 void ks_end_first_view(fc_keyspace *k)
 {
     view first = k->snapshot.views[0];
-    memmove(k->snapshot.views, k->snapshot.views + 1, --k->snapshot.view_n * sizeof first);
+    k->snapshot.view_n--;
+    memmove(k->snapshot.views, k->snapshot.views + 1, k->snapshot.view_n * sizeof first);
     ks_ops_of(first.type)->view_end(first.value);
     if (first.orphaned)
         ks_free_collection(k, first.type, first.value);
     fc_grow_reset(&first.head, 0);
 }
 
+/* Writes the next part of the first queued collection, and its key record after the last part. */
 static bool write_part(fc_keyspace *k, size_t bytes, fc_grow *out)
 {
     const view *p = &k->snapshot.views[0];
     size_t begin = out->len;
-    if (!fc_grow_add(out, "P\0\0\0\0\0\0\0", 9))
+    static const char head[1 + LENGTH_BYTES] = {SNAPSHOT_PART};
+    if (!fc_grow_add(out, head, sizeof head))
         return false;
     int more = ks_ops_of(p->type)->view_write(p->value, bytes, out);
-    fc_put64(out->p + begin + 1, out->len - begin - 9);
+    fc_put64(out->p + begin + 1, out->len - begin - sizeof head);
     if (more == 0) {
         more = fc_grow_add(out, p->head.p, p->head.len) ? 0 : -1;
         ks_end_first_view(k);
@@ -174,18 +194,18 @@ void ks_snapshot_before_change(fc_keyspace *k, const entry *e)
     }
     if (e->type != KV_STRING)
         dict_put(k->snapshot.saved, SAVED_ID(k->t, e), (fc_slice){0});
-    if (!fc_grow_add(buffered, "\0\0\0\0\0\0\0", 8) || !write_entry(k, k->t->snapshot_db, e, buffered))
+    if (!add_length(buffered) || !write_entry(k, k->t->snapshot_db, e, buffered))
         fc_out_of_memory(0);
-    fc_put64(buffered->p + begin, buffered->len - begin - 8);
+    fc_put64(buffered->p + begin, buffered->len - begin - LENGTH_BYTES);
 }
 
 static bool emit_buffered(fc_keyspace *k, fc_grow *out)
 {
     fc_grow *buffered = &k->snapshot.buffered;
     size_t n = fc_get64(buffered->p + k->snapshot.emitted);
-    if (!fc_grow_add(out, buffered->p + k->snapshot.emitted + 8, n))
+    if (!fc_grow_add(out, buffered->p + k->snapshot.emitted + LENGTH_BYTES, n))
         return false;
-    k->snapshot.emitted += 8 + n;
+    k->snapshot.emitted += LENGTH_BYTES + n;
     if (k->snapshot.emitted == buffered->len) {
         fc_grow_reset(buffered, 1u << 16);
         k->snapshot.emitted = 0;
@@ -208,7 +228,8 @@ int fc_keyspace_snapshot_begin(fc_keyspace *k)
     k->snapshot.since = k->index;
     k->snapshot.saved = dict_new(false, &k->key);
     fc_grow_init(&k->snapshot.buffered, SIZE_MAX);
-    char head[8 + NUMBERS_MAX + TABLES * FC_VARINT64_MAX], *p = head + 8;
+    char head[8 + NUMBERS_MAX + TABLES * FC_VARINT64_MAX];
+    char *p = head + 8;
     *p++ = SNAPSHOT_HEADER;
     *p++ = SNAPSHOT_FORMAT;
     p = fc_put_varint(p, k->now_ms);

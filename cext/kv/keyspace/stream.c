@@ -13,7 +13,8 @@ bool stream_id_increment(stream_id *id)
 {
     if (id->seq == UINT64_MAX && id->ms == UINT64_MAX)
         return false;
-    id->ms += id->seq == UINT64_MAX;
+    if (id->seq == UINT64_MAX)
+        id->ms++;
     id->seq++;
     return true;
 }
@@ -22,7 +23,8 @@ bool stream_id_decrement(stream_id *id)
 {
     if (id->seq == 0 && id->ms == 0)
         return false;
-    id->ms -= id->seq == 0;
+    if (id->seq == 0)
+        id->ms--;
     id->seq--;
     return true;
 }
@@ -140,7 +142,8 @@ bool stream_list_ends_at(const list *l, list_pos where)
 /* Binary-searches for the last list node that starts before the bound, then scans forward. */
 list_pos stream_search(const list *l, bool (*is_before)(fc_slice item, const void *bound), const void *bound)
 {
-    uint32_t low = 0, high = l->used - 1;
+    uint32_t low = 0;
+    uint32_t high = l->used - 1;
     while (low < high) {
         uint32_t middle = low + (high - low + 1) / 2;
         if (is_before(pack_get(pack_of(l, middle), pack_of(l, middle)->begin, NULL), bound))
@@ -211,7 +214,8 @@ static void *clone_stream(const void *value)
 
 static void undo_track(const undo_record *r)
 {
-    stream *s = r->target, *before = r->old;
+    stream *s = r->target;
+    stream *before = r->old;
     while (before->groups == NULL && !free_part(&s->groups, UINT32_MAX))
         ;
     s->counters = before->counters;
@@ -261,8 +265,10 @@ static void end_view(void *value)
 
 static bool is_entry(fc_slice item)
 {
+    if (item.n <= ID_BYTES)
+        return false;
     uint64_t count;
-    const char *end = item.p + item.n, *p = item.n > ID_BYTES ? fc_get_varint(item.p + ID_BYTES, end, &count) : NULL;
+    const char *end = item.p + item.n, *p = fc_get_varint(item.p + ID_BYTES, end, &count);
     fc_slice text;
     for (; p != NULL && count > 0; count--)
         p = fc_get_slice(p, end, &text);
@@ -301,11 +307,16 @@ static const char *find_groups(const char *p, const char *end)
 
 static void *read_stream(const char *p, size_t n, const fc_hash_key *key)
 {
-    const char *end = p + n, *groups = find_groups(p, end);
-    stream *s =
-        stream_of(ks_list_ops.read(p, (size_t)(groups - p), key),
-                  groups < end ? ks_list_ops.read(groups, (size_t)(end - groups), key) : NULL, (stream_counters){0});
-    if (s->entries && entries_are_valid(s) && (groups == end || (s->groups && stream_groups_are_valid(s))))
+    const char *end = p + n;
+    const char *groups = find_groups(p, end);
+    bool has_groups = groups < end;
+    stream *s = stream_of(ks_list_ops.read(p, (size_t)(groups - p), key), NULL, (stream_counters){0});
+    if (has_groups)
+        s->groups = ks_list_ops.read(groups, (size_t)(end - groups), key);
+    bool is_valid = s->entries && entries_are_valid(s);
+    if (is_valid && has_groups)
+        is_valid = s->groups && stream_groups_are_valid(s);
+    if (is_valid)
         return s;
     while (!free_stream(s, UINT32_MAX))
         ;

@@ -16,7 +16,9 @@ typedef struct stream_id {
 
 static inline int stream_compare(stream_id a, stream_id b)
 {
-    return a.ms != b.ms ? (a.ms > b.ms) - (a.ms < b.ms) : (a.seq > b.seq) - (a.seq < b.seq);
+    if (a.ms != b.ms)
+        return a.ms > b.ms ? 1 : -1;
+    return (a.seq > b.seq) - (a.seq < b.seq);
 }
 static inline bool stream_id_is_zero(stream_id id) { return id.ms == 0 && id.seq == 0; }
 /* These functions increment or decrement an ID. They return false on overflow. */

@@ -92,7 +92,9 @@ static void insert_named(list *l, record r, const char *suffix, size_t suffix_n)
 {
     size_t n = r.n + r.name.n + suffix_n;
     char *item = ks_malloc(n);
-    memcpy(fc_slice_write(fc_slice_write(item, bytes_of(&r)), r.name), suffix, suffix_n);
+    char *p = fc_slice_write(item, bytes_of(&r));
+    p = fc_slice_write(p, r.name);
+    memcpy(p, suffix, suffix_n);
     list_insert(l, seek(l, r), (fc_slice){item, n});
     free(item);
 }
@@ -101,7 +103,10 @@ static void insert_named(list *l, record r, const char *suffix, size_t suffix_n)
 static void put(list *l, record key, record r)
 {
     list_pos at = seek(l, key);
-    (match(l, at, key).p ? list_set : list_insert)(l, at, bytes_of(&r));
+    if (match(l, at, key).p)
+        list_set(l, at, bytes_of(&r));
+    else
+        list_insert(l, at, bytes_of(&r));
 }
 
 /* --- names of groups and consumers -------------------------------------------------------------------------------- */
@@ -119,7 +124,8 @@ static uint64_t find_number(const list *l, uint64_t scope, fc_slice name)
 static uint64_t add_number(list *l, uint64_t scope, fc_slice name)
 {
     char text[WORD];
-    fc_slice last = match(l, list_before(l, seek(l, prefix(scope, STATE + 1))), prefix(scope, STATE));
+    list_pos after_states = seek(l, prefix(scope, STATE + 1));
+    fc_slice last = match(l, list_before(l, after_states), prefix(scope, STATE));
     uint64_t number = last.p ? word_at(last, 0) + 1 : 1;
     fc_store_be64(text, number);
     insert_named(l, with_name(prefix(scope, NUMBER), name), text, WORD);
@@ -161,7 +167,10 @@ static bool load_group(const list *l, uint64_t number, stream_group *g)
 {
     fc_slice item = get(l, state_key(0, number));
     if (item.p)
-        *g = (stream_group){number, id_at(item, 1), word_at(item, 3), (int64_t)word_at(item, 4)};
+        *g = (stream_group){.number = number,
+                            .last_id = id_at(item, 1),
+                            .pending = word_at(item, 3),
+                            .entries_read = (int64_t)word_at(item, 4)};
     return item.p != NULL;
 }
 
@@ -174,7 +183,10 @@ bool stream_group_find(const stream *s, fc_slice name, stream_group *g)
 void stream_group_save(stream *s, const stream_group *g)
 {
     record key = state_key(0, g->number);
-    put(s->groups, key, with_word(with_word(with_id(key, g->last_id), g->pending), (uint64_t)g->entries_read));
+    record r = with_id(key, g->last_id);
+    r = with_word(r, g->pending);
+    r = with_word(r, (uint64_t)g->entries_read);
+    put(s->groups, key, r);
 }
 
 stream_group stream_group_create(stream *s, fc_slice name, stream_id last_id, int64_t entries_read)
@@ -220,12 +232,14 @@ static bool has_gap_from(const stream *s, stream_id id)
 static int64_t added_up_to(const stream *s, stream_id id)
 {
     uint64_t added = s->counters.added;
-    int to_last = stream_compare(id, stream_last(s)), to_first = stream_compare(id, stream_first(s));
+    int to_last = stream_compare(id, stream_last(s));
+    int to_first = stream_compare(id, stream_first(s));
     if (added == 0 || to_last == 0 || (to_last < 0 && stream_count(s) == 0))
         return (int64_t)added;
     if (to_last > 0 || to_first > 0 || has_gap_from(s, STREAM_ID_MIN))
         return STREAM_READ_UNKNOWN;
-    return (int64_t)(added - stream_count(s) + (to_first == 0));
+    uint64_t before_first = added - stream_count(s);
+    return (int64_t)(to_first == 0 ? before_first + 1 : before_first);
 }
 
 void stream_group_advance(const stream *s, stream_group *g, stream_id id)
@@ -255,7 +269,7 @@ static bool load_consumer(const list *l, uint64_t group, uint64_t number, stream
 {
     fc_slice item = get(l, state_key(group, number));
     if (item.p)
-        *c = (stream_consumer){number, word_at(item, 1), word_at(item, 2)};
+        *c = (stream_consumer){.number = number, .seen_ms = word_at(item, 1), .pending = word_at(item, 2)};
     return item.p != NULL;
 }
 
@@ -294,10 +308,11 @@ void stream_consumer_delete(stream *s, stream_group *g, const stream_consumer *c
 {
     list *l = s->groups;
     record owned = owned_prefix(g->number, c->number);
-    for (list_pos at; match(l, at = seek(l, owned), owned).p; g->pending--) {
+    for (list_pos at = seek(l, owned); match(l, at, owned).p; at = seek(l, owned)) {
         stream_id id = id_at(list_get(l, at), 1);
         list_remove(l, at);
         list_remove(l, seek(l, pending_key(g->number, id)));
+        g->pending--;
     }
     list_remove(l, seek(l, name_key(g->number, c->number)));
     remove_number(l, g->number, name, c->number);
@@ -325,7 +340,10 @@ bool stream_next_consumer(stream_iter *it, fc_slice *name, stream_consumer *c)
 static bool read_pending(fc_slice item, stream_pending *p)
 {
     if (item.p)
-        *p = (stream_pending){id_at(item, 0), word_at(item, 2), word_at(item, 3), word_at(item, 4)};
+        *p = (stream_pending){.id = id_at(item, 0),
+                              .consumer = word_at(item, 2),
+                              .delivered_ms = word_at(item, 3),
+                              .deliveries = word_at(item, 4)};
     return item.p != NULL;
 }
 
@@ -339,8 +357,13 @@ static void set_owned(list *l, stream_group *g, const stream_pending *p, bool ow
     else
         list_remove(l, seek(l, key));
     load_consumer(l, g->number, p->consumer, &c);
-    c.pending += owned ? 1 : UINT64_MAX;
-    g->pending += owned ? 1 : UINT64_MAX;
+    if (owned) {
+        c.pending++;
+        g->pending++;
+    } else {
+        c.pending--;
+        g->pending--;
+    }
     save_consumer(l, g->number, &c);
 }
 
@@ -356,7 +379,10 @@ void stream_pending_put(stream *s, stream_group *g, const stream_pending *p)
     record r = with_word(with_word(with_word(key, p->consumer), p->delivered_ms), p->deliveries);
     list_pos at = seek(s->groups, key);
     bool exists = read_pending(match(s->groups, at, key), &old);
-    (exists ? list_set : list_insert)(s->groups, at, bytes_of(&r));
+    if (exists)
+        list_set(s->groups, at, bytes_of(&r));
+    else
+        list_insert(s->groups, at, bytes_of(&r));
     if (old.consumer == p->consumer)
         return;
     if (exists)
@@ -392,7 +418,9 @@ bool stream_next_pending(stream_iter *it, stream_pending *p)
 
 stream_id stream_pending_last(const stream *s, const stream_group *g)
 {
-    return id_at(list_get(s->groups, list_before(s->groups, seek(s->groups, prefix(g->number, PENDING + 1)))), 0);
+    list_pos after_pending = seek(s->groups, prefix(g->number, PENDING + 1));
+    fc_slice last = list_get(s->groups, list_before(s->groups, after_pending));
+    return id_at(last, 0);
 }
 
 uint64_t stream_pending_growth(const stream *s, const stream_group *g, fc_slice consumer, uint64_t entries)
@@ -436,20 +464,22 @@ static bool is_consistent(const stream *s, const stream_group *g, uint64_t *reco
         uint64_t owned = 0;
         fc_slice stored = stream_consumer_name(s, g, c.number);
         for (stream_iter it = stream_pending_from(s, g, c.number, STREAM_ID_MIN); stream_next_pending(&it, &p);)
-            owned += p.consumer == c.number;
+            if (p.consumer == c.number)
+                owned++;
         if (owned != c.pending || stored.p == NULL || !fc_slice_equal(stored, name))
             return false;
         pending += owned;
-        *records += 3 + 2 * owned;
+        *records += 3 + 2 * owned; /* NUMBER, NAME and STATE, and for each entry OWNED and PENDING. */
     }
-    *records += 2;
+    *records += 2; /* The group's own NUMBER and STATE. */
     return pending == g->pending;
 }
 
 bool stream_groups_are_valid(const stream *s)
 {
     const list *l = s->groups;
-    fc_slice before = {"", 0}, name;
+    fc_slice before = {"", 0};
+    fc_slice name;
     stream_group g;
     uint64_t records = 1;
     for (list_pos at = list_after(l, list_seek(l, 0)); !stream_list_ends_at(l, at); at = list_after(l, at)) {

@@ -22,6 +22,7 @@ bool ks_lazy_free_step(fc_keyspace *k, uint32_t items)
             k->lazy_free_n--;
         return true;
     }
+    /* Skip the flushed tables that the running snapshot reads. */
     table **at = &k->flushed;
     while (*at != NULL && k->snapshot.on && k->snapshot.from[(*at)->snapshot_db] == *at)
         at = &(*at)->next;
@@ -57,7 +58,10 @@ uint64_t ks_remove_expired(fc_keyspace *k, uint64_t limit)
     uint64_t n = 0;
     uint8_t selected = k->db;
     FOR_DATABASES (k, db)
-        for (fc_timer *t; n < limit && (t = fc_wheel_pop(&k->tables[db]->wheel, k->now_ms)) != NULL; n++) {
+        for (; n < limit; n++) {
+            fc_timer *t = fc_wheel_pop(&k->tables[db]->wheel, k->now_ms);
+            if (t == NULL)
+                break;
             use_database(k, db);
             ks_expire_entry(k, entry_of_timer(t));
         }
@@ -121,9 +125,8 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
     while (more) {
         uint32_t removed = (uint32_t)ks_remove_expired(k, 64);
         n += removed;
-        more = removed > 0;
-        more |= ks_lazy_free_step(k, 1024);
-        more = more && fc_monotonic_ns() < until;
+        bool freed = ks_lazy_free_step(k, 1024);
+        more = (removed > 0 || freed) && fc_monotonic_ns() < until;
     }
     if (k->ready.len > 0)
         ks_report_ready(k);

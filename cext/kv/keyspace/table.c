@@ -51,7 +51,8 @@ static inline bucket *bucket_at(const table *t, uint64_t i)
 /* Returns the mask that maps a hash to its bucket. Buckets that have split use one more bit. */
 static inline uint64_t mask_of(const table *t, uint64_t hash)
 {
-    uint64_t half = UINT64_C(1) << (63 - __builtin_clzll(t->buckets)), mask = half - 1;
+    uint64_t half = UINT64_C(1) << (63 - __builtin_clzll(t->buckets));
+    uint64_t mask = half - 1;
     return (hash & mask) < t->buckets - half ? mask + half : mask;
 }
 
@@ -90,7 +91,8 @@ static void rehash_bucket(table *t, bucket *full)
 /* Prefetches the entries of the bucket that will split next. */
 static void prefetch_next_split(const table *t)
 {
-    uint64_t i = t->buckets, half = UINT64_C(1) << (63 - __builtin_clzll(i));
+    uint64_t i = t->buckets;
+    uint64_t half = UINT64_C(1) << (63 - __builtin_clzll(i));
     const bucket *b = bucket_at(t, i - half);
     for (uint32_t j = 0; j < b->used; j++)
         __builtin_prefetch(b->slot[j]);
@@ -106,7 +108,8 @@ static uint64_t add_bucket(table *t)
 
 static void grow(table *t)
 {
-    uint64_t i = add_bucket(t), half = UINT64_C(1) << (63 - __builtin_clzll(i));
+    uint64_t i = add_bucket(t);
+    uint64_t half = UINT64_C(1) << (63 - __builtin_clzll(i));
     rehash_bucket(t, bucket_at(t, i - half));
     prefetch_next_split(t);
 }
@@ -139,7 +142,8 @@ void table_init(table *t, uint64_t now_ms)
 
 bucket *table_bucket_at(const table *t, uint64_t position, uint64_t *next)
 {
-    uint64_t hash = reversed(position), mask = mask_of(t, hash);
+    uint64_t hash = reversed(position);
+    uint64_t mask = mask_of(t, hash);
     /* Scan positions are bit-reversed hashes. The next bucket starts after the highest position that maps to this
      * one. */
     *next = reversed(hash | ~mask) + 1;
@@ -161,7 +165,8 @@ entry *table_find(const table *t, uint64_t hash, fc_slice key)
         memcpy(&tags, b->tag, sizeof tags);
         /* Compare all one-byte hash tags of the bucket at once: XOR turns matches into zero bytes, and `hits` marks
          * those. This bit trick can yield false positives, which is_key rejects. */
-        uint64_t x = tags ^ wanted, hits = (x - 0x0101010101010101ull) & ~x & 0x8080808080808080ull;
+        uint64_t x = tags ^ wanted;
+        uint64_t hits = (x - 0x0101010101010101ull) & ~x & 0x8080808080808080ull;
         for (hits &= (UINT64_C(1) << (8 * b->used)) - 1; hits; hits &= hits - 1) {
             entry *e = b->slot[__builtin_ctzll(hits) / 8];
             if (is_key(e, hash, key))
@@ -202,12 +207,15 @@ entry **table_slot(const table *t, const entry *e)
 
 void table_remove(table *t, const entry *e)
 {
+    /* Find the bucket that holds the entry (`owner`), and the last two buckets of its chain (`before` and `b`). */
     bucket *b = home_of(t, e->hash), *before = NULL, *owner = NULL;
     uint32_t at = 0;
     for (;; before = b, b = b->next) {
         for (uint32_t i = 0; owner == NULL && i < b->used; i++)
-            if (b->slot[i] == e)
-                owner = b, at = i;
+            if (b->slot[i] == e) {
+                owner = b;
+                at = i;
+            }
         if (b->next == NULL)
             break;
     }

@@ -19,10 +19,18 @@ void undo_add(undo_record record, size_t retained)
     current->retained += sizeof record + retained;
 }
 
+static void *copy_of(const void *p, size_t n)
+{
+    void *copy = ks_malloc(n);
+    memcpy(copy, p, n);
+    return copy;
+}
+
 static void undo_select(const undo_record *r)
 {
     fc_keyspace *k = r->target;
-    ks_select(k, k->trial.db = (uint8_t)r->number);
+    k->trial.db = (uint8_t)r->number;
+    ks_select(k, k->trial.db);
 }
 
 /* Prepares the undo log for a change. A record applies to the selected database, so a change of database is recorded
@@ -68,7 +76,7 @@ void ks_trial_entry_added(fc_keyspace *k, entry *e)
 {
     size_t size = offsetof(entry, bytes) + e->key_n;
     begin_change(k);
-    undo_add((undo_record){undo_creation, k, memcpy(ks_malloc(size), e, size), 0}, size);
+    undo_add((undo_record){undo_creation, k, copy_of(e, size), 0}, size);
     e->flags |= SAVED;
 }
 
@@ -78,9 +86,12 @@ void ks_trial_before_change(fc_keyspace *k, entry *e)
     if (e->flags & SAVED)
         return;
     bool inlined = e->type == KV_STRING ? !(e->flags & EXTERNAL) : e->value == NULL;
-    size_t head = entry_head(e), size = offsetof(entry, bytes) + e->key_n + entry_inline_size(e);
-    char *saved = memset(ks_malloc(head + size), 0, head);
-    undo_add((undo_record){undo_change, k, memcpy(saved + head, e, size), entry_expires(e)}, head + size);
+    size_t head = entry_head(e);
+    size_t size = offsetof(entry, bytes) + e->key_n + entry_inline_size(e);
+    char *saved = ks_malloc(head + size);
+    memset(saved, 0, head);
+    memcpy(saved + head, e, size);
+    undo_add((undo_record){undo_change, k, saved + head, entry_expires(e)}, head + size);
     e->flags |= inlined ? SAVED : SAVED | BORROWED;
 }
 
@@ -92,7 +103,7 @@ static void undo_bytes(const undo_record *r)
     free(r->old);
 }
 
-static void save_bytes(void *p, size_t n) { undo_add((undo_record){undo_bytes, p, memcpy(ks_malloc(n), p, n), n}, n); }
+static void save_bytes(void *p, size_t n) { undo_add((undo_record){undo_bytes, p, copy_of(p, n), n}, n); }
 
 void ks_trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n)
 {
@@ -102,7 +113,7 @@ void ks_trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n
     external_string *external = e->external;
     /* The write would reallocate the string, which the undo log still needs, so continue with a copy. */
     if (offset + n > external->capacity) {
-        e->external = memcpy(ks_malloc(sizeof *external + external->n), external, sizeof *external + external->n);
+        e->external = copy_of(external, sizeof *external + external->n);
         e->external->capacity = external->n;
         e->flags &= (uint8_t)~BORROWED;
         return;
@@ -176,9 +187,11 @@ void fc_keyspace_trial_rollback(fc_keyspace *k)
     FOR_DATABASES (k, db) /* Removing expired keys may have advanced the timer wheels. */
         fc_wheel_rewind(&k->tables[db]->wheel, t->now_ms);
     use_database(k, t->db);
-    for (const undo_record *r = (void *)t->log.p; t->log.len > 0;) {
-        t->log.len -= sizeof *r;
-        r[t->log.len / sizeof *r].undo(&r[t->log.len / sizeof *r]);
+    const undo_record *records = (void *)t->log.p;
+    while (t->log.len > 0) {
+        t->log.len -= sizeof *records;
+        const undo_record *newest = &records[t->log.len / sizeof *records];
+        newest->undo(newest);
     }
     fc_grow_reset(&t->log, KEPT_BYTES);
     t->on = false;

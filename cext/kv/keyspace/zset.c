@@ -64,7 +64,8 @@ static bool find_packed(const pack *p, fc_slice name, uint32_t *at, uint32_t *ne
 
 static uint32_t packed_below(const pack *p, const zset_bound *e, uint32_t *offset)
 {
-    uint32_t count = 0, next;
+    uint32_t count = 0;
+    uint32_t next;
     for (*offset = p->begin; *offset < p->end; *offset = next, count++) {
         zset_item item = packed_item(p, *offset, &next);
         if (!ranks_is_before(item.score, item.name, e))
@@ -239,10 +240,13 @@ uint32_t zset_below(const zset *z, const zset_bound *e)
 zset_iter zset_from(const zset *z, uint32_t rank, bool reverse)
 {
     uint32_t count = zset_count(z);
-    zset_iter w = {.z = z, .reverse = reverse, .left = rank >= count ? 0 : reverse ? rank + 1 : count - rank};
-    if (w.left > 0 && z->pack)
+    zset_iter w = {.z = z, .reverse = reverse};
+    if (rank >= count)
+        return w;
+    w.left = reverse ? rank + 1 : count - rank;
+    if (z->pack)
         w.offset = pack_offset(z->pack, rank);
-    else if (w.left > 0)
+    else
         w.at = ranks_at(z->ranks, rank);
     return w;
 }
@@ -290,7 +294,9 @@ static void *zset_clone(const void *value)
 
 static void undo_from_clone(const undo_record *r)
 {
-    zset *z = r->target, *clone = r->old, current = *z;
+    zset *z = r->target;
+    zset *clone = r->old;
+    zset current = *z;
     *z = *clone;
     *clone = current;
     zset_free(clone, UINT32_MAX);
@@ -316,8 +322,11 @@ static bool write_ranked(const void *z, const member *m, fc_grow *out)
 static int zset_write(const void *value, fc_grow *out)
 {
     const zset *z = value;
-    bool written =
-        z->pack ? fc_grow_add(out, "\0", 1) && pack_write(z->pack, out) : members_write(z->table, write_ranked, z, out);
+    bool written;
+    if (z->pack)
+        written = fc_grow_add(out, "\0", 1) && pack_write(z->pack, out);
+    else
+        written = members_write(z->table, write_ranked, z, out);
     return written ? 0 : -1;
 }
 
@@ -374,7 +383,8 @@ static void *zset_read(const char *p, size_t n, const fc_hash_key *key)
     if (p == NULL)
         return NULL;
     zset *z = zset_new(key);
-    if (count ? read_table(z, p, end, count) : read_packed(z, p, end))
+    bool is_valid = count ? read_table(z, p, end, count) : read_packed(z, p, end);
+    if (is_valid)
         return z;
     zset_free(z, UINT32_MAX);
     return NULL;
