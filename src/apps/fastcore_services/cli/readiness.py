@@ -34,7 +34,12 @@ def has_worker(address: Address) -> bool:
 
 @contextlib.contextmanager
 def _connect(address: Address) -> Iterator[socket.socket]:
-    family = socket.AF_UNIX if address.path else socket.AF_INET6 if ":" in address.host else socket.AF_INET
+    if address.path:
+        family = socket.AF_UNIX
+    elif ":" in address.host:
+        family = socket.AF_INET6
+    else:
+        family = socket.AF_INET
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address.host, address.host)  # noqa: S104
     with socket.socket(family, socket.SOCK_STREAM) as client:
         client.settimeout(1)

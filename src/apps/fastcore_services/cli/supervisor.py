@@ -200,7 +200,12 @@ class Supervisor:
     def _handle_exit(self, child: Child, run: Run, status: int) -> None:
         ended = f"{child.name} ended ({describe_exit(status)})"
         if child.is_main:
-            self.status = OK if status == -signal.SIGINT else status if status >= 0 else 128 - status
+            if status == -signal.SIGINT:
+                self.status = OK
+            elif status >= 0:
+                self.status = status
+            else:
+                self.status = 128 - status  # Shells report a death by signal as 128 plus the signal's number.
             self.record(child, "exited")
             if run.loan is not None:
                 run.loan.end()

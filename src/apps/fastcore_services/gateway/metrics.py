@@ -126,11 +126,11 @@ class EngineMetrics:
 
     def prune(self) -> None:
         """Forget removed upstreams and targets, so that their series can be freed, and retry those that did not fit."""
-        current = {
-            (member.engine, address)
-            for member in self._upstreams
-            for address in ("", *(endpoint["address"] for endpoint in member.engine.endpoints()))
-        }
+        current = set()
+        for member in self._upstreams:
+            current.add((member.engine, ""))  # The series of the upstream as a whole.
+            for endpoint in member.engine.endpoints():
+                current.add((member.engine, endpoint["address"]))
         self._totals = {key: total for key, total in self._totals.items() if key[0] is None or key[:2] in current}
         names = {(engine.name, address) for engine, address in current}
         self._failed_at = {key: at for key, at in self._failed_at.items() if key in names}

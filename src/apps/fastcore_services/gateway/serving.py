@@ -62,7 +62,7 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
         verify_installation(launch)
         result, settings, history = _plan(launch, drops_root=True)
         versions |= result.included_versions
-    watched = versions | files.versions if settings.reload.watch else {}
+    watched = (versions | files.versions) if settings.reload.watch else {}
     tls_files = watched_tls_files(settings, files)
     watched |= tls_files
 
@@ -78,17 +78,20 @@ def _plan_for_account(launch: Launch, account: Account) -> Plan:
             forget_imports()
             compiled = compile_text(read_settings(launch.file), launch.file, launch.flags)
             new = compiled.general_settings()
-            if (
+            ignore_config_file = {launch.file: b""}
+            only_config_changed = (
                 not changes_needing_new_workers(settings, new)
                 and compiled.versions.keys() == result.included_versions.keys()
-                and new_files.contents | {launch.file: b""} == files.contents | {launch.file: b""}
+                and (new_files.contents | ignore_config_file) == (files.contents | ignore_config_file)
                 and watched_tls_files(new, new_files).keys() == tls_files.keys()
-            ):
+            )
+            if only_config_changed:
                 history.propose(compiled)
                 proposed = compiled
-        if proposed is not None:
-            accepted_files.save(proposed.files(launch.file))
-        return proposed is not None
+        if proposed is None:
+            return False
+        accepted_files.save(proposed.files(launch.file))
+        return True
 
     result = replace(result, restart_only={**result.restart_only, "auth.revocations": settings.auth.revocations})
     watch = MasterWatch(watched, versions | files.versions, propose, history.has_proposal)
@@ -102,11 +105,13 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
     if launch.is_reload:
         forget_imports()
     versions = {file: file_version(file)} if file else {}
-    compiled = compile_text(read_settings(file) if file else "", file, flags)
+    text = read_settings(file) if file else ""
+    compiled = compile_text(text, file, flags)
     versions |= compiled.versions
     settings, route_cache = compiled.settings({}, no_yield)
     cpus = available_cpus()
-    workers, source = (settings.workers, "configured") if settings.workers else (cpus.usable, "one per CPU")
+    workers = settings.workers or cpus.usable
+    source = "configured" if settings.workers else "one per CPU"
     # Size shared memory for all CPUs in the affinity mask, because the cgroup CPU quota may be raised before a reload.
     size_region(settings.workers or cpus.affinity, table_bytes(settings), settings.metric_series)
     directory = FilePath(settings.reload.directory) if settings.reload.directory else launch.directory
@@ -127,15 +132,15 @@ def _plan(launch: Launch, *, drops_root: bool) -> tuple[Plan, Gateway, History]:
             # unreadable, for example because another fastcore version saved it.
             with contextlib.suppress(KeyError):
                 verify_revocations_move(history.load(entry.number).general_settings(), settings)
+    options = service_options("gateway", settings, workers=workers, connections=settings.limits.connections)
+    config_source = ConfigSource(file, flags, history, entry, compiled, settings, route_cache, drops_root)
+    connections_max = connection_limit(proxied=True)
+    limits = ResourceLimits("gateway", cpus, workers, source, settings.limits, "connections", connections_max)
     result = Plan(
-        service_options("gateway", settings, workers=workers, connections=settings.limits.connections),
+        options,
         LogSettings.of(settings),
-        functools.partial(
-            GatewayApp, ConfigSource(file, flags, history, entry, compiled, settings, route_cache, drops_root)
-        ),
-        ResourceLimits(
-            "gateway", cpus, workers, source, settings.limits, "connections", connection_limit(proxied=True)
-        ).log,
+        functools.partial(GatewayApp, config_source),
+        limits.log,
         restart_only=values_of(settings, RESTART_ONLY),
         old_worker_seconds=OLD_WORKER_SECONDS,
         on_commit=functools.partial(_record_reload, history, compiled, versions),

@@ -188,8 +188,12 @@ class ClusterMetrics:
         self._gauges["degraded_groups"].set(len(find_degraded_groups(cluster)))
         self._gauges["diverged_groups"].set(sum(group.mismatch is not None for group in cluster.groups))
         me = next((node for node in cluster.nodes if node.id == cluster.node), None)
-        self._gauges["lag_entries"].set(me.lag if me else 0)
-        self._gauges["stalled"].set(int(me.stalled) if me else 0)
-        self._gauges["clock_skew_seconds"].set(round(abs(me.clock_offset)) if me else 0)
+        if me:
+            self._gauges["lag_entries"].set(me.lag)
+            self._gauges["stalled"].set(int(me.stalled))
+            self._gauges["clock_skew_seconds"].set(round(abs(me.clock_offset)))
+        else:
+            for name in ("lag_entries", "stalled", "clock_skew_seconds"):
+                self._gauges[name].set(0)
         self._gauges["foreign_nodes"].set(len(cluster.foreign))
         self._gauges["cluster_joined"].set(int(not cluster.membership_error))

@@ -103,8 +103,10 @@ class KvService:
             lock_timeout = self.settings.timeouts.drain / 1000 + WORKER_EXIT_SECONDS
             if self.settings.write == "memory":  # The previous worker stays until it has saved the keys.
                 lock_timeout = math.inf
+            if worker.age == 1:  # The first worker has no predecessor to wait for.
+                lock_timeout = 0.0
             with worker.interruptible(before_exit=self._monitor.record_interruption):
-                self.node = self._open(0.0 if worker.age == 1 else lock_timeout)
+                self.node = self._open(lock_timeout)
             self.cluster = create_runtime(self.settings, self.node) if clustered else None
         except BlockingIOError:
             log.critical(DIRECTORY_IN_USE, self.settings.data)

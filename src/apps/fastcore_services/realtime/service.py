@@ -96,7 +96,8 @@ class RealtimeService:
         channels = Channels(worker.region, ring=memory.ring, channels=memory.channels, history=history)
         metrics = RealtimeMetrics(worker.metrics)
         # The ring bounds the size of publications. Larger publications and documents need more buffer memory.
-        buffers = max(BUFFER_BYTES, 2 * memory.ring, 4 * settings.collab.limits.document if settings.collab else 0)
+        document_bytes = settings.collab.limits.document if settings.collab else 0
+        buffers = max(BUFFER_BYTES, 2 * memory.ring, 4 * document_bytes)
         self.fanout = Fanout(
             reactor,
             channels,
@@ -120,18 +121,7 @@ class RealtimeService:
         self.history.start()
         upgrade_handler = UpgradeHandler(settings, self.fanout)
         if settings.collab is not None:
-            try:
-                self.rooms = RoomManager(self.node, upgrade_handler, settings.collab)
-            except (OSError, sqlite3.Error) as error:
-                log.critical(
-                    "collab.directory: %s: %s", settings.collab.directory, getattr(error, "strerror", None) or error
-                )
-                sys.exit(Arbiter.WORKER_BOOT_ERROR)
-            except StoreUnavailableError as error:
-                log.critical("collab.store: %s", error)
-                sys.exit(Arbiter.WORKER_BOOT_ERROR)
-            if settings.collab.directory is not None:
-                self._disk_logger = background.spawn(log_disk_space, settings.collab.directory)
+            self._open_rooms(self.node, upgrade_handler)
         self._tracer = ApiTracer(settings, worker.region, worker.metrics)
         self._server = wsgi_server(worker, reactor, DataPlaneApp(self.node, upgrade_handler, self._tracer, self.rooms))
         self._server.stream_paths = STREAM_PATHS
@@ -168,6 +158,22 @@ class RealtimeService:
         self._server.drain(self._requests_finished.set)
         gevent.spawn(self._disconnect_clients)
 
+    def _open_rooms(self, node: Node, upgrade_handler: UpgradeHandler) -> None:
+        """Start collaborative editing. If its store cannot be opened, exit with a status that also stops the master."""
+        collab = self.settings.collab
+        assert collab is not None
+        try:
+            self.rooms = RoomManager(node, upgrade_handler, collab)
+        except (OSError, sqlite3.Error) as error:
+            reason = getattr(error, "strerror", None) or error
+            log.critical("collab.directory: %s: %s", collab.directory, reason)
+            sys.exit(Arbiter.WORKER_BOOT_ERROR)
+        except StoreUnavailableError as error:
+            log.critical("collab.store: %s", error)
+            sys.exit(Arbiter.WORKER_BOOT_ERROR)
+        if collab.directory is not None:
+            self._disk_logger = background.spawn(log_disk_space, collab.directory)
+
     def _disconnect_clients(self) -> None:
         assert self.node is not None
         serving = self.node.metrics.serving_workers
@@ -179,7 +185,9 @@ class RealtimeService:
         seconds = timeouts.drain / 1000
         if not (serving.value or self._may_have_successor or "drain" in timeouts.model_fields_set):
             seconds = 0  # Nothing can take over the clients, so a slow drain would only prolong the outage.
-        self.node.drain(seconds - min(seconds / 3, CLOSING_SECONDS), self.rooms.editors if self.rooms else tuple)
+        closing_seconds = min(seconds / 3, CLOSING_SECONDS)
+        editors = self.rooms.editors if self.rooms else tuple
+        self.node.drain(seconds - closing_seconds, editors)
 
     def drained(self) -> bool:
         """Return whether all requests and connections have finished after `drain`."""

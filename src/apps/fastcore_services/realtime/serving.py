@@ -71,13 +71,14 @@ def plan(launch: Launch, settings: Realtime) -> Plan:
     source = "configured" if settings.workers else f"one per CPU, at most {WORKERS_MAX}"
     size_region(workers, table_bytes(settings))
     options = service_options("realtime", settings, workers=workers, connections=settings.limits.connections)
+    limits = ResourceLimits(
+        "realtime", available_cpus(), workers, source, settings.limits, "connections", _clients_max()
+    )
     return Plan(
         options | HTTP_OPTIONS,
         LogSettings.of(settings),
         functools.partial(_load, settings, launch),
-        ResourceLimits(
-            "realtime", available_cpus(), workers, source, settings.limits, "connections", _clients_max()
-        ).log,
+        limits.log,
         values_of(settings, RESTART_ONLY),
     )
 

@@ -83,23 +83,25 @@ class WebhookClient:
 
     def __init__(self, settings: Webhooks, metrics: RealtimeMetrics, *, is_traced: bool = False):
         configured = settings.configured()
-        timeout = min((configured[name].timeout for name in SETUP_WEBHOOKS if name in configured), default=0) / 1000
+        setup_timeouts = [configured[name].timeout for name in SETUP_WEBHOOKS if name in configured]
+        timeout = min(setup_timeouts, default=0) / 1000
         self.setup = Admission("the application", settings.max_concurrent, timeout)
         """SETUP_WEBHOOKS share this, so that the subscriptions of admitted clients overtake new clients."""
-        self._endpoints = {
-            name: _Endpoint(name, webhook, settings, metrics, self.setup if name in SETUP_WEBHOOKS else None)
-            for name, webhook in configured.items()
-        }
-        for name, endpoint in self._endpoints.items():
+        self._endpoints: dict[str, _Endpoint] = {}
+        self.headers: set[str] = set()
+        """The names of the handshake headers that any webhook receives."""
+        self._retained: set[str] = set()
+        """The names of the headers that are still needed after the handshake."""
+        for name, webhook in configured.items():
+            admission = self.setup if name in SETUP_WEBHOOKS else None
+            endpoint = _Endpoint(name, webhook, settings, metrics, admission)
+            self._endpoints[name] = endpoint
             # The other webhooks are called up to days after the handshake, so they are not part of its trace.
             if is_traced and name in HANDSHAKE_WEBHOOKS:
                 endpoint.forwarded += TRACE_HEADERS
-        self.headers = {header for endpoint in self._endpoints.values() for header in endpoint.forwarded}
-        """The names of the handshake headers that any webhook receives."""
-        later = [
-            endpoint for name, endpoint in self._endpoints.items() if name not in HANDSHAKE_WEBHOOKS + NOTIFICATIONS
-        ]
-        self._retained = {header for endpoint in later for header in endpoint.forwarded}
+            self.headers.update(endpoint.forwarded)
+            if name not in HANDSHAKE_WEBHOOKS + NOTIFICATIONS:
+                self._retained.update(endpoint.forwarded)
 
     def close(self) -> None:
         for endpoint in self._endpoints.values():
@@ -237,7 +239,9 @@ class _Endpoint:
         session, since = setup or (None, time.monotonic())
         seconds = REPLY_SECONDS if session else timeout
         sent = {name: headers[name] for name in self.forwarded if name in headers}
-        sent |= dict.fromkeys(ADDRESS_HEADERS if address else (), address) | self._static
+        if address:
+            sent |= dict.fromkeys(ADDRESS_HEADERS, address)
+        sent |= self._static
 
         def request() -> Response:
             if session and session.is_closed:
@@ -251,9 +255,8 @@ class _Endpoint:
         budget = CONNECT_SECONDS if self._name == "connect" else seconds
         status, _, body = self._admission.run(request, key, since, budget, is_urgent)
         if status in self._refusal_statuses:
-            raise CommandError(
-                codes.UNAUTHORIZED if status == 401 else codes.PERMISSION_DENIED, self._describe_refusal(status, body)
-            )
+            error = codes.UNAUTHORIZED if status == 401 else codes.PERMISSION_DENIED
+            raise CommandError(error, self._describe_refusal(status, body))
         if not 200 <= status < 300:
             raise OSError(f"the response has status {status}")
         self._has_succeeded = True

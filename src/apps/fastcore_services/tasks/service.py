@@ -97,7 +97,10 @@ class TaskService:
         data_listeners = [sock for sock, address in assigned.items() if address in settings.listen]
         if settings.grpc.listen:
             self.grpc = GrpcProcess(settings, worker.metrics)
-        self.server.start(reactor, [*data_listeners, self.grpc.socket] if self.grpc is not None else data_listeners)
+        sockets = list(data_listeners)
+        if self.grpc is not None:
+            sockets.append(self.grpc.socket)
+        self.server.start(reactor, sockets)
         self.history = History(self._store, self.server.demand, self.server.executor.lock, self.server.clock)
         self.history.start()
         if isinstance(self._store, EmbeddedStore):
@@ -110,7 +113,9 @@ class TaskService:
         """Apply reloaded settings without reopening the store. Return False if that needs a new process."""
         server = self.server
         store = self._store
-        if server is None or server.executor.failed or self.draining or not isinstance(store, EmbeddedStore):
+        if server is None or server.executor.failed or self.draining:
+            return False
+        if not isinstance(store, EmbeddedStore):
             return False
         if values_of(settings, FIXED_SETTINGS) != values_of(self.settings, FIXED_SETTINGS):
             return False
@@ -144,7 +149,8 @@ class TaskService:
 
                 return PostgresStore(settings.store.get_secret_value(), rules, schema=settings.store_schema)
             in_thread(make_ignored_directory, settings.data)
-            return self._open_embedded(rules, 0.0 if is_first else settings.timeouts.drain / 1000 + EXIT_GRACE_SECONDS)
+            lock_timeout = 0.0 if is_first else settings.timeouts.drain / 1000 + EXIT_GRACE_SECONDS
+            return self._open_embedded(rules, lock_timeout)
         except lsm.LockedError:
             log.critical(DIRECTORY_IN_USE, settings.data)
         except OSError as error:

@@ -69,9 +69,11 @@ def run(arguments: argparse.Namespace) -> int:
         for problem in loaded.problems:
             print(problem, file=sys.stderr)
         count = len(loaded.problems)
-        raise CommandError(f"{file} failed validation with {count} error{'s' if count != 1 else ''}{hint}", CONFIG)
+        noun = "error" if count == 1 else "errors"
+        raise CommandError(f"{file} failed validation with {count} {noun}{hint}", CONFIG)
     counts = ", ".join(f"{len(getattr(loaded.settings, name))} {name}" for name in COUNTED[service])
-    print(f"{file}: ok{detected}" + (f" ({counts})" if counts else ""))
+    summary = f" ({counts})" if counts else ""
+    print(f"{file}: ok{detected}{summary}")
     if service == "gateway":
         _print_public_routes(loaded.settings)
     return OK

@@ -236,7 +236,8 @@ def _format_range(keyspace: str | None, first: bytes | None, last: bytes | None)
         return "" if keyspace is None else f"; keyspace {keyspace}, any keys"
     begin = "the first key" if first is None else repr(first)[1:]
     end = "the last key" if last is None else repr(last)[1:]
-    return f"; keys from {begin} to {end}" + ("" if keyspace is None else f" of keyspace {keyspace}")
+    keys = f"; keys from {begin} to {end}"
+    return keys if keyspace is None else f"{keys} of keyspace {keyspace}"
 
 
 # --- stats -----------------------------------------------------------------------------------------------------------

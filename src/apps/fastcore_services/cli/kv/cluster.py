@@ -64,7 +64,8 @@ def run(arguments: argparse.Namespace) -> int:
             CONFIG,
         )
     with translate_settings_errors():
-        nodes = [settings for file in files if (settings := checked(str(file)).settings)]
+        results = [checked(str(file)) for file in files]
+    nodes = [result.settings for result in results if result.settings]
     if arguments.mode not in (None, nodes[0].mode):
         raise CommandError(
             f"the existing cluster in {directory} is {nodes[0].mode}, not {arguments.mode}; omit --mode, or choose "
@@ -126,10 +127,11 @@ def format_banner(nodes: Sequence[Kv], files: Sequence[Path]) -> str:
         scheme = "https" if node.control_tls else "http"
         lines.append(f"  node {node.node}   {node.listen[0]}   console {scheme}://{node.control}/   settings {file}")
     port = nodes[0].listen[0].port
+    cluster_flag = "" if nodes[0].is_replicated else "-c "
     lines += [
         "",
         "Try:",
-        f"  redis-cli {'' if nodes[0].is_replicated else '-c '}-p {port} set greeting hello",
+        f"  redis-cli {cluster_flag}-p {port} set greeting hello",
         f"  fastcore kv status -c {files[0]}",
         "",
         "Press Ctrl-C to stop all nodes. A node that exits is restarted.",

@@ -158,11 +158,14 @@ def _parse_url(arguments: argparse.Namespace) -> "RedisSource":
     if not is_well_formed(arguments.source):
         raise invalid
     url = urlsplit(arguments.source)
-    if url.scheme not in ("redis", "rediss") or not url.hostname or url.query or not re.fullmatch(r"/?\d*", url.path):
+    if url.scheme not in ("redis", "rediss") or not url.hostname:
+        raise invalid
+    if url.query or not re.fullmatch(r"/?\d*", url.path):
         raise invalid
     if url.scheme == "redis" and (arguments.source_ca or arguments.source_cert):
         raise CommandError("--source-ca and --source-cert require a rediss:// URL", USAGE)
-    password = read_password(file) if (file := arguments.source_password_file) else unquote(url.password or "")
+    file = arguments.source_password_file
+    password = read_password(file) if file else unquote(url.password or "")
     tls = load_tls(arguments.source_ca, arguments.source_cert) if url.scheme == "rediss" else None
     return RedisSource((url.hostname, url.port or 6379), unquote(url.username or ""), password, tls)
 

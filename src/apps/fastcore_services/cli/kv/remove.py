@@ -75,18 +75,19 @@ def _wait_until_empty(control: ControlClient, name: str) -> None:
     """Wait until the node has no data left, and print the progress."""
     shown = ""
     moved = time.monotonic()
-    while (
-        (node := _fetch_node(control, name)).replicas
-        or node.incoming_replicas
-        or node.state not in ("drained", "failed")
-    ):
-        left = f"{node.replicas} groups" + (
-            f" and {node.leaderless_keys:,} leaderless keys" if node.leaderless_keys else ""
-        )
+    while True:
+        node = _fetch_node(control, name)
+        has_replicas = node.replicas or node.incoming_replicas
+        if not has_replicas and node.state in ("drained", "failed"):
+            return
+        left = f"{node.replicas} groups"
+        if node.leaderless_keys:
+            left += f" and {node.leaderless_keys:,} leaderless keys"
         if left != shown:
             shown = left
             moved = time.monotonic()
-            print(f"node {name}: {left} left", end="\033[K\r" if sys.stderr.isatty() else "\n", file=sys.stderr)
+            end = "\033[K\r" if sys.stderr.isatty() else "\n"  # On a terminal, the next line overwrites this one.
+            print(f"node {name}: {left} left", end=end, file=sys.stderr)
         if not node.outgoing_replicas and time.monotonic() > moved + STUCK_SECONDS:
             _check_can_drain(control, node)
         time.sleep(POLL_SECONDS)

@@ -153,11 +153,21 @@ def describe_move(group: GroupView) -> str:
     """
     added = sorted(set(group.goal) - set(group.voters))
     removed = sorted(set(group.voters) - set(group.goal))
-    to = f"to {_names(added)}" if added else ""
-    source = f"from {_names(removed)}" if removed else ""
     learning = [node for node in group.learners if node in group.goal]
-    step = f"{_names(learning)} is catching up" if learning else "queued" if not group.learners else "finishing"
-    return " ".join(part for part in (source, to) if part) + f"  ({step})" if added or removed else f"({step})"
+    if learning:
+        stage = f"{_names(learning)} is catching up"
+    elif group.learners:
+        stage = "finishing"
+    else:
+        stage = "queued"
+    parts = []
+    if removed:
+        parts.append(f"from {_names(removed)}")
+    if added:
+        parts.append(f"to {_names(added)}")
+    if not parts:
+        return f"({stage})"
+    return f"{' '.join(parts)}  ({stage})"
 
 
 def _names(nodes: Sequence[int]) -> str:

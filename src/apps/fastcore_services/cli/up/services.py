@@ -300,7 +300,10 @@ def reachable(address: Address) -> Address:
 
 def url(address: Address, *, tls: bool = False) -> str:
     """Return the URL at which a local browser reaches `address`, or "" for a Unix socket."""
-    return "" if address.path else f"http{'s' if tls else ''}://{reachable(address)}"
+    if address.path:
+        return ""
+    scheme = "https" if tls else "http"
+    return f"{scheme}://{reachable(address)}"
 
 
 def _credentials(password: SecretStr) -> str:

@@ -94,8 +94,11 @@ class Stack:
     def run(self, lock: int) -> int:
         """Run everything until it is stopped, and return the exit status. The descriptor `lock` locks the directory."""
         gateway = self._gateway
-        front = [*(each.address for each in (*gateway.listen, *gateway.tls.listen)), gateway.control]
-        front += [chosen] if (chosen := _chosen_app_address()) else []
+        front = [listener.address for listener in (*gateway.listen, *gateway.tls.listen)]
+        front.append(gateway.control)
+        chosen = _chosen_app_address()
+        if chosen:
+            front.append(chosen)
         listeners.probe(front)
         names = [name for name in LOADERS if name not in self._arguments.without]
         config_files = {name: getattr(self._arguments, f"{name}_config") for name in names}

@@ -164,7 +164,9 @@ class Connection(io.RawIOBase):
 def _open_socket(
     address: Address, timeout: float | None, tls: ssl.SSLContext | None, server_name: str | None
 ) -> socket.socket:
-    host = ("::1" if ":" in address.host else "127.0.0.1") if address.is_any else address.host
+    host = address.host
+    if address.is_any:
+        host = "::1" if ":" in address.host else "127.0.0.1"
     sock = socket.socket(socket.AF_UNIX) if address.path else socket.create_connection((host, address.port), timeout)
     try:
         if address.path:

@@ -336,11 +336,15 @@ def model_at(annotation: Any, path: Path) -> type[BaseModel] | None:
     origin = get_origin(annotation)
     arguments = get_args(annotation)
     if origin in (Union, types.UnionType):
-        return next((found for option in arguments if (found := model_at(option, path))), None)
+        for option in arguments:
+            if found := model_at(option, path):
+                return found
+        return None
     if origin is None or not arguments:
         return None
     if origin in (list, tuple, dict) and path:
-        return model_at(arguments[-1 if origin is dict else 0], path[1:])
+        item_type = arguments[-1] if origin is dict else arguments[0]
+        return model_at(item_type, path[1:])
     return model_at(arguments[0], path) if hasattr(annotation, "__metadata__") else None
 
 
@@ -359,9 +363,11 @@ def _unknown_key(key: str, known: type[BaseModel] | None) -> str:
         return f"this setting has been removed; {advice}"
     names = [field.alias or name for name, field in known.model_fields.items()] if known else []
     for suffix, reference in (("_file", "${file:PATH}"), ("_env", "${NAME}")):
-        if (setting := key.removesuffix(suffix)) in names and setting != key:
+        setting = key.removesuffix(suffix)
+        if key.endswith(suffix) and setting in names:
             return f"unknown key; write {setting}: {reference}"
-    return "unknown key" + (did_you_mean(key, names) or f" (known here: {', '.join(names)})")
+    hint = did_you_mean(key, names) or f" (known here: {', '.join(names)})"
+    return "unknown key" + hint
 
 
 def _format_error(kind: str, message: str, value: Any, context: Mapping[str, Any]) -> str:

@@ -105,7 +105,10 @@ class MaskableModel(BaseModel):
         return copy
 
     def __getstate__(self) -> dict[Any, Any]:
-        return super().__getstate__() | ({"masks": masks} if (masks := self.masks) else {})
+        state = super().__getstate__()
+        if masks := self.masks:
+            return state | {"masks": masks}
+        return state
 
     def __setstate__(self, state: dict[Any, Any]) -> None:
         super().__setstate__(state)

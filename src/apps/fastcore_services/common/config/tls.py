@@ -70,14 +70,16 @@ class Tls(Section):
 
         Raises OSError if a file is unreadable, and ValueError if it is blank or too large.
         """
+        if self.ca_file is None:
+            client_certificates = "off"
+        elif self.requires_client_certificate():
+            client_certificates = "required"
+        else:
+            client_certificates = "optional"
         return {
             "certificates": [(read(item.file), read(item.key)) for item in self.all_certificates()],
             "minimum_version": self.minimum_version,
-            "client_certificates": "off"
-            if self.ca_file is None
-            else "required"
-            if self.requires_client_certificate()
-            else "optional",
+            "client_certificates": client_certificates,
             "client_ca_certs": None if self.ca_file is None else read(self.ca_file),
         }
 

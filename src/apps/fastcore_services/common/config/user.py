@@ -28,7 +28,9 @@ def account_of(data: Mapping[str, Any]) -> Account | None:
     group = data.get("group")
     if user is None and group is not None:
         raise ValueError("group requires user")
-    return None if user is None else Account.look_up(str(user), None if group is None else str(group))
+    if user is None:
+        return None
+    return Account.look_up(str(user), None if group is None else str(group))
 
 
 def worker_account(prefix: str, file: str | None, flags: Mapping[KeyPath, tuple[str, Any]] | None) -> Account | None:

@@ -10,7 +10,7 @@ composed tree, so it enforces the limits before it builds the data, and it does 
 
 import contextlib
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -266,7 +266,14 @@ class _Reader:
         pending = [(value, source, target)]
         while pending:
             value, source, target = pending.pop()
-            for key in value if isinstance(value, dict) else range(len(value)) if isinstance(value, list) else ():
+            keys: Iterable[Any]
+            if isinstance(value, dict):
+                keys = value
+            elif isinstance(value, list):
+                keys = range(len(value))
+            else:
+                continue
+            for key in keys:
                 if position := self.document.positions.get((*source, key)):
                     self.document.positions[(*target, key)] = position
                     pending.append((value[key], (*source, key), (*target, key)))

@@ -93,10 +93,12 @@ def _responder(endpoint: Endpoint) -> Handler:
 
 def _check_body(endpoint: Endpoint, req: falcon.Request) -> None:
     # Browsers send Origin with every POST. Even without it, a form has a Content-Type, and cannot carry a bearer token.
-    may_be_form = (req.content_type or req.content_length) and not (req.auth or "").lower().startswith("bearer ")
+    has_bearer_token = (req.auth or "").lower().startswith("bearer ")
+    may_be_form = (req.content_type or req.content_length) and not has_bearer_token
     may_be_forged = endpoint.method == "POST" and (may_be_form or req.get_header("Origin") is not None)
     needs_type = (endpoint.body is not None or may_be_forged) and ANY_TYPE not in endpoint.body_types
-    if needs_type and (req.content_type or "").partition(";")[0].strip().lower() not in endpoint.body_types:
+    media_type = (req.content_type or "").partition(";")[0].strip().lower()
+    if needs_type and media_type not in endpoint.body_types:
         raise falcon.HTTPUnsupportedMediaType(
             description=f"the request must have Content-Type: {' or '.join(endpoint.body_types)}"
         )
@@ -166,32 +168,43 @@ def _is_schema(kind: Any) -> bool:
     return kind is None or isinstance(kind, dict)
 
 
-def _operation(endpoint: Endpoint, security: list[Any], *, single: bool) -> dict[str, Any]:
-    name = "_".join(re.findall(r"\w+", endpoint.path)) or "page"
+def _parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
     parameters: list[dict[str, Any]] = [
         {"name": name, "in": "path", "required": True, "schema": {"type": "string", "minLength": 1}}
         for name in _PATH_PARAMETER.findall(endpoint.path)
     ]
     for place, declared in (("query", endpoint.query), ("header", endpoint.headers)):
         for key, (text, kind, default, required) in declared.items():
-            schema = msgspec.json.schema(kind) | ({} if default is None else {"default": default})
+            schema = msgspec.json.schema(kind)
+            if default is not None:
+                schema["default"] = default
             parameters.append({"name": key, "in": place, "description": text, "required": required, "schema": schema})
+    return parameters
+
+
+def _responses(endpoint: Endpoint) -> dict[str, Any]:
     content = {"content": {kind: {"schema": endpoint.schema} for kind in endpoint.media_type.split(",")}}
     problem = {"content": {"application/problem+json": {"schema": {"$ref": "#/components/schemas/Problem"}}}}
+    responses: dict[str, Any] = {}
+    for status, text in endpoint.responses.items():
+        responses[str(status)] = {"description": text}
+        if status != 204:
+            responses[str(status)] |= content
+    for status, text in endpoint.errors.items():
+        responses[str(status)] = {"description": text, **problem}
+    responses["default"] = {"description": "an error (RFC 9457)", **problem}
+    return responses
+
+
+def _operation(endpoint: Endpoint, security: list[Any], *, single: bool) -> dict[str, Any]:
+    name = "_".join(re.findall(r"\w+", endpoint.path)) or "page"
     operation: dict[str, Any] = {
         "summary": endpoint.summary,
         "operationId": name if single else f"{endpoint.method.lower()}_{name}",
         "security": security if endpoint.needs_token else [],
-        "responses": {
-            **{
-                str(status): {"description": text} | ({} if status == 204 else content)
-                for status, text in endpoint.responses.items()
-            },
-            **{str(status): {"description": text, **problem} for status, text in endpoint.errors.items()},
-            "default": {"description": "an error (RFC 9457)", **problem},
-        },
+        "responses": _responses(endpoint),
     }
-    if parameters:
+    if parameters := _parameters(endpoint):
         operation["parameters"] = parameters
     if endpoint.body is not None:
         content = {media_type: {"schema": endpoint.body} for media_type in endpoint.body_types}

@@ -23,7 +23,9 @@ LEEWAY_MAX = 300_000
 
 def _accepted_values(value: Any) -> Any:
     """Convert a `required_claims` entry to a sequence of accepted values. None becomes (), meaning any value."""
-    return () if value is None else value if isinstance(value, list | tuple) else (value,)
+    if value is None:
+        return ()
+    return value if isinstance(value, list | tuple) else (value,)
 
 
 Claim = Annotated[str, Field(min_length=1, max_length=256, pattern=r"^[^\x00-\x1f]*$")]

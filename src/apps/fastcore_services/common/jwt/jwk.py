@@ -113,7 +113,9 @@ def _from_jwk(raw: Any, allowed: tuple[str, ...]) -> Key:
     if not isinstance(kid, str | None) or len(kid or "") > KID_MAX:
         raise ValueError(f"the key ID (`kid`) must be a string of at most {KID_MAX} characters")
     operations = raw.get("key_ops", ["verify"])
-    if raw.get("use", "sig") != "sig" or "verify" not in (operations if isinstance(operations, list) else [operations]):
+    if not isinstance(operations, list):
+        operations = [operations]
+    if raw.get("use", "sig") != "sig" or "verify" not in operations:
         raise ValueError("the key is not for signatures, according to its `use` or `key_ops`")
     if alg is not None and alg not in allowed:
         raise ValueError(f"algorithm {alg!r} is not accepted: a key in a JWK Set must use one of {', '.join(allowed)}")
@@ -127,7 +129,10 @@ def _from_jwk(raw: Any, allowed: tuple[str, ...]) -> Key:
         raise ValueError(f"invalid {kty} key ({error})") from None
     usable = [name for name in supported_algorithms(public) if name in allowed]
     if alg is None:
-        alg = "RS256" if "RS256" in usable else usable[0] if len(usable) == 1 else None
+        if "RS256" in usable:
+            alg = "RS256"
+        elif len(usable) == 1:
+            alg = usable[0]
     if alg not in usable:
         raise ValueError(
             "cannot choose a signature algorithm for the key: `alg` must name an algorithm that fits the key's type "

@@ -66,7 +66,12 @@ class Forwarder:
                 retry_after=1,
             )
         is_read = req.method in ("GET", "HEAD")
-        seconds = WRITE_SECONDS if not is_read else STATUS_SECONDS if target == "/status" else READ_SECONDS
+        if not is_read:
+            seconds = WRITE_SECONDS
+        elif target == "/status":
+            seconds = STATUS_SECONDS
+        else:
+            seconds = READ_SECONDS
         subject = f"{self._name} at {self._instance.url}"
         caution = "" if is_read else "; check whether the change was made before you repeat it"
         try:
@@ -150,9 +155,11 @@ class Forwarder:
             # The instance's parameters are dropped, because a browser would use a second type that follows them.
             resp.content_type = f"{media_type}; charset=utf-8"
         for name in RESPONSE_HEADERS:
-            if (value := response.joined(name)) and _is_header_safe(value):
+            value = response.joined(name)
+            if value and _is_header_safe(value):
                 resp.set_header(name, value)
-        if (link := _NEXT_LINK.fullmatch(response.joined("Link"))) and _is_header_safe(link[1]):
+        link = _NEXT_LINK.fullmatch(response.joined("Link"))
+        if link and _is_header_safe(link[1]):
             resp.set_header("Link", f"<{self._prefix}{link[1]}>; rel=next")
 
 

@@ -123,9 +123,8 @@ class AuthService:
         self._hasher = PasswordHasher()
         memory = settings.auth.memory
         self.verified = _open_cache(region, "gateway.auth.verified", memory, block=BLOCK_BYTES)
-        self.refused = _open_cache(
-            region, "gateway.auth.refused", max(memory // NEGATIVE_CACHE_DIVISOR, 1 << 18), tag_slots=1
-        )
+        refused_memory = max(memory // NEGATIVE_CACHE_DIVISOR, 1 << 18)
+        self.refused = _open_cache(region, "gateway.auth.refused", refused_memory, tag_slots=1)
         self.revocations = Revocations(
             _open_cache(region, "gateway.auth.revoked", MEMORY, tag_slots=1, shards=1),
             _open_cache(region, "gateway.auth.revoked.index", INDEX_MEMORY, tag_slots=1, shards=1),
@@ -134,7 +133,11 @@ class AuthService:
         default = DefaultRevocationFile()
         self.has_revocation_file = bool(path) or settings.redis is None
         """Whether the file is complete. Otherwise Redis is, and an existing default file only adds to it."""
-        self._file = RevocationFile(path) if path else default if settings.redis is None or default.exists() else None
+        self._file: RevocationFile | None = None
+        if path:
+            self._file = RevocationFile(path)
+        elif settings.redis is None or default.exists():
+            self._file = default
         self.on_revoke: Callable[[RevocationRecord], object] = bool
         """Called with each revocation that is requested from this worker."""
         self._load_revocations()
@@ -239,9 +242,8 @@ class AuthService:
         source = credential(number, name, provider, demands)
         if jwt := provider.jwt:
             is_costly = bool(remote or jwt.jwks_file) or any(key.alg in jwk.PUBLIC for key in jwt.keys)
-            source = replace(
-                source, verify=results.verify, is_costly=is_costly, key_set=key_set.value if key_set else None
-            )
+            key_set_version = key_set.value if key_set else None
+            source = replace(source, verify=results.verify, is_costly=is_costly, key_set=key_set_version)
         return ProviderState(number, name, provider, demands, verifier, remote, key_set, source, results, permits)
 
     # --- Route table ---
@@ -263,10 +265,9 @@ class AuthService:
         for name, state in self._providers.items():
             entry: dict[str, Any] = {"name": name, "kind": kind_of(state.provider)}
             if remote := state.remote:
+                keys = remote.current.keys if remote.current else ()
                 entry |= {
-                    "keys": [
-                        {"kid": key.kid, "alg": key.alg} for key in (remote.current.keys if remote.current else ())
-                    ],
+                    "keys": [{"kid": key.kid, "alg": key.alg} for key in keys],
                     "fetches": remote.fetches,
                     "failures": remote.failures,
                     "error": remote.error,
@@ -293,8 +294,10 @@ class AuthService:
         if token:
             mark = token_tag(token.encode())
             seconds = seconds or self._time_left(token.encode(), now)
+        elif jti:
+            mark = tag("jti", provider or ALL_PROVIDERS, jti)
         else:
-            mark = tag("jti" if jti else "sub", provider or ALL_PROVIDERS, jti or sub)
+            mark = tag("sub", provider or ALL_PROVIDERS, sub)
         seconds = min(seconds or DEFAULT_REVOCATION_SECONDS, MAX_REVOCATION_SECONDS)
         self.revocations.add(mark, seconds, now)
         self.verified.invalidate_tag(mark)
@@ -466,16 +469,23 @@ def kind_of(provider: Provider) -> str:
 
 def demands_of(settings: Gateway) -> Demands:
     """Collect the scopes, claim rules and claims that the routes use. Their order does not depend on the routes'."""
-    routes = [(route, route.auth) for route in settings.routes if route.auth]
-    scopes = sorted({scope for _, auth in routes for scope in auth.scopes})
-    rules = {repr(rule): rule for _, auth in routes for rule in auth.claims.items()}
-    return Demands(
-        {scope: bit for bit, scope in enumerate(scopes)},
-        {key: (bit, *rules[key]) for bit, key in enumerate(sorted(rules), len(scopes))},
-        tuple(sorted({claim for route, _ in routes for claim in claims_read(settings, route)})),
-        tuple(sorted(settings.plans)),
-        any(route.cache and route.cache.per_user for route, _ in routes),
-    )
+    scopes: set[str] = set()
+    rules = {}
+    claims: set[str] = set()
+    caches_per_user = False
+    for route in settings.routes:
+        if not route.auth:
+            continue
+        scopes.update(route.auth.scopes)
+        for rule in route.auth.claims.items():
+            rules[repr(rule)] = rule
+        claims.update(claims_read(settings, route))
+        if route.cache and route.cache.per_user:
+            caches_per_user = True
+    # Each scope and each rule has one bit. The bits of the rules follow those of the scopes.
+    scope_bits = {scope: bit for bit, scope in enumerate(sorted(scopes))}
+    rule_bits = {key: (bit, *rules[key]) for bit, key in enumerate(sorted(rules), len(scopes))}
+    return Demands(scope_bits, rule_bits, tuple(sorted(claims)), tuple(sorted(settings.plans)), caches_per_user)
 
 
 def with_bearer_keys(sources: list[Credential]) -> tuple[Credential, ...]:

@@ -148,11 +148,12 @@ def _encode(line: RevocationRecord) -> bytes:
 def not_covered(lines: Iterable[RevocationRecord], saved: list[RevocationRecord]) -> list[RevocationRecord]:
     """Return the `lines` that revoke more, or for longer, than `saved`, which has one record per revoked item."""
     by_mark = {line.mark: line for line in saved}
-    return [
-        line
-        for line in lines
-        if (old := by_mark.get(line.mark)) is None or old.at < line.at or old.until + EXPIRY_SLACK_SECONDS < line.until
-    ]
+    uncovered = []
+    for line in lines:
+        old = by_mark.get(line.mark)
+        if old is None or old.at < line.at or old.until + EXPIRY_SLACK_SECONDS < line.until:
+            uncovered.append(line)
+    return uncovered
 
 
 def unexpired(lines: Iterable[RevocationRecord], now: float) -> list[RevocationRecord]:

@@ -165,7 +165,11 @@ class Provider(Section):
             return "sub", *self.forward_auth.response_headers, *self.headers.values()
         if self.has_consumers:
             return CONSUMER_CLAIMS
-        return ("sub", "scope") if self.api_keys else ("sub",) if self.basic else ()
+        if self.api_keys:
+            return "sub", "scope"
+        if self.basic:
+            return ("sub",)
+        return ()
 
     @property
     def upstream_headers(self) -> tuple[str, ...]:

@@ -66,15 +66,17 @@ class ForwardAuth(Section):
     @property
     def login_prefix(self) -> str:
         """The Location for clients that must log in, up to the return address. It is empty without `login_url`."""
-        return (
-            f"{self.login_url}{'&' if '?' in self.login_url else '?'}{self.return_parameter}=" if self.login_url else ""
-        )
+        if not self.login_url:
+            return ""
+        separator = "&" if "?" in self.login_url else "?"
+        return f"{self.login_url}{separator}{self.return_parameter}="
 
     def upstream(self) -> dict[str, object]:
         """Return the settings of the upstream through which the service is reached."""
         parts = split_url(self.url)
         secure = parts.scheme == "https"
-        address = parts.netloc if parts.port else f"{parts.netloc.rstrip(':')}:{443 if secure else 80}"
+        default_port = 443 if secure else 80
+        address = parts.netloc if parts.port else f"{parts.netloc.rstrip(':')}:{default_port}"
         return {"targets": [address], "tls": {"ca_file": self.ca_file} if secure else None}
 
 

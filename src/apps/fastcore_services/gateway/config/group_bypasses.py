@@ -138,9 +138,16 @@ def _exposes(other: _Rule, own: _Rule, protected: Sequence[Route], aliases: Mapp
 
 
 def _servers(routes: Sequence[Route], aliases: Mapping[str, set[str]]) -> set[str]:
-    names = {name for route in routes for name in upstreams_of(route)}
-    names.update(route.mirror.upstream for route in routes if route.mirror)
-    return {alias for name in names for alias in aliases[name]}
+    """Return the upstreams that `routes` use, and all their aliases."""
+    names: set[str] = set()
+    for route in routes:
+        names.update(upstreams_of(route))
+        if route.mirror:
+            names.add(route.mirror.upstream)
+    servers = set()
+    for name in names:
+        servers |= aliases[name]
+    return servers
 
 
 def _files(routes: Iterable[Route]) -> Iterator[Path]:

@@ -218,12 +218,17 @@ def _under_prefix(prefix: str, key: str, value: str) -> str:
 
 
 def _is_within(key: str, inner: Any, outer: Any) -> bool:
+    """Return whether a route's condition `inner` stays within its group's condition `outer`."""
     if isinstance(inner, dict) and isinstance(outer, dict):
         return all(inner[name] == outer[name] for name in inner.keys() & outer.keys())
-    if not isinstance(inner := listed(inner), list) or not isinstance(outer := listed(outer), list):
+    inner = listed(inner)
+    outer = listed(outer)
+    if not isinstance(inner, list) or not isinstance(outer, list):
         return True  # Validation reports it.
     if key == "host":
-        return all(any(fnmatchcase(str(own).lower(), str(other).lower()) for other in outer) for own in inner)
+        patterns = [str(pattern).lower() for pattern in outer]
+        hosts = [str(host).lower() for host in inner]
+        return all(any(fnmatchcase(host, pattern) for pattern in patterns) for host in hosts)
     return all(own in outer or (own == "HEAD" and "GET" in outer) for own in inner)
 
 

@@ -29,11 +29,15 @@ def check_header_policies(settings: Gateway) -> Iterator[Finding]:
     reads = list(_shared_reads(settings))
     for index, route in enumerate(settings.routes):
         for key, header in _route_reads(route, settings):
-            reads.append((at := ("routes", index, *key), header))
-            providers = setters.get(folded := fold_header_name(header))
-            if providers and (problem := _identity_problem(route, key, header, providers)):
+            at = ("routes", index, *key)
+            reads.append((at, header))
+            folded = fold_header_name(header)
+            providers = setters.get(folded, set())
+            problem = _identity_problem(route, key, header, providers) if providers else None
+            if problem:
                 message = f"{header} is set by the auth provider {min(providers)!r}, {problem}"
-                yield at, Inapplicable(message) if key[1:2] in (("set",), ("add",), ("default",)) else message
+                is_transform = len(key) > 1 and key[1] in ("set", "add", "default")
+                yield at, Inapplicable(message) if is_transform else message
             elif folded == "authorization" and key[0] != "headers" and _replaces_authorization(route, settings):
                 yield at, "this route's auth provider replaces Authorization, so a policy must not read the client's"
     for at, header in reads:

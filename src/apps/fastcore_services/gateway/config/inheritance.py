@@ -65,20 +65,25 @@ class Policies:
         """Remove the inherited policies that make no sense for a route. `own` is the route as it is written."""
         values = self.values
         unused = set()
-        hooks, cache = (value if isinstance(value := values.get(key), dict) else {} for key in ("hooks", "cache"))
+        hooks = _mapping(values.get("hooks"))
+        cache = _mapping(values.get("cache"))
         if "static" in values and not hooks.get("on_request"):
             unused.add("hooks")
         if not values.keys() & {"upstream", "split"}:
             unused |= set(UPSTREAM_ONLY_KEYS)
             if "static" in values:
                 # A request hook may control access, so a route with files has to switch it off explicitly.
-                unused -= {"compress", "hooks"} if hooks.get("on_request") else {"compress"}
+                unused.discard("compress")
+                if hooks.get("on_request"):
+                    unused.discard("hooks")
             elif hooks.get("on_request"):
                 unused -= set(REQUEST_HOOK_KEYS)
                 self._drop_response_hook(own)
-        if "response_json" in values or hooks.get("on_response") or (cache.get("per_user") and "auth" not in values):
+        edits_responses = "response_json" in values or hooks.get("on_response")
+        lacks_user = cache.get("per_user") and "auth" not in values
+        if edits_responses or lacks_user:
             unused.add("cache")
-        self.drop(*unused - own.keys())
+        self.drop(*(unused - own.keys()))
 
     def _drop_response_hook(self, own: dict[str, Any]) -> None:
         written = own["hooks"] if isinstance(own.get("hooks"), dict) else {}
@@ -134,28 +139,44 @@ def _without_same_names(
     """Remove the inherited transforms of each name that `inner` has. A null value only removes the inherited one."""
 
     def names(transforms: dict[str, Any]) -> set[str]:
-        groups = (group for group in map(listed, transforms.values()) if isinstance(group, dict | list))
-        return {fold(str(name)) for group in groups for name in group}
+        found: set[str] = set()
+        for group in map(listed, transforms.values()):
+            if isinstance(group, dict | list):
+                found.update(fold(str(name)) for name in group)
+        return found
 
     def kept(group: Any, is_kept: Any) -> Any:
-        if isinstance(group := listed(group), dict):
+        group = listed(group)
+        if isinstance(group, dict):
             return {name: value for name, value in group.items() if is_kept(fold(name), value)}
-        return [name for name in group if is_kept(fold(str(name)), name)] if isinstance(group, list) else group
+        if isinstance(group, list):
+            return [name for name in group if is_kept(fold(str(name)), name)]
+        return group
 
     inherited = names(outer)
     own = names(inner)
-    return (
-        {action: kept(group, lambda name, _: name not in own) for action, group in outer.items()},
-        {
-            action: kept(group, lambda name, value: value is not None or name not in inherited)
-            for action, group in inner.items()
-            if group != []
-        },
-    )
+
+    def is_not_replaced(name: str, _: Any) -> bool:
+        return name not in own
+
+    def is_not_removal(name: str, value: Any) -> bool:
+        return value is not None or name not in inherited
+
+    kept_outer = {action: kept(group, is_not_replaced) for action, group in outer.items()}
+    kept_inner = {action: kept(group, is_not_removal) for action, group in inner.items() if group != []}
+    return kept_outer, kept_inner
+
+
+def _mapping(value: Any) -> dict[str, Any]:
+    return value if isinstance(value, dict) else {}
 
 
 def _boolean(value: Any) -> Any:
-    return flag if isinstance(value, Expanded) and isinstance(flag := plain_scalar(value), bool) else value
+    """Return the boolean that an expanded `${...}` reference spells, or else `value` unchanged."""
+    if not isinstance(value, Expanded):
+        return value
+    scalar = plain_scalar(value)
+    return scalar if isinstance(scalar, bool) else value
 
 
 @functools.cache

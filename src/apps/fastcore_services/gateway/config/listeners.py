@@ -73,7 +73,10 @@ def schemes_by_listener(settings: "Gateway") -> set[tuple[str | None, str]]:
     """Return each (listener name, scheme) with which a request can arrive."""
     pairs = {(listener.name, "https" if listener.behind_tls else "http") for listener in settings.listen}
     pairs |= {(listener.name, "https") for listener in settings.tls.listen}
-    return {(name, scheme) for name, _ in pairs for scheme in ("http", "https")} if settings.trusted_proxies else pairs
+    if settings.trusted_proxies:  # A trusted proxy can report either scheme.
+        for name, _ in list(pairs):
+            pairs |= {(name, "http"), (name, "https")}
+    return pairs
 
 
 def check_listeners(settings: "Gateway") -> Iterator[Finding]:

@@ -47,10 +47,12 @@ def _located_findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> It
         return
 
     def located(at: Path, text: str) -> str:
-        if len(at) > 2 and at[0] == "routes" and tree.is_inherited(at) and not text.startswith("unknown"):
-            if at[1] in tree.remainders:
-                return f"{text} (it applies to the rest of the prefix of {tree.describe_route(int(at[1]))})"
-            text += f" (inherited by routes[{at[1]}], which can switch it off with `{at[2]}: false`)"
+        is_route_key = len(at) > 2 and at[0] == "routes"
+        if is_route_key and tree.is_inherited(at) and not text.startswith("unknown"):
+            _, index, key, *_ = at
+            if index in tree.remainders:
+                return f"{text} (it applies to the rest of the prefix of {tree.describe_route(int(index))})"
+            text += f" (inherited by routes[{index}], which can switch it off with `{key}: false`)"
         return re.sub(r"routes\[(\d+)\]", lambda found: tree.describe_route(int(found[1])), text)
 
     def warn(at: Path, text: str) -> None:
@@ -58,11 +60,15 @@ def _located_findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> It
 
     reported = set()
     for at, text in _findings(loaded, environ, tree, warn):
-        is_ignored = isinstance(text, validation.Inapplicable) and tree.is_inherited(at)
-        if not is_ignored and (written := (tree.written_path(at), text)) not in reported:
+        if isinstance(text, validation.Inapplicable) and tree.is_inherited(at):
+            continue
+        written = (tree.written_path(at), text)
+        if written not in reported:
             reported.add(written)
             yield at, located(at, text)
-    if loaded.settings and not reported:
+    if not loaded.settings:
+        return
+    if not reported:
         for group, index in find_bypasses(tree.protected, loaded.settings):
             text = (
                 f"{tree.describe_route(index)} can take requests under this group's prefix without the group's access "
@@ -70,7 +76,7 @@ def _located_findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> It
             )
             loaded.add_problems([loaded.written_problem(group.at, text)])
     # Timeouts that are meant for all routes must not end quiet gRPC streams, to which only stated ones apply.
-    for index, route in enumerate(loaded.settings.routes if loaded.settings else ()):
+    for index, route in enumerate(loaded.settings.routes):
         for name in list(route.timeouts.model_fields_set):
             if tree.written_path(("routes", index, "timeouts", name))[0] == "defaults":
                 route.timeouts.model_fields_set.remove(name)
@@ -194,9 +200,12 @@ def _valid_sections(kind: type[Kind], items: Iterable[tuple[Any, Any]]) -> dict[
 def _valid_addresses(data: Mapping[str, Any]) -> tuple[tuple[Address, ...], Address | None]:
     defaults = Gateway()
     raw = data.get("listen")
-    listen = [address for text in _as_list(listed(raw)) if (address := _address(text))]
+    if raw is None:
+        listen = [defaults.listen[0].address]
+    else:
+        listen = list(filter(None, map(_address, _as_list(listed(raw)))))
     control = _address(data["control"]) if "control" in data else defaults.control
-    return tuple(listen) if raw is not None else (defaults.listen[0].address,), control
+    return tuple(listen), control
 
 
 def _address(value: Any) -> Address | None:

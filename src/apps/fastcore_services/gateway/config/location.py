@@ -29,7 +29,9 @@ class LocationRule(Section):
 
 
 def _expand(value: Any) -> Any:
-    return [] if value is True else [value] if isinstance(value, dict) else value
+    if value is True:
+        return []
+    return [value] if isinstance(value, dict) else value
 
 
 LocationRules = Annotated[

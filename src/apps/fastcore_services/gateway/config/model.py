@@ -268,8 +268,13 @@ class Rewrite(Section):
     def path_parts(self) -> list[Part]:
         """Return the parts of the upstream path, or none if it is unchanged. A "tail" is the path without a prefix."""
         if self.path is not None:
-            texts = enumerate(re.split(r"\{([^{}]*?)\*?\}", self.path))
-            return [Part("param" if position % 2 else "literal", text) for position, text in texts if text]
+            # The pieces alternate between literal text and the name of a `{parameter}`.
+            pieces = re.split(r"\{([^{}]*?)\*?\}", self.path)
+            parts = []
+            for position, text in enumerate(pieces):
+                if text:
+                    parts.append(Part("param" if position % 2 else "literal", text))
+            return parts
         if self.strip_prefix is None and self.add_prefix is None:
             return []
         tail = Part("tail", self.strip_prefix or "")

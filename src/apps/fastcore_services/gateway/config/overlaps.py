@@ -24,11 +24,14 @@ def find_overlaps(
     An open route whose paths all lie within the protected one, or that is only for OPTIONS, is a deliberate exception.
     `aliases` is the result of `find_aliases`.
     """
-    backends = {
-        index: {alias for name in upstreams_of(route) for alias in aliases.get(name, [name])}
-        for index, route in routes.items()
-    }
-    guarded = {backend for index in protected for backend in backends[index]}
+    backends: dict[int, set[str]] = {}
+    guarded: set[str] = set()
+    for index, route in routes.items():
+        backends[index] = set()
+        for name in upstreams_of(route):
+            backends[index].update(aliases.get(name, [name]))
+        if index in protected:
+            guarded |= backends[index]
     paths = {index: RoutePaths(route) for index, route in routes.items() if backends[index] & guarded}
     # Routes overlap only if the literal prefix of one starts with that of the other, so most pairs are never compared.
     at = defaultdict[object, list[int]](list)
@@ -43,7 +46,8 @@ def find_overlaps(
         own = paths[index]
         candidates = []
         for backend in sorted(backends[index]):
-            candidates += [other for prefix in own.prefixes for other in at[backend, prefix]]
+            for prefix in own.prefixes:
+                candidates += at[backend, prefix]
             if not own.route.path:
                 candidates += below[backend, own.prefixes[-1]]
         for other in dict.fromkeys(candidates):
@@ -52,23 +56,30 @@ def find_overlaps(
                 break
 
 
+def _common_hosts(first: Route, second: Route) -> list[str]:
+    """Return the host patterns of either route that the other route also matches."""
+    hosts = []
+    for one, other in product(first.host or ("*",), second.host or ("*",)):
+        for host, pattern in ((one, other), (other, one)):
+            if host == pattern or (pattern.startswith("*") and fnmatchcase(host, pattern)):
+                hosts.append(host)
+    return hosts
+
+
 def _find_request(own: RoutePaths, other: RoutePaths, other_index: int, router: Router) -> str | None:
+    """Describe a request that matches the protected route `own` but is routed to `other`, if there is one."""
     if not (own.literal.startswith(other.literal) or other.literal.startswith(own.literal)):
         return None
     first = own.route
     second = other.route
     if second.priority < first.priority or not other.may_enter(own):
         return None
-    hosts = [
-        a
-        for pair in product(first.host or ("*",), second.host or ("*",))
-        for a, b in (pair, pair[::-1])
-        if a == b or (b[0] == "*" and fnmatchcase(a, b))
-    ]
+    hosts = _common_hosts(first, second)
     if not hosts or own.encloses(other):
         return None
     # Where both routes have a condition, the request meets that of the protected one. The router checks the other.
-    methods = [method for method in first.methods or second.methods or ("GET",) if method != "OPTIONS"]
+    accepted = first.methods or second.methods or ("GET",)
+    methods = [method for method in accepted if method != "OPTIONS"]
     headers = sample_values(second.headers | first.headers)
     query = urlencode(sample_values(second.query | first.query))
     scheme = first.scheme or second.scheme or "http"
@@ -79,5 +90,6 @@ def _find_request(own: RoutePaths, other: RoutePaths, other_index: int, router: 
             # The values of conditions can be secrets.
             conditions = ", ".join(second.headers | second.query)
             url = path if host == "*" else f"{scheme}://{name}{path}"
-            return f"{method} {url}" + (f" (depending on {conditions})" if conditions else "")
+            note = f" (depending on {conditions})" if conditions else ""
+            return f"{method} {url}{note}"
     return None

@@ -96,17 +96,24 @@ def respell_regex(pattern: str) -> str:
 
 
 def _respell_branch(items: list[str]) -> str:
+    """Rewrite one alternative of a pattern that was written for a search, so that it matches whole paths."""
     text = "".join(items)
-    if re.fullmatch(r"(?:[\w/-]|\\\W)+", text) and ("/\\." in text or text.endswith("/")) and text != "/":
+    is_literal = re.fullmatch(r"(?:[\w/-]|\\\W)+", text)
+    if is_literal and text != "/" and ("/\\." in text or text.endswith("/")):
         return f".*{text}.*"  # The name of a directory or a hidden file.
     has_start = items[0] in ("^", r"\A")
     has_end = items[-1] in ("$", r"\z")
-    first, following, *_ = *items[has_start:], "", ""
-    lacks_slash = following not in ("?", "*", "{") and not re.search(r"/|(?<![\\[])\.|\[\^|\\[SWDx]|[?*|]\)", first)
+    body = items[1:] if has_start else items
+    first = body[0] if body else ""
+    is_first_optional = len(body) > 1 and body[1] in ("?", "*", "{")
+    may_match_slash = re.search(r"/|(?<![\\[])\.|\[\^|\\[SWDx]|[?*|]\)", first)
+    lacks_slash = not is_first_optional and not may_match_slash
+    is_bare_suffix = has_end and not has_start and not re.search(r"\.[*+]", text)
     if lacks_slash and has_start:
-        text = "^/" + "".join(items[1:])
-    elif lacks_slash or (has_end and not has_start and not re.search(r"\.[*+]", text)):
+        text = "^/" + "".join(body)
+    elif lacks_slash or is_bare_suffix:
         text = ".*" + text
-    if (has_start or lacks_slash) and not has_end and not re.search(r"(?<!\\)\.[*+][)?|$]*$", text):
+    is_end_covered = has_end or re.search(r"(?<!\\)\.[*+][)?|$]*$", text)
+    if (has_start or lacks_slash) and not is_end_covered:
         text += ".*"
     return text

@@ -87,8 +87,12 @@ def check_forward_auth_routes(settings: Gateway) -> Iterator[Finding]:
             continue
         if route.auth.scopes:
             yield (*at, "scopes"), "scopes cannot be combined with forward_auth, which grants none"
-        by_user = (route.cache and route.cache.per_user) or (route.split and route.split.by == "user")
-        if (by_user or user_limits.intersection(route.rate_limits)) and not services[last].subject_header:
+        by_user = (
+            (route.cache and route.cache.per_user)
+            or (route.split and route.split.by == "user")
+            or user_limits.intersection(route.rate_limits)
+        )
+        if by_user and not services[last].subject_header:
             yield at, f"this route distinguishes users, so the provider {last!r} must set forward_auth.subject"
 
 

@@ -48,17 +48,22 @@ def find_shadows(routes: Mapping[int, Route], router: Router, settings: Gateway 
     pairs = sorted(schemes_by_listener(settings), key=str) if settings else []
     for index, route in routes.items():
         winners = []
-        own = [pair for pair in pairs if _accepts(route, *pair)] or itertools.product(
-            route.listeners or (None,), (route.scheme,) if route.scheme else ("http", "https")
-        )
-        for winner in (found for pair in own for found in match_samples(route, router, *pair)):
+        arrivals = [pair for pair in pairs if _accepts(route, *pair)]
+        if not arrivals:
+            schemes = (route.scheme,) if route.scheme else ("http", "https")
+            arrivals = list(itertools.product(route.listeners or (None,), schemes))
+        matches = (match_samples(route, router, listener, scheme) for listener, scheme in arrivals)
+        for winner in itertools.chain.from_iterable(matches):
             if winner is None or not _hides(routes[winner], route):
                 break
             winners.append(winner)
         else:
             yield Shadow(index, frozenset(winners), complete=True)
             continue
-        if winners and route.path is not None and (routes[winners[0]].template or routes[winners[0]].regex):
+        if not winners or route.path is None:
+            continue
+        first_winner = routes[winners[0]]
+        if first_winner.template or first_winner.regex:
             yield Shadow(index, frozenset(winners[:1]), complete=False)
 
 

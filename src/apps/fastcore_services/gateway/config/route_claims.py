@@ -18,12 +18,20 @@ def plans_of(settings: Gateway, route: Route) -> Iterable[Plan]:
 
 def claims_read(settings: Gateway, route: Route) -> set[str]:
     """Return the claims whose values the route's templates and rate limits use."""
-    transforms = filter(None, (route.request_headers, route.request_query, route.response_headers))
-    parts = [part for each in transforms for edit in each.edits() for part in edit.value]
-    parts += parse_template(route.redirect.to) if route.redirect else ()
-    limits = {*route.rate_limits, *(name for plan in plans_of(settings, route) for name in plan.rate_limits)}
-    keys = (source.partition(":") for _, source in _limit_sources(settings, limits))
-    return {part.text for part in parts if part.kind == "claim"} | {name for kind, _, name in keys if kind == "claim"}
+    parts = list(parse_template(route.redirect.to)) if route.redirect else []
+    for transforms in (route.request_headers, route.request_query, route.response_headers):
+        if transforms:
+            for edit in transforms.edits():
+                parts += edit.value
+    claims = {part.text for part in parts if part.kind == "claim"}
+    limits = set(route.rate_limits)
+    for plan in plans_of(settings, route):
+        limits.update(plan.rate_limits)
+    for _, source in _limit_sources(settings, limits):
+        kind, _, name = source.partition(":")
+        if kind == "claim":
+            claims.add(name)
+    return claims
 
 
 def check_route_claims(settings: Gateway) -> Iterator[Finding]:
@@ -37,22 +45,25 @@ def check_route_claims(settings: Gateway) -> Iterator[Finding]:
         if route.auth is None:
             for name, source in _limit_sources(settings, route.rate_limits):
                 if source == "user" or source.startswith("claim:"):
-                    yield (
-                        (*at, "rate_limits"),
-                        Inapplicable(f"{name} counts by {source}, which requires `auth` on this route"),
-                    )
+                    message = f"{name} counts by {source}, which requires `auth` on this route"
+                    yield (*at, "rate_limits"), Inapplicable(message)
             continue
         if route.auth.claims and not route.auth.required:
             yield (*at, "auth", "claims"), "claims cannot be combined with `required: false`, which admits everyone"
-        if any(len({*route.rate_limits, *plan.rate_limits}) > LIMITS_MAX for plan in plans_of(settings, route)):
+        plans = plans_of(settings, route)
+        if any(len({*route.rate_limits, *plan.rate_limits}) > LIMITS_MAX for plan in plans):
             yield at, f"this route and a plan must have at most {LIMITS_MAX} rate limits together"
-        for plan in route.auth.claims.get("plan", ()) if plans_of(settings, route) else ():
-            if len(route.auth.providers) == 1 and plan not in settings.plans:
-                yield (*at, "auth", "claims", "plan"), f"unknown plan {plan!r}"
-        offered = [each.claims for name in route.auth.providers if (each := settings.auth.providers.get(name))]
+        if plans and len(route.auth.providers) == 1:
+            for plan in route.auth.claims.get("plan", ()):
+                if plan not in settings.plans:
+                    yield (*at, "auth", "claims", "plan"), f"unknown plan {plan!r}"
+        providers = settings.auth.providers
+        offered = [providers[name].claims for name in route.auth.providers if name in providers]
+        # A provider with no list of claims can have any claim.
         if offered and all(offered):
-            known = {claim for claims in offered for claim in claims}
-            for claim in sorted({*route.auth.claims, *claims_read(settings, route)} - known):
+            known = set().union(*offered)
+            needed = {*route.auth.claims, *claims_read(settings, route)}
+            for claim in sorted(needed - known):
                 yield at, f"no provider of this route has the claim {claim!r}; they have {', '.join(sorted(known))}"
 
 

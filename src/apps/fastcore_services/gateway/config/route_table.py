@@ -89,14 +89,17 @@ def check_table(
             continue
         if access_guards_of(route):
             protected.add(index)
-        if (index in protected or route.rate_limits) and (problem := _find_misspelling(route)):
+        is_guarded = index in protected or route.rate_limits
+        problem = _find_misspelling(route) if is_guarded else None
+        if problem:
             yield ("routes", index), problem
     try:
         router = builder.build()
     except ValueError as error:
         yield ("routes",), str(error)
         return
-    for index, fallback in find_fallbacks(added, router, settings) if settings else ():
+    fallbacks = find_fallbacks(added, router, settings) if settings else ()
+    for index, fallback in fallbacks:
         route = routes[index]
         guards = access_guards_of(routes[fallback])
         if not access_guards_of(route) <= guards or (route.listeners and not guards):

@@ -121,7 +121,10 @@ class Static(Section):
 
 
 def _expand(value: Any, route: ValidationInfo) -> Any:
-    return {"file" if route.data.get("exact") else "directory": value} if isinstance(value, str) else value
+    if not isinstance(value, str):
+        return value
+    key = "file" if route.data.get("exact") else "directory"
+    return {key: value}
 
 
 StaticOrPath = Annotated[Static, BeforeValidator(_expand)]

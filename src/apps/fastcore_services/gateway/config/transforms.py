@@ -60,7 +60,7 @@ class Edit(NamedTuple):
 @functools.lru_cache(maxsize=1024)
 def parse_template(text: str) -> tuple[Part, ...]:
     """Parse a template into literals and placeholders. Raises ValueError if it is invalid."""
-    if any((ord(c) < 32 and c != "\t") or ord(c) == 127 for c in text):
+    if re.search(r"[\x00-\x08\x0a-\x1f\x7f]", text):
         raise ValueError("the template must not contain control characters other than tab")
     parts: list[Part] = []
     literal = ""
@@ -68,17 +68,21 @@ def parse_template(text: str) -> tuple[Part, ...]:
     for match in _PLACEHOLDERS.finditer(text):
         literal += text[last : match.start()]
         last = match.end()
-        if match[0] in ("{{", "}}"):
-            literal += match[0][0]
-        elif match[1] is None:
+        token = match[0]
+        placeholder = match[1]
+        if token in ("{{", "}}"):
+            literal += token[0]
+        elif placeholder is None:
             raise ValueError("the template has an unmatched brace; use {{ and }} for literal braces")
         else:
             if literal:
                 parts.append(Part("literal", literal))
             literal = ""
-            parts.append(_parse_placeholder(match[1]))
+            parts.append(_parse_placeholder(placeholder))
     literal += text[last:]
-    return (*parts, Part("literal", literal)) if literal or not parts else tuple(parts)
+    if literal or not parts:
+        parts.append(Part("literal", literal))
+    return tuple(parts)
 
 
 def _parse_placeholder(name: str) -> Part:

@@ -85,7 +85,9 @@ def save(database: Database, given: NewConsumer, plans: Collection[str], at: str
         _revoke_keys(database, given.name)  # Another gateway may have added one while the name was being deleted.
     base = old if old and exists else Record(given.name, given.name, created=int(time.time()))
     consumer = change(database, base, given, plans, at)
-    keys = given.keys if given.keys is not UNSET else () if exists else (NewKey(),)
+    keys = given.keys
+    if keys is UNSET:
+        keys = () if exists else (NewKey(),)
     added = [add_key(database, given.name, key, f"{at}.keys[{n}]", merge=exists) for n, key in enumerate(keys)]
     return describe(database, consumer) | {"keys": added}
 
@@ -113,9 +115,11 @@ def add_key(database: Database, name: str, given: NewKey, at: str = "$", *, merg
     if given.key and given.sha256:
         raise RefusedError(400, f"key and sha256 are mutually exclusive - at `{at}`")
     secret = given.key or generate_key()
-    key_id = KEY_PREFIX + (given.sha256 or hashlib.sha256(secret.encode()).hexdigest()).lower()
+    digest = given.sha256 or hashlib.sha256(secret.encode()).hexdigest()
+    key_id = KEY_PREFIX + digest.lower()
     at = f"{at}.sha256" if given.sha256 else f"{at}.key"
-    if (old := database.get(key_id)) and merge and old.owner == name:
+    old = database.get(key_id)
+    if old and merge and old.owner == name:
         if not old.live:  # Loading an old file again must not undo a revocation.
             raise RefusedError(409, f"this key of {name!r} has been revoked - at `{at}`")
         return _describe_key(old)
@@ -123,8 +127,12 @@ def add_key(database: Database, name: str, given: NewKey, at: str = "$", *, merg
         raise RefusedError(409, f"the key already belongs to {old.owner!r} - at `{at}`")
     if len(database.keys_of(name)) >= KEYS_MAX:
         raise RefusedError(409, f"a consumer must have at most {KEYS_MAX} keys - at `{at}`")
-    database.put(key := Record(key_id, name, created=int(time.time()), key_id=secrets.token_hex(6)))
-    return _describe_key(key) | ({} if given.key or given.sha256 else {"key": secret})
+    key = Record(key_id, name, created=int(time.time()), key_id=secrets.token_hex(6))
+    database.put(key)
+    description = _describe_key(key)
+    if not given.key and not given.sha256:
+        description["key"] = secret
+    return description
 
 
 def revoke_key(database: Database, name: str, key_id: str) -> dict[str, Any]:

@@ -107,7 +107,10 @@ class DrainableService:
         self.exposition = service.exposition
 
     def status(self) -> dict[str, Any]:
-        return self._service.status() | ({"processes": processes} if (processes := _supervised_processes()) else {})
+        status = self._service.status()
+        if processes := _supervised_processes():
+            return status | {"processes": processes}
+        return status
 
     def not_ready(self) -> list[str]:
         reasons = ["draining: requested by POST /drain"] if self._configuration.draining else []

@@ -97,13 +97,22 @@ class HookRunner:
         # With `on_failure: pass`, a request or response is forwarded even if its hook fails. The route's JSON
         # transforms must then be run without the hook, or the sensitive fields that they remove would leak.
         falls_back = hooks.on_failure == "pass" and bool(requests or responses)
+        request_body = hooks.request_body
+        request_types: Literal["all", "json"] = "all"
+        if requests:
+            request_body = max(request_body, requests.max_bytes)
+            if requests.other_types == "pass" and not hooks.request_body:
+                request_types = "json"
+        response_body = hooks.response_body
+        if responses:
+            response_body = max(response_body, responses.max_bytes)
         return RouteHooks(
             request=self._register(first, hooks.timeout, request_json if falls_back else None),
             response=self._register(last, hooks.timeout, response_json if falls_back else None),
-            request_body=max(hooks.request_body, requests.max_bytes if requests else 0),
-            response_body=max(hooks.response_body, responses.max_bytes if responses else 0),
+            request_body=request_body,
+            response_body=response_body,
             fail_open=hooks.on_failure == "pass" and not falls_back,
-            request_types="json" if requests and requests.other_types == "pass" and not hooks.request_body else "all",
+            request_types=request_types,
             response_types=RESPONSE_TYPES[responses.other_types] if responses and not hooks.response_body else "all",
         )
 
@@ -125,7 +134,9 @@ class HookRunner:
         key = (tuple(steps), timeout, None if fallback is None else tuple(fallback))
         if key not in self._numbers:
             on_failure = None if fallback is None else Pipeline(timeout / 1000, fallback, None)
-            editor = steps[0][1] if len(steps) == 1 and isinstance(steps[0][1], JsonEditor) else None
+            _, first_function = steps[0]
+            is_only_editor = len(steps) == 1
+            editor = first_function if is_only_editor and isinstance(first_function, JsonEditor) else None
             self._pipelines.append(Pipeline(timeout / 1000, steps, on_failure, editor))
             self._numbers[key] = len(self._pipelines) - 1
         return self._numbers[key]

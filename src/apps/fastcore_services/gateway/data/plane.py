@@ -216,7 +216,8 @@ class DataPlane:
         uses_auth = self.settings.auth.providers or self.settings.auth.revocations
         if uses_auth and self.auth is not None and self.auth.revocations.problem:
             reasons.append(self.auth.revocations.problem)
-        if (store := self.consumers()) and store.problem:
+        store = self.consumers()
+        if store and store.problem:
             reasons.append(store.problem)
         return reasons + self._pending_first_checks()
 
@@ -298,11 +299,14 @@ class DataPlane:
         """Return a /readyz message for each upstream whose targets still await their first health check after
         start-up.
         """
-        pending = [
-            f"upstream {member.engine.name}: not checked yet: {', '.join(unknown)}"
-            for member in (self._upstreams if self._is_starting else ())
-            if member.checker and (unknown := member.checker.unknown())
-        ]
+        if not self._is_starting:
+            return []
+        pending = []
+        for member in self._upstreams:
+            if not member.checker:
+                continue
+            if unknown := member.checker.unknown():
+                pending.append(f"upstream {member.engine.name}: not checked yet: {', '.join(unknown)}")
         self._is_starting = bool(pending)
         return pending
 
@@ -310,7 +314,8 @@ class DataPlane:
         """Build the routes and upstreams for `settings`, and activate them. If building fails, the old ones stay
         active.
         """
-        if (cache := open_cache(settings, self._region, maybe_yield)) is not None and self.cache is None:
+        cache = open_cache(settings, self._region, maybe_yield)
+        if cache is not None and self.cache is None:
             self.cache = cache
             self.proxy.use_cache(cache)
             if self._sharing is not None:
@@ -408,7 +413,8 @@ class DataPlane:
 
     def _save_quotas_forever(self) -> None:
         while True:
-            background.wait_for_tick(PUBLISH_SECONDS / (2 if self._limits.has_quotas else 1))
+            seconds = PUBLISH_SECONDS / 2 if self._limits.has_quotas else PUBLISH_SECONDS
+            background.wait_for_tick(seconds)
             self._limits.save_quotas(periodic=True)
 
     def _publish_forever(self) -> None:

@@ -81,8 +81,9 @@ class RouteSource:
     def timeout(self, route: Route, name: str, *, grpc: bool = False) -> int:
         """Return one of the `timeouts` of a route that has an upstream, in milliseconds. 0 means no limit."""
         # With ignore_client_abort, only a timeout can end a quiet call whose client has left.
-        applies = not grpc or route.ignore_client_abort or name in route.timeouts.model_fields_set
-        value: int = getattr(route.timeouts, name) if applies else 0
+        if grpc and not route.ignore_client_abort and name not in route.timeouts.model_fields_set:
+            return 0
+        value: int = getattr(route.timeouts, name)
         return value
 
     def request_edits(self, route: Route) -> list[Edit]:
@@ -102,8 +103,9 @@ class RouteSource:
         """Return the response header transforms. The route's own transforms override defaults for the same header."""
         own = route.response_headers.edits() if route.response_headers else []
         named = {edit.name.lower() for edit in own}
-        defaults = [
-            *(route.security_headers.edits() if route.security_headers else []),
-            *([Edit("remove", "Accept-Ranges")] if route.response_json else []),
-        ]
-        return [*own, *(edit for edit in defaults if edit.name.lower() not in named)]
+        defaults: list[Edit] = []
+        if route.security_headers:
+            defaults += route.security_headers.edits()
+        if route.response_json:
+            defaults.append(Edit("remove", "Accept-Ranges"))
+        return own + [edit for edit in defaults if edit.name.lower() not in named]

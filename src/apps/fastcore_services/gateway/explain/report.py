@@ -85,19 +85,26 @@ def _explain(settings: Gateway, request: Request, is_secret: Callable[[str], boo
         others.append(
             f"Of {len(routes)} routes, only the {EXAMINED_ROUTES_MAX} with the most similar paths were examined."
         )
-    route = None if selected is None else routes[selected]
+    route = None
+    name = None
+    heading = "none"
+    origin_lines = []
+    if selected is not None:
+        route = routes[selected]
+        name = names[selected]
+        heading = f"{name} ({origins[selected][()]})"
+        origin_lines = list(_origins(route, origins[selected]))
+    message_title = f"Request to upstream {outcome.upstream}" if outcome.upstream else "Response"
     sections = {
-        "Route": ["none" if selected is None else f"{names[selected]} ({origins[selected][()]})"],
+        "Route": [heading],
         "Routes not selected": others,
         "Policies": list(_policies(settings, route)),
-        "Origins": [] if selected is None else list(_origins(routes[selected], origins[selected])),
+        "Origins": origin_lines,
         "Cache key": _cache_key(route, outcome) if route else [],
-        f"Request to upstream {outcome.upstream}" if outcome.upstream else "Response": _message(outcome.message),
+        message_title: _message(outcome.message),
         "Notes": list(_notes(settings, route, outcome)) if route else [],
     }
-    return Explanation(
-        None if selected is None else names[selected], {title: lines for title, lines in sections.items() if lines}
-    )
+    return Explanation(name, {title: lines for title, lines in sections.items() if lines})
 
 
 def _mask_inserted_values(settings: Gateway) -> Gateway:
@@ -164,8 +171,10 @@ def _other_routes(
         return  # The request is answered before routing.
     for index in examined:
         route = routes[index]
-        failed = [key for key in CONDITIONS if (value := getattr(route, key)) and not holds(key, value)]
-        if index == selected or (selected is not None and index > selected and failed and failed[0] in PATH_KEYS):
+        failed = [key for key in CONDITIONS if getattr(route, key) and not holds(key, getattr(route, key))]
+        is_later = selected is not None and index > selected
+        has_other_path = bool(failed) and failed[0] in PATH_KEYS
+        if index == selected or (is_later and has_other_path):
             continue
         if failed:
             shown = masking.dump(route, exclude_defaults=True)
@@ -175,10 +184,8 @@ def _other_routes(
         elif route.priority < routes[selected].priority:
             yield index, "matches, but has a lower priority"
         else:
-            yield (
-                index,
-                "matches, but has lower precedence (by host, kind of path, prefix length, number of conditions)",
-            )
+            criteria = "by host, kind of path, prefix length, number of conditions"
+            yield index, f"matches, but has lower precedence ({criteria})"
 
 
 def _policies(settings: Gateway, route: Route | None) -> Iterator[str]:

@@ -14,12 +14,14 @@ log = logging.getLogger("fastcore.gateway")
 
 def find_changed_files(settings: Gateway) -> dict[str, str]:
     """Return the htpasswd files that must be read again, by provider name."""
-    return {
-        name: basic.file
-        for name, provider in settings.auth.providers.items()
-        if settings.reload.watch and (basic := provider.basic) and basic.file
-        if file_version(basic.file, ctime=True) != basic._version
-    }
+    if not settings.reload.watch:
+        return {}
+    changed = {}
+    for name, provider in settings.auth.providers.items():
+        basic = provider.basic
+        if basic and basic.file and file_version(basic.file, ctime=True) != basic._version:
+            changed[name] = basic.file
+    return changed
 
 
 @syncing_reads()

@@ -118,12 +118,9 @@ class Reloader:
             background.spawn(self._watch_htpasswd),
             background.spawn(self._audit.run),
         ]
-        if (
-            self._config_source.file is not None
-            and self._plane.settings.reload.watch
-            and not self._config_source.drops_root
-        ):
-            self._greenlets.append(background.spawn(self._watch_file, Path(self._config_source.file)))
+        source = self._config_source
+        if source.file is not None and self._plane.settings.reload.watch and not source.drops_root:
+            self._greenlets.append(background.spawn(self._watch_file, Path(source.file)))
 
     def stop_following(self) -> None:
         """Stop watching for configuration changes, and remove this worker from the list of running workers.
@@ -190,7 +187,10 @@ class Reloader:
 
         `number` defaults to this worker's configuration. Raises KeyError if it is not in the history.
         """
-        return self._compiler.describe(in_thread(self._history.load, self.number if number is None else number))
+        if number is None:
+            number = self.number
+        compiled = in_thread(self._history.load, number)
+        return self._compiler.describe(compiled)
 
     def editable(self, number: int) -> Any:
         """Return the config file of configuration `number` in the form that `put` accepts. Raises KeyError."""
@@ -221,7 +221,9 @@ class Reloader:
                 "FASTCORE_GATEWAY_CONTROL_TOKEN, or edit the config file instead"
             )
         started = time.monotonic()
-        file = Path(self._config_source.file).resolve() if save and self._config_source.file is not None else None
+        file = None
+        if save and self._config_source.file is not None:
+            file = Path(self._config_source.file).resolve()
         if file is not None and self._config_source.drops_root:
             raise NeedsReloadError("with `user`, workers cannot write the config file; edit it, or send save=false")
         try:
@@ -238,16 +240,18 @@ class Reloader:
                         "active; fetch the active one with GET /config and retry"
                     )
                 restart_keys = self._verify_change(compiled, has_file=file is not None)
-                with self._saved(in_thread(contents_to_save, file, text, included) if file else {}):
-                    entry = (
-                        self._reload_master(compiled, restart_keys)
-                        if restart_keys
-                        else self._apply(compiled, source, by)
-                    )
+                contents = in_thread(contents_to_save, file, text, included) if file else {}
+                with self._saved(contents):
+                    if restart_keys:
+                        entry = self._reload_master(compiled, restart_keys)
+                    else:
+                        entry = self._apply(compiled, source, by)
         except InvalidSettingsError:
             self._rejected.inc()
             raise
-        result = {"saved": file is not None, **({"worker_restart_keys": restart_keys} if restart_keys else {})}
+        result: dict[str, Any] = {"saved": file is not None}
+        if restart_keys:
+            result["worker_restart_keys"] = restart_keys
         if entry is None:
             return {"active": False, **result}
         committed = time.monotonic()
@@ -474,7 +478,9 @@ class Reloader:
             else:
                 self._apply(compiled, "file", "")
         except (InvalidSettingsError, FileError, NeedsReloadError) as error:
-            versions.update({**getattr(error, "versions", {}), **versions})  # Correcting these must cause a reload.
+            file_versions = getattr(error, "versions", {})
+            for key, version in file_versions.items():  # Correcting these must cause a reload.
+                versions.setdefault(key, version)
             self._rejected.inc()
             log.error(REFUSAL_MESSAGE, error)
         except OSError as error:

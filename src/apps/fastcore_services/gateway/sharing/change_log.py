@@ -152,7 +152,12 @@ class ChangeLog:
             truncate: Make all other readers see `missed`.
             writer: A unique ID to register. The caller must then poll continuously until it calls `unregister`.
         """
-        mode = "keep" if self._is_state else "truncate" if truncate else ""
+        if self._is_state:
+            mode = "keep"
+        elif truncate:
+            mode = "truncate"
+        else:
+            mode = ""
         proposed = os.urandom(ID_BYTES), cursor.secret or os.urandom(ID_BYTES)
         arguments = *cursor[:3], *proposed, mode, writer, self._records_max, *records
         *after, found, missed, now_ms, age_ms = self._run(_EXCHANGE, *arguments)

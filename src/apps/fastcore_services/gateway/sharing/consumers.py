@@ -64,14 +64,15 @@ class ConsumerExchange:
         at_end = len(page.records) < PAGE
         if new == old and self._was_loaded:
             return True if unsent else None
-        found = [data for packed in page.records if (data := _valid(packed))] + sent
+        found = list(filter(None, map(_valid, page.records))) + sent
         obsolete = self._store.execute(lambda db: db.merge(old, new, found, missed=page.missed, at_end=at_end))
         self._store.refresh()
         if obsolete:
             self._changes.discard([data.encode() for data in obsolete])
         if obsolete is None or not at_end:
             return False
-        return True if page.missed or sent != unsent or len(sent) == PAGE else None
+        has_more_to_send = page.missed or sent != unsent or len(sent) == PAGE
+        return True if has_more_to_send else None
 
 
 def _valid(packed: bytes) -> str | None:

@@ -16,19 +16,21 @@ def encode_spans(span: Span) -> bytes:
     status = str(span.grpc_status or span.status)
     grpc = _grpc_attributes(span)
     attributes: Attributes = {"fastcore.route": span.route, "fastcore.cached": span.cached or None, **grpc}
-    server = server_span(span, span.error or (status if failed else ""), attributes)
+    error_type = span.error or (status if failed else "")
+    server = server_span(span, error_type, attributes)
     if not span.client:
         return server
     address, _, port = span.endpoint.rpartition(":")
     # OpenTelemetry's HTTP conventions treat a 4xx status as an error in client spans, but not in server spans.
     failed = failed or span.status >= 400 or bool(span.grpc_status)
+    error_type = span.error or (status if failed else "")
     attributes = {
         "http.request.method": span.method,
         "server.address": address.strip("[]") or span.endpoint,
         "server.port": int(port) if port.isdigit() else None,
         "http.response.status_code": span.status if span.status and span.upstream_response else None,
         "http.request.resend_count": span.tries - 1 if span.tries > 1 else None,
-        "error.type": span.error or (status if failed else ""),
+        "error.type": error_type,
         "fastcore.upstream": span.upstream,
     }
     return server + encode_span(span, span.method, attributes | grpc, is_client=True, failed=failed)

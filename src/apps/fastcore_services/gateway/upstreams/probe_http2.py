@@ -84,5 +84,7 @@ def _grpc_request(service: str) -> bytes:
     # Encode the length of the service name as a protobuf varint. Two bytes suffice, because the name is limited to 100
     # characters.
     high, low = divmod(len(name), 128)
-    message = b"\x0a" + bytes((low | 0x80, high) if high else (low,)) + name if name else b""
+    length = bytes((low | 0x80, high) if high else (low,))
+    field_tag = b"\x0a"  # Field 1, length-delimited.
+    message = field_tag + length + name if name else b""
     return b"\0" + len(message).to_bytes(4, "big") + message

@@ -135,9 +135,11 @@ class UpstreamSet:
     # --- Internals ---
 
     def _member(self, settings: Gateway, name: str, model: UpstreamModel) -> ManagedUpstream:
+        """Return the running upstream `name` if its settings are unchanged, or else build and start a new one."""
         timeouts = settings.timeouts
         connect = timeouts.connect if model.connect_timeout is None else model.connect_timeout
-        idle = timeouts.upstream_idle or (HTTP2_IDLE_MS if model.http2 else HTTP1_IDLE_MS)
+        default_idle = HTTP2_IDLE_MS if model.http2 else HTTP1_IDLE_MS
+        idle = timeouts.upstream_idle or default_idle
         global_settings = (connect, idle)
         old = self._members.get(name)
         if old is not None and old.global_settings == global_settings:

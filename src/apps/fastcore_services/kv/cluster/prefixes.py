@@ -31,7 +31,8 @@ def reconcile_prefixes(cluster: Cluster | None, me: Node) -> Iterator[PrefixPoli
     others = cluster.nodes.values() if cluster else ()
     nodes = [me, *(node for node in others if node.id != me.id and not node.failed)]
     settings = {node.id: {entry.prefix: entry for entry in node.leaderless} for node in nodes}
-    for prefix in sorted({prefix for setting in settings.values() for prefix in setting}):
+    prefixes: set[str] = set().union(*settings.values())
+    for prefix in sorted(prefixes):
         definitions = {node: setting.get(prefix) for node, setting in settings.items()}
         own = _describe(definitions[me.id])
         differing = [node for node, entry in definitions.items() if _describe(entry) != own]
@@ -41,7 +42,9 @@ def reconcile_prefixes(cluster: Cluster | None, me: Node) -> Iterator[PrefixPoli
                 f"but {_describe(definitions[differing[0]])} on node {differing[0]}"
             )
             yield PrefixPolicy(prefix, refusal=refusal)
-        elif matching := [entry for node, entry in definitions.items() if entry and node not in differing]:
+            continue
+        matching = [entry for node, entry in definitions.items() if entry and node not in differing]
+        if matching:
             yield PrefixPolicy(prefix, max(entry.r for entry in matching), max(entry.w for entry in matching))
 
 

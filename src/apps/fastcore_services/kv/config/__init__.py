@@ -308,16 +308,17 @@ def _check_secret_lengths(settings: Kv) -> Iterator[Finding]:
 def _check_cluster(settings: Kv) -> Iterator[Finding]:
     yield from _check_peers(settings)
     if settings.peer_secret is None:
-        yield ("peers" if settings.peers else "join",), "cluster mode requires peer_secret"
+        key = "peers" if settings.peers else "join"
+        yield (key,), "cluster mode requires peer_secret"
     if settings.write == "memory":
         yield ("write",), "cluster mode does not support `memory`: use `flushed` or `quorum`"
     if settings.peer_listen.path:
         yield ("peer_listen",), "must be a TCP address: other nodes cannot reach a unix socket"
     if any(collide(settings.peer_listen, other) for other in (*settings.listen, settings.control)):
-        yield (
-            ("peer_listen",),
-            (f"{settings.peer_listen} is also an address of listen or control; peer_listen must use a different port"),
+        message = (
+            f"{settings.peer_listen} is also an address of listen or control; peer_listen must use a different port"
         )
+        yield ("peer_listen",), message
     if settings.announce is not None and (settings.announce.path or settings.announce.is_any):
         yield ("announce",), f"must be a specific host and port to redirect clients to, not {settings.announce}"
     if settings.announce is None and all(address.path for address in settings.listen):

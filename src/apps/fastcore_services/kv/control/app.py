@@ -81,14 +81,18 @@ class Plane:
         stats = node.stats()
         cluster = self._service.cluster
         error = cluster.agent.membership_error() if cluster else ""
-        lacks_leader = not stats["ready"] and not error
-        return [
-            *(["stopping"] if self._service.draining else []),
-            *([error] if error else []),
-            *(["the node is read-only because the log cannot be written"] if has_failed(stats) else []),
-            *([NO_LEADER if self.settings.is_replicated else NO_GROUP_LEADER] if lacks_leader else []),
-            *(["the disk is full"] if lacks_leader and stats["full"] else []),
-        ]
+        reasons = []
+        if self._service.draining:
+            reasons.append("stopping")
+        if error:
+            reasons.append(error)
+        if has_failed(stats):
+            reasons.append("the node is read-only because the log cannot be written")
+        if not stats["ready"] and not error:
+            reasons.append(NO_LEADER if self.settings.is_replicated else NO_GROUP_LEADER)
+            if stats["full"]:
+                reasons.append("the disk is full")
+        return reasons
 
     def status(self) -> dict[str, Any]:
         node = self._service.node

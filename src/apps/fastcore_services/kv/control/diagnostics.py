@@ -46,21 +46,25 @@ def diagnose_node(stats: Mapping[str, int]) -> Iterator[Diagnostic]:
             "The last snapshot failed, so the write-ahead log cannot be truncated.",
             "See the server log for the cause; usually the disk has no space for a second snapshot.",
         )
-    if (memory_max := stats["memory_max"]) and stats["bytes"] > 0.9 * memory_max and not stats["evicts"]:
+    memory_max = stats["memory_max"]
+    if memory_max and stats["bytes"] > 0.9 * memory_max and not stats["evicts"]:
         yield Diagnostic(
             f"Keys take {stats['bytes'] / memory_max:.0%} of limits.memory. At 100 % writes are refused.",
             "Raise the limit, delete keys, set TTLs, or choose an eviction policy. In a sharded cluster, add a node.",
         )
     if error := stats["clock_error_ms"]:
+        relation = "behind" if error < 0 else "ahead of"
         yield Diagnostic(
-            f"This node's system clock is {abs(error) / 1000:.0f} s {'behind' if error < 0 else 'ahead of'} the "
+            f"This node's system clock is {abs(error) / 1000:.0f} s {relation} the "
             "cluster's time, so the node uses the cluster's time.",
             "Correct the system clock, for example with NTP. No restart is needed.",
         )
     if jump := stats["clock_jump_ms"]:
+        direction = "back" if jump < 0 else "forward"
+        effect = "late" if jump < 0 else "early"
         yield Diagnostic(
-            f"The clock jumped {'back' if jump < 0 else 'forward'} by {abs(jump) / 1000:.0f} s within the last hour, "
-            f"so keys from before the jump may expire {'late' if jump < 0 else 'early'}.",
+            f"The clock jumped {direction} by {abs(jump) / 1000:.0f} s within the last hour, "
+            f"so keys from before the jump may expire {effect}.",
             "Check the system clock. Keys written since the jump expire on time; reset other TTLs with EXPIRE.",
         )
 
@@ -129,27 +133,29 @@ def _advise_outsider(cluster: ClusterView) -> str:
 
 
 def _check_capacity(cluster: ClusterView) -> Iterator[Diagnostic]:
-    if nodes := [node for node in cluster.nodes if node.state == "drained"]:
+    drained = [node for node in cluster.nodes if node.state == "drained"]
+    if drained:
         yield Diagnostic(
-            f"{_names(nodes)} {_conjugate('has', nodes)} been drained.",
+            f"{_names(drained)} {_conjugate('has', drained)} been drained.",
             "Remove it with `fastcore kv remove` and stop it, or resume it.",
         )
-    if nodes := [
-        node for node in cluster.nodes if node.state == "draining" and node.replicas and not node.outgoing_replicas
-    ]:
-        yield Diagnostic(
-            f"{_names(nodes)} cannot be drained, because no other node can take the replicas.",
-            "Start or remove the failed nodes."
-            if cluster.replicated
-            else "Add a node, or lower the number of replicas.",
-        )
+    draining = [node for node in cluster.nodes if node.state == "draining"]
+    stuck = [node for node in draining if node.replicas and not node.outgoing_replicas]
+    if stuck:
+        if cluster.replicated:
+            advice = "Start or remove the failed nodes."
+        else:
+            advice = "Add a node, or lower the number of replicas."
+        yield Diagnostic(f"{_names(stuck)} cannot be drained, because no other node can take the replicas.", advice)
     if cluster.replicated:
         if cluster.replicas < FAULT_TOLERANT_NODES:
             yield Diagnostic(
                 f"With {cluster.replicas} node(s), the loss of any node makes the keys unavailable.",
                 f"Add nodes with `fastcore kv join` until there are {FAULT_TOLERANT_NODES}.",
             )
-    elif (usable := sum(node.state in ("up", "down") for node in cluster.nodes)) < cluster.replicas:
+        return
+    usable = sum(node.state in ("up", "down") for node in cluster.nodes)
+    if usable < cluster.replicas:
         yield Diagnostic(
             f"There are only {usable} usable node(s) for {cluster.replicas} replicas of each key.",
             "Add nodes with `fastcore kv join`.",

@@ -71,11 +71,11 @@ def repair(path: Path, options: Options, report: Callable[[str], object]) -> boo
     directory.check_format(path)
     with directory.locked(path, create=not options.dry_run), contextlib.ExitStack() as stack:
         if (path / directory.PENDING).exists():
-            if not options.dry_run:
+            if options.dry_run:
+                report("An interrupted repair must be completed.")
+            else:
                 directory.complete(path)
-            report(
-                "An interrupted repair must be completed." if options.dry_run else "Completed an interrupted repair."
-            )
+                report("Completed an interrupted repair.")
             return True
         if not directory.data_files(path):
             report("The directory has no data. The node joins its cluster as a new member when it starts.")
@@ -138,12 +138,14 @@ def _open_survivor(path: Path, diagnosis: Diagnosis) -> Iterator[Diagnosis]:
 
 
 def _choose(diagnosis: Diagnosis, survivors: Sequence[Diagnosis], options: Options) -> Plan | None:
+    """Return the repair that fits the damage and the operator's options, or None if there is nothing to repair."""
+    needs_repair = bool(diagnosis.damage or diagnosis.unappliable)
     if not diagnosis.is_clustered:
         if options.has_cluster_settings and diagnosis.node_name:
             raise RepairError(node_record.STANDALONE)
         if options.replace or options.force_new_cluster or options.skip_entries:
             raise RepairError("--replace, --skip-entry and --force-new-cluster require a cluster node's directory")
-        return _rebuild_standalone(diagnosis, options.truncate) if diagnosis.damage or diagnosis.unappliable else None
+        return _rebuild_standalone(diagnosis, options.truncate) if needs_repair else None
     if options.truncate:
         raise RepairError("--truncate requires a standalone node's directory, but this one belongs to a cluster node")
     if options.force_new_cluster:
@@ -152,7 +154,7 @@ def _choose(diagnosis: Diagnosis, survivors: Sequence[Diagnosis], options: Optio
         return _replace(diagnosis)
     if options.skip_entries:
         return _skip_entries(diagnosis, options.skip_entries)
-    return _repair_member(diagnosis) if diagnosis.damage or diagnosis.unappliable else None
+    return _repair_member(diagnosis) if needs_repair else None
 
 
 def _repair_member(diagnosis: Diagnosis) -> Plan:
@@ -192,7 +194,8 @@ def _describe_losses(diagnosis: Diagnosis) -> list[str]:
         lines.append("LOST: the writes in the damaged or missing part of the log, unless a snapshot has them.")
     if diagnosis.unappliable:
         lines.append("LOST: all commands of the entries that cannot be applied.")
-    if lines and (failures := sum(outcome.watch_failures for outcome in diagnosis.outcomes.values())):
+    failures = sum(outcome.watch_failures for outcome in diagnosis.outcomes.values())
+    if lines and failures:
         lines.append(f"Possibly LOST: {failures} transaction(s) whose WATCH fails without the lost writes.")
     if diagnosis.leaderless_damaged:
         lines.append("LOST: the leaderless keys in damaged or missing files.")
@@ -224,7 +227,9 @@ def _rebuild_standalone(diagnosis: Diagnosis, truncate: bool) -> Plan:
     skip = set(outcome.unappliable)
     if truncate:
         ends = [position for position in diagnosis.damaged_positions if position >= source.position]
-        ends += [position - 1 for position, _ in skip] + [source.position] * outcome.has_gap
+        ends += [position - 1 for position, _ in skip]
+        if outcome.has_gap:
+            ends.append(source.position)
         source = truncated(source, min(ends, default=diagnosis.log.end))
         outcome = replay(source, diagnosis.timeout)
         losses.append(f"LOST: all writes after log position {outcome.position}.")
@@ -232,14 +237,16 @@ def _rebuild_standalone(diagnosis: Diagnosis, truncate: bool) -> Plan:
     def stage(staged: Path) -> None:
         # Continue the old write-ahead log's positions in the new log. A log that starts at position 0 is assumed to
         # hold every write ever made, so a later repair could wrongly use it in place of a damaged snapshot.
-        end = create_log(staged, (max(diagnosis.log.beyond, source.position) + 8) // 8 * 8)
-        if replay(source, diagnosis.timeout, skip, lambda keys, _: keys.save(staged, end)).unappliable:
+        old_end = max(diagnosis.log.beyond, source.position)
+        end = create_log(staged, (old_end + 8) // 8 * 8)  # The next multiple of 8.
+        replayed = replay(source, diagnosis.timeout, skip, lambda keys, _: keys.save(staged, end))
+        if replayed.unappliable:
             raise RepairError(REPLAY_DIFFERED)
-        durable.write(staged / node_record.SERVER_ID_FILE, diagnosis.node_name or secrets.token_hex(20).encode())
+        server_id = diagnosis.node_name or secrets.token_hex(20).encode()
+        durable.write(staged / node_record.SERVER_ID_FILE, server_id)
 
-    return Plan(
-        [*losses, f"Repair: write a new snapshot with {outcome.keys:,} keys."], _replaced_files(diagnosis), stage
-    )
+    description = [*losses, f"Repair: write a new snapshot with {outcome.keys:,} keys."]
+    return Plan(description, _replaced_files(diagnosis), stage)
 
 
 def _rebuild_groups(
@@ -276,7 +283,9 @@ def _rebuild_groups(
         leaderless.rebuild(sources, staged)
 
     keys = sum(origin.outcomes[number].keys for number, origin in replayed.items())
-    losses = {line for origin in {diagnosis, *replayed.values()} for line in _describe_losses(origin)}
+    losses: set[str] = set()
+    for origin in {diagnosis, *replayed.values()}:
+        losses.update(_describe_losses(origin))
     summary = f"Repair: write new snapshots of {len(replayed)} group(s) with {keys:,} keys."
     return Plan([*description, *sorted(losses), summary], _replaced_files(diagnosis, sources), stage)
 
@@ -306,24 +315,26 @@ def _find_latest_replica(survivors: Sequence[Diagnosis], number: int) -> Diagnos
 
 def _check_lost_groups(old: Cluster, diagnosis: Diagnosis, others: Sequence[Diagnosis], options: Options) -> list[str]:
     """Describe the groups of which no replica has survived. Raises RepairError unless `options` accept their loss."""
-    lost = {
-        number: group.slots
-        for number, group in old.groups.items()
-        if group.slots and not any(_has_replica(survivor, number) for survivor in (diagnosis, *others))
-    }
-    if lost:
-        slots = [slot for first, last in lost.values() for slot in range(first, last + 1)]
-        missing = f"group(s) {format_ranges(lost)}: slots {format_ranges(slots)} ({len(slots) / SLOTS:.0%} of all)"
-        if not (options.allow_empty_groups or options.dry_run):
-            flags = "".join(f"--merge {shlex.quote(str(other.path.absolute()))} " for other in others)
-            raise RepairError(
-                f"nothing was changed, because this directory has no replica of {missing}.\n"
-                "Stop the other surviving nodes, copy their data directories to this machine, and add --merge DIR for "
-                "each. If no replica has survived, accept the permanent loss of those keys with "
-                f"{repair_command(diagnosis.path, f'--force-new-cluster {flags}--allow-empty-groups')}"
-            )
+    survivors = (diagnosis, *others)
+    lost = []
+    slots: list[int] = []
+    for number, group in old.groups.items():
+        if group.slots and not any(_has_replica(survivor, number) for survivor in survivors):
+            lost.append(number)
+            first, last = group.slots
+            slots += range(first, last + 1)
+    if not lost:
+        return []
+    missing = f"group(s) {format_ranges(lost)}: slots {format_ranges(slots)} ({len(slots) / SLOTS:.0%} of all)"
+    if options.allow_empty_groups or options.dry_run:
         return [f"LOST: all keys of {missing}. There is no replica here; see --merge."]
-    return []
+    flags = "".join(f"--merge {shlex.quote(str(other.path.absolute()))} " for other in others)
+    command = repair_command(diagnosis.path, f"--force-new-cluster {flags}--allow-empty-groups")
+    raise RepairError(
+        f"nothing was changed, because this directory has no replica of {missing}.\n"
+        "Stop the other surviving nodes, copy their data directories to this machine, and add --merge DIR for "
+        f"each. If no replica has survived, accept the permanent loss of those keys with {command}"
+    )
 
 
 def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], options: Options) -> Plan:
@@ -336,9 +347,14 @@ def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], option
         )
     me = replace(old.nodes[node], draining=False, failed=False, replaced=False)
     groups = {number: Group((node,), (node,), group.slots) for number, group in old.groups.items()}
-    cluster = Cluster(old.epoch + 1, 1 if old.replicated else old.replicas, {node: me}, groups, old.replicated)
+    replicas = 1 if old.replicated else old.replicas
+    cluster = Cluster(old.epoch + 1, replicas, {node: me}, groups, old.replicated)
     survivors = [diagnosis, *others]
-    old_ids = {name for one in survivors if one.record for name in (one.record.cluster_id, *one.record.supersedes)}
+    old_ids = set()
+    for survivor in survivors:
+        if survivor.record:
+            old_ids.add(survivor.record.cluster_id)
+            old_ids.update(survivor.record.supersedes)
     identity = Record(
         node, me.directory_id, True, cluster, new_cluster_id(), me.alias, supersedes=tuple(sorted(old_ids))
     )
@@ -348,11 +364,10 @@ def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], option
         "Writes that were received but never acknowledged take effect.",
     ]
     origins = {number: diagnosis if number == META else _find_latest_replica(survivors, number) for number in groups}
-    description += [
-        f"Group(s) {format_ranges(taken)} are taken from {other.path}."
-        for other in others
-        if (taken := [number for number, origin in origins.items() if origin is other])
-    ]
+    for other in others:
+        taken = [number for number, origin in origins.items() if origin is other]
+        if taken:
+            description.append(f"Group(s) {format_ranges(taken)} are taken from {other.path}.")
     description += _check_lost_groups(old, diagnosis, others, options)
     if any(survivor.has_leaderless for survivor in survivors):
         description.append("Possibly LOST: leaderless keys of which the surviving data has no current replica.")
@@ -376,12 +391,11 @@ def _voting_groups(diagnosis: Diagnosis) -> dict[int, Group]:
 
 def _check_others_have_quorum(diagnosis: Diagnosis) -> None:
     nodes = diagnosis.cluster.nodes if diagnosis.cluster else {}
-    stuck = [
-        number
-        for number, group in _voting_groups(diagnosis).items()
-        if 2 * sum(voter != diagnosis.node_id and not nodes[voter].failed for voter in group.voters)
-        <= len(group.voters)
-    ]
+    stuck = []
+    for number, group in _voting_groups(diagnosis).items():
+        remaining = [voter for voter in group.voters if voter != diagnosis.node_id and not nodes[voter].failed]
+        if 2 * len(remaining) <= len(group.voters):
+            stuck.append(number)
     if stuck:
         raise RepairError(
             f"nothing was changed, because the other replicas of group(s) {format_ranges(stuck)} have no quorum "
@@ -401,7 +415,7 @@ def _replace(diagnosis: Diagnosis) -> Plan:
         description.append("Its leaderless keys are kept, and merged with those of the cluster that it joins.")
     # Keep the leaderless keys, but forget when their tombstones were last purged (`keep_horizons=False`). Otherwise,
     # when this node joins a cluster, any older key that it lacks would look deleted and be erased from the other nodes.
-    sources = [diagnosis] * diagnosis.has_leaderless
+    sources = [diagnosis] if diagnosis.has_leaderless else []
     return Plan(
         description,
         _replaced_files(diagnosis, sources),
@@ -440,7 +454,8 @@ def _skip_entries(diagnosis: Diagnosis, entries: Collection[EntryId]) -> Plan | 
                     "`fastcore kv repair --replace` on the nodes that cannot apply the entry"
                 )
         requested.add(entry)
-    if others := [":".join(map(str, entry)) for entry in diagnosis.unappliable if entry not in requested]:
+    others = [":".join(map(str, entry)) for entry in diagnosis.unappliable if entry not in requested]
+    if others:
         raise RepairError(
             f"the log has other entries that also fail to apply; add --skip-entry {' --skip-entry '.join(others)} "
             "on each node"

@@ -185,16 +185,23 @@ class Writer:
         db = batch.db
         for words, reply in itertools.zip_longest(create_request_reader().feed(batch.requests), replies):
             if not isinstance(reply, ReplyError):
-                db = int(words[1]) if words and words[0] == b"SELECT" else db
-            elif not words or str(reply).startswith(RETRYABLE_ERRORS):
+                if words and words[0] == b"SELECT":
+                    db = int(words[1])
+                continue
+            message = str(reply)
+            if not words or message.startswith(RETRYABLE_ERRORS):
                 raise reply
-            elif not self._replace and str(reply).startswith("BUSYKEY"):
+            if not self._replace and message.startswith("BUSYKEY"):
                 self.skipped += 1
-            elif not (self.store.is_sharded and str(reply) == "ERR no such key"):  # A repeated RESTOREFROM.
-                name = words[0].decode(errors="replace").upper()
-                key = words[2:3] if name in ("BITOP", "XGROUP") else words[1:2]
-                subject = f"{name} of the key {describe_key(db, key[0])}" if key else name
-                raise TransferError(f"the store rejected {subject}: {reply}")
+                continue
+            if self.store.is_sharded and message == "ERR no such key":  # A repeated RESTOREFROM.
+                continue
+            name = words[0].decode(errors="replace").upper()
+            key_position = 2 if name in ("BITOP", "XGROUP") else 1
+            subject = name
+            if key_position < len(words):
+                subject += f" of the key {describe_key(db, words[key_position])}"
+            raise TransferError(f"the store rejected {subject}: {reply}")
 
     def _check_evictions(self, node: Connection) -> None:
         """Raise TransferError if the node has evicted keys since the first call for it, or is about to."""

@@ -92,7 +92,8 @@ class Methods:
             body.decode()
         except UnicodeDecodeError as error:
             return _error(self._refuse(name, error))
-        if isinstance(result := self._execute((name, body)), ErrorCode):
+        result = self._execute((name, body))
+        if isinstance(result, ErrorCode):
             return _error(result)
         return result if name == "batch" else b'{"result":%s}' % result
 
@@ -107,12 +108,17 @@ class Methods:
             raise ValueError("the body must have at least one command")
         _environ.set(environ)
         names: dict[int | str, str] = dict(enumerate(NUMBERED.split()))
-        results = self._execute_all([(names.get(c.method, str(c.method).lower()), encode(c.params)) for c in commands])
-        replies = (_error(each) if isinstance(each, ErrorCode) else b'{"result":%s}' % each for each in results)
-        return b"\n".join(
-            b'{"id":%d,%s' % (command.id, reply[1:]) if command.id else reply
-            for command, reply in zip(commands, replies, strict=True)
-        )
+        calls: list[Command] = []
+        for command in commands:
+            name = names.get(command.method, str(command.method).lower())
+            calls.append((name, encode(command.params)))
+        replies = []
+        for command, result in zip(commands, self._execute_all(calls), strict=True):
+            reply = _error(result) if isinstance(result, ErrorCode) else b'{"result":%s}' % result
+            if command.id:
+                reply = b'{"id":%d,%s' % (command.id, reply[1:])  # The ID becomes the first member.
+            replies.append(reply)
+        return b"\n".join(replies)
 
     def _decode(self, name: str, body: bytes | msgspec.Raw) -> Any:
         if not name:
@@ -137,9 +143,7 @@ class Methods:
     def _execute_all(self, commands: list[Command]) -> list[bytes | ErrorCode]:
         """Execute the commands in order. Consecutive ones of the same method do not wait for each other's replies."""
         results: list[bytes | ErrorCode] = []
-        for name, run in groupby(
-            paced(commands), lambda command: "publish" if command[0] in PUBLISHING else command[0]
-        ):
+        for name, run in groupby(paced(commands), _run_name):
             if name == "publish":
                 results += self._publish_all(run)
             elif name in CONFIRMED or (self._node.engine.may_block and name not in self._sequential):
@@ -183,7 +187,8 @@ class Methods:
         if isinstance(outcome, Exception):
             raise outcome
         self._node.metrics.published(publication.channels)
-        return POSITION % outcome if outcome[1] else b"{}"
+        _, epoch = outcome
+        return POSITION % outcome if epoch else b"{}"
 
     def broadcast(self, request: requests.Broadcast) -> bytes:
         publications: list[Publication] = []
@@ -205,12 +210,17 @@ class Methods:
         outcomes = self._node.engine.broker.publish(publications)
         results: list[bytes | ErrorCode] = []
         for plan in paced(plans):
-            if not isinstance(plan, int):
-                results.append(plan if isinstance(plan, ErrorCode) else plan(outcomes))
-            elif isinstance(outcome := outcomes[plan][0], Exception):
-                results.append(self._refuse("publish", outcome, publications[plan].channels[0]))
+            if isinstance(plan, int):
+                publication = publications[plan]
+                outcome = outcomes[plan][0]  # The publication has one channel.
+                if isinstance(outcome, Exception):
+                    results.append(self._refuse("publish", outcome, publication.channels[0]))
+                else:
+                    results.append(self._position(publication, outcome))
+            elif isinstance(plan, ErrorCode):
+                results.append(plan)
             else:
-                results.append(self._position(publications[plan], outcome))
+                results.append(plan(outcomes))
         return results
 
     def _plan(self, request: requests.Broadcast, publications: list[Publication]) -> Report:
@@ -247,9 +257,11 @@ class Methods:
         results: list[bytes] = []
         for chunk in in_chunks(publication.channels, CHUNK):
             published = []
-            for channel, outcome in zip(chunk, outcomes[len(results) : len(results) + CHUNK], strict=True):
+            start = len(results)
+            for channel, outcome in zip(chunk, outcomes[start : start + CHUNK], strict=True):
                 if isinstance(outcome, tuple):
-                    results.append(RESPONSE % outcome if outcome[1] else b'{"result":{}}')
+                    _, epoch = outcome
+                    results.append(RESPONSE % outcome if epoch else b'{"result":{}}')
                     published.append(channel)
                 else:
                     results.append(_error(self._refuse("broadcast", outcome, channel)))
@@ -343,10 +355,15 @@ class Methods:
     def batch(self, request: requests.Batch) -> bytes:
         """Execute a batch of commands, and return their replies as JSON. `parallel` lets them be grouped by method."""
         commands = [self._batch_command(each) for (each,) in in_chunks(request.commands, 1)]
-        ranks = {name: rank * request.parallel for rank, name in enumerate(dict(commands))}
-        order = sorted(range(len(commands)), key=lambda index: ranks[commands[index][0]])
+        order = list(range(len(commands)))
+        if request.parallel:
+            # The methods run in the order of their first appearance.
+            names = [name for name, _ in commands]
+            ranks = {name: rank for rank, name in enumerate(dict.fromkeys(names))}
+            order.sort(key=lambda index: ranks[names[index]])
+        results = self._execute_all([commands[index] for index in order])
         replies = [b""] * len(commands)
-        for index, result in zip(order, self._execute_all([commands[index] for index in order]), strict=True):
+        for index, result in zip(order, results, strict=True):
             name = commands[index][0].encode()
             replies[index] = _error(result) if isinstance(result, ErrorCode) else b'{"%s":%s}' % (name, result)
         return b'{"replies":[%s]}' % b",".join(replies)
@@ -355,7 +372,11 @@ class Methods:
         """Return the command in an entry of a batch. Several are an error, because all but one would be lost."""
         named = lenient_json.lowercase_names(members).items()
         found = [(name, body) for name, body in named if name in self._batchable and bytes(body) != b"null"]
-        return ("", b"") if len(found) > 1 else found[0] if found else (f"({', '.join(members)})", b"")
+        if len(found) > 1:
+            return "", b""
+        if not found:
+            return f"({', '.join(members)})", b""
+        return found[0]
 
     def _options(self, channel: str, setting: str) -> ChannelOptions:
         options = self._node.rules.options(channel)
@@ -371,6 +392,12 @@ def _client_command(kind: str, request: requests.ClientSelector, **details: Any)
     return kind, msgspec.to_builtins(request) | details
 
 
+def _run_name(command: Command) -> str:
+    """Return the name by which consecutive commands are grouped. All publishing methods share one."""
+    name, _ = command
+    return "publish" if name in PUBLISHING else name
+
+
 def _entry(request: requests.Publish | requests.Broadcast) -> Entry:
     """Build the publication from a request. Raises ValueError if its data is missing or invalid."""
     if request.b64data:
@@ -381,7 +408,9 @@ def _entry(request: requests.Publish | requests.Broadcast) -> Entry:
     else:
         raise ValueError("data or b64data is required to publish a message")
     tags = encode(request.tags) if request.tags else b""
-    return Entry(data, b"", tags, extra=extra + USE_DELTA if request.delta else extra)
+    if request.delta:
+        extra += USE_DELTA
+    return Entry(data, b"", tags, extra=extra)
 
 
 def _error(error: ErrorCode) -> bytes:

@@ -142,9 +142,8 @@ class Editor:
     def _adjust_inbox_size(self, queued: Reservation, size: int) -> None:
         """Add `size`, which may be negative, to the queued bytes. Read on only if another large message would fit."""
         queued.add(size)
-        if queued.size >= self._rooms.inbox_max or (
-            queued.size and not self.client.has_room(2 * self._rooms.inbox_max)
-        ):
+        inbox_max = self._rooms.inbox_max
+        if queued.size >= inbox_max or (queued.size and not self.client.has_room(2 * inbox_max)):
             self.client.pause()
         else:
             self.client.resume()
@@ -184,14 +183,24 @@ class Editor:
 
         Those can overtake awareness messages, because editors send one with each keystroke.
         """
-        batch = [self._inbox.popleft()]
+        first = self._inbox.popleft()
+        batch = [first]
+        if not first.is_update:
+            return batch
         skipped: list[Message] = []
-        size = len(batch[0].body)
-        while self._inbox and batch[0].is_update and (self._inbox[0].is_update or self._inbox[0].kind == AWARENESS):
-            size += len(self._inbox[0].body) + MESSAGE_BYTES
+        size = len(first.body)
+        while self._inbox:
+            following = self._inbox[0]
+            if not following.is_update and following.kind != AWARENESS:
+                break
+            size += len(following.body) + MESSAGE_BYTES
             if size > BATCH_BYTES:
                 break
-            (batch if self._inbox[0].is_update else skipped).append(self._inbox.popleft())
+            self._inbox.popleft()
+            if following.is_update:
+                batch.append(following)
+            else:
+                skipped.append(following)
         self._inbox.extendleft(reversed(skipped))
         return batch
 
@@ -224,16 +233,16 @@ class Editor:
         received = read_editor_entries(update)
         if self.client.closing or not received:
             return
-        if is_first := self._own_id is None:
+        is_first = self._own_id is None
+        if is_first:
             self._own_id = received[0].client_id
         entries = self.room.awareness.drop_oversized(received)
         if len(entries) < len(received):
             self._rooms.log_oversized_awareness(self)
             # The editor times out unless it receives something, which is normally the echo of its own state.
             self.client.send(KEEPALIVE, binary=True)
-        self.room.publish_awareness(
-            self.room.awareness.apply(entries, self, time.monotonic(), is_first=is_first, own_id=self._own_id)
-        )
+        changes = self.room.awareness.apply(entries, self, time.monotonic(), is_first=is_first, own_id=self._own_id)
+        self.room.publish_awareness(changes)
 
     def _write(self, updates: list[bytes]) -> None:
         if not updates:
@@ -256,14 +265,16 @@ class Editor:
         The room's awareness states are sent too. An editor with write access also gets the server's state vector, so
         that it can send its own changes.
         """
-        known, missing = self._rooms.documents.diff(self.room.name, state_vector)
-        while not self.client.has_room(size := len(known) + len(missing) + MESSAGE_BYTES):
+        while True:
+            known, missing = self._rooms.documents.diff(self.room.name, state_vector)
+            size = len(known) + len(missing) + MESSAGE_BYTES
+            if self.client.has_room(size):
+                break
             del known, missing  # A waiting editor must not hold a copy of the document.
             while not self.client.has_room(size):
                 if self.client.closing:
                     return
                 gevent.sleep(POLL_SECONDS)
-            known, missing = self._rooms.documents.diff(self.room.name, state_vector)
         self.has_document = True
         self._send_awareness()
         if self.permit.access == "write":

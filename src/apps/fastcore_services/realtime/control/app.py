@@ -71,11 +71,14 @@ class Plane:
     def not_ready(self) -> list[str]:
         if self._service.node is None:
             return ["the service has not started"]
-        if (rooms := self._service.rooms) is not None and rooms.documents.store.failure:
+        rooms = self._service.rooms
+        if rooms is not None and rooms.documents.store.failure:
             return [rooms.documents.store.failure]
-        if missing := [verifier.problem for verifier in self._service.node.verifiers if not verifier.has_keys]:
+        missing = [verifier.problem for verifier in self._service.node.verifiers if not verifier.has_keys]
+        if missing:
             return missing
-        if not (health := self._service.node.engine.health()).is_ready:
+        health = self._service.node.engine.health()
+        if not health.is_ready:
             return [f"the backbone is {health.state}"]
         return ["stopping"] if self._service.draining else []
 

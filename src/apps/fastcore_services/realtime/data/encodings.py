@@ -58,9 +58,13 @@ class Encodings:
         return self._rules.options(channel).delta_publish
 
     def _register(self, wire: WireFormat, convert: Converter, uses_previous: bool = False) -> Encoding:
-        framing: Literal["stream", "binary", "text"] = (
-            "stream" if wire.is_stream else "binary" if wire.is_binary else "text"
-        )
+        framing: Literal["stream", "binary", "text"]
+        if wire.is_stream:
+            framing = "stream"
+        elif wire.is_binary:
+            framing = "binary"
+        else:
+            framing = "text"
         catch_up = partial(self._convert_cached, convert)
         return Encoding(self._fanout, convert, framing, uses_previous=uses_previous, catch_up=catch_up)
 

@@ -57,10 +57,13 @@ def advance(name: bytes, state: int, is_touched: bool, lifetime: int) -> tuple[s
 
     `lifetime` is the channel's value in `Presence.lifetimes`.
     """
-    if not lifetime and (state == VACATING or (state == EMPTY and not is_touched)):
+    stayed_empty = state == VACATING or (state == EMPTY and not is_touched)
+    if not lifetime and stayed_empty:
         return "vacated", (name, NEW, None)
-    change = (name, OCCUPIED, lifetime) if lifetime else (name, EMPTY, GRACE_MS)
-    return "occupied" if state in (NEW, VACATING) else "", change
+    event = "occupied" if state in (NEW, VACATING) else ""
+    if lifetime:
+        return event, (name, OCCUPIED, lifetime)
+    return event, (name, EMPTY, GRACE_MS)
 
 
 class Lifecycle:
@@ -196,7 +199,8 @@ class Lifecycle:
         for name, state, is_touched in entries:
             if name.startswith(DISCONNECT):
                 closed = msgspec.json.decode(name[1:], type=_Closed)
-                kind = "" if closed.user and last_connected(closed.user) >= closed.time_ms else "disconnect"
+                has_reconnected = closed.user and last_connected(closed.user) >= closed.time_ms
+                kind = "" if has_reconnected else "disconnect"
                 event: Any = Raw(name[1:])
                 change: ScheduleChange = (name, NEW, None)
             else:
@@ -205,5 +209,8 @@ class Lifecycle:
             if kind:
                 events.append(event)
                 after.append(change)
-            before.append((name, VACATING if kind == "vacated" else NEW, 0) if kind else change)
+                pending_state = VACATING if kind == "vacated" else NEW
+                before.append((name, pending_state, 0))
+            else:
+                before.append(change)
         return events, before, after

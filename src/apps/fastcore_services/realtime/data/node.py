@@ -153,7 +153,8 @@ class Node:
         if self.admission is None:
             return subscribe()
         # A command that is late only because of the client's own earlier ones is no reason for a refusal.
-        since = since if since and self.admission.is_congested else time.monotonic()
+        if not since or not self.admission.is_congested:
+            since = time.monotonic()
         return self.admission.run(subscribe, session.account, since, REPLY_SECONDS, is_urgent=True)
 
     def add_session(self, session: "Session") -> None:
@@ -174,7 +175,9 @@ class Node:
         if not client:
             return self.users.of(user)
         session = self.sessions.get(client)
-        return () if session is None or user not in ("", session.user) else (session,)
+        if session is None or (user and user != session.user):
+            return ()
+        return (session,)
 
     def count_subscribers(self) -> Counter[str]:
         """Return the number of this worker's clients that are subscribed to each channel."""
@@ -200,7 +203,8 @@ class Node:
             if remaining and not disconnected:
                 log.info("disconnecting %d clients over %.1f s", len(remaining), pause * len(remaining))
             for index, connection in enumerate(remaining):
-                if (delay := begin + index * pause - time.monotonic()) > 0.005:
+                delay = begin + index * pause - time.monotonic()
+                if delay > 0.005:
                     gevent.sleep(delay)
                 connection.disconnect(SHUTDOWN)
             disconnected |= remaining
@@ -208,12 +212,10 @@ class Node:
 
     def _not_connected(self) -> "Iterable[Session]":
         """Return the sessions that have not sent `connect` yet, or whose `connect` was rejected."""
-        recent = (session for _, group in self._connect_deadlines for session in group)
-        return (
-            session
-            for session in recent
-            if (session.awaits_connect or session.is_closed) and not session.client.closing
-        )
+        for _, sessions in self._connect_deadlines:
+            for session in sessions:
+                if (session.awaits_connect or session.is_closed) and not session.client.closing:
+                    yield session
 
     def missed(self, slot: int) -> None:
         """Notify the sessions subscribed to a channel that messages were lost. `slot` is the channel's numeric ID."""
@@ -232,9 +234,14 @@ class Node:
             self.metrics.flush(self.fanout)
             self.refusals.flush_if_due()
             self.engine.presence.remove_orphans()  # A worker that dies is not always replaced.
-            while self._connect_deadlines and self._connect_deadlines[0][0] <= now:
-                for session in self._connect_deadlines.popleft()[1]:
+            while self._connect_deadlines:
+                deadline, sessions = self._connect_deadlines[0]
+                if deadline > now:
+                    break
+                self._connect_deadlines.popleft()
+                for session in sessions:
                     session.enforce_connect_timeout()
             wall = time.time()
-            for session in [session for session in self.sessions.values() if session.next_expiry]:
+            expiring = [session for session in self.sessions.values() if session.next_expiry]
+            for session in expiring:
                 session.expire(wall)

@@ -250,10 +250,14 @@ class Session:
         began = time.monotonic()
         time_slice = self.node.time_slice_of(self.id)
         try:
-            while (ready := self.pending.find_ready() if self.pending else None) or commands:
+            while True:
+                ready = self.pending.find_ready() if self.pending else None
+                if not ready and not commands:
+                    break
                 if time_slice.is_used_up or self.client.unread > UNREAD_BYTES:
                     break
-                encoded_reply = self._handle_command(ready.command if ready else self._pop_command(commands), ready)
+                command = ready.command if ready else self._pop_command(commands)
+                encoded_reply = self._handle_command(command, ready)
                 if encoded_reply:
                     replies.append(self.wire.write(encoded_reply))
                     size += len(encoded_reply)
@@ -286,7 +290,9 @@ class Session:
         """
         delay = self.connected_at + LIFETIME_MIN_SECONDS - time.time()
         will_repeat = not close_reason.is_final and close_reason is not codes.MISSED  # It follows a change of token.
-        if self.awaits_connect or self.is_closed or not will_repeat or not 0 < delay <= LIFETIME_MIN_SECONDS:
+        is_connected = not self.awaits_connect and not self.is_closed
+        is_young = 0 < delay <= LIFETIME_MIN_SECONDS
+        if not (is_connected and will_repeat and is_young):
             self.disconnect(close_reason)
         else:
             for subscription in self.subscriptions:
@@ -328,7 +334,8 @@ class Session:
                 return b""
             raise DisconnectError(codes.BAD_COMMAND)
         try:
-            if self.awaits_connect == (kind != "connect"):
+            is_connect = kind == "connect"
+            if is_connect != self.awaits_connect:
                 raise DisconnectError(codes.BAD_COMMAND, "connect must be the first command, and be sent only once")
             if kind is None or not command.id:
                 self._handle_pong(command, kind)
@@ -337,7 +344,7 @@ class Session:
                 result = self.pending.execute(ready, HANDLERS[kind])
             else:
                 result = self._start_command(kind, command, request)
-            return result and reply(command.id, kind, result)
+            return reply(command.id, kind, result) if result else b""
         except DisconnectError as rejection:
             if not self.client.closing:
                 code = rejection.close_reason.code
@@ -433,12 +440,9 @@ class Session:
 
         If `subscription` is given, the client's metadata for that channel is included too.
         """
-        chan_info = subscription.info if subscription is not None else b""
-        return encode(
-            ClientInfo(
-                self.user, self.id, Raw(self.info) if self.info else UNSET, Raw(chan_info) if chan_info else UNSET
-            )
-        )
+        connection_info = Raw(self.info) if self.info else UNSET
+        channel_info = Raw(subscription.info) if subscription is not None and subscription.info else UNSET
+        return encode(ClientInfo(self.user, self.id, connection_info, channel_info))
 
     # --- gaps, expiry and disconnection ---
 
@@ -491,7 +495,8 @@ class Session:
         """End the connection or the subscriptions that have expired and were not refreshed. `now` is Unix time."""
         if now < self.next_expiry:
             return
-        if self._has_lapsed(None, self.node.refresher if self.is_from_webhook else None, now):
+        refresher = self.node.refresher if self.is_from_webhook else None
+        if self._has_lapsed(None, refresher, now):
             self.disconnect(codes.CONNECTION_EXPIRED, "the connection expired and was not refreshed")
             return
         for subscription in self.subscriptions:

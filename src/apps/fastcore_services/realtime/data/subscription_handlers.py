@@ -127,13 +127,18 @@ def add_subscription(
     if options.presence and node.lifecycle is not None:
         node.lifecycle.check_share(session)
     recoverable, positioned, wants_joins = _features(session, channel, request, options, configured)
-    recovery_mode = options.force_recovery_mode if recoverable and not budget.is_used_up else None
-    since = Position(request.offset, request.epoch) if request.recover and recovery_mode == "stream" else None
+    recovery_mode = None
+    if recoverable and not budget.is_used_up:
+        recovery_mode = options.force_recovery_mode
+    since = None
+    if request.recover and recovery_mode == "stream":
+        since = Position(request.offset, request.epoch)
     delivery = negotiate(request, options)
     cursor = _open_cursor(session, channel, options, since)
     channel = interned(channel)
     slot = interned(cursor.slot)
-    subscription_type = SkippingSubscription if options.slow == "latest" and options.history_size else Subscription
+    skips_to_latest = options.slow == "latest" and options.history_size
+    subscription_type = SkippingSubscription if skips_to_latest else Subscription
     subscription = subscription_type(
         channel, slot, options, grant.info, grant.expires, positioned, is_server_side, delivery, is_from_token
     )
@@ -169,14 +174,16 @@ def _features(
     session: "Session", channel: str, request: SubscribeRequest, options: ChannelOptions, configured: ChannelOptions
 ) -> tuple[bool, bool, bool]:
     """Return whether the subscription is recoverable, is positioned, and receives join and leave events."""
-    recovers = options.force_recovery or (request.recoverable and _allows(session, "recovery", channel, configured))
-    return (
-        recovers,
-        recovers
-        or options.force_positioning
-        or (request.positioned and _allows(session, "positioning", channel, configured)),
-        options.force_push_join_leave or (request.join_leave and _allows(session, "join_leave", channel, configured)),
-    )
+    recoverable = options.force_recovery
+    if not recoverable and request.recoverable:
+        recoverable = _allows(session, "recovery", channel, configured)
+    positioned = recoverable or options.force_positioning
+    if not positioned and request.positioned:
+        positioned = _allows(session, "positioning", channel, configured)
+    wants_joins = options.force_push_join_leave
+    if not wants_joins and request.join_leave:
+        wants_joins = _allows(session, "join_leave", channel, configured)
+    return recoverable, positioned, wants_joins
 
 
 def _allows(session: "Session", feature: Action, channel: str, options: ChannelOptions) -> bool:
@@ -257,7 +264,8 @@ def _latest_publication(
     if isinstance(subscription, SkippingSubscription):
         excluded = subscription.last_excluded_offset(position.epoch)
         newest = [entry for entry in newest if stored_offset(entry) > excluded]
-    return delivery.rewrite(list(islice(delivery.select(newest), 1)), session, subscription.options), position
+    latest = list(islice(delivery.select(newest), 1))
+    return delivery.rewrite(latest, session, subscription.options), position
 
 
 def _join(session: "Session", subscription: Subscription, wants_joins: bool) -> None:

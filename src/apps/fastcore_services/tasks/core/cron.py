@@ -122,7 +122,8 @@ class Schedule(Struct, omit_defaults=True):
         The list has the latest due run, preceded by at most `self.missed` earlier runs that were never enqueued.
         """
         # All schedules are checked whenever one is due, and only this lookup is a cache hit each time.
-        if (first := self.next(self.last)) is None or first > now:
+        first = self.next(self.last)
+        if first is None or first > now:
             return []
         # Search a growing period before `now`. After the restore of an old backup, millions of runs can be overdue.
         period = 3_600_000
@@ -176,11 +177,17 @@ def _with_expiry(job: Raw, now: int) -> dict[str, Any]:
     """Return the members of `job`, in which `custom.expires_at` is `custom.expires_in` seconds after `now`."""
     members = _members(job)
     template = msgspec.json.decode(job, type=_Template)
-    if template.custom is not None and (seconds := template.custom.expires_in) is not None:
-        members["custom"] = _members(members["custom"]) | {"expires_at": format_time(now + round(seconds * 1000))}
+
+    seconds = template.custom.expires_in if template.custom is not None else None
+    if seconds is not None:
+        expires_at = format_time(now + round(seconds * 1000))
+        members["custom"] = _members(members["custom"]) | {"expires_at": expires_at}
     if template.jobtype == WORKFLOW_JOBTYPE and "args" in members:
-        steps = msgspec.json.decode(members["args"], type=list[dict[str, Raw]])
-        members["args"] = [{**step, "job": _with_expiry(step["job"], now)} if "job" in step else step for step in steps]
+        steps: list[dict[str, Any]] = msgspec.json.decode(members["args"], type=list[dict[str, Raw]])
+        for step in steps:
+            if "job" in step:
+                step["job"] = _with_expiry(step["job"], now)
+        members["args"] = steps
     return members
 
 
@@ -233,4 +240,8 @@ def earliest_run(schedules: Iterable[Schedule]) -> int | None:
 def _tick(cron: str, tz: str, after: int) -> int | None:
     runs = run_times(cron, datetime.fromtimestamp(after / 1000, ZoneInfo(tz)))
     # From within a repeated hour, cronsim also yields the runs of that hour's first occurrence, which are in the past.
-    return next((tick for run in runs if (tick := int(run.timestamp()) * 1000) > after), None)
+    for run in runs:
+        tick = int(run.timestamp()) * 1000
+        if tick > after:
+            return tick
+    return None

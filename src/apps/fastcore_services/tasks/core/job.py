@@ -143,8 +143,11 @@ class Job(Struct, array_like=True, gc=False):
     @property
     def limit(self) -> Limit | None:
         """The job's own rate or concurrency limit. It is read often, so the options are decoded only if necessary."""
+        if not self.linked:
+            return None
         # A backslash could be part of an escaped spelling of the name.
-        return self.options.limit if self.linked and (b'"limit"' in self.custom or b"\\" in self.custom) else None
+        may_have_limit = b'"limit"' in self.custom or b"\\" in self.custom
+        return self.options.limit if may_have_limit else None
 
     @property
     def is_unique_until_start(self) -> bool:
@@ -166,7 +169,10 @@ class Job(Struct, array_like=True, gc=False):
         if b'"backtrace"' not in self.members:
             return BACKTRACE_MAX
         text = bytes(_MEMBERS.decode(b"{%b}" % self.members).get("backtrace", b""))
-        return (text.isdigit() and len(text) < 3 and min(int(text), BACKTRACE_MAX)) or BACKTRACE_MAX
+        if not text.isdigit() or len(text) > 2:
+            return BACKTRACE_MAX
+        lines = int(text)
+        return lines if 0 < lines < BACKTRACE_MAX else BACKTRACE_MAX
 
     def to_wire(self, token: int) -> bytes:
         """Return the JSON to send to a worker, including the lease's fencing `token`."""
@@ -195,9 +201,10 @@ class Job(Struct, array_like=True, gc=False):
         """Return the last failure in Faktory's wire format. The job must have failed at least once."""
         failure = self.failure
         assert failure is not None
+        retry_count = max(0, self.failures - 1)
         fields: dict[str, Any] = {
-            "retry_count": max(0, self.failures - 1),
-            "remaining": 0 if self.died else max(0, self.retry - max(0, self.failures - 1)),
+            "retry_count": retry_count,
+            "remaining": 0 if self.died else max(0, self.retry - retry_count),
             "failed_at": format_time(failure.at),
             "message": failure.message,
             "errtype": failure.errtype,
@@ -285,11 +292,14 @@ def build_job(text: bytes, now: int, is_notice: bool = False) -> Job:
             raise InvalidJobError(f"jid, jobtype and queue must each be printable text of at most {NAME_MAX} bytes")
     if bytes(wire.args)[:1] != b"[":
         raise InvalidJobError("the job's arguments (`$.args`) must be a JSON array")
+    priority = DEFAULT_PRIORITY
+    if type(wire.priority) is int:
+        priority = FAKTORY_PRIORITIES.get(wire.priority, DEFAULT_PRIORITY)
     job = Job(
         wire.jid,
         wire.jobtype,
         wire.queue,
-        FAKTORY_PRIORITIES.get(wire.priority, DEFAULT_PRIORITY) if type(wire.priority) is int else DEFAULT_PRIORITY,
+        priority,
         now,
         DEFAULT_RETRIES if wire.retry is None else wire.retry,
         RESERVE_SECONDS,
@@ -300,18 +310,21 @@ def build_job(text: bytes, now: int, is_notice: bool = False) -> Job:
     if wire.at:
         job.run_at = max(now, _parse_time(wire.at, "at"))
     if wire.reserve_for:
-        job.reserve = int(min(max(wire.reserve_for, RESERVE_RANGE[0]), RESERVE_RANGE[1]))
+        shortest, longest = RESERVE_RANGE
+        job.reserve = int(min(max(wire.reserve_for, shortest), longest))
     if wire.created_at:
         job.created = _parse_time(wire.created_at, "created_at")
     if wire.custom is not UNSET and bytes(wire.custom) != b"null":
         _read_custom(job, wire, wire.custom)
-    if (
+    needs_no_filtering = (
         wire.custom is UNSET
         and wire.created_at is UNSET
         and wire.enqueued_at is UNSET
-        and (wire.failure is UNSET and wire.state is UNSET)
-    ):
-        job.members = text.strip()[1:-1].strip()
+        and wire.failure is UNSET
+        and wire.state is UNSET
+    )
+    if needs_no_filtering:
+        job.members = text.strip()[1:-1].strip()  # The object without its braces.
     else:
         job.members = _encode_members(_MEMBERS.decode(text), (*BROKER_FIELDS, "custom"))
     return job
@@ -329,9 +342,9 @@ def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
         custom = _CUSTOM.decode(text)
     except msgspec.DecodeError as error:
         message = str(error)
-        raise InvalidJobError(
-            message.replace("`$", "`$.custom") if "`$" in message else f"{message} - at `$.custom`"
-        ) from None
+        if "`$" in message:
+            raise InvalidJobError(message.replace("`$", "`$.custom")) from None
+        raise InvalidJobError(f"{message} - at `$.custom`") from None
     job.custom = _encode_members(_MEMBERS.decode(text), BROKER_OPTIONS)
     job.linked = custom.is_linked
     job.fairness_key = custom.fairness_key or ""

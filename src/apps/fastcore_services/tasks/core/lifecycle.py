@@ -386,7 +386,8 @@ class Lifecycle(ABC, Generic[S]):
         """Delete a job, and record its end. For `run_ms`, see `Ending`. `result` is JSON, or empty."""
         job = stored.job
         has_run = run_ms is not None or (stored.is_leased and outcome != "expired")
-        started, wid = (stored.claimed, stored.worker) if has_run else (0, "")
+        started = stored.claimed if has_run else 0
+        wid = stored.worker if has_run else ""
         ending = Ending(trimmed(job), outcome, self.now, started, wid, run_ms, stored.id)
         self.endings.append(ending)
         self.delete(stored)
@@ -401,7 +402,8 @@ class Lifecycle(ABC, Generic[S]):
             self._save_receipt(job.jid, receipt)
         if seconds := options.track_seconds:
             failure = b"" if job.failure is None or succeeded else to_json(job.failure_info())
-            status = Tracked(self.now, TRACK_STATES[outcome], 100 if succeeded else None, None, result, failure)
+            percent = 100 if succeeded else None
+            status = Tracked(self.now, TRACK_STATES[outcome], percent, None, result, failure)
             status.details = self._details.encode(ending.describe())
             self._save_status(job.jid, status, seconds)
             self.ended.append(job.jid)

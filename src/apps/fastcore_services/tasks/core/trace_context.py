@@ -20,11 +20,11 @@ _objects = msgspec.json.Decoder(list[dict[str, Raw]]).decode
 
 def read_trace_context(header: Callable[[str], str | None]) -> dict[str, str]:
     """Return a request's valid trace headers. `header` returns a header's value by name."""
-    fields = {
-        name: value
-        for name in TRACE_FIELDS
-        if (value := header(name)) and len(value) <= FIELD_BYTES_MAX[name] and value.isascii()
-    }
+    fields = {}
+    for name in TRACE_FIELDS:
+        value = header(name)
+        if value and len(value) <= FIELD_BYTES_MAX[name] and value.isascii():
+            fields[name] = value
     if parse_trace_id(fields.get("traceparent")) is None:
         return {name: value for name, value in fields.items() if name == "baggage"}
     return fields

@@ -122,14 +122,18 @@ def _read_options(envelope: Job) -> Custom:
 
 
 def _add_step(plan: Plan, number: int, wire: _WireStep) -> None:
+    """Validate step `number` and append it to `plan`. Raises InvalidJobError."""
     watched = [other for other in (wire.on_end, wire.on_failure) if other is not None]
     after = [] if wire.after is None else [wire.after]
-    if (wire.job is None) == (wire.join is None) or len(watched) > 1 or (wire.join and (after or watched)):
+    has_one_action = (wire.job is None) != (wire.join is None)
+    is_join_mixed = wire.join and (after or watched)
+    if not has_one_action or len(watched) > 1 or is_join_mixed:
         raise InvalidJobError(
             "a step must have either `job` or `join`, and not both `on_end` and `on_failure`; a `join` that is not "
             "empty must be the only field"
         )
-    definition = Definition(b"", wire.join or after, watched[0] if watched else None, wire.on_failure is not None)
+    watches = watched[0] if watched else None
+    definition = Definition(b"", wire.join or after, watches, wire.on_failure is not None)
     definition.is_empty_join = wire.join == []
     predecessors = [*definition.after, *watched]
     if any(other >= number for other in predecessors):

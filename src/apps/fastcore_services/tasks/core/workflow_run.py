@@ -174,19 +174,21 @@ class WorkflowRun:
         """Run, block or skip a step whose predecessors have all ended. Return the number of bytes that this writes."""
         definition = self._definitions[number]
         inputs = self._load(definition.after)
-        if unsuccessful := [
-            other for other, step in zip(definition.after, inputs, strict=True) if step.state != "success"
-        ]:
+        unsuccessful = [other for other, step in zip(definition.after, inputs, strict=True) if step.state != "success"]
+        if unsuccessful:
             causes = [cause for cause in map(self._cause, unsuccessful) if cause is not None]
             self._end(number, "blocked" if causes else "skipped", cause=min(causes, default=None))
             return 0
-        cause = self._cause(definition.watches) if definition.on_failure and definition.watches is not None else None
+        cause = None
+        if definition.on_failure and definition.watches is not None:
+            cause = self._cause(definition.watches)
         if definition.on_failure and cause is None:
             self._end(number, "skipped")
             return 0
         if not definition.job:
             return self._join(number, [] if definition.is_empty_join else definition.after)
-        return self._enqueue(number, None if cause is None else self._error_argument(cause))
+        error_argument = None if cause is None else self._error_argument(cause)
+        return self._enqueue(number, error_argument)
 
     def _join(self, number: int, members: list[int]) -> int:
         size = sum(step.output_bytes for step in self._load(members))

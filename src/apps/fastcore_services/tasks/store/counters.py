@@ -109,8 +109,14 @@ class QueueCounters:
         """Count the attempts that a committed transaction has ended."""
         for job, end, run_ms in attempts:
             queue = job.queue
-            (self.tasks.get(job.jobtype) or self._add_task(job.jobtype)).record(end, run_ms, now)
-            (self.done if end == "done" else self.failed if end == "failed" else self.lost)[queue] += 1
+            task = self.tasks.get(job.jobtype) or self._add_task(job.jobtype)
+            task.record(end, run_ms, now)
+            if end == "done":
+                self.done[queue] += 1
+            elif end == "failed":
+                self.failed[queue] += 1
+            else:
+                self.lost[queue] += 1
             if run_ms is not None:
                 seconds = run_ms / 1000
                 self.runs[queue].observe(seconds)

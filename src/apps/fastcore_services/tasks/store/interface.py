@@ -131,12 +131,15 @@ class Filter(Struct, kw_only=True, frozen=True):
         return self._matches(job, lambda: f"{job.members},{job.custom},{error}")
 
     def _matches(self, job: Job | FinishedJob, text: Callable[[], str]) -> bool:
-        return (
-            (self.jids is None or job.jid in self.jids)
-            and (self.jobtype is None or job.jobtype == self.jobtype)
-            and (self.queue is None or job.queue == self.queue)
-            and (not self.text or redis_glob.matches(self.text.encode(), mask_secrets(text()).encode()))
-        )
+        if self.jids is not None and job.jid not in self.jids:
+            return False
+        if self.jobtype is not None and job.jobtype != self.jobtype:
+            return False
+        if self.queue is not None and job.queue != self.queue:
+            return False
+        if not self.text:
+            return True
+        return redis_glob.matches(self.text.encode(), mask_secrets(text()).encode())
 
 
 class Page(Struct):
@@ -190,7 +193,10 @@ class Track(Struct, omit_defaults=True):
 
         The state is "pending", or "dead" if a member's failure keeps it from running, so that clients stop waiting.
         """
-        if parent is None or (needs_success := parent.pending_callbacks().get(jid)) is None:
+        if parent is None:
+            return None
+        needs_success = parent.pending_callbacks().get(jid)
+        if needs_success is None:
             return None
         if needs_success and parent.ended > parent.done:
             failure = {"errtype": "BatchFailed", "message": f"a job of batch {parent.bid} is dead or was cancelled"}

@@ -22,7 +22,9 @@ def track_state(job: Job, is_leased: bool, now: int) -> Any:
         return "dead"
     if is_leased:
         return "working"
-    return "failed" if job.failures else "scheduled" if job.run_at > now else "enqueued"
+    if job.failures:
+        return "failed"
+    return "scheduled" if job.run_at > now else "enqueued"
 
 
 def track_stored(stored: StoredJob, progress: Track | None, lease_until: int, now: int) -> Track:

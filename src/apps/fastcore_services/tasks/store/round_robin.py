@@ -36,7 +36,11 @@ class RoundRobin:
     def claim(self, worker: Worker, n: int, now: int) -> list[bytes]:
         """Lease up to `n` jobs to `worker`, and return their JSON in the order in which they should run."""
         store = self._store
-        active = [queue for queue in self._queues if (due := store.next_due((queue,), now)) is not None and due <= now]
+        active = []
+        for queue in self._queues:
+            due = store.next_due((queue,), now)
+            if due is not None and due <= now:
+                active.append(queue)
         if not active:  # The call still counts as a heartbeat, and records the queues that the worker serves.
             return store.claim(worker, self._queues, n, now)
         jobs: list[bytes] = []
@@ -52,13 +56,20 @@ class RoundRobin:
                     raise
                 break  # The jobs that are already leased must reach the worker.
             for queue, share in shares.items():
-                if unused := share - len(found[queue]):
-                    self._times[queue] -= (not found[queue] if is_alone else unused) * self._strides[queue]
-                    active.remove(queue)
+                unused = share - len(found[queue])
+                if not unused:
+                    continue
+                if not is_alone:
+                    self._times[queue] -= unused * self._strides[queue]
+                elif not found[queue]:
+                    self._times[queue] -= self._strides[queue]
+                active.remove(queue)
             if not any(found.values()):
                 self._clock = clock  # A queue that lost a shared limit's capacity to another one must be next.
             remaining = {queue: iter(payloads) for queue, payloads in found.items()}
-            jobs += filter(None, [next(remaining[queue], None) for queue in turns])
+            for queue in turns:
+                if payload := next(remaining[queue], None):
+                    jobs.append(payload)
         return jobs
 
     def _next_turns(self, active: list[str], n: int) -> list[str]:

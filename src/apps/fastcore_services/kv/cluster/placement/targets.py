@@ -67,29 +67,40 @@ def compute_goals(cluster: Cluster) -> dict[int, tuple[int, ...]]:
     limit = zone_limit([node.zone for node in usable.values()], count)
     shares = fair_shares(usable.values(), len(cluster.groups), count, limit)
     ranks = _ranks(usable, cluster.groups)
-    zones = {i: node.zone for i, node in usable.items()}
+    zones = {node_id: node.zone for node_id, node in usable.items()}
 
-    assignment: Assignment = {
-        number: {i for i in group.goal if i in usable} for number, group in cluster.groups.items()
-    }
-    load = Counter(i for nodes in assignment.values() for i in nodes)
+    # Start from the current goals, and take away the replicas that exceed the count or a zone's limit.
+    assignment: Assignment = {}
+    load: Counter[int] = Counter()
+    for number, group in cluster.groups.items():
+        assignment[number] = {node for node in group.goal if node in usable}
+        load.update(assignment[number])
     for nodes in assignment.values():
-        load.subtract(_trim(nodes, count, limit, zones, lambda i: (load[i] - shares[i], i)))
+        removed = _trim(nodes, count, limit, zones, lambda node: (load[node] - shares[node], node))
+        load.subtract(removed)
+
+    # Give each missing replica to the least loaded node. On a tie, prefer a node that is already a voter.
     for number, nodes in assignment.items():
         voters = cluster.groups[number].voters
         while len(nodes) < count:
-            in_zone = Counter(zones[i] for i in nodes)
-            free = [i for i in usable if i not in nodes and in_zone[zones[i]] < limit]
-            best = min(free, key=lambda i: (_excess(load[i] + 1, shares[i]), i not in voters, ranks[number][i]))
+            in_zone = Counter(zones[node] for node in nodes)
+            free = [node for node in usable if node not in nodes and in_zone[zones[node]] < limit]
+            best = min(
+                free, key=lambda node: (_excess(load[node] + 1, shares[node]), node not in voters, ranks[number][node])
+            )
             nodes.add(best)
             load[best] += 1
 
     def is_allowed(hop: Hop) -> bool:
         number, source, target = hop
         zone = zones[target]
-        return zones[source] == zone or sum(zones[i] == zone for i in assignment[number]) < limit
+        return zones[source] == zone or sum(zones[node] == zone for node in assignment[number]) < limit
 
-    rebalance(assignment, shares, is_allowed, lambda hop: ranks[hop[0]][hop[2]])
+    def rank_of(hop: Hop) -> int:
+        number, _, target = hop
+        return ranks[number][target]
+
+    rebalance(assignment, shares, is_allowed, rank_of)
     return {
         number: tuple(sorted([*nodes, *_retained_voters(cluster, number, nodes)]))
         for number, nodes in assignment.items()

@@ -41,7 +41,12 @@ def checked(reply: Any) -> Any:
     if not isinstance(reply, ReplyError):
         return reply
     text = str(reply)
-    status = 403 if text.startswith(DENIED) else 503 if text.startswith(TEMPORARY) else 409
+    if text.startswith(DENIED):
+        status = 403
+    elif text.startswith(TEMPORARY):
+        status = 503
+    else:
+        status = 409
     raise falcon.HTTPError(status, description=text)
 
 
@@ -152,13 +157,17 @@ class Session(contextlib.ExitStack):
         if node in self._failures:
             raise self._failures[node]
         # The local connection starts with all permissions. RESET turns it into that of an ordinary new client.
-        setup: list[Command] = [("RESET",)] if node == LOCAL else []
-        setup += [("AUTH", self._login.username, self._login.password)] if self._login else []
+        setup: list[Command] = []
+        if node == LOCAL:
+            setup.append(("RESET",))
+        if self._login:
+            setup.append(("AUTH", self._login.username, self._login.password))
         try:
             connection = self._open_local() if node == LOCAL else self._open_remote(node)
             self._connections[node] = connection, self.enter_context(connection.makefile("rb"))
             for command in setup:
-                checked(self._exchange(node, [command])[0])
+                [reply] = self._exchange(node, [command])
+                checked(reply)
             self._databases[node] = 0
         except OSError as error:
             self._connections.pop(node, None)

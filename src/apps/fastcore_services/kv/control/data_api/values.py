@@ -117,9 +117,11 @@ def read_value(session: Session, key: bytes, cursor: str) -> ValuePage:
     info = next(iter(describe_keys(session, {key: LOCAL})), None)
     if info is None or info.type is None:
         raise falcon.HTTPNotFound(description="the key does not exist; it may have expired or been deleted")
-    if not re.fullmatch(r"([0-9]{1,20}(-[0-9]{1,20})?)?" if info.type == "stream" else "[0-9]{0,20}", cursor):
+    cursor_pattern = r"([0-9]{1,20}(-[0-9]{1,20})?)?" if info.type == "stream" else "[0-9]{0,20}"
+    if not re.fullmatch(cursor_pattern, cursor):
         raise falcon.HTTPBadRequest(description="the cursor must come from the previous page of the same value")
-    count = max(1, min(PAGE_ROWS, PAGE_BYTES * (info.length or 1) // (info.memory_bytes or 1)))
+    fitting = PAGE_BYTES * (info.length or 1) // (info.memory_bytes or 1)  # Elements of average size.
+    count = max(1, min(PAGE_ROWS, fitting))
     if info.leaderless:
         return ValuePage(info, *_read_leaderless(session, key, info.leaderless, int(cursor or 0)))
     if info.type == "string":
@@ -132,9 +134,11 @@ def read_value(session: Session, key: bytes, cursor: str) -> ValuePage:
     for _ in range(count // step):
         columns, more, following = _read_elements(session, key, info, cursor, step)
         rows += more
-        shown += sum(len(cell.text) for row in more for cell in row)
-        omitted += sum(cell.omitted_bytes for row in more for cell in row)
-        if following is None or len(rows) >= count or shown > PAGE_BYTES or omitted > READ_BYTES:
+        for row in more:
+            shown += sum(len(cell.text) for cell in row)
+            omitted += sum(cell.omitted_bytes for cell in row)
+        is_full = len(rows) >= count or shown > PAGE_BYTES or omitted > READ_BYTES
+        if following is None or is_full:
             break
         cursor = following
     return ValuePage(info, columns, rows, following)

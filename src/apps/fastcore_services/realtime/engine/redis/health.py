@@ -67,7 +67,9 @@ class HealthMonitor:
         )
         is_connected = len(problems) < len(primaries)
         # With some servers down, the test may fail only because its channel is on one of them.
-        error = self._deployment_error or ("" if problems else self._test_error)
+        error = self._deployment_error
+        if not error and not problems:
+            error = self._test_error
         is_usable = is_connected and not error
         if is_connected and error:
             problems.append(error)
@@ -75,7 +77,13 @@ class HealthMonitor:
         now = time.monotonic()
         if is_usable:
             self._usable_at = now
-        state: BackboneState = "down" if not is_usable else "degraded" if problems else "up"
+        state: BackboneState
+        if not is_usable:
+            state = "down"
+        elif problems:
+            state = "degraded"
+        else:
+            state = "up"
         return BackboneHealth(state, problems, is_ready=now < self._usable_at + GRACE_SECONDS)
 
     def await_parity(self) -> None:

@@ -145,7 +145,15 @@ class RedisPresence:
     def lifetimes(self, channels: Sequence[str]) -> dict[str, int]:
         # The key expires with the channel's last entry. A channel whose state is unknown must not count as empty.
         replies = self._topics.execute_all((channel, ("PTTL", self._keys(channel)[0])) for channel in channels)
-        return {channel: 0 if ttl == -2 else max(ttl if isinstance(ttl, int) else 0, 1000) for channel, ttl in replies}
+        lifetimes = {}
+        for channel, ttl in replies:
+            if ttl == -2:  # The key does not exist.
+                lifetimes[channel] = 0
+            elif isinstance(ttl, int):
+                lifetimes[channel] = max(ttl, 1000)
+            else:
+                lifetimes[channel] = 1000
+        return lifetimes
 
     def open_schedule(self, lease_ms: int) -> RedisSchedule:
         return RedisSchedule(self._topics, lease_ms)

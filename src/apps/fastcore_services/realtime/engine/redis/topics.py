@@ -186,20 +186,20 @@ class Topics:
                 queues.setdefault(self.link(channel), []).append(index)
         for link in queues.keys() - failed.keys():
             link.await_connection()
-        batches = {
-            link: link.send_all([replies[index] for index in queue])
-            for link, queue in queues.items()
-            if link not in failed
-        }
+        batches = {}
+        for link, queue in queues.items():
+            if link not in failed:
+                batches[link] = link.send_all([replies[index] for index in queue])
         for link, queue in queues.items():
             received = batches[link].wait() if link in batches else [failed[link]] * len(queue)
             if isinstance(received[-1], EngineError):
                 failed[link] = received[-1]
                 self.servers.refresh_topology()  # A replica may have taken over.
             for index, reply in zip(queue, received, strict=True):
-                replies[index] = (
-                    self._handle_error(*commands[index], reply) if isinstance(reply, redis.RedisError) else reply
-                )
+                if isinstance(reply, redis.RedisError):
+                    replies[index] = self._handle_error(*commands[index], reply)
+                else:
+                    replies[index] = reply
         return replies
 
     def _handle_error(self, channel: str, command: Any, error: redis.RedisError) -> Any:
@@ -220,7 +220,10 @@ class Topics:
         }
         while batch := list(islice(remaining, PIPELINE_DEPTH)):
             for (channel, _), reply in zip(batch, self.pipeline(batch, failed), strict=True):
-                replies.append((channel, None if isinstance(reply, Exception) else reply or []))
+                if isinstance(reply, Exception):
+                    replies.append((channel, None))
+                else:
+                    replies.append((channel, reply or []))
         return replies
 
     def check_length(self, length: int) -> None:
@@ -390,7 +393,8 @@ class Topics:
         self.before_probe(link)
 
     def on_subscription_dropped(self, link: Link, key: bytes) -> None:
-        if (topic := self._topics.get(key)) is not None and topic.link is link:
+        topic = self._topics.get(key)
+        if topic is not None and topic.link is link:
             self._mark_lost(topic, "the channel has moved to another cluster node")
             self._is_retry_due.set()
 
@@ -522,7 +526,10 @@ class Topics:
     def _resubscribe(self, topics: list[Topic]) -> None:
         channels: dict[Link, str] = {}
         for topic in topics:
-            if topic in self._lost and (link := self.servers.link_for(topic.key)).is_up:
+            if topic not in self._lost:
+                continue
+            link = self.servers.link_for(topic.key)
+            if link.is_up:
                 channels[link] = topic.channel
                 with suppress(EngineError):
                     self._subscribe(topic)

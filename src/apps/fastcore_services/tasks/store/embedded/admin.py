@@ -123,7 +123,12 @@ class AdminMixin(JobsMixin):
         if state == "dead":
             cursor = bytes.fromhex(after)
             newest = job_filter.newest_first
-            start, stop = (None, cursor or None) if newest else (cursor + b"\0" if cursor else None, None)
+            start = None
+            stop = None
+            if cursor and newest:
+                stop = cursor
+            elif cursor:
+                start = cursor + b"\0"  # The first possible key after the cursor.
             for key in self._db.dead.scan(start, stop, reverse=newest, include_value=False):
                 yield key[8:].decode(), key.hex()
         elif state == "leased":
@@ -135,7 +140,10 @@ class AdminMixin(JobsMixin):
             yield from self._scan([(self._memory.waiting.retries, SINGLE_QUEUE)], after)
         else:
             sources = self._sources(state, job_filter.queue)
-            yield from self._scan(sources, after, **{"not_due" if state == "scheduled" else "due": now})
+            if state == "scheduled":
+                yield from self._scan(sources, after, not_due=now)
+            else:
+                yield from self._scan(sources, after, due=now)
 
     def _sources(self, state: State, queue: str | None) -> list[tuple[JobIndex, str]]:
         """Return the (job index, queue name) pairs that may hold jobs in `state` of `queue`, or of any queue."""
@@ -282,10 +290,15 @@ class AdminMixin(JobsMixin):
         return self._has_state(job, "held_back", now)
 
     def _reached_limits(self, job: Job, now: int) -> Iterator[tuple[str, Limit, Usage, list[str]]]:
+        """Yield the name, limit, usage and first few holders of each limit that keeps `job` from starting."""
         waiting = self._memory.waiting
-        if (limit_state := waiting.queue_limits.get(job.queue)) is not None and limit_state.available(now) < 1:
-            yield "the queue", limit_state.limit, limit_state.usage, []
-        key = limit.key if (limit := job.limit) else ""
-        if key and (limit_state := waiting.key_limits.get(key)) is not None and limit_state.available(now) < 1:
-            holders = sorted(lease.jid for lease in self._memory.leases.values() if lease.limit == key)[:3]
-            yield repr(key), limit_state.limit, limit_state.usage, holders
+        queue_state = waiting.queue_limits.get(job.queue)
+        if queue_state is not None and queue_state.available(now) < 1:
+            yield "the queue", queue_state.limit, queue_state.usage, []
+        limit = job.limit
+        if not limit or not limit.key:
+            return
+        key_state = waiting.key_limits.get(limit.key)
+        if key_state is not None and key_state.available(now) < 1:
+            holders = sorted(lease.jid for lease in self._memory.leases.values() if lease.limit == limit.key)
+            yield repr(limit.key), key_state.limit, key_state.usage, holders[:3]

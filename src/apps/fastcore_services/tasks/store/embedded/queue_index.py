@@ -163,13 +163,15 @@ class QueueIndex:
     def job_ids(self, queues: Collection[str], n: int) -> list[str]:
         """Return the ids of up to `n` waiting jobs of `queues`."""
         names = [limited.name for limited in self._limited_queues.values() if limited.queue in queues]
-        pages = (
-            index.page(name, None, n)[0]
-            for fair, wanted in ((self.ready, queues), (self.throttled, names))
-            for name in wanted
-            for index in (fair.unkeyed, fair.keyed)
-        )
-        return [str(entry.id) for entry in islice(chain.from_iterable(pages), n)]
+
+        def entries() -> Iterator[IndexEntry]:
+            for fair, wanted in ((self.ready, queues), (self.throttled, names)):
+                for name in wanted:
+                    for index in (fair.unkeyed, fair.keyed):
+                        page, _ = index.page(name, None, n)
+                        yield from page
+
+        return [str(entry.id) for entry in islice(entries(), n)]
 
     def remove_queues(self, queues: Collection[str], now: int) -> None:
         """Remove queues with their limits and jobs. Only the jobs that await a retry are visited one by one."""

@@ -83,6 +83,7 @@ class MemoryState:
         self._recover(now)
 
     def _recover(self, now: int) -> None:
+        """Rebuild the in-memory state from the database, and delete the records of jobs that no longer exist."""
         db = self.db
         for key, value in db.queues.scan():
             self.queues[key.decode()] = decode_settings(value)
@@ -92,8 +93,22 @@ class MemoryState:
             self.waiting.restore_starts(*decode_starts(value), now)
         for space in (db.receipts, db.idempotency):
             for key in space.scan(include_value=False):
-                if (entry := space.get_entry(key)) is not None and entry.expires is not None:
+                entry = space.get_entry(key)
+                if entry is not None and entry.expires is not None:
                     self.receipts.add(round(entry.expires * 1000), now)
+        self._load_leases(now)
+        self._recheck_recent_leases(now)
+        self._load_jobs(now)
+        for key in db.dead.scan(include_value=False, fill_cache=False):
+            jid = key[8:]  # The key begins with the time of death.
+            if jid not in db.jobs:
+                self._remove_orphan(db.dead, key, jid.decode())
+        for queue, settings in self.queues.items():
+            self.apply_queue_settings(queue, settings)
+
+    def _load_leases(self, now: int) -> None:
+        """Restore the leases, the workers that hold them, and their share of each concurrency limit."""
+        db = self.db
         for key, value in db.leases.scan():
             lease = decode_lease(value)
             if key not in db.jobs:
@@ -105,26 +120,26 @@ class MemoryState:
                 worker.jobs.add(lease.jid)
                 if lease.cancelled:
                     worker.cancelled.add(lease.jid)
-            if lease.limit and (limit := self.job(lease.jid).options.limit) is not None:
+            limit = self.job(lease.jid).options.limit if lease.limit else None
+            if limit is not None:
                 self.waiting.recovered(limit)
             else:
                 lease.limit = ""  # A job that cannot be read does not count against a limit, so it must not free one.
+
+    def _recheck_recent_leases(self, now: int) -> None:
+        """Mark the leases whose jobs may not have reached their workers, such as the last ones before a crash."""
+        db = self.db
         clean_shutdown = db.meta.get(CLOSED) is not None
         newest = max((lease.claimed for lease in self.leases.values()), default=0)
         for lease in self.leases.values():
-            if lease.unconfirmed or (not clean_shutdown and lease.claimed > newest - UNCONFIRMED_MS):
+            is_recent = lease.claimed > newest - UNCONFIRMED_MS
+            if lease.unconfirmed or (is_recent and not clean_shutdown):
                 self.mark_unconfirmed(lease, now)
         if clean_shutdown:
             # Delete the clean-shutdown marker, so that the next startup can detect a crash and recheck recent leases.
             # Ignore the error if the disk is full, because no new leases can be written then either.
             with contextlib.suppress(RejectedError):
                 db.delete(db.meta, CLOSED)
-        self._load_jobs(now)
-        for key in db.dead.scan(include_value=False, fill_cache=False):
-            if key[8:] not in db.jobs:
-                self._remove_orphan(db.dead, key, key[8:].decode())
-        for queue, settings in self.queues.items():
-            self.apply_queue_settings(queue, settings)
 
     def _load_jobs(self, now: int) -> None:
         """Index the waiting jobs, and count the dead ones."""
@@ -177,10 +192,18 @@ class MemoryState:
         """Put a queue's settings into effect in memory: pause or resume it, and set its rate and concurrency limit."""
         self.queues[queue] = settings
         index = self.waiting.ready.unkeyed
-        (index.pause if settings.paused else index.resume)(queue)
-        running = sum(lease.queue == queue for lease in self.leases.values()) if settings.limit else 0
-        started = self.db.starts.get(b"queue:" + queue.encode())
-        self.waiting.limit_queue(queue, settings.limit, Usage(running, decode_starts(started)[1] if started else []))
+        if settings.paused:
+            index.pause(queue)
+        else:
+            index.resume(queue)
+        running = 0
+        if settings.limit:
+            running = sum(lease.queue == queue for lease in self.leases.values())
+        usage = Usage(running, [])
+        if record := self.db.starts.get(b"queue:" + queue.encode()):
+            _, starts = decode_starts(record)
+            usage = Usage(running, starts)
+        self.waiting.limit_queue(queue, settings.limit, usage)
 
     def is_purged(self, job: Job) -> bool:
         """Return whether `job` was waiting when its queue was removed, so that it must be discarded."""
@@ -205,7 +228,11 @@ class MemoryState:
             state = CANCELLED if lease.cancelled else LEASED
             return StoredJob(job, state, job.run_at, lease.token, lease.worker, lease.claimed)
         job = self.find(jid)
-        return None if job is None else StoredJob(job, DEAD if job.died else WAITING, job.died or job.run_at)
+        if job is None:
+            return None
+        if job.died:
+            return StoredJob(job, DEAD, job.died)
+        return StoredJob(job, WAITING, job.run_at)
 
     def can_add_receipt(self, now: int) -> bool:
         return self.receipts.count(now) < self.rules.receipts_max

@@ -324,11 +324,14 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             raise
         for lease, job, worker in leases:
             memory.add_lease(lease)
-            if len(memory.leased_jobs) < LEASED_JOBS_MAX and ((kept := trimmed(job)) is job or not job.linked):
-                memory.leased_jobs[lease.jid] = kept
+            if len(memory.leased_jobs) < LEASED_JOBS_MAX:
+                kept = trimmed(job)
+                if kept is job or not job.linked:
+                    memory.leased_jobs[lease.jid] = kept
             if worker is not ANONYMOUS:
                 worker.jobs.add(lease.jid)
-            self.counters.started(lease.queue, now - job.run_at if job.run_at < now else 0)
+            waited_ms = now - job.run_at if job.run_at < now else 0
+            self.counters.started(lease.queue, waited_ms)
         return payloads, taken
 
     def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
@@ -348,8 +351,11 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         refused = {}
         for outcome in report.outcomes():
             jid = outcome.jid
-            stored = memory.load(jid, memory.leased_jobs.pop(jid, None) if isinstance(outcome, Done) else None)
-            if stored is not None and jid not in txn.ended_leases and (error := txn.report(stored, worker, outcome)):
+            cached = memory.leased_jobs.pop(jid, None) if isinstance(outcome, Done) else None
+            stored = memory.load(jid, cached)
+            if stored is None or jid in txn.ended_leases:
+                continue
+            if error := txn.report(stored, worker, outcome):
                 refused[jid] = error
         return refused
 
@@ -448,12 +454,20 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
         """Delete the dead jobs whose retention has expired, and schedule the next purge."""
         retention_ms = int(self._memory.rules.dead_days * 86_400_000)
         keys = self._db.dead.scan(limit=CHUNK_SIZE, include_value=False)
-        ends = [(int.from_bytes(key[:8], "big") + retention_ms, key[8:].decode()) for key in keys]
-        expired = [jid for end, jid in ends if end <= now]
+        expired = []
+        next_expiry = now + retention_ms
+        for key in list(keys):  # Each key is the time of death, followed by the job's id.
+            expiry = int.from_bytes(key[:8], "big") + retention_ms
+            if expiry > now:
+                next_expiry = expiry
+                break
+            expired.append(key[8:].decode())
         for stored in txn.load(expired).values():
             txn.delete(stored)
-        next_expiry = ends[len(expired)][0] if len(expired) < len(ends) else now + retention_ms
-        self._purge_at = now if len(expired) == CHUNK_SIZE else max(now + PURGE_INTERVAL_MS, next_expiry)
+        if len(expired) == CHUNK_SIZE:  # More jobs may have expired.
+            self._purge_at = now
+        else:
+            self._purge_at = max(now + PURGE_INTERVAL_MS, next_expiry)
 
     def next_due(self, queues: Iterable[str], now: int) -> int | None:
         return self._memory.waiting.next_due(queues, now)

@@ -96,12 +96,16 @@ class Transaction(Lifecycle[StoredJob]):
             return duplicates.resolve_id_conflict(job, None)
         if holder:
             return RejectedError("NOTUNIQUE", f"job is not unique: the unique key is held by job {holder}")
-        if not forced and len(memory.waiting) + len(memory.leases) + len(self._added) >= memory.rules.jobs_max:
-            return too_many_jobs(memory.rules.jobs_max)
-        if not forced and len(memory.counters.pushed) >= QUEUES_MAX and job.queue not in memory.counters.pushed:
-            return too_many_queues()
-        if job.linked and (refused := self._link(job, forced)) is not None:
-            return refused
+        if not forced:
+            stored = len(memory.waiting) + len(memory.leases) + len(self._added)
+            if stored >= memory.rules.jobs_max:
+                return too_many_jobs(memory.rules.jobs_max)
+            if len(memory.counters.pushed) >= QUEUES_MAX and job.queue not in memory.counters.pushed:
+                return too_many_queues()
+        if job.linked:
+            refused = self._link(job, forced)
+            if refused is not None:
+                return refused
         self._put_waiting(job)
         self._pushed.append(job.queue)
         return None
@@ -126,34 +130,47 @@ class Transaction(Lifecycle[StoredJob]):
     def push_scheduled(self) -> None:
         """Enqueue the periodic jobs that are due, and advance their schedules in the same transaction."""
         for schedule in self._memory.schedules.values():
-            if not schedule.paused and (ticks := schedule.due(self.now)):
-                for tick in schedule.to_enqueue(ticks, self.now):
-                    self.enqueue_own(schedule.build_run(tick, self.now))
-                ticked = msgspec.structs.replace(schedule, last=ticks[-1])
-                self._batch.put(schedule.name.encode(), encode_schedule(ticked), keyspace=self._db.schedules)
-                self._ticked[schedule.name] = ticked
+            if schedule.paused:
+                continue
+            ticks = schedule.due(self.now)
+            if not ticks:
+                continue
+            for tick in schedule.to_enqueue(ticks, self.now):
+                self.enqueue_own(schedule.build_run(tick, self.now))
+            ticked = msgspec.structs.replace(schedule, last=ticks[-1])
+            self._batch.put(schedule.name.encode(), encode_schedule(ticked), keyspace=self._db.schedules)
+            self._ticked[schedule.name] = ticked
 
     def _holder_of_id(self, job: Job) -> duplicates.IdHolder | None:
+        """Return the job, deduplication receipt or workflow that already has the id of `job`, if any."""
         existing = self._added.get(job.jid) or self._dead_lettered.get(job.jid) or self._memory.find(job.jid)
-        if existing is None and job.linked and (packed := self._db.receipts.get(job.jid.encode())) is not None:
+        if existing is not None:
+            return existing
+        key = job.jid.encode()
+        packed = self._db.receipts.get(key) if job.linked else None
+        if packed is not None:
             receipt = decode_receipt(packed)
             options = job.options
             if options.uses_receipts and receipt.applies_to(options, self.now):
                 return receipt
-        if existing is None and (packed := self._db.workflows.get(job.jid.encode())) is not None:
-            return workflow if (workflow := decode_workflow(packed)).holds_id else None
-        return existing
+        packed = self._db.workflows.get(key)
+        if packed is None:
+            return None
+        workflow = decode_workflow(packed)
+        return workflow if workflow.holds_id else None
 
     def unique_holder(self, job: Job) -> str:
         holder = self._unique_keys.get(job.unique)
         return (self._db.unique.get(job.unique) or b"").decode() if holder is None else holder
 
     def _link(self, job: Job, forced: bool) -> RejectedError | None:
+        """Take a new job's uniqueness lock and add it to its batch, or return why its options forbid accepting it."""
         options = job.options
         if options.uses_receipts and not forced and not self._memory.can_add_receipt(self.now):
             return duplicates.too_many_receipts(self._memory.rules.receipts_max)
         group = self._group(options.bid) if options.bid else None
-        if options.bid and not forced and (group is None or group.committed):
+        is_batch_open = group is not None and not group.committed
+        if options.bid and not forced and not is_batch_open:
             return RejectedError("ERR", f"there is no open batch {options.bid}; create or reopen it before adding jobs")
         if job.unique:
             self._unique_keys[job.unique] = job.jid
@@ -162,7 +179,8 @@ class Transaction(Lifecycle[StoredJob]):
         return None
 
     def _join_batch(self, job: Job, options: Custom) -> None:
-        if options.bid and (group := self._group(options.bid)) is not None:
+        group = self._group(options.bid) if options.bid else None
+        if group is not None:
             job.batch_position = group.total
             group.total += 1
 
@@ -254,10 +272,13 @@ class Transaction(Lifecycle[StoredJob]):
             self._unique_keys[job.unique] = ""
 
     def _group(self, bid: str) -> Group | None:
-        group = self._groups.get(bid)
-        if group is None and (packed := self._db.groups.get(bid.encode())) is not None:
-            group = decode_group(packed)
-            self._groups[bid] = group
+        if bid in self._groups:
+            return self._groups[bid]
+        packed = self._db.groups.get(bid.encode())
+        if packed is None:
+            return None
+        group = decode_group(packed)
+        self._groups[bid] = group
         return group
 
     def save_group(self, group: Group) -> None:
@@ -324,8 +345,11 @@ class Transaction(Lifecycle[StoredJob]):
         for run in changes.runs.values():
             records.write(self._batch, run)
             self.ended += run.ended
-            if (at := run.workflow.wake_at) is not None and (memory.workflows_at is None or at < memory.workflows_at):
-                memory.workflows_at = at
+            wake_at = run.workflow.wake_at
+            if wake_at is None:
+                continue
+            if memory.workflows_at is None or wake_at < memory.workflows_at:
+                memory.workflows_at = wake_at
         return [id for id, run in changes.runs.items() if run.workflow.backlog]
 
     # --- commit ---
@@ -346,16 +370,20 @@ class Transaction(Lifecycle[StoredJob]):
                 backlogged += txn._commit()
 
     def _commit(self) -> list[str]:
+        """Write the batch, then apply the changes to memory. Return the ids of the workflows that have a backlog."""
         if self._groups:
             self._finalize_groups()
-        backlogged = self._write_workflows() if self.step_events or self._workflows is not None else []
+        backlogged = []
+        if self.step_events or self._workflows is not None:
+            backlogged = self._write_workflows()
         memory = self._memory
         now = self.now
         if len(self._batch):
-            is_new = self._workflows is not None and any(run.plan for run in self._workflows.runs.values())
+            adds_workflow = self._workflows is not None and any(run.plan for run in self._workflows.runs.values())
+            adds_work = self._pushed or adds_workflow
             # Changes to existing jobs may use the emergency disk space reserve. On a full disk, new jobs are then
             # rejected, but workers can still finish the stored ones.
-            memory.db.write(self._batch, urgent=not (self._pushed or is_new) or bool(self.ended_leases))
+            memory.db.write(self._batch, urgent=not adds_work or bool(self.ended_leases))
         for lease in self._cancelled_leases:
             lease.cancelled = True
             if (worker := memory.workers.by_wid.get(lease.worker)) is not None:
@@ -363,8 +391,9 @@ class Transaction(Lifecycle[StoredJob]):
         # Remove jobs that are blocked by a rate or concurrency limit before jobs that are ready to run. Removing a
         # ready job can unblock another job and load it from disk, which would fail if this transaction had deleted that
         # job.
-        for job in self._removed and sorted(self._removed, key=lambda job: job.jid in memory.waiting.ready):
-            memory.waiting.discard(job, now)
+        if self._removed:
+            for job in sorted(self._removed, key=lambda job: job.jid in memory.waiting.ready):
+                memory.waiting.discard(job, now)
         for job in self._added.values():
             memory.waiting.add(job, now)
             if (limit := job.limit) is not None:

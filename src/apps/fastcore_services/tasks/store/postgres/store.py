@@ -145,10 +145,13 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         if len(first) == len(jobs):
             return replies
         by_jid = dict(zip(first, replies, strict=True))
-        return [
-            by_jid[job.jid] or (None if job is first[job.jid] else resolve_id_conflict(job, first[job.jid]))
-            for job in jobs
-        ]
+        results = []
+        for job in jobs:
+            error = by_jid[job.jid]
+            if not error and job is not first[job.jid]:
+                error = resolve_id_conflict(job, first[job.jid])
+            results.append(error)
+        return results
 
     def push_texts(self, texts: list[bytes], now: int) -> list[InvalidJobError | RejectedError | None]:
         parsed: list[Job | InvalidJobError] = []
@@ -182,7 +185,10 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
             if len(jobs) == 1:
                 return [error]
         # The database cannot store one of the jobs, which must not affect the others.
-        return [reply for job in jobs for reply in self._push_or_reject([job], now)]
+        replies: list[RejectedError | None] = []
+        for job in jobs:
+            replies += self._push_or_reject([job], now)
+        return replies
 
     def _push_distinct(self, jobs: Sequence[Job], now: int, is_repeated: bool = False) -> list[RejectedError | None]:
         ids = self._committer.ids
@@ -232,9 +238,16 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         holders = ids.holders(taken, now) if taken else {}
         replies = {job.jid: ids.resolve_conflict(job, holders.get(job.jid), was_resent) for job in taken}
         # A holder that is gone may have been purged before this request, so the job must not count as its duplicate.
-        again = [job for job in (blocked if was_purged else [] if was_resent else taken) if job.jid not in holders]
+        if was_purged:
+            candidates = blocked
+        elif was_resent:
+            candidates = []
+        else:
+            candidates = taken
+        again = [job for job in candidates if job.jid not in holders]
         if again and not is_repeated:
-            replies |= zip((job.jid for job in again), self._push_distinct(again, now, is_repeated=True), strict=True)
+            for job, reply in zip(again, self._push_distinct(again, now, is_repeated=True), strict=True):
+                replies[job.jid] = reply
         return replies
 
     def swap_idempotency_record(
@@ -357,16 +370,19 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
         cached: dict[str, JobRow] = {}
         for jid, item in by_jid.items():
             row = self._claims.recent.pop(jid, None)
-            if row and worker and row.worker == worker.wid and type(item) is Done and item.token in (None, row.token):
+            if not row or not worker or row.worker != worker.wid:
+                continue
+            if type(item) is Done and item.token in (None, row.token):
                 cached[jid] = row
         while True:
             txn = self._committer.begin(now)
             rows = cached | self._lookup([jid for jid in by_jid if jid not in cached])
-            refused = {
-                jid: error
-                for jid, item in by_jid.items()
-                if jid in rows and (error := txn.report(rows[jid], worker, item))
-            }
+            refused = {}
+            for jid, item in by_jid.items():
+                if jid not in rows:
+                    continue
+                if error := txn.report(rows[jid], worker, item):
+                    refused[jid] = error
             lost_results = self._db.lost_results
             try:
                 self._committer.commit(txn)
@@ -404,7 +420,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
 
     def tick(self, now: int) -> None:
         self._not_before = now + RETRY_MS
-        if (flush_at := self._sessions.flush_at) is not None and flush_at <= now:
+        flush_at = self._sessions.flush_at
+        if flush_at is not None and flush_at <= now:
             self._sessions.flush()
         if (self._awaited or self._watched) and self._poll_at <= now:
             self._poll(now)
@@ -482,7 +499,10 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
                 " ON CONFLICT (jid) DO UPDATE SET until = excluded.until, status = excluded.status WHERE NOT t.ended",
                 (now + PROGRESS_MS, self._db.storable_json(msgspec.json.encode(status).decode()), jid),
             )
-        if reserve_until is not None and (row := self._lookup.one(jid)) is not None and row.is_leased:
+        if reserve_until is None:
+            return
+        row = self._lookup.one(jid)
+        if row is not None and row.is_leased:
             self._leases.set_timers([(row, max(now, reserve_until))], replace=True)
 
     def checkpoint(self, jid: str, token: int, checkpoint: Checkpoint) -> bool:

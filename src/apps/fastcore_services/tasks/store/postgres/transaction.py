@@ -70,7 +70,8 @@ class Transaction(Lifecycle[JobRow]):
         try:
             if options is not None or job.fairness_key:
                 self._ids.check_keys(job, options)
-            lane = self._lanes.lane(job.queue, job.priority + (KEYED if job.fairness_key else 0))
+            priority = job.priority + KEYED if job.fairness_key else job.priority
+            lane = self._lanes.lane(job.queue, priority)
         except RejectedError as full:
             if not follows and not job.died:
                 raise
@@ -83,7 +84,8 @@ class Transaction(Lifecycle[JobRow]):
                 self._ids.remove_unstorable_options(job)
                 options = job.options
             lane = self._lanes.lane(job.queue, job.priority, beyond_limit=True)
-        push = Push(job.jid, lane.id, job.died or job.run_at, DEAD if job.died else WAITING, encode_job(job))
+        state = DEAD if job.died else WAITING
+        push = Push(job.jid, lane.id, job.died or job.run_at, state, encode_job(job))
         self.change.pushes.append(push)
         if job.fairness_key:
             self.change.fairness_keys.append({"jid": job.jid, "key": storable(job.fairness_key)})
