@@ -24,6 +24,8 @@
     FEATURE(parameters) \
     FEATURE(config_command) \
     FEATURE(info) \
+    FEATURE(wait) \
+    FEATURE(role) \
     FEATURE(slowlog) \
     FEATURE(cluster_command) \
     FEATURE(scripting) \

@@ -3,7 +3,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "admin.h"
 #include "kv/commands/rows.h"
 #include "kv/core/client_info.h"
 #include "kv/core/database.h"
@@ -96,7 +95,7 @@ static void quit(client *c, const fc_slice *args, uint32_t argc)
 
 static void reset(client *c, const fc_slice *args, uint32_t argc)
 {
-    kvs_client_clear_state(c);
+    RUN_HOOK(client_reset, c);
     c->protocol = c->s->out.protocol = 2;
     c->db = 0;
     if (c->replies.mode == REPLY_OFF)
@@ -108,12 +107,6 @@ static void reset(client *c, const fc_slice *args, uint32_t argc)
     free(c->info.name);
     c->info.name = NULL;
     PUT_RAW(&c->s->out, "+RESET\r\n");
-}
-
-void kvs_client_clear_state(client *c)
-{
-    kvs_backup_end(c);
-    RUN_HOOK(client_reset, c);
 }
 
 static void select_database(client *c, const fc_slice *args, uint32_t argc)

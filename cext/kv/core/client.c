@@ -10,7 +10,6 @@
 #include "client.h"
 #include "dispatch.h"
 #include "fc/base/event.h"
-#include "kv/topology/wait.h"
 #include "prefetch.h"
 #include "reply.h"
 #include "timing.h"
@@ -255,8 +254,7 @@ void kvs_client_close(client *c)
     server *s = c->s;
     if (c->conn.dead)
         return;
-    kvs_client_clear_state(c);
-    kvs_wait_end(c);
+    RUN_HOOK(client_reset, c);
     RUN_HOOK(client_close, c);
     kvs_client_drop_tail(c);
     if (c->held & HELD_RETRY) {

@@ -118,18 +118,6 @@ typedef struct cross_shard_state {
     bool failed;   /* A part of the current cross-shard command failed. */
 } cross_shard_state;
 
-/* See commands/wait.c. */
-typedef struct wait_state {
-    /* Bitmask, indexed by group number modulo 64, of the Raft groups in which this client may have an uncommitted
-     * write. WAIT uses it. */
-    uint64_t written_groups;
-    /* This node lost leadership of a Raft group that the client wrote to, so WAIT cannot confirm those writes. */
-    bool in_doubt;
-    struct wait_point *points; /* Log indexes that the current WAIT is waiting for, or NULL. */
-    uint32_t count;
-    uint64_t until_ms; /* Deadline of WAIT; 0 if there is none. */
-} wait_state;
-
 /* What CLIENT LIST reports. */
 typedef struct client_info {
     const fc_command *last_command;
@@ -165,7 +153,6 @@ struct client {
     bool read_eof;      /* The client has finished sending. The connection closes after the last reply. */
     bool closed;        /* The connection is closed, but batches may still refer to this struct. */
     bool processing;    /* The client's requests are being processed, so server.out may hold replies to it. */
-    bool saving;        /* SAVE is waiting for snapshots. */
     /* The value of server.snapshots.failures when this client requested a snapshot, used to detect later failures. */
     uint32_t snapshot_failures;
     blocked_state *blocked;
@@ -175,9 +162,8 @@ struct client {
     client_info info;
     /* Time by which the client must authenticate; 0 if it already has, or if there is no limit. */
     uint64_t auth_deadline_ms;
-    wait_state wait;
-    fc_file *backup;  /* The snapshot opened by BACKUP OPEN. */
-    fc_kv_call *call; /* Receives the reply if this is an internal client without a connection. */
+    uint64_t written_shards; /* The shard_bit of each shard in which the client may have an uncommitted write. */
+    fc_kv_call *call;        /* Receives the reply if this is an internal client without a connection. */
     fc_addr peer;
     login login;
 };
@@ -247,7 +233,5 @@ void kvs_client_complete_pending(client *c, uint32_t count);
 void kvs_client_close(client *c);
 /* Sets the request limits and the login deadline according to whether the client is authenticated. */
 void kvs_client_update_limits(client *c);
-/* Ends the client's transaction, watches, blocking command, subscriptions and backup. */
-void kvs_client_clear_state(client *c);
 /* Closes the connection once its queued output has been sent. */
 void kvs_client_close_after_reply(client *c);

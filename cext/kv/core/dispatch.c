@@ -7,7 +7,6 @@
 #include "dispatch.h"
 #include "fc/base/slice.h"
 #include "kv/topology/sharded/leaderless_keys.h"
-#include "kv/topology/wait.h"
 #include "pause.h"
 #include "reply.h"
 #include "spec.h"
@@ -101,7 +100,7 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
     c->pipeline.relays_messages |= !logged && is_replicated_publish(s, command);
     kvs_shard_on_enqueued(sh, b, c);
     if (is_logged(command)) {
-        c->wait.written_groups |= group_bit(sh);
+        c->written_shards |= shard_bit(sh);
         RUN_REQUEST_HOOK(s, after_enqueue, s, c->db, command, args, argc);
     }
     return true;

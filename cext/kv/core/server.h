@@ -23,7 +23,6 @@
 #include "fc/base/hash.h"
 #include "feature.h"
 #include "kv/topology/cluster/peers.h"
-#include "kv/topology/replicated/sentinel.h"
 #include "reclaim.h"
 #include "registry.h"
 #include "roles.h"
@@ -84,7 +83,6 @@ typedef struct cluster_state {
     uint64_t announced_ms;    /* When this node last announced its address. */
     uint32_t announced_peers; /* Number of peers that were connected when this node last announced its address. */
     char redirect[FC_KV_HOST_MAX + 64];
-    known_master master;
     bool wrong_cluster; /* The data directory belongs to another cluster, so commands on keys are rejected. */
     uint32_t refused_count;
     fc_kv_prefix *refused; /* Prefixes whose commands are rejected (fc_kvserver_set_prefixes). */

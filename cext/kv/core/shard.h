@@ -129,3 +129,5 @@ static inline uint64_t shard_visible_index(const shard *sh)
 {
     return shard_is_committed(sh) ? sh->committed : sh->speculative;
 }
+/* Returns the shard's bit in a mask. Shards whose numbers are equal modulo 64 share it. */
+static inline uint64_t shard_bit(const shard *sh) { return UINT64_C(1) << sh->number % 64; }

@@ -30,6 +30,9 @@ void kvs_snapshot_start(shard *sh);
 bool kvs_snapshot_cancel(shard *sh);
 /* Writes a complete snapshot on the calling thread. Returns 0 or -errno. */
 int kvs_snapshot_save_blocking(shard *sh);
+/* Returns whether a snapshot has failed since the client requested one. If so, the client gets an error instead of
+ * waiting for the next attempt. */
+bool kvs_snapshot_failed_for(const client *c);
 
 /* Snapshot transfer callbacks for fc_raft_group_ops. */
 void *kvs_snapshot_send_open(void *owner, fc_raft_snapshot_meta *meta);

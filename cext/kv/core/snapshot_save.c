@@ -330,3 +330,8 @@ void kvs_snapshot_restore_position(shard *sh, const snapshot_header *header)
     sh->committed = header->position;
     kvs_shard_set_time(sh, header->clock_ms);
 }
+
+bool kvs_snapshot_failed_for(const client *c)
+{
+    return c->s->stats.snapshot_error && c->snapshot_failures != c->s->snapshots.failures;
+}

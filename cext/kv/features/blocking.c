@@ -13,7 +13,6 @@
 #include "kv/core/levels.h"
 #include "kv/core/reply.h"
 #include "kv/topology/cluster/routing.h"
-#include "kv/topology/wait.h"
 
 /* Maximum bytes of a blocked command's arguments. They are limited because every retry writes them to the log again. */
 #define ARGS_MAX 65536u
@@ -153,7 +152,7 @@ static void queue_retry_as(client *c, const fc_command *command)
         b->write = write;
     w->retry_pending = true;
     w->confirming = command != w->command;
-    c->wait.written_groups |= group_bit(w->shard);
+    c->written_shards |= shard_bit(w->shard);
     kvs_shard_on_enqueued(w->shard, b, c);
 }
 

@@ -1,14 +1,22 @@
 /* SAVE and the other commands that request snapshots, and SHUTDOWN. */
 #include "fc/base/event.h"
-#include "kv/admin/admin.h"
 #include "kv/commands/rows.h"
 #include "kv/core/pause.h"
 #include "kv/core/reply.h"
+#include "kv/core/snapshot.h"
 
 #define SNAPSHOT_FAILED "ERR cannot write the snapshot. See the server log for the cause"
 /* SHUTDOWN renews its pause while the snapshot is being written, so the pause ends by itself if the command fails. */
 #define SAVING_PAUSE_MS 1000u
 #define STOPPING_PAUSE_MS 600000u
+
+typedef struct save_state {
+    bool is_waiting; /* The client has requested snapshots, and waits for them. */
+} save_state;
+
+extern feature kvs_save_feature;
+
+static save_state *save_of(const client *c) { return client_state(c, &kvs_save_feature); }
 
 static void last_save(client *c, const fc_slice *args, uint32_t argc)
 {
@@ -37,12 +45,12 @@ static bool save_must_wait(client *c, const fc_slice *args)
 {
     server *s = c->s;
     FOR_SHARDS (s, sh)
-        sh->snapshot_requested |= !c->saving;
-    if (!c->saving) {
+        sh->snapshot_requested |= !save_of(c)->is_waiting;
+    if (!save_of(c)->is_waiting) {
         c->snapshot_failures = s->snapshots.failures;
         s->snapshots.retry_ms = 0; /* Only automatic retries back off. */
     }
-    c->saving = true;
+    save_of(c)->is_waiting = true;
     if (kvs_snapshot_failed_for(c))
         return false;
     FOR_SHARDS (s, sh)
@@ -57,7 +65,7 @@ static void save(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(&c->s->out, SNAPSHOT_FAILED);
     else
         PUT_OK(&c->s->out);
-    c->saving = false;
+    save_of(c)->is_waiting = false;
 }
 
 typedef struct shutdown_options {
@@ -110,7 +118,7 @@ static void shut_down(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(&s->out, "ERR syntax error");
     } else if (o.abort) {
         kvs_reply_error(&s->out, s->draining_ms ? "ERR A shutdown cannot be aborted" : "ERR No shutdown in progress.");
-    } else if (c->saving && s->stats.snapshot_error && !o.force) {
+    } else if (save_of(c)->is_waiting && s->stats.snapshot_error && !o.force) {
         PUT_ERROR(&s->out, SNAPSHOT_FAILED);
     } else if (!s->settings.ops || !s->settings.ops->on_shutdown(s->settings.owner)) {
         PUT_ERROR(&s->out, "ERR SHUTDOWN cannot stop the program that runs this server. Send it SIGTERM");
@@ -120,7 +128,7 @@ static void shut_down(client *c, const fc_slice *args, uint32_t argc)
         pause_unlogged_writes(s, STOPPING_PAUSE_MS);
         kvs_client_hold(c, HELD_ORDER); /* As in Redis, there is no reply. The connection closes when the node stops. */
     }
-    c->saving = false;
+    save_of(c)->is_waiting = false;
 }
 
 static const server_command commands[] = {
@@ -144,4 +152,5 @@ static const server_command commands[] = {
 
 feature kvs_save_feature = {
     .commands = commands,
+    .client_bytes = sizeof(save_state),
 };

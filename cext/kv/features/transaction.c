@@ -9,7 +9,6 @@
 #include "kv/core/pause.h"
 #include "kv/core/reply.h"
 #include "kv/topology/cluster/routing.h"
-#include "kv/topology/wait.h"
 
 /* Returns the name of a key in the registry WATCHED_MISSING_KEYS, which is a secret hash stored in `name`. */
 static fc_slice registry_name(const server *s, uint8_t db, fc_slice key, char name[8])
@@ -188,7 +187,7 @@ static void submit_transaction(client *c, shard *sh, const batch *commands, bool
         kvs_batch_run_transaction(sh, b);
     } else {
         b->write = b->write < write ? b->write : write;
-        c->wait.written_groups |= group_bit(sh);
+        c->written_shards |= shard_bit(sh);
         c->pipeline.logs_messages |= logs_messages(s, commands);
         kvs_shard_on_enqueued(sh, b, c);
         if (affects_later_requests(s, commands))

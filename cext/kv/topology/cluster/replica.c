@@ -9,8 +9,10 @@
 
 #include "fc/base/event.h"
 #include "kv/core/data_dir.h"
+#include "kv/core/feature.h"
+#include "kv/core/server.h"
 #include "kv/core/snapshot.h"
-#include "kv/topology/wait.h"
+#include "peers.h"
 #include "replica.h"
 
 /* Number of election timeouts for which requests wait for a leader before they fail with CLUSTERDOWN. */
@@ -92,7 +94,7 @@ static void fail_requests(shard *sh, bool was_leader)
     kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
     kvs_shard_reject_waiting(sh, NULL);
     if (was_leader && !is_replicated(sh)) {
-        kvs_wait_leadership_lost(sh);
+        RUN_HOOK(leadership_lost, sh);
         unblock_all(sh);
     }
 }
@@ -290,7 +292,7 @@ void kvs_replica_drop(shard *sh)
     /* Mark the shard as failed, so that callbacks that are still pending do nothing. */
     sh->error = -ENOENT;
     if (sh->replica.is_leader && !is_replicated(sh))
-        kvs_wait_leadership_lost(sh);
+        RUN_HOOK(leadership_lost, sh);
     sh->replica.is_leader = false;
     sh->replica.leader = 0;
     kvs_replica_stop(sh);

@@ -108,7 +108,6 @@ bool kvs_run_in_slot(client *c, shard *sh, uint32_t slot, const fc_command *comm
 void kvs_cluster_tick(server *s)
 {
     kvs_peers_tick(s);
-    kvs_sentinel_tick(s);
     kvs_eviction_send_reads(s);
 }
 

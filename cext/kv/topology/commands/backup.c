@@ -15,7 +15,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/admin/admin.h"
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
 #include "kv/core/snapshot.h"
@@ -23,6 +22,14 @@
 #include "kv/topology/sharded/leaderless_keys.h"
 
 #define CHUNK_MAX (256u << 10)
+
+typedef struct backup_state {
+    fc_file *file; /* The snapshot opened by BACKUP OPEN, or NULL. */
+} backup_state;
+
+extern feature kvs_backup_feature;
+
+static backup_state *backup_of(const client *c) { return client_state(c, &kvs_backup_feature); }
 
 /* Returns the shard of a slot if this node has all its acknowledged writes. Otherwise replies with an error and returns
  * NULL. */
@@ -79,16 +86,11 @@ static void put_snapshot_info(client *c, const shard *sh)
         fc_resp_put_integer(&s->out, (int64_t)fields[i]);
 }
 
-bool kvs_snapshot_failed_for(const client *c)
+static void close_snapshot(client *c)
 {
-    return c->s->stats.snapshot_error && c->snapshot_failures != c->s->snapshots.failures;
-}
-
-void kvs_backup_end(client *c)
-{
-    if (c->backup)
-        fc_file_close(c->backup);
-    c->backup = NULL;
+    if (backup_of(c)->file)
+        fc_file_close(backup_of(c)->file);
+    backup_of(c)->file = NULL;
 }
 
 static void open_snapshot(client *c, const fc_slice *args)
@@ -99,13 +101,13 @@ static void open_snapshot(client *c, const fc_slice *args)
     const shard *sh = require_current(c, args[2]);
     if (!sh)
         return;
-    kvs_backup_end(c);
+    close_snapshot(c);
     if (!arg_number(args[3], &writes) || writes < 0) {
         PUT_ERROR(&s->out,
                   "ERR the last argument of BACKUP OPEN must be the non-negative integer that BACKUP BEGIN returned");
     } else if (has_snapshot(sh, (uint64_t)writes)) {
         kvs_snapshot_name(name, (snapshot_id){sh->number, sh->snapshot.position});
-        int error = fc_disk_file(s->disk, name, FC_FILE_READ, &c->backup);
+        int error = fc_disk_file(s->disk, name, FC_FILE_READ, &backup_of(c)->file);
         if (error == -ENOENT && s->snapshots.writer) /* The writer thread has just replaced the file. */
             fc_resp_put_null(&s->out);
         else if (error)
@@ -124,7 +126,7 @@ static void read_chunk(client *c, const fc_slice *args)
 {
     fc_resp_out *out = &c->s->out;
     int64_t at, n;
-    if (!c->backup) {
+    if (!backup_of(c)->file) {
         PUT_ERROR(out, "ERR no snapshot is open: send BACKUP OPEN first");
         return;
     }
@@ -132,11 +134,11 @@ static void read_chunk(client *c, const fc_slice *args)
         PUT_ERROR(out, "ERR value is not an integer or out of range");
         return;
     }
-    int64_t left = fc_file_size(c->backup) - at;
+    int64_t left = fc_file_size(backup_of(c)->file) - at;
     n = n < CHUNK_MAX ? n : CHUNK_MAX;
     n = n < left ? n : left > 0 ? left : 0;
     char *chunk = malloc((size_t)n + 1);
-    int error = chunk ? fc_file_read(c->backup, chunk, (size_t)n, (uint64_t)at) : -ENOMEM;
+    int error = chunk ? fc_file_read(backup_of(c)->file, chunk, (size_t)n, (uint64_t)at) : -ENOMEM;
     if (error)
         kvs_reply_error(out, "ERR cannot read the snapshot: %s", strerror(-error));
     else
@@ -209,4 +211,6 @@ static const server_command commands[] = {
 
 feature kvs_backup_feature = {
     .commands = commands,
+    .client_bytes = sizeof(backup_state),
+    .client_reset = close_snapshot,
 };

@@ -8,11 +8,22 @@
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
 #include "kv/topology/cluster/routing.h"
-#include "sentinel.h"
 
 #define SWITCH_CHANNEL "+switch-master"
 /* Election timeouts for which SENTINEL waits for a new leader: two to notice the failure, and two for the election. */
 #define ELECTIONS_TO_WAIT 4u
+
+/* The most recent leader whose client address this node knows. */
+typedef struct known_master {
+    uint64_t id;
+    uint64_t seen_ms; /* Loop time at which it was last known to lead and to be reachable. */
+    uint16_t port;    /* 0 if there has been none. */
+    char host[FC_KV_HOST_MAX];
+} known_master;
+
+extern feature kvs_sentinel_feature;
+
+static known_master *last_master(const server *s) { return server_state(s, &kvs_sentinel_feature); }
 
 typedef struct replica_set {
     const node_view *nodes; /* This node is the first. */
@@ -35,7 +46,7 @@ static replica_set replica_set_of(server *s)
 
 static void track_leader(server *s, const node_view *leader)
 {
-    known_master *m = &s->cluster.master;
+    known_master *m = last_master(s);
     if (!leader || !leader->host)
         return;
     if (m->port && (m->port != leader->port || strcmp(m->host, leader->host))) {
@@ -49,7 +60,8 @@ static void track_leader(server *s, const node_view *leader)
     snprintf(m->host, sizeof m->host, "%s", leader->host);
 }
 
-void kvs_sentinel_tick(server *s)
+/* Publishes +switch-master to this node's subscribers if the leader has changed. */
+static void tick(server *s)
 {
     if (s->settings.replicated)
         track_leader(s, replica_set_of(s).leader);
@@ -59,7 +71,7 @@ void kvs_sentinel_tick(server *s)
 static bool is_electing(client *c, const fc_slice *args)
 {
     server *s = c->s;
-    uint64_t since_ms = s->cluster.master.port ? s->cluster.master.seen_ms : s->started_ms;
+    uint64_t since_ms = last_master(s)->port ? last_master(s)->seen_ms : s->started_ms;
     return s->settings.replicated && !replica_set_of(s).leader &&
            fc_loop_now_ms(s->loop) < since_ms + ELECTIONS_TO_WAIT * (uint64_t)s->settings.election_ms;
 }
@@ -75,7 +87,7 @@ typedef struct request {
 
 static void find_master(request *r, const client *c)
 {
-    const known_master *last = &r->s->cluster.master;
+    const known_master *last = last_master(r->s);
     if (r->t.leader) {
         r->master = *r->t.leader;
     } else {
@@ -263,4 +275,6 @@ static const server_command commands[] = {
 
 feature kvs_sentinel_feature = {
     .commands = commands,
+    .server_bytes = sizeof(known_master),
+    .tick = tick,
 };
