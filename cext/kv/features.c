@@ -12,6 +12,11 @@
 
 /* clang-format off */
 #define FEATURES \
+    FEATURE(standalone) \
+    FEATURE(cluster) \
+    FEATURE(forwarder) \
+    FEATURE(relay) \
+    FEATURE(cross_shard) \
     FEATURE(connection) \
     FEATURE(client_command) \
     FEATURE(transaction) \

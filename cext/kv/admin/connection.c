@@ -63,7 +63,7 @@ static void hello(client *c, const fc_slice *args, uint32_t argc)
     put_text_field(out, "version", REDIS_VERSION);
     put_integer_field(out, "proto", version);
     put_integer_field(out, "id", (int64_t)c->id);
-    put_text_field(out, "mode", is_sharded(s) ? "cluster" : "standalone");
+    put_text_field(out, "mode", s->topology->redis_mode);
     put_text_field(out, "role", "master"); /* Clients read this to learn whether they may write, not the topology. */
     PUT_TEXT(out, "modules");
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);

@@ -36,7 +36,7 @@ static void append_server(server *s, info_buffer *t)
         "redis_version:" REDIS_VERSION
         "\r\nredis_mode:%s\r\nserver_name:fastcore\r\nredis_git_sha1:00000000\r\nredis_git_dirty:0\r\nredis_build_id:"
         "fastcore\r\nprocess_supervised:no\r\nio_threads_active:0\r\nos:%s %s %s\r\narch_bits:%zu\r\n",
-        is_sharded(s) ? "cluster" : "standalone", os.sysname, os.release, os.machine, 8 * sizeof(void *));
+        s->topology->redis_mode, os.sysname, os.release, os.machine, 8 * sizeof(void *));
     kvs_info_append(t,
                     "process_id:%d\r\nrun_id:%s\r\ntcp_port:%u\r\nserver_time_usec:%llu\r\nuptime_in_seconds:%llu\r\n"
                     "uptime_in_days:%llu\r\nhz:%u\r\nconfigured_hz:%u\r\nmultiplexing_api:epoll\r\nexecutable:%.*s\r\n"
@@ -163,7 +163,10 @@ static void append_cpu(server *s, info_buffer *t)
                     (long)used.ru_stime.tv_usec, (long)used.ru_utime.tv_sec, (long)used.ru_utime.tv_usec);
 }
 
-static void append_cluster(server *s, info_buffer *t) { kvs_info_append(t, "cluster_enabled:%d\r\n", is_sharded(s)); }
+static void append_cluster(server *s, info_buffer *t)
+{
+    kvs_info_append(t, "cluster_enabled:%d\r\n", s->topology->cluster_enabled);
+}
 
 static void append_modules(server *s, info_buffer *t) { (void)s, (void)t; }
 
@@ -172,7 +175,7 @@ static void append_keyspace(server *s, info_buffer *t)
     for (uint8_t db = 0; db < FC_DATABASES; db++) {
         unsigned long long keys = 0, expires = 0;
         FOR_SHARDS (s, sh)
-            if (sh->number || sh == s->standalone) { /* Skip the cluster metadata. */
+            if (!sh->is_metadata) {
                 fc_keyspace_stats one = fc_keyspace_database_stats(sh->keyspace, db);
                 keys += one.keys;
                 expires += one.expires;

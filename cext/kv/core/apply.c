@@ -5,7 +5,6 @@
 #include "capacity.h"
 #include "dispatch.h"
 #include "fc/base/event.h"
-#include "kv/topology/cluster/routing.h"
 #include "prefetch.h"
 #include "reply.h"
 #include "timing.h"
@@ -192,7 +191,7 @@ static void reject_item(shard *sh, const batch *b, const item *it, const char *r
     if (it->kind == ITEM_BARRIER) /* The request starts another one, unless this node has given up on the leader. */
         return;
     const server_command *handler = it->kind == ITEM_RESULT ? NULL : as_server_command(it->command);
-    if (handler && !((handler->flags & CMD_BROADCAST) && sh->s->settings.replicated))
+    if (handler && !is_broadcast(sh->s, handler))
         run_item(sh, b, it, false);
     else
         put_rejection(sh->s, b, it, reason);
@@ -226,7 +225,7 @@ static void process_items(shard *sh, const batch *b, bool rejected, const char *
                 run_item(sh, b, it, false);
             i += 1 + it->count;
             completed++;
-            if (FC_UNLIKELY(it->kind == ITEM_PART || it->is_part) && !kvs_cross_shard_part_done(c, from))
+            if (FC_UNLIKELY(it->kind == ITEM_PART || it->is_part) && !s->topology->finish_part(c, from))
                 continue;
             kvs_client_finish_reply(c, from);
             kvs_client_order_reply(c, it->reply_seq, from);

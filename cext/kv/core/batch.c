@@ -146,7 +146,8 @@ bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kin
         return false;
     if (FC_UNLIKELY(needs_interpreter(command, args)) && kind != ITEM_BARRIER)
         b->needs_trial = b->items[b->count].script = true;
-    if (FC_UNLIKELY(argc > MANY_KEYS) && c->s->host && combines_many_keys(command, args, argc))
+    if (FC_UNLIKELY(argc > MANY_KEYS) && c->s->topology->tries_expensive_writes &&
+        combines_many_keys(command, args, argc))
         b->needs_trial = true;
     b->arguments += argc;
     b->amplifiers += (command->flags & FC_COMMAND_AMPLIFIES) != 0;

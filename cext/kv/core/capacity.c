@@ -12,7 +12,6 @@
 #define RATIO_PRIOR 65536.0 /* Keeps the ratio of logical size to memory use near 1 while there are few keys. */
 #define SHARE_SHIFT_MAX 7u
 #define UNIT_COPIES 3u        /* A write is held in its batch, in the log and in the keyspace at the same time. */
-#define PEER_COPIES 2u        /* In a cluster, also in send queues. */
 #define ARGUMENT_OVERHEAD 64u /* Bytes that an argument may need beyond its length, as a key or a member. */
 #define SMALL_UNIT_BYTES (4u << 20)
 
@@ -65,11 +64,10 @@ fc_memory_limits kvs_shard_memory_limits(const shard *sh)
     const server *s = sh->s;
     fc_keyspace_stats own = fc_keyspace_stats_of(sh->keyspace);
     uint64_t used = own.bytes, busy = 0;
-    /* Shard 0 stores the cluster metadata, which must stay writable when memory is full. */
-    if (s->host && sh->number == 0)
+    if (sh->is_metadata) /* It must stay writable when memory is full. */
         return (fc_memory_limits){0, 0};
     FOR_SHARDS (s, other)
-        if (other != sh && other->number != 0) {
+        if (other != sh && !other->is_metadata) {
             used += fc_keyspace_bytes(other->keyspace);
             busy += shard_is_busy(other);
         }
@@ -83,7 +81,7 @@ fc_memory_limits kvs_shard_memory_limits(const shard *sh)
 
 bool kvs_has_memory_for(server *s, uint64_t bytes, uint64_t arguments)
 {
-    uint64_t needed = (UNIT_COPIES + (s->host ? PEER_COPIES : 0)) * bytes + ARGUMENT_OVERHEAD * arguments;
+    uint64_t needed = (UNIT_COPIES + s->topology->queued_copies) * bytes + ARGUMENT_OVERHEAD * arguments;
     return needed < SMALL_UNIT_BYTES || kvs_measure_memory(s) + s->batches.waiting_bytes + needed <= s->memory_capacity;
 }
 

@@ -111,13 +111,6 @@ typedef struct multi_state {
     uint32_t watched_count;
 } multi_state;
 
-/* The progress of a write on several shards (kv/topology/sharded/cross_shard.c). */
-typedef struct cross_shard_state {
-    uint32_t left; /* Number of shards that have yet to finish the current cross-shard command. */
-    bool applied;  /* A part of the current cross-shard command may have taken effect. */
-    bool failed;   /* A part of the current cross-shard command failed. */
-} cross_shard_state;
-
 /* What CLIENT LIST reports. */
 typedef struct client_info {
     const fc_command *last_command;
@@ -139,7 +132,6 @@ struct client {
     reply_queue replies;
     uint32_t pending; /* Commands that are still waiting for their replies. */
     pipeline_state pipeline;
-    cross_shard_state parts;
     bool is_broadcasting; /* The running command is executed by every node, because it is in the log. */
     uint8_t held;
     uint8_t protocol;

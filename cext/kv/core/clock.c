@@ -12,8 +12,7 @@
 /* Clock differences below this are ignored, because they may be caused by delayed messages. */
 #define TOLERANCE_MS 5000
 #define JUMP_SHOWN_MS 3600000u /* How long the statistics report a clock jump. */
-#define CONFIRM_AFTER_MS 500u
-#define CONFIRM_WITHIN_MS 250
+#define SAMPLE_MS_MAX 250
 
 static int64_t wall_ms(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_MS); }
 static int64_t monotonic_ms(void) { return (int64_t)(fc_monotonic_ns() / FC_NS_PER_MS); }
@@ -33,23 +32,6 @@ uint64_t kvs_clock_ms(server *s)
         c->now_ms = kvs_clock_us(s) / 1000;
     }
     return c->now_ms;
-}
-
-static int ascending(const void *a, const void *b)
-{
-    int64_t x = *(const int64_t *)a, y = *(const int64_t *)b;
-    return (x > y) - (x < y);
-}
-
-static int64_t median_base(const server *s, int64_t own_base_ms)
-{
-    int64_t bases[PEERS_MAX + 1] = {own_base_ms};
-    size_t n = 1;
-    for (uint32_t i = 0; s->host && i < PEERS_MAX; i++)
-        if (s->cluster.peers[i].clock.sampled_ms)
-            bases[n++] = s->cluster.peers[i].clock.base_ms;
-    qsort(bases, n, sizeof *bases, ascending);
-    return n > 1 ? bases[(n - 1) / 2] : 0;
 }
 
 void kvs_clock_report_jump(server *s, int64_t jump_ms)
@@ -84,9 +66,9 @@ void kvs_clock_tick(server *s)
     node_clock *c = &s->clock;
     int64_t before = monotonic_ms(), own = wall_ms() - before;
     /* Discard the sample if the process was paused between reading the two clocks. */
-    if (monotonic_ms() - before > CONFIRM_WITHIN_MS)
+    if (monotonic_ms() - before > SAMPLE_MS_MAX)
         return;
-    c->cluster_base_ms = median_base(s, own);
+    c->cluster_base_ms = s->topology->median_clock_base ? s->topology->median_clock_base(s, own) : 0;
     int64_t error_ms =
         c->cluster_base_ms && llabs(own - c->cluster_base_ms) > TOLERANCE_MS ? own - c->cluster_base_ms : 0;
     if (c->base_ms)
@@ -97,22 +79,9 @@ void kvs_clock_tick(server *s)
         s->stats.clock_jump_ms = 0;
 }
 
-/* Updates the estimated offset between a peer's wall clock and the local monotonic clock. A delayed message makes the
- * peer's clock look slow, so a lower offset is accepted only once a second message confirms it. */
-void kvs_clock_observe_peer(server *s, peer_clock *peer, uint64_t wall_ms)
+void kvs_clock_restart(server *s)
 {
-    int64_t now_ms = monotonic_ms(), base_ms = (int64_t)wall_ms - now_ms;
-    bool first = !peer->sampled_ms;
-    bool confirmed = (uint64_t)now_ms >= peer->sampled_ms + CONFIRM_AFTER_MS &&
-                     llabs(base_ms - peer->sample_ms) <= CONFIRM_WITHIN_MS;
-    if (first || confirmed || base_ms > peer->base_ms)
-        peer->base_ms = base_ms;
-    peer->sample_ms = base_ms;
-    peer->sampled_ms = (uint64_t)now_ms;
-    if (first) {
-        /* Forget the previous offset, so that switching to the cluster's time is not reported as a clock jump. */
-        s->clock.base_ms = 0;
-        s->clock.read_ns = 0;
-        kvs_clock_tick(s);
-    }
+    s->clock.base_ms = 0;
+    s->clock.read_ns = 0;
+    kvs_clock_tick(s);
 }

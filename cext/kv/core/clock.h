@@ -5,12 +5,6 @@
 
 /* --- clock.c ------------------------------------------------------------------------------------------------------ */
 
-typedef struct peer_clock {
-    int64_t base_ms;     /* Estimate of the peer's wall clock minus the local monotonic clock. */
-    int64_t sample_ms;   /* Latest raw measurement of the peer's wall clock minus the local monotonic clock. */
-    uint64_t sampled_ms; /* Monotonic time of the peer's last clock message; 0 if there was none. */
-} peer_clock;
-
 typedef struct node_clock {
     uint64_t now_ms;  /* Cached result of kvs_clock_ms. */
     uint64_t read_ns; /* Event loop time at which now_ms was cached. */
@@ -28,8 +22,8 @@ uint64_t kvs_clock_ms(server *s);
 uint64_t kvs_clock_us(const server *s);
 /* Recompute the median of all nodes' clocks, and log any clock jump. Called periodically. */
 void kvs_clock_tick(server *s);
-/* Record the system clock that a peer has just reported. */
-void kvs_clock_observe_peer(server *s, peer_clock *peer, uint64_t wall_ms);
+/* Like kvs_clock_tick, after a new node's clock has become known. The change of time is not reported as a jump. */
+void kvs_clock_restart(server *s);
 /* Log a warning and update the statistics for a wall clock jump of `jump_ms` (negative if backwards). Jumps of up to 5
  * seconds are ignored. */
 void kvs_clock_report_jump(server *s, int64_t jump_ms);

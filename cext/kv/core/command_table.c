@@ -170,10 +170,11 @@ static bool rejects_subcommand(const fc_command *command, const fc_slice *args, 
 void kvs_run_handler(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
 {
     bool is_help = kvs_is_help(handler, args, argc);
+    const char *refusal = handler->refusal ? handler->refusal(c->s) : NULL;
     if (!is_help && rejects_subcommand(&handler->c, args, argc))
         kvs_reply_subcommand_error(c, args);
-    else if ((handler->flags & CMD_SHARDED_ONLY) && !is_sharded(c->s))
-        PUT_ERROR(&c->s->out, "ERR This instance has cluster support disabled");
+    else if (refusal)
+        fc_resp_put_error(&c->s->out, refusal, strlen(refusal));
     else if (is_help)
         put_help(&c->s->out, handler->c.subcommands);
     else

@@ -19,6 +19,8 @@ typedef struct server_command {
     const fc_command *(*delegate)(const fc_slice *args, uint32_t argc);
     /* Optional. Limits CMD_BATCHABLE to the requests for which it returns true. */
     bool (*is_batchable)(const fc_slice *args);
+    /* Optional. Returns the error with which this server refuses the command and its HELP, or NULL. */
+    const char *(*refusal)(const server *s);
     uint16_t flags;
 } server_command;
 
@@ -37,12 +39,11 @@ enum {
     /* The command may be queued behind the client's uncommitted writes, in the same batch, instead of pausing the
      * client's pipeline until they commit. */
     CMD_BATCHABLE = 16,
-    /* In replicated mode, the command affects every node, and they can replay it from the log. It must not change the
-     * keyspace. */
+    /* The command affects every node, and they can replay it from the log (topology.logs_broadcasts). It must not
+     * change the keyspace. */
     CMD_BROADCAST = 64,
-    /* In replicated mode, a follower first applies all committed entries, because they affect the command's result. */
+    /* A forwarding follower first applies all committed entries, because they affect the command's result. */
     CMD_READS_STATE = 128,
-    CMD_SHARDED_ONLY = 256, /* Refused in the other modes, as by a Redis without cluster support. */
 };
 
 /* Returns the handler for those subcommands of `c` that take no key (such as MEMORY STATS), or NULL if there is

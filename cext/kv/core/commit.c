@@ -32,7 +32,7 @@ void kvs_shard_commit(shard *sh, uint64_t position)
         sh->committed = sh->speculative;
     while (sh->proposed && is_committed(sh, sh->proposed, position)) {
         batch *b = take_proposed(sh);
-        sh->replica.forwarder.progress_ms = fc_loop_now_ms(sh->s->loop);
+        sh->progress_ms = fc_loop_now_ms(sh->s->loop);
         if (FC_UNLIKELY(b->refused)) {
             /* A follower learns of a refusal late. A retry must not follow its clients' later requests. */
             kvs_fail_refused(sh, b, b->refused, !sh->proposed);
@@ -83,7 +83,7 @@ void kvs_shard_reject_waiting(shard *sh, const char *reason)
         if (!b->origin)
             kvs_batch_reject(sh, b, b->state == BATCH_FORWARDED ? KV_UNKNOWN_LEADER : reason);
         else if (reason) /* Otherwise the follower sends it to the next leader. */
-            kvs_forward_refuse(sh, b, -ENOMEM);
+            sh->s->topology->refuse_forwarded(sh, b, -ENOMEM);
         release_rejected(sh, b);
     }
 }

@@ -1,6 +1,6 @@
 /* Checks the data directory at startup for missing files, corruption and partly written log records.
  *
- * The write-ahead log detects its own missing files. To detect a missing snapshot or leaderless key store, each has an
+ * The write-ahead log detects its own missing files. To detect a missing snapshot or other store, each has an
  * empty marker file, "<name>.expected". The marker is created after the data and removed before it, so a marker without
  * data means that the data was lost. */
 #include <errno.h>
@@ -11,10 +11,7 @@
 #include "data_dir.h"
 #include "fc/base/event.h"
 #include "fc/storage/names.h"
-#include "fc/storage/store.h"
 #include "snapshot.h"
-
-#define AVAILABLE_MARKER "available.expected"
 
 bool kvs_data_dir_has(fc_disk *disk, const char *name)
 {
@@ -25,8 +22,7 @@ bool kvs_data_dir_has(fc_disk *disk, const char *name)
     return !error;
 }
 
-/* Creates an empty marker file. Errors are ignored, because the next startup or snapshot creates it again. */
-static void create_marker(fc_disk *disk, const char *name)
+void kvs_data_dir_create_marker(fc_disk *disk, const char *name)
 {
     fc_file *file;
     if (fc_disk_file(disk, name, FC_FILE_CREATE, &file) == 0)
@@ -73,7 +69,7 @@ void kvs_data_dir_expect_snapshot(fc_disk *disk, uint32_t number)
 {
     char name[SNAPSHOT_NAME_MAX];
     snapshot_marker(name, number);
-    create_marker(disk, name);
+    kvs_data_dir_create_marker(disk, name);
 }
 
 bool kvs_data_dir_expects_snapshot(fc_disk *disk, uint32_t number)
@@ -107,28 +103,6 @@ int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_k
     }
     return 0;
 }
-
-/* --- leaderless keys ---------------------------------------------------------------------------------------------- */
-
-static int is_data_file(void *ctx, const char *name) { return strcmp(name, FC_STORE_LOCK) != 0; }
-
-int kvs_data_dir_prepare_leaderless(fc_disk *disk, fc_kv_diagnostic *diagnostic)
-{
-    if (!kvs_data_dir_has(disk, AVAILABLE_MARKER)) {
-        /* An earlier start may have created the directory, and failed to sync its name. */
-        int error = fc_disk_make_dir(disk, "available");
-        return error ? error : fc_names_renew(disk, "available");
-    }
-    int found = fc_disk_list(disk, "available", is_data_file, NULL);
-    if (found != 0 && found != -ENOENT)
-        return 0;
-    snprintf(diagnostic->text, sizeof diagnostic->text,
-             "the store of leaderless keys (available/) is missing; put it back, or delete " AVAILABLE_MARKER
-             " to start without these keys");
-    return -EILSEQ;
-}
-
-void kvs_data_dir_expect_leaderless(fc_disk *disk) { create_marker(disk, AVAILABLE_MARKER); }
 
 int kvs_data_dir_replace(fc_disk *disk, const char *name, const char *temporary, fc_slice content)
 {

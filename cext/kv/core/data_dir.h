@@ -21,7 +21,5 @@ bool kvs_data_dir_expects_snapshot(fc_disk *disk, uint32_t number);
 void kvs_data_dir_remove_snapshots(fc_disk *disk, uint32_t number);
 /* Fail if Raft group `number` is known to have saved a snapshot, but `found` says that its file is missing. */
 int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_diagnostic *diagnostic);
-/* Create the directory of leaderless keys. Fail if this node has stored such keys before, but their directory is now
- * missing or empty. */
-int kvs_data_dir_prepare_leaderless(fc_disk *disk, fc_kv_diagnostic *diagnostic);
-void kvs_data_dir_expect_leaderless(fc_disk *disk);
+/* Creates an empty marker file. Errors are ignored, because the next startup or snapshot creates it again. */
+void kvs_data_dir_create_marker(fc_disk *disk, const char *name);

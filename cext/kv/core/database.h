@@ -1,4 +1,4 @@
-/* SELECT, and the rule that a sharded cluster has only database 0. */
+/* SELECT, for clients, transactions and scripts. */
 #pragma once
 
 #include "server.h"
@@ -7,5 +7,3 @@
 void kvs_select_database(const server *s, fc_slice number, uint8_t *db, fc_resp_out *out);
 /* If `command` is a SELECT that will succeed, stores its database in *db. */
 void kvs_predict_select(const server *s, const fc_command *command, const fc_slice *args, uint8_t *db);
-/* Returns the error for a keyspace command that needs a second database in a sharded cluster, or NULL. */
-const char *kvs_find_database_error(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);

@@ -6,9 +6,9 @@
 #include "capacity.h"
 #include "dispatch.h"
 #include "fc/base/slice.h"
-#include "kv/topology/sharded/leaderless_keys.h"
 #include "pause.h"
 #include "reply.h"
+#include "routing.h"
 #include "spec.h"
 #include "timing.h"
 
@@ -97,7 +97,7 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
     if (!is_read && write < b->write)
         b->write = write;
     c->pipeline.logs_messages |= may_publish;
-    c->pipeline.relays_messages |= !logged && is_replicated_publish(s, command);
+    c->pipeline.relays_messages |= !logged && is_loggable_publish(s, command);
     kvs_shard_on_enqueued(sh, b, c);
     if (is_logged(command)) {
         c->written_shards |= shard_bit(sh);
@@ -240,10 +240,6 @@ bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, c
     }
     if (FC_UNLIKELY(c->pipeline.only_reads) && mode == EXEC_LOCAL) /* This node may be unable to confirm the read. */
         return defer_request(c, HELD_ORDER);
-    /* A node that is leaving starts no blocking pop (blocking_role.dismiss_consumers). Closing the connection now would
-     * only make the client reconnect in a loop, so it is held until the node stops listening. */
-    if (FC_UNLIKELY(c->s->draining_ms) && c->s->settings.replicated && kvs_is_blocking_pop(command, args, argc))
-        return defer_request(c, HELD_RETRY);
     if (!c->pending && is_blocking_write(command) && c->s->blocking->finds_nothing(c, sh, command, args, argc)) {
         run_now(c, sh, command, args, argc);
         return true;
@@ -320,14 +316,14 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
     }
     if (FC_UNLIKELY(may_be_paused(s)) && command->run && kvs_is_paused(s, command->flags & FC_COMMAND_WRITES))
         return defer_request(c, HELD_RETRY);
-    if (FC_UNLIKELY(s->scripting || s->cluster.remote_script) && kvs_script_blocks(command, args, argc))
+    if (FC_UNLIKELY(s->scripting || s->remote_script) && kvs_script_blocks(command, args, argc))
         return wait_for_script(c, command, args, argc);
     return handler ? dispatch_server_command(c, handler, args, argc) : s->topology->run_keyed(c, command, args, argc);
 }
 
 bool kvs_is_known_request(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    return command || (s->leaderless && kvs_has_leaderless_key(s, command, args, argc));
+    return command || has_intercepted_key(s, command, args, argc);
 }
 
 /* Passes a request to the features, and dispatches it if all of them admit it. Returns false if it must wait. */

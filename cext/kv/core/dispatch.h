@@ -3,17 +3,22 @@
 
 #include "server.h"
 
-/* Returns whether the command is PUBLISH or SPUBLISH in replicated mode. SCRIPT runs like a script instead. */
-static inline bool is_replicated_publish(const server *s, const fc_command *c)
+/* Returns whether every node executes the server command, by replaying it from the log. */
+static inline bool is_broadcast(const server *s, const server_command *handler)
 {
-    return !c->run && s->settings.replicated && (as_server_command(c)->flags & CMD_BROADCAST) &&
-           !(c->flags & FC_COMMAND_SCRIPT);
+    return s->topology->logs_broadcasts && (handler->flags & CMD_BROADCAST);
+}
+/* Returns whether the command is a PUBLISH or SPUBLISH that may go through the log. SCRIPT runs like a script instead.
+ */
+static inline bool is_loggable_publish(const server *s, const fc_command *c)
+{
+    return !c->run && is_broadcast(s, as_server_command(c)) && !(c->flags & FC_COMMAND_SCRIPT);
 }
 /* Returns whether a command goes into the log. A message does only as part of a transaction, or to keep its order. */
 static inline bool is_logged_for(const client *c, const fc_command *command)
 {
     return is_logged(command) ||
-           (is_replicated_publish(c->s, command) && (c->multi.commands || c->pipeline.logs_messages));
+           (is_loggable_publish(c->s, command) && (c->multi.commands || c->pipeline.logs_messages));
 }
 /* Returns whether some part of the server implements the request. `command` is its result of kvs_command_find. */
 bool kvs_is_known_request(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);

@@ -22,9 +22,6 @@
 static uint64_t smaller(uint64_t a, uint64_t b) { return a < b ? a : b; }
 static uint64_t larger(uint64_t a, uint64_t b) { return a > b ? a : b; }
 
-static bool is_data(const shard *sh) { return !sh->s->host || sh->number != 0; }
-static bool is_leader(const shard *sh) { return sh->s->host ? sh->replica.is_leader : !sh->s->stats.error; }
-
 /* Even without a limit, eviction starts before the machine's memory runs out, at which point writes would fail. */
 static uint64_t limit_of(const server *s)
 {
@@ -38,7 +35,7 @@ uint64_t kvs_measure_memory(server *s)
     node_eviction *node = &s->eviction;
     node->used = 0;
     FOR_SHARDS (s, sh)
-        node->used += is_data(sh) ? fc_keyspace_bytes(sh->keyspace) : 0;
+        node->used += !sh->is_metadata ? fc_keyspace_bytes(sh->keyspace) : 0;
     node->floor = smaller(node->floor, node->used);
     s->bytes_peak = larger(s->bytes_peak, node->used);
     s->reclaimer.peak = larger(s->reclaimer.peak, node->used);
@@ -53,8 +50,8 @@ void kvs_eviction_configure(server *s)
     /* Without its stored reply, a retry of ONCE would run the command again. */
     options.exempt_prefix = s->idempotency->key_prefix;
     FOR_SHARDS (s, sh) {
-        options.reports_reads = ranks_by_use && s->host && !sh->replica.is_leader;
-        fc_keyspace_set_eviction(sh->keyspace, is_data(sh) ? &options : &(fc_eviction_options){0});
+        options.reports_reads = ranks_by_use && !sh->is_leader;
+        fc_keyspace_set_eviction(sh->keyspace, !sh->is_metadata ? &options : &(fc_eviction_options){0});
     }
 }
 
@@ -118,7 +115,7 @@ static memory_verdict admit_with_eviction(server *s)
     if (pending > 0)
         return MEMORY_WAIT;
     FOR_SHARDS (s, sh)
-        if (is_leader(sh) && can_evict(sh))
+        if (shard_can_propose(sh) && can_evict(sh))
             return MEMORY_WAIT;
     /* Do not wait for other leaders to evict, because their limits may be higher than this node's. */
     return evictable ? MEMORY_AVAILABLE : MEMORY_FULL;
@@ -128,9 +125,9 @@ static memory_verdict find_room(server *s, const fc_slice *args, uint32_t argc)
 {
     uint64_t limit = s->settings.memory_bytes, bytes = COMMAND_OVERHEAD;
     if (FC_LIKELY(s->settings.eviction.policy == FC_NOEVICTION)) {
-        /* Adding up many shards is too slow for every write, so a cluster node measures only if it was full last time.
+        /* Adding up many shards is too slow for every write, so they are measured only if memory was full last time.
          * The limits in the log catch the writes that this lets through. */
-        bool full = limit && (s->standalone || s->eviction.used > limit) && kvs_measure_memory(s) > limit;
+        bool full = limit && (s->shards_end == 1 || s->eviction.used > limit) && kvs_measure_memory(s) > limit;
         return full ? MEMORY_FULL : MEMORY_AVAILABLE;
     }
     for (uint32_t i = 0; i < argc; i++)
@@ -166,7 +163,7 @@ static memory_change unapplied_change(shard *sh)
     shard_eviction *e = &sh->eviction;
     memory_change total = {0};
     uint32_t kept = 0;
-    for (uint32_t i = 0; is_leader(sh) && i < e->count; i++)
+    for (uint32_t i = 0; shard_can_propose(sh) && i < e->count; i++)
         if (e->changes[i].position > shard_visible_index(sh)) {
             total.added += e->changes[i].added;
             total.freed += e->changes[i].freed;
@@ -210,13 +207,13 @@ void kvs_eviction_on_proposed(shard *sh, const batch *b)
 bool kvs_eviction_is_active(shard *sh)
 {
     unapplied_change(sh);
-    return sh->eviction.count > 0 || (is_leader(sh) && can_evict(sh) && sh->s->eviction.used > limit_of(sh->s));
+    return sh->eviction.count > 0 || (shard_can_propose(sh) && can_evict(sh) && sh->s->eviction.used > limit_of(sh->s));
 }
 
 bool kvs_eviction_is_behind(shard *sh)
 {
     server *s = sh->s;
-    return is_leader(sh) && can_evict(sh) &&
+    return shard_can_propose(sh) && can_evict(sh) &&
            kvs_measure_memory(s) > larger(limit_of(s), s->eviction.floor) + kvs_eviction_margin(s);
 }
 
@@ -255,9 +252,9 @@ static void update_exhausted_on_follower(shard *sh)
 
 bool kvs_eviction_fill(shard *sh, batch *b, const batch *next, bool background)
 {
-    if (!is_leader(sh) && background)
+    if (!shard_can_propose(sh) && background)
         update_exhausted_on_follower(sh);
-    if (!is_leader(sh) || !is_data(sh))
+    if (!shard_can_propose(sh) || sh->is_metadata)
         return false;
     if (!sh->log) /* Writes do not carry the time to a keyspace without a log. */
         kvs_shard_read_time(sh);
@@ -282,25 +279,4 @@ bool kvs_eviction_fill(shard *sh, batch *b, const batch *next, bool background)
     sh->eviction.exhausted = is_first && b->evicted_bytes == 0 && fc_keyspace_evictable_keys(sh->keyspace) > 0;
     b->write = next ? next->write : sh->s->settings.write;
     return b->evicted_bytes > 0;
-}
-
-/* --- reads on followers: the group's number (a varint), then a report of fc_keyspace_take_reads ------------------- */
-
-void kvs_eviction_send_reads(server *s)
-{
-    FOR_SHARDS (s, sh) {
-        char head[FC_VARINT32_MAX];
-        fc_slice report = fc_keyspace_take_reads(sh->keyspace);
-        if (report.n > 0 && sh->replica.leader && sh->replica.leader != s->settings.id)
-            kvs_peers_send_parts(s, PEER_READS, sh->replica.leader,
-                                 (fc_slice){head, (size_t)(fc_put_varint(head, sh->number) - head)}, report);
-    }
-}
-
-void kvs_eviction_receive_reads(server *s, fc_slice message)
-{
-    uint32_t number;
-    const char *end = message.p + message.n, *p = fc_get_varint32(message.p, end, &number);
-    if (p && number < FC_KV_GROUPS_MAX && s->shards[number])
-        fc_keyspace_merge_reads(s->shards[number]->keyspace, (fc_slice){p, (size_t)(end - p)});
 }

@@ -46,7 +46,3 @@ bool kvs_eviction_is_behind(shard *sh);
 bool kvs_eviction_fill(shard *sh, batch *b, const batch *next, bool background);
 /* Records that `b` is in the log. */
 void kvs_eviction_on_proposed(shard *sh, const batch *b);
-
-/* Sends the keys that were read on this node's followers to their leaders. */
-void kvs_eviction_send_reads(server *s);
-void kvs_eviction_receive_reads(server *s, fc_slice message);

@@ -17,11 +17,11 @@
  * use a key that has just expired, and waits until the current time is logged. */
 #define KEYS_MAX 64u
 
+/* Returns whether this node can have the current time recorded in the shard's log. */
 static bool logs_time(const shard *sh)
 {
-    if (!sh->s->host)
-        return sh->log && !sh->s->stats.error;
-    return sh->replica.is_leader || (is_replicated(sh) && sh->log && !sh->replica.forwarder.cut_off);
+    bool can_forward = sh->forwards && !sh->is_cut_off;
+    return sh->log && (shard_can_propose(sh) || can_forward);
 }
 
 void kvs_shard_set_time(shard *sh, uint64_t now_ms)
@@ -35,7 +35,7 @@ uint64_t kvs_shard_read_time(shard *sh)
     if (logs_time(sh))
         return sh->written_ms;
     uint64_t now_ms = kvs_clock_ms(sh->s);
-    if (sh == sh->s->standalone && !sh->log && now_ms != sh->written_ms && !sh->s->scripting) {
+    if (sh->is_leader && !sh->log && now_ms != sh->written_ms && !sh->s->scripting) {
         if (now_ms < sh->written_ms)
             kvs_clock_report_jump(sh->s, (int64_t)(now_ms - sh->written_ms));
         kvs_shard_set_time(sh, now_ms);
@@ -74,7 +74,7 @@ bool kvs_has_overdue_key(shard *sh, uint8_t db, const fc_command *command, const
 void kvs_shard_log_time(shard *sh)
 {
     uint64_t now_ms = kvs_clock_ms(sh->s);
-    if (!logs_time(sh) || (sh->s->host && !sh->replica.is_leader)) {
+    if (!logs_time(sh) || !sh->is_leader) {
         kvs_shard_read_time(sh);
         return;
     }

@@ -12,6 +12,7 @@ const feature *kvs_features[FEATURES_MAX + 1];
 static uint32_t feature_count;
 static size_t server_bytes = sizeof(server);
 static size_t client_bytes = sizeof(client);
+static size_t shard_bytes = sizeof(shard);
 
 /* Extends an object of *size bytes by `more`, and returns the offset of the new part. */
 static size_t extend(size_t *size, size_t more)
@@ -28,11 +29,13 @@ void kvs_register_feature(feature *f)
         abort();
     f->server_offset = extend(&server_bytes, f->server_bytes);
     f->client_offset = extend(&client_bytes, f->client_bytes);
+    f->shard_offset = extend(&shard_bytes, f->shard_bytes);
     kvs_features[feature_count++] = f;
 }
 
 size_t kvs_server_bytes(void) { return server_bytes; }
 size_t kvs_client_bytes(void) { return client_bytes; }
+size_t kvs_shard_bytes(void) { return shard_bytes; }
 
 static bool is_on_request_path(const feature *f)
 {

@@ -1,9 +1,9 @@
 /* The hooks through which features take part in the server's work. kv/features.c lists the features, and each hook is
  * called in that order. The core knows no feature by name.
  *
- * A feature fills in only the members that it needs. It owns the zeroed memory that it requests in the server and in
- * each client, and frees whatever that memory points to. All hooks run on the event loop's thread, except that `init`,
- * `open` and the hooks of a replayed log run on the thread that opens the server, before it has a loop. */
+ * A feature fills in only the members that it needs. It owns the zeroed memory that it requests in the server, in each
+ * client and in each shard, and frees whatever that memory points to. All hooks run on the event loop's thread, except
+ * that `init`, `open` and the hooks of a replayed log run on the thread that opens the server, before it has a loop. */
 #pragma once
 
 #include "command_table.h"
@@ -33,9 +33,10 @@ typedef struct feature {
     const server_command *keyless_commands;
     const fc_command *intercepted_commands; /* Only topology.intercept runs them. They are listed for access control. */
 
-    /* --- state: see server_state and client_state --- */
+    /* --- state: see server_state, client_state and shard_state --- */
     size_t server_bytes;
     size_t client_bytes;
+    size_t shard_bytes;
 
     /* --- the server's life, in this order --- */
     void (*init)(server *s);
@@ -96,6 +97,7 @@ typedef struct feature {
     /* --- set by kvs_register_feature --- */
     size_t server_offset;
     size_t client_offset;
+    size_t shard_offset;
 } feature;
 
 /* The registered features, followed by NULL. */
@@ -103,14 +105,16 @@ extern const feature *kvs_features[FEATURES_MAX + 1];
 
 /* Appends a feature. REQUIRES: no server has been created yet. */
 void kvs_register_feature(feature *f);
-/* Return the size of a server or a client, including the state of all features. */
+/* Return the size of a server, a client or a shard, including the state of all features. */
 size_t kvs_server_bytes(void);
 size_t kvs_client_bytes(void);
+size_t kvs_shard_bytes(void);
 /* Rebuilds server.active_features. REQUIRES: no hook of the request path is running. */
 void kvs_update_active_features(server *s);
 
 static inline void *server_state(const server *s, const feature *f) { return (char *)(uintptr_t)s + f->server_offset; }
 static inline void *client_state(const client *c, const feature *f) { return (char *)(uintptr_t)c + f->client_offset; }
+static inline void *shard_state(const shard *sh, const feature *f) { return (char *)(uintptr_t)sh + f->shard_offset; }
 
 /* Visits the features of a list that have `hook`. `f` points to the list's element. */
 #define FOR_HOOKS(f, list, hook)                    \

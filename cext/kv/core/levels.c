@@ -1,6 +1,7 @@
 /* A level set with the CONSISTENCY command overrides the prefix rules, which override the server's defaults. */
 #include <stdlib.h>
 
+#include "command_table.h"
 #include "fc/kv/args.h"
 #include "levels.h"
 

@@ -1,7 +1,7 @@
 /* Selection of read consistency and write durability levels. */
 #pragma once
 
-#include "kv/topology/cluster/routing.h"
+#include "server.h"
 
 typedef struct levels {
     fc_kv_read read;

@@ -5,8 +5,6 @@
 #include "fc/raft/raft_host.h"
 #include "fc/storage/wal.h"
 
-#define KV_RECORD 1 /* The WAL record type of a standalone node's log entries, plus their FC_PART_* flags. */
-
 /* Orders and persists writes. Entries are committed in the order in which they were proposed. */
 typedef struct kv_log kv_log;
 enum {
@@ -30,17 +28,13 @@ typedef struct kv_log_ops {
      * -ENOMEM. NULL for a log whose local state is always current. */
     int (*read_index)(kv_log *l, uint64_t *round);
     void (*request_commit)(kv_log *l, uint64_t position); /* Asks for `position` to be committed soon. */
-    void (*compact)(kv_log *l, uint64_t position);        /* Discards the entries that a snapshot covers. */
     /* Blocks at shutdown until all entries are committed. Returns 0 or an error. This pointer is NULL for a Raft log,
      * which is shut down through fc_raft_host instead. */
     int (*finish)(kv_log *l);
+    /* Stops or resumes the application of committed entries. NULL if only this node's own entries can arrive. */
+    void (*pause)(kv_log *l, bool paused);
     void (*free)(kv_log *l);
 } kv_log_ops;
 struct kv_log {
     const kv_log_ops *ops;
 };
-
-/* Returns the options of the node's write-ahead log, whether it is standalone or in a cluster. */
-fc_wal_options kvs_wal_options(const server *s, fc_wal_report *recovery);
-/* Creates a log whose entries are committed once `wal` has synced them. Returns NULL on failure. */
-kv_log *kvs_standalone_log_new(shard *sh, fc_wal *wal);

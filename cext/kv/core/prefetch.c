@@ -45,7 +45,7 @@ size_t kvs_prefetch_requests(const server *s, uint8_t db, const char *p, size_t 
     fc_slice keys[PREFETCH_KEYS];
     uint32_t count = 0;
     const char *at = p, *end = p + n;
-    if (!s->standalone)
+    if (s->shards_end != 1) /* With several shards, finding each key's would cost more than prefetching saves. */
         return n;
     for (uint32_t i = 0; i < PREFETCH_KEYS && at < end; i++) {
         keys[count].p = NULL;
@@ -55,7 +55,7 @@ size_t kvs_prefetch_requests(const server *s, uint8_t db, const char *p, size_t 
         count += keys[count].p != NULL;
         at = next;
     }
-    fc_keyspace_prefetch(s->standalone->keyspace, db, keys, count);
+    fc_keyspace_prefetch(s->shards[0]->keyspace, db, keys, count);
     return (size_t)(at - p);
 }
 

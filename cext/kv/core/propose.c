@@ -6,7 +6,7 @@
 batch *kvs_shard_open_batch(shard *sh)
 {
     if (FC_UNLIKELY(!sh->open_batch) && (sh->open_batch = kvs_batch_take(sh->s))) {
-        sh->open_batch->on_follower = is_sharded(sh->s) && !sh->replica.is_leader;
+        sh->open_batch->on_follower = !shard_serves_clients(sh);
         sh->open_batch->settings_version = sh->s->settings_version;
     }
     return sh->open_batch;
@@ -14,7 +14,7 @@ batch *kvs_shard_open_batch(shard *sh)
 
 batch *kvs_shard_batch_for(shard *sh, const client *c, bool is_read)
 {
-    bool needs_confirmation = is_read && sh->log && sh->log->ops->read_index;
+    bool needs_confirmation = is_read && shard_may_be_stale(sh);
     return needs_confirmation && (!c->pending || c->pipeline.only_reads) ? kvs_reads_open_batch(sh)
                                                                          : kvs_shard_open_batch(sh);
 }
@@ -47,14 +47,16 @@ static bool can_run_now(const shard *sh, const batch *b)
 {
     if (!sh->log)
         return true;
-    return !b->entry.len && !sh->proposed && (!sh->log->ops->read_index || (b->on_follower && !sh->replica.is_leader));
+    return !b->entry.len && !sh->proposed && (!sh->log->ops->read_index || (b->on_follower && !sh->is_leader));
 }
 
-/* Returns whether a batch may be applied before it is committed, which only a standalone node does, at the durability
- * level `quorum`. It is not allowed while a snapshot is requested, because that must cover only committed data. */
+/* Returns whether a batch may be applied before it is committed, which only a shard without replicas does, at the
+ * durability level `quorum`. It is not allowed while a snapshot is requested, because that must cover only committed
+ * data. */
 static bool can_run_speculatively(const shard *sh, const batch *b)
 {
-    return sh->s->standalone && b->write >= FC_KV_QUORUM && b->entry.len && !sh->proposed && !sh->snapshot_requested;
+    return !shard_may_be_stale(sh) && b->write >= FC_KV_QUORUM && b->entry.len && !sh->proposed &&
+           !sh->snapshot_requested;
 }
 
 static void run_speculatively(shard *sh, batch *b)

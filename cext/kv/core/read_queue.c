@@ -52,7 +52,7 @@ void kvs_reads_run(shard *sh, uint64_t position)
     while (sh->reads.first && is_confirmed(sh, sh->reads.first, position) && sh->s->scripting != sh) {
         batch *b = take_first(sh);
         if (!sh->proposed && !sh->queued) /* Reads must not hide that writes are stuck. */
-            sh->replica.forwarder.progress_ms = fc_loop_now_ms(sh->s->loop);
+            sh->progress_ms = fc_loop_now_ms(sh->s->loop);
         kvs_batch_run(sh, b);
         kvs_batch_recycle(sh->s, b);
     }

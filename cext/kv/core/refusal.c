@@ -13,7 +13,7 @@ const char *kvs_note_log_error(server *s, int error)
         return KV_NOT_LOGGED;
     case -ENOSPC:
         s->full_until_ms = fc_loop_now_ms(s->loop) + FULL_MS;
-        s->stats.full = !s->host || fc_raft_host_stats_of(s->host).full; /* Other nodes' disks may be the cause. */
+        s->stats.full = s->topology->is_own_disk_full(s);
         return KV_DISK_FULL;
     default:
         s->stats.error = error;
@@ -63,7 +63,7 @@ void kvs_shard_on_refused(shard *sh, int error)
 {
     batch *b = take_waiting(sh);
     if (b->origin) /* The follower decides what to send again. */
-        kvs_forward_refuse(sh, b, error);
+        sh->s->topology->refuse_forwarded(sh, b, error);
     if (b->origin || b->first == b->count) {
         kvs_note_log_error(sh->s, error);
         kvs_batch_recycle(sh->s, b);

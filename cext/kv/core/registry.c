@@ -3,7 +3,6 @@
 #include <stdlib.h>
 
 #include "fc/base/slice.h"
-#include "kv/topology/replicated/shared_registry.h"
 #include "registry.h"
 #include "server.h"
 
@@ -117,10 +116,10 @@ int kvs_registry_add(client *c, registry_kind kind, fc_slice name)
         list->first->client_prev = m;
     list->first = m;
     list->count++;
-    if (c->s->settings.replicated) {
+    if (c->s->topology->share_registry_entry) {
         m->since_us = kvs_clock_us(c->s);
         if (kind != BLOCKING_KEYS || p->first == m)
-            kvs_shared_registry_update(c->s, kind, p);
+            c->s->topology->share_registry_entry(c->s, kind, p);
     }
     return 1;
 }
@@ -136,8 +135,8 @@ static void remove_membership(client *c, registry_kind kind, membership *m)
         m->client_next->client_prev = m->client_prev;
     list->count--;
     p->count--;
-    if (c->s->settings.replicated && (kind != BLOCKING_KEYS || !m->prev))
-        kvs_shared_registry_update(c->s, kind, p);
+    if (c->s->topology->share_registry_entry && (kind != BLOCKING_KEYS || !m->prev))
+        c->s->topology->share_registry_entry(c->s, kind, p);
     free(m);
     if (!p->count && !p->remote)
         drop(&c->s->registries[kind], p);

@@ -16,7 +16,7 @@ typedef struct membership { /* Links a client to a channel that it subscribes to
     uint64_t since_us;                            /* For a key: the Unix time at which the client blocked. */
 } membership;
 
-/* In replicated mode: another node's clients of a channel or key (kv/topology/replicated/shared_registry.h). */
+/* Another node's clients of a channel or key; see topology.share_registry_entry. */
 typedef struct remote_clients {
     struct remote_clients *next;
     uint64_t node;

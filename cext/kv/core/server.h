@@ -22,7 +22,6 @@
 #include "fc/base/crc16.h"
 #include "fc/base/hash.h"
 #include "feature.h"
-#include "kv/topology/cluster/peers.h"
 #include "reclaim.h"
 #include "registry.h"
 #include "roles.h"
@@ -70,23 +69,7 @@ typedef struct batch_pool {
     uint32_t waiting_bytes_max;
 } batch_pool;
 
-/* What a node knows of its cluster (kv/cluster). Unused on a standalone node. */
-typedef struct cluster_state {
-    uint64_t registry_version;  /* Number of registry updates that were sent to the other nodes. */
-    script_state remote_script; /* In replicated mode: whether another node is running a long script. */
-    struct slot_group *groups;  /* Routing table with FC_KV_GROUPS_MAX entries. */
-    uint16_t *group_of;         /* Group number of each slot; 0 if the slot is unassigned. */
-    peer_info peers[PEERS_MAX];
-    node_view node_views[PEERS_MAX + 1];
-    fc_grow peer_message; /* Scratch buffer for outgoing peer messages. */
-    fc_task announce;
-    uint64_t announced_ms;    /* When this node last announced its address. */
-    uint32_t announced_peers; /* Number of peers that were connected when this node last announced its address. */
-    char redirect[FC_KV_HOST_MAX + 64];
-    bool wrong_cluster; /* The data directory belongs to another cluster, so commands on keys are rejected. */
-    uint32_t refused_count;
-    fc_kv_prefix *refused; /* Prefixes whose commands are rejected (fc_kvserver_set_prefixes). */
-} cluster_state;
+typedef enum script_state { SCRIPT_IDLE, SCRIPT_RUNNING, SCRIPT_BUSY } script_state;
 
 /* See kv/core/snapshot_save.c. */
 typedef struct snapshot_schedule {
@@ -131,9 +114,6 @@ struct fc_kvserver {
     fc_kv_stats stats;
     uint64_t started_ms; /* Event loop time at which the server started. */
     char node[41];
-    /* Redis replication ID. It changes at every start, because the data may have been rolled back. In replicated mode
-     * followers adopt the leader's, so it survives failovers and changes only after all nodes have stopped. */
-    char replication_id[41];
 
     connection_list connections;
     client *current; /* The client whose command is running. */
@@ -143,21 +123,18 @@ struct fc_kvserver {
     uint32_t args_max;
 
     registry registries[REGISTRY_KINDS];
-    cluster_state cluster;
     fc_hash_key hash_key;
     bool writes_may_publish; /* A write may cause Pub/Sub messages, so it must keep its order with PUBLISH. */
     bool publishes_expiry;   /* Subscribers are told when keys expire, so that must not be put off. */
 
     const fc_command *get;
-    shard *scripting; /* The shard in which a script is running or suspended, or NULL. */
+    shard *scripting;           /* The shard in which a script is running or suspended, or NULL. */
+    script_state remote_script; /* Whether the node to which this one forwards is running a long script. */
     command_timing timing;
 
-    shard *standalone;               /* The only shard of a standalone node; NULL in a cluster. */
     shard *shards[FC_KV_GROUPS_MAX]; /* Indexed by group number. */
     uint32_t shards_end;             /* One more than the highest shard number. */
     batch_pool batches;
-    fc_wal *wal;          /* Write-ahead log of a standalone node; NULL in a cluster. */
-    fc_raft_host *host;   /* Runs this node's Raft groups; NULL on a standalone node. */
     uint64_t draining_ms; /* Loop time at which draining began, or 0. */
     bool stopped;
 
@@ -171,19 +148,18 @@ struct fc_kvserver {
 
     fc_timer housekeeping;
     bool is_dozing; /* Whether `housekeeping` has been put off, because there are no clients. */
-    fc_timer checksum_timer;
     traffic_rates rates;
     fc_keyspace_stats keyspace_at_reset; /* The counters at the last CONFIG RESETSTAT. */
     counts counts;
     uint64_t bytes_peak; /* Peak memory used by keys and values. */
     pause_state pause;
 
-    struct leaderless_state *leaderless; /* NULL if no leaderless prefix is configured. */
+    uint32_t intercepted_count; /* Requests that topology.intercept has taken, and has not replied to yet. */
 
     uint64_t settings_version; /* Version of the overrides (config/overrides.h) that are in effect. */
     uint64_t users_version;    /* Its value when a user last changed. */
-    /* Replicated mode: the node has not caught up with a leader since it started. Its users are those of its last
-     * snapshot, which may be much older than those that it had before the restart. */
+    /* With topology.users_may_lag: the node has not caught up with a leader since it started. Its users are those of
+     * its last snapshot, which may be much older than those that it had before the restart. */
     bool users_unconfirmed;
 };
 
@@ -196,12 +172,6 @@ static inline shard *shard_next(const server *s, uint32_t number)
 }
 #define FOR_SHARDS(s, sh) for (shard *sh = shard_next(s, 0); sh; sh = shard_next(s, sh->number + 1))
 
-/* Returns whether the node follows the rules of Redis Cluster: hash slots and redirects. */
-static inline bool is_sharded(const server *s) { return s->host && !s->settings.replicated; }
-
-/* Returns whether the shard is the data group of replicated mode (kv/topology/replicated/forward.h). */
-static inline bool is_replicated(const shard *sh) { return sh->s->settings.replicated && sh->number; }
-
 /* Return whether the log has recently refused an entry for lack of space. */
 static inline bool is_disk_full(const server *s)
 {
@@ -211,4 +181,8 @@ static inline bool is_disk_full(const server *s)
 /* Returns whether a pause may be in effect, without reading the clock; see kvs_is_paused. */
 static inline bool may_be_paused(const server *s) { return s->pause.until_ms || s->pause.writes_held; }
 
-void kvs_reset_stats(server *s); /* Resets the counters for CONFIG RESETSTAT. */
+/* Returns whether the shard's log has failed, and no other node can take over its writes. */
+static inline bool shard_is_read_only(const shard *sh) { return sh->s->stats.error && !shard_may_be_stale(sh); }
+
+/* Returns whether this node can append entries to the shard's log by itself. */
+static inline bool shard_can_propose(const shard *sh) { return sh->is_leader && !shard_is_read_only(sh); }

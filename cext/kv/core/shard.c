@@ -1,5 +1,4 @@
 /* The lifecycle of a shard and its keyspace. */
-#include <openssl/hmac.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
@@ -9,24 +8,17 @@
 #include "server.h"
 #include "shard.h"
 
-/* The nodes of replicated mode share their hash seed, so that a SCAN cursor is valid on all of them. It is derived from
- * the peer secret, because the cluster ID is public, and keys that collide can be computed from the seed. */
-static bool derive_seed(const fc_kv_settings *o, fc_keyspace_options *options)
+static bool choose_seed(const server *s, fc_keyspace_options *options)
 {
-    unsigned char digest[EVP_MAX_MD_SIZE];
-    if (!HMAC(EVP_sha256(), o->secret, (int)strlen(o->secret), (const unsigned char *)o->cluster_id,
-              sizeof o->cluster_id, digest, NULL))
-        return false;
-    memcpy(options->seed, digest, sizeof options->seed);
-    return true;
+    if (s->topology->choose_seed)
+        return s->topology->choose_seed(s, options);
+    return getrandom(&options->seed, sizeof options->seed, 0) == sizeof options->seed;
 }
 
 fc_keyspace *kvs_keyspace_new(server *s)
 {
     fc_keyspace_options options = {0};
-    bool seeded = s->settings.replicated ? derive_seed(&s->settings, &options)
-                                         : getrandom(&options.seed, sizeof options.seed, 0) == sizeof options.seed;
-    return seeded ? fc_keyspace_new(&options) : NULL;
+    return choose_seed(s, &options) ? fc_keyspace_new(&options) : NULL;
 }
 
 static void *free_keyspace(void *keyspace)
@@ -76,7 +68,7 @@ void kvs_update_observed_events(server *s)
     FOR_HOOKS (f, kvs_features, observed_events)
         classes |= (*f)->observed_events(s);
     FOR_SHARDS (s, sh)
-        if (sh->number || !s->settings.id) /* Skip the cluster metadata. */
+        if (!sh->is_metadata)
             fc_keyspace_observe(sh->keyspace, classes);
 }
 
@@ -89,7 +81,6 @@ void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
     bool replaces = sh->keyspace != NULL;
     release_keyspace(sh->keyspace);
     sh->keyspace = k;
-    sh->checksum = (replica_checksum){0};
     fc_keyspace_listen(k, &ops, sh);
     kvs_update_observed_events(sh->s);
     if (replaces)
@@ -107,7 +98,7 @@ shard *kvs_shard_get_or_create(server *s, uint32_t number)
 {
     if (s->shards[number])
         return s->shards[number];
-    shard *sh = calloc(1, sizeof *sh);
+    shard *sh = calloc(1, kvs_shard_bytes());
     fc_keyspace *k = sh ? kvs_keyspace_new(s) : NULL;
     if (!k) {
         free(sh);
@@ -118,6 +109,7 @@ shard *kvs_shard_get_or_create(server *s, uint32_t number)
     sh->proposed_end = &sh->proposed;
     sh->propose.fn = kvs_shard_on_propose;
     sh->linger.fn = on_linger_over;
+    s->topology->init_shard(sh);
     s->shards[number] = sh;
     if (s->shards_end <= number)
         s->shards_end = number + 1;
@@ -140,8 +132,6 @@ void kvs_shard_free(shard *sh)
     RUN_HOOK(shard_removed, sh);
     release_keyspace(sh->keyspace);
     free(sh->skipped);
-    free(sh->replica.relay.outbox.p);
-    free(sh->replica.relay.inbox.p);
     sh->propose.fn = on_free;
     if (!s->loop || s->stopped)
         free(sh);

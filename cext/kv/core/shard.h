@@ -10,7 +10,6 @@
 #include "fc/raft/raft_host.h"
 #include "fc/storage/wal.h"
 #include "kv/snapshot/format.h"
-#include "kv/topology/cluster/replica.h"
 #include "log.h"
 #include "read_queue.h"
 
@@ -19,15 +18,22 @@ struct shard {
     uint32_t number; /* Group number; 0 on a standalone node. */
     fc_keyspace *keyspace;
     kv_log *log; /* NULL if there is no log, in which case writes are applied immediately. */
-    replica replica;
-    replica_checksum checksum;
-    int error; /* The fatal error that stopped this replica, or 0. */
+
+    /* --- the role, which only the topology changes --- */
+    bool is_metadata; /* The shard stores the cluster's metadata instead of users' keys. */
+    bool is_leader;   /* This node orders the shard's writes, and has applied all entries of earlier leaders. */
+    bool forwards;    /* While another node leads, this one still serves clients, by forwarding their batches. */
+    /* With `forwards`: this node has known the outcome of all its earlier batches since the last change of leader. */
+    bool is_synced;
+    bool is_cut_off; /* With `forwards`: requests are no longer held, because no leader was found in time. */
+    int error;       /* The fatal error that stopped this replica, or 0. */
 
     batch *open_batch; /* The batch that takes new commands, or NULL. */
     /* Batches that are closed to new commands, but cannot be proposed until pending scripts have run. */
     batch *queued;
     batch *proposed, **proposed_end; /* Batches that are in the log but not committed yet. */
     uint64_t last_proposed;
+    uint64_t progress_ms; /* Loop time at which a batch last completed, or at which none was waiting. */
     read_queue reads;
     uint64_t confirmed_round; /* The last completed ReadIndex round. */
     fc_task propose;
@@ -131,3 +137,9 @@ static inline uint64_t shard_visible_index(const shard *sh)
 }
 /* Returns the shard's bit in a mask. Shards whose numbers are equal modulo 64 share it. */
 static inline uint64_t shard_bit(const shard *sh) { return UINT64_C(1) << sh->number % 64; }
+/* Returns whether this node has joined the shard's log, if it needs one. */
+static inline bool shard_is_open(const shard *sh) { return sh->log || sh->is_leader; }
+/* Returns whether clients may use the shard on this node, other than for stale reads. */
+static inline bool shard_serves_clients(const shard *sh) { return sh->is_leader || sh->forwards; }
+/* Returns whether other nodes may have newer data, so that a linearizable read needs a ReadIndex round. */
+static inline bool shard_may_be_stale(const shard *sh) { return sh->log && sh->log->ops->read_index; }

@@ -1,12 +1,13 @@
-/* Saving, loading and transferring the snapshots of shards. */
+/* Saving and loading the snapshots of shards. */
 #pragma once
 
 #include "shard.h"
 
 typedef struct snapshot_writer snapshot_writer;
 
-/* Creates a shard for each group that has snapshots, and loads the latest one. Returns 0 or a negative error code. */
-int kvs_snapshot_load_all(server *s, fc_kv_diagnostic *diagnostic);
+/* Creates a shard for each group that has snapshots, and loads the latest one. It counts as damaged unless it has Raft
+ * metadata exactly if `has_raft`. Returns 0 or a negative error code. */
+int kvs_snapshot_load_all(server *s, bool has_raft, fc_kv_diagnostic *diagnostic);
 /* Loads a snapshot file into an empty keyspace. May be called on any thread. */
 int kvs_snapshot_load_file(fc_disk *disk, const char *name, fc_keyspace *k, snapshot_header *head);
 #define SNAPSHOT_NAME_MAX 40u
@@ -26,6 +27,8 @@ void kvs_snapshot_restore_position(shard *sh, const snapshot_header *head);
 /* Starts a background snapshot. If that is not possible now, sets sh->snapshot_requested so that it is tried again
  * later. */
 void kvs_snapshot_start(shard *sh);
+/* Starts the next snapshot that is due or requested, if none is being written. Called periodically. */
+void kvs_snapshot_start_next(server *s);
 /* Cancels the shard's background snapshot, and returns whether there was one. */
 bool kvs_snapshot_cancel(shard *sh);
 /* Writes a complete snapshot on the calling thread. Returns 0 or -errno. */
@@ -33,13 +36,3 @@ int kvs_snapshot_save_blocking(shard *sh);
 /* Returns whether a snapshot has failed since the client requested one. If so, the client gets an error instead of
  * waiting for the next attempt. */
 bool kvs_snapshot_failed_for(const client *c);
-
-/* Snapshot transfer callbacks for fc_raft_group_ops. */
-void *kvs_snapshot_send_open(void *owner, fc_raft_snapshot_meta *meta);
-int64_t kvs_snapshot_send_read(void *owner, void *file, uint64_t offset, char *p, size_t n);
-void kvs_snapshot_send_close(void *owner, void *file);
-int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *meta);
-int kvs_snapshot_receive_chunk(void *owner, uint64_t offset, const char *p, size_t n, bool last);
-void kvs_snapshot_receive_cancel(shard *sh);
-/* Returns whether a thread is syncing, loading and renaming a snapshot that the shard has received. */
-bool kvs_snapshot_is_installing(const shard *sh);

@@ -77,16 +77,17 @@ typedef struct load_job {
 /* A work queue for the loader threads. Shards share no state, so they are loaded in parallel. */
 typedef struct load_queue {
     server *s;
+    bool has_raft;
     load_job *all;
     uint32_t count, next;
 } load_queue;
 
-static void load_one(server *s, load_job *l)
+static void load_one(server *s, bool has_raft, load_job *l)
 {
     char name[SNAPSHOT_NAME_MAX];
     kvs_snapshot_name(name, l->id);
     l->error = kvs_snapshot_load_file(s->disk, name, l->sh->keyspace, &l->header);
-    if (!l->error && (l->header.position != l->id.position || !l->header.raft.index != !s->settings.id))
+    if (!l->error && (l->header.position != l->id.position || (l->header.raft.index > 0) != has_raft))
         l->error = -EILSEQ;
 }
 
@@ -94,7 +95,7 @@ static void *load_next(void *arg)
 {
     load_queue *all = arg;
     for (uint32_t i; (i = __atomic_fetch_add(&all->next, 1, __ATOMIC_RELAXED)) < all->count;)
-        load_one(all->s, &all->all[i]);
+        load_one(all->s, all->has_raft, &all->all[i]);
     return NULL;
 }
 
@@ -134,10 +135,10 @@ static int finish_load(const load_job *l, fc_kv_diagnostic *diagnostic)
     return l->error;
 }
 
-int kvs_snapshot_load_all(server *s, fc_kv_diagnostic *diagnostic)
+int kvs_snapshot_load_all(server *s, bool has_raft, fc_kv_diagnostic *diagnostic)
 {
     latest_snapshots *n = calloc(1, sizeof *n);
-    load_queue all = {.s = s, .all = calloc(FC_KV_GROUPS_MAX, sizeof *all.all)};
+    load_queue all = {.s = s, .has_raft = has_raft, .all = calloc(FC_KV_GROUPS_MAX, sizeof *all.all)};
     int error = n && all.all ? fc_disk_list(s->disk, "", track_latest, n) : -ENOMEM;
     for (uint32_t i = 0; !error && i < FC_KV_GROUPS_MAX; i++)
         error = renew_name(s->disk, n, i);

@@ -186,11 +186,11 @@ static void free_writer(snapshot_writer *w)
 static snapshot_writer *new_writer(shard *sh)
 {
     server *s = sh->s;
-    /* A standalone snapshot has no Raft metadata, unless the repair tool has supplied it (fc_kv_replay_save). */
-    fc_raft_snapshot_meta raft = s->host ? fc_raft_group_snapshot_meta(sh->replica.group) : sh->snapshot.raft;
-    if (s->host && !raft.index) /* The group has applied nothing yet, or its state is being replaced. */
+    snapshot_header header = {
+        .clock_ms = sh->written_ms, .applied = sh->applied, .keys = fc_keyspace_stats_of(sh->keyspace).keys};
+    if (!s->topology->locate_snapshot(sh, &header))
         return NULL;
-    if (s->snapshots.writer || kvs_snapshot_is_installing(sh) || fc_keyspace_snapshot_begin(sh->keyspace) < 0)
+    if (s->snapshots.writer || fc_keyspace_snapshot_begin(sh->keyspace) < 0)
         return NULL;
     snapshot_writer *w = calloc(1, sizeof *w);
     if (!w) {
@@ -199,11 +199,7 @@ static snapshot_writer *new_writer(shard *sh)
     }
     w->sh = sh;
     w->started_ms = fc_monotonic_ns() / FC_NS_PER_MS;
-    w->header = (snapshot_header){.clock_ms = sh->written_ms,
-                                  .applied = sh->applied,
-                                  .position = s->host ? raft.index : sh->committed,
-                                  .keys = fc_keyspace_stats_of(sh->keyspace).keys,
-                                  .raft = raft};
+    w->header = header;
     w->applied_bytes = sh->applied_bytes;
     fc_grow_init(&w->block, SNAPSHOT_BLOCK_MAX);
     sem_init(&w->ready, 0, 0);
@@ -223,10 +219,7 @@ static int finish_writer(snapshot_writer *w)
         s->stats.snapshots_created++;
         s->stats.last_snapshot_ms = fc_wall_ns() / FC_NS_PER_MS;
         s->snapshots.last_ms = fc_monotonic_ns() / FC_NS_PER_MS;
-        if (sh->log)
-            sh->log->ops->compact(sh->log, w->header.position);
-        else if (s->wal)
-            fc_wal_truncate_before(s->wal, w->header.position);
+        s->topology->compact_log(sh);
     } else {
         fc_disk_remove(s->disk, TEMP_NAME);
         s->snapshots.failures++;

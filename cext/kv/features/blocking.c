@@ -12,6 +12,7 @@
 #include "kv/commands/rows.h"
 #include "kv/core/levels.h"
 #include "kv/core/reply.h"
+#include "kv/core/routing.h"
 #include "kv/topology/cluster/routing.h"
 
 /* Maximum bytes of a blocked command's arguments. They are limited because every retry writes them to the log again. */
@@ -83,8 +84,6 @@ static void mark_handled(handled_groups *handled, const client *c)
 /* Returns whether the blocked command consumes nothing, so that one write can serve all such clients. */
 static bool only_reads(const client *c) { return !(c->blocked->command->flags & FC_COMMAND_WRITES); }
 
-static bool is_follower(const shard *sh) { return sh->s->host && !sh->replica.is_leader; }
-
 /* Returns whether XREADGROUP asks only for new entries, and there are none. A request with BLOCK may rely on a stale
  * replica, because it is woken when the replica catches up, and its timeout is confirmed. One without BLOCK may not. */
 static bool groups_are_idle(client *c, shard *sh, const fc_slice *args, uint32_t argc)
@@ -95,7 +94,7 @@ static bool groups_are_idle(client *c, shard *sh, const fc_slice *args, uint32_t
     for (const fc_slice *key = args + r.first; key < args + r.first + r.keys; key++)
         if (!arg_is(key[r.keys], ">") ||
             fc_keyspace_group_state(sh->keyspace, c->db, *key, args[r.group], kvs_clock_ms(c->s)) != FC_GROUP_IDLE ||
-            (!r.blocks && (is_follower(sh) || exec_mode_of(c, sh, false, kvs_levels_of(c, *key).read) != EXEC_LOCAL)))
+            (!r.blocks && (!sh->is_leader || exec_mode_of(c, sh, false, kvs_levels_of(c, *key).read) != EXEC_LOCAL)))
             return false;
     return true;
 }
@@ -105,7 +104,7 @@ static bool finds_nothing(client *c, shard *sh, const fc_command *command, const
     uint32_t at[KEYS_MAX];
     if (reads_streams(command))
         return groups_are_idle(c, sh, args, argc);
-    if (is_follower(sh)) /* Its replica may be stale, so only the log can tell that the keys are missing. */
+    if (!sh->is_leader) /* Its replica may be stale, so only the log can tell that the keys are missing. */
         return false;
     int n = fc_command_keys(command, args, argc, at, KEYS_MAX);
     for (int i = 0; i < n; i++)
@@ -199,7 +198,7 @@ static const fc_command confirm_idle_group = {.name = "xreadgroup",
 static void on_timeout(fc_timer *timer, void *ctx)
 {
     client *c = FC_CONTAINER_OF(timer, blocked_state, timer)->client;
-    if (c->s->host)
+    if (shard_may_be_stale(c->blocked->shard))
         queue_retry_as(c, c->blocked->group.p ? &confirm_idle_group : c->blocked->command);
     if (c->blocked)
         unblock(c, NULL);
@@ -212,8 +211,8 @@ static void block(client *c, shard *sh, const fc_command *command, fc_slice *arg
     char ids[KEYS_MAX][FC_STREAM_ID_TEXT_MAX];
     int keys = fc_command_keys(command, args, argc, at, KEYS_MAX);
     /* Redirect the client instead of blocking on a follower, because only the leader sees new data promptly. */
-    if (is_sharded(s) && !sh->replica.is_leader) {
-        kvs_reply_redirect(s, fc_crc16_slot(args[at[0]].p, args[at[0]].n));
+    if (!shard_serves_clients(sh)) {
+        reply_redirect(s, slot_of_key(s, args[at[0]]));
         return;
     }
     /* Do not block a client that has disconnected: an element popped for it later would be lost. */

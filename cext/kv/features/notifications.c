@@ -83,7 +83,7 @@ static void publish(server *s, const char *kind, uint8_t db, fc_slice suffix, fc
     char *end = fc_slice_write(name + snprintf(name, capacity, "__%s@%u__:", kind, db), suffix);
     fc_slice channel = {name, (size_t)(end - name)};
     if (s->pubsub->deliver(s, false, channel, text) && to_peers) /* The count includes other nodes' subscribers. */
-        kvs_peers_send_publish(s, false, channel, text);
+        s->topology->publish_read_event(s, channel, text);
     if (name != small)
         free(name);
 }
@@ -103,14 +103,14 @@ static void on_key_event(shard *sh, uint8_t db, const char *event, fc_slice key)
 {
     if (!strcmp(event, "new") && !(*flags_of(sh->s) & FC_NOTIFY_NEW)) /* Another feature observes this class. */
         return;
-    if (!is_sharded(sh->s) || sh->replica.is_leader)
+    if (shard_serves_clients(sh))
         publish_event(sh->s, db, event, key, false);
 }
 
-/* Reads are not in the log, so the other nodes of a replicated store must be told. */
+/* Reads are not in the log, so other nodes that serve the key must be told. */
 static bool on_key_missed(shard *sh, uint8_t db, fc_slice key)
 {
-    publish_event(sh->s, db, "keymiss", key, sh->s->settings.replicated);
+    publish_event(sh->s, db, "keymiss", key, sh->s->topology->publish_read_event != NULL);
     return false;
 }
 

@@ -9,6 +9,7 @@
 #include "kv/commands/rows.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
+#include "kv/core/routing.h"
 #include "kv/topology/sharded/leaderless_keys.h"
 
 #define REPLY_MAX (64u << 20)
@@ -33,7 +34,7 @@ static const char *validate(const server *s, const fc_slice *args, uint32_t argc
     if (!inner || !is_logged(inner) || is_wrapper(inner) || (inner->flags & FC_COMMAND_ALL) ||
         kvs_may_block(inner, args + WRAPPED_AT, argc - WRAPPED_AT))
         return "ERR ONCE must wrap a non-blocking command that writes specific keys";
-    if (s->leaderless && kvs_has_leaderless_key(s, inner, args + WRAPPED_AT, argc - WRAPPED_AT))
+    if (has_intercepted_key(s, inner, args + WRAPPED_AT, argc - WRAPPED_AT))
         return "ERR Leaderless keys cannot be used with ONCE";
     return fc_command_check(inner, argc - WRAPPED_AT);
 }

@@ -32,8 +32,8 @@ static void confirm(client *c, const char *event, registry_kind kind, const fc_s
 /* Sends changed subscriber counts to the other nodes before the reply, after which the client may use any node. */
 static void announce(server *s)
 {
-    if (s->settings.replicated)
-        fc_raft_host_flush(s->host);
+    if (s->topology->flush_registry)
+        s->topology->flush_registry(s);
 }
 
 static void add_subscriptions(client *c, const fc_slice *args, uint32_t argc, registry_kind kind, const char *event)

@@ -54,7 +54,7 @@ static bool save_must_wait(client *c, const fc_slice *args)
     if (kvs_snapshot_failed_for(c))
         return false;
     FOR_SHARDS (s, sh)
-        if (sh->snapshot_requested && (!s->host || sh->replica.group))
+        if (sh->snapshot_requested && shard_is_open(sh))
             return true;
     return s->snapshots.writer != NULL;
 }

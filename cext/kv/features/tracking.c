@@ -353,7 +353,7 @@ void kvs_client_tracking(client *c, const fc_slice *args, uint32_t argc)
     if (!error)
         error = on ? check_mode(c, &r) : arg_is(args[2], "off") ? NULL : "ERR syntax error";
     /* Leaderless keys are not in a keyspace, so their changes would go unreported. */
-    if (!error && on && c->s->leaderless)
+    if (!error && on && c->s->settings.spaces_count)
         error = "ERR CLIENT TRACKING is not available in a cluster with leaderless prefixes";
     if (error) {
         fc_resp_put_error(&c->s->out, error, strlen(error));

@@ -8,6 +8,7 @@
 #include "kv/core/levels.h"
 #include "kv/core/pause.h"
 #include "kv/core/reply.h"
+#include "kv/core/routing.h"
 #include "kv/topology/cluster/routing.h"
 
 /* Returns the name of a key in the registry WATCHED_MISSING_KEYS, which is a secret hash stored in `name`. */
@@ -42,7 +43,7 @@ static uint32_t observed_events(const server *s)
 static void on_keyspace_replaced(shard *sh)
 {
     for (client *c = sh->s->connections.first; c; c = c->next)
-        if (c->memberships[WATCHED_MISSING_KEYS].count && kvs_shard_of_slot(sh->s, c->multi.slot) == sh)
+        if (c->memberships[WATCHED_MISSING_KEYS].count && shard_of_slot(sh->s, c->multi.slot) == sh)
             invalidate_watches(c);
 }
 
@@ -210,10 +211,7 @@ static levels transaction_levels(client *c, const batch *commands)
     return l;
 }
 
-static shard *shard_of(const client *c)
-{
-    return c->multi.slot == NO_SLOT ? kvs_shard_any(c->s) : kvs_shard_of_slot(c->s, c->multi.slot);
-}
+static shard *shard_of(const client *c) { return shard_of_slot(c->s, c->multi.slot); }
 
 /* Returns whether the transaction could overtake one of the client's pending commands. */
 static bool would_overtake(client *c, const batch *b)
@@ -223,7 +221,8 @@ static bool would_overtake(client *c, const batch *b)
         (c->pipeline.relays_messages && logs_messages(c->s, b)))
         return true;
     shard *sh = c->pipeline.only_reads ? shard_of(c) : NULL;
-    return sh && (b->entry.len || b->needs_trial || is_sharded(c->s) || reads_overdue_key(c, sh, b));
+    bool may_change_shard = c->s->topology->cluster_enabled;
+    return sh && (b->entry.len || b->needs_trial || may_change_shard || reads_overdue_key(c, sh, b));
 }
 
 /* EXEC also waits if too many writes are pending, or if CLIENT PAUSE delays any of its commands. */
@@ -317,14 +316,14 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
     levels wanted = transaction_levels(c, commands);
     shard *sh = shard_of(c);
     exec_mode mode = exec_mode_of(c, sh, commands->entry.len > 0, wanted.read);
-    bool immediate = (mode == EXEC_LOCAL && !commands->needs_trial) || (!commands->count && !s->settings.replicated);
+    bool immediate = (mode == EXEC_LOCAL && !commands->needs_trial) || (!commands->count && sh && !sh->forwards);
     if (c->multi.failed) {
         PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of previous errors.");
     } else if (!commands->count && !c->multi.watched_count) {
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, 0);
     } else if (!sh || (!immediate && mode > EXEC_VIA_LOG)) {
-        kvs_reply_redirect(s, c->multi.slot);
-    } else if (commands->entry.len && s->stats.error && !s->host) {
+        reply_redirect(s, c->multi.slot);
+    } else if (commands->entry.len && shard_is_read_only(sh)) {
         PUT_ERROR(&s->out, KV_READ_ONLY);
     } else if (commands->grows && !kvs_has_memory_for(s, commands->entry.len, commands->arguments)) {
         PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of: " KV_NO_MEMORY);
@@ -348,22 +347,22 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(&s->out, "ERR WATCH inside MULTI is not allowed");
         return;
     }
-    for (uint32_t i = 1; is_sharded(s) && i < argc; i++) {
-        uint32_t slot = fc_crc16_slot(args[i].p, args[i].n);
+    for (uint32_t i = 1; i < argc; i++) {
+        uint32_t slot = slot_of_key(s, args[i]);
         if (c->multi.slot != NO_SLOT && c->multi.slot != slot) {
             PUT_ERROR(&s->out, "CROSSSLOT Keys that are watched don't hash to the same slot");
             return;
         }
         c->multi.slot = slot;
     }
-    shard *sh = kvs_shard_of_slot(s, c->multi.slot);
+    shard *sh = shard_of_slot(s, c->multi.slot);
     if (exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) > EXEC_VIA_LOG) {
-        kvs_reply_redirect(s, c->multi.slot);
+        reply_redirect(s, c->multi.slot);
         unwatch_all(c);
         return;
     }
     /* Only the leader's clock may expire keys. A follower has just had it logged, if that was needed. */
-    uint64_t now_ms = is_replicated(sh) && !sh->replica.is_leader ? sh->written_ms : kvs_clock_ms(s);
+    uint64_t now_ms = sh->is_leader ? kvs_clock_ms(s) : sh->written_ms;
     for (uint32_t i = 1; i < argc; i++) {
         char length[FC_VARINT64_MAX], version[8], name[8];
         size_t n = (size_t)(entry_put_count(length, (uint32_t)args[i].n, c->db) - length);

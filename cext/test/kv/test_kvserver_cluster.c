@@ -13,6 +13,8 @@
 #include "kv/core/data_dir.h"
 #include "kv/core/server.h"
 #include "kv/core/snapshot.h"
+#include "kv/topology/cluster/replica.h"
+#include "kv/topology/cluster/snapshot_transfer.h"
 #include "test/support/check.h"
 
 #define NODES 3u
@@ -181,7 +183,7 @@ static bool eventually_replies(const char *text, const char *expected)
 
 static fc_raft_status status_of(uint64_t id, uint32_t group)
 {
-    return fc_raft_group_status_of(nodes[id].s->shards[group]->replica.group).raft;
+    return fc_raft_group_status_of(replica_of(nodes[id].s->shards[group])->group).raft;
 }
 
 /* Stops node 3, and writes until the others have discarded entries that it lacks. No fixed number of writes ensures
@@ -209,7 +211,7 @@ static void test_local_snapshot_does_not_delete_a_received_snapshot(bool local_f
     shard *sh = n->s->shards[1];
     uint64_t received = 0;
     for (uint64_t until = fc_monotonic_ns() + 30 * FC_NS_PER_S; received < GROUPS && fc_monotonic_ns() < until;) {
-        if (!n->s->snapshots.writer && (local_first || sh->replica.receiver))
+        if (!n->s->snapshots.writer && (local_first || replica_of(sh)->receiver))
             kvs_snapshot_start(sh);
         fc_loop_run(loop, 1, FC_NS_PER_MS);
         if (received == fc_kvserver_stats(n->s).snapshots_received)
@@ -230,7 +232,7 @@ static void test_local_snapshot_does_not_delete_a_received_snapshot(bool local_f
 static void write_snapshot_unnoticed(shard *sh)
 {
     char name[SNAPSHOT_NAME_MAX], previous[SNAPSHOT_NAME_MAX];
-    kvs_snapshot_name(name, (snapshot_id){sh->number, fc_raft_group_snapshot_meta(sh->replica.group).index});
+    kvs_snapshot_name(name, (snapshot_id){sh->number, fc_raft_group_snapshot_meta(replica_of(sh)->group).index});
     kvs_snapshot_name(previous, (snapshot_id){sh->number, sh->snapshot.position});
     kvs_snapshot_start(sh);
     CHECK(sh->s->snapshots.writer);

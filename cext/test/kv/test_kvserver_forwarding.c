@@ -10,7 +10,8 @@
 #include <unistd.h>
 
 #include "fc/storage/disk_sim.h"
-#include "kv/core/server.h"
+#include "kv/topology/replicated/forward.h"
+#include "kv/topology/replicated/relay.h"
 #include "test/support/check.h"
 
 #define listener raft_listener /* The server has a type of the same name. */
@@ -109,8 +110,8 @@ static void heal(void)
 static void isolate(node *a)
 {
     for (node *b = nodes; b < nodes + NODES; b++) {
-        fc_raft_host_drop_peer(a->s->host, id_of(b));
-        fc_raft_host_drop_peer(b->s->host, id_of(a));
+        fc_raft_host_drop_peer(raft_host(a->s), id_of(b));
+        fc_raft_host_drop_peer(raft_host(b->s), id_of(a));
     }
 }
 
@@ -147,15 +148,15 @@ static void stop_node(node *n)
 static bool is_settled(void)
 {
     leader = nodes;
-    while (leader < nodes + NODES - 1 && !shard_of(leader)->replica.is_leader)
+    while (leader < nodes + NODES - 1 && !shard_of(leader)->is_leader)
         leader++;
     follower = &nodes[id_of(leader) % NODES];
     other = &nodes[id_of(follower) % NODES];
     for (node *n = nodes; n < nodes + NODES; n++)
-        if (!shard_of(n)->replica.forwarder.synced || shard_of(n)->replica.leader != id_of(leader) ||
+        if (!shard_of(n)->is_synced || replica_of(shard_of(n))->leader != id_of(leader) ||
             shard_of(n)->applied != shard_of(leader)->applied)
             return false;
-    return shard_of(leader)->replica.is_leader;
+    return shard_of(leader)->is_leader;
 }
 
 static void start_cluster(const char *secret)
@@ -239,7 +240,7 @@ static bool is_closed(int fd) { return recv(fd, &(char){0}, 1, MSG_DONTWAIT | MS
 static void cut_off(node *n)
 {
     isolate(n);
-    while (!shard_of(n)->replica.forwarder.cut_off)
+    while (!shard_of(n)->is_cut_off)
         step(50);
 }
 
@@ -254,7 +255,7 @@ static void test_script_runs_once_and_gets_its_reply_although_the_response_of_th
         send_command(fd, scripts[i]);
         run_node(follower);
         CHECK(forwarded_scripts(shard_of(follower)));
-        fc_raft_host_drop_peer(follower->s->host, id_of(leader));
+        fc_raft_host_drop_peer(raft_host(follower->s), id_of(leader));
         run_node(leader);
         heal();
         CHECK(starts_with(receive(fd), i ? "$1\r\n1" : ":1"));
@@ -268,9 +269,9 @@ static void test_message_that_did_not_reach_the_leader_is_sent_again_and_deliver
     send_command(publisher, "PUBLISH c 1");
     run_node(follower);
     run_node(leader);
-    fc_raft_host_drop_peer(leader->s->host, id_of(follower));
+    fc_raft_host_drop_peer(raft_host(leader->s), id_of(follower));
     run_node(follower);
-    CHECK(shard_of(follower)->replica.relay.outbox.len > 0);
+    CHECK(relay_of(shard_of(follower))->outbox.len > 0);
     heal();
     CHECK(starts_with(receive(publisher), ":") && receives(subscriber, MESSAGE("1")));
     kvs_relay_resend(shard_of(follower));
@@ -282,8 +283,8 @@ static void test_node_that_has_missed_a_message_closes_its_subscribers(void)
     int publisher = connect_to(leader), missing = connect_to(other), receiving = connect_to(follower);
     CHECK(starts_with(call(missing, "SUBSCRIBE c"), "*3") && starts_with(call(receiving, "SUBSCRIBE c"), "*3"));
     CHECK(starts_with(call(publisher, "PUBLISH c 1"), ":") && receives(missing, MESSAGE("1")));
-    fc_raft_host_drop_peer(leader->s->host, id_of(other));
-    fc_raft_host_drop_peer(other->s->host, id_of(leader));
+    fc_raft_host_drop_peer(raft_host(leader->s), id_of(other));
+    fc_raft_host_drop_peer(raft_host(other->s), id_of(leader));
     CHECK(starts_with(call(publisher, "PUBLISH c 2"), ":"));
     heal();
     RUN_UNTIL(is_closed(missing));
@@ -296,7 +297,7 @@ static void test_requests_of_clients_that_left_are_discarded_when_the_same_leade
     CHECK(starts_with(call(staying, "RPUSH jobs a b"), ":2"));
     isolate(follower);
     send_command(early, "BLPOP jobs 0");
-    RUN_UNTIL(!shard_of(follower)->replica.leader);
+    RUN_UNTIL(!replica_of(shard_of(follower))->leader);
     send_command(late, "LPOP jobs");
     send_command(staying, "INCR n");
     run_node(follower);
@@ -314,7 +315,7 @@ static void test_new_session_does_not_repeat_an_uncommitted_write_of_the_same_te
     run_node(follower);
     run_node(leader);
     kvs_forward_on_leader_changed(shard_of(follower), false);
-    fc_raft_host_flush(follower->s->host);
+    fc_raft_host_flush(raft_host(follower->s));
     run_node(leader);
     CHECK(starts_with(receive(fd), ":1"));
     CHECK(starts_with(call(fd, "INCR n"), ":2"));
@@ -417,7 +418,7 @@ static void test_snapshot_aborts_only_the_transactions_that_watch_a_missing_key_
     kvs_shard_set_keyspace(kvs_shard_get_or_create(other->s, 2), kvs_keyspace_new(other->s));
     cut_off(follower);
     CHECK(starts_with(call(admin, "SET k 1"), "+OK") && starts_with(call(admin, "DEL k"), ":1"));
-    leader->s->host->o.retained_bytes = 1;
+    raft_host(leader->s)->o.retained_bytes = 1;
     CHECK(starts_with(call(admin, "SAVE"), "+OK"));
     heal();
     RUN_UNTIL(is_settled());
@@ -456,7 +457,7 @@ static void test_snapshot_closes_the_connections_whose_password_it_does_not_acce
     step(10);
     CHECK(starts_with(call(admin, "ACL SETUSER u ~*"), "+OK") && starts_with(call(admin, "ACL DELUSER v"), ":1"));
     CHECK(starts_with(call(admin, "ACL SETUSER v on >new +@all"), "+OK"));
-    leader->s->host->o.retained_bytes = 1;
+    raft_host(leader->s)->o.retained_bytes = 1;
     CHECK(starts_with(call(admin, "SAVE"), "+OK"));
     heal();
     RUN_UNTIL(is_settled());
@@ -634,7 +635,7 @@ static void test_follower_learns_of_a_refusal_that_was_lost(void)
         fill_leader_disk();
         send_command(writer, "SET k v");
         run_node(follower);
-        fc_raft_host_drop_peer(follower->s->host, id_of(leader));
+        fc_raft_host_drop_peer(raft_host(follower->s), id_of(leader));
         RUN_UNTIL(refusals);
         if (deletes)
             send_command(deleter, "DEL k");

@@ -6,6 +6,7 @@
 #include "effective.h"
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
+#include "kv/core/routing.h"
 #include "kv/core/spec.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/introspection/introspection.h"
@@ -69,7 +70,7 @@ void kvs_acl_prepare_rules(server *s, fc_slice name, const fc_slice *rules, uint
     char error[RULE_ERROR_MAX];
     acl_rules trial;
     kvs_rules_init(&trial);
-    if (is_sharded(s)) {
+    if (!logs_settings(s)) {
         kvs_change_fail(ch, SHARDED_USERS_ERROR);
     } else if (!join_rules(rules, count, &text)) {
         kvs_change_fail(ch, DEFINITION_TOO_LONG);
@@ -93,7 +94,7 @@ static bool is_valid_name(fc_slice name)
 
 static void prepare_deletion(server *s, const fc_slice *names, uint32_t count, change *ch)
 {
-    change_step step = s->settings.replicated && s->settings.acl_file[0] ? STEP_DELETE_EVERYWHERE : STEP_DELETE;
+    change_step step = s->topology->users_may_lag && s->settings.acl_file[0] ? STEP_DELETE_EVERYWHERE : STEP_DELETE;
     for (uint32_t i = 0; i < count && ch->steps.len <= s->settings.request_bytes; i++) {
         bool may_exist = names[i].n <= USER_NAME_MAX && is_valid_name(names[i]);
         setting configured = kvs_config_configured(s, SETTING_USER, may_exist ? names[i] : (fc_slice){" ", 1});
@@ -101,7 +102,7 @@ static void prepare_deletion(server *s, const fc_slice *names, uint32_t count, c
             kvs_change_fail(ch, "ERR The 'default' user cannot be removed");
         kvs_change_add(ch, may_exist ? step : STEP_DELETE, &configured, (fc_slice){"", 0});
     }
-    if (is_sharded(s))
+    if (!logs_settings(s))
         kvs_change_fail(ch, SHARDED_USERS_ERROR);
 }
 
@@ -138,7 +139,7 @@ static bool prepare(client *c, const fc_slice *args, uint32_t argc, change *ch)
             kvs_acl_prepare_rules(s, args[2], args + 3, argc - 3, ch);
     } else if (arg_is(args[1], "deluser") && argc > 2) {
         prepare_deletion(s, args + 2, argc - 2, ch);
-    } else if (arg_is(args[1], "load") && argc == 2 && s->settings.acl_file[0] && !is_sharded(s)) {
+    } else if (arg_is(args[1], "load") && argc == 2 && s->settings.acl_file[0] && logs_settings(s)) {
         prepare_load(c, ch);
     } else {
         return false;

@@ -4,6 +4,8 @@
 #include "fc/base/glob.h"
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
+#include "kv/core/routing.h"
+#include "kv/core/statistics.h"
 #include "kv/features/acl/acl.h"
 #include "parameter.h"
 
@@ -70,7 +72,7 @@ static void add_password(server *s, uint32_t index, const char *value, change *c
     char current[PARAMETER_TEXT_MAX];
     const fc_slice rules[] = {{"resetpass", 9}, value[0] ? (fc_slice){value, strlen(value)} : (fc_slice){"nopass", 6}};
     kvs_parameter_get(s, index, current);
-    if (!is_sharded(s) || strcmp(value, current))
+    if (logs_settings(s) || strcmp(value, current))
         kvs_acl_prepare_rules(s, DEFAULT_USER, rules, FC_ARRAY_LEN(rules), ch);
 }
 
@@ -101,7 +103,7 @@ static bool prepare(client *c, const fc_slice *args, uint32_t argc, change *ch)
     if (!arg_is(args[1], "set") || argc < 4)
         return false;
     add_steps(c->s, args, argc, ch);
-    return ch->error[0] || (ch->steps.len && !is_sharded(c->s));
+    return ch->error[0] || (ch->steps.len && logs_settings(c->s));
 }
 
 /* Runs a CONFIG SET that is not logged. In a sharded cluster it affects only this node, as in Redis Cluster. */
@@ -126,7 +128,7 @@ static void config(client *c, const fc_slice *args, uint32_t argc)
     } else if (arg_is(args[1], "resetstat") && argc == 2) {
         kvs_reset_stats(s);
         PUT_OK(&s->out);
-    } else if (arg_is(args[1], "rewrite") && argc == 2 && is_sharded(s)) {
+    } else if (arg_is(args[1], "rewrite") && argc == 2 && !logs_settings(s)) {
         PUT_ERROR(&s->out, "ERR In a sharded cluster, values from CONFIG SET last until the node restarts. To keep "
                            "them, edit the configuration file of each node");
     } else if (arg_is(args[1], "rewrite") && argc == 2) { /* CONFIG SET has already stored the values. */

@@ -7,6 +7,7 @@
 #include "kv/core/data_dir.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
+#include "kv/core/routing.h"
 #include "kv/features/acl/acl.h"
 #include "kv/topology/cluster/routing.h"
 #include "parameter.h"
@@ -212,16 +213,11 @@ static void apply(server *s, fc_slice stored)
     config_of(s)->reported_ms = latest_ms;
     uint32_t i = 0;
     for (; i < effective.count && effective.items[i].kind == SETTING_PARAMETER; i++)
-        if (!is_sharded(s)) /* There, CONFIG SET changes parameters directly. */
+        if (logs_settings(s)) /* Otherwise CONFIG SET changes parameters directly. */
             apply_parameter(s, &effective.items[i]);
     apply_users(s, effective.items + i, effective.count - i);
     free(overrides.items);
     free(effective.items);
-}
-
-static shard *shard_of_overrides(const server *s)
-{
-    return s->settings.replicated ? s->shards[FC_KV_REPLICATED_GROUP] : s->standalone;
 }
 
 void kvs_config_refresh(server *s)
@@ -229,10 +225,10 @@ void kvs_config_refresh(server *s)
     config_state *x = config_of(s);
     if (!s->loop || s->stopped || s->scripting) /* A running script's changes are tentative. */
         return;
-    const shard *sh = shard_of_overrides(s);
+    const shard *sh = settings_shard(s);
     uint64_t version = sh ? fc_keyspace_version(sh->keyspace, FC_SYSTEM_DB, OVERRIDES_KEY, sh->written_ms) : 0;
     /* Keep the overrides while a replica is without its data, because they may restrict users. */
-    bool lacks_data = !version && s->settings.replicated && !(sh && sh->replica.forwarder.synced);
+    bool lacks_data = !version && s->topology->users_may_lag && !(sh && sh->is_synced);
     if (x->applied && (lacks_data || (version == s->settings_version && !x->replaced)))
         return;
     fc_slice stored = {NULL, 0};
@@ -285,7 +281,7 @@ static void on_adopted(fc_kv_call *call, fc_slice reply) { call->on_reply = NULL
 static void tick(server *s)
 {
     config_state *x = config_of(s);
-    shard *sh = shard_of_overrides(s);
+    shard *sh = settings_shard(s);
     uint64_t now_ms = fc_loop_now_ms(s->loop);
     kvs_config_refresh(s);
     if (!x->adoption.steps.len || x->call.on_reply || !sh || s->scripting || s->stats.error ||

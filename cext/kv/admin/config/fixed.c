@@ -29,7 +29,7 @@ static int64_t get_bulk_bytes(const server *s)
 }
 static int64_t get_election_ms(const server *s) { return s->settings.election_ms; }
 static int64_t has_log(const server *s) { return s->settings.write != FC_KV_MEMORY; }
-static int64_t get_cluster_enabled(const server *s) { return is_sharded(s); }
+static int64_t get_cluster_enabled(const server *s) { return s->topology->cluster_enabled; }
 
 static void get_acl_file(const server *s, char value[PARAMETER_TEXT_MAX])
 {

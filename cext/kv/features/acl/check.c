@@ -197,7 +197,7 @@ const char *kvs_acl_error(client *c, const fc_slice *args, uint32_t argc, acl_co
 
 bool kvs_acl_is_outdated(server *s, const batch *b, const item *it)
 {
-    if (!s->settings.replicated || (it->kind != ITEM_COMMAND && it->kind != ITEM_RETRY))
+    if (!s->topology->users_may_lag || (it->kind != ITEM_COMMAND && it->kind != ITEM_RETRY))
         return false;
     bool revoked = kvs_acl_is_revoked(it->client);
     uint32_t argc;

@@ -1,4 +1,4 @@
-/* The confirmation of logins in replicated mode.
+/* The confirmation of logins on a node whose users may lag behind the leader's (topology.users_may_lag).
  *
  * A node accepts a login under the rules of its own replica, which may be stale. The login is confirmed once the node
  * has caught up with the leader afterwards: by a request of the client that goes through the log, or else by an
@@ -6,6 +6,7 @@
  * change may have preceded the login. The clocks of different nodes are never compared. */
 #include "acl.h"
 #include "kv/core/reply.h"
+#include "kv/core/routing.h"
 #include "kv/topology/cluster/routing.h"
 
 static int reply_ok(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -29,7 +30,7 @@ static void on_caught_up(fc_kv_call *call, fc_slice reply)
 void kvs_acl_confirm_logins(server *s)
 {
     acl_state *a = acl_of(s);
-    shard *sh = s->shards[FC_KV_REPLICATED_GROUP];
+    shard *sh = settings_shard(s);
     if (a->login_ms < a->confirmed_ms || a->confirmation.on_reply || !sh)
         return;
     client *c = kvs_client_for_call(s, &a->confirmation);
@@ -48,7 +49,7 @@ void kvs_acl_confirm_logins(server *s)
 void kvs_acl_doubt_login(client *c)
 {
     acl_state *a = acl_of(c->s);
-    if (!c->s->settings.replicated)
+    if (!c->s->topology->users_may_lag)
         return;
     uint64_t now_ms = kvs_clock_ms(c->s);
     c->login.at_ms = a->login_ms = now_ms > a->login_ms ? now_ms : a->login_ms + 1; /* The clock may be set back. */

@@ -186,7 +186,7 @@ bool kvs_acl_is_revoked(const client *c)
 {
     const acl_user *u = user_of(c);
     return u->deleted || c->login.at_ms == LOGIN_REVOKED ||
-           (c->s->settings.replicated && c->authenticated && u->generation > c->login.generation &&
+           (c->s->topology->users_may_lag && c->authenticated && u->generation > c->login.generation &&
             c->login.at_ms >= acl_of(c->s)->confirmed_ms && !accepts(u, c->login.hash, sizeof c->login.hash));
 }
 

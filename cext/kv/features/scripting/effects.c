@@ -19,6 +19,7 @@
 #include "kv/core/capacity.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
+#include "kv/core/routing.h"
 #include "kv/core/timing.h"
 #include "kv/topology/cluster/routing.h"
 
@@ -121,7 +122,8 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
 void kvs_script_publish(scripts *x, const fc_slice *args)
 {
     if (effects_fit(x, total_bytes(args, 3)))
-        require_memory(kvs_args_pack(x->s->settings.replicated ? &x->output->entry : &x->output->unlogged, 0, args, 3));
+        require_memory(
+            kvs_args_pack(x->s->topology->logs_broadcasts ? &x->output->entry : &x->output->unlogged, 0, args, 3));
 }
 
 bool kvs_script_defer_miss(shard *sh, uint8_t db, fc_slice key)
@@ -138,7 +140,7 @@ bool kvs_script_defer_miss(shard *sh, uint8_t db, fc_slice key)
 
 void kvs_script_broadcast(scripts *x, const fc_slice *args, uint32_t argc)
 {
-    if (!x || !x->on_fiber || !x->s->settings.replicated || (arg_is(args[1], "load") && lacks_disk_space(x)))
+    if (!x || !x->on_fiber || !x->s->topology->logs_broadcasts || (arg_is(args[1], "load") && lacks_disk_space(x)))
         return;
     size_t before = x->output->entry.len;
     require_memory(kvs_args_pack(&x->output->entry, 0, args, argc));
@@ -155,7 +157,7 @@ int64_t kvs_script_room(server *s)
 
 static script_result begin_result(scripts *x, const item *it)
 {
-    return (script_result){.slot = is_sharded(x->s) ? kvs_slot_of_batch(x->s, x->input, it) : NO_SLOT,
+    return (script_result){.slot = slot_of_request(x->s, x->input, it),
                            .effects = (uint32_t)x->output->entry.len,
                            .messages = (uint32_t)x->output->unlogged.len};
 }
@@ -423,7 +425,14 @@ static void set_suspect(scripts *x, bool is_suspect)
 {
     x->input->is_suspect = is_suspect;
     if (x->input->origin)
-        kvs_forward_report_trial(x->s, x->input);
+        x->s->topology->report_trial(x->s, x->input);
+}
+
+/* Entries of other nodes must not be applied while the keyspace holds the changes of a trial. */
+static void pause_log(shard *sh, bool paused)
+{
+    if (sh->log && sh->log->ops->pause)
+        sh->log->ops->pause(sh->log, paused);
 }
 
 static void end_trial(scripts *x)
@@ -432,8 +441,7 @@ static void end_trial(scripts *x)
     if (!x->has_stalled)
         set_suspect(x, false);
     if (x->was_suspended) {
-        if (s->host)
-            fc_raft_group_pause(s->scripting->replica.group, false);
+        pause_log(s->scripting, false);
         kvs_clients_release_all_held(s); /* Let waiting clients run before the next batch of scripts starts. */
         FOR_SHARDS (s, sh)
             if (shard_is_busy(sh))
@@ -459,9 +467,8 @@ static void suspend_trial(scripts *x)
     server *s = x->s;
     shard *sh = s->scripting;
     x->was_suspended = true;
-    if (s->host)
-        fc_raft_group_pause(sh->replica.group, true);
-    if (is_sharded(s) && !sh->replica.is_leader && !x->stop && kvs_coarse_ns() - x->started_ns >= FOLLOWER_NS)
+    pause_log(sh, true);
+    if (!shard_serves_clients(sh) && !x->stop && kvs_coarse_ns() - x->started_ns >= FOLLOWER_NS)
         x->stop = TOO_SLOW_FOR_FOLLOWER;
     if (s->draining_ms && !x->stop && kvs_coarse_ns() - x->started_ns >= DRAIN_NS)
         x->stop = SHUTTING_DOWN;
@@ -551,7 +558,7 @@ void kvs_scripts_free(server *s)
 static const char *busy_error(const server *s)
 {
     if (!s->scripting)
-        return s->cluster.remote_script == SCRIPT_BUSY ? BUSY : NULL;
+        return s->remote_script == SCRIPT_BUSY ? BUSY : NULL;
     return !is_busy(existing_scripts(s)) ? NULL : existing_scripts(s)->function ? BUSY_FUNCTION : BUSY;
 }
 
@@ -568,7 +575,7 @@ static void stop_script(server *s)
  * back. */
 void kvs_script_kill(server *s, bool function)
 {
-    if (s->scripting ? existing_scripts(s)->on_fiber : !s->cluster.remote_script) {
+    if (s->scripting ? existing_scripts(s)->on_fiber : !s->remote_script) {
         PUT_ERROR(&s->out, "NOTBUSY No scripts in execution right now.");
         return;
     }
@@ -579,7 +586,7 @@ void kvs_script_kill(server *s, bool function)
     if (s->scripting)
         stop_script(s);
     else
-        kvs_forward_kill_script(s);
+        s->topology->kill_remote_script(s);
     PUT_OK(&s->out);
 }
 

@@ -137,7 +137,7 @@ void kvs_script_command(client *c, const fc_slice *args, uint32_t argc)
         kvs_script_name(t.source, t.name);
         /* Applying a log entry must not run the parser: if that stalled or crashed, it would do so on every replica and
          * at every start. */
-        bool is_from_log = s->settings.replicated && !(existing_scripts(s) && existing_scripts(s)->on_fiber);
+        bool is_from_log = s->topology->logs_broadcasts && !(existing_scripts(s) && existing_scripts(s)->on_fiber);
         if (kvs_script_protect(s, is_from_log ? store_task : load_task, &t)) {
             kvs_reply_text(&s->out, t.name);
             kvs_script_broadcast(existing_scripts(s), args, argc);

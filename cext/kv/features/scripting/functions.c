@@ -4,6 +4,7 @@
 #include "fc/base/glob.h"
 #include "interpreter.h"
 #include "kv/core/reply.h"
+#include "kv/core/routing.h"
 #include "kv/core/timing.h"
 #include "kv/rdb/format.h"
 #include "kv/topology/cluster/routing.h"
@@ -174,7 +175,7 @@ void kvs_function_stats(server *s)
 {
     fc_resp_out *out = &s->out;
     const script_call *running = s->scripting ? existing_scripts(s)->function : NULL;
-    shard *sh = kvs_shard_any(s);
+    shard *sh = any_shard(s);
     inventory v = {0};
     if (sh || (sh = shard_next(s, 1)))
         fc_keyspace_each_key(sh->keyspace, FC_SYSTEM_DB, sh->written_ms, count_key, &v);

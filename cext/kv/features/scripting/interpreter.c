@@ -6,6 +6,7 @@
 
 #include "interpreter.h"
 #include "kv/core/reply.h"
+#include "kv/topology/cluster/cluster.h"
 
 /* Compiled code is discarded above this many bytes. Clients resend their scripts after NOSCRIPT, and libraries are
  * compiled again from the keyspace. */

@@ -18,17 +18,13 @@
 
 enum { LOG_NOTICE = 2, LOG_WARNING = 3 };
 
-/* Returns whether a script on a cluster node may run the command. Its keys must be in the script's hash slot or,
- * with allow-cross-slot-keys, in its shard. Whole-keyspace commands may only read, and see only the script's shard. */
-static bool is_within_slot(const scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
+/* Returns the error for a keyspace command that the topology does not allow in this script, or NULL. */
+static const char *find_placement_error(const scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
-    uint32_t slot;
-    if (c->flags & FC_COMMAND_ALL)
-        return !(c->flags & FC_COMMAND_WRITES);
-    if (!kvs_slot_of_keys(c, args, argc, &slot))
-        return false;
-    return slot == NO_SLOT || slot == x->slot ||
-           ((x->flags & SCRIPT_CROSS_SLOT) && kvs_shard_of_slot(x->s, slot) == x->s->scripting);
+    const topology *t = x->s->topology;
+    if (!t->script_command_error)
+        return NULL;
+    return t->script_command_error(x->s, x->slot, x->flags & SCRIPT_CROSS_SLOT, c, args, argc);
 }
 
 /* Replies to WAIT or WAITAOF. They cannot block, and no node has the script's writes before it ends. */
@@ -100,14 +96,8 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
     } else if (as_server_command(c)) {
         RUN_REQUEST_HOOK(x->s, nested_command, x->client, x->db, true, args, argc);
         run_server_command(x, c, args, argc);
-    } else if ((refusal = kvs_find_database_error(x->s, c, args, argc))) {
+    } else if ((refusal = find_placement_error(x, c, args, argc))) {
         fc_resp_put_error(out, refusal, strlen(refusal));
-    } else if (x->s->cluster.refused_count && (refusal = kvs_find_prefix_error(x->s, c, args, argc))) {
-        fc_resp_put_error(out, refusal, strlen(refusal));
-    } else if (x->s->leaderless && kvs_has_leaderless_key(x->s, c, args, argc)) {
-        PUT_ERROR(out, "ERR Leaderless keys cannot be used in scripts");
-    } else if (is_sharded(x->s) && !is_within_slot(x, c, args, argc)) {
-        PUT_ERROR(out, "ERR Script attempted to access a key outside the slot of its declared keys");
     } else {
         RUN_REQUEST_HOOK(x->s, nested_command, x->client, x->db, true, args, argc);
         kvs_script_execute(x, c, args, argc, out);

@@ -6,8 +6,10 @@
  * is still running. */
 #include <errno.h>
 
+#include "cluster.h"
 #include "fc/base/clock.h"
 #include "kv/core/server.h"
+#include "replica.h"
 
 /* Marks a log entry as a request that all replicas compute a checksum of their keys. The marker is stored in the header
  * field that normally holds the random seed for the entry's commands. */
@@ -20,44 +22,45 @@
 
 int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
 {
-    shard *sh = s->host && number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
+    shard *sh = raft_host(s) && number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
     char entry[ENTRY_HEADER_BYTES] = {0};
-    if (!sh || !sh->replica.is_leader || sh->checksum.running_index || sh->checksum.proposed_index > sh->committed)
+    if (!sh || !sh->is_leader || replica_of(sh)->checksum.running_index ||
+        replica_of(sh)->checksum.proposed_index > sh->committed)
         return -EAGAIN;
     if (sh->queued) /* Wait until queued script writes are logged, so that log timestamps stay in order. */
         return -EAGAIN;
     fc_put64(entry, kvs_clock_ms(s));
     fc_put64(entry + 8, CHECKSUM_MARK);
-    if (fc_raft_group_propose(sh->replica.group, entry, sizeof entry, 0, &sh->checksum.proposed_index))
+    if (fc_raft_group_propose(replica_of(sh)->group, entry, sizeof entry, 0, &replica_of(sh)->checksum.proposed_index))
         return -EAGAIN;
     /* Make later reads queue behind the checksum request, as they would behind a write. Committing an entry confirms
-     * leadership only for reads that arrived before it was proposed (see is_committed in shard.c). */
-    sh->last_proposed = sh->checksum.proposed_index;
+     * leadership only for reads that arrived before it was proposed (see is_committed in commit.c). */
+    sh->last_proposed = replica_of(sh)->checksum.proposed_index;
     return 0;
 }
 
 static void end_checksum(shard *sh)
 {
-    if (sh->checksum.running_index)
+    if (replica_of(sh)->checksum.running_index)
         fc_keyspace_snapshot_end(sh->keyspace);
-    sh->checksum.running_index = 0;
+    replica_of(sh)->checksum.running_index = 0;
 }
 
 static void step(shard *sh)
 {
-    if (fc_keyspace_checksum_next(sh->keyspace, STEP_BYTES, &sh->checksum.value))
+    if (fc_keyspace_checksum_next(sh->keyspace, STEP_BYTES, &replica_of(sh)->checksum.value))
         return;
-    sh->checksum.index = sh->checksum.running_index;
+    replica_of(sh)->checksum.index = replica_of(sh)->checksum.running_index;
     end_checksum(sh);
 }
 
 static void on_timer(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
-    server *s = FC_CONTAINER_OF(timer, server, checksum_timer);
+    server *s = server_of(FC_CONTAINER_OF(timer, cluster_state, checksum_timer));
     uint64_t until_ns = fc_monotonic_ns() + SLICE_NS;
     FOR_SHARDS (s, sh)
-        while (sh->checksum.running_index) {
+        while (replica_of(sh)->checksum.running_index) {
             if (s->scripting != sh) /* Skip a shard with a running script, whose writes are not committed yet. */
                 step(sh);
             if (s->scripting == sh || fc_monotonic_ns() >= until_ns) {
@@ -75,7 +78,7 @@ void kvs_checksum_if_requested(shard *sh, const fc_raft_committed_entry *e)
     end_checksum(sh);
     if (fc_keyspace_checksum_begin(sh->keyspace, fc_get64(e->entry.p)) < 0)
         return;
-    sh->checksum.running_index = e->index;
-    s->checksum_timer.fn = on_timer;
-    fc_loop_timer(s->loop, &s->checksum_timer, fc_loop_now_ms(s->loop) + PAUSE_MS);
+    replica_of(sh)->checksum.running_index = e->index;
+    cluster_of(s)->checksum_timer.fn = on_timer;
+    fc_loop_timer(s->loop, &cluster_of(s)->checksum_timer, fc_loop_now_ms(s->loop) + PAUSE_MS);
 }

@@ -6,7 +6,9 @@
 #include "kv/core/data_dir.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
+#include "kv/core/routing.h"
 #include "kv/core/snapshot.h"
+#include "replica.h"
 #include "routing.h"
 
 #define READY_ENTRIES 256u /* A member that lags by at most this many entries counts as caught up. */
@@ -16,21 +18,21 @@
 int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *initial_members, uint32_t count)
 {
     fc_raft_members members = {.len = count};
-    if (!s->host || number >= FC_KV_GROUPS_MAX || count > FC_RAFT_MEMBERS)
+    if (!raft_host(s) || number >= FC_KV_GROUPS_MAX || count > FC_RAFT_MEMBERS)
         return -EINVAL;
     for (uint32_t i = 0; i < count; i++)
         members.all[i] = (fc_raft_member){initial_members[i], FC_RAFT_VOTER};
     shard *sh = kvs_shard_get_or_create(s, number);
     if (!sh)
         return -ENOMEM;
-    if (sh->replica.group)
+    if (replica_of(sh)->group)
         return -EEXIST;
     return kvs_replica_open(sh, &members);
 }
 
 int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry)
 {
-    if (!s->host || entry.group >= FC_KV_GROUPS_MAX)
+    if (!raft_host(s) || entry.group >= FC_KV_GROUPS_MAX)
         return -EINVAL;
     shard *sh = kvs_shard_get_or_create(s, (uint32_t)entry.group);
     if (sh && kvs_shard_skips(sh, entry.position, entry.term))
@@ -45,7 +47,7 @@ int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry)
 
 void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
 {
-    if (!s->host || number >= FC_KV_GROUPS_MAX)
+    if (!raft_host(s) || number >= FC_KV_GROUPS_MAX)
         return;
     /* The group may have data in the Raft log without being open. Deletion needs a shard object, so create one if
      * necessary. */
@@ -62,7 +64,7 @@ uint32_t fc_kvserver_next_stored_group(const fc_kvserver *s, uint32_t from)
 {
     const shard *sh = shard_next(s, from);
     /* The Raft host numbers groups from 1 and the server from 0, so this finds the first server group >= `from`. */
-    uint64_t logged = s->host ? fc_raft_host_next_group(s->host, from) : 0;
+    uint64_t logged = raft_host(s) ? fc_raft_host_next_group(raft_host(s), from) : 0;
     uint32_t number = logged && logged <= FC_KV_GROUPS_MAX ? (uint32_t)logged - 1 : FC_KV_GROUPS_MAX;
     return sh && sh->number < number ? sh->number : number;
 }
@@ -71,7 +73,7 @@ uint32_t fc_kvserver_next_stored_group(const fc_kvserver *s, uint32_t from)
 
 int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements, uint32_t count)
 {
-    if (!s->host)
+    if (!raft_host(s))
         return -EINVAL;
     for (uint32_t i = 0; i < count; i++)
         if (!placements[i].number || placements[i].number >= FC_KV_GROUPS_MAX ||
@@ -79,17 +81,17 @@ int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements,
             placements[i].replica_count > FC_KV_REPLICAS_MAX)
             return -EINVAL;
     for (uint32_t i = 0; i < FC_KV_GROUPS_MAX; i++)
-        s->cluster.groups[i].replica_count = 0;
-    memset(s->cluster.group_of, 0, FC_CRC16_SLOTS * sizeof *s->cluster.group_of);
+        cluster_of(s)->groups[i].replica_count = 0;
+    memset(cluster_of(s)->group_of, 0, FC_CRC16_SLOTS * sizeof *cluster_of(s)->group_of);
     for (uint32_t i = 0; i < count; i++) {
         const fc_kv_placement *p = &placements[i];
-        slot_group *g = &s->cluster.groups[p->number];
+        slot_group *g = &cluster_of(s)->groups[p->number];
         g->first = p->first;
         g->last = p->last;
         g->replica_count = (uint8_t)p->replica_count;
         memcpy(g->replicas, p->replicas, sizeof g->replicas);
         for (uint32_t slot = p->first; slot <= p->last; slot++)
-            s->cluster.group_of[slot] = (uint16_t)p->number;
+            cluster_of(s)->group_of[slot] = (uint16_t)p->number;
     }
     kvs_clients_release_held(s);
     return 0;
@@ -97,7 +99,7 @@ int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements,
 
 /* --- membership --------------------------------------------------------------------------------------------------- */
 
-static bool is_open(const shard *sh) { return sh && sh->replica.group; }
+static bool is_open(const shard *sh) { return sh && replica_of(sh)->group; }
 
 static void fill_member_status(const shard *sh, uint64_t last, fc_kv_group *g)
 {
@@ -105,7 +107,7 @@ static void fill_member_status(const shard *sh, uint64_t last, fc_kv_group *g)
     for (uint32_t i = 0; i < g->members.len; i++) {
         fc_raft_peer p;
         bool is_self = g->members.all[i].id == s->settings.id;
-        if (!is_self && !fc_raft_group_peer_of(sh->replica.group, g->members.all[i].id, &p))
+        if (!is_self && !fc_raft_group_peer_of(replica_of(sh)->group, g->members.all[i].id, &p))
             continue;
         bool up = is_self || p.since_contact_ms < s->settings.election_ms;
         bool caught_up = is_self || (!p.needs_snapshot && p.match_index + READY_ENTRIES >= last);
@@ -121,16 +123,16 @@ bool fc_kvserver_next_group(fc_kvserver *s, uint32_t from, fc_kv_group *group)
         sh = shard_next(s, sh->number + 1);
     if (!sh)
         return false;
-    fc_raft_group_status status = fc_raft_group_status_of(sh->replica.group);
+    fc_raft_group_status status = fc_raft_group_status_of(replica_of(sh)->group);
     fc_keyspace_stats keys = fc_keyspace_stats_of(sh->keyspace);
     *group = (fc_kv_group){.number = sh->number,
-                           .leader = sh->replica.leader,
+                           .leader = replica_of(sh)->leader,
                            .term = status.raft.term,
-                           .members = *fc_raft_group_members(sh->replica.group),
+                           .members = *fc_raft_group_members(replica_of(sh)->group),
                            .changing = status.changing,
                            .committed = sh->committed,
-                           .checksum_index = sh->checksum.index,
-                           .checksum = sh->checksum.value,
+                           .checksum_index = replica_of(sh)->checksum.index,
+                           .checksum = replica_of(sh)->checksum.value,
                            .keys = keys.keys,
                            .bytes = keys.bytes};
     if (status.raft.role == FC_RAFT_LEADER)
@@ -141,19 +143,19 @@ bool fc_kvserver_next_group(fc_kvserver *s, uint32_t from, fc_kv_group *group)
 int fc_kvserver_change_members(fc_kvserver *s, uint32_t number, const fc_raft_members *members)
 {
     shard *sh = number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
-    return is_open(sh) ? fc_raft_group_change(sh->replica.group, members) : -ENOENT;
+    return is_open(sh) ? fc_raft_group_change(replica_of(sh)->group, members) : -ENOENT;
 }
 
 int fc_kvserver_exclude_member(fc_kvserver *s, uint32_t number, uint64_t id)
 {
     shard *sh = number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
-    return is_open(sh) ? fc_raft_group_exclude(sh->replica.group, id) : -ENOENT;
+    return is_open(sh) ? fc_raft_group_exclude(replica_of(sh)->group, id) : -ENOENT;
 }
 
 int fc_kvserver_transfer_leadership(fc_kvserver *s, uint32_t number, uint64_t to)
 {
     shard *sh = number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
-    return is_open(sh) ? fc_raft_group_transfer(sh->replica.group, to) : -ENOENT;
+    return is_open(sh) ? fc_raft_group_transfer(replica_of(sh)->group, to) : -ENOENT;
 }
 
 /* --- internal commands -------------------------------------------------------------------------------------------- */
@@ -196,7 +198,7 @@ void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uin
 fc_slice fc_kvserver_metadata(fc_kvserver *s)
 {
     fc_slice value = {NULL, 0}, key = {FC_KV_METADATA_KEY, sizeof FC_KV_METADATA_KEY - 1};
-    if (s->host && s->shards[0])
+    if (raft_host(s) && s->shards[0])
         fc_keyspace_get(s->shards[0]->keyspace, 0, key, kvs_clock_ms(s), &value);
     return value;
 }

@@ -9,37 +9,54 @@
  *     PEER_REPLICATION_ID           in replicated mode, the leader's Redis replication ID (40 hex digits)
  *     PEER_GROUP_IDS                the number (varint) and replication ID of each group that the sender leads
  *     PEER_MONITOR                  a line for the clients that have sent MONITOR
- *     PEER_READS                    the keys that were read on a follower (kv/core/eviction.c)
+ *     PEER_READS                    a group's number (varint), and a report of fc_keyspace_take_reads
  *     PEER_AGENT, PEER_LEADERLESS   opaque data for the cluster agent or the store of leaderless keys */
 #include <stdio.h>
 #include <string.h>
 
-#include "kv/topology/replicated/shared_registry.h"
-#include "kv/topology/sharded/leaderless_keys.h"
 #include "peers.h"
+#include "replica.h"
 #include "routing.h"
 
 #define ANNOUNCE_INTERVAL_MS 1000u
 #define RETAINED_BYTES 65536u
 
+int fc_kvserver_listen_peers(fc_kvserver *s, int fd)
+{
+    return raft_host(s) ? fc_raft_host_listen(raft_host(s), fd) : -EINVAL;
+}
+
+int fc_kvserver_set_peer(fc_kvserver *s, uint64_t id, const fc_addr *addr)
+{
+    return raft_host(s) ? fc_raft_host_peer(raft_host(s), id, addr) : -EINVAL;
+}
+
+void fc_kvserver_drop_peer(fc_kvserver *s, uint64_t id)
+{
+    if (!raft_host(s))
+        return;
+    fc_raft_host_drop_peer(raft_host(s), id);
+    kvs_peers_remove(s, id);
+}
+
 void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)
 {
     memcpy(s->settings.cluster_id, id, sizeof s->settings.cluster_id);
-    if (s->host)
-        fc_raft_host_set_cluster_id(s->host, id);
+    if (raft_host(s))
+        fc_raft_host_set_cluster_id(raft_host(s), id);
 }
 
-void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bool wrong) { s->cluster.wrong_cluster = wrong; }
+void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bool wrong) { cluster_of(s)->wrong_cluster = wrong; }
 
 bool fc_kvserver_receive_datagram(fc_kvserver *s, fc_slice text)
 {
-    return s->host && fc_raft_host_receive_datagram(s->host, text);
+    return raft_host(s) && fc_raft_host_receive_datagram(raft_host(s), text);
 }
 
 bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
 {
     fc_raft_peer_status p;
-    return s->host && fc_raft_host_next_peer(s->host, id - 1, &p) && p.id == id && p.connected;
+    return raft_host(s) && fc_raft_host_next_peer(raft_host(s), id - 1, &p) && p.id == id && p.connected;
 }
 
 /* --- lookup ------------------------------------------------------------------------------------------------------- */
@@ -47,8 +64,8 @@ bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
 static peer_info *find(server *s, uint64_t id)
 {
     for (uint32_t i = 0; i < PEERS_MAX; i++)
-        if (s->cluster.peers[i].id == id)
-            return &s->cluster.peers[i];
+        if (cluster_of(s)->peers[i].id == id)
+            return &cluster_of(s)->peers[i];
     return NULL;
 }
 
@@ -79,15 +96,15 @@ static void name_of(uint64_t id, char name[41]) { snprintf(name, 41, "%040llx", 
 node_view *kvs_find_node_view(server *s, uint32_t count, uint64_t id)
 {
     for (uint32_t i = 0; i < count; i++)
-        if (s->cluster.node_views[i].id == id)
-            return &s->cluster.node_views[i];
+        if (cluster_of(s)->node_views[i].id == id)
+            return &cluster_of(s)->node_views[i];
     return NULL;
 }
 
 static void count_groups(server *s, uint32_t count)
 {
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
-        const slot_group *g = &s->cluster.groups[number];
+        const slot_group *g = &cluster_of(s)->groups[number];
         node_view *leader = g->replica_count ? kvs_find_node_view(s, count, kvs_leader_of(s, number)) : NULL;
         if (leader)
             leader->leader_count++;
@@ -101,24 +118,24 @@ static void count_groups(server *s, uint32_t count)
 
 uint32_t kvs_list_nodes(server *s, const node_view **all)
 {
-    node_view *self = &s->cluster.node_views[0];
-    *all = s->cluster.node_views;
+    node_view *self = &cluster_of(s)->node_views[0];
+    *all = cluster_of(s)->node_views;
     *self = (node_view){.id = s->settings.id,
                         .host = s->settings.host[0] ? s->settings.host : NULL,
                         .port = s->settings.port,
                         .is_self = true,
                         .up = true,
-                        .leader_count = s->host ? 0 : 1,
-                        .replica_count = s->host ? 0 : 1};
+                        .leader_count = raft_host(s) ? 0 : 1,
+                        .replica_count = raft_host(s) ? 0 : 1};
     memcpy(self->name, s->node, sizeof self->name);
-    if (!s->host)
+    if (!raft_host(s))
         return 1;
     uint32_t count = 1;
-    for (fc_raft_peer_status p = {0}; count <= PEERS_MAX && fc_raft_host_next_peer(s->host, p.id, &p);) {
+    for (fc_raft_peer_status p = {0}; count <= PEERS_MAX && fc_raft_host_next_peer(raft_host(s), p.id, &p);) {
         const peer_info *peer = kvs_peers_find(s, p.id);
-        s->cluster.node_views[count] =
+        cluster_of(s)->node_views[count] =
             (node_view){.id = p.id, .host = peer ? peer->host : "", .port = peer ? peer->port : 0, .up = p.connected};
-        name_of(p.id, s->cluster.node_views[count++].name);
+        name_of(p.id, cluster_of(s)->node_views[count++].name);
     }
     count_groups(s, count);
     return count;
@@ -128,8 +145,8 @@ uint32_t kvs_list_nodes(server *s, const node_view **all)
 
 static void send_buffer(server *s, uint64_t to)
 {
-    fc_raft_host_send(s->host, to, (fc_slice){s->cluster.peer_message.p, s->cluster.peer_message.len});
-    fc_grow_reset(&s->cluster.peer_message, RETAINED_BYTES);
+    fc_raft_host_send(raft_host(s), to, (fc_slice){cluster_of(s)->peer_message.p, cluster_of(s)->peer_message.len});
+    fc_grow_reset(&cluster_of(s)->peer_message, RETAINED_BYTES);
 }
 
 static void send_address(server *s)
@@ -137,66 +154,68 @@ static void send_address(server *s)
     char text[3 + FC_KV_HOST_MAX] = {PEER_ADDRESS, (char)s->settings.port, (char)(s->settings.port >> 8)};
     size_t n = strlen(s->settings.host);
     memcpy(text + 3, s->settings.host, n);
-    fc_raft_host_send(s->host, 0, (fc_slice){text, 3 + n});
+    fc_raft_host_send(raft_host(s), 0, (fc_slice){text, 3 + n});
 }
 
 static void send_clock(server *s)
 {
     char text[9] = {PEER_CLOCK};
     fc_put64(text + 1, fc_wall_ns() / FC_NS_PER_MS);
-    fc_raft_host_send(s->host, 0, (fc_slice){text, sizeof text});
+    fc_raft_host_send(raft_host(s), 0, (fc_slice){text, sizeof text});
 }
 
 const char *kvs_group_replication_id(const server *s, uint32_t number)
 {
-    return s->cluster.groups[number].replication_id[0] ? s->cluster.groups[number].replication_id : s->replication_id;
+    return cluster_of(s)->groups[number].replication_id[0] ? cluster_of(s)->groups[number].replication_id
+                                                           : cluster_of(s)->replication_id;
 }
 
 static void send_group_ids(server *s)
 {
-    if (!fc_grow_reserve(&s->cluster.peer_message, 1 + (FC_VARINT64_MAX + GROUP_ID_DIGITS) * (size_t)s->shards_end))
+    if (!fc_grow_reserve(&cluster_of(s)->peer_message, 1 + (FC_VARINT64_MAX + GROUP_ID_DIGITS) * (size_t)s->shards_end))
         return;
-    char *p = s->cluster.peer_message.p;
+    char *p = cluster_of(s)->peer_message.p;
     *p++ = PEER_GROUP_IDS;
     FOR_SHARDS (s, sh)
-        if (sh->number && sh->replica.is_leader) {
+        if (sh->number && sh->is_leader) {
             p = fc_put_varint(p, sh->number);
             memcpy(p, kvs_group_replication_id(s, sh->number), GROUP_ID_DIGITS);
             p += GROUP_ID_DIGITS;
         }
-    s->cluster.peer_message.len = (size_t)(p - s->cluster.peer_message.p);
+    cluster_of(s)->peer_message.len = (size_t)(p - cluster_of(s)->peer_message.p);
     send_buffer(s, 0);
 }
 
 static void send_leadership(server *s)
 {
-    if (!fc_grow_reserve(&s->cluster.peer_message, 1 + 2 * FC_VARINT64_MAX * (size_t)s->shards_end))
+    if (!fc_grow_reserve(&cluster_of(s)->peer_message, 1 + 2 * FC_VARINT64_MAX * (size_t)s->shards_end))
         return;
-    char *p = s->cluster.peer_message.p;
+    char *p = cluster_of(s)->peer_message.p;
     *p++ = PEER_LEADERSHIP;
     FOR_SHARDS (s, sh)
-        if (sh->number && sh->replica.is_leader) {
+        if (sh->number && sh->is_leader) {
             p = fc_put_varint(p, sh->number);
-            p = fc_put_varint(p, fc_raft_group_status_of(sh->replica.group).raft.term);
+            p = fc_put_varint(p, fc_raft_group_status_of(replica_of(sh)->group).raft.term);
         }
-    s->cluster.peer_message.len = (size_t)(p - s->cluster.peer_message.p);
+    cluster_of(s)->peer_message.len = (size_t)(p - cluster_of(s)->peer_message.p);
     send_buffer(s, 0);
     if (!s->settings.replicated)
         send_group_ids(s);
     else if (kvs_leader_of(s, FC_KV_REPLICATED_GROUP) == s->settings.id)
-        kvs_peers_send(s, PEER_REPLICATION_ID, 0, (fc_slice){s->replication_id, sizeof s->replication_id - 1});
+        kvs_peers_send(s, PEER_REPLICATION_ID, 0,
+                       (fc_slice){cluster_of(s)->replication_id, sizeof cluster_of(s)->replication_id - 1});
 }
 
-void kvs_peers_schedule_announce(server *s) { fc_loop_later(s->loop, &s->cluster.announce); }
+void kvs_peers_schedule_announce(server *s) { fc_loop_later(s->loop, &cluster_of(s)->announce); }
 
 void kvs_peers_tick(server *s)
 {
     uint64_t now = fc_loop_now_ms(s->loop);
-    uint32_t count = fc_raft_host_stats_of(s->host).connected;
-    if (count == s->cluster.announced_peers && now < s->cluster.announced_ms + ANNOUNCE_INTERVAL_MS)
+    uint32_t count = fc_raft_host_stats_of(raft_host(s)).connected;
+    if (count == cluster_of(s)->announced_peers && now < cluster_of(s)->announced_ms + ANNOUNCE_INTERVAL_MS)
         return;
-    s->cluster.announced_peers = count;
-    s->cluster.announced_ms = now;
+    cluster_of(s)->announced_peers = count;
+    cluster_of(s)->announced_ms = now;
     send_address(s);
     send_clock(s);
     send_leadership(s);
@@ -204,15 +223,15 @@ void kvs_peers_tick(server *s)
 
 void kvs_peers_on_announce(fc_loop *loop, fc_task *task)
 {
-    server *s = FC_CONTAINER_OF(task, server, cluster.announce);
+    server *s = server_of(FC_CONTAINER_OF(task, cluster_state, announce));
     if (!s->stopped)
         send_leadership(s);
 }
 
 void kvs_peers_send_publish(server *s, bool shard, fc_slice channel, fc_slice text)
 {
-    fc_grow *out = &s->cluster.peer_message;
-    if (!s->host || !fc_grow_reserve(out, 1 + FC_VARINT32_MAX + channel.n + text.n))
+    fc_grow *out = &cluster_of(s)->peer_message;
+    if (!raft_host(s) || !fc_grow_reserve(out, 1 + FC_VARINT32_MAX + channel.n + text.n))
         return;
     out->p[0] = shard ? PEER_SPUBLISH : PEER_PUBLISH;
     out->len = (size_t)(fc_put_varint(out->p + 1, channel.n) - out->p);
@@ -223,12 +242,12 @@ void kvs_peers_send_publish(server *s, bool shard, fc_slice channel, fc_slice te
 
 void kvs_peers_send_parts(server *s, peer_message_type type, uint64_t to, fc_slice head, fc_slice rest)
 {
-    if (!s->host || !fc_grow_reserve(&s->cluster.peer_message, 1 + head.n + rest.n))
+    if (!raft_host(s) || !fc_grow_reserve(&cluster_of(s)->peer_message, 1 + head.n + rest.n))
         return;
-    s->cluster.peer_message.p[0] = (char)type;
-    s->cluster.peer_message.len = 1;
-    fc_grow_add(&s->cluster.peer_message, head.p, head.n);
-    fc_grow_add(&s->cluster.peer_message, rest.p, rest.n);
+    cluster_of(s)->peer_message.p[0] = (char)type;
+    cluster_of(s)->peer_message.len = 1;
+    fc_grow_add(&cluster_of(s)->peer_message, head.p, head.n);
+    fc_grow_add(&cluster_of(s)->peer_message, rest.p, rest.n);
     send_buffer(s, to);
 }
 
@@ -254,6 +273,17 @@ void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice tex
     kvs_peers_send_parts(s, type, to, text, (fc_slice){"", 0});
 }
 
+void kvs_peers_send_reads(server *s)
+{
+    FOR_SHARDS (s, sh) {
+        char head[FC_VARINT32_MAX];
+        fc_slice report = fc_keyspace_take_reads(sh->keyspace);
+        if (report.n > 0 && replica_of(sh)->leader && replica_of(sh)->leader != s->settings.id)
+            kvs_peers_send_parts(s, PEER_READS, replica_of(sh)->leader,
+                                 (fc_slice){head, (size_t)(fc_put_varint(head, sh->number) - head)}, report);
+    }
+}
+
 void fc_kvserver_send(fc_kvserver *s, uint64_t to, fc_slice text) { kvs_peers_send(s, PEER_AGENT, to, text); }
 
 /* --- receiving ---------------------------------------------------------------------------------------------------- */
@@ -272,7 +302,7 @@ static void on_clock(server *s, uint64_t from, fc_slice text)
 {
     peer_info *peer = find(s, from);
     if (peer && text.n == 8 && fc_get64(text.p) <= INT64_MAX / 2)
-        kvs_clock_observe_peer(s, &peer->clock, fc_get64(text.p));
+        kvs_peer_clock_observe(s, &peer->clock, fc_get64(text.p));
 }
 
 static void on_leadership(server *s, uint64_t from, fc_slice text)
@@ -285,7 +315,7 @@ static void on_leadership(server *s, uint64_t from, fc_slice text)
         p = p ? fc_get_varint(p, end, &term) : NULL;
         if (!p || number >= FC_KV_GROUPS_MAX)
             return;
-        slot_group *g = &s->cluster.groups[number];
+        slot_group *g = &cluster_of(s)->groups[number];
         if (term >= g->term) {
             g->leader = from;
             g->term = term;
@@ -298,13 +328,13 @@ static void on_leadership(server *s, uint64_t from, fc_slice text)
 static bool is_led_by(const server *s, uint32_t number, uint64_t node)
 {
     uint64_t leader = kvs_leader_of(s, number);
-    return node == (leader ? leader : s->cluster.groups[number].leader);
+    return node == (leader ? leader : cluster_of(s)->groups[number].leader);
 }
 
 static void on_replication_id(server *s, uint64_t from, fc_slice text)
 {
-    if (text.n == sizeof s->replication_id - 1 && is_led_by(s, FC_KV_REPLICATED_GROUP, from))
-        memcpy(s->replication_id, text.p, text.n);
+    if (text.n == sizeof cluster_of(s)->replication_id - 1 && is_led_by(s, FC_KV_REPLICATED_GROUP, from))
+        memcpy(cluster_of(s)->replication_id, text.p, text.n);
 }
 
 static void on_group_ids(server *s, uint64_t from, fc_slice text)
@@ -315,8 +345,16 @@ static void on_group_ids(server *s, uint64_t from, fc_slice text)
         if (!p || number >= FC_KV_GROUPS_MAX || end - p < GROUP_ID_DIGITS)
             return;
         if (is_led_by(s, number, from))
-            memcpy(s->cluster.groups[number].replication_id, p, GROUP_ID_DIGITS);
+            memcpy(cluster_of(s)->groups[number].replication_id, p, GROUP_ID_DIGITS);
     }
+}
+
+static void on_reads(server *s, fc_slice message)
+{
+    uint32_t number;
+    const char *end = message.p + message.n, *p = fc_get_varint32(message.p, end, &number);
+    if (p && number < FC_KV_GROUPS_MAX && s->shards[number])
+        fc_keyspace_merge_reads(s->shards[number]->keyspace, (fc_slice){p, (size_t)(end - p)});
 }
 
 static void on_publish(server *s, bool shard, fc_slice text)
@@ -353,15 +391,6 @@ void kvs_peers_receive(void *owner, uint64_t from, fc_slice text)
     case PEER_SPUBLISH:
         on_publish(s, text.p[0] == PEER_SPUBLISH, rest);
         break;
-    case PEER_FORWARD:
-        kvs_forward_receive(s, from, rest);
-        break;
-    case PEER_RELAY:
-        kvs_relay_receive(s, rest);
-        break;
-    case PEER_REGISTRY:
-        kvs_shared_registry_receive(s, from, rest);
-        break;
     case PEER_MONITOR:
         kvs_registry_push(s, MONITORS, ALL_COMMANDS, rest);
         break;
@@ -370,12 +399,10 @@ void kvs_peers_receive(void *owner, uint64_t from, fc_slice text)
             s->settings.ops->on_message(s->settings.owner, from, rest);
         break;
     case PEER_READS:
-        kvs_eviction_receive_reads(s, rest);
-        break;
-    case PEER_LEADERLESS:
-        kvs_leaderless_receive(s, from, rest);
+        on_reads(s, rest);
         break;
     default:
-        break; /* Ignore message types from newer versions. */
+        cluster_of(s)->mode->receive(s, from, (peer_message_type)text.p[0], rest);
+        break;
     }
 }

@@ -1,8 +1,7 @@
 /* The other nodes of the cluster, and the messages exchanged with them outside the Raft log. */
 #pragma once
 
-#include "kv/core/clock.h"
-#include "kv/topology/replicated/relay.h"
+#include "peer_clock.h"
 
 /* A node as it is reported to clients. */
 typedef struct node_view {
@@ -13,6 +12,18 @@ typedef struct node_view {
     bool is_self, up;
     uint32_t leader_count, replica_count; /* Numbers of data groups that the node leads and hosts. */
 } node_view;
+
+/* The leader's record of a follower's session (kv/topology/replicated/forward.h). */
+typedef struct follower_session {
+    uint64_t id;
+    uint64_t start_index; /* No entry of an earlier session has a higher log index. */
+    uint64_t sequence;    /* The last entry that was accepted. */
+} follower_session;
+
+/* A position in the relayed messages of one node. `epoch` is random, and changes when that node restarts. */
+typedef struct relay_position {
+    uint64_t epoch, sequence;
+} relay_position;
 
 /* The client address and clock that a peer has announced. */
 typedef struct peer_info {
@@ -75,3 +86,5 @@ fc_slice kvs_peers_read_fields(fc_slice text, uint64_t *const *fields, size_t n)
 const char *kvs_group_replication_id(const server *s, uint32_t number);
 /* Sends a message directly to the connected nodes, in no particular order with the log. */
 void kvs_peers_send_publish(server *s, bool shard, fc_slice channel, fc_slice text);
+/* Sends the keys that were read on this node's followers to their leaders, which choose the keys to evict. */
+void kvs_peers_send_reads(server *s);

@@ -12,21 +12,24 @@
 #include "kv/core/feature.h"
 #include "kv/core/server.h"
 #include "kv/core/snapshot.h"
+#include "kv/topology/node_files.h"
 #include "peers.h"
 #include "replica.h"
+#include "snapshot_transfer.h"
 
 /* Number of election timeouts for which requests wait for a leader before they fail with CLUSTERDOWN. */
 #define ELECTIONS_TO_WAIT 2u
 #define RAFT_NUMBER(sh) ((sh)->number + 1ull) /* The Raft host numbers groups from 1. */
 #define UNBLOCKED "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 
-static shard *shard_of_log(kv_log *log) { return FC_CONTAINER_OF(log, shard, replica.log); }
+static const cluster_mode *mode_of(const shard *sh) { return cluster_of(sh->s)->mode; }
+static shard *shard_of_log(kv_log *log) { return FC_CONTAINER_OF(log, replica, log)->sh; }
 
 bool kvs_replica_is_electing(const shard *sh)
 {
     const server *s = sh->s;
-    return sh->replica.group && !sh->error && !s->stats.error &&
-           fc_loop_now_ms(s->loop) < sh->replica.leader_lost_ms + ELECTIONS_TO_WAIT * s->settings.election_ms;
+    return replica_of(sh)->group && !sh->error && !s->stats.error &&
+           fc_loop_now_ms(s->loop) < replica_of(sh)->leader_lost_ms + ELECTIONS_TO_WAIT * s->settings.election_ms;
 }
 
 /* --- leadership --------------------------------------------------------------------------------------------------- */
@@ -41,7 +44,7 @@ static void on_read_index(fc_raft_pending_read *reading, int error)
 {
     read_round *request = FC_CONTAINER_OF(reading, read_round, reading);
     shard *sh = request->sh;
-    replica *r = &sh->replica;
+    replica *r = replica_of(sh);
     uint64_t number = request->number;
     free(request);
     /* Ignore a ReadIndex round that failed or began before the last leader change. on_leader_changed replies to its
@@ -49,18 +52,18 @@ static void on_read_index(fc_raft_pending_read *reading, int error)
     if (error || number < r->first_round)
         return;
     if (number == r->first_round) {
-        r->is_leader = true;
+        sh->is_leader = true;
         sh->last_proposed = sh->committed;
         kvs_peers_schedule_announce(sh->s);
-        if (is_replicated(sh))
-            kvs_forward_resume(sh);
+        if (sh->forwards)
+            mode_of(sh)->became_leader(sh);
     }
     kvs_shard_confirm_reads(sh, number);
 }
 
 static int start_read_round(shard *sh, uint64_t *number)
 {
-    replica *r = &sh->replica;
+    replica *r = replica_of(sh);
     read_round *request = malloc(sizeof *request);
     if (!request)
         return -ENOMEM;
@@ -76,7 +79,7 @@ static int start_read_round(shard *sh, uint64_t *number)
 static int read_index(kv_log *log, uint64_t *number)
 {
     shard *sh = shard_of_log(log);
-    return sh->replica.is_leader ? start_read_round(sh, number) : -EREMOTE;
+    return sh->is_leader ? start_read_round(sh, number) : -EREMOTE;
 }
 
 static void unblock_all(const shard *sh)
@@ -93,7 +96,7 @@ static void fail_requests(shard *sh, bool was_leader)
 {
     kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
     kvs_shard_reject_waiting(sh, NULL);
-    if (was_leader && !is_replicated(sh)) {
+    if (was_leader && !sh->forwards) {
         RUN_HOOK(leadership_lost, sh);
         unblock_all(sh);
     }
@@ -102,18 +105,18 @@ static void fail_requests(shard *sh, bool was_leader)
 static void on_leader_changed(void *owner, uint64_t leader)
 {
     shard *sh = owner;
-    replica *r = &sh->replica;
+    replica *r = replica_of(sh);
     server *s = sh->s;
-    bool was_leader = r->is_leader;
-    r->is_leader = false;
+    bool was_leader = sh->is_leader;
+    sh->is_leader = false;
     r->leader = leader;
     s->stats.leader_changes += leader && sh->number;
     r->first_round = r->rounds + 1;
-    sh->checksum.proposed_index = 0;
+    replica_of(sh)->checksum.proposed_index = 0;
     if (!leader)
         r->leader_lost_ms = fc_loop_now_ms(s->loop);
-    if (is_replicated(sh) && !sh->error)
-        kvs_forward_on_leader_changed(sh, was_leader);
+    if (sh->forwards && !sh->error)
+        mode_of(sh)->leader_changed(sh, was_leader);
     else
         fail_requests(sh, was_leader);
     uint64_t first;
@@ -162,18 +165,16 @@ static void on_committed(void *owner, const fc_raft_committed_entry *e)
     shard *sh = owner;
     if (sh->error)
         return;
-    if (is_replicated(sh) && !sh->replica.is_leader ? kvs_forward_claim(sh, e) : e->is_local && is_next(sh, e->index))
+    if (sh->forwards && !sh->is_leader ? mode_of(sh)->claim_entry(sh, e) : e->is_local && is_next(sh, e->index))
         kvs_shard_commit(sh, e->index);
     else
         replay_entry(sh, e);
     kvs_checksum_if_requested(sh, e);
     /* If this leader proposed the entry for a checksum or for a follower, run the reads that were waiting for it. */
-    if (e->is_local && (e->index == sh->checksum.proposed_index || is_replicated(sh)) && !sh->error)
+    if (e->is_local && (e->index == replica_of(sh)->checksum.proposed_index || sh->forwards) && !sh->error)
         kvs_shard_commit(sh, e->index);
-    if (is_replicated(sh)) {
-        kvs_relay_deliver(sh);
-        kvs_forward_advance(sh);
-    }
+    if (sh->forwards)
+        mode_of(sh)->entry_applied(sh);
     if (sh->s->connections.held_first)
         kvs_clients_release_held(sh->s);
 }
@@ -186,8 +187,9 @@ static void on_snapshot_requested(void *owner) { ((shard *)owner)->snapshot_requ
 
 static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *position)
 {
-    replica *r = &shard_of_log(log)->replica;
-    int error = r->is_leader ? fc_raft_group_propose(r->group, entry.p, entry.n, flags, position) : FC_RAFT_ENOTLEADER;
+    const shard *sh = shard_of_log(log);
+    int error = sh->is_leader ? fc_raft_group_propose(replica_of(sh)->group, entry.p, entry.n, flags, position)
+                              : FC_RAFT_ENOTLEADER;
     switch (error) {
     case FC_RAFT_ENOTLEADER:
         return -EREMOTE;
@@ -203,18 +205,14 @@ static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *positi
 /* Does nothing: Raft commits every entry within a second without being asked. */
 static void request_commit(kv_log *log, uint64_t position) { (void)log, (void)position; }
 
-static void compact(kv_log *log, uint64_t position)
-{
-    shard *sh = shard_of_log(log);
-    fc_raft_group_snapshot_saved(sh->replica.group, &sh->snapshot.raft);
-}
+static void pause_log(kv_log *log, bool paused) { fc_raft_group_pause(replica_of(shard_of_log(log))->group, paused); }
 
 static void free_log(kv_log *log) { (void)log; }
 
 static const kv_log_ops log_ops = {.propose = propose,
                                    .read_index = read_index,
                                    .request_commit = request_commit,
-                                   .compact = compact,
+                                   .pause = pause_log,
                                    .free = free_log};
 
 static const fc_raft_group_ops group_ops = {.apply = on_committed,
@@ -249,23 +247,26 @@ int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic)
                                     .owner = s};
     memcpy(options.secret, o->secret, sizeof options.secret - 1);
     memcpy(options.alternate_secret, o->alternate_secret, sizeof options.alternate_secret - 1);
-    int error = fc_raft_host_open(s->disk, &options, &s->host);
+    int error = fc_raft_host_open(s->disk, &options, &cluster_of(s)->host);
     kvs_data_dir_report_log(error, &recovery, diagnostic);
     return error;
 }
 
+void kvs_replica_init_shard(shard *sh) { sh->is_metadata = sh->number == 0; }
+
 int kvs_replica_open(shard *sh, const fc_raft_members *initial_members)
 {
     server *s = sh->s;
-    replica *r = &sh->replica;
+    replica *r = replica_of(sh);
     fc_raft_group_options options = {.ops = &group_ops,
                                      .owner = sh,
                                      .members = *initial_members,
                                      .snapshot = sh->snapshot.raft,
                                      .event_group = sh->number};
-    *r = (replica){.log.ops = &log_ops, .leader_lost_ms = fc_loop_now_ms(s->loop), .first_round = 1};
-    r->forwarder.available_ms = r->forwarder.progress_ms = r->leader_lost_ms;
-    int error = fc_raft_group_open(s->host, RAFT_NUMBER(sh), &options, &r->group);
+    *r = (replica){.log.ops = &log_ops, .sh = sh, .leader_lost_ms = fc_loop_now_ms(s->loop), .first_round = 1};
+    r->available_ms = r->leader_lost_ms;
+    sh->progress_ms = r->leader_lost_ms;
+    int error = fc_raft_group_open(raft_host(s), RAFT_NUMBER(sh), &options, &r->group);
     if (!error)
         sh->log = &r->log;
     return error;
@@ -273,7 +274,7 @@ int kvs_replica_open(shard *sh, const fc_raft_members *initial_members)
 
 void kvs_replica_tick(shard *sh)
 {
-    if (sh->replica.group && (sh->open_batch || sh->queued || sh->reads.first))
+    if (replica_of(sh)->group && (sh->open_batch || sh->queued || sh->reads.first))
         fc_loop_later(sh->s->loop, &sh->propose);
 }
 
@@ -288,17 +289,27 @@ void kvs_replica_drop(shard *sh)
 {
     server *s = sh->s;
     /* Delete the group even if it is not open, because the Raft log may still contain it after a restart. */
-    fc_raft_host_delete_group(s->host, RAFT_NUMBER(sh));
+    fc_raft_host_delete_group(raft_host(s), RAFT_NUMBER(sh));
     /* Mark the shard as failed, so that callbacks that are still pending do nothing. */
     sh->error = -ENOENT;
-    if (sh->replica.is_leader && !is_replicated(sh))
+    if (sh->is_leader && !sh->forwards)
         RUN_HOOK(leadership_lost, sh);
-    sh->replica.is_leader = false;
-    sh->replica.leader = 0;
+    sh->is_leader = false;
+    replica_of(sh)->leader = 0;
     kvs_replica_stop(sh);
-    if (is_replicated(sh)) {
-        kvs_forward_close_listeners(s, true);
-        s->cluster.remote_script = SCRIPT_IDLE;
-    }
+    if (sh->forwards)
+        mode_of(sh)->replica_dropped(sh);
     unblock_all(sh);
 }
+
+/* --- snapshots ---------------------------------------------------------------------------------------------------- */
+
+bool kvs_replica_locate_snapshot(const shard *sh, snapshot_header *header)
+{
+    header->raft = fc_raft_group_snapshot_meta(replica_of(sh)->group);
+    header->position = header->raft.index;
+    /* The index is 0 if the group has applied nothing yet, or if its state is being replaced. */
+    return header->raft.index && !kvs_snapshot_is_installing(sh);
+}
+
+void kvs_replica_compact_log(shard *sh) { fc_raft_group_snapshot_saved(replica_of(sh)->group, &sh->snapshot.raft); }

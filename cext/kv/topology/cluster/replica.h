@@ -1,24 +1,31 @@
 /* The Raft replica of a shard (replica.c), and replica checksums (checksum.c). */
 #pragma once
 
-#include "kv/core/log.h"
-#include "kv/topology/replicated/forward.h"
-#include "kv/topology/replicated/relay.h"
+#include "cluster.h"
+
+typedef struct replica_checksum {
+    /* Log index of this leader's last checksum request. Later writes are not applied until that entry commits. */
+    uint64_t proposed_index;
+    uint64_t running_index; /* Log index at which the running checksum was started, or 0 if none is running. */
+    uint64_t index, value;  /* Log index and value of the last completed checksum. */
+} replica_checksum;
 
 /* This node's replica of a Raft group. */
 typedef struct replica {
     kv_log log;
+    shard *sh;
     fc_raft_group *group;    /* NULL until the group is opened. */
     uint64_t leader;         /* Node ID of the group's leader, or 0 if it is unknown. */
     uint64_t leader_lost_ms; /* Loop time since which no leader has been known. */
-    bool is_leader;          /* This node is the leader and has applied all entries of earlier terms. */
+    uint64_t available_ms;   /* With shard.forwards: loop time at which the node was last able to serve requests. */
     uint64_t rounds;         /* ReadIndex rounds started so far. */
     /* The ReadIndex round that a new leader must complete before it serves clients. */
     uint64_t first_round;
     struct snapshot_receiver *receiver; /* The snapshot being received from the leader, or NULL. */
-    relay relay;                        /* Used only in replicated mode. */
-    forwarder forwarder;                /* Used only in replicated mode. */
+    replica_checksum checksum;
 } replica;
+
+static inline replica *replica_of(const shard *sh) { return shard_state(sh, &kvs_cluster_feature); }
 
 /* Opens the Raft host that all groups share. */
 int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic);
@@ -30,14 +37,13 @@ void kvs_replica_tick(shard *sh);
 void kvs_replica_stop(shard *sh);
 /* Discards the group's Raft state after this node has been removed from the group. */
 void kvs_replica_drop(shard *sh);
+/* Returns whether the group has been without a leader for so short a time that requests should wait for one. */
 bool kvs_replica_is_electing(const shard *sh);
 
-typedef struct replica_checksum {
-    /* Log index of this leader's last checksum request. Later writes are not applied until that entry commits. */
-    uint64_t proposed_index;
-    uint64_t running_index; /* Log index at which the running checksum was started, or 0 if none is running. */
-    uint64_t index, value;  /* Log index and value of the last completed checksum. */
-} replica_checksum;
+/* These implement the members of `topology` with the same names. */
+void kvs_replica_init_shard(shard *sh);
+bool kvs_replica_locate_snapshot(const shard *sh, snapshot_header *header);
+void kvs_replica_compact_log(shard *sh);
 
 /* Starts a checksum if the entry that was just applied requests one. */
 void kvs_checksum_if_requested(shard *sh, const fc_raft_committed_entry *e);

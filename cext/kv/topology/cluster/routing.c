@@ -1,79 +1,15 @@
-/* What both modes of a cluster need to route a request: its hash slot, its shard and that shard's leader. */
-#include <stdlib.h>
-#include <string.h>
+/* What both modes of a cluster need to route a request: a shard's leader, and whether this node can serve it. */
 
-#include "kv/core/database.h"
+#include "routing.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/levels.h"
-#include "routing.h"
-
-/* --- slots -------------------------------------------------------------------------------------------------------- */
-
-shard *kvs_shard_of_slot(const server *s, uint32_t slot)
-{
-    if (s->standalone)
-        return s->standalone;
-    if (s->settings.replicated)
-        return s->shards[FC_KV_REPLICATED_GROUP];
-    uint32_t number = s->cluster.group_of[slot];
-    return number ? s->shards[number] : NULL;
-}
-
-shard *kvs_shard_any(const server *s)
-{
-    if (!is_sharded(s))
-        return kvs_shard_of_slot(s, NO_SLOT);
-    for (shard *sh = shard_next(s, 1); sh; sh = shard_next(s, sh->number + 1))
-        if (sh->replica.is_leader)
-            return sh;
-    return NULL;
-}
-
-bool kvs_slot_of_keys(const fc_command *command, const fc_slice *args, uint32_t argc, uint32_t *slot)
-{
-    *slot = NO_SLOT;
-    if (has_fixed_key(command)) {
-        uint32_t first = fc_command_first_key(command);
-        if (first)
-            *slot = fc_crc16_slot(args[first].p, args[first].n);
-        return true;
-    }
-    uint32_t *at = malloc(argc * sizeof *at);
-    if (!at)
-        return false;
-    int n = kvs_command_keys(command, args, argc, at, argc);
-    bool same = true;
-    for (int i = 0; i < n && same; i++) {
-        uint32_t one = fc_crc16_slot(args[at[i]].p, args[at[i]].n);
-        same = i == 0 || one == *slot;
-        *slot = one;
-    }
-    free(at);
-    return same;
-}
-
-uint32_t kvs_slot_of_batch(server *s, const batch *b, const item *it)
-{
-    uint32_t slot = NO_SLOT, count = it->kind == ITEM_TRANSACTION ? it->count : 1;
-    for (it += it->kind == ITEM_TRANSACTION; count-- && slot == NO_SLOT; it++) {
-        if (it->kind == ITEM_RESULT) {
-            slot = kvs_batch_result(b, it).slot;
-            continue;
-        }
-        uint32_t argc;
-        const fc_slice *args = it->command->run ? kvs_batch_args(s, b, it, &argc) : NULL;
-        if (args)
-            kvs_slot_of_keys(it->command, args, argc, &slot);
-    }
-    return slot;
-}
-
-/* --- leaders and redirects ---------------------------------------------------------------------------------------- */
+#include "kv/core/routing.h"
+#include "replica.h"
 
 uint64_t kvs_leader_of(const server *s, uint32_t number)
 {
     const shard *sh = s->shards[number];
-    return sh && sh->replica.group ? sh->replica.leader : s->cluster.groups[number].leader;
+    return sh && replica_of(sh)->group ? replica_of(sh)->leader : cluster_of(s)->groups[number].leader;
 }
 
 bool kvs_is_starting(const server *s)
@@ -83,13 +19,9 @@ bool kvs_is_starting(const server *s)
 
 exec_mode kvs_leader_exec_mode(const shard *sh, bool writes, fc_kv_read read)
 {
-    bool is_local = !writes && (read == FC_KV_ANY || (read == FC_KV_LEASE && fc_raft_group_lease(sh->replica.group)));
+    bool is_local =
+        !writes && (read == FC_KV_ANY || (read == FC_KV_LEASE && fc_raft_group_lease(replica_of(sh)->group)));
     return is_local ? EXEC_LOCAL : EXEC_VIA_LOG;
-}
-
-const char *kvs_find_cluster_error(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
-{
-    return FC_UNLIKELY(s->cluster.wrong_cluster) ? WRONG_CLUSTER : kvs_find_database_error(s, command, args, argc);
 }
 
 bool kvs_run_in_slot(client *c, shard *sh, uint32_t slot, const fc_command *command, fc_slice *args, uint32_t argc)
@@ -99,20 +31,13 @@ bool kvs_run_in_slot(client *c, shard *sh, uint32_t slot, const fc_command *comm
     if (mode == EXEC_WAIT)
         return defer_request(c, HELD_RETRY);
     if (mode == EXEC_REDIRECT)
-        return kvs_reject(c, command, kvs_redirect_error(c->s, slot), args, argc);
+        return kvs_reject(c, command, c->s->topology->redirect_error(c->s, slot), args, argc);
+    /* A node that is leaving starts no blocking pop (blocking_role.dismiss_consumers). Closing the connection now would
+     * only make the client reconnect in a loop, so it is held until the node stops listening. */
+    if (FC_UNLIKELY(c->s->draining_ms) && sh->forwards && !c->multi.commands &&
+        kvs_is_blocking_pop(command, args, argc))
+        return defer_request(c, HELD_RETRY);
     if (c->multi.commands && slot != NO_SLOT)
         c->multi.slot = slot;
     return kvs_run_in_shard(c, sh, mode, wanted.write, command, args, argc);
-}
-
-void kvs_cluster_tick(server *s)
-{
-    kvs_peers_tick(s);
-    kvs_eviction_send_reads(s);
-}
-
-void kvs_reply_redirect(server *s, uint32_t slot)
-{
-    const char *error = kvs_redirect_error(s, slot);
-    fc_resp_put_error(&s->out, error, strlen(error));
 }

@@ -6,11 +6,14 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "cluster.h"
 #include "fc/base/thread.h"
 #include "fc/storage/names.h"
 #include "kv/core/data_dir.h"
 #include "kv/core/server.h"
 #include "kv/core/snapshot.h"
+#include "replica.h"
+#include "snapshot_transfer.h"
 
 static void temp_name(char name[SNAPSHOT_NAME_MAX], const shard *sh)
 {
@@ -68,7 +71,10 @@ static void free_receiver(snapshot_receiver *t)
     free(t);
 }
 
-bool kvs_snapshot_is_installing(const shard *sh) { return sh->replica.receiver && sh->replica.receiver->loading; }
+bool kvs_snapshot_is_installing(const shard *sh)
+{
+    return replica_of(sh)->receiver && replica_of(sh)->receiver->loading;
+}
 
 int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *meta)
 {
@@ -89,7 +95,7 @@ int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *meta)
         free(t);
         return error;
     }
-    sh->replica.receiver = t;
+    replica_of(sh)->receiver = t;
     return 0;
 }
 
@@ -123,18 +129,19 @@ static void on_loaded(fc_loop *loop, fc_job *job)
     shard *sh = t->sh;
     server *s = sh->s;
     pthread_join(t->thread, NULL);
-    sh->replica.receiver = NULL;
+    replica_of(sh)->receiver = NULL;
     s->stats.snapshot_error = t->error;
     if (t->error) {
-        fc_raft_group_snapshot_reject(sh->replica.group);
-    } else if (fc_raft_group_restore(sh->replica.group, &t->header.raft) == 0) {
+        fc_raft_group_snapshot_reject(replica_of(sh)->group);
+    } else if (fc_raft_group_restore(replica_of(sh)->group, &t->header.raft) == 0) {
+        replica_of(sh)->checksum = (replica_checksum){0};
         kvs_shard_set_keyspace(sh, t->keyspace);
         t->keyspace = NULL;
         kvs_snapshot_restore_position(sh, &t->header);
         s->stats.snapshots_received++;
         kvs_snapshot_remove_others(s->disk, (snapshot_id){sh->number, t->header.position});
-        if (is_replicated(sh))
-            kvs_forward_on_snapshot(sh);
+        if (sh->forwards)
+            cluster_of(s)->mode->snapshot_installed(sh);
     }
     free_receiver(t);
 }
@@ -142,7 +149,7 @@ static void on_loaded(fc_loop *loop, fc_job *job)
 int kvs_snapshot_receive_chunk(void *owner, uint64_t offset, const char *p, size_t n, bool last)
 {
     shard *sh = owner;
-    snapshot_receiver *t = sh->replica.receiver;
+    snapshot_receiver *t = replica_of(sh)->receiver;
     if (!t || t->loading || offset != t->written)
         return -EINVAL;
     int error = fc_file_write(t->file, p, n, offset);
@@ -151,7 +158,7 @@ int kvs_snapshot_receive_chunk(void *owner, uint64_t offset, const char *p, size
     if (error)
         return error;
     t->written += n;
-    fc_raft_group_snapshot_ack(sh->replica.group, t->written);
+    fc_raft_group_snapshot_ack(replica_of(sh)->group, t->written);
     if (!last)
         return 0;
     /* A local snapshot deletes the shard's other snapshot files when it is complete, so it must not run while the
@@ -165,8 +172,8 @@ int kvs_snapshot_receive_chunk(void *owner, uint64_t offset, const char *p, size
 
 void kvs_snapshot_receive_cancel(shard *sh)
 {
-    snapshot_receiver *t = sh->replica.receiver;
-    sh->replica.receiver = NULL;
+    snapshot_receiver *t = replica_of(sh)->receiver;
+    replica_of(sh)->receiver = NULL;
     if (!t)
         return;
     if (!t->loading) {

@@ -17,6 +17,7 @@
 
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
+#include "kv/core/routing.h"
 #include "kv/core/snapshot.h"
 #include "kv/topology/cluster/routing.h"
 #include "kv/topology/sharded/leaderless_keys.h"
@@ -41,21 +42,19 @@ static shard *require_current(client *c, fc_slice text)
         PUT_ERROR(&s->out, "ERR Invalid or out of range slot");
         return NULL;
     }
-    if (s->standalone)
-        return s->standalone;
+
     /* Require a valid leader lease. A node that has lost leadership without noticing could otherwise serve a backup
      * that lacks acknowledged writes. */
-    shard *sh = kvs_shard_of_slot(s, (uint32_t)slot);
+    shard *sh = shard_of_slot(s, (uint32_t)slot);
     if (exec_mode_of(c, sh, false, FC_KV_LEASE) == EXEC_LOCAL)
         return sh;
     /* In replicated mode, a follower that can reach the leader has just caught up (CMD_READS_STATE). */
-    if (s->settings.replicated && exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG &&
-        !sh->replica.is_leader)
+    if (s->settings.replicated && exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) == EXEC_VIA_LOG && !sh->is_leader)
         return sh;
     if (s->settings.replicated)
         PUT_ERROR(&s->out, "TRYAGAIN This node cannot confirm that it is up to date. Retry, or use another node");
     else
-        kvs_reply_redirect(s, (uint32_t)slot);
+        reply_redirect(s, (uint32_t)slot);
     return NULL;
 }
 
@@ -78,7 +77,7 @@ static void put_snapshot_info(client *c, const shard *sh)
 {
     server *s = c->s;
     const slot_group *g =
-        s->cluster.groups ? &s->cluster.groups[sh->number] : &(slot_group){.last = FC_CRC16_SLOTS - 1};
+        cluster_of(s)->groups ? &cluster_of(s)->groups[sh->number] : &(slot_group){.last = FC_CRC16_SLOTS - 1};
     const uint64_t fields[] = {sh->number,        g->first,          g->last, sh->snapshot.position,
                                sh->snapshot.keys, sh->snapshot.bytes};
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, FC_ARRAY_LEN(fields));

@@ -2,6 +2,7 @@
 #include "role.h"
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
+#include "kv/topology/cluster/replica.h"
 #include "kv/topology/cluster/routing.h"
 
 /* Returns the value to report as the Redis replication offset: the sum of the committed log positions of this node's
@@ -28,7 +29,7 @@ static roles roles_of(server *s)
     r.count = kvs_list_nodes(s, &r.all);
     r.master = r.all;
     const shard *sh = s->settings.replicated ? s->shards[FC_KV_REPLICATED_GROUP] : NULL;
-    r.accepts_writes = r.all[0].leader_count || (sh && sh->replica.group && !sh->replica.forwarder.cut_off);
+    r.accepts_writes = r.all[0].leader_count || (sh && replica_of(sh)->group && !sh->is_cut_off);
     r.is_master = s->settings.followers_are_masters ? r.accepts_writes : r.all[0].leader_count > 0;
     for (uint32_t i = 1; i < r.count; i++) {
         r.online += r.all[i].up && r.all[i].replica_count;
@@ -52,15 +53,15 @@ static bool has_weak_writes(const fc_kv_settings *settings)
 static void append_replication_id(server *s, info_buffer *t, const roles *r)
 {
     const shard *sh = s->settings.replicated ? s->shards[FC_KV_REPLICATED_GROUP] : s->scripting;
-    bool is_replica = sh && sh->replica.group, uses_term = is_replica && has_weak_writes(&s->settings);
-    unsigned long long term = uses_term ? fc_raft_group_status_of(sh->replica.group).raft.term : 0;
+    bool is_replica = sh && replica_of(sh)->group, uses_term = is_replica && has_weak_writes(&s->settings);
+    unsigned long long term = uses_term ? fc_raft_group_status_of(replica_of(sh)->group).raft.term : 0;
     if (is_replica && is_sharded(s))
         kvs_info_append(t, "master_replid:%.*s%016llx\r\n", GROUP_ID_DIGITS, kvs_group_replication_id(s, sh->number),
                         term);
     else if (uses_term)
-        kvs_info_append(t, "master_replid:%.24s%016llx\r\n", s->replication_id, term);
+        kvs_info_append(t, "master_replid:%.24s%016llx\r\n", cluster_of(s)->replication_id, term);
     else
-        kvs_info_append(t, "master_replid:%s\r\n", is_sharded(s) ? r->master->name : s->replication_id);
+        kvs_info_append(t, "master_replid:%s\r\n", is_sharded(s) ? r->master->name : cluster_of(s)->replication_id);
 }
 
 void kvs_info_replication(server *s, info_buffer *t)

@@ -7,6 +7,8 @@
 
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
+#include "kv/core/routing.h"
+#include "kv/topology/cluster/replica.h"
 #include "kv/topology/cluster/routing.h"
 
 #define SWITCH_CHANNEL "+switch-master"
@@ -34,10 +36,10 @@ typedef struct replica_set {
 
 static replica_set replica_set_of(server *s)
 {
-    replica_set t = {.voters = s->host ? s->cluster.groups[FC_KV_REPLICATED_GROUP].replica_count : 1};
+    replica_set t = {.voters = raft_host(s) ? cluster_of(s)->groups[FC_KV_REPLICATED_GROUP].replica_count : 1};
     t.count = kvs_list_nodes(s, &t.nodes);
     for (uint32_t i = 0; i < t.count; i++)
-        if (t.nodes[i].leader_count && t.nodes[i].up && (t.nodes[i].port || !s->host))
+        if (t.nodes[i].leader_count && t.nodes[i].up && (t.nodes[i].port || !raft_host(s)))
             t.leader = &t.nodes[i];
     return t;
 }
@@ -153,11 +155,11 @@ static uint32_t quorum_of(const request *r) { return r->t.voters / 2 + 1; }
 static void put_master(const request *r)
 {
     server *s = r->s;
-    const shard *sh = kvs_shard_any(s);
+    const shard *sh = any_shard(s);
     begin_instance(s, &r->master, s->settings.master_name, "master", 5);
     put_text_field(&s->out, "role-reported", "master");
     put_number_field(&s->out, "config-epoch",
-                     sh && sh->replica.group ? fc_raft_group_status_of(sh->replica.group).raft.term : 0);
+                     sh && replica_of(sh)->group ? fc_raft_group_status_of(replica_of(sh)->group).raft.term : 0);
     put_number_field(&s->out, "num-slaves", count_nodes(r, is_replica));
     put_number_field(&s->out, "num-other-sentinels", count_nodes(r, is_other_sentinel));
     put_number_field(&s->out, "quorum", quorum_of(r));

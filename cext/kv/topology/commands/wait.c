@@ -3,6 +3,7 @@
 
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
+#include "kv/topology/replicated/forward.h"
 
 typedef struct wait_point { /* The log index that the replicas of a group must reach. */
     uint32_t number;
@@ -31,7 +32,7 @@ static bool begin(client *c, int64_t timeout_ms)
         return false;
     wait_of(c)->count = 0;
     FOR_SHARDS (s, sh)
-        if (is_replicated(sh) ? sh->replica.group != NULL : sh->number && sh->replica.is_leader && sh->committed)
+        if (sh->forwards ? replica_of(sh)->group != NULL : sh->number && sh->is_leader && sh->committed)
             wait_of(c)->points[wait_of(c)->count++] = (wait_point){sh->number, sh->committed};
     if (wait_of(c)->count && s->settings.replicated)
         kvs_forward_refresh_matches(s->shards[FC_KV_REPLICATED_GROUP]);
@@ -41,12 +42,12 @@ static bool begin(client *c, int64_t timeout_ms)
 
 static uint32_t count_replicas_at(const shard *sh, uint64_t index)
 {
-    const fc_raft_members *members = fc_raft_group_members(sh->replica.group);
+    const fc_raft_members *members = fc_raft_group_members(replica_of(sh)->group);
     uint32_t count = 0;
     fc_raft_peer p;
     for (uint32_t i = 0; i < members->len; i++)
         count += members->all[i].id != sh->s->settings.id &&
-                 fc_raft_group_peer_of(sh->replica.group, members->all[i].id, &p) && p.match_index >= index;
+                 fc_raft_group_peer_of(replica_of(sh)->group, members->all[i].id, &p) && p.match_index >= index;
     return count;
 }
 
@@ -54,8 +55,8 @@ static uint32_t count_replicas_at(const shard *sh, uint64_t index)
  * majority has it in any case. */
 static uint32_t count_reported_at(const shard *sh, uint64_t index)
 {
-    const forwarder *f = &sh->replica.forwarder;
-    const fc_raft_members *members = fc_raft_group_members(sh->replica.group);
+    const forwarder *f = forwarder_of(sh);
+    const fc_raft_members *members = fc_raft_group_members(replica_of(sh)->group);
     uint32_t count = 0, voters = 0;
     for (uint32_t i = 0; i < f->match_count; i++)
         count += f->match_indexes[i] >= index;
@@ -70,10 +71,10 @@ static uint32_t min_replicas_caught_up(const client *c)
     uint32_t least = UINT32_MAX;
     for (uint32_t i = 0; i < wait_of(c)->count; i++) {
         const shard *sh = c->s->shards[wait_of(c)->points[i].number];
-        uint32_t count = !sh                     ? 0
-                         : sh->replica.is_leader ? count_replicas_at(sh, wait_of(c)->points[i].index)
-                         : is_replicated(sh)     ? count_reported_at(sh, wait_of(c)->points[i].index)
-                                                 : 0;
+        uint32_t count = !sh             ? 0
+                         : sh->is_leader ? count_replicas_at(sh, wait_of(c)->points[i].index)
+                         : sh->forwards  ? count_reported_at(sh, wait_of(c)->points[i].index)
+                                         : 0;
         least = count < least ? count : least;
     }
     return least == UINT32_MAX ? 0 : least;
@@ -83,7 +84,7 @@ static bool all_committed(const client *c)
 {
     for (uint32_t i = 0; i < wait_of(c)->count; i++) {
         const shard *sh = c->s->shards[wait_of(c)->points[i].number];
-        if (!sh || !sh->replica.is_leader || sh->committed < wait_of(c)->points[i].index)
+        if (!sh || !sh->is_leader || sh->committed < wait_of(c)->points[i].index)
             return false;
     }
     return wait_of(c)->count > 0;
@@ -105,8 +106,8 @@ static bool is_synced_locally(const client *c)
     bool synced = writes_are_flushed(c);
     for (uint32_t i = 0; synced && i < wait_of(c)->count; i++) {
         const shard *sh = c->s->shards[wait_of(c)->points[i].number];
-        synced = sh && sh->replica.group &&
-                 fc_raft_group_status_of(sh->replica.group).raft.durable_index >= wait_of(c)->points[i].index;
+        synced = sh && replica_of(sh)->group &&
+                 fc_raft_group_status_of(replica_of(sh)->group).raft.durable_index >= wait_of(c)->points[i].index;
     }
     return synced;
 }
@@ -144,7 +145,7 @@ static bool must_block(client *c, const fc_slice *args)
     int64_t local = 0, wanted, timeout_ms;
     if (arg_is(args[0], "waitaof") && (!arg_number(*++args, &local) || !writes_are_flushed(c)))
         return false;
-    if (!c->s->host || !arg_number(args[1], &wanted) || !arg_number(args[2], &timeout_ms) || timeout_ms < 0)
+    if (!raft_host(c->s) || !arg_number(args[1], &wanted) || !arg_number(args[2], &timeout_ms) || timeout_ms < 0)
         return false;
     if (wait_of(c)->in_doubt || (!wait_of(c)->points && !begin(c, timeout_ms)))
         return false;

@@ -5,6 +5,7 @@
 #include "fc/base/event.h"
 #include "forward.h"
 #include "kv/core/server.h"
+#include "relay.h"
 
 #define HOLD_ELECTIONS 6u   /* The default of settings.failover_ms, in election timeouts. */
 #define STALL_ELECTIONS 40u /* Election timeouts after which a leader that completes no request is given up. */
@@ -15,24 +16,25 @@
 #define REFUSAL_MS 5000u  /* After the disk was last assumed to be full, another refusal is likely for this long. */
 #define FIELDS(m) {&(m).type, &(m).term, &(m).session, &(m).sequence, &(m).round, &(m).index, &(m).seed, &(m).flags}
 
-static uint64_t applied_index(const shard *sh) { return fc_raft_group_status_of(sh->replica.group).last_applied; }
+static uint64_t applied_index(const shard *sh) { return fc_raft_group_status_of(replica_of(sh)->group).last_applied; }
 static bool has_remote_leader(const shard *sh)
 {
-    return sh->replica.leader && sh->replica.leader != sh->s->settings.id;
+    return replica_of(sh)->leader && replica_of(sh)->leader != sh->s->settings.id;
 }
 
 static bool has_requests(const shard *sh) { return shard_is_busy(sh) || sh->reads.first; }
 
 static bool is_available(const shard *sh)
 {
-    return sh->replica.is_leader || (sh->replica.forwarder.synced && has_remote_leader(sh) && !sh->error);
+    return sh->is_leader || (sh->is_synced && has_remote_leader(sh) && !sh->error);
 }
 
 bool kvs_forward_is_ready(const shard *sh)
 {
-    const forwarder *f = &sh->replica.forwarder;
-    uint64_t until_ms = f->available_ms + READY_ELECTIONS * (uint64_t)sh->s->settings.election_ms;
-    return is_available(sh) || (f->has_served && !f->cut_off && !sh->error && fc_loop_now_ms(sh->s->loop) < until_ms);
+    const forwarder *f = forwarder_of(sh);
+    uint64_t until_ms = replica_of(sh)->available_ms + READY_ELECTIONS * (uint64_t)sh->s->settings.election_ms;
+    return is_available(sh) ||
+           (f->has_served && !sh->is_cut_off && !sh->error && fc_loop_now_ms(sh->s->loop) < until_ms);
 }
 
 /* --- requests to the leader --------------------------------------------------------------------------------------- */
@@ -46,19 +48,19 @@ void kvs_forward_send(server *s, uint64_t to, const forward_message *m)
 
 static void send_to_leader(shard *sh, forward_message m)
 {
-    m.term = sh->replica.forwarder.term;
-    m.session = sh->replica.forwarder.session;
+    m.term = forwarder_of(sh)->term;
+    m.session = forwarder_of(sh)->session;
     if (has_remote_leader(sh))
-        kvs_forward_send(sh->s, sh->replica.leader, &m);
+        kvs_forward_send(sh->s, replica_of(sh)->leader, &m);
 }
 
 /* Sends the session's state, which also repairs the loss of any earlier message. `read` starts a ReadIndex round.
  * The flag tells the leader that no request has completed for a while. */
 static void poll_leader(shard *sh, bool read)
 {
-    forwarder *f = &sh->replica.forwarder;
+    forwarder *f = forwarder_of(sh);
     bool overdue = f->sequence && (sh->proposed || forwarded_scripts(sh)) &&
-                   fc_loop_now_ms(sh->s->loop) > f->progress_ms + 2 * HOUSEKEEPING_MS;
+                   fc_loop_now_ms(sh->s->loop) > sh->progress_ms + 2 * HOUSEKEEPING_MS;
     f->round += read;
     send_to_leader(sh,
                    (forward_message){
@@ -86,13 +88,13 @@ static int start_read(shard *sh, batch *b)
         return -EAGAIN;
     poll_leader(sh, true);
     b->position = POSITION_UNKNOWN;
-    b->sequence = sh->replica.forwarder.round;
+    b->sequence = forwarder_of(sh)->round;
     return 0;
 }
 
 int kvs_forward_submit(shard *sh, batch *b)
 {
-    forwarder *f = &sh->replica.forwarder;
+    forwarder *f = forwarder_of(sh);
     uint32_t in_flight = 0;
     if (b->state == BATCH_READS)
         return start_read(sh, b);
@@ -116,7 +118,7 @@ void kvs_forward_scripts(shard *sh)
         return;
     batch *b = kvs_shard_close_scripts(sh);
     b->state = BATCH_FORWARDED;
-    b->sequence = ++sh->replica.forwarder.sequence;
+    b->sequence = ++forwarder_of(sh)->sequence;
     b->script_seed = fc_hash_next(&sh->s->rng);
     b->is_suspect = false;
     send_entry(sh, b);
@@ -124,7 +126,7 @@ void kvs_forward_scripts(shard *sh)
 
 void kvs_forward_refresh_matches(shard *sh)
 {
-    if (!sh->replica.is_leader)
+    if (!sh->is_leader)
         poll_leader(sh, true);
 }
 
@@ -132,12 +134,12 @@ void kvs_forward_refresh_matches(shard *sh)
 
 static void start_session(shard *sh)
 {
-    forwarder *f = &sh->replica.forwarder;
+    forwarder *f = forwarder_of(sh);
     sh->s->interpreter->cancel(sh);
-    f->term = fc_raft_group_status_of(sh->replica.group).raft.term;
+    f->term = fc_raft_group_status_of(replica_of(sh)->group).raft.term;
     f->session = fc_hash_next(&sh->s->rng) | 1;
     f->sequence = f->round = f->match_count = 0;
-    f->synced = false;
+    sh->is_synced = false;
     f->sync_index = POSITION_UNKNOWN;
     for (batch *b = sh->proposed; b; b = b->next)
         if (b->refused) { /* The next leader may have space, and its log may differ. */
@@ -153,7 +155,7 @@ static void start_session(shard *sh)
 /* Starts a new session if the term has changed. Raft does not report a term in which the same node is re-elected. */
 static void follow_term(shard *sh)
 {
-    if (!sh->replica.is_leader && fc_raft_group_status_of(sh->replica.group).raft.term != sh->replica.forwarder.term)
+    if (!sh->is_leader && fc_raft_group_status_of(replica_of(sh)->group).raft.term != forwarder_of(sh)->term)
         start_session(sh);
 }
 
@@ -161,7 +163,7 @@ void kvs_forward_on_leader_changed(shard *sh, bool was_leader)
 {
     if (!was_leader) {
         /* Even if the same leader returns, clients may have left meanwhile. A new session discards their requests. */
-        if (sh->replica.leader)
+        if (replica_of(sh)->leader)
             start_session(sh);
         else
             follow_term(sh);
@@ -179,12 +181,12 @@ void kvs_forward_on_leader_changed(shard *sh, bool was_leader)
 
 void kvs_forward_resume(shard *sh)
 {
-    forwarder *f = &sh->replica.forwarder;
-    if (f->cut_off)
+    forwarder *f = forwarder_of(sh);
+    if (sh->is_cut_off)
         fc_event_log(FC_EVENT_INFO, sh->number, "this node serves clients again");
-    f->synced = f->has_served = true;
-    f->cut_off = false;
-    f->available_ms = f->progress_ms = fc_loop_now_ms(sh->s->loop);
+    sh->is_synced = f->has_served = true;
+    sh->is_cut_off = false;
+    replica_of(sh)->available_ms = sh->progress_ms = fc_loop_now_ms(sh->s->loop);
     RUN_HOOK(caught_up, sh->s);
     kvs_relay_resend(sh);
     kvs_shard_requeue(sh);
@@ -237,14 +239,14 @@ bool kvs_forward_claim(shard *sh, const fc_raft_committed_entry *e)
  * has lost unsynced entries in a power failure, and the applied index then says nothing about the keyspace. */
 static bool matches_leader(const shard *sh)
 {
-    fc_raft_group_status status = fc_raft_group_status_of(sh->replica.group);
-    return status.raft.last_log_term == sh->replica.forwarder.term && status.last_applied <= status.raft.commit_index;
+    fc_raft_group_status status = fc_raft_group_status_of(replica_of(sh)->group);
+    return status.raft.last_log_term == forwarder_of(sh)->term && status.last_applied <= status.raft.commit_index;
 }
 
 void kvs_forward_advance(shard *sh)
 {
-    forwarder *f = &sh->replica.forwarder;
-    if (sh->replica.is_leader || sh->error || (f->synced && !has_requests(sh)))
+    forwarder *f = forwarder_of(sh);
+    if (sh->is_leader || sh->error || (sh->is_synced && !has_requests(sh)))
         return;
     uint64_t applied = applied_index(sh);
     batch *scripts = forwarded_scripts(sh);
@@ -256,7 +258,7 @@ void kvs_forward_advance(shard *sh)
             kvs_shard_on_refused(sh, error);
     }
     kvs_shard_commit(sh, applied);
-    if (!f->synced && applied >= f->sync_index && matches_leader(sh))
+    if (!sh->is_synced && applied >= f->sync_index && matches_leader(sh))
         kvs_forward_resume(sh);
 }
 
@@ -269,13 +271,13 @@ static void set_read_index(batch *first, const forward_message *m)
 
 static void on_read_index(shard *sh, const forward_message *m)
 {
-    forwarder *f = &sh->replica.forwarder;
+    forwarder *f = forwarder_of(sh);
     f->match_count = 0;
     for (size_t at = 0; at + 8 <= m->payload.n && f->match_count < FC_RAFT_MEMBERS; at += 8)
         f->match_indexes[f->match_count++] = fc_get64(m->payload.p + at);
-    if (!f->synced && m->index < f->sync_index)
+    if (!sh->is_synced && m->index < f->sync_index)
         f->sync_index = m->index;
-    if (f->synced) {
+    if (sh->is_synced) {
         set_read_index(sh->proposed, m);
         set_read_index(sh->reads.first, m);
     }
@@ -294,9 +296,8 @@ static void mark_refused(batch *b, const forward_message *m)
 
 static void on_response(shard *sh, const forward_message *m)
 {
-    forwarder *f = &sh->replica.forwarder;
     /* Until the session is synced, the proposed batches have the numbers of an earlier session. */
-    batch *first = f->synced ? sh->proposed : NULL, *scripts = f->synced ? forwarded_scripts(sh) : NULL;
+    batch *first = sh->is_synced ? sh->proposed : NULL, *scripts = sh->is_synced ? forwarded_scripts(sh) : NULL;
     switch (m->type) {
     case FORWARD_READ_INDEX:
         on_read_index(sh, m);
@@ -333,7 +334,7 @@ static void on_response(shard *sh, const forward_message *m)
 void kvs_forward_announce_script(shard *sh)
 {
     server *s = sh->s;
-    forwarder *f = &sh->replica.forwarder;
+    forwarder *f = forwarder_of(sh);
     script_state state = !s->scripting ? SCRIPT_IDLE : s->interpreter->busy_error(s) ? SCRIPT_BUSY : SCRIPT_RUNNING;
     if (state != SCRIPT_IDLE || f->announced_script)
         kvs_forward_send(s, 0, &(forward_message){.type = FORWARD_SCRIPT_STATE, .flags = state});
@@ -342,36 +343,33 @@ void kvs_forward_announce_script(shard *sh)
 
 static void set_remote_script(shard *sh, script_state state)
 {
-    sh->replica.forwarder.script_seen_ms = fc_loop_now_ms(sh->s->loop);
-    sh->s->cluster.remote_script = state;
+    forwarder_of(sh)->script_seen_ms = fc_loop_now_ms(sh->s->loop);
+    sh->s->remote_script = state;
     kvs_clients_release_all_held(sh->s);
 }
 
-void kvs_forward_kill_script(server *s)
-{
-    send_to_leader(s->shards[FC_KV_REPLICATED_GROUP], (forward_message){.type = FORWARD_KILL});
-}
+void kvs_forward_kill_script(server *s) { send_to_leader(data_shard(s), (forward_message){.type = FORWARD_KILL}); }
 
 void kvs_forward_receive(server *s, uint64_t from, fc_slice text)
 {
-    shard *sh = s->shards[FC_KV_REPLICATED_GROUP];
+    shard *sh = data_shard(s);
     forward_message m = {0};
     uint64_t *fields[] = FIELDS(m);
     m.payload = kvs_peers_read_fields(text, fields, FC_ARRAY_LEN(fields));
-    if (!m.payload.p || !sh || !is_replicated(sh) || !sh->replica.group || sh->error)
+    if (!m.payload.p || !sh || !sh->forwards || !replica_of(sh)->group || sh->error)
         return;
     follow_term(sh);
     if (m.type <= FORWARD_POLL) {
         kvs_forward_serve(sh, from, &m);
     } else if (m.type == FORWARD_SCRIPT_STATE) {
-        if (from == sh->replica.leader && m.flags <= SCRIPT_BUSY)
+        if (from == replica_of(sh)->leader && m.flags <= SCRIPT_BUSY)
             set_remote_script(sh, (script_state)m.flags);
     } else if (m.type == FORWARD_TRIAL) {
         if (forwarded_scripts(sh) && sh->queued->script_seed == m.seed)
             sh->queued->is_suspect = m.flags;
     } else if (m.type == FORWARD_KILL) {
         s->interpreter->stop(s);
-    } else if (m.session == sh->replica.forwarder.session) {
+    } else if (m.session == forwarder_of(sh)->session) {
         on_response(sh, &m);
     }
 }
@@ -380,7 +378,7 @@ void kvs_forward_receive(server *s, uint64_t from, fc_slice text)
 
 void kvs_forward_close_listeners(server *s, bool blocked)
 {
-    for (peer_info *peer = s->cluster.peers; peer < s->cluster.peers + PEERS_MAX;
+    for (peer_info *peer = cluster_of(s)->peers; peer < cluster_of(s)->peers + PEERS_MAX;
          peer++) /* Later subscribers have missed nothing. */
         peer->relayed.epoch = 0;
     for (client *c = s->connections.first, *next; c; c = next) {
@@ -408,7 +406,7 @@ static void give_up(shard *sh)
 {
     fc_event_log(FC_EVENT_WARNING, sh->number,
                  "this node has no working leader, so it refuses commands until it reaches a majority of the nodes");
-    sh->replica.forwarder.cut_off = true;
+    sh->is_cut_off = true;
     kvs_forward_close_listeners(sh->s, true);
     kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
     start_session(sh);
@@ -416,35 +414,39 @@ static void give_up(shard *sh)
 
 void kvs_forward_tick(server *s)
 {
-    shard *sh = s->shards[FC_KV_REPLICATED_GROUP];
-    if (!sh || !sh->replica.group) {
+    shard *sh = data_shard(s);
+    if (!sh || !replica_of(sh)->group) {
         kvs_forward_close_listeners(s, true);
         return;
     }
-    forwarder *f = &sh->replica.forwarder;
+    forwarder *f = forwarder_of(sh);
     uint64_t now_ms = fc_loop_now_ms(s->loop), election_ms = s->settings.election_ms;
     uint64_t hold_ms = s->settings.failover_ms ? s->settings.failover_ms : HOLD_ELECTIONS * election_ms;
     follow_term(sh);
     kvs_relay_tick(sh);
     kvs_forward_announce_script(sh);
-    if (s->cluster.remote_script &&
-        (now_ms > f->script_seen_ms + election_ms + HOUSEKEEPING_MS || !has_remote_leader(sh)))
+    if (s->remote_script && (now_ms > f->script_seen_ms + election_ms + HOUSEKEEPING_MS || !has_remote_leader(sh)))
         set_remote_script(sh, SCRIPT_IDLE);
     kvs_forward_advance(sh);
-    if (!has_requests(sh) || s->scripting || s->cluster.remote_script || sh->replica.is_leader || !is_available(sh))
-        f->progress_ms = now_ms;
+    if (!has_requests(sh) || s->scripting || s->remote_script || sh->is_leader || !is_available(sh))
+        sh->progress_ms = now_ms;
     if (is_available(sh))
-        f->available_ms = now_ms;
+        replica_of(sh)->available_ms = now_ms;
     /* Time that any node spends in a slow command does not count, because clients wait for those as they do on Redis.
      */
-    if (sh->replica.leader && fc_raft_host_stats_of(s->host).busy_ms + election_ms > now_ms)
-        f->available_ms = f->progress_ms = now_ms;
-    if (!f->cut_off && (now_ms > f->available_ms + hold_ms || now_ms > f->progress_ms + STALL_ELECTIONS * election_ms))
+    if (replica_of(sh)->leader && fc_raft_host_stats_of(raft_host(s)).busy_ms + election_ms > now_ms)
+        replica_of(sh)->available_ms = sh->progress_ms = now_ms;
+    if (!sh->is_cut_off &&
+        (now_ms > replica_of(sh)->available_ms + hold_ms || now_ms > sh->progress_ms + STALL_ELECTIONS * election_ms))
         give_up(sh);
-    if (f->cut_off) { /* Weak read levels still let clients block, or queue scripts, which need the leader. */
+    if (sh->is_cut_off) { /* Weak read levels still let clients block, or queue scripts, which need the leader. */
         kvs_forward_close_listeners(s, true);
         kvs_shard_reject_waiting(sh, NULL);
     }
-    if (!sh->replica.is_leader && (!f->synced || has_requests(sh) || s->connections.held_first))
+    if (!sh->is_leader && (!sh->is_synced || has_requests(sh) || s->connections.held_first))
         poll_leader(sh, true);
 }
+
+feature kvs_forwarder_feature = {
+    .shard_bytes = sizeof(forwarder),
+};

@@ -20,7 +20,7 @@
  * forward.c has the follower's side and failover, and forward_leader.c the leader's side. */
 #pragma once
 
-#include "kv/core/log.h"
+#include "kv/topology/cluster/replica.h"
 
 #define POSITION_UNKNOWN UINT64_MAX /* batch.position until the leader's response or the log reveals it. */
 
@@ -48,17 +48,11 @@ typedef struct forward_message {
 
 #define FORWARD_DISK_FULL (1u << 8) /* In addition to the PROPOSE_* flags: batch.disk_full. */
 
-typedef enum script_state { SCRIPT_IDLE, SCRIPT_RUNNING, SCRIPT_BUSY } script_state;
-
 /* This node's session with the leader. */
 typedef struct forwarder {
     uint64_t term, session;
     uint64_t sequence, round;                /* The numbers of entries and ReadIndex rounds requested in the session. */
-    bool synced;                             /* The outcome of all entries of earlier sessions is known. */
-    uint64_t sync_index;                     /* The index at which `synced` becomes true, or POSITION_UNKNOWN. */
-    uint64_t progress_ms;                    /* Loop time at which no request was waiting, or one completed. */
-    uint64_t available_ms;                   /* Loop time at which the node was last able to serve requests. */
-    bool cut_off;                            /* Requests are no longer held, because no leader was found in time. */
+    uint64_t sync_index;                     /* The index at which shard.is_synced becomes true, or POSITION_UNKNOWN. */
     bool has_served;                         /* Some session has been synced. */
     bool announced_script;                   /* Other nodes believe that this node is running a script. */
     uint64_t script_seen_ms;                 /* Loop time at which the leader last reported its script. */
@@ -66,12 +60,11 @@ typedef struct forwarder {
     uint32_t match_count;
 } forwarder;
 
-/* The leader's record of a follower's session. */
-typedef struct follower_session {
-    uint64_t id;
-    uint64_t start_index; /* No entry of an earlier session has a higher log index. */
-    uint64_t sequence;    /* The last entry that was accepted. */
-} follower_session;
+extern feature kvs_forwarder_feature;
+
+static inline forwarder *forwarder_of(const shard *sh) { return shard_state(sh, &kvs_forwarder_feature); }
+/* Returns the shard that has all keys, or NULL if this node has no replica of it yet. */
+static inline shard *data_shard(const server *s) { return s->shards[FC_KV_REPLICATED_GROUP]; }
 
 /* --- forward.c ---------------------------------------------------------------------------------------------------- */
 
@@ -96,7 +89,7 @@ void kvs_forward_resume(shard *sh);
 void kvs_forward_on_snapshot(shard *sh);
 /* Tells the other nodes whether this node is running a script. */
 void kvs_forward_announce_script(shard *sh);
-/* Asks the leader to kill its script. REQUIRES: server.cluster.remote_script is not SCRIPT_IDLE. */
+/* Asks the leader to kill its script. REQUIRES: server.remote_script is not SCRIPT_IDLE. */
 void kvs_forward_kill_script(server *s);
 /* Retransmits, and enforces the time limits. Called periodically. */
 void kvs_forward_tick(server *s);

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "fc/base/event.h"
+#include "forward.h"
 #include "kv/core/server.h"
 
 /* --- reads -------------------------------------------------------------------------------------------------------- */
@@ -19,8 +20,8 @@ typedef struct follower_read {
 static void send_read_index(const follower_read *read)
 {
     const shard *sh = read->sh;
-    fc_raft_group_status status = fc_raft_group_status_of(sh->replica.group);
-    const fc_raft_members *members = fc_raft_group_members(sh->replica.group);
+    fc_raft_group_status status = fc_raft_group_status_of(replica_of(sh)->group);
+    const fc_raft_members *members = fc_raft_group_members(replica_of(sh)->group);
     char matches[8 * FC_RAFT_MEMBERS];
     /* Prefer the index of the last entry with data, because Raft does not report when it applies any other. */
     forward_message m = {.type = read->error ? FORWARD_REFUSED : FORWARD_READ_INDEX,
@@ -36,7 +37,7 @@ static void send_read_index(const follower_read *read)
     fc_raft_peer p;
     for (uint32_t i = 0; i < members->len; i++)
         if (members->all[i].id != sh->s->settings.id &&
-            fc_raft_group_peer_of(sh->replica.group, members->all[i].id, &p)) {
+            fc_raft_group_peer_of(replica_of(sh)->group, members->all[i].id, &p)) {
             fc_put64(matches + m.payload.n, p.match_index);
             m.payload.n += 8;
         }
@@ -55,8 +56,8 @@ static void on_confirmed(fc_raft_pending_read *reading, int error)
  * both nodes were in this term after the read began, so no later leader had been elected by then. */
 static bool is_quorum_with(const shard *sh, uint64_t id)
 {
-    const fc_raft_members *members = fc_raft_group_members(sh->replica.group);
-    return sh->replica.is_leader && !fc_raft_group_status_of(sh->replica.group).changing &&
+    const fc_raft_members *members = fc_raft_group_members(replica_of(sh)->group);
+    return sh->is_leader && !fc_raft_group_status_of(replica_of(sh)->group).changing &&
            fc_raft_members_pair_is_quorum(members, id, sh->s->settings.id);
 }
 
@@ -72,7 +73,7 @@ static void start_read(shard *sh, follower_read read)
     if (!pending)
         return; /* The follower asks again. */
     *pending = read;
-    if (fc_raft_group_read(sh->replica.group, &pending->reading) < 0)
+    if (fc_raft_group_read(replica_of(sh)->group, &pending->reading) < 0)
         free(pending);
 }
 
@@ -117,7 +118,7 @@ void kvs_forward_report_trial(server *s, const batch *b)
     forward_message m = {.type = FORWARD_TRIAL, .seed = b->script_seed, .flags = b->is_suspect};
     kvs_forward_send(s, b->origin, &m);
     if (b->is_suspect) /* This event loop iteration may never end. */
-        fc_raft_host_flush(s->host);
+        fc_raft_host_flush(raft_host(s));
 }
 
 bool kvs_forward_return_results(shard *sh, batch *output)
@@ -172,7 +173,7 @@ static void repeat_refusals(shard *sh, uint64_t from, const follower_session *se
 
 void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m)
 {
-    fc_raft_group_status status = fc_raft_group_status_of(sh->replica.group);
+    fc_raft_group_status status = fc_raft_group_status_of(replica_of(sh)->group);
     peer_info *peer = kvs_peers_get(sh->s, from);
     if (!peer || status.raft.role != FC_RAFT_LEADER || status.raft.term != m->term)
         return;
@@ -182,12 +183,12 @@ void kvs_forward_serve(shard *sh, uint64_t from, const forward_message *m)
         if (m->type != FORWARD_POLL || m->sequence)
             return;
         kvs_shard_drop_forwarded(sh, from);
-        *session = (follower_session){.id = m->session, .start_index = sh->replica.is_leader ? sh->last_proposed : 0};
+        *session = (follower_session){.id = m->session, .start_index = sh->is_leader ? sh->last_proposed : 0};
     }
     if (m->type == FORWARD_POLL && m->round)
         start_read(sh, (follower_read){
                            .from = from, .session = m->session, .round = m->round, .min_index = session->start_index});
-    if (!sh->replica.is_leader)
+    if (!sh->is_leader)
         return;
     if (m->type != FORWARD_POLL) {
         accept_entry(sh, from, session, m);

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "fc/base/event.h"
+#include "forward.h"
 #include "kv/core/server.h"
 
 enum { IS_LOGGED = 1, IS_SCRIPT = 2, USES_RESP3 = 4, NO_TOUCH = 8, TRACKS_READS = 16, IS_INTERNAL = 32 };

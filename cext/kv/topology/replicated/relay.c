@@ -3,9 +3,11 @@
  * A PEER_RELAY packet has the fields of `packet` as varints, and then a message, unless it is a probe or a response. A
  * message has the log index that it follows (8 bytes), a byte that is 1 for SPUBLISH, the channel's length (4 bytes),
  * the channel and the text. The outbox and the inbox hold messages, each after its length (4 bytes). */
+#include <stdlib.h>
 #include <string.h>
 
 #include "fc/base/event.h"
+#include "forward.h"
 #include "kv/core/server.h"
 #include "relay.h"
 
@@ -73,8 +75,8 @@ static void confirm(relay *r, uint64_t sequence)
 
 static void send_own(shard *sh, uint64_t sequence, fc_slice message)
 {
-    const relay *r = &sh->replica.relay;
-    uint64_t self = sh->s->settings.id, leader = sh->replica.leader;
+    const relay *r = relay_of(sh);
+    uint64_t self = sh->s->settings.id, leader = replica_of(sh)->leader;
     packet p = {leader == self ? TO_FOLLOWERS : TO_LEADER, self, r->sent.epoch, sequence, r->confirmed};
     if (leader)
         send_packet(sh->s, leader == self ? 0 : leader, p, message);
@@ -82,16 +84,16 @@ static void send_own(shard *sh, uint64_t sequence, fc_slice message)
 
 static void probe(shard *sh)
 {
-    relay *r = &sh->replica.relay;
+    relay *r = relay_of(sh);
     r->unprobed_bytes = 0;
     send_own(sh, r->sent.sequence, (fc_slice){"", 0});
-    if (sh->replica.is_leader)
+    if (sh->is_leader)
         confirm(r, r->sent.sequence);
 }
 
 void kvs_relay_publish(shard *sh, bool sharded, fc_slice channel, fc_slice text)
 {
-    relay *r = &sh->replica.relay;
+    relay *r = relay_of(sh);
     size_t n = MESSAGE_HEAD_BYTES + channel.n + text.n;
     char *p = append(&r->outbox, n);
     fc_put64(p, sh->committed);
@@ -107,7 +109,7 @@ void kvs_relay_publish(shard *sh, bool sharded, fc_slice channel, fc_slice text)
 
 void kvs_relay_resend(shard *sh)
 {
-    const relay *r = &sh->replica.relay;
+    const relay *r = relay_of(sh);
     uint64_t sequence = r->confirmed;
     for (size_t at = 0; at < r->outbox.len;)
         send_own(sh, ++sequence, next_message(&r->outbox, &at));
@@ -116,10 +118,10 @@ void kvs_relay_resend(shard *sh)
 /* Returns whether a peer lags behind. One that has not caught up within an election timeout delays nobody any more. */
 static bool has_slow_peer(shard *sh)
 {
-    relay *r = &sh->replica.relay;
+    relay *r = relay_of(sh);
     uint64_t now_ms = fc_loop_now_ms(sh->s->loop);
     bool is_slow = false;
-    for (fc_raft_peer_status p = {0}; !is_slow && fc_raft_host_next_peer(sh->s->host, p.id, &p);)
+    for (fc_raft_peer_status p = {0}; !is_slow && fc_raft_host_next_peer(raft_host(sh->s), p.id, &p);)
         is_slow = p.connected && p.queued_bytes > WINDOW_BYTES;
     r->congested_ms = !is_slow ? 0 : r->congested_ms ? r->congested_ms : now_ms;
     return is_slow && now_ms < r->congested_ms + sh->s->settings.election_ms;
@@ -127,13 +129,13 @@ static bool has_slow_peer(shard *sh)
 
 bool kvs_relay_is_congested(shard *sh)
 {
-    return sh->replica.relay.outbox.len > WINDOW_BYTES || (sh->replica.is_leader && has_slow_peer(sh));
+    return relay_of(sh)->outbox.len > WINDOW_BYTES || (sh->is_leader && has_slow_peer(sh));
 }
 
 void kvs_relay_tick(shard *sh)
 {
-    relay *r = &sh->replica.relay;
-    if (sh->replica.forwarder.cut_off) /* They would arrive too late to be of use. */
+    relay *r = relay_of(sh);
+    if (sh->is_cut_off) /* They would arrive too late to be of use. */
         confirm(r, r->sent.sequence);
     if (r->sent.epoch)
         probe(sh);
@@ -152,7 +154,7 @@ static void report_loss(shard *sh)
 
 void kvs_relay_deliver(shard *sh)
 {
-    fc_grow *inbox = &sh->replica.relay.inbox;
+    fc_grow *inbox = &relay_of(sh)->inbox;
     size_t at = 0;
     while (at < inbox->len && fc_get64(inbox->p + at + 4) <= sh->committed) {
         fc_slice message = next_message(inbox, &at),
@@ -166,7 +168,7 @@ void kvs_relay_deliver(shard *sh)
 
 static void accept_message(shard *sh, fc_slice message)
 {
-    fc_grow *inbox = &sh->replica.relay.inbox;
+    fc_grow *inbox = &relay_of(sh)->inbox;
     if (inbox->len > INBOX_BYTES_MAX) {
         remove_prefix(inbox, inbox->len);
         report_loss(sh);
@@ -180,7 +182,7 @@ static void accept_message(shard *sh, fc_slice message)
 static void pass_on(shard *sh, packet p, fc_slice message)
 {
     p.type = TO_FOLLOWERS;
-    for (fc_raft_peer_status peer = {0}; fc_raft_host_next_peer(sh->s->host, peer.id, &peer);)
+    for (fc_raft_peer_status peer = {0}; fc_raft_host_next_peer(raft_host(sh->s), peer.id, &peer);)
         if (peer.id != p.origin)
             send_packet(sh->s, peer.id, p, message);
     p.type = CONFIRM;
@@ -212,19 +214,30 @@ static void on_packet(shard *sh, relay_position *received, packet p, fc_slice me
 
 void kvs_relay_receive(server *s, fc_slice text)
 {
-    shard *sh = s->shards[FC_KV_REPLICATED_GROUP];
+    shard *sh = data_shard(s);
     packet p = {0};
     uint64_t *fields[] = FIELDS(p);
     fc_slice message = kvs_peers_read_fields(text, fields, FC_ARRAY_LEN(fields));
-    if (!message.p || !p.origin || !sh || !is_replicated(sh) || !sh->replica.group)
+    if (!message.p || !p.origin || !sh || !sh->forwards || !replica_of(sh)->group)
         return;
     peer_info *peer = p.type <= TO_FOLLOWERS ? kvs_peers_get(s, p.origin) : NULL;
     if (peer) {
         on_packet(sh, &peer->relayed, p, message);
-    } else if (p.epoch == sh->replica.relay.sent.epoch && p.type == CONFIRM) {
-        confirm(&sh->replica.relay, p.sequence);
+    } else if (p.epoch == relay_of(sh)->sent.epoch && p.type == CONFIRM) {
+        confirm(relay_of(sh), p.sequence);
         kvs_clients_release_held(s);
     } else if (p.type == RESEND) {
         kvs_relay_resend(sh);
     }
 }
+
+static void free_boxes(shard *sh)
+{
+    free(relay_of(sh)->outbox.p);
+    free(relay_of(sh)->inbox.p);
+}
+
+feature kvs_relay_feature = {
+    .shard_bytes = sizeof(relay),
+    .shard_removed = free_boxes,
+};

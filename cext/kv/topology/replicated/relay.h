@@ -9,12 +9,7 @@
  * numbers closes its subscribers, which is how clients of Redis learn that they may have missed messages. */
 #pragma once
 
-#include "kv/core/batch.h"
-
-/* A position in the messages of one node. `epoch` is random, and changes when that node restarts. */
-typedef struct relay_position {
-    uint64_t epoch, sequence;
-} relay_position;
+#include "kv/topology/cluster/peers.h"
 
 typedef struct relay {
     relay_position sent;
@@ -24,6 +19,10 @@ typedef struct relay {
     size_t unprobed_bytes; /* Sent since the last probe. */
     uint64_t congested_ms; /* Loop time since which a peer's send queue has been long, or 0. */
 } relay;
+
+extern feature kvs_relay_feature;
+
+static inline relay *relay_of(const shard *sh) { return shard_state(sh, &kvs_relay_feature); }
 
 /* Sends a message to the subscribers of the other nodes. */
 void kvs_relay_publish(shard *sh, bool sharded, fc_slice channel, fc_slice text);

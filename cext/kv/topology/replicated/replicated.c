@@ -1,36 +1,43 @@
 /* The topology of replicated mode, in which every node serves all keys. forward.h explains how a follower does that. */
 #include <errno.h>
+#include <openssl/hmac.h>
 #include <string.h>
 
+#include "forward.h"
 #include "kv/core/dispatch.h"
+#include "kv/core/routing.h"
+#include "kv/topology/cluster/node.h"
 #include "kv/topology/cluster/routing.h"
+#include "relay.h"
+#include "replicated.h"
 #include "shared_registry.h"
 
-static shard *data_shard(const server *s) { return s->shards[FC_KV_REPLICATED_GROUP]; }
 /* The group of the cluster metadata does not forward. */
-static bool forwards(const shard *sh) { return is_replicated(sh) && !sh->replica.is_leader; }
+static bool is_forwarding(const shard *sh) { return sh->forwards && !sh->is_leader; }
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
 
 /* A follower queues requests even during an election, after which it submits them. */
 static exec_mode choose_mode(const server *s, const shard *sh, bool writes, fc_kv_read read)
 {
-    if (!sh || !sh->replica.group)
+    if (!sh || !replica_of(sh)->group)
         return kvs_is_starting(s) ? EXEC_WAIT : EXEC_REDIRECT;
-    if (sh->replica.is_leader)
+    if (sh->is_leader)
         return kvs_leader_exec_mode(sh, writes, read);
-    if (sh->error || !forwards(sh))
+    if (sh->error || !is_forwarding(sh))
         return EXEC_REDIRECT;
     if (!writes && read == FC_KV_ANY)
         return EXEC_LOCAL;
-    return sh->replica.forwarder.cut_off ? EXEC_REDIRECT : EXEC_VIA_LOG;
+    return sh->is_cut_off ? EXEC_REDIRECT : EXEC_VIA_LOG;
 }
+
+static shard *find_shard(const server *s, uint32_t slot) { return data_shard(s); }
 
 static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
-    const char *reason = kvs_find_cluster_error(c->s, command, args, argc);
-    return reason ? kvs_reject(c, command, reason, args, argc)
-                  : kvs_run_in_slot(c, data_shard(c->s), NO_SLOT, command, args, argc);
+    if (FC_UNLIKELY(cluster_of(c->s)->wrong_cluster))
+        return kvs_reject(c, command, WRONG_CLUSTER, args, argc);
+    return kvs_run_in_slot(c, data_shard(c->s), NO_SLOT, command, args, argc);
 }
 
 /* Queues a CMD_BROADCAST command. Returns false if it must wait. */
@@ -40,8 +47,8 @@ static bool broadcast(client *c, const fc_command *command, const fc_slice *args
     shard *sh = data_shard(s);
     exec_mode mode = exec_mode_of(c, sh, true, FC_KV_LINEARIZABLE);
     if (mode == EXEC_REDIRECT)
-        return kvs_reject(c, command, kvs_redirect_error(s, NO_SLOT), args, argc);
-    if (mode == EXEC_WAIT || (is_replicated_publish(s, command) && kvs_relay_is_congested(sh)))
+        return kvs_reject(c, command, s->topology->redirect_error(s, NO_SLOT), args, argc);
+    if (mode == EXEC_WAIT || (is_loggable_publish(s, command) && kvs_relay_is_congested(sh)))
         return defer_request(c, HELD_RETRY);
     return kvs_enqueue_command(c, sh, command, ITEM_COMMAND, args, argc, FC_KV_QUORUM);
 }
@@ -52,10 +59,9 @@ static bool must_catch_up(client *c, const fc_command *command, const fc_slice *
 {
     shard *sh = data_shard(c->s);
     /* A client must be able to authenticate in order to kill a script, and HELLO reads no state without AUTH. */
-    if (c->s->scripting || c->s->cluster.remote_script || (argc < 5 && !strcmp(command->name, "hello")))
+    if (c->s->scripting || c->s->remote_script || (argc < 5 && !strcmp(command->name, "hello")))
         return false;
-    if (c->pipeline.caught_up || exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) != EXEC_VIA_LOG ||
-        sh->replica.is_leader)
+    if (c->pipeline.caught_up || exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) != EXEC_VIA_LOG || sh->is_leader)
         return false;
     size_t from = c->s->out.n;
     if (kvs_enqueue_command(c, sh, command, ITEM_BARRIER, args, argc, FC_KV_QUORUM))
@@ -94,7 +100,7 @@ static const char *rejection(server *s, const batch *b, const item *it, const ch
         return it->client->call ? reason : NULL;
     if (reason && !is_unknown)
         return reason;
-    bool is_cut_off = data_shard(s) && data_shard(s)->replica.forwarder.cut_off;
+    bool is_cut_off = data_shard(s) && data_shard(s)->is_cut_off;
     return it->client->call || is_cut_off ? redirect_error(s, NO_SLOT) : NULL;
 }
 
@@ -102,15 +108,15 @@ static const char *rejection(server *s, const batch *b, const item *it, const ch
 
 static int submit(shard *sh, batch *b)
 {
-    if (forwards(sh))
+    if (is_forwarding(sh))
         return kvs_forward_submit(sh, b);
     int error = kvs_shard_submit(sh, b);
-    return error == -EREMOTE && is_replicated(sh) ? -EAGAIN : error; /* The batch goes to the next leader. */
+    return error == -EREMOTE && sh->forwards ? -EAGAIN : error; /* The batch goes to the next leader. */
 }
 
 static void start_scripts(shard *sh)
 {
-    if (forwards(sh))
+    if (is_forwarding(sh))
         kvs_forward_scripts(sh);
     else if (sh->committed >= sh->last_proposed) /* The followers' entries are not among the proposed batches. */
         kvs_shard_start_scripts(sh);
@@ -122,6 +128,8 @@ static bool finish_scripts(shard *sh, batch *output)
     return !output->source->origin || kvs_forward_return_results(sh, output);
 }
 
+/* --- other nodes -------------------------------------------------------------------------------------------------- */
+
 static void publish(server *s, bool sharded, fc_slice channel, fc_slice text)
 {
     kvs_relay_publish(data_shard(s), sharded, channel, text);
@@ -129,21 +137,168 @@ static void publish(server *s, bool sharded, fc_slice channel, fc_slice text)
 
 static void send_to_monitors(server *s, uint64_t node, fc_slice line) { kvs_peers_send(s, PEER_MONITOR, node, line); }
 
+static void publish_read_event(server *s, fc_slice channel, fc_slice text)
+{
+    kvs_peers_send_publish(s, false, channel, text);
+}
+
+static void flush_registry(server *s) { fc_raft_host_flush(raft_host(s)); }
+
+static void receive(server *s, uint64_t from, peer_message_type type, fc_slice text)
+{
+    if (type == PEER_FORWARD)
+        kvs_forward_receive(s, from, text);
+    else if (type == PEER_RELAY)
+        kvs_relay_receive(s, text);
+    else if (type == PEER_REGISTRY)
+        kvs_shared_registry_receive(s, from, text);
+}
+
+/* --- the replica -------------------------------------------------------------------------------------------------- */
+
+static void init_shard(shard *sh)
+{
+    kvs_replica_init_shard(sh);
+    sh->forwards = !sh->is_metadata;
+}
+
+/* The nodes share their hash seed, so that a SCAN cursor is valid on all of them. It is derived from
+ * the peer secret, because the cluster ID is public, and keys that collide can be computed from the seed. */
+static bool derive_seed(const server *s, fc_keyspace_options *options)
+{
+    const fc_kv_settings *o = &s->settings;
+    unsigned char digest[EVP_MAX_MD_SIZE];
+    if (!HMAC(EVP_sha256(), o->secret, (int)strlen(o->secret), (const unsigned char *)o->cluster_id,
+              sizeof o->cluster_id, digest, NULL))
+        return false;
+    memcpy(options->seed, digest, sizeof options->seed);
+    return true;
+}
+
+static void on_entry_applied(shard *sh)
+{
+    kvs_relay_deliver(sh);
+    kvs_forward_advance(sh);
+}
+
+static void on_replica_dropped(shard *sh)
+{
+    kvs_forward_close_listeners(sh->s, true);
+    sh->s->remote_script = SCRIPT_IDLE;
+}
+
+static const cluster_mode replicated_mode = {
+    .receive = receive,
+    .leader_changed = kvs_forward_on_leader_changed,
+    .became_leader = kvs_forward_resume,
+    .claim_entry = kvs_forward_claim,
+    .entry_applied = on_entry_applied,
+    .snapshot_installed = kvs_forward_on_snapshot,
+    .replica_dropped = on_replica_dropped,
+};
+
+/* --- the server's life -------------------------------------------------------------------------------------------- */
+
+static int open_node(server *s, fc_kv_diagnostic *diagnostic)
+{
+    return kvs_cluster_open(s, &replicated_mode, diagnostic);
+}
+
+static int start(server *s)
+{
+    s->users_unconfirmed = true;
+    return kvs_cluster_start(s);
+}
+
+/* Closes each connection after the replies to its pending commands, and executes no further ones. No
+ * redirect makes clients leave a node that is shutting down, and it cannot complete a forwarded write on its own. */
+static void dismiss_clients(server *s)
+{
+    for (client *c = s->connections.first, *next; c; c = next) {
+        next = c->next;
+        if (c->blocked && !c->pending && !c->conn.out.len)
+            kvs_client_close(c);
+        else if (!c->closing)
+            kvs_client_close_after_reply(c);
+    }
+}
+
+/* Returns whether this node should give up its leaderships now. During shutdown, a running script first gets a moment
+ * to end, because a follower would take it for the cause of the change (batch.is_suspect). */
+static bool should_transfer_leadership(const server *s)
+{
+    if (s->stats.error)
+        return true;
+    if (!s->draining_ms)
+        return false;
+    return !s->scripting || fc_loop_now_ms(s->loop) >= s->draining_ms + s->settings.election_ms / 2;
+}
+
 static void tick(server *s)
 {
     kvs_forward_tick(s);
     kvs_shared_registry_tick(s);
     kvs_cluster_tick(s);
+    if (kvs_cluster_is_leaving(s))
+        dismiss_clients(s);
+    if (should_transfer_leadership(s))
+        fc_raft_host_transfer_all(raft_host(s));
 }
 
-const topology kvs_replicated = {.run_keyed = run_keyed,
-                                 .run_server_command = run_server_command,
-                                 .exec_mode = choose_mode,
-                                 .redirect_error = redirect_error,
-                                 .rejection = rejection,
-                                 .submit = submit,
-                                 .start_scripts = start_scripts,
-                                 .finish_scripts = finish_scripts,
-                                 .publish = publish,
-                                 .send_to_monitors = send_to_monitors,
-                                 .tick = tick};
+static void drain(server *s)
+{
+    if (data_shard(s))
+        s->blocking->dismiss_consumers(data_shard(s));
+    if (should_transfer_leadership(s))
+        fc_raft_host_transfer_all(raft_host(s));
+}
+
+static bool has_been_dismissed(const client *c) { return c->closing && !c->blocked && !c->pending && !c->conn.out.len; }
+
+static bool is_drained(const server *s) { return kvs_cluster_is_drained(s, has_been_dismissed); }
+
+static void add_stats(server *s, fc_kv_stats *stats)
+{
+    kvs_cluster_add_stats(s, stats);
+    stats->ready = data_shard(s) && kvs_forward_is_ready(data_shard(s));
+}
+
+const topology kvs_replicated = {
+    .redis_mode = "standalone",
+    .logs_broadcasts = true,
+    .users_may_lag = true,
+    .tries_expensive_writes = true,
+    .queued_copies = QUEUED_COPIES,
+    .open = open_node,
+    .start = start,
+    .tick = tick,
+    .drain = drain,
+    .is_drained = is_drained,
+    .stop = kvs_cluster_stop,
+    .add_stats = add_stats,
+    .report_log = kvs_cluster_report_log,
+    .is_own_disk_full = kvs_cluster_is_own_disk_full,
+    .init_shard = init_shard,
+    .choose_seed = derive_seed,
+    .locate_snapshot = kvs_replica_locate_snapshot,
+    .compact_log = kvs_replica_compact_log,
+    .settings_shard = data_shard,
+    .shard_of_slot = find_shard,
+    .exec_mode = choose_mode,
+    .redirect_error = redirect_error,
+    .run_keyed = run_keyed,
+    .run_server_command = run_server_command,
+    .rejection = rejection,
+    .submit = submit,
+    .start_scripts = start_scripts,
+    .finish_scripts = finish_scripts,
+    .refuse_forwarded = kvs_forward_refuse,
+    .report_trial = kvs_forward_report_trial,
+    .kill_remote_script = kvs_forward_kill_script,
+    .median_clock_base = kvs_median_clock_base,
+    .publish = publish,
+    .publish_read_event = publish_read_event,
+    .share_registry_entry = kvs_shared_registry_update,
+    .flush_registry = flush_registry,
+    .send_to_monitors = send_to_monitors,
+};

@@ -2,6 +2,8 @@
  * Every update increases the version by one. A node that notices a gap requests all entries again. */
 #include "shared_registry.h"
 #include "kv/core/server.h"
+#include "kv/topology/cluster/cluster.h"
+#include "kv/topology/cluster/peers.h"
 
 #define REQUEST_INTERVAL_MS 500u
 
@@ -28,13 +30,13 @@ static void send_message(server *s, uint64_t to, registry_message type, uint64_t
 void kvs_shared_registry_update(server *s, registry_kind kind, const registry_entry *p)
 {
     if (kind <= BLOCKING_KEYS)
-        send_message(s, 0, REGISTRY_UPDATE, ++s->cluster.registry_version, kind, p);
+        send_message(s, 0, REGISTRY_UPDATE, ++cluster_of(s)->registry_version, kind, p);
 }
 
 /* Sends all entries, numbered so that the last one has the current version. */
 static void send_all(server *s, uint64_t to)
 {
-    uint64_t version = s->cluster.registry_version;
+    uint64_t version = cluster_of(s)->registry_version;
     for (int sending = 0; sending < 2; sending++) {
         for (registry_kind kind = 0; kind <= BLOCKING_KEYS; kind++)
             for (uint32_t i = 0; i < s->registries[kind].capacity; i++)
@@ -53,7 +55,7 @@ void kvs_shared_registry_receive(server *s, uint64_t from, fc_slice text)
 {
     uint64_t type = 0, version = 0, kind = 0, value = 0, *fields[] = {&type, &version, &kind, &value};
     fc_slice name = kvs_peers_read_fields(text, fields, FC_ARRAY_LEN(fields));
-    peer_info *peer = name.p && kind <= BLOCKING_KEYS && s->settings.replicated ? kvs_peers_get(s, from) : NULL;
+    peer_info *peer = name.p && kind <= BLOCKING_KEYS ? kvs_peers_get(s, from) : NULL;
     if (!peer)
         return;
     uint64_t now_ms = fc_loop_now_ms(s->loop);
@@ -75,7 +77,7 @@ void kvs_shared_registry_receive(server *s, uint64_t from, fc_slice text)
 
 void kvs_shared_registry_tick(server *s)
 {
-    for (peer_info *peer = s->cluster.peers; peer < s->cluster.peers + PEERS_MAX; peer++)
+    for (peer_info *peer = cluster_of(s)->peers; peer < cluster_of(s)->peers + PEERS_MAX; peer++)
         if (peer->has_clients && !fc_kvserver_is_connected(s, peer->id)) {
             kvs_registry_drop_node(s, peer->id);
             peer->has_clients = false;
@@ -83,5 +85,5 @@ void kvs_shared_registry_tick(server *s)
             for (registry_kind kind = 0; kind <= BLOCKING_KEYS; kind++)
                 RUN_HOOK(remote_clients_changed, s, kind, (fc_slice){NULL, 0});
         }
-    send_message(s, 0, REGISTRY_VERSION, s->cluster.registry_version, 0, NULL);
+    send_message(s, 0, REGISTRY_VERSION, cluster_of(s)->registry_version, 0, NULL);
 }

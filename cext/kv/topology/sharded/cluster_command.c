@@ -5,7 +5,9 @@
 
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
+#include "kv/topology/cluster/replica.h"
 #include "kv/topology/cluster/routing.h"
+#include "slots.h"
 
 #define LAST_SLOT (FC_CRC16_SLOTS - 1)
 
@@ -38,7 +40,7 @@ static void add_node(group_view *g, const node_view *n)
 static bool describe_group(server *s, const node_view *all, uint32_t count, uint32_t number, group_view *g)
 {
     *g = (group_view){.number = number};
-    const slot_group *at = &s->cluster.groups[number];
+    const slot_group *at = &cluster_of(s)->groups[number];
     if (!at->replica_count)
         return false;
     g->first = at->first;
@@ -55,9 +57,9 @@ static uint64_t epoch_of(const server *s)
 {
     uint64_t epoch = 1;
     for (uint32_t i = 1; i < FC_KV_GROUPS_MAX; i++)
-        epoch = s->cluster.groups[i].term > epoch ? s->cluster.groups[i].term : epoch;
+        epoch = cluster_of(s)->groups[i].term > epoch ? cluster_of(s)->groups[i].term : epoch;
     FOR_SHARDS (s, sh) {
-        uint64_t term = sh->replica.group ? fc_raft_group_status_of(sh->replica.group).raft.term : 0;
+        uint64_t term = replica_of(sh)->group ? fc_raft_group_status_of(replica_of(sh)->group).raft.term : 0;
         epoch = term > epoch ? term : epoch;
     }
     return epoch;
@@ -235,7 +237,8 @@ static uint64_t replication_offset(const server *s, uint32_t number, const node_
     fc_raft_peer p;
     if (!sh || n->is_self)
         return sh ? sh->committed : 0;
-    return sh->replica.group && fc_raft_group_peer_of(sh->replica.group, n->id, &p) && p.match_index < sh->committed
+    return replica_of(sh)->group && fc_raft_group_peer_of(replica_of(sh)->group, n->id, &p) &&
+                   p.match_index < sh->committed
                ? p.match_index
                : sh->committed;
 }
@@ -410,17 +413,23 @@ static const fc_command cluster_subcommands[] = {
     {0},
 };
 
+/* The other modes reply like a Redis without cluster support. */
+static const char *refuse_unless_sharded(const server *s)
+{
+    return is_sharded(s) ? NULL : "ERR This instance has cluster support disabled";
+}
+
 static const server_command commands[] = {
     {COMMAND("cluster", -2, "cluster", "3.0.0", "Returns information about cluster nodes and hash slots.", 0, 0),
-     .run = cluster, .flags = CMD_SHARDED_ONLY, .c.subcommands = cluster_subcommands},
+     .run = cluster, .refusal = refuse_unless_sharded, .c.subcommands = cluster_subcommands},
     {COMMAND("readonly", 1, "cluster", "3.0.0", "Allows reads from replicas.", ANY_STATE | FAST, CAT_CONNECTION),
-     .run = set_readonly, .flags = CMD_SHARDED_ONLY},
+     .run = set_readonly, .refusal = refuse_unless_sharded},
     {COMMAND("readwrite", 1, "cluster", "3.0.0", "Disables the reads from replicas that READONLY allowed.",
              ANY_STATE | FAST, CAT_CONNECTION),
-     .run = set_readonly, .flags = CMD_SHARDED_ONLY},
+     .run = set_readonly, .refusal = refuse_unless_sharded},
     {COMMAND("asking", 1, "cluster", "3.0.0", "Has no effect. Accepted for compatibility with Redis Cluster clients.",
              FAST, CAT_CONNECTION),
-     .run = asking, .flags = CMD_SHARDED_ONLY},
+     .run = asking, .refusal = refuse_unless_sharded},
     {.c = {0}},
 };
 

@@ -4,13 +4,29 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "cross_shard.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/levels.h"
 #include "kv/core/reply.h"
+#include "kv/core/routing.h"
+#include "kv/topology/cluster/replica.h"
 #include "kv/topology/cluster/routing.h"
 
 #define SCAN_ARGS_MAX 16u
 #define CURSOR_SHARDS FC_KV_GROUPS_MAX /* A SCAN cursor modulo this value is the shard number. */
+
+/* The progress of a client's write on several shards. */
+typedef struct cross_shard_state {
+    uint32_t left; /* Number of shards that have yet to finish their part. */
+    bool applied;  /* A part may have taken effect. */
+    bool failed;   /* A part has failed. */
+} cross_shard_state;
+
+feature kvs_cross_shard_feature = {
+    .client_bytes = sizeof(cross_shard_state),
+};
+
+static cross_shard_state *parts_of(const client *c) { return client_state(c, &kvs_cross_shard_feature); }
 
 /* Returns the client's consistency levels. Per-prefix rules do not apply, because whole-keyspace commands name no
  * key. */
@@ -18,7 +34,7 @@ static levels connection_levels(const client *c) { return kvs_levels_of(c, (fc_s
 
 static bool is_served(const client *c, const shard *sh)
 {
-    return sh->number && (sh->replica.is_leader || (connection_levels(c).read == FC_KV_ANY && sh->replica.group));
+    return sh->number && (sh->is_leader || (connection_levels(c).read == FC_KV_ANY && replica_of(sh)->group));
 }
 
 static shard *next_served(const client *c, uint32_t from)
@@ -134,17 +150,17 @@ bool kvs_cross_shard_part_done(client *c, size_t from)
 {
     fc_resp_out *out = &c->s->out;
     fc_slice reply = {out->p + from, out->n - from};
-    c->parts.failed |= fc_arg_starts_with(reply, "-");
-    c->parts.applied |= !fc_arg_starts_with(reply, "-ERR") && !fc_arg_starts_with(reply, "-OOM");
-    if (--c->parts.left) {
+    parts_of(c)->failed |= fc_arg_starts_with(reply, "-");
+    parts_of(c)->applied |= !fc_arg_starts_with(reply, "-ERR") && !fc_arg_starts_with(reply, "-OOM");
+    if (--parts_of(c)->left) {
         out->n = from;
         return false;
     }
-    if (c->parts.failed && c->parts.applied) {
+    if (parts_of(c)->failed && parts_of(c)->applied) {
         out->n = from;
         PUT_ERROR(out, "UNKNOWN A shard returned an error, so the command might be only partly applied. Retry it");
     }
-    c->parts.failed = false;
+    parts_of(c)->failed = false;
     return true;
 }
 
@@ -154,7 +170,7 @@ static bool write_to_shards(client *c, const fc_command *command, const fc_slice
     size_t from = c->s->out.n;
     const char *error = NULL;
     if (command->flags & FC_COMMAND_SCRIPT)
-        error = kvs_shard_any(c->s) ? NULL : "READONLY This node leads no group. Send FUNCTION to every primary";
+        error = any_shard(c->s) ? NULL : "READONLY This node leads no group. Send FUNCTION to every primary";
     else if (argc > 2 || (argc == 2 && !arg_is(args[1], "async") && !arg_is(args[1], "sync")))
         error = "ERR syntax error";
     if (error) {
@@ -165,17 +181,17 @@ static bool write_to_shards(client *c, const fc_command *command, const fc_slice
     if (c->s->batches.waiting_bytes > c->s->batches.waiting_bytes_max)
         return defer_request(c, HELD_RETRY);
     uint32_t seq = c->replies.last_seq;
-    /* c->parts.left counts outstanding shard replies. Start at 1, so that it cannot reach 0 before the loop has visited
+    /* `left` counts outstanding shard replies. Start at 1, so that it cannot reach 0 before the loop has visited
      * every shard. */
-    c->parts.left = 1;
+    parts_of(c)->left = 1;
     for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
-        if (!sh->replica.is_leader)
+        if (!sh->is_leader)
             continue;
-        c->parts.left++;
+        parts_of(c)->left++;
         kvs_enqueue_command(c, sh, command, ITEM_PART, args, argc, connection_levels(c).write);
         if (c->replies.last_seq ==
             seq) { /* The shard did not queue the command, because of backpressure or lack of memory. */
-            c->parts.failed = true;
+            parts_of(c)->failed = true;
             kvs_cross_shard_part_done(c, from);
         }
         /* The per-shard commands share one reply sequence number, because the client gets a single reply. */
@@ -184,7 +200,7 @@ static bool write_to_shards(client *c, const fc_command *command, const fc_slice
     PUT_OK(&c->s->out);
     if (kvs_cross_shard_part_done(c, from))
         return true;
-    c->parts.applied = c->parts.failed || !(command->flags & FC_COMMAND_SCRIPT); /* No script has run yet. */
+    parts_of(c)->applied = parts_of(c)->failed || !(command->flags & FC_COMMAND_SCRIPT); /* No script has run yet. */
     c->replies.last_seq = seq + 1;
     kvs_client_hold(c, HELD_ORDER);
     return true;

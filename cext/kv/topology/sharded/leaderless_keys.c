@@ -9,23 +9,34 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
+#include "fc/storage/names.h"
+#include "fc/storage/store.h"
 #include "kv/commands/rows.h"
 #include "kv/core/data_dir.h"
 #include "kv/core/reply.h"
+#include "kv/topology/cluster/cluster.h"
+#include "kv/topology/cluster/peers.h"
 #include "leaderless_keys.h"
 
-struct leaderless_state {
+#define AVAILABLE_MARKER "available.expected"
+
+typedef struct leaderless_state {
     server *s;
     fc_leaderless *store;
     fc_disk *directory;
     fc_leaderless_node nodes[FC_LEADERLESS_NODES];
     uint32_t nodes_count;
-    uint32_t pending; /* Clients that are waiting for a reply. */
     fc_task tick_task;
     fc_timer timer;
     fc_wal_watch watch;
     fc_io io; /* Polls the eventfd through which `watch` reports WAL syncs. */
-};
+} leaderless_state;
+
+extern feature kvs_leaderless_feature;
+
+/* The feature's state is a pointer, which is NULL if no leaderless prefix is configured. */
+static leaderless_state **state_slot(const server *s) { return server_state(s, &kvs_leaderless_feature); }
+static leaderless_state *state_of(const server *s) { return *state_slot(s); }
 
 /* --- events and timers -------------------------------------------------------------------------------------------- */
 
@@ -84,7 +95,7 @@ static void on_timer(fc_timer *timer, void *ctx)
 
 int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *nodes, uint32_t count)
 {
-    leaderless_state *x = s->leaderless;
+    leaderless_state *x = state_of(s);
     if (!x || count > FC_LEADERLESS_NODES)
         return x ? -EINVAL : 0;
     memcpy(x->nodes, nodes, count * sizeof *nodes);
@@ -110,7 +121,27 @@ static fc_hash_key derive_key(const char *secret)
     return (fc_hash_key){hash[0], hash[1]};
 }
 
-int kvs_leaderless_open(server *s, fc_kv_diagnostic *diagnostic)
+static int is_data_file(void *ctx, const char *name) { return strcmp(name, FC_STORE_LOCK) != 0; }
+
+/* Creates the directory of leaderless keys. Fails if this node has stored such keys before, but their directory is now
+ * missing or empty. */
+static int prepare_directory(fc_disk *disk, fc_kv_diagnostic *diagnostic)
+{
+    if (!kvs_data_dir_has(disk, AVAILABLE_MARKER)) {
+        /* An earlier start may have created the directory, and failed to sync its name. */
+        int error = fc_disk_make_dir(disk, "available");
+        return error ? error : fc_names_renew(disk, "available");
+    }
+    int found = fc_disk_list(disk, "available", is_data_file, NULL);
+    if (found != 0 && found != -ENOENT)
+        return 0;
+    snprintf(diagnostic->text, sizeof diagnostic->text,
+             "the store of leaderless keys (available/) is missing; put it back, or delete " AVAILABLE_MARKER
+             " to start without these keys");
+    return -EILSEQ;
+}
+
+static int open_store(server *s, fc_kv_diagnostic *diagnostic)
 {
     const fc_kv_settings *o = &s->settings;
     fc_leaderless_error reason = {0};
@@ -123,12 +154,13 @@ int kvs_leaderless_open(server *s, fc_kv_diagnostic *diagnostic)
     if (o->alternate_secret[0])
         options.alternate_secret = derive_key(o->alternate_secret);
     memcpy(options.spaces, o->spaces, sizeof options.spaces);
-    leaderless_state *x = s->leaderless = calloc(1, sizeof *x);
+    leaderless_state *x = calloc(1, sizeof *x);
     if (!x)
         return -ENOMEM;
+    *state_slot(s) = x;
     x->s = s;
     options.owner = x;
-    int error = kvs_data_dir_prepare_leaderless(s->disk, diagnostic);
+    int error = prepare_directory(s->disk, diagnostic);
     if (error)
         return error;
     error = fc_disk_open_subdir(s->disk, "available", &x->directory);
@@ -140,21 +172,13 @@ int kvs_leaderless_open(server *s, fc_kv_diagnostic *diagnostic)
     fc_wal_report log;
     fc_wal_get_report(fc_leaderless_log(x->store), &log);
     kvs_data_dir_report_torn_tail("available/", &log);
-    kvs_data_dir_expect_leaderless(s->disk);
+    kvs_data_dir_create_marker(s->disk, AVAILABLE_MARKER);
     return 0;
 }
 
-bool kvs_leaderless_is_full(const server *s)
+static int start(server *s)
 {
-    fc_wal_report log = {0};
-    if (s->leaderless && s->leaderless->store)
-        fc_wal_get_report(fc_leaderless_log(s->leaderless->store), &log);
-    return log.full;
-}
-
-int kvs_leaderless_start(server *s)
-{
-    leaderless_state *x = s->leaderless;
+    leaderless_state *x = state_of(s);
     if (!x)
         return 0;
     int fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
@@ -177,7 +201,7 @@ int kvs_leaderless_start(server *s)
 
 int kvs_leaderless_stop(server *s)
 {
-    leaderless_state *x = s->leaderless;
+    leaderless_state *x = state_of(s);
     if (!x || !x->store)
         return 0;
     if (x->io.fn) {
@@ -191,21 +215,25 @@ int kvs_leaderless_stop(server *s)
     return fc_leaderless_close(store);
 }
 
-void kvs_leaderless_free(server *s)
+static void free_state(server *s)
 {
     kvs_leaderless_stop(s);
-    if (s->leaderless && s->leaderless->directory)
-        fc_disk_close(s->leaderless->directory);
-    free(s->leaderless);
+    if (state_of(s) && state_of(s)->directory)
+        fc_disk_close(state_of(s)->directory);
+    free(state_of(s));
 }
 
-bool kvs_leaderless_is_idle(const server *s) { return !s->leaderless || !s->leaderless->pending; }
+fc_leaderless *kvs_leaderless_store(const server *s) { return state_of(s) ? state_of(s)->store : NULL; }
 
-fc_leaderless *kvs_leaderless_store(const server *s) { return s->leaderless ? s->leaderless->store : NULL; }
-
-fc_leaderless_stats kvs_leaderless_stats(const server *s)
+static void add_stats(server *s, fc_kv_stats *stats)
 {
-    return kvs_leaderless_store(s) ? fc_leaderless_stats_of(s->leaderless->store) : (fc_leaderless_stats){0};
+    fc_leaderless *store = kvs_leaderless_store(s);
+    if (!store)
+        return;
+    fc_wal_report log = {0};
+    fc_wal_get_report(fc_leaderless_log(store), &log);
+    stats->full |= log.full;
+    stats->leaderless = fc_leaderless_stats_of(store);
 }
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
@@ -218,7 +246,7 @@ static const fc_command commands[] = {
 
 bool kvs_has_leaderless_key(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    const fc_leaderless *store = s->leaderless->store;
+    const fc_leaderless *store = kvs_leaderless_store(s);
     if (!store)
         return false;
     if (!command) /* A command that the server does not know may be specific to leaderless keys, such as SIBLINGS. */
@@ -241,7 +269,7 @@ static void on_reply(void *ctx, fc_slice reply)
 {
     client *c = ctx;
     fc_resp_out *out = &c->s->out;
-    c->s->leaderless->pending--;
+    c->s->intercepted_count--;
     size_t from = out->n;
     fc_resp_put_raw(out, reply.p, reply.n);
     if (c == c->s->current) { /* The command completed synchronously, so the request loop sends the reply. */
@@ -255,7 +283,7 @@ static void on_reply(void *ctx, fc_slice reply)
 
 bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc)
 {
-    leaderless_state *x = c->s->leaderless;
+    leaderless_state *x = state_of(c->s);
     if (c->pending)
         return defer_request(c, HELD_ORDER);
     if (c->multi.commands) {
@@ -264,7 +292,7 @@ bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc)
         return true;
     }
     c->pending++;
-    x->pending++;
+    c->s->intercepted_count++;
     fc_leaderless_set_time(x->store, fc_loop_now_ms(c->s->loop), kvs_clock_ms(c->s));
     fc_leaderless_command(x->store, args, argc, c->protocol, on_reply, c);
     if (c->pending)
@@ -277,11 +305,16 @@ void kvs_leaderless_receive(server *s, uint64_t from, fc_slice text)
 {
     if (!kvs_leaderless_store(s))
         return;
-    fc_leaderless_set_time(s->leaderless->store, fc_loop_now_ms(s->loop), kvs_clock_ms(s));
-    fc_leaderless_receive(s->leaderless->store, from, text);
-    fc_loop_later(s->loop, &s->leaderless->tick_task);
+    fc_leaderless_set_time(state_of(s)->store, fc_loop_now_ms(s->loop), kvs_clock_ms(s));
+    fc_leaderless_receive(state_of(s)->store, from, text);
+    fc_loop_later(s->loop, &state_of(s)->tick_task);
 }
 
 feature kvs_leaderless_feature = {
     .intercepted_commands = commands,
+    .server_bytes = sizeof(leaderless_state *),
+    .open = open_store,
+    .start = start,
+    .add_stats = add_stats,
+    .free = free_state,
 };

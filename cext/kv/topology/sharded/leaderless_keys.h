@@ -1,24 +1,14 @@
-/* Commands on keys that use leaderless replication (leaderless.c), and rejection of key prefixes whose settings differ
- * between nodes (prefix_policy.c). */
+/* Commands on keys that use leaderless replication (leaderless_keys.c), and rejection of key prefixes whose settings
+ * differ between nodes (prefix_policy.c). */
 #pragma once
 
 #include "kv/core/server.h"
 
-typedef struct leaderless_state leaderless_state;
-
-int kvs_leaderless_open(server *s, fc_kv_diagnostic *diagnostic);
-bool kvs_leaderless_is_full(const server *s);
-int kvs_leaderless_start(server *s);
 /* Replies to all pending commands and closes the store. Returns 0 or a disk error. */
 int kvs_leaderless_stop(server *s);
-void kvs_leaderless_free(server *s);
-/* Returns whether no client is waiting for a leaderless command. */
-bool kvs_leaderless_is_idle(const server *s);
 /* Returns the store of leaderless keys, or NULL if it is not configured or is closed. */
 fc_leaderless *kvs_leaderless_store(const server *s);
-fc_leaderless_stats kvs_leaderless_stats(const server *s);
-/* Returns whether a request names a key that uses leaderless replication. `command` is NULL for an unknown command.
- * REQUIRES: s->leaderless is not NULL. */
+/* Returns whether a request names a key that uses leaderless replication. `command` is NULL for an unknown command. */
 bool kvs_has_leaderless_key(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Runs a command on keys that use leaderless replication. Returns false without running it if the client's earlier
  * commands must finish first. */

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "fc/kv/args.h"
+#include "kv/topology/cluster/cluster.h"
 #include "leaderless_keys.h"
 
 int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint32_t count)
@@ -11,12 +12,12 @@ int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint3
     fc_kv_prefix *refused = malloc((count + 1) * sizeof *refused);
     if (!refused)
         return -ENOMEM;
-    free(s->cluster.refused);
-    s->cluster.refused = refused;
-    s->cluster.refused_count = 0;
+    free(cluster_of(s)->refused);
+    cluster_of(s)->refused = refused;
+    cluster_of(s)->refused_count = 0;
     for (const fc_kv_prefix *p = prefixes; p < prefixes + count; p++) {
         if (p->error[0])
-            refused[s->cluster.refused_count++] = *p;
+            refused[cluster_of(s)->refused_count++] = *p;
         if (kvs_leaderless_store(s))
             fc_leaderless_adjust(kvs_leaderless_store(s), p->prefix, p->r, p->w, p->error[0]);
     }
@@ -25,7 +26,7 @@ int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint3
 
 static const char *find_key_error(const server *s, fc_slice key)
 {
-    for (const fc_kv_prefix *p = s->cluster.refused; p < s->cluster.refused + s->cluster.refused_count; p++)
+    for (const fc_kv_prefix *p = cluster_of(s)->refused; p < cluster_of(s)->refused + cluster_of(s)->refused_count; p++)
         if (fc_arg_starts_with(key, p->prefix))
             return p->error;
     return NULL;

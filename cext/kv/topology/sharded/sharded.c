@@ -1,26 +1,34 @@
 /* The topology of a sharded cluster. A key belongs to the Raft group that owns its hash slot. That group's leader
  * serves it, and other nodes redirect clients with MOVED, as in Redis Cluster. Keys with a leaderless prefix belong to
- * no group (leaderless.c). */
+ * no group (leaderless_keys.c). */
 #include <stdio.h>
 
+#include "cross_shard.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/pause.h"
 #include "kv/core/reply.h"
+#include "kv/topology/cluster/node.h"
+#include "kv/topology/cluster/replica.h"
 #include "kv/topology/cluster/routing.h"
 #include "leaderless_keys.h"
+#include "one_database.h"
+#include "sharded.h"
+#include "slots.h"
+
+/* --- requests ----------------------------------------------------------------------------------------------------- */
 
 static bool intercept(client *c, const fc_command *command, fc_slice *args, uint32_t argc, bool *done)
 {
     server *s = c->s;
-    const char *reason = s->cluster.refused_count ? kvs_find_prefix_error(s, command, args, argc) : NULL;
-    if (!reason && (!s->leaderless || (c->protocol < 3 && subscription_count(c)) ||
+    const char *reason = cluster_of(s)->refused_count ? kvs_find_prefix_error(s, command, args, argc) : NULL;
+    if (!reason && (!kvs_leaderless_store(s) || (c->protocol < 3 && subscription_count(c)) ||
                     !kvs_has_leaderless_key(s, command, args, argc)))
         return false;
     /* CLIENT PAUSE may apply only to writes. `command` is NULL for commands that exist only for leaderless keys; all of
      * those except SIBLINGS are writes. */
     if (!reason && kvs_is_paused(s, command ? command->flags & FC_COMMAND_WRITES : !arg_is(args[0], "siblings")))
         *done = defer_request(c, HELD_RETRY);
-    else if (reason || s->cluster.wrong_cluster)
+    else if (reason || cluster_of(s)->wrong_cluster)
         *done = kvs_reject(c, command, reason ? reason : WRONG_CLUSTER, args, argc);
     else
         *done = kvs_leaderless_run(c, args, argc);
@@ -30,7 +38,8 @@ static bool intercept(client *c, const fc_command *command, fc_slice *args, uint
 static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     uint32_t slot;
-    const char *reason = kvs_find_cluster_error(c->s, command, args, argc);
+    const char *reason =
+        FC_UNLIKELY(cluster_of(c->s)->wrong_cluster) ? WRONG_CLUSTER : kvs_find_database_error(command, args, argc);
     if (!reason && (command->flags & FC_COMMAND_ALL)) {
         if (!c->multi.commands)
             return kvs_run_cross_shard(c, command, args, argc);
@@ -41,16 +50,15 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
     if (!kvs_slot_of_keys(command, args, argc, &slot) ||
         (c->multi.commands && c->multi.slot != NO_SLOT && slot != NO_SLOT && slot != c->multi.slot))
         return kvs_reject(c, command, "CROSSSLOT Keys in request don't hash to the same slot", args, argc);
-    shard *sh = slot == NO_SLOT ? kvs_shard_any(c->s) : kvs_shard_of_slot(c->s, slot);
-    return kvs_run_in_slot(c, sh, slot, command, args, argc);
+    return kvs_run_in_slot(c, kvs_shard_of_slot(c->s, slot), slot, command, args, argc);
 }
 
 static exec_mode choose_mode(const server *s, const shard *sh, bool writes, fc_kv_read read)
 {
     if (!sh)
         return kvs_is_starting(s) ? EXEC_WAIT : EXEC_REDIRECT;
-    const replica *r = &sh->replica;
-    if (r->is_leader)
+    const replica *r = replica_of(sh);
+    if (sh->is_leader)
         return kvs_leader_exec_mode(sh, writes, read);
     if (!writes && read == FC_KV_ANY && r->group && !sh->error)
         return EXEC_LOCAL;
@@ -71,7 +79,7 @@ static bool has_replica(const slot_group *g, uint64_t id)
  * leader is unknown and this node does not host the group, any node that hosts it. */
 static const peer_info *redirect_target(server *s, uint32_t number)
 {
-    const slot_group *g = &s->cluster.groups[number];
+    const slot_group *g = &cluster_of(s)->groups[number];
     uint64_t leader = kvs_leader_of(s, number);
     const peer_info *n = leader && leader != s->settings.id ? kvs_peers_find(s, leader) : NULL;
     if (n || s->shards[number])
@@ -83,17 +91,18 @@ static const peer_info *redirect_target(server *s, uint32_t number)
 
 static const char *redirect_error(server *s, uint32_t slot)
 {
-    uint32_t number = s->cluster.group_of[slot == NO_SLOT ? 0 : slot];
+    uint32_t number = cluster_of(s)->group_of[slot == NO_SLOT ? 0 : slot];
     const shard *sh = s->shards[number];
     if (!number)
         return "CLUSTERDOWN Hash slot not served";
     const peer_info *n = redirect_target(s, number);
     if (n) {
-        snprintf(s->cluster.redirect, sizeof s->cluster.redirect, "MOVED %u %s:%u", slot == NO_SLOT ? 0 : slot, n->host,
-                 n->port);
-        return s->cluster.redirect;
+        snprintf(cluster_of(s)->redirect, sizeof cluster_of(s)->redirect, "MOVED %u %s:%u", slot == NO_SLOT ? 0 : slot,
+                 n->host, n->port);
+        return cluster_of(s)->redirect;
     }
-    bool expects_leader = sh ? kvs_replica_is_electing(sh) : !has_replica(&s->cluster.groups[number], s->settings.id);
+    bool expects_leader =
+        sh ? kvs_replica_is_electing(sh) : !has_replica(&cluster_of(s)->groups[number], s->settings.id);
     if (expects_leader || kvs_leader_of(s, number))
         return "TRYAGAIN A leader election is in progress";
     return "CLUSTERDOWN The slot has no leader because a majority of its replicas is unreachable";
@@ -108,13 +117,109 @@ static const char *rejection(server *s, const batch *b, const item *it, const ch
     return reason && it->logged ? reason : redirect_error(s, kvs_slot_of_batch(s, b, it));
 }
 
-const topology kvs_sharded = {.intercept = intercept,
-                              .run_keyed = run_keyed,
-                              .run_server_command = kvs_run_server_command,
-                              .exec_mode = choose_mode,
-                              .redirect_error = redirect_error,
-                              .rejection = rejection,
-                              .submit = kvs_shard_submit,
-                              .start_scripts = kvs_shard_start_scripts,
-                              .publish = kvs_peers_send_publish,
-                              .tick = kvs_cluster_tick};
+/* --- scripts ------------------------------------------------------------------------------------------------------ */
+
+static bool is_within_slot(const server *s, uint32_t script_slot, bool any_slot, const fc_command *command,
+                           const fc_slice *args, uint32_t argc)
+{
+    if (command->flags & FC_COMMAND_ALL)
+        return !(command->flags & FC_COMMAND_WRITES);
+    uint32_t slot;
+    if (!kvs_slot_of_keys(command, args, argc, &slot))
+        return false;
+    if (slot == NO_SLOT || slot == script_slot)
+        return true;
+    return any_slot && kvs_shard_of_slot(s, slot) == s->scripting;
+}
+
+static const char *script_command_error(const server *s, uint32_t slot, bool any_slot, const fc_command *command,
+                                        const fc_slice *args, uint32_t argc)
+{
+    const char *error = kvs_find_database_error(command, args, argc);
+    if (!error && cluster_of(s)->refused_count)
+        error = kvs_find_prefix_error(s, command, args, argc);
+    if (error)
+        return error;
+    if (kvs_has_leaderless_key(s, command, args, argc))
+        return "ERR Leaderless keys cannot be used in scripts";
+    if (!is_within_slot(s, slot, any_slot, command, args, argc))
+        return "ERR Script attempted to access a key outside the slot of its declared keys";
+    return NULL;
+}
+
+/* --- the server's life -------------------------------------------------------------------------------------------- */
+
+static void receive(server *s, uint64_t from, peer_message_type type, fc_slice text)
+{
+    if (type == PEER_LEADERLESS)
+        kvs_leaderless_receive(s, from, text);
+}
+
+static int open_node(server *s, fc_kv_diagnostic *diagnostic)
+{
+    static const cluster_mode mode = {.receive = receive};
+    return kvs_cluster_open(s, &mode, diagnostic);
+}
+
+static void transfer_leaderships(server *s) { fc_raft_host_transfer_all(raft_host(s)); }
+
+static void tick(server *s)
+{
+    kvs_cluster_tick(s);
+    if (s->stats.error || s->draining_ms)
+        transfer_leaderships(s);
+}
+
+/* A client counts as active for one election timeout after its last command, because a leadership transfer can delay
+ * the redirect for that long. */
+static bool has_been_redirected(const client *c)
+{
+    if (fc_loop_now_ms(c->s->loop) < c->info.last_input_ms + c->s->settings.election_ms)
+        return false;
+    return c->blocked || (!c->pending && !c->in.len);
+}
+
+static bool is_drained(const server *s) { return kvs_cluster_is_drained(s, has_been_redirected); }
+
+static int stop(server *s)
+{
+    int error = kvs_cluster_stop(s);
+    int leaderless_error = kvs_leaderless_stop(s);
+    return error ? error : leaderless_error;
+}
+
+const topology kvs_sharded = {
+    .redis_mode = "cluster",
+    .cluster_enabled = true,
+    .tries_expensive_writes = true,
+    .queued_copies = QUEUED_COPIES,
+    .open = open_node,
+    .start = kvs_cluster_start,
+    .tick = tick,
+    .drain = transfer_leaderships,
+    .is_drained = is_drained,
+    .stop = stop,
+    .add_stats = kvs_cluster_add_stats,
+    .report_log = kvs_cluster_report_log,
+    .is_own_disk_full = kvs_cluster_is_own_disk_full,
+    .init_shard = kvs_replica_init_shard,
+    .locate_snapshot = kvs_replica_locate_snapshot,
+    .compact_log = kvs_replica_compact_log,
+    .slot_of_key = kvs_slot_of_key,
+    .slot_of_request = kvs_slot_of_batch,
+    .shard_of_slot = kvs_shard_of_slot,
+    .exec_mode = choose_mode,
+    .redirect_error = redirect_error,
+    .select_error = kvs_find_select_error,
+    .intercept = intercept,
+    .has_intercepted_key = kvs_has_leaderless_key,
+    .run_keyed = run_keyed,
+    .run_server_command = kvs_run_server_command,
+    .finish_part = kvs_cross_shard_part_done,
+    .rejection = rejection,
+    .submit = kvs_shard_submit,
+    .start_scripts = kvs_shard_start_scripts,
+    .script_command_error = script_command_error,
+    .median_clock_base = kvs_median_clock_base,
+    .publish = kvs_peers_send_publish,
+};

@@ -8,6 +8,8 @@
 #include "fc/base/event.h"
 #include "kv/core/data_dir.h"
 #include "kv/core/server.h"
+#include "kv/topology/node_files.h"
+#include "standalone.h"
 
 _Static_assert((int)PROPOSE_URGENT == (int)FC_WAL_URGENT && (int)PROPOSE_UNFLUSHED == (int)FC_WAL_LAZY,
                "PROPOSE_* flags must equal the corresponding FC_WAL_* flags");
@@ -22,20 +24,6 @@ typedef struct wal_log {
      * write-ahead log will send no notification for it. */
     fc_task later;
 } wal_log;
-
-static uint32_t part_bytes(const server *s) { return (uint32_t)(s->settings.segment_bytes / 32); }
-
-fc_wal_options kvs_wal_options(const server *s, fc_wal_report *recovery)
-{
-    fc_wal_options options = FC_WAL_OPTIONS;
-    options.segment_bytes = s->settings.segment_bytes;
-    options.record_bytes_max = part_bytes(s);
-    options.buffer_bytes_max = (uint32_t)(options.segment_bytes / 4);
-    options.linger_ms = s->settings.linger_ms;
-    options.must_exist = kvs_data_dir_has(s->disk, "node");
-    options.recovery = recovery;
-    return options;
-}
 
 static void fail_log(shard *sh, int error)
 {
@@ -80,7 +68,7 @@ static void request_commit(kv_log *log, uint64_t position)
 static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *position)
 {
     wal_log *l = FC_CONTAINER_OF(log, wal_log, log);
-    size_t at = 0, max = part_bytes(l->sh->s);
+    size_t at = 0, max = kvs_wal_part_bytes(l->sh->s);
     if (entry.n > max && !fc_wal_has_space(l->wal, entry.n))
         return -ENOSPC;
     do { /* If a later part fails, replay drops the earlier ones. */
@@ -96,13 +84,6 @@ static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *positi
     if (!(flags & PROPOSE_UNFLUSHED))
         request_commit(log, *position);
     return 0;
-}
-
-static void compact(kv_log *log, uint64_t position)
-{
-    fc_wal_truncate_before(FC_CONTAINER_OF(log, wal_log, log)->wal, position);
-    fc_event_log(FC_EVENT_INFO, FC_EVENT_NO_GROUP,
-                 "compacted the write-ahead log after a snapshot (up to position %llu)", (unsigned long long)position);
 }
 
 static int finish(kv_log *log)
@@ -125,7 +106,7 @@ static void free_log(kv_log *log)
 }
 
 static const kv_log_ops ops = {
-    .propose = propose, .request_commit = request_commit, .compact = compact, .finish = finish, .free = free_log};
+    .propose = propose, .request_commit = request_commit, .finish = finish, .free = free_log};
 
 kv_log *kvs_standalone_log_new(shard *sh, fc_wal *wal)
 {

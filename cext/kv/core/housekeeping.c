@@ -1,0 +1,43 @@
+/* The periodic work of the server. */
+#include "housekeeping.h"
+#include "snapshot.h"
+
+#define OUT_RETAINED_BYTES (1u << 20)
+
+/* Returns a counter's increase per second since the previous housekeeping run, whose value is in *before. */
+static uint64_t sample_rate(uint64_t count, uint64_t *before)
+{
+    uint64_t increase = count - *before;
+    *before = count;
+    return increase * 1000 / HOUSEKEEPING_MS;
+}
+
+void kvs_on_housekeeping(fc_timer *timer, void *ctx)
+{
+    fc_loop *loop = ctx;
+    server *s = FC_CONTAINER_OF(timer, server, housekeeping);
+    kvs_clock_tick(s);
+    RUN_HOOK(tick, s);
+    kvs_update_active_features(s);
+    FOR_SHARDS (s, sh) {
+        kvs_shard_log_time(sh);
+        fc_keyspace_set_access_time(sh->keyspace, kvs_clock_ms(s));
+        if (s->draining_ms && shard_is_busy(sh)) /* Scripts may have waited in vain for the next leader. */
+            fc_loop_later(loop, &sh->propose);
+    }
+    kvs_eviction_configure(s);
+    kvs_reclaim_step(s);
+    if (s->topology->tick)
+        s->topology->tick(s);
+    kvs_clients_release_held(s);
+    s->rates.commands_per_second = sample_rate(s->stats.commands, &s->rates.commands_before);
+    s->rates.bytes_in_per_second = sample_rate(s->stats.bytes_in, &s->rates.bytes_in_before);
+    s->rates.bytes_out_per_second = sample_rate(s->stats.bytes_out, &s->rates.bytes_out_before);
+    if (s->out.capacity > OUT_RETAINED_BYTES)
+        fc_resp_out_free(&s->out);
+    kvs_snapshot_start_next(s);
+    /* A node without clients has no urgent work, unless its topology has. */
+    s->is_dozing = !s->topology->tick && !s->connections.first && !s->rates.commands_per_second && !s->snapshots.writer;
+    uint64_t delay_ms = s->is_dozing ? fc_ms_until_full_second() : HOUSEKEEPING_MS;
+    fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + delay_ms);
+}

@@ -1,0 +1,46 @@
+/* Decides when each shard writes a snapshot. */
+#include <errno.h>
+
+#include "server.h"
+#include "snapshot.h"
+
+/* On a full disk, the pause between snapshots is this long, plus the time to write the last one at this rate. */
+#define FULL_DISK_PAUSE_MS 1000u
+#define FULL_DISK_BYTES_PER_MS 10000u
+
+static bool is_snapshot_due(const shard *sh, bool disk_full)
+{
+    const server *s = sh->s;
+    uint64_t since = sh->applied_bytes - sh->applied_bytes_at_snapshot;
+    bool logs_messages = s->topology->logs_broadcasts && !sh->is_metadata; /* They fill the log without a write. */
+    if (sh->applied == sh->snapshot.applied && !logs_messages)
+        return false;
+    if (!sh->log)
+        return fc_loop_now_ms(s->loop) >= s->snapshots.last_ms + s->settings.snapshot_interval_ms;
+    /* Only a snapshot lets the log release its space, and a log on a full disk cannot grow to the usual threshold. */
+    if (disk_full && since &&
+        fc_loop_now_ms(s->loop) >=
+            s->snapshots.last_ms + FULL_DISK_PAUSE_MS + sh->snapshot.bytes / FULL_DISK_BYTES_PER_MS)
+        return true;
+    return since >= s->settings.snapshot_log_bytes / s->shards_end && since >= sh->snapshot.bytes;
+}
+
+/* Starts the next snapshot that is due. Only one runs at a time, because each needs a thread and event loop time. */
+void kvs_snapshot_start_next(server *s)
+{
+    if (fc_monotonic_ns() / FC_NS_PER_MS < s->snapshots.retry_ms)
+        return;
+    fc_wal_report log;
+    fc_kvserver_log_report(s, &log);
+    for (uint32_t i = 0; i < s->shards_end && !s->snapshots.writer; i++) {
+        shard *sh = s->shards[s->snapshots.next_shard++ % s->shards_end];
+        if (!sh || !shard_is_open(sh) || sh->error == -EILSEQ ||
+            !(sh->snapshot_requested || is_snapshot_due(sh, log.full)))
+            continue;
+        sh->snapshot_requested = !shard_is_committed(sh);
+        if (sh->snapshot_requested)
+            sh->log->ops->request_commit(sh->log, sh->speculative);
+        else
+            kvs_snapshot_start(sh);
+    }
+}

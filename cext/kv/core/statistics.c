@@ -1,0 +1,53 @@
+/* The statistics of the whole server. */
+#include "statistics.h"
+
+const char *fc_kvserver_node_id(const fc_kvserver *s) { return s->node; }
+
+fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
+{
+    fc_kv_stats stats = s->stats;
+    FOR_SHARDS (s, sh) {
+        fc_keyspace_stats one = sh->is_metadata ? (fc_keyspace_stats){0} : fc_keyspace_stats_of(sh->keyspace);
+        fc_keyspace_stats *all = &stats.keyspace;
+        *all = (fc_keyspace_stats){.keys = all->keys + one.keys,
+                                   .expires = all->expires + one.expires,
+                                   .bytes = all->bytes + one.bytes,
+                                   .logical_bytes = all->logical_bytes + one.logical_bytes,
+                                   .hits = all->hits + one.hits,
+                                   .misses = all->misses + one.misses,
+                                   .expired = all->expired + one.expired,
+                                   .evicted = all->evicted + one.evicted};
+        stats.log_bytes += sh->applied_bytes - sh->applied_bytes_at_snapshot;
+        stats.snapshot_bytes += sh->snapshot.bytes;
+    }
+    stats.ready = true;
+    stats.users_unconfirmed = s->users_unconfirmed;
+    stats.memory_max = s->settings.memory_bytes;
+    stats.evicts = kvs_can_evict(s);
+    stats.waiting = s->batches.waiting_bytes;
+    fc_wal_report log;
+    fc_kvserver_log_report(s, &log);
+    stats.syncs = log.syncs;
+    stats.sync_ns = log.sync_ns_total;
+    /* Do not report a recovery while the server still rejects writes because of this node's disk. */
+    stats.full = log.full || (s->stats.full && is_disk_full(s));
+    if (s->topology->add_stats)
+        s->topology->add_stats(s, &stats);
+    RUN_HOOK(add_stats, s, &stats);
+    return stats;
+}
+
+void fc_kvserver_log_report(const fc_kvserver *s, fc_wal_report *out)
+{
+    *out = (fc_wal_report){.syncs = 0};
+    s->topology->report_log(s, out);
+}
+
+void kvs_reset_stats(server *s)
+{
+    fc_kv_stats *n = &s->stats;
+    n->connections = n->refused = n->too_slow = n->timed_out = n->commands = n->errors = n->bytes_in = n->bytes_out = 0;
+    s->rates.commands_before = s->rates.bytes_in_before = s->rates.bytes_out_before = 0;
+    s->keyspace_at_reset = fc_kvserver_stats(s).keyspace;
+    kvs_counts_clear(&s->counts);
+}

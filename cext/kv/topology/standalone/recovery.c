@@ -1,0 +1,82 @@
+/* Recovers a standalone node at startup, from its snapshot and the log entries that follow it. */
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "kv/core/data_dir.h"
+#include "kv/core/snapshot.h"
+#include "kv/topology/node_files.h"
+#include "standalone.h"
+
+static int open_wal(server *s, fc_wal_report *recovery, fc_kv_diagnostic *diagnostic)
+{
+    fc_wal_options options = kvs_wal_options(s, recovery);
+    options.ballast = s->settings.write != FC_KV_MEMORY;
+    int error = fc_wal_open(s->disk, &options, &standalone_of(s)->wal);
+    kvs_data_dir_report_log(error, recovery, diagnostic);
+    return error;
+}
+
+static int replay_record(server *s, fc_grow *parts, fc_wal_record record)
+{
+    if (record.type > KV_RECORD + FC_PART_FLAGS)
+        return -EILSEQ;
+    int complete = fc_part_join(parts, record.type - KV_RECORD, &record.payload);
+    if (complete <= 0)
+        return complete ? -ENOMEM : 0;
+    int error = kvs_shard_replay(only_shard(s), record.pos, 0, record.payload);
+    fc_grow_reset(parts, 0);
+    return error ? -EILSEQ : 0;
+}
+
+/* Replays the log entries after the snapshot at `position`. */
+static int replay(server *s, uint64_t position, fc_kv_diagnostic *diagnostic)
+{
+    fc_wal_reader *reader = NULL;
+    fc_wal_record record = {.pos = position};
+    fc_wal_report r;
+    fc_wal_get_report(standalone_of(s)->wal, &r);
+    if (position > r.end || position < r.first) {
+        snprintf(diagnostic->text, sizeof diagnostic->text,
+                 "the write-ahead log does not continue from the last snapshot, so a file is missing; " REPAIR_ADVICE);
+        return -EILSEQ;
+    }
+    fc_grow parts = {.max = SIZE_MAX};
+    int error = fc_wal_reader_open(standalone_of(s)->wal, position, &reader);
+    while (!error && (error = fc_wal_reader_next(reader, &record)) == 1)
+        error = replay_record(s, &parts, record);
+    free(parts.p);
+    if (error)
+        snprintf(diagnostic->text, sizeof diagnostic->text, "cannot apply the log entry at position %llu: %s",
+                 (unsigned long long)record.pos,
+                 error == -EILSEQ ? "it is malformed or has an unknown command" : fc_wal_strerror(error));
+    if (reader)
+        fc_wal_reader_close(reader);
+    only_shard(s)->committed = only_shard(s)->last_proposed = r.end;
+    return error;
+}
+
+/* Adopts a snapshot that was copied into a new data directory from another node. Its log position refers to that node's
+ * log, so it is saved again with this node's position. */
+static int adopt_snapshot(server *s)
+{
+    only_shard(s)->committed = only_shard(s)->last_proposed = fc_wal_end(standalone_of(s)->wal);
+    return kvs_snapshot_save_blocking(only_shard(s));
+}
+
+int kvs_standalone_open(server *s, fc_kv_diagnostic *diagnostic)
+{
+    fc_wal_report log = {0};
+    int error = open_wal(s, &log, diagnostic);
+    if (error)
+        return error;
+    int node_error = kvs_node_file_read(s, diagnostic);
+    if (node_error && node_error != -ENOENT)
+        return node_error;
+    error = kvs_shard_get_or_create(s, 0) ? kvs_snapshot_load_all(s, false, diagnostic) : -ENOMEM;
+    if (error)
+        return error;
+    bool restored = node_error == -ENOENT && only_shard(s)->snapshot.bytes > 0 && log.records == 0;
+    error = restored ? adopt_snapshot(s) : replay(s, only_shard(s)->snapshot.position, diagnostic);
+    return error || !node_error ? error : kvs_node_file_create(s);
+}
