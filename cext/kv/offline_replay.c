@@ -6,6 +6,7 @@
 #include "fc/base/crc32c.h"
 #include "fc/kv/kv_replay.h"
 #include "kv/assembly.h"
+#include "kv/core/apply.h"
 #include "kv/core/snapshot.h"
 
 #define REPLY_BYTES_MAX (256u << 20)

@@ -6,6 +6,7 @@
 #include "kv/core/client_info.h"
 #include "kv/core/pause.h"
 #include "kv/core/reply.h"
+#include "kv/core/subcommands.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/blocking.h"
 #include "kv/features/tracking.h"

@@ -6,6 +6,7 @@
 
 #include "kv/admin/config/parameter.h"
 #include "kv/commands/rows.h"
+#include "kv/core/clock.h"
 #include "kv/core/info_buffer.h"
 #include "kv/core/reply.h"
 #include "kv/features/latency.h"

@@ -2,12 +2,32 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "apply.h"
+#include "broadcast.h"
 #include "capacity.h"
-#include "dispatch.h"
+#include "client_output.h"
+#include "clock.h"
+#include "expiry.h"
 #include "fc/base/event.h"
 #include "prefetch.h"
 #include "reply.h"
+#include "subcommands.h"
 #include "timing.h"
+
+int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call)
+{
+    server *s = sh->s;
+    if (FC_UNLIKELY(is_wrapper(command))) {
+        s->idempotency->run(sh, args, argc, call);
+        return 0;
+    }
+    if (FC_UNLIKELY(command == &kvs_change_command)) {
+        fc_command change = kvs_change_command;
+        change.run = s->configuration->apply_change;
+        return fc_keyspace_run(sh->keyspace, &change, args, argc, call, &s->out);
+    }
+    return fc_keyspace_run(sh->keyspace, command, args, argc, call, &s->out);
+}
 
 static fc_call call_at(shard *sh, const batch *b, const item *it)
 {
@@ -369,4 +389,15 @@ int kvs_batch_replay(shard *sh, fc_slice entry)
         return error;
     sh->applied_bytes += entry.n;
     return 0;
+}
+
+int kvs_shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry)
+{
+    volatile fc_kv_entry_id *progress = sh->s->settings.progress;
+    if (progress)
+        *progress = (fc_kv_entry_id){sh->number, position, term};
+    int error = kvs_batch_replay(sh, entry);
+    if (progress)
+        *progress = (fc_kv_entry_id){0};
+    return error;
 }

@@ -20,8 +20,9 @@
 #include <string.h>
 
 #include "batch.h"
+#include "broadcast.h"
 #include "capacity.h"
-#include "dispatch.h"
+#include "clock.h"
 #include "fc/base/array.h"
 #include "fc/base/event.h"
 #include "fc/base/slice.h"
@@ -30,6 +31,18 @@
 #define RETAINED_ITEMS 8192u
 #define MANY_KEYS 16
 #define SPARES_MAX 64u
+
+fc_slice *kvs_reserve_args(server *s, uint32_t argc)
+{
+    if (FC_UNLIKELY(argc > s->args_max)) {
+        fc_slice *grown = realloc(s->args, argc * sizeof *grown);
+        if (!grown)
+            return NULL;
+        s->args = grown;
+        s->args_max = argc;
+    }
+    return s->args;
+}
 
 bool kvs_args_pack(fc_grow *to, uint8_t db, const fc_slice *args, uint32_t argc)
 {

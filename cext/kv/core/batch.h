@@ -175,6 +175,8 @@ script_result kvs_batch_result(const batch *b, const item *it);
 bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc);
 /* Appends a retry of a blocked command, whose arguments were encoded by kvs_args_pack. */
 bool kvs_batch_add_retry(batch *b, client *c, const fc_command *command, fc_slice encoded);
+/* Returns server.args with capacity for `argc` arguments, or NULL if memory is exhausted. */
+fc_slice *kvs_reserve_args(server *s, uint32_t argc);
 /* Appends arguments in the log entry format. Returns false if memory is exhausted. */
 bool kvs_args_pack(fc_grow *to, uint8_t db, const fc_slice *args, uint32_t argc);
 /* Decodes the arguments at *p into server.args and advances *p. Returns NULL if they are malformed or memory is
@@ -200,21 +202,6 @@ static inline uint64_t batch_seed(const batch *b) { return fc_get64(b->entry.p +
 static inline size_t batch_bytes(const batch *b) { return b->entry.len + b->unlogged.len; }
 /* Decodes the arguments of an item into server.args. */
 fc_slice *kvs_batch_args(server *s, const batch *b, const item *it, uint32_t *argc);
-
-/* --- apply.c ------------------------------------------------------------------------------------------------------ */
-
-/* Executes a batch and replies to its clients. */
-void kvs_batch_run(shard *sh, batch *b);
-/* Executes a batch that consists of one transaction of the current client. The reply is left in server.out. */
-void kvs_batch_run_transaction(shard *sh, const batch *b);
-/* Returns whether the watched keys encoded at *p still have their recorded versions. Advances *p, or sets it to NULL if
- * the data is malformed. */
-bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t now_ms);
-/* Applies a log entry for which no local client is waiting. Returns 0, or -1 if it is malformed. */
-int kvs_batch_replay(shard *sh, fc_slice entry);
-/* Fails all keyspace commands of a batch with `reason`; server commands still run. A NULL `reason` means that nothing
- * was logged, so the clients are redirected to another node. */
-void kvs_batch_reject(shard *sh, batch *b, const char *reason);
 
 #define KV_DISK_FULL "MISCONF The disk is full: only reads and commands that free space are accepted"
 #define KV_READ_ONLY \

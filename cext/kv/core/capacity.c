@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "capacity.h"
+#include "eviction.h"
 
 #define RATIO_PRIOR 65536.0 /* Keeps the ratio of logical size to memory use near 1 while there are few keys. */
 #define SHARE_SHIFT_MAX 7u

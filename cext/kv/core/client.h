@@ -173,32 +173,10 @@ static inline uint32_t subscription_count(const client *c)
 
 /* Returns a client that has neither a connection nor a user, or NULL if memory is exhausted. */
 client *kvs_client_new(server *s);
-/* Returns whether a client may connect. Unauthenticated ones share the connections that the others leave. */
-bool kvs_client_admits(server *s, fc_addr peer, bool tls);
-/* Creates a client for an accepted socket, with TLS unless `securer` is NULL. Returns 0 or -errno. On failure, the
- * caller still owns `fd`. */
-int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer);
 /* Creates an internal client, without a connection, for one command. Returns NULL if memory is exhausted. */
 client *kvs_client_for_call(server *s, fc_kv_call *call);
 /* Returns the connected client with this ID, or NULL. */
 client *kvs_client_find(const server *s, uint64_t id);
-/* Sends the bytes of server.out from offset `begin` to the client, and removes them from that buffer. */
-void kvs_client_deliver(client *c, size_t begin);
-/* Sends queued output. Returns false if the client was closed. */
-bool kvs_client_flush(client *c);
-/* Releases the client's reference to the last buffer of its output queue. */
-void kvs_client_drop_tail(client *c);
-/* Sends out-of-band data, such as a Pub/Sub message, after the replies that have been produced so far. CLIENT REPLY
- * does not affect it. Never closes the client at once, so the caller may be iterating over a registry. */
-void kvs_client_push(client *c, const char *p, size_t n);
-/* Appends the waiting pushes to `out`, unless earlier replies are still held back. */
-static inline void client_release_pushes(client *c, fc_resp_out *out)
-{
-    if (FC_LIKELY(!c->replies.pushes.len) || c->replies.reorder_data_count)
-        return;
-    fc_resp_put_raw(out, c->replies.pushes.p, c->replies.pushes.len);
-    fc_grow_reset(&c->replies.pushes, 0);
-}
 void kvs_client_hold(client *c, uint8_t reason);
 /* Pauses the client for a HELD_* reason. Returns false, which tells the dispatcher to run the request again later. */
 static inline bool defer_request(client *c, uint8_t reason)
@@ -211,19 +189,16 @@ void kvs_client_release(client *c, uint8_t reason);
 void kvs_clients_release_held(server *s);
 /* Resumes all clients that are waiting to retry a request (HELD_RETRY), however many writes are pending. */
 void kvs_clients_release_all_held(server *s);
-/* Finalizes the reply at offset `from` of server.out: replaces it with an error if it exceeded the output buffer limit,
- * and drops it if CLIENT REPLY has disabled replies. */
-void kvs_client_finish_reply(client *c, size_t from);
-/* Keeps replies in request order, although shards commit independently. If the reply at offset `from` of server.out is
- * not the next one, it is buffered until its predecessors are complete. */
-void kvs_client_order_reply(client *c, uint32_t seq, size_t from);
-/* Holds back the reply at offset `from` of server.out until the pending commands have been replied to. */
-void kvs_client_delay_reply(client *c, size_t from);
 /* Records that `count` pending commands have been replied to. May free the client if it has disconnected and has no
  * pending commands left. */
 void kvs_client_complete_pending(client *c, uint32_t count);
+/* Closes the connection now, without sending its queued output. */
 void kvs_client_close(client *c);
+/* Frees a closed client, unless a batch or a loop task still refers to it. */
+void kvs_client_free_if_unused(client *c);
 /* Sets the request limits and the login deadline according to whether the client is authenticated. */
 void kvs_client_update_limits(client *c);
 /* Closes the connection once its queued output has been sent. */
 void kvs_client_close_after_reply(client *c);
+/* Releases the client's reference to the last buffer of its output queue. */
+void kvs_client_drop_tail(client *c);

@@ -3,15 +3,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "client_output.h"
 #include "fc/base/event.h"
 #include "reply.h"
-
-void kvs_client_drop_tail(client *c)
-{
-    if (c->replies.tail)
-        fc_buf_unref(c->replies.tail);
-    c->replies.tail = NULL;
-}
 
 /* Appends bytes to the output queue. Consecutive replies share a buffer. */
 static int queue_output(client *c, const char *p, size_t n)

@@ -6,6 +6,8 @@
 #include "fc/base/slice.h"
 #include "fc/kv/args.h"
 
+#define SPECS_MAX 512u
+
 /* A command that the server implements instead of the keyspace. `run` appends its reply, if any, to server.out. */
 typedef struct server_command {
     fc_command c;
@@ -81,8 +83,6 @@ static inline bool has_arity(const fc_command *c, uint32_t argc)
 {
     return c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity;
 }
-/* Returns whether the request names an unknown subcommand, or gives a subcommand the wrong number of arguments. */
-bool kvs_has_invalid_subcommand(const fc_slice *args, uint32_t argc);
 /* Fills `to` with all commands, keyspace commands first, and returns their number. */
 uint32_t kvs_list_commands(const fc_command **to, uint32_t capacity);
 static inline const server_command *as_server_command(const fc_command *c)
@@ -95,8 +95,6 @@ static inline bool is_batchable(const server_command *handler, const fc_slice *a
 {
     return (handler->flags & CMD_BATCHABLE) && (!handler->is_batchable || handler->is_batchable(args));
 }
-void kvs_reply_unknown(fc_resp_out *out, const fc_slice *args, uint32_t argc);
-bool kvs_is_help(const server_command *handler, const fc_slice *args, uint32_t argc);
 
 #define REDACTED ((fc_slice){"(redacted)", 10})
 /* Returns whether args[i] may be a password, which MONITOR and SLOWLOG must not show. */

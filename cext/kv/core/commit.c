@@ -1,7 +1,11 @@
 /* Completes a shard's batches: executes those that are committed, and retries or rejects the others. */
 #include <errno.h>
 
+#include "apply.h"
+#include "commit.h"
 #include "fc/base/event.h"
+#include "read_queue.h"
+#include "refusal.h"
 #include "write_queue.h"
 
 /* Returns whether batch `b` may run now that the log is committed up to `position`. A read-only batch needs proof that

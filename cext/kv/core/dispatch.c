@@ -3,13 +3,20 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "apply.h"
+#include "broadcast.h"
 #include "capacity.h"
+#include "client_output.h"
 #include "dispatch.h"
+#include "eviction.h"
+#include "expiry.h"
 #include "fc/base/slice.h"
 #include "pause.h"
+#include "propose.h"
 #include "reply.h"
 #include "routing.h"
 #include "spec.h"
+#include "subcommands.h"
 #include "timing.h"
 
 /* --- admission ---------------------------------------------------------------------------------------------------- */
@@ -53,18 +60,6 @@ check_admission(client *c, const fc_command *command, uint16_t server_flags, fc_
 
 /* --- execution ---------------------------------------------------------------------------------------------------- */
 
-fc_slice *kvs_reserve_args(server *s, uint32_t argc)
-{
-    if (FC_UNLIKELY(argc > s->args_max)) {
-        fc_slice *grown = realloc(s->args, argc * sizeof *grown);
-        if (!grown)
-            return NULL;
-        s->args = grown;
-        s->args_max = argc;
-    }
-    return s->args;
-}
-
 /* Returns whether a command could overtake one of the client's pending commands. */
 static bool would_overtake(const client *c, bool is_read, bool may_publish)
 {
@@ -104,21 +99,6 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
         RUN_REQUEST_HOOK(s, after_enqueue, s, c->db, command, args, argc);
     }
     return true;
-}
-
-int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call)
-{
-    server *s = sh->s;
-    if (FC_UNLIKELY(is_wrapper(command))) {
-        s->idempotency->run(sh, args, argc, call);
-        return 0;
-    }
-    if (FC_UNLIKELY(command == &kvs_change_command)) {
-        fc_command change = kvs_change_command;
-        change.run = s->configuration->apply_change;
-        return fc_keyspace_run(sh->keyspace, &change, args, argc, call, &s->out);
-    }
-    return fc_keyspace_run(sh->keyspace, command, args, argc, call, &s->out);
 }
 
 static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)

@@ -3,23 +3,6 @@
 
 #include "server.h"
 
-/* Returns whether every node executes the server command, by replaying it from the log. */
-static inline bool is_broadcast(const server *s, const server_command *handler)
-{
-    return s->topology->logs_broadcasts && (handler->flags & CMD_BROADCAST);
-}
-/* Returns whether the command is a PUBLISH or SPUBLISH that may go through the log. SCRIPT runs like a script instead.
- */
-static inline bool is_loggable_publish(const server *s, const fc_command *c)
-{
-    return !c->run && is_broadcast(s, as_server_command(c)) && !(c->flags & FC_COMMAND_SCRIPT);
-}
-/* Returns whether a command goes into the log. A message does only as part of a transaction, or to keep its order. */
-static inline bool is_logged_for(const client *c, const fc_command *command)
-{
-    return is_logged(command) ||
-           (is_loggable_publish(c->s, command) && (c->multi.commands || c->pipeline.logs_messages));
-}
 /* Returns whether some part of the server implements the request. `command` is its result of kvs_command_find. */
 bool kvs_is_known_request(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Replies with the error `reason` or, if it is NULL, with that for an unknown command or a wrong number of arguments.
@@ -30,20 +13,12 @@ bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, c
                       fc_slice *args, uint32_t argc);
 /* Runs a server command in order with the client's pending commands. Returns false if it must wait. */
 bool kvs_run_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc);
-/* Runs a server command now. Replies to HELP itself, and to a subcommand that is unknown or has the wrong arity. */
-void kvs_run_handler(client *c, const server_command *handler, const fc_slice *args, uint32_t argc);
 /* Handles the request that was parsed last. Returns false if it must wait, in which case it is not consumed. */
 bool kvs_handle_request(client *c);
 /* Adds a command to the shard's open batch, or replies with an OOM error. Returns false if the command must be retried
  * because too much work is pending. */
 bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_kind kind, const fc_slice *args,
                          uint32_t argc, fc_kv_write write);
-/* Returns server.args with capacity for `argc` arguments, or NULL if memory is exhausted. */
-fc_slice *kvs_reserve_args(server *s, uint32_t argc);
-
-/* Runs a command as fc_keyspace_run does, but also supports wrappers. Appends
- * the reply to server.out. */
-int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call);
 
 /* Calls `each` for the keys of a command, unless it is a write. If memory is exhausted, closes the client instead,
  * because it would keep a stale value in its cache. */

@@ -7,6 +7,8 @@
  * memory use more than a sixteenth above the limit. After the limit is lowered, that margin applies to the current use,
  * so that clients continue while the excess is evicted in the background. */
 #include "eviction.h"
+#include "expiry.h"
+#include "reclaim.h"
 #include "server.h"
 
 #define MARGIN_MIN (32u << 10)

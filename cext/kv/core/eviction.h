@@ -1,24 +1,7 @@
 /* Keeps the keys within the memory limit (maxmemory), by rejecting writes or by evicting keys. */
 #pragma once
 
-#include "batch.h"
-
-/* The expected effect on memory use of the log entries up to `position` that no earlier record covers. */
-typedef struct memory_change {
-    uint64_t position, added, freed;
-} memory_change;
-
-typedef struct shard_eviction {
-    memory_change changes[64]; /* Entries that are proposed but not applied yet, oldest first. */
-    uint32_t count;
-    bool exhausted; /* The last search found no key to evict. */
-} shard_eviction;
-
-typedef struct node_eviction {
-    uint64_t used;   /* Memory used by all shards at the last measurement. */
-    uint64_t floor;  /* The lowest memory use since the limit or the policy last changed. */
-    uint64_t credit; /* Bytes of requests that may be admitted without another measurement. */
-} node_eviction;
+#include "server.h"
 
 typedef enum memory_verdict { MEMORY_AVAILABLE, MEMORY_WAIT, MEMORY_FULL } memory_verdict;
 

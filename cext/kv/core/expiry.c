@@ -8,6 +8,8 @@
  * it could reappear after a restart, or under a leader with a slower clock. A read of an overdue key therefore waits
  * for a new entry, much as Redis logs a DEL. Followers hide overdue keys by their own clocks, like Redis replicas,
  * except in replicated mode, where they request a new entry like the leader. */
+#include "expiry.h"
+#include "clock.h"
 #include "server.h"
 
 /* Minimum interval between log entries that hold only a timestamp, which are written to expire keys. It does not apply
@@ -71,19 +73,15 @@ bool kvs_has_overdue_key(shard *sh, uint8_t db, const fc_command *command, const
     return n == (int)KEYS_MAX;
 }
 
-void kvs_shard_log_time(shard *sh)
+bool kvs_shard_must_log_time(shard *sh)
 {
-    uint64_t now_ms = kvs_clock_ms(sh->s);
     if (!logs_time(sh) || !sh->is_leader) {
-        kvs_shard_read_time(sh);
-        return;
+        kvs_shard_read_time(sh); /* This advances the time of a shard without a log. */
+        return false;
     }
-    bool rewinds = now_ms + LOG_TIME_MS < sh->written_ms;
-    bool notifies = sh->s->publishes_expiry;
-    bool expires = (notifies || now_ms >= sh->written_ms + LOG_TIME_MS) && kvs_shard_may_have_overdue_keys(sh);
-    batch *b = (rewinds || expires) && !shard_is_busy(sh) ? kvs_shard_open_batch(sh) : NULL;
-    if (b && kvs_batch_begin_entry(sh->s, b)) {
-        b->write = FC_KV_FLUSHED;
-        fc_loop_later(sh->s->loop, &sh->propose);
-    }
+    uint64_t now_ms = kvs_clock_ms(sh->s);
+    if (now_ms + LOG_TIME_MS < sh->written_ms)
+        return true;
+    bool is_due = sh->s->publishes_expiry || now_ms >= sh->written_ms + LOG_TIME_MS;
+    return is_due && kvs_shard_may_have_overdue_keys(sh);
 }

@@ -1,5 +1,10 @@
 /* The periodic work of the server. */
 #include "housekeeping.h"
+#include "clock.h"
+#include "eviction.h"
+#include "expiry.h"
+#include "propose.h"
+#include "reclaim.h"
 #include "snapshot.h"
 
 #define OUT_RETAINED_BYTES (1u << 20)
@@ -12,6 +17,16 @@ static uint64_t sample_rate(uint64_t count, uint64_t *before)
     return increase * 1000 / HOUSEKEEPING_MS;
 }
 
+/* Proposes a log entry that has only a timestamp. If memory is exhausted, the next tick tries again. */
+static void log_time(shard *sh)
+{
+    batch *b = kvs_shard_open_batch(sh);
+    if (!b || !kvs_batch_begin_entry(sh->s, b))
+        return;
+    b->write = FC_KV_FLUSHED;
+    fc_loop_later(sh->s->loop, &sh->propose);
+}
+
 void kvs_on_housekeeping(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
@@ -20,7 +35,8 @@ void kvs_on_housekeeping(fc_timer *timer, void *ctx)
     RUN_HOOK(tick, s);
     kvs_update_active_features(s);
     FOR_SHARDS (s, sh) {
-        kvs_shard_log_time(sh);
+        if (kvs_shard_must_log_time(sh) && !shard_is_busy(sh))
+            log_time(sh);
         fc_keyspace_set_access_time(sh->keyspace, kvs_clock_ms(s));
         if (s->draining_ms && shard_is_busy(sh)) /* Scripts may have waited in vain for the next leader. */
             fc_loop_later(loop, &sh->propose);

@@ -1,6 +1,7 @@
 /* The sockets on which the server accepts clients. */
 #include <errno.h>
 
+#include "connection.h"
 #include "fc/net/accept.h"
 #include "server.h"
 

@@ -1,6 +1,12 @@
 /* Takes a shard's batches through their states (batch.h) and into the log. */
 #include <errno.h>
 
+#include "clock.h"
+#include "commit.h"
+#include "eviction.h"
+#include "propose.h"
+#include "read_queue.h"
+#include "refusal.h"
 #include "write_queue.h"
 
 batch *kvs_shard_open_batch(shard *sh)

@@ -1,6 +1,7 @@
 /* The queue of linearizable reads (read_queue.h). */
 #include <errno.h>
 
+#include "apply.h"
 #include "read_queue.h"
 #include "server.h"
 

@@ -5,11 +5,7 @@
  * own connection stays in that write's queue instead. */
 #pragma once
 
-#include "batch.h"
-
-typedef struct read_queue {
-    batch *first, *last;
-} read_queue;
+#include "server.h"
 
 /* Returns the batch that takes this loop iteration's reads, or NULL if memory is exhausted. */
 batch *kvs_reads_open_batch(shard *sh);

@@ -3,7 +3,9 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "eviction.h"
 #include "pause.h"
+#include "propose.h"
 #include "reclaim.h"
 
 #define STEP_NS FC_NS_PER_MS

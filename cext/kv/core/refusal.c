@@ -2,6 +2,8 @@
  * replaced with its error, and the rest of its batch continues. */
 #include <errno.h>
 
+#include "expiry.h"
+#include "refusal.h"
 #include "write_queue.h"
 
 #define FULL_MS 1000u /* How long writes that add data are rejected after ENOSPC. */

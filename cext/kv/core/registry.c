@@ -2,6 +2,8 @@
 #include <errno.h>
 #include <stdlib.h>
 
+#include "client_output.h"
+#include "clock.h"
 #include "fc/base/slice.h"
 #include "registry.h"
 #include "server.h"

@@ -12,8 +12,8 @@
 /* Returns whether `out` starts with an OOM error. */
 static inline bool is_oom_error(const fc_resp_out *out) { return out->n >= 4 && memcmp(out->p, "-OOM", 4) == 0; }
 void kvs_reply_error(fc_resp_out *out, const char *format, ...) __attribute__((format(printf, 2, 3)));
-/* Replies that the subcommand is unknown or has the wrong number of arguments. */
-void kvs_reply_subcommand_error(client *c, const fc_slice *args);
+/* Replies that the command is unknown. */
+void kvs_reply_unknown(fc_resp_out *out, const fc_slice *args, uint32_t argc);
 void kvs_reply_text(fc_resp_out *out, const char *text);
 static inline bool arg_is(fc_slice text, const char *word) { return fc_arg_is(text, word); }
 static inline bool arg_number(fc_slice text, int64_t *v) { return fc_arg_number(text, v); }

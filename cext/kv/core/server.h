@@ -16,13 +16,11 @@
 #include <time.h>
 
 #include "client.h"
-#include "clock.h"
 #include "command_stats.h"
 #include "fc/base/budget.h"
 #include "fc/base/crc16.h"
 #include "fc/base/hash.h"
 #include "feature.h"
-#include "reclaim.h"
 #include "registry.h"
 #include "roles.h"
 #include "shard.h"
@@ -87,6 +85,34 @@ typedef struct traffic_rates {
     uint64_t commands_before, commands_per_second;
     uint64_t bytes_in_before, bytes_in_per_second, bytes_out_before, bytes_out_per_second;
 } traffic_rates;
+
+/* See clock.c. */
+typedef struct node_clock {
+    uint64_t now_ms;  /* Cached result of kvs_clock_ms. */
+    uint64_t read_ns; /* Event loop time at which now_ms was cached. */
+    /* Offset from the monotonic clock to this node's wall-clock time, as of the last kvs_clock_tick; 0 if unknown. */
+    int64_t base_ms;
+    /* Median of all nodes' wall clocks minus the local monotonic clock; 0 if no peer has reported its clock. */
+    int64_t cluster_base_ms;
+    uint64_t jumped_ms; /* Event loop time of the last reported clock jump. */
+} node_clock;
+
+/* See reclaim.c. */
+typedef struct reclaimer {
+    fc_timer timer;
+    uint32_t next_shard;  /* The shard that the next step serves first. */
+    uint64_t peak;        /* The highest memory use since free pages were last returned. */
+    uint64_t trim_at_ns;  /* Monotonic time before which free pages are not returned again. */
+    void *blocks;         /* Free heap memory whose pages are being returned, as a linked list. */
+    uint64_t blocks_left; /* Number of further blocks that may be taken. */
+} reclaimer;
+
+/* See eviction.c. */
+typedef struct node_eviction {
+    uint64_t used;   /* Memory used by all shards at the last measurement. */
+    uint64_t floor;  /* The lowest memory use since the limit or the policy last changed. */
+    uint64_t credit; /* Bytes of requests that may be admitted without another measurement. */
+} node_eviction;
 
 /* See pause.h. */
 typedef struct pause_state {

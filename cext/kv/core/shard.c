@@ -5,6 +5,7 @@
 #include <sys/random.h>
 
 #include "fc/base/thread.h"
+#include "propose.h"
 #include "server.h"
 #include "shard.h"
 
@@ -145,15 +146,4 @@ bool kvs_shard_skips(const shard *sh, uint64_t index, uint64_t term)
         if (sh->skipped[i].position == index && sh->skipped[i].term == term)
             return true;
     return false;
-}
-
-int kvs_shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry)
-{
-    volatile fc_kv_entry_id *progress = sh->s->settings.progress;
-    if (progress)
-        *progress = (fc_kv_entry_id){sh->number, position, term};
-    int error = kvs_batch_replay(sh, entry);
-    if (progress)
-        *progress = (fc_kv_entry_id){0};
-    return error;
 }

@@ -5,13 +5,28 @@
 #pragma once
 
 #include "batch.h"
-#include "eviction.h"
 #include "fc/kv/kvserver.h"
 #include "fc/raft/raft_host.h"
 #include "fc/storage/wal.h"
 #include "kv/snapshot/format.h"
 #include "log.h"
-#include "read_queue.h"
+
+/* The expected effect on memory use of the log entries up to `position` that no earlier record covers. */
+typedef struct memory_change {
+    uint64_t position, added, freed;
+} memory_change;
+
+/* See eviction.c. */
+typedef struct shard_eviction {
+    memory_change changes[64]; /* Entries that are proposed but not applied yet, oldest first. */
+    uint32_t count;
+    bool exhausted; /* The last search found no key to evict. */
+} shard_eviction;
+
+/* See read_queue.h. */
+typedef struct read_queue {
+    batch *first, *last;
+} read_queue;
 
 struct shard {
     server *s;
@@ -73,51 +88,7 @@ void kvs_report_missed_key(void *owner, uint8_t db, fc_slice key);
 /* Replaces the shard's keyspace and frees the old one. */
 void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k);
 
-/* Returns the batch that takes this loop iteration's commands, or NULL if memory is exhausted. */
-batch *kvs_shard_open_batch(shard *sh);
-/* Returns the batch for a request of the client: the open batch, or that of the read queue. Returns NULL if memory is
- * exhausted. REQUIRES: `is_read`, if client.pipeline.only_reads is set. */
-batch *kvs_shard_batch_for(shard *sh, const client *c, bool is_read);
-/* Counts the request that was just added to `b` as pending, and has `b` submitted at the end of the loop iteration. */
-void kvs_shard_on_enqueued(shard *sh, batch *b, client *c);
-/* Proposes the waiting batches now. If the shard has no log, executes them. */
-void kvs_shard_propose(shard *sh);
-void kvs_shard_on_propose(fc_loop *loop, fc_task *task); /* The function of shard.propose. */
-/* Appends a batch's writes to the log. For a read-only batch, starts a Raft ReadIndex round instead, if the log needs
- * one. Returns 0 or the log's error code (see log.h). */
-int kvs_shard_submit(shard *sh, batch *b);
-/* Closes the oldest waiting batch, whose scripts are about to run, and returns it. */
-batch *kvs_shard_close_scripts(shard *sh);
-/* Runs the scripts of the oldest waiting batch on this node. */
-void kvs_shard_start_scripts(shard *sh);
-/* Proposes the eviction of keys if memory use exceeds the limit. See kvs_eviction_fill for `background`. */
-void kvs_shard_evict(shard *sh, bool background);
-/* Called when the scripts in the oldest queued batch have run. Replaces that batch's items before index `next_item`
- * with `output`, which holds the scripts' writes and replies, and proposes `output` to the log. */
-void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item);
-/* Like kvs_shard_scripts_done, for scripts that the leader has run. `output` must have its position. */
-void kvs_shard_add_results(shard *sh, batch *output, uint32_t next_item);
-/* Handles the log's refusal of the oldest waiting batch. Its requests that can still succeed remain queued. */
-void kvs_shard_on_refused(shard *sh, int error);
-/* Queues the batch of a follower. */
-void kvs_shard_add_forwarded(shard *sh, batch *b);
-/* Discards the queued batches of follower `origin`, or of all followers if it is 0. */
-void kvs_shard_drop_forwarded(shard *sh, uint64_t origin);
-/* Makes the proposed batches wait again, in their order, without the requests that must not be repeated. REQUIRES:
- * none of them can commit, and no script is running. */
-void kvs_shard_requeue(shard *sh);
-/* Rejects all commands that are not in the log yet, and cancels running scripts. See kvs_batch_reject for `reason`. */
-void kvs_shard_reject_waiting(shard *sh, const char *reason);
-/* Executes the batches that are committed up to `position`. */
-void kvs_shard_commit(shard *sh, uint64_t position);
-/* Executes the reads that were waiting for ReadIndex rounds up to `round`. */
-void kvs_shard_confirm_reads(shard *sh, uint64_t round);
-/* Fails all proposed batches with `reason`, because their outcome is unknown. */
-void kvs_shard_fail_proposed(shard *sh, const char *reason);
 bool kvs_shard_skips(const shard *sh, uint64_t index, uint64_t term);
-/* Applies a log entry. While it runs, the entry's ID is recorded in settings.progress, so that an entry that crashes
- * the server can be identified. */
-int kvs_shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry);
 /* Returns whether the shard has pending batches. */
 static inline bool shard_is_busy(const shard *sh)
 {

@@ -14,6 +14,7 @@
 #include <string.h>
 
 #include "data_dir.h"
+#include "expiry.h"
 #include "fc/base/crc32c.h"
 #include "fc/base/thread.h"
 #include "fc/storage/names.h"

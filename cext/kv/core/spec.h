@@ -6,8 +6,6 @@
 #include "fc/kv/keyspace.h"
 #include "kv/commands/permissions.h"
 
-#define SPECS_MAX 512u
-
 /* The names of the bits of fc_command.flags, fc_command.categories and fc_key_spec.flags. Each array ends with NULL. */
 extern const char *const kvs_spec_flag_names[], *const kvs_category_names[], *const kvs_key_flag_names[];
 

@@ -1,5 +1,6 @@
 /* The statistics of the whole server. */
 #include "statistics.h"
+#include "eviction.h"
 
 const char *fc_kvserver_node_id(const fc_kvserver *s) { return s->node; }
 

@@ -1,6 +1,7 @@
 /* The lists through which a shard's batches pass (shard.h), for propose.c, refusal.c and commit.c. */
 #pragma once
 
+#include "apply.h"
 #include "server.h"
 
 /* Returns the oldest batch of commands that has not been proposed to the log yet, or NULL. */
@@ -73,13 +74,3 @@ static inline batch *restore_scripts(server *s, batch *effects)
     kvs_batch_recycle(s, effects);
     return next;
 }
-
-/* --- refusal.c ---------------------------------------------------------------------------------------------------- */
-
-/* Records an error of the log, and returns the reply for the requests that it fails. */
-const char *kvs_note_log_error(server *s, int error);
-/* Fails the requests of a batch that the log has refused. Its reads remain. With `may_retry`, so do the writes that a
- * full disk still accepts, such as deletions. */
-void kvs_fail_refused(shard *sh, batch *b, int error, bool may_retry);
-/* Checks the requests again if the users have changed since they were admitted. */
-void kvs_check_permissions(shard *sh, batch *b);

@@ -10,10 +10,13 @@
 #include "blocking.h"
 #include "fc/base/event.h"
 #include "kv/commands/rows.h"
+#include "kv/core/client_output.h"
+#include "kv/core/clock.h"
+#include "kv/core/expiry.h"
 #include "kv/core/levels.h"
+#include "kv/core/propose.h"
 #include "kv/core/reply.h"
 #include "kv/core/routing.h"
-#include "kv/topology/cluster/routing.h"
 
 /* Maximum bytes of a blocked command's arguments. They are limited because every retry writes them to the log again. */
 #define ARGS_MAX 65536u

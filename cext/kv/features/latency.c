@@ -1,6 +1,7 @@
 #include <inttypes.h>
 
 #include "kv/commands/rows.h"
+#include "kv/core/clock.h"
 #include "kv/core/info_buffer.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"

@@ -6,7 +6,10 @@
 #include <unistd.h>
 
 #include "kv/commands/rows.h"
+#include "kv/core/eviction.h"
+#include "kv/core/reclaim.h"
 #include "kv/core/reply.h"
+#include "kv/core/subcommands.h"
 #include "memory.h"
 
 memory_usage kvs_memory_usage(server *s)

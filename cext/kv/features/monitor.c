@@ -5,6 +5,7 @@
 
 #include "kv/commands/rows.h"
 #include "kv/core/client_info.h"
+#include "kv/core/clock.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"

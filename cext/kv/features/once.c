@@ -7,10 +7,10 @@
 #include <string.h>
 
 #include "kv/commands/rows.h"
+#include "kv/core/apply.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/core/routing.h"
-#include "kv/topology/sharded/leaderless_keys.h"
 
 #define REPLY_MAX (64u << 20)
 #define ONCE_PREFIX "fastcore:once:"

@@ -4,7 +4,9 @@
 
 #include "fc/base/glob.h"
 #include "kv/commands/rows.h"
+#include "kv/core/client_output.h"
 #include "kv/core/reply.h"
+#include "kv/core/subcommands.h"
 
 /* --- subscribing -------------------------------------------------------------------------------------------------- */
 

@@ -3,7 +3,9 @@
 #include <string.h>
 
 #include "kv/commands/rows.h"
+#include "kv/core/clock.h"
 #include "kv/core/reply.h"
+#include "kv/core/subcommands.h"
 #include "slowlog.h"
 
 #define ARGS_MAX 32u /* As in Redis, an entry is truncated to 32 arguments of 128 bytes each. */

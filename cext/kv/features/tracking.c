@@ -1,5 +1,6 @@
 #include <stdlib.h>
 
+#include "kv/core/client_output.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "tracking.h"

@@ -3,13 +3,18 @@
  * entry. A missing key has no version that would show that it was created and deleted again, so the client's own node
  * looks out for its creation. */
 #include "kv/commands/rows.h"
+#include "kv/core/apply.h"
 #include "kv/core/capacity.h"
+#include "kv/core/clock.h"
 #include "kv/core/database.h"
+#include "kv/core/eviction.h"
+#include "kv/core/expiry.h"
 #include "kv/core/levels.h"
 #include "kv/core/pause.h"
+#include "kv/core/propose.h"
 #include "kv/core/reply.h"
 #include "kv/core/routing.h"
-#include "kv/topology/cluster/routing.h"
+#include "kv/core/subcommands.h"
 
 /* Returns the name of a key in the registry WATCHED_MISSING_KEYS, which is a secret hash stored in `name`. */
 static fc_slice registry_name(const server *s, uint8_t db, fc_slice key, char name[8])

@@ -8,6 +8,7 @@
 #include "kv/core/reply.h"
 #include "kv/core/routing.h"
 #include "kv/core/spec.h"
+#include "kv/core/subcommands.h"
 #include "kv/features/acl/acl.h"
 #include "kv/features/introspection/introspection.h"
 #include "user_file.h"

@@ -3,6 +3,7 @@
 #include <stdio.h>
 
 #include "fc/net/accept.h"
+#include "kv/core/eviction.h"
 #include "kv/core/reply.h"
 #include "kv/core/timing.h"
 #include "kv/features/acl/acl.h"

@@ -6,6 +6,7 @@
 #include "kv/core/reply.h"
 #include "kv/core/routing.h"
 #include "kv/core/statistics.h"
+#include "kv/core/subcommands.h"
 #include "kv/features/acl/acl.h"
 #include "parameter.h"
 

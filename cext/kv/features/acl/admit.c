@@ -5,7 +5,6 @@
 #include "kv/core/reply.h"
 #include "kv/core/routing.h"
 #include "kv/core/spec.h"
-#include "kv/topology/cluster/routing.h"
 
 /* Returns whether the request exposes neither data nor secrets, and affects only its own connection. */
 static bool is_harmless(const fc_slice *args, uint32_t argc)

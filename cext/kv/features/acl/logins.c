@@ -5,9 +5,10 @@
  * internal read. Until then, any change after which the user rejects the password closes the connection, because that
  * change may have preceded the login. The clocks of different nodes are never compared. */
 #include "acl.h"
+#include "kv/core/clock.h"
+#include "kv/core/propose.h"
 #include "kv/core/reply.h"
 #include "kv/core/routing.h"
-#include "kv/topology/cluster/routing.h"
 
 static int reply_ok(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {

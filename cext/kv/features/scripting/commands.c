@@ -4,6 +4,7 @@
 #include "effects.h"
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
+#include "kv/core/subcommands.h"
 
 #ifdef FC_WITHOUT_LUA
 static bool refuse(server *s)

@@ -16,12 +16,15 @@
 
 #include "effects.h"
 #include "fc/base/event.h"
+#include "kv/core/apply.h"
 #include "kv/core/capacity.h"
 #include "kv/core/dispatch.h"
+#include "kv/core/eviction.h"
+#include "kv/core/expiry.h"
+#include "kv/core/propose.h"
 #include "kv/core/reply.h"
 #include "kv/core/routing.h"
 #include "kv/core/timing.h"
-#include "kv/topology/cluster/routing.h"
 
 #define SLICE_NS (10 * FC_NS_PER_MS)
 /* Time budget for the scripts of one log entry. Remaining requests go into the next. */

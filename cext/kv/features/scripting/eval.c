@@ -2,6 +2,7 @@
 #include "fc/base/slice.h"
 #include "interpreter.h"
 #include "kv/core/reply.h"
+#include "kv/core/subcommands.h"
 
 static const char DISABLED[] = "ERR Scripting is disabled on this server (scripting.enabled)";
 static const char NO_SCRIPT[] = "NOSCRIPT No matching script. Please use EVAL.";

@@ -7,7 +7,6 @@
 #include "kv/core/routing.h"
 #include "kv/core/timing.h"
 #include "kv/rdb/format.h"
-#include "kv/topology/cluster/routing.h"
 
 /* The time limit of a library's code, in slices of 10 ms. Unlike a clock, it stands while the process is not running.
  */

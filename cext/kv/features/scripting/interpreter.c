@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "interpreter.h"
+#include "kv/core/eviction.h"
 #include "kv/core/reply.h"
 #include "kv/topology/cluster/cluster.h"
 

@@ -8,9 +8,8 @@
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"
 #include "kv/core/spec.h"
+#include "kv/core/subcommands.h"
 #include "kv/core/timing.h"
-#include "kv/topology/cluster/routing.h"
-#include "kv/topology/sharded/leaderless_keys.h"
 
 #define ARGS_ON_STACK 16
 #define LOG_PER_SECOND 20u /* Low enough to leave most of the server log's own rate limit to other events. */

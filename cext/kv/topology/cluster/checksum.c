@@ -8,6 +8,7 @@
 
 #include "cluster.h"
 #include "fc/base/clock.h"
+#include "kv/core/clock.h"
 #include "kv/core/server.h"
 #include "replica.h"
 

@@ -3,6 +3,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/core/client_output.h"
+#include "kv/core/clock.h"
 #include "kv/core/data_dir.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/reply.h"

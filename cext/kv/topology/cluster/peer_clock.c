@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "cluster.h"
+#include "kv/core/clock.h"
 #include "peer_clock.h"
 
 #define CONFIRM_AFTER_MS 500u

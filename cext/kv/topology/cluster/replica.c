@@ -8,6 +8,8 @@
 #include <string.h>
 
 #include "fc/base/event.h"
+#include "kv/core/apply.h"
+#include "kv/core/commit.h"
 #include "kv/core/data_dir.h"
 #include "kv/core/feature.h"
 #include "kv/core/server.h"

@@ -19,6 +19,7 @@
 #include "kv/core/reply.h"
 #include "kv/core/routing.h"
 #include "kv/core/snapshot.h"
+#include "kv/core/subcommands.h"
 #include "kv/topology/cluster/routing.h"
 #include "kv/topology/sharded/leaderless_keys.h"
 

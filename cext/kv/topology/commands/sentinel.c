@@ -8,6 +8,7 @@
 #include "kv/commands/rows.h"
 #include "kv/core/reply.h"
 #include "kv/core/routing.h"
+#include "kv/core/subcommands.h"
 #include "kv/topology/cluster/replica.h"
 #include "kv/topology/cluster/routing.h"
 

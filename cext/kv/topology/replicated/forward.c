@@ -4,6 +4,10 @@
 
 #include "fc/base/event.h"
 #include "forward.h"
+#include "kv/core/commit.h"
+#include "kv/core/propose.h"
+#include "kv/core/read_queue.h"
+#include "kv/core/refusal.h"
 #include "kv/core/server.h"
 #include "relay.h"
 

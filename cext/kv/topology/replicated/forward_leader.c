@@ -5,6 +5,7 @@
 
 #include "fc/base/event.h"
 #include "forward.h"
+#include "kv/core/propose.h"
 #include "kv/core/server.h"
 
 /* --- reads -------------------------------------------------------------------------------------------------------- */

@@ -4,8 +4,11 @@
 #include <string.h>
 
 #include "forward.h"
+#include "kv/core/broadcast.h"
 #include "kv/core/dispatch.h"
+#include "kv/core/propose.h"
 #include "kv/core/routing.h"
+#include "kv/core/subcommands.h"
 #include "kv/topology/cluster/node.h"
 #include "kv/topology/cluster/routing.h"
 #include "relay.h"

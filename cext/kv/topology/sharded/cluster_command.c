@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "kv/commands/rows.h"
+#include "kv/core/clock.h"
 #include "kv/core/reply.h"
 #include "kv/topology/cluster/replica.h"
 #include "kv/topology/cluster/routing.h"

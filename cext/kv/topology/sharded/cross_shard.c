@@ -5,7 +5,9 @@
 #include <string.h>
 
 #include "cross_shard.h"
+#include "kv/core/apply.h"
 #include "kv/core/dispatch.h"
+#include "kv/core/expiry.h"
 #include "kv/core/levels.h"
 #include "kv/core/reply.h"
 #include "kv/core/routing.h"

@@ -12,6 +12,8 @@
 #include "fc/storage/names.h"
 #include "fc/storage/store.h"
 #include "kv/commands/rows.h"
+#include "kv/core/client_output.h"
+#include "kv/core/clock.h"
 #include "kv/core/data_dir.h"
 #include "kv/core/reply.h"
 #include "kv/topology/cluster/cluster.h"

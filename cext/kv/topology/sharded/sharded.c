@@ -6,6 +6,7 @@
 #include "cross_shard.h"
 #include "kv/core/dispatch.h"
 #include "kv/core/pause.h"
+#include "kv/core/propose.h"
 #include "kv/core/reply.h"
 #include "kv/topology/cluster/node.h"
 #include "kv/topology/cluster/replica.h"

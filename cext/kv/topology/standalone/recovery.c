@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "kv/core/apply.h"
 #include "kv/core/data_dir.h"
 #include "kv/core/snapshot.h"
 #include "kv/topology/node_files.h"

@@ -6,6 +6,7 @@
 #include "kv/core/dispatch.h"
 #include "kv/core/levels.h"
 #include "kv/core/pause.h"
+#include "kv/core/propose.h"
 #include "kv/core/snapshot.h"
 #include "standalone.h"
 

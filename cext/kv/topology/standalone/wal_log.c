@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "fc/base/event.h"
+#include "kv/core/commit.h"
 #include "kv/core/data_dir.h"
 #include "kv/core/server.h"
 #include "kv/topology/node_files.h"

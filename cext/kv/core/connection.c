@@ -1,0 +1,384 @@
+/* Client connections: their opening, timeouts, and the reading of requests. client_output.c sends the replies. */
+#include <errno.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+
+#include "client.h"
+#include "client_output.h"
+#include "connection.h"
+#include "dispatch.h"
+#include "fc/base/event.h"
+#include "prefetch.h"
+#include "reply.h"
+#include "timing.h"
+
+#define HELD_IN_BYTES (1u << 20) /* Maximum input buffered while a client's requests are paused. */
+/* With this many unsent bytes, a client's requests are paused until its output drains to OUT_LOW. */
+#define OUT_HIGH (1u << 20)
+#define OUT_LOW (OUT_HIGH / 4)
+/* How long a closing client may take to read its last replies, if no idle timeout is configured. */
+#define LAST_REPLY_MS 60000u
+#define LINGER_MS 1000u
+#define KEEPALIVE_PROBES 3
+#define TLS_LOGINS_MAX 1024u        /* Per address, because a handshake can make OpenSSL allocate 190 KB. */
+#define SLICE_NS (5 * FC_NS_PER_MS) /* Time for which one client's pipeline may run before it yields to others. */
+
+static void on_read(fc_conn *conn);
+static void on_drain(fc_conn *conn) { kvs_client_release(FC_CONTAINER_OF(conn, client, conn), HELD_OUTPUT); }
+static void on_broken(fc_conn *conn, int error) { kvs_client_close(FC_CONTAINER_OF(conn, client, conn)); }
+
+static void on_sent(fc_conn *conn)
+{
+    client *c = FC_CONTAINER_OF(conn, client, conn);
+    if (c->closing || c->read_eof)
+        fc_loop_later(c->s->loop, &c->resume);
+}
+
+/* Return when the client was last active. As in Redis, blocked clients, subscribers and monitors are never idle. */
+static uint64_t active_ms(client *c)
+{
+    if (!c->closing && (c->pending || c->blocked || subscription_count(c) || is_monitor(c)))
+        return fc_loop_now_ms(c->s->loop);
+    uint64_t read = fc_conn_progress_ms(&c->conn);
+    uint64_t sent = c->conn.received_ms > c->info.last_input_ms ? c->conn.received_ms : c->info.last_input_ms;
+    /* Input from a closing client is discarded, so it does not count as activity. */
+    return c->closing || read > sent ? read : sent;
+}
+
+/* Return when the client must have finished its TLS handshake and authenticated; 0 if it has, or there is no limit. */
+static uint64_t login_deadline_ms(const client *c)
+{
+    const fc_transport *tls = c->conn.transport;
+    uint32_t auth_ms = c->s->settings.auth_ms;
+    return auth_ms && tls && tls->ops->handshaking(&c->conn) ? c->info.connected_ms + auth_ms : c->auth_deadline_ms;
+}
+
+/* Close a client that is idle or has not authenticated in time. */
+static void on_timeout(fc_conn *conn)
+{
+    client *c = FC_CONTAINER_OF(conn, client, conn);
+    uint32_t idle_ms = c->s->settings.idle_ms;
+    uint64_t now = fc_loop_now_ms(c->s->loop), login_ms = login_deadline_ms(c);
+    if (login_ms && !c->closing) {
+        if (now >= login_ms)
+            kvs_client_close(c);
+        else
+            fc_conn_deadline(conn, login_ms);
+        return;
+    }
+    if (!idle_ms && !c->closing)
+        return;
+    if (c->closing && !fc_conn_backlog(conn)) {
+        kvs_client_close(c);
+        return;
+    }
+    uint64_t at = active_ms(c) + (idle_ms ? idle_ms : LAST_REPLY_MS);
+    if (at > now) {
+        fc_conn_deadline(conn, at);
+    } else {
+        c->s->stats.timed_out++;
+        kvs_client_close(c);
+    }
+}
+
+static void on_closed(fc_conn *conn)
+{
+    client *c = FC_CONTAINER_OF(conn, client, conn);
+    c->closed = true;
+    kvs_client_free_if_unused(c);
+}
+
+static const fc_conn_ops conn_ops = {
+    .read = on_read,
+    .drain = on_drain,
+    .sent = on_sent,
+    .timeout = on_timeout,
+    .broken = on_broken,
+    .closed = on_closed,
+};
+
+static void on_resume(fc_loop *loop, fc_task *task);
+
+/* Detect peers that vanished without closing the connection. Fails harmlessly on a Unix socket. */
+static void enable_keepalive(int fd, int idle_s)
+{
+    if (!idle_s)
+        return;
+    setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &(int){1}, sizeof(int));
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_s, sizeof(int));
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &(int){(idle_s + KEEPALIVE_PROBES - 1) / KEEPALIVE_PROBES}, sizeof(int));
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &(int){KEEPALIVE_PROBES}, sizeof(int));
+}
+
+bool kvs_client_admits(server *s, fc_addr peer, bool tls)
+{
+    fc_account account = fc_account_of(&s->hash_key, peer);
+    if (s->stats.clients >= s->settings.clients_max || (tls && s->connections.logins.held[account] >= TLS_LOGINS_MAX))
+        return false;
+    s->connections.logins.total = s->connections.logins.used + s->settings.clients_max - s->stats.clients;
+    return fc_budget_available(&s->connections.logins, account) > 0;
+}
+
+int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
+{
+    client *c = kvs_client_new(s);
+    if (!c)
+        return -ENOMEM;
+    c->peer = *peer;
+    c->resume.fn = on_resume;
+    c->multi.slot = NO_SLOT;
+    fc_resp_request_init(&c->request, &FC_RESP_REQUEST_LIMITS);
+    fc_grow_init(&c->in, (size_t)s->settings.request_bytes + HELD_IN_BYTES + CLIENT_READ_BYTES);
+    fc_grow_init(&c->replies.pushes, s->settings.output_bytes);
+    fc_grow_init(&c->multi.watched, s->settings.request_bytes);
+    int error = fc_conn_open(&c->conn, s->loop, fd, &conn_ops);
+    if (error < 0) {
+        free(c);
+        return error;
+    }
+    enable_keepalive(fd, (int)s->connections.keepalive_s);
+    RUN_HOOK(client_open, c);
+    c->conn.out_high = OUT_HIGH;
+    c->conn.out_low = OUT_LOW;
+    c->id = ++s->connections.next_id;
+    c->info.connected_ms = c->info.last_input_ms = fc_loop_now_ms(s->loop);
+    uint32_t first_ms = s->settings.idle_ms;
+    if (securer && s->settings.auth_ms && (!first_ms || s->settings.auth_ms < first_ms))
+        first_ms = s->settings.auth_ms;
+    if (first_ms)
+        fc_conn_deadline(&c->conn, c->info.connected_ms + first_ms);
+    kvs_client_update_limits(c);
+    c->prev = s->connections.last;
+    if (s->is_dozing && fc_timer_armed(&s->housekeeping))
+        fc_loop_timer(s->loop, &s->housekeeping, fc_loop_now_ms(s->loop));
+    *(s->connections.last ? &s->connections.last->next : &s->connections.first) = c;
+    s->connections.last = c;
+    s->stats.clients++;
+    if (securer && securer->secure(securer, &c->conn, NULL, 0) < 0)
+        kvs_client_close(c);
+    return 0;
+}
+
+/* --- requests ----------------------------------------------------------------------------------------------------- */
+
+/* Replies with a protocol error for the request at `p`, and closes the connection. */
+static void reply_protocol_error(client *c, const char *p)
+{
+    fc_resp_error error = (fc_resp_error)c->request.error;
+    /* The error's position is the start of a length that is too large, but the first wrong byte of a malformed one. */
+    const char *at = p + c->request.error_at;
+    bool is_long = error == FC_RESP_BAD_ARGUMENT_LENGTH && at[-1] == '$' && *at > '0' && *at <= '9';
+    bool is_large = c->authenticated && (is_long || error == FC_RESP_REQUEST_TOO_LONG);
+    char limits[128] = "";
+    if (is_large)
+        snprintf(limits, sizeof limits,
+                 " (the limits are %u bytes per argument, and %u bytes in total; see limits.request)",
+                 (unsigned)c->request.limits.bulk_max, (unsigned)c->request.limits.bytes_max);
+    if (error == FC_RESP_BAD_ARGUMENT) /* Use the same error message as Redis. */
+        kvs_reply_error(&c->s->out, "ERR Protocol error: expected '$', got '%c'", p[c->request.error_at]);
+    else
+        kvs_reply_error(&c->s->out, "ERR Protocol error: %s%s", fc_resp_error_text(error), limits);
+    if (is_large) /* The client may be too busy sending to read the reply. */
+        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "closed a client whose request was too large%s", limits);
+    c->s->stats.errors++;
+    kvs_client_close_after_reply(c);
+}
+
+/* Turns replies on again after CLIENT REPLY SKIP. Returns false if the client must first wait for the skipped reply:
+ * a later request could complete before it, and would lose its reply instead. */
+static bool end_skip(client *c)
+{
+    if (c->pending)
+        return defer_request(c, HELD_ORDER);
+    c->replies.mode = REPLY_ON;
+    return true;
+}
+
+/* Executes the requests at `p` until one must wait or the time slice is used up. Returns the bytes consumed. */
+static size_t process_requests(client *c, const char *p, size_t n)
+{
+    server *s = c->s;
+    /* `prefetched` starts at 1 so that the first request does not trigger key prefetching, which only helps
+     * pipelines. */
+    size_t at = 0, begin = s->out.n, prefetched = 1;
+    uint32_t replied = 0;
+    s->current = c;
+    c->processing = true;
+    s->out.protocol = c->protocol;
+    kvs_start_timing(s);
+    uint64_t slice_end_ns = s->timing.last_ns + SLICE_NS;
+    while (at < n && !c->held && !c->closing) {
+        /* Yield to other clients once this client's time slice is used up. */
+        if (FC_UNLIKELY(s->timing.last_ns >= slice_end_ns)) {
+            kvs_client_hold(c, HELD_SLICE);
+            fc_loop_later(s->loop, &c->resume);
+            break;
+        }
+        if (FC_UNLIKELY(c->replies.mode == REPLY_SKIPPED) && !end_skip(c))
+            break;
+        if (at >= prefetched)
+            prefetched = at + kvs_prefetch_requests(s, c->db, p + at, n - at);
+        int64_t used = fc_resp_request_parse(&c->request, p + at, n - at);
+        if (used <= 0) {
+            if (used < 0 && c->pending)
+                kvs_client_hold(c, HELD_ORDER); /* The parser reports the error again after the earlier replies. */
+            else if (used < 0)
+                reply_protocol_error(c, p + at);
+            break;
+        }
+        if (c->request.argc && !kvs_handle_request(c))
+            break;
+        at += (size_t)used;
+        replied += !c->pending && !c->blocked;
+        /* Each read can hold 20,000 requests, so a flood of connections could keep the node busy writing errors. */
+        if (FC_UNLIKELY(!c->authenticated) && s->out.n > begin + UNAUTHENTICATED_OUT_MAX) {
+            s->stats.too_slow++;
+            kvs_client_close_after_reply(c);
+        }
+        if (FC_UNLIKELY(c->replies.mode >= REPLY_SKIP_NEXT))
+            c->replies.mode = c->replies.mode == REPLY_SKIP_NEXT ? REPLY_SKIP : REPLY_SKIPPED;
+        client_release_pushes(c, &c->s->out);
+        if (s->out.n - begin >= OUT_FLUSH_BYTES)
+            kvs_client_deliver(c, begin);
+        if (c->conn.dead)
+            break;
+    }
+    s->current = NULL;
+    c->processing = false;
+    kvs_record_latency(s, c->pipeline.read_ns, replied);
+    kvs_client_deliver(c, begin);
+    return at;
+}
+
+/* Executes buffered requests. Returns false if the client was closed. */
+static bool process_buffered(client *c)
+{
+    c->in_at += process_requests(c, c->in.p + c->in_at, c->in.len - c->in_at);
+    if (c->in_at == c->in.len) {
+        c->in_at = 0;
+        fc_grow_reset(&c->in, 0); /* Idle connections keep no input buffer. */
+    }
+    return !c->conn.dead;
+}
+
+/* Reserves space at the end of the input buffer. Returns its start and sets *capacity, or returns NULL. */
+static char *reserve_input(client *c, size_t *capacity)
+{
+    size_t buffered = c->in.len - c->in_at;
+    if (c->in_at) {
+        memmove(c->in.p, c->in.p + c->in_at, buffered);
+        c->in.len = buffered;
+        c->in_at = 0;
+    }
+    size_t want = !c->held && c->request.need > buffered ? c->request.need - buffered : 0;
+    /* Grow the buffer by at most its current size, so that a client cannot force a large allocation just by declaring a
+     * long argument. */
+    if (want > buffered + CLIENT_READ_BYTES)
+        want = buffered + CLIENT_READ_BYTES;
+    if (!fc_grow_reserve(&c->in, want > CLIENT_READ_BYTES / 4 ? want : CLIENT_READ_BYTES / 4))
+        return NULL;
+    *capacity = c->in.cap - c->in.len;
+    return c->in.p + c->in.len;
+}
+
+static void receive(client *c)
+{
+    server *s = c->s;
+    fc_conn *conn = &c->conn;
+    bool buffered = c->in.len > 0;
+    size_t capacity = CLIENT_READ_BYTES;
+    char *p = buffered ? reserve_input(c, &capacity) : s->connections.in;
+    ssize_t got = p ? fc_conn_recv(conn, p, capacity) : -ENOMEM;
+    if (got == -EAGAIN)
+        return;
+    if (got == 0 && !c->blocked && !c->closing) { /* A half-closed client still receives its replies. */
+        c->read_eof = true;
+        fc_loop_later(s->loop, &c->resume);
+        return;
+    }
+    if (got <= 0) {
+        kvs_client_close(c);
+        return;
+    }
+    s->stats.bytes_in += (uint64_t)got;
+    c->pipeline.read_ns = c->s->loop->now_ns;
+    c->info.last_input_ms = fc_loop_now_ms(s->loop);
+    if (c->closing) {
+        /* Discard the input, because the connection is being closed. */
+    } else if (buffered) {
+        c->in.len += (size_t)got;
+        if (!c->held && !process_buffered(c))
+            return;
+    } else {
+        size_t used = c->held ? 0 : process_requests(c, p, (size_t)got);
+        if (conn->dead)
+            return;
+        if (used < (size_t)got && !fc_grow_add(&c->in, p + used, (size_t)got - used)) {
+            kvs_client_close(c);
+            return;
+        }
+    }
+    if (conn->readable)
+        fc_conn_schedule_read(conn);
+}
+
+static void on_read(fc_conn *conn)
+{
+    client *c = FC_CONTAINER_OF(conn, client, conn);
+    server *s = c->s;
+    /* A blocked client must not be paused: its disconnect arrives after all its input, and until then it could take an
+     * element. If its input buffer overflows, the blocking command fails instead. */
+    if (c->blocked && c->in.len - c->in_at >= (size_t)s->settings.request_bytes + HELD_IN_BYTES)
+        c->s->blocking->unblock(c,
+                                "UNBLOCKED the requests sent after a blocking command must not exceed limits.request");
+    if (conn->dead)
+        return;
+    /* Stop reading if the input buffer is full and the client's requests are paused or about to resume. on_resume
+     * executes the buffered requests and restarts reading. */
+    if (c->in.len - c->in_at >= HELD_IN_BYTES && (!c->blocked || c->blocked->last_retry) &&
+        (c->held || (c->resume.queued && !c->closing))) {
+        fc_conn_pause(conn);
+        return;
+    }
+    receive(c);
+}
+
+/* Closing a socket with unread input resets the connection, and the client could lose its final error reply. So shut
+ * down the write side first, and close after a delay. */
+static void close_gracefully(client *c)
+{
+    if (c->read_eof) {
+        kvs_client_close(c);
+        return;
+    }
+    fc_conn_shutdown_write(&c->conn);
+    fc_conn_deadline(&c->conn, fc_loop_now_ms(c->s->loop) + LINGER_MS);
+}
+
+/* Flushes output and executes buffered requests. Runs when a paused client may continue or has new output. */
+static void on_resume(fc_loop *loop, fc_task *task)
+{
+    client *c = FC_CONTAINER_OF(task, client, resume);
+    if (c->conn.dead) {
+        kvs_client_free_if_unused(c);
+        return;
+    }
+    c->held &= (uint8_t)~HELD_SLICE;
+    if (c->conn.out.len && !kvs_client_flush(c))
+        return;
+    if (!c->closing && !c->held && c->in.len && !process_buffered(c))
+        return;
+    if (c->closing || c->read_eof) {
+        if (!c->conn.out.len && !c->pending && !c->held)
+            close_gracefully(c);
+    } else if (!c->held) {
+        fc_conn_resume(&c->conn);
+        /* Input that arrived while the client was blocked on a key may still be unread, so schedule a read. */
+        if (c->conn.readable)
+            fc_conn_schedule_read(&c->conn);
+    }
+}
