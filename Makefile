@@ -141,6 +141,7 @@ lint: dev ## verify formatting, import layers, types (mypy --strict) and the .py
 	$(CLANG_FORMAT) --dry-run --Werror
 	$(PY) tools/check-assignments
 	$(VENV)/bin/lint-imports --no-cache
+	$(PY) tools/check-includes
 	$(PY) tools/stub-docstrings --check
 	$(VENV)/bin/mypy
 	$(if $(STUBBED),MYPYPATH=src:src/apps:src/client $(PY) -m mypy.stubtest --mypy-config-file pyproject.toml --allowlist tools/stubtest-allow --ignore-unused-allowlist $(STUBBED))
