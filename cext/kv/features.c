@@ -9,6 +9,7 @@
  * Commands are also looked up in this order, so the frequent ones come first. */
 #include "kv/assembly.h"
 #include "kv/core/spec.h"
+#include "kv/features/introspection/introspection.h"
 
 /* clang-format off */
 #define FEATURES \
@@ -65,4 +66,11 @@ void kvs_load_features(void)
 {
     static pthread_once_t once = PTHREAD_ONCE_INIT;
     pthread_once(&once, register_features);
+}
+
+/* It needs no server, so the features may not have been loaded yet. */
+void fc_kvserver_command_docs(fc_resp_out *out)
+{
+    kvs_load_features();
+    kvs_put_command_docs(out);
 }

@@ -185,7 +185,7 @@ static bool put_docs_by_name(fc_resp_out *out, fc_slice name)
     return row && row->syntax;
 }
 
-void fc_kvserver_command_docs(fc_resp_out *out)
+void kvs_put_command_docs(fc_resp_out *out)
 {
     const fc_command *all[SPECS_MAX];
     uint32_t count = kvs_list_commands(all, SPECS_MAX);
@@ -278,7 +278,7 @@ static void command(client *c, const fc_slice *args, uint32_t argc)
     } else if (arg_is(args[1], "list")) {
         list(out, args, argc);
     } else if (arg_is(args[1], "docs") && argc == 2) {
-        fc_kvserver_command_docs(out);
+        kvs_put_command_docs(out);
     } else if (arg_is(args[1], "docs")) {
         docs(out, args + 2, argc - 2);
     } else { /* GETKEYS or GETKEYSANDFLAGS */

@@ -8,3 +8,6 @@ void kvs_put_arguments(fc_resp_out *out, fc_slice syntax);
 
 /* Writes the names of the commands and subcommands that are in one of the ACL `categories` and match `pattern`. */
 void kvs_put_command_names(fc_resp_out *out, uint32_t categories, fc_slice pattern);
+
+/* Writes the reply to COMMAND DOCS without arguments. */
+void kvs_put_command_docs(fc_resp_out *out);
