@@ -24,7 +24,8 @@
 #include "kv/topology/sharded/sharded.h"
 #include "kv/topology/standalone/standalone.h"
 
-#define KEEPALIVE_S 300 /* The same as the Redis default. */
+#define WAL_ERRORS_FROM (-10000) /* This code and lower ones belong to the write-ahead log, not to errno. */
+#define KEEPALIVE_S 300          /* The same as the Redis default. */
 #define WAITING_BYTES_MAX (16u << 20)
 
 /* --- opening ------------------------------------------------------------------------------------------------------ */
@@ -88,7 +89,7 @@ int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_diagno
     if (error) {
         if (!diagnostic->text[0])
             snprintf(diagnostic->text, sizeof diagnostic->text, "%s",
-                     error > -10000 ? strerror(-error) : fc_wal_strerror(error));
+                     error > WAL_ERRORS_FROM ? strerror(-error) : fc_wal_strerror(error));
         fc_kvserver_free(s);
         return error;
     }
@@ -124,7 +125,8 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
     int error = s->topology->start(s);
     if (error)
         return error;
-    s->started_ms = s->snapshots.last_ms = fc_loop_now_ms(loop);
+    s->started_ms = fc_loop_now_ms(loop);
+    s->snapshots.last_ms = s->started_ms;
     s->stats.last_snapshot_ms = fc_wall_ns() / FC_NS_PER_MS; /* As in Redis, the data counts as saved at the start. */
     FOR_HOOKS (f, kvs_features, start)
         if (!error)
@@ -190,7 +192,8 @@ int fc_kvserver_stop(fc_kvserver *s)
 void fc_kvserver_free(fc_kvserver *s)
 {
     s->stopped = true;
-    for (shard *sh; (sh = shard_next(s, 0));) {
+    while (s->shards_end) {
+        shard *sh = shard_next(s, 0);
         kvs_batch_free(sh->open_batch);
         kvs_shard_free(sh);
     }

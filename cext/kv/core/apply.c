@@ -29,11 +29,14 @@ int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, 
     return fc_keyspace_run(sh->keyspace, command, args, argc, call, &s->out);
 }
 
+/* Returns the execution context of an item. A logged item takes the next write index. */
 static fc_call call_at(shard *sh, const batch *b, const item *it)
 {
     if (!b->entry.len)
         return kvs_shard_call(sh);
-    fc_call call = entry_call(b->entry.p, it->at, it->logged ? ++sh->applied : sh->applied);
+    if (it->logged)
+        sh->applied++;
+    fc_call call = entry_call(b->entry.p, it->at, sh->applied);
     if (it->logged)
         call.memory = b->memory;
     return call;
@@ -43,29 +46,35 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to);
 
 /* --- batches with clients ----------------------------------------------------------------------------------------- */
 
-/* Processes the unlogged records of a script: either its reads, or all others. A record holds a key that the script did
- * not find (kvs_script_defer_miss), an empty word and a key that it read for a tracking client, or a PUBLISH command.
- */
+/* The number of arguments tells the kind of a script's unlogged record. Any other record is a PUBLISH or SPUBLISH. */
+enum {
+    RECORD_MISSED_KEY = 1, /* A key that the script did not find. */
+    RECORD_READ_KEY = 2,   /* An empty word, and a key that it read for a tracking client. */
+};
+
+/* Processes the unlogged records of a script: either its reads, or all others. */
 static void run_records(shard *sh, client *c, const char *p, const char *end, bool reads)
 {
+    server *s = sh->s;
     while (p < end) {
         uint32_t argc;
         uint8_t db;
         p = entry_get_count(p, end, &argc, &db);
-        const fc_slice *args = kvs_args_unpack(sh->s, &p, end, argc);
+        const fc_slice *args = kvs_args_unpack(s, &p, end, argc);
         if (!args)
             fc_out_of_memory(0);
-        if (reads != (argc == 2))
+        bool is_read = argc == RECORD_READ_KEY;
+        if (is_read != reads)
             continue;
-        if (argc == 1) {
+        if (is_read) {
+            RUN_REQUEST_HOOK(s, script_read, c, args[1]);
+        } else if (argc == RECORD_MISSED_KEY) {
             kvs_report_missed_key(sh, db, args[0]);
-        } else if (argc == 2) {
-            RUN_REQUEST_HOOK(sh->s, script_read, c, args[1]);
         } else {
             bool sharded = arg_is(args[0], "spublish");
-            sh->s->pubsub->deliver(sh->s, sharded, args[1], args[2]);
-            if (sh->s->topology->publish)
-                sh->s->topology->publish(sh->s, sharded, args[1], args[2]);
+            s->pubsub->deliver(s, sharded, args[1], args[2]);
+            if (s->topology->publish)
+                s->topology->publish(s, sharded, args[1], args[2]);
         }
     }
 }
@@ -76,7 +85,8 @@ static void run_result(shard *sh, const batch *b, const item *it)
 {
     server *s = sh->s;
     script_result result = kvs_batch_result(b, it);
-    const char *records = b->unlogged.p + result.messages, *end = b->unlogged.p + result.reply;
+    const char *records = b->unlogged.p + result.messages;
+    const char *end = b->unlogged.p + result.reply;
     run_records(sh, it->client, records, end, true);
     if (it->logged && replay(sh, b->entry.p, result.effects, result.effects_end) < 0)
         fc_out_of_memory(0);
@@ -88,6 +98,17 @@ static void run_result(shard *sh, const batch *b, const item *it)
 
 static bool is_plain_read(const item *it) { return it->kind == ITEM_COMMAND && !it->logged && it->command->run; }
 
+/* In a transaction, a command does not block. One with a destination key, such as BLMOVE, replies like LMOVE. */
+static void put_nothing_found(fc_resp_out *out, const fc_command *command)
+{
+    bool has_destination = command->keys[1].flags;
+    if (has_destination)
+        fc_resp_put_null(out);
+    else
+        fc_resp_put_null_array(out);
+}
+
+/* Runs a keyspace command of a batch. */
 static void run_keyed(shard *sh, const batch *b, const item *it, fc_slice *args, uint32_t argc, bool in_transaction)
 {
     server *s = sh->s;
@@ -105,19 +126,20 @@ static void run_keyed(shard *sh, const batch *b, const item *it, fc_slice *args,
     count_if_error(s, it->command, from);
     if (kvs_record_timing(s, it->command, &took_us))
         kvs_report_slow_command(c, it->command, args, argc, took_us);
-    if (FC_UNLIKELY(it->command == &kvs_change_command))
-        s->configuration->change_applied(s, args, s->out.n > from && s->out.p[from] != FC_RESP_ERROR);
-    else if (it->kind == ITEM_RETRY)
-        c->s->blocking->retry_done(c, !would_block);
-    else if (would_block && in_transaction && it->command->keys[1].flags)
-        /* In a transaction, BLMOVE replies null like LMOVE instead of blocking. */
-        fc_resp_put_null(&s->out);
-    else if (would_block && in_transaction)
-        fc_resp_put_null_array(&s->out);
-    else if (would_block && !c->conn.dead)
-        c->s->blocking->block(c, sh, it->command, args, argc);
+
+    if (FC_UNLIKELY(it->command == &kvs_change_command)) {
+        bool succeeded = s->out.n > from && s->out.p[from] != FC_RESP_ERROR;
+        s->configuration->change_applied(s, args, succeeded);
+    } else if (it->kind == ITEM_RETRY) {
+        s->blocking->retry_done(c, !would_block);
+    } else if (would_block && in_transaction) {
+        put_nothing_found(&s->out, it->command);
+    } else if (would_block && !c->conn.dead) {
+        s->blocking->block(c, sh, it->command, args, argc);
+    }
 }
 
+/* Runs an item that is not a transaction, and appends its reply, if any, to server.out. */
 static void run_item(shard *sh, const batch *b, const item *it, bool in_transaction)
 {
     server *s = sh->s;
@@ -131,6 +153,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
         c->pipeline.caught_up = true;
         return;
     }
+    /* A write that is in the log runs even without permission, because the other replicas run it too. */
     if (FC_UNLIKELY(b->settings_version != s->settings_version) && !it->logged && s->access->is_outdated(s, b, it)) {
         PUT_ERROR(&s->out, PERMISSION_REVOKED);
         c->s->blocking->retry_done(c, true);
@@ -161,24 +184,29 @@ bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t 
     bool unchanged = true;
     *p = fc_get_varint32(*p, end, &count);
     for (uint32_t i = 0; *p && i < count; i++) {
-        uint32_t n;
+        uint32_t key_bytes;
         uint8_t db;
-        *p = entry_get_count(*p, end, &n, &db);
-        if (!*p || (size_t)(end - *p) < (size_t)n + 8) {
+        *p = entry_get_count(*p, end, &key_bytes, &db);
+        if (!*p || (size_t)(end - *p) < key_bytes + sizeof(uint64_t)) {
             *p = NULL;
             return false;
         }
-        unchanged = unchanged && fc_keyspace_version(sh->keyspace, db, (fc_slice){*p, n}, now_ms) == fc_get64(*p + n);
-        *p += n + 8;
+        fc_slice key = {*p, key_bytes};
+        uint64_t watched_version = fc_get64(*p + key_bytes);
+        if (unchanged)
+            unchanged = fc_keyspace_version(sh->keyspace, db, key, now_ms) == watched_version;
+        *p += key_bytes + sizeof watched_version;
     }
     return unchanged;
 }
 
+/* Returns whether the keys that transaction `it` has watched are unchanged. */
 static bool check_watches(shard *sh, const batch *b, const item *it)
 {
-    const fc_grow *from = it->logged ? &b->entry : &b->unlogged;
-    const char *p = from->p + it->at + 1;
-    return kvs_watches_unchanged(sh, &p, from->p + from->len, b->entry.len ? batch_time(b) : kvs_shard_read_time(sh));
+    const fc_grow *buffer = it->logged ? &b->entry : &b->unlogged;
+    const char *p = buffer->p + it->at + 1; /* The watched keys follow the byte that marks a transaction. */
+    uint64_t now_ms = b->entry.len ? batch_time(b) : kvs_shard_read_time(sh);
+    return kvs_watches_unchanged(sh, &p, buffer->p + buffer->len, now_ms);
 }
 
 static void run_transaction(shard *sh, const batch *b, const item *it)
@@ -211,7 +239,7 @@ static void reject_item(shard *sh, const batch *b, const item *it, const char *r
     if (it->kind == ITEM_BARRIER) /* The request starts another one, unless this node has given up on the leader. */
         return;
     const server_command *handler = it->kind == ITEM_RESULT ? NULL : as_server_command(it->command);
-    if (handler && !is_broadcast(sh->s, handler))
+    if (handler && !is_broadcast(sh->s, handler)) /* It was in the batch only to keep its order. */
         run_item(sh, b, it, false);
     else
         put_rejection(sh->s, b, it, reason);
@@ -219,48 +247,60 @@ static void reject_item(shard *sh, const batch *b, const item *it, const char *r
         sh->s->blocking->retry_done(it->client, true);
 }
 
+/* Executes or rejects one request, and puts its reply in the order of the client's requests. */
+static inline void process_request(shard *sh, const batch *b, const item *it, bool rejected, const char *reason)
+{
+    server *s = sh->s;
+    client *c = it->client;
+    size_t from = s->out.n;
+    if (FC_UNLIKELY(rejected))
+        reject_item(sh, b, it, reason);
+    else if (it->kind == ITEM_TRANSACTION)
+        run_transaction(sh, b, it);
+    else
+        run_item(sh, b, it, false);
+    if (FC_UNLIKELY(it->kind == ITEM_PART || it->is_part) && !s->topology->finish_part(c, from))
+        return;
+    kvs_client_finish_reply(c, from);
+    kvs_client_order_reply(c, it->reply_seq, from);
+}
+
 /* Executes or rejects every item of a batch. Consecutive replies to one client are sent together. */
 static void process_items(shard *sh, const batch *b, bool rejected, const char *reason)
 {
     server *s = sh->s;
-    client *before = s->current;
+    client *interrupted = s->current;
     uint32_t replied = 0;
     kvs_start_timing(s);
-    for (uint32_t i = b->first; i < b->count;) {
+    uint32_t i = b->first;
+    while (i < b->count) {
         client *c = b->items[i].client;
-        uint32_t completed = 0;
-        size_t begin = s->out.n;
         s->current = c;
         s->out.protocol = c->protocol;
+        /* The batch shows that this node has caught up since the client's login. */
         if (FC_UNLIKELY(c->login.at_ms != LOGIN_CONFIRMED) && !rejected && c->login.at_ms != LOGIN_REVOKED)
             c->login.at_ms = LOGIN_CONFIRMED;
+
+        uint32_t completed = 0;
+        size_t begin = s->out.n;
         do {
-            size_t from = s->out.n;
             const item *it = &b->items[i];
-            if (FC_UNLIKELY(rejected))
-                reject_item(sh, b, it, reason);
-            else if (it->kind == ITEM_TRANSACTION)
-                run_transaction(sh, b, it);
-            else
-                run_item(sh, b, it, false);
+            process_request(sh, b, it, rejected, reason);
             i += 1 + it->count;
             completed++;
-            if (FC_UNLIKELY(it->kind == ITEM_PART || it->is_part) && !s->topology->finish_part(c, from))
-                continue;
-            kvs_client_finish_reply(c, from);
-            kvs_client_order_reply(c, it->reply_seq, from);
         } while (i < b->count && b->items[i].client == c && s->out.n - begin < OUT_FLUSH_BYTES && !s->out.failed);
         kvs_client_deliver(c, begin);
         replied += completed;
+
         bool recheck = c->login.recheck && !c->conn.dead; /* Completion may free a closed client. */
         kvs_client_complete_pending(c, completed);
         if (FC_UNLIKELY(recheck))
             s->access->enforce(c);
     }
     kvs_record_latency(s, b->read_ns, b->read_ns ? replied : 0);
-    s->current = before;
-    if (before)
-        s->out.protocol = before->protocol;
+    s->current = interrupted;
+    if (interrupted)
+        s->out.protocol = interrupted->protocol;
 }
 
 void kvs_batch_run(shard *sh, batch *b)
@@ -297,6 +337,7 @@ static void replay_broadcast(server *s, const server_command *handler, const fc_
     s->out.failed = failed;
 }
 
+/* Executes a logged command, and discards its reply. Returns 0, or -1 if no entry may have such a command. */
 static int replay_command(shard *sh, const fc_slice *args, uint32_t argc, fc_call *call)
 {
     server *s = sh->s;
@@ -327,11 +368,13 @@ static int replay_command(shard *sh, const fc_slice *args, uint32_t argc, fc_cal
  * malformed. */
 static int replay(shard *sh, const char *entry, size_t from, size_t to)
 {
-    const char *p = entry + from, *end = entry + to, *prefetched = p;
+    const char *p = entry + from;
+    const char *end = entry + to;
+    const char *prefetched = p;
     uint64_t now_ms = fc_get64(entry);
     /* Number of commands of the current MULTI transaction that are still to be replayed. */
     uint32_t in_transaction = 0;
-    bool skips = false;
+    bool skips = false; /* A watched key of that transaction has changed. */
     fc_memory_limits memory = {0, 0};
     while (p < end) {
         if (p >= prefetched)
@@ -351,9 +394,11 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
             p += ENTRY_LIMITS_BYTES;
             continue;
         }
-        if (argc == 0) {
+        if (argc == ENTRY_TRANSACTION) {
             skips = !kvs_watches_unchanged(sh, &p, end, now_ms);
-            if (!p || !(p = fc_get_varint32(p, end, &in_transaction)))
+            if (p)
+                p = fc_get_varint32(p, end, &in_transaction);
+            if (!p)
                 return -1;
             sh->watch_failures += skips;
             continue;

@@ -62,14 +62,18 @@ bool kvs_args_pack(fc_grow *to, uint8_t db, const fc_slice *args, uint32_t argc)
 
 fc_slice *kvs_args_unpack(server *s, const char **p, const char *end, uint32_t argc)
 {
-    fc_slice *args = argc <= (size_t)(end - *p) ? kvs_reserve_args(s, argc) : NULL;
-    for (uint32_t i = 0; args && i < argc; i++) {
-        uint32_t n;
-        *p = fc_get_varint32(*p, end, &n);
-        if (!*p || n > (size_t)(end - *p))
+    if (argc > (size_t)(end - *p)) /* Each argument has at least one byte, so a false count allocates nothing. */
+        return NULL;
+    fc_slice *args = kvs_reserve_args(s, argc);
+    if (!args)
+        return NULL;
+    for (uint32_t i = 0; i < argc; i++) {
+        uint32_t length;
+        *p = fc_get_varint32(*p, end, &length);
+        if (!*p || length > (size_t)(end - *p))
             return NULL;
-        args[i] = (fc_slice){*p, n};
-        *p += n;
+        args[i] = (fc_slice){*p, length};
+        *p += length;
     }
     return args;
 }
@@ -81,7 +85,7 @@ bool kvs_batch_begin_entry(server *s, batch *b)
     if (!fc_grow_reserve(&b->entry, ENTRY_HEADER_BYTES))
         return false;
     fc_put64(b->entry.p, kvs_clock_ms(s));
-    fc_put64(b->entry.p + 8, fc_hash_next(&s->rng));
+    fc_put64(b->entry.p + ENTRY_SEED_AT, fc_hash_next(&s->rng));
     b->entry.len = ENTRY_HEADER_BYTES;
     return true;
 }
@@ -100,16 +104,18 @@ bool kvs_batch_add_limits(batch *b, const shard *sh)
     return true;
 }
 
-static item *add_item(batch *b)
+/* Returns the place for the next item, or NULL if memory is exhausted. The caller counts it once it is complete. */
+static item *reserve_item(batch *b)
 {
     if (b->count == b->capacity && !FC_ARRAY_GROW(b->items, b->capacity, 64))
         return NULL;
     return &b->items[b->count];
 }
 
-static bool add_command(batch *b, client *c, const fc_command *command, item_kind kind, fc_grow **to)
+/* Fills the next item for a command, and sets *to to the buffer for its arguments. finish_item must follow. */
+static bool begin_item(batch *b, client *c, const fc_command *command, item_kind kind, fc_grow **to)
 {
-    item *it = add_item(b);
+    item *it = reserve_item(b);
     bool logged = is_logged_for(c, command);
     if (!it || (logged && !kvs_batch_begin_entry(c->s, b)))
         return false;
@@ -126,7 +132,8 @@ static bool add_command(batch *b, client *c, const fc_command *command, item_kin
 
 static void finish_item(batch *b, const fc_command *command)
 {
-    b->grows |= b->items[b->count].logged && (!command->run || (command->flags & FC_COMMAND_GROWS));
+    bool adds_data = !command->run || (command->flags & FC_COMMAND_GROWS);
+    b->grows |= b->items[b->count].logged && adds_data;
     b->count++;
 }
 
@@ -155,10 +162,12 @@ static bool combines_many_keys(const fc_command *command, const fc_slice *args, 
 bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc)
 {
     fc_grow *to;
-    if (!add_command(b, c, command, kind, &to) || !kvs_args_pack(to, client_db(c), args, argc))
+    if (!begin_item(b, c, command, kind, &to) || !kvs_args_pack(to, client_db(c), args, argc))
         return false;
-    if (FC_UNLIKELY(needs_interpreter(command, args)) && kind != ITEM_BARRIER)
-        b->needs_trial = b->items[b->count].script = true;
+    if (FC_UNLIKELY(needs_interpreter(command, args)) && kind != ITEM_BARRIER) {
+        b->items[b->count].script = true;
+        b->needs_trial = true;
+    }
     if (FC_UNLIKELY(argc > MANY_KEYS) && c->s->topology->tries_expensive_writes &&
         combines_many_keys(command, args, argc))
         b->needs_trial = true;
@@ -170,7 +179,7 @@ bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kin
 
 bool kvs_batch_add_item(batch *b, item it)
 {
-    if (!add_item(b))
+    if (!reserve_item(b))
         return false;
     b->items[b->count++] = it;
     return true;
@@ -183,7 +192,9 @@ static uint32_t end_of(server *s, const batch *b, const item *it)
     const fc_slice *args = kvs_batch_args(s, b, it, &argc);
     if (!args)
         fc_out_of_memory(0);
-    return (uint32_t)(args[argc - 1].p + args[argc - 1].n - (it->logged ? b->entry.p : b->unlogged.p));
+    const char *buffer = it->logged ? b->entry.p : b->unlogged.p;
+    fc_slice last = args[argc - 1];
+    return (uint32_t)(last.p + last.n - buffer);
 }
 
 bool kvs_batch_add_copy(server *s, batch *b, const batch *from, const item *it)
@@ -195,10 +206,13 @@ bool kvs_batch_add_copy(server *s, batch *b, const batch *from, const item *it)
     if (copy.watches_checked)
         return kvs_batch_add_item(b, copy);
     b->grows |= it->logged && (it->command->flags & FC_COMMAND_GROWS);
-    return kvs_batch_add_item(b, copy) &&
-           fc_grow_add(to, (it->logged ? from->entry.p : from->unlogged.p) + it->at, end_of(s, from, it) - it->at);
+    if (!kvs_batch_add_item(b, copy))
+        return false;
+    const char *source = it->logged ? from->entry.p : from->unlogged.p;
+    return fc_grow_add(to, source + it->at, end_of(s, from, it) - it->at);
 }
 
+/* Returns the item that replaces request `it`, whose script_result is at offset `at` of batch.unlogged. */
 static item result_of(const item *it, size_t at)
 {
     return (item){.client = it->client,
@@ -233,54 +247,71 @@ script_result kvs_batch_result(const batch *b, const item *it)
 
 bool kvs_batch_add_retry(batch *b, client *c, const fc_command *command, fc_slice encoded)
 {
-    fc_grow *to;
+    const char *end = encoded.p + encoded.n;
     uint32_t argc = 0;
     uint8_t db;
+    const char *args = entry_get_count(encoded.p, end, &argc, &db);
     char head[FC_VARINT64_MAX];
-    const char *args = entry_get_count(encoded.p, encoded.p + encoded.n, &argc, &db);
-    bool ok = add_command(b, c, command, ITEM_RETRY, &to) &&
-              fc_grow_add(to, head, (size_t)(entry_put_count(head, argc | ENTRY_WAITED, db) - head)) &&
-              fc_grow_add(to, args, encoded.n - (size_t)(args - encoded.p));
-    if (!ok)
+    size_t head_bytes = (size_t)(entry_put_count(head, argc | ENTRY_WAITED, db) - head);
+
+    fc_grow *to;
+    if (!begin_item(b, c, command, ITEM_RETRY, &to))
+        return false;
+    if (!fc_grow_add(to, head, head_bytes) || !fc_grow_add(to, args, (size_t)(end - args)))
         return false;
     finish_item(b, command);
     return true;
 }
 
+static bool add_varint(fc_grow *to, uint32_t value)
+{
+    char bytes[FC_VARINT32_MAX];
+    return fc_grow_add(to, bytes, (size_t)(fc_put_varint(bytes, value) - bytes));
+}
+
+/* Appends all items of `commands`, together with their arguments. Returns false if memory is exhausted. */
+static bool add_queued_commands(batch *b, const batch *commands, bool has_writes)
+{
+    size_t header_bytes = commands->entry.len ? ENTRY_HEADER_BYTES : 0;
+    size_t entry_shift = b->entry.len - header_bytes;
+    size_t unlogged_shift = b->unlogged.len;
+    if (has_writes && !fc_grow_add(&b->entry, commands->entry.p + header_bytes, commands->entry.len - header_bytes))
+        return false;
+    if (!fc_grow_add(&b->unlogged, commands->unlogged.p, commands->unlogged.len))
+        return false;
+    for (uint32_t i = 0; i < commands->count; i++) {
+        item copy = commands->items[i];
+        copy.at += (uint32_t)(copy.logged ? entry_shift : unlogged_shift);
+        if (!kvs_batch_add_item(b, copy))
+            return false;
+    }
+    return true;
+}
+
 bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_slice watched, uint32_t watched_count)
 {
-    uint32_t logged = 0, count_before = b->count;
+    uint32_t write_count = 0;
     for (uint32_t i = 0; i < commands->count; i++)
-        logged += commands->items[i].logged;
-    if (!add_item(b) || (logged && !kvs_batch_begin_entry(c->s, b)))
+        write_count += commands->items[i].logged;
+    bool has_writes = write_count > 0;
+    item *transaction = reserve_item(b);
+    if (!transaction || (has_writes && !kvs_batch_begin_entry(c->s, b)))
         return false;
-    fc_grow *to = logged ? &b->entry : &b->unlogged;
-    size_t entry_before = b->entry.len, unlogged_before = b->unlogged.len;
-    size_t skipped = commands->entry.len ? ENTRY_HEADER_BYTES : 0;
-    char head[1 + FC_VARINT32_MAX] = {0}, count[FC_VARINT32_MAX];
-    *add_item(b) = (item){.client = c,
+
+    uint32_t count_before = b->count;
+    size_t entry_before = b->entry.len;
+    size_t unlogged_before = b->unlogged.len;
+    fc_grow *to = has_writes ? &b->entry : &b->unlogged;
+    *transaction = (item){.client = c,
                           .at = (uint32_t)to->len,
                           .count = commands->count,
                           .reply_seq = c->replies.last_seq + 1,
                           .kind = ITEM_TRANSACTION,
-                          .logged = logged > 0};
+                          .logged = has_writes};
     b->count++;
-    bool ok = fc_grow_add(to, head, (size_t)(fc_put_varint(head + 1, watched_count) - head)) &&
-              fc_grow_add(to, watched.p, watched.n) &&
-              fc_grow_add(to, count, (size_t)(fc_put_varint(count, logged) - count));
-    size_t entry_at = b->entry.len, unlogged_at = b->unlogged.len;
-    ok = ok && (!logged || fc_grow_add(&b->entry, commands->entry.p + skipped, commands->entry.len - skipped)) &&
-         fc_grow_add(&b->unlogged, commands->unlogged.p, commands->unlogged.len);
-    for (uint32_t i = 0; ok && i < commands->count; i++) {
-        item *it = add_item(b);
-        ok = it != NULL;
-        if (!ok)
-            break;
-        *it = commands->items[i];
-        it->at += (uint32_t)(it->logged ? entry_at - skipped : unlogged_at);
-        b->count++;
-    }
-    if (!ok) {
+    bool has_head = add_varint(to, ENTRY_TRANSACTION) && add_varint(to, watched_count) &&
+                    fc_grow_add(to, watched.p, watched.n) && add_varint(to, write_count);
+    if (!has_head || !add_queued_commands(b, commands, has_writes)) {
         b->count = count_before;
         b->entry.len = entry_before;
         b->unlogged.len = unlogged_before;
@@ -291,41 +322,55 @@ bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_sl
     return true;
 }
 
+/* Returns the offset at which a logged request ends in the entry. */
+static uint32_t end_of_logged_request(server *s, const batch *b, const item *request)
+{
+    const item *last = request + request->count;
+    while (!last->logged)
+        last--;
+    return end_of(s, b, last);
+}
+
 /* Removes the requests that `removes` selects, and their bytes of the entry. Unless `error_at` is 0, each is replaced
- * with the result at that offset. */
+ * with the result at that offset. Both the items and the entry are compacted in place. */
 static void remove_requests(shard *sh, batch *b, request_filter *removes, size_t error_at)
 {
-    uint32_t kept = b->first, copied = 0, removed = 0; /* The entry is in its final place up to offset `copied`. */
-    for (uint32_t i = b->first, next; i < b->count; i = next) {
-        const item *it = &b->items[i], *last = it + it->count;
-        next = i + 1 + it->count;
-        if (!removes(sh, b, it)) {
-            for (; i < next; i++) {
-                b->items[kept] = b->items[i];
-                b->items[kept].at -= b->items[kept].logged ? removed : 0;
-                kept++;
+    uint32_t kept_count = b->first;
+    uint32_t removed_bytes = 0;
+    uint32_t unmoved_at = 0; /* The bytes from this offset on have yet to move down by `removed_bytes`. */
+    uint32_t next;
+    for (uint32_t i = b->first; i < b->count; i = next) {
+        const item *request = &b->items[i];
+        next = i + 1 + request->count;
+        if (!removes(sh, b, request)) {
+            for (uint32_t j = i; j < next; j++) {
+                item kept = b->items[j];
+                if (kept.logged)
+                    kept.at -= removed_bytes;
+                b->items[kept_count++] = kept;
             }
             continue;
         }
-        if (it->logged) {
-            while (!last->logged)
-                last--;
-            uint32_t end = end_of(sh->s, b, last);
-            memmove(b->entry.p + copied - removed, b->entry.p + copied, it->at - copied);
-            removed += end - it->at;
-            copied = end;
+        if (request->logged) {
+            uint32_t end = end_of_logged_request(sh->s, b, request);
+            char *unmoved = b->entry.p + unmoved_at;
+            memmove(unmoved - removed_bytes, unmoved, request->at - unmoved_at);
+            removed_bytes += end - request->at;
+            unmoved_at = end;
         }
         if (error_at) {
-            b->items[kept++] = result_of(it, error_at);
+            b->items[kept_count++] = result_of(request, error_at);
         } else {
-            kvs_client_close_after_reply(it->client); /* Closing it now could queue other clients' retries. */
-            kvs_client_complete_pending(it->client, 1);
+            kvs_client_close_after_reply(request->client); /* Closing it now could queue other clients' retries. */
+            kvs_client_complete_pending(request->client, 1);
         }
     }
-    if (removed)
-        memmove(b->entry.p + copied - removed, b->entry.p + copied, b->entry.len - copied);
-    b->entry.len -= removed;
-    b->count = kept;
+    if (removed_bytes) {
+        char *unmoved = b->entry.p + unmoved_at;
+        memmove(unmoved - removed_bytes, unmoved, b->entry.len - unmoved_at);
+    }
+    b->entry.len -= removed_bytes;
+    b->count = kept_count;
 }
 
 static bool is_abandoned(shard *sh, const batch *b, const item *request)
@@ -363,11 +408,13 @@ bool kvs_is_expensive(shard *sh, const batch *b, const item *request)
     return false;
 }
 
+/* Empties a batch for reuse. It keeps its buffers, unless they are large. */
 static void clear(batch *b)
 {
-    for (client *c; (c = b->stand_ins);) {
+    while (b->stand_ins) {
+        client *c = b->stand_ins;
         b->stand_ins = c->next;
-        kvs_client_complete_pending(c, 0);
+        kvs_client_complete_pending(c, 0); /* This frees it. */
     }
     fc_grow_reset(&b->entry, RETAINED_BYTES);
     fc_grow_reset(&b->unlogged, RETAINED_BYTES);
@@ -430,8 +477,10 @@ void kvs_batch_recycle(server *s, batch *b)
 fc_slice *kvs_batch_args(server *s, const batch *b, const item *it, uint32_t *argc)
 {
     const fc_grow *from = it->logged ? &b->entry : &b->unlogged;
-    const char *p = from->p + it->at, *end = from->p + from->len;
-    p = entry_get_count(p, end, argc, &(uint8_t){0});
+    const char *p = from->p + it->at;
+    const char *end = from->p + from->len;
+    uint8_t db;
+    p = entry_get_count(p, end, argc, &db);
     *argc &= ~ENTRY_WAITED;
     return kvs_args_unpack(s, &p, end, *argc);
 }

@@ -115,13 +115,14 @@ typedef struct batch {
 /* Once a log entry reaches this size, further commands go into the next entry. */
 #define ENTRY_TARGET_BYTES (1u << 20)
 #define ENTRY_HEADER_BYTES 16u /* An entry starts with a timestamp and a random seed. */
+#define ENTRY_SEED_AT 8u
 /* Bit in a logged command's argument count that marks it as the retry of a blocked command (fc_call.waited). */
 #define ENTRY_WAITED (1u << 31)
 /* Marker in a log entry: in place of an argument count, it means that an fc_memory_limits record follows. */
 #define ENTRY_LIMITS ENTRY_WAITED
 #define ENTRY_LIMITS_BYTES 16u
-/* Likewise: the rest of the entry has the results of scripts for a follower (kv/topology/replicated/forward_scripts.c).
- */
+#define ENTRY_TRANSACTION 0u /* Likewise: the watched keys and the commands of a transaction follow. */
+/* Likewise: the rest of the entry has the results of scripts for the follower that forwarded them. */
 #define ENTRY_RESULTS (ENTRY_WAITED - 1)
 
 /* Encodes a command's argument count or a watched key's length together with its database, in at most FC_VARINT64_MAX
@@ -158,7 +159,8 @@ bool kvs_batch_add_limits(batch *b, const shard *sh);
  * Each command has its own seed, which is the same on all replicas. */
 static inline fc_call entry_call(const char *entry, size_t at, uint64_t index)
 {
-    return (fc_call){.now_ms = fc_get64(entry), .seed = fc_hash_mix(fc_get64(entry + 8) + at), .index = index};
+    return (fc_call){
+        .now_ms = fc_get64(entry), .seed = fc_hash_mix(fc_get64(entry + ENTRY_SEED_AT) + at), .index = index};
 }
 
 /* Appends an item whose arguments are already in the batch's buffers. Returns false if memory is exhausted. */
@@ -198,7 +200,7 @@ void kvs_batch_recycle(server *s, batch *b);
 batch *kvs_batch_new(void);
 void kvs_batch_free(batch *b);
 static inline uint64_t batch_time(const batch *b) { return fc_get64(b->entry.p); }
-static inline uint64_t batch_seed(const batch *b) { return fc_get64(b->entry.p + 8); }
+static inline uint64_t batch_seed(const batch *b) { return fc_get64(b->entry.p + ENTRY_SEED_AT); }
 static inline size_t batch_bytes(const batch *b) { return b->entry.len + b->unlogged.len; }
 /* Decodes the arguments of an item into server.args. */
 fc_slice *kvs_batch_args(server *s, const batch *b, const item *it, uint32_t *argc);

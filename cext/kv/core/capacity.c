@@ -28,6 +28,7 @@ static uint64_t mapped_pages(void)
     return found ? pages : 0;
 }
 
+/* Returns what a resource limit leaves beyond the `used` bytes, but at least half of the limit. */
 static uint64_t resource_limit(int resource, uint64_t used)
 {
     struct rlimit limit;
@@ -38,9 +39,13 @@ static uint64_t resource_limit(int resource, uint64_t used)
 
 uint64_t kvs_memory_capacity(uint64_t cgroup_bytes)
 {
-    uint64_t page = (uint64_t)sysconf(_SC_PAGESIZE), mapped = mapped_pages() * page;
-    uint64_t bytes = smaller((uint64_t)sysconf(_SC_PHYS_PAGES) * page, cgroup_bytes ? cgroup_bytes : UINT64_MAX);
-    bytes = smaller(bytes, smaller(resource_limit(RLIMIT_AS, mapped), resource_limit(RLIMIT_DATA, mapped)));
+    uint64_t page_bytes = (uint64_t)sysconf(_SC_PAGESIZE);
+    uint64_t mapped_bytes = mapped_pages() * page_bytes;
+    uint64_t bytes = (uint64_t)sysconf(_SC_PHYS_PAGES) * page_bytes;
+    if (cgroup_bytes)
+        bytes = smaller(bytes, cgroup_bytes);
+    bytes = smaller(bytes, resource_limit(RLIMIT_AS, mapped_bytes));
+    bytes = smaller(bytes, resource_limit(RLIMIT_DATA, mapped_bytes));
     return bytes / 4 * 3; /* Leave a quarter of the memory for buffers, snapshots and allocator overhead. */
 }
 
@@ -62,22 +67,27 @@ static uint64_t rejection_limit(const server *s, uint64_t used)
  * agree. */
 fc_memory_limits kvs_shard_memory_limits(const shard *sh)
 {
-    const server *s = sh->s;
-    fc_keyspace_stats own = fc_keyspace_stats_of(sh->keyspace);
-    uint64_t used = own.bytes, busy = 0;
     if (sh->is_metadata) /* It must stay writable when memory is full. */
         return (fc_memory_limits){0, 0};
+    const server *s = sh->s;
+    fc_keyspace_stats own = fc_keyspace_stats_of(sh->keyspace);
+    uint64_t used = own.bytes;
+    uint64_t busy_shards = 0;
     FOR_SHARDS (s, other)
         if (other != sh && !other->is_metadata) {
             used += fc_keyspace_bytes(other->keyspace);
-            busy += shard_is_busy(other);
+            busy_shards += shard_is_busy(other);
         }
-    double ratio = ((double)own.logical_bytes + RATIO_PRIOR) / ((double)own.bytes + RATIO_PRIOR);
+
+    double logical_per_byte = ((double)own.logical_bytes + RATIO_PRIOR) / ((double)own.bytes + RATIO_PRIOR);
     int64_t room = (int64_t)(rejection_limit(s, used) - used);
-    int64_t soft = (int64_t)own.logical_bytes + (int64_t)((double)room * ratio) - (room < 0);
+    int64_t soft = (int64_t)own.logical_bytes + (int64_t)((double)room * logical_per_byte);
+    if (room < 0) /* A small excess must not be rounded away. */
+        soft--;
+
     uint64_t unused = s->memory_capacity - smaller(s->memory_capacity, used);
-    return (fc_memory_limits){.soft = soft > 0 ? (uint64_t)soft : 1,
-                              .hard = 1 + own.logical_bytes + (unused >> smaller(1 + busy, SHARE_SHIFT_MAX))};
+    uint64_t share = unused >> smaller(1 + busy_shards, SHARE_SHIFT_MAX);
+    return (fc_memory_limits){.soft = soft > 0 ? (uint64_t)soft : 1, .hard = 1 + own.logical_bytes + share};
 }
 
 bool kvs_has_memory_for(server *s, uint64_t bytes, uint64_t arguments)
@@ -88,6 +98,7 @@ bool kvs_has_memory_for(server *s, uint64_t bytes, uint64_t arguments)
 
 bool kvs_may_exhaust_memory(server *s, uint64_t commands)
 {
-    uint64_t used = kvs_measure_memory(s), each = used > FC_STRING_MAX ? used : FC_STRING_MAX;
-    return used + 2 * commands * each > s->memory_capacity;
+    uint64_t used = kvs_measure_memory(s);
+    uint64_t growth_per_command = used > FC_STRING_MAX ? used : FC_STRING_MAX;
+    return used + 2 * commands * growth_per_command > s->memory_capacity;
 }

@@ -37,12 +37,18 @@ void kvs_client_free_if_unused(client *c)
         free_client(c);
 }
 
+/* Counts the client among the unauthenticated ones of its address, or stops doing so. */
 static void set_awaits_login(client *c, bool awaits)
 {
-    if (awaits != c->awaits_login)
-        (awaits ? fc_budget_charge : fc_budget_release)(&c->s->connections.logins,
-                                                        fc_account_of(&c->s->hash_key, c->peer), 1);
+    if (awaits == c->awaits_login)
+        return;
     c->awaits_login = awaits;
+    fc_budget *logins = &c->s->connections.logins;
+    fc_account account = fc_account_of(&c->s->hash_key, c->peer);
+    if (awaits)
+        fc_budget_charge(logins, account, 1);
+    else
+        fc_budget_release(logins, account, 1);
 }
 
 void kvs_client_update_limits(client *c)
@@ -87,7 +93,8 @@ client *kvs_client_for_call(server *s, fc_kv_call *call)
     c->call = call;
     s->access->trust(c);
     /* An internal client has no connection. Mark it as closed, so that it is freed as soon as its command completes. */
-    c->conn.dead = c->closed = true;
+    c->conn.dead = true;
+    c->closed = true;
     return c;
 }
 
@@ -99,6 +106,24 @@ client *kvs_client_find(const server *s, uint64_t id)
     return c;
 }
 
+static void unlink_client(connection_list *list, client *c)
+{
+    if (c->held & HELD_RETRY) {
+        client **link = &list->held_first;
+        while (*link != c)
+            link = &(*link)->next_held;
+        *link = c->next_held;
+    }
+    if (c->prev)
+        c->prev->next = c->next;
+    else
+        list->first = c->next;
+    if (c->next)
+        c->next->prev = c->prev;
+    else
+        list->last = c->prev;
+}
+
 void kvs_client_close(client *c)
 {
     server *s = c->s;
@@ -107,14 +132,7 @@ void kvs_client_close(client *c)
     RUN_HOOK(client_reset, c);
     RUN_HOOK(client_close, c);
     kvs_client_drop_tail(c);
-    if (c->held & HELD_RETRY) {
-        client **at = &s->connections.held_first;
-        while (*at != c)
-            at = &(*at)->next_held;
-        *at = c->next_held;
-    }
-    *(c->prev ? &c->prev->next : &s->connections.first) = c->next;
-    *(c->next ? &c->next->prev : &s->connections.last) = c->prev;
+    unlink_client(&s->connections, c);
     set_awaits_login(c, false);
     s->stats.clients--;
     fc_conn_close(&c->conn);
@@ -133,7 +151,9 @@ void kvs_client_complete_pending(client *c, uint32_t count)
     c->pending -= count;
     if (c->pending)
         return;
-    c->pipeline.only_reads = c->pipeline.logs_messages = c->pipeline.relays_messages = false;
+    c->pipeline.only_reads = false;
+    c->pipeline.logs_messages = false;
+    c->pipeline.relays_messages = false;
     if (c->conn.dead) {
         kvs_client_free_if_unused(c);
         return;

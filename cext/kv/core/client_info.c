@@ -26,14 +26,10 @@ void kvs_client_local_address(const client *c, char to[CLIENT_ADDRESS_MAX])
     format_address(fc_addr_from((struct sockaddr *)&address), to);
 }
 
-size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
+/* Collects the letters that CLIENT LIST shows as `flags`, in the order of Redis. */
+static client_description describe_flags(const client *c)
 {
-    const server *s = c->s;
-    char address[CLIENT_ADDRESS_MAX], local[CLIENT_ADDRESS_MAX];
     client_description d = {.redirect_id = -1};
-    uint64_t now = fc_loop_now_ms(s->loop);
-    kvs_client_address(c, address);
-    kvs_client_local_address(c, local);
     if (is_monitor(c))
         d.flags[d.flag_count++] = 'O';
     if (subscription_count(c))
@@ -51,20 +47,35 @@ size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
         d.flags[d.flag_count++] = 'T';
     if (!d.flag_count)
         d.flags[d.flag_count++] = 'N';
+    return d;
+}
+
+static const char *or_empty(const char *text) { return text ? text : ""; }
+
+size_t kvs_client_describe(const client *c, char to[CLIENT_LINE_MAX])
+{
+    const server *s = c->s;
+    char address[CLIENT_ADDRESS_MAX], local[CLIENT_ADDRESS_MAX];
+    client_description d = describe_flags(c);
+    uint64_t now = fc_loop_now_ms(s->loop);
+    kvs_client_address(c, address);
+    kvs_client_local_address(c, local);
+    unsigned long long age_s = (now - c->info.connected_ms) / 1000;
+    unsigned long long idle_s = (now - c->info.last_input_ms) / 1000;
+    int queued_count = c->multi.commands ? (int)c->multi.commands->count : -1;
+    size_t queued_bytes = c->multi.commands ? batch_bytes(c->multi.commands) : 0;
+    size_t total_bytes = sizeof *c + c->in.cap + c->conn.out.bytes;
+    const char *last_command = c->info.last_command ? c->info.last_command->name : "NULL";
     int length = snprintf(
         to, CLIENT_LINE_MAX,
         "id=%llu addr=%s laddr=%s fd=%d name=%.512s age=%llu idle=%llu flags=%s db=%u sub=%u psub=%u ssub=%u "
         "multi=%d qbuf=%zu qbuf-free=0 argv-mem=0 multi-mem=%zu rbs=0 rbp=0 obl=0 oll=%u omem=%zu tot-mem=%zu events=r "
         "cmd=%s user=%s redir=%lld resp=%u lib-name=%.512s lib-ver=%.512s\n",
-        (unsigned long long)c->id, address, local, c->conn.io.fd, c->info.name ? c->info.name : "",
-        (unsigned long long)(now - c->info.connected_ms) / 1000,
-        (unsigned long long)(now - c->info.last_input_ms) / 1000, d.flags, c->db, c->memberships[CHANNELS].count,
-        c->memberships[PATTERNS].count, c->memberships[SHARD_CHANNELS].count,
-        c->multi.commands ? (int)c->multi.commands->count : -1, c->in.len - c->in_at,
-        c->multi.commands ? batch_bytes(c->multi.commands) : 0, c->conn.out.len, c->conn.out.bytes,
-        sizeof *c + c->in.cap + c->conn.out.bytes, c->info.last_command ? c->info.last_command->name : "NULL",
-        c->user->name, (long long)d.redirect_id, c->protocol, c->info.lib_name ? c->info.lib_name : "",
-        c->info.lib_version ? c->info.lib_version : "");
+        (unsigned long long)c->id, address, local, c->conn.io.fd, or_empty(c->info.name), age_s, idle_s, d.flags, c->db,
+        c->memberships[CHANNELS].count, c->memberships[PATTERNS].count, c->memberships[SHARD_CHANNELS].count,
+        queued_count, c->in.len - c->in_at, queued_bytes, c->conn.out.len, c->conn.out.bytes, total_bytes, last_command,
+        c->user->name, (long long)d.redirect_id, c->protocol, or_empty(c->info.lib_name),
+        or_empty(c->info.lib_version));
     return (size_t)length < CLIENT_LINE_MAX ? (size_t)length : CLIENT_LINE_MAX - 1;
 }
 

@@ -33,19 +33,22 @@ static int queue_output(client *c, const char *p, size_t n)
     return 0;
 }
 
+/* Returns whether the client reads too slowly. Also records since when it has been above its soft limit. */
 static bool exceeds_output_limit(client *c)
 {
     const server *s = c->s;
     const output_limit *limit = &s->connections.output_limits[subscription_count(c) ? CLASS_PUBSUB : CLASS_NORMAL];
-    uint64_t bytes = c->conn.out.bytes, now_ms = fc_loop_now_ms(s->loop);
+    uint64_t bytes = c->conn.out.bytes;
+    uint64_t now_ms = fc_loop_now_ms(s->loop);
     if (!limit->soft || bytes < limit->soft)
         c->replies.over_soft_limit_ms = 0;
     else if (!c->replies.over_soft_limit_ms)
         c->replies.over_soft_limit_ms = now_ms;
     else if ((now_ms - c->replies.over_soft_limit_ms) / 1000 > limit->soft_s)
         return true;
-    return bytes > (c->authenticated ? s->settings.output_bytes : UNAUTHENTICATED_OUT_MAX) ||
-           (limit->hard && bytes >= limit->hard);
+    if (limit->hard && bytes >= limit->hard)
+        return true;
+    return bytes > (c->authenticated ? s->settings.output_bytes : UNAUTHENTICATED_OUT_MAX);
 }
 
 bool kvs_client_flush(client *c)
@@ -105,8 +108,10 @@ void kvs_client_push(client *c, const char *p, size_t n)
 {
     if (c->conn.dead || c->closing)
         return;
+    /* The push must not overtake replies that are still in server.out or held back. */
     bool waits = c == c->s->current || c->processing || c->replies.reorder_data_count;
-    if (waits ? !fc_grow_add(&c->replies.pushes, p, n) : queue_output(c, p, n) < 0) {
+    bool fits = waits ? fc_grow_add(&c->replies.pushes, p, n) : queue_output(c, p, n) >= 0;
+    if (!fits) {
         c->s->stats.too_slow++;
         kvs_client_close_after_reply(c);
     } else if (!waits) {
@@ -134,21 +139,23 @@ void kvs_client_finish_reply(client *c, size_t from)
 /* Appends the buffered replies that are now next in sequence. */
 static void flush_reordered(client *c)
 {
-    while (c->replies.reorder_count) {
-        buffered_reply **at = &c->replies.reorder[c->replies.next_seq & (c->replies.reorder_capacity - 1)], *e = *at;
-        if (!e)
+    reply_queue *replies = &c->replies;
+    while (replies->reorder_count) {
+        buffered_reply **slot = &replies->reorder[replies->next_seq & (replies->reorder_capacity - 1)];
+        buffered_reply *reply = *slot;
+        if (!reply)
             return;
-        fc_resp_put_raw(&c->s->out, e->p, e->n);
-        c->replies.reorder_bytes -= e->n;
-        c->replies.reorder_count--;
-        c->replies.reorder_data_count -= e->has_data;
-        c->replies.next_seq++;
-        *at = NULL;
-        free(e);
+        fc_resp_put_raw(&c->s->out, reply->p, reply->n);
+        replies->reorder_bytes -= reply->n;
+        replies->reorder_count--;
+        replies->reorder_data_count -= reply->has_data;
+        replies->next_seq++;
+        *slot = NULL;
+        free(reply);
     }
-    free(c->replies.reorder);
-    c->replies.reorder = NULL;
-    c->replies.reorder_capacity = 0;
+    free(replies->reorder);
+    replies->reorder = NULL;
+    replies->reorder_capacity = 0;
 }
 
 /* Grows the reorder buffer to one element per outstanding reply. A pipeline may have a million of them. */
@@ -188,14 +195,14 @@ __attribute__((noinline)) static void reorder_reply(client *c, uint32_t seq, siz
         return;
     bool fits = c->replies.reorder_bytes + n <= c->s->settings.output_bytes &&
                 reserve_reorder(c, c->replies.last_seq - c->replies.next_seq);
-    buffered_reply *e = fits ? malloc(sizeof *e + n) : NULL;
-    if (!e) {
+    buffered_reply *reply = fits ? malloc(sizeof *reply + n) : NULL;
+    if (!reply) {
         kvs_client_close(c); /* Dropping one reply would pair later replies with the wrong requests. */
         return;
     }
-    *e = (buffered_reply){.seq = seq, .has_data = has_data, .n = n};
-    memcpy(e->p, out->p + from, n);
-    c->replies.reorder[seq & (c->replies.reorder_capacity - 1)] = e;
+    *reply = (buffered_reply){.seq = seq, .has_data = has_data, .n = n};
+    memcpy(reply->p, out->p + from, n);
+    c->replies.reorder[seq & (c->replies.reorder_capacity - 1)] = reply;
     c->replies.reorder_bytes += n;
     c->replies.reorder_count++;
     c->replies.reorder_data_count += has_data;

@@ -19,9 +19,12 @@ static int64_t monotonic_ms(void) { return (int64_t)(fc_monotonic_ns() / FC_NS_P
 
 uint64_t kvs_clock_us(const server *s)
 {
-    int64_t own = (int64_t)(fc_wall_ns() / FC_NS_PER_US), base_ms = s->clock.cluster_base_ms;
-    int64_t cluster = base_ms ? base_ms * 1000 + (int64_t)(fc_monotonic_ns() / FC_NS_PER_US) : own;
-    return (uint64_t)(llabs(own - cluster) > TOLERANCE_MS * 1000 ? cluster : own);
+    int64_t own_us = (int64_t)(fc_wall_ns() / FC_NS_PER_US);
+    if (!s->clock.cluster_base_ms)
+        return (uint64_t)own_us;
+    int64_t cluster_us = s->clock.cluster_base_ms * 1000 + (int64_t)(fc_monotonic_ns() / FC_NS_PER_US);
+    bool is_wrong = llabs(own_us - cluster_us) > TOLERANCE_MS * 1000;
+    return (uint64_t)(is_wrong ? cluster_us : own_us);
 }
 
 uint64_t kvs_clock_ms(server *s)
@@ -61,21 +64,27 @@ static void report_error(server *s, int64_t error_ms)
     s->stats.clock_error_ms = error_ms;
 }
 
+/* A "base" is a wall clock minus the monotonic clock. It stays constant unless that wall clock is set. */
 void kvs_clock_tick(server *s)
 {
-    node_clock *c = &s->clock;
-    int64_t before = monotonic_ms(), own = wall_ms() - before;
+    node_clock *clock = &s->clock;
+    int64_t before_ms = monotonic_ms();
+    int64_t own_base_ms = wall_ms() - before_ms;
     /* Discard the sample if the process was paused between reading the two clocks. */
-    if (monotonic_ms() - before > SAMPLE_MS_MAX)
+    if (monotonic_ms() - before_ms > SAMPLE_MS_MAX)
         return;
-    c->cluster_base_ms = s->topology->median_clock_base ? s->topology->median_clock_base(s, own) : 0;
-    int64_t error_ms =
-        c->cluster_base_ms && llabs(own - c->cluster_base_ms) > TOLERANCE_MS ? own - c->cluster_base_ms : 0;
-    if (c->base_ms)
-        kvs_clock_report_jump(s, own - error_ms - c->base_ms);
-    c->base_ms = own - error_ms;
+    if (s->topology->median_clock_base)
+        clock->cluster_base_ms = s->topology->median_clock_base(s, own_base_ms);
+
+    int64_t error_ms = 0;
+    if (clock->cluster_base_ms && llabs(own_base_ms - clock->cluster_base_ms) > TOLERANCE_MS)
+        error_ms = own_base_ms - clock->cluster_base_ms;
+    int64_t corrected_base_ms = own_base_ms - error_ms;
+    if (clock->base_ms)
+        kvs_clock_report_jump(s, corrected_base_ms - clock->base_ms);
+    clock->base_ms = corrected_base_ms;
     report_error(s, error_ms);
-    if (fc_loop_now_ms(s->loop) > c->jumped_ms + JUMP_SHOWN_MS)
+    if (fc_loop_now_ms(s->loop) > clock->jumped_ms + JUMP_SHOWN_MS)
         s->stats.clock_jump_ms = 0;
 }
 

@@ -23,8 +23,10 @@ typedef struct counts {
     error_count errors[COUNTED_ERRORS];       /* Keyed by error code. Codes that do not fit share the last element. */
 } counts;
 
+/* Returns the counters of a command, which it adds to the table on first use. */
 static inline command_count *count_of(counts *n, const fc_command *c)
 {
+    /* Fibonacci hashing: the top 10 bits of the product index the table. */
     uint32_t at = (uint32_t)((uintptr_t)c * 0x9E3779B97F4A7C15ull >> 54);
     while (FC_UNLIKELY(n->commands[at].command != c)) {
         if (!n->commands[at].command)

@@ -56,16 +56,16 @@ const server_command *kvs_find_keyless(const fc_command *c)
 
 uint32_t kvs_list_commands(const fc_command **to, uint32_t capacity)
 {
-    uint32_t count;
-    const fc_command *const *all = fc_commands(&count);
-    uint32_t n = 0;
-    for (uint32_t i = 0; i < count && n < capacity; i++)
-        to[n++] = all[i];
-    for (size_t i = 0; server_commands[i] && n < capacity; i++)
-        to[n++] = server_commands[i];
-    for (size_t i = 0; keyed_commands[i] && n < capacity; i++)
-        to[n++] = keyed_commands[i];
-    return n;
+    uint32_t keyspace_count;
+    const fc_command *const *keyspace_commands = fc_commands(&keyspace_count);
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < keyspace_count && count < capacity; i++)
+        to[count++] = keyspace_commands[i];
+    for (size_t i = 0; server_commands[i] && count < capacity; i++)
+        to[count++] = server_commands[i];
+    for (size_t i = 0; keyed_commands[i] && count < capacity; i++)
+        to[count++] = keyed_commands[i];
+    return count;
 }
 
 int kvs_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity)
@@ -73,10 +73,12 @@ int kvs_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, u
     if (FC_LIKELY(!is_wrapper(c)))
         return fc_command_keys(c, args, argc, at, capacity);
     const fc_command *inner = kvs_command_find(args[WRAPPED_AT]);
-    int n = inner && inner->run ? fc_command_keys(inner, args + WRAPPED_AT, argc - WRAPPED_AT, at, capacity) : 0;
-    for (int i = 0; i < n; i++)
+    if (!inner || !inner->run)
+        return 0;
+    int count = fc_command_keys(inner, args + WRAPPED_AT, argc - WRAPPED_AT, at, capacity);
+    for (int i = 0; i < count; i++)
         at[i] += WRAPPED_AT;
-    return n;
+    return count;
 }
 
 int kvs_wrapper_placeholder(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -90,8 +92,11 @@ bool kvs_is_secret(const fc_slice *args, uint32_t i)
 {
     if (arg_is(args[0], "auth") || arg_is(args[0], "migrate"))
         return i > 0;
-    if (arg_is(args[0], "hello"))
-        return (i > 2 && arg_is(args[i - 1], "auth")) || (i > 3 && arg_is(args[i - 2], "auth"));
+    if (arg_is(args[0], "hello")) {
+        bool is_username = i > 2 && arg_is(args[i - 1], "auth");
+        bool is_password = i > 3 && arg_is(args[i - 2], "auth");
+        return is_username || is_password;
+    }
     if (arg_is(args[0], "config"))
         return i > 2 && (arg_is(args[i - 1], "requirepass") || arg_is(args[i - 1], "masterauth") ||
                          fc_slice_starts_with_nocase(args[i - 1], "tls-"));
@@ -100,10 +105,11 @@ bool kvs_is_secret(const fc_slice *args, uint32_t i)
 
 bool kvs_may_block(const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    fc_stream_read r;
     if (!reads_streams(command))
         return command->flags & FC_COMMAND_BLOCKS;
-    return !fc_stream_read_parse(args, argc, &r) && r.blocks;
+    fc_stream_read read;
+    const char *error = fc_stream_read_parse(args, argc, &read);
+    return !error && read.blocks;
 }
 
 bool kvs_is_blocking_pop(const fc_command *command, const fc_slice *args, uint32_t argc)

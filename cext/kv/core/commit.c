@@ -25,7 +25,9 @@ static void linger_for_clients(shard *sh, const batch *committed)
     const batch *next = first_waiting(sh);
     uint64_t took_ms = (fc_monotonic_ns() - sh->effects_proposed_ns + FC_NS_PER_MS / 2) / FC_NS_PER_MS;
     uint64_t wait_ms = took_ms < s->settings.linger_ms ? took_ms : s->settings.linger_ms;
-    sh->awaited = (next ? next->count : 0) + committed->count - committed->count / 8;
+    uint32_t waiting = next ? next->count : 0;
+    uint32_t expected = committed->count - committed->count / 8;
+    sh->awaited = waiting + expected;
     if (wait_ms && !sh->queued && sh->awaited > 1)
         fc_loop_timer(s->loop, &sh->linger, fc_loop_now_ms(s->loop) + wait_ms);
 }
@@ -132,8 +134,11 @@ void kvs_shard_requeue(shard *sh)
     sh->queued = sh->proposed;
     sh->proposed = NULL;
     sh->proposed_end = &sh->proposed;
-    for (batch **at = &sh->queued; *at;) {
-        batch *b = *at = (*at)->state == BATCH_EFFECTS ? restore_scripts(s, *at) : *at;
+    batch **at = &sh->queued;
+    while (*at) {
+        if ((*at)->state == BATCH_EFFECTS)
+            *at = restore_scripts(s, *at);
+        batch *b = *at;
         b->state = BATCH_NEW;
         b->refused = 0;
         b->read_round = 0;

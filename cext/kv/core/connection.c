@@ -41,12 +41,13 @@ static void on_sent(fc_conn *conn)
 /* Return when the client was last active. As in Redis, blocked clients, subscribers and monitors are never idle. */
 static uint64_t active_ms(client *c)
 {
-    if (!c->closing && (c->pending || c->blocked || subscription_count(c) || is_monitor(c)))
+    if (c->closing) /* Its input is discarded, so only the reading of replies counts. */
+        return fc_conn_progress_ms(&c->conn);
+    if (c->pending || c->blocked || subscription_count(c) || is_monitor(c))
         return fc_loop_now_ms(c->s->loop);
-    uint64_t read = fc_conn_progress_ms(&c->conn);
-    uint64_t sent = c->conn.received_ms > c->info.last_input_ms ? c->conn.received_ms : c->info.last_input_ms;
-    /* Input from a closing client is discarded, so it does not count as activity. */
-    return c->closing || read > sent ? read : sent;
+    uint64_t output_ms = fc_conn_progress_ms(&c->conn);
+    uint64_t input_ms = c->conn.received_ms > c->info.last_input_ms ? c->conn.received_ms : c->info.last_input_ms;
+    return output_ms > input_ms ? output_ms : input_ms;
 }
 
 /* Return when the client must have finished its TLS handshake and authenticated; 0 if it has, or there is no limit. */
@@ -54,7 +55,9 @@ static uint64_t login_deadline_ms(const client *c)
 {
     const fc_transport *tls = c->conn.transport;
     uint32_t auth_ms = c->s->settings.auth_ms;
-    return auth_ms && tls && tls->ops->handshaking(&c->conn) ? c->info.connected_ms + auth_ms : c->auth_deadline_ms;
+    if (auth_ms && tls && tls->ops->handshaking(&c->conn))
+        return c->info.connected_ms + auth_ms;
+    return c->auth_deadline_ms;
 }
 
 /* Close a client that is idle or has not authenticated in time. */
@@ -62,7 +65,8 @@ static void on_timeout(fc_conn *conn)
 {
     client *c = FC_CONTAINER_OF(conn, client, conn);
     uint32_t idle_ms = c->s->settings.idle_ms;
-    uint64_t now = fc_loop_now_ms(c->s->loop), login_ms = login_deadline_ms(c);
+    uint64_t now = fc_loop_now_ms(c->s->loop);
+    uint64_t login_ms = login_deadline_ms(c);
     if (login_ms && !c->closing) {
         if (now >= login_ms)
             kvs_client_close(c);
@@ -123,6 +127,26 @@ bool kvs_client_admits(server *s, fc_addr peer, bool tls)
     return fc_budget_available(&s->connections.logins, account) > 0;
 }
 
+/* Returns the earlier of the idle timeout and, with TLS, the time limit of the handshake; 0 if there is neither. */
+static uint32_t first_timeout_ms(const fc_kv_settings *settings, bool tls)
+{
+    if (!tls || !settings->auth_ms)
+        return settings->idle_ms;
+    if (!settings->idle_ms)
+        return settings->auth_ms;
+    return settings->auth_ms < settings->idle_ms ? settings->auth_ms : settings->idle_ms;
+}
+
+static void append_client(connection_list *list, client *c)
+{
+    c->prev = list->last;
+    if (list->last)
+        list->last->next = c;
+    else
+        list->first = c;
+    list->last = c;
+}
+
 int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
 {
     client *c = kvs_client_new(s);
@@ -145,18 +169,15 @@ int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
     c->conn.out_high = OUT_HIGH;
     c->conn.out_low = OUT_LOW;
     c->id = ++s->connections.next_id;
-    c->info.connected_ms = c->info.last_input_ms = fc_loop_now_ms(s->loop);
-    uint32_t first_ms = s->settings.idle_ms;
-    if (securer && s->settings.auth_ms && (!first_ms || s->settings.auth_ms < first_ms))
-        first_ms = s->settings.auth_ms;
-    if (first_ms)
-        fc_conn_deadline(&c->conn, c->info.connected_ms + first_ms);
+    c->info.connected_ms = fc_loop_now_ms(s->loop);
+    c->info.last_input_ms = c->info.connected_ms;
+    uint32_t timeout_ms = first_timeout_ms(&s->settings, securer != NULL);
+    if (timeout_ms)
+        fc_conn_deadline(&c->conn, c->info.connected_ms + timeout_ms);
     kvs_client_update_limits(c);
-    c->prev = s->connections.last;
     if (s->is_dozing && fc_timer_armed(&s->housekeeping))
         fc_loop_timer(s->loop, &s->housekeeping, fc_loop_now_ms(s->loop));
-    *(s->connections.last ? &s->connections.last->next : &s->connections.first) = c;
-    s->connections.last = c;
+    append_client(&s->connections, c);
     s->stats.clients++;
     if (securer && securer->secure(securer, &c->conn, NULL, 0) < 0)
         kvs_client_close(c);
@@ -202,9 +223,9 @@ static bool end_skip(client *c)
 static size_t process_requests(client *c, const char *p, size_t n)
 {
     server *s = c->s;
-    /* `prefetched` starts at 1 so that the first request does not trigger key prefetching, which only helps
-     * pipelines. */
-    size_t at = 0, begin = s->out.n, prefetched = 1;
+    size_t at = 0;
+    size_t begin = s->out.n;
+    size_t prefetched = 1; /* The first request does not trigger the prefetching of keys, which only helps pipelines. */
     uint32_t replied = 0;
     s->current = c;
     c->processing = true;
@@ -223,10 +244,12 @@ static size_t process_requests(client *c, const char *p, size_t n)
         if (at >= prefetched)
             prefetched = at + kvs_prefetch_requests(s, c->db, p + at, n - at);
         int64_t used = fc_resp_request_parse(&c->request, p + at, n - at);
-        if (used <= 0) {
-            if (used < 0 && c->pending)
+        if (used == 0) /* The request is incomplete. */
+            break;
+        if (used < 0) {
+            if (c->pending)
                 kvs_client_hold(c, HELD_ORDER); /* The parser reports the error again after the earlier replies. */
-            else if (used < 0)
+            else
                 reply_protocol_error(c, p + at);
             break;
         }
@@ -274,17 +297,23 @@ static char *reserve_input(client *c, size_t *capacity)
         c->in.len = buffered;
         c->in_at = 0;
     }
-    size_t want = !c->held && c->request.need > buffered ? c->request.need - buffered : 0;
+    size_t want = 0;
+    if (!c->held && c->request.need > buffered)
+        want = c->request.need - buffered;
     /* Grow the buffer by at most its current size, so that a client cannot force a large allocation just by declaring a
      * long argument. */
     if (want > buffered + CLIENT_READ_BYTES)
         want = buffered + CLIENT_READ_BYTES;
-    if (!fc_grow_reserve(&c->in, want > CLIENT_READ_BYTES / 4 ? want : CLIENT_READ_BYTES / 4))
+    if (want < CLIENT_READ_BYTES / 4)
+        want = CLIENT_READ_BYTES / 4;
+    if (!fc_grow_reserve(&c->in, want))
         return NULL;
     *capacity = c->in.cap - c->in.len;
     return c->in.p + c->in.len;
 }
 
+/* Reads once from the socket, and executes what has arrived. A client without buffered input uses the shared buffer,
+ * and keeps only what it cannot execute yet. */
 static void receive(client *c)
 {
     server *s = c->s;
@@ -339,8 +368,10 @@ static void on_read(fc_conn *conn)
         return;
     /* Stop reading if the input buffer is full and the client's requests are paused or about to resume. on_resume
      * executes the buffered requests and restarts reading. */
-    if (c->in.len - c->in_at >= HELD_IN_BYTES && (!c->blocked || c->blocked->last_retry) &&
-        (c->held || (c->resume.queued && !c->closing))) {
+    bool is_full = c->in.len - c->in_at >= HELD_IN_BYTES;
+    bool is_blocked = c->blocked && !c->blocked->last_retry;
+    bool is_waiting = c->held || (c->resume.queued && !c->closing);
+    if (is_full && !is_blocked && is_waiting) {
         fc_conn_pause(conn);
         return;
     }

@@ -31,13 +31,13 @@ void kvs_data_dir_create_marker(fc_disk *disk, const char *name)
 
 /* --- the log ------------------------------------------------------------------------------------------------------ */
 
-void kvs_data_dir_report_log(int error, const fc_wal_report *r, fc_kv_diagnostic *diagnostic)
+void kvs_data_dir_report_log(int error, const fc_wal_report *report, fc_kv_diagnostic *diagnostic)
 {
     char location[64];
-    snprintf(location, sizeof location, r->corrupt_offset ? "%s, byte %" PRIu64 : "%s", r->corrupt_name,
-             r->corrupt_offset);
-    if (error == FC_WAL_ECORRUPT && r->corrupt_what)
-        snprintf(diagnostic->text, sizeof diagnostic->text, "%s (%s); " REPAIR_ADVICE, r->corrupt_what, location);
+    snprintf(location, sizeof location, report->corrupt_offset ? "%s, byte %" PRIu64 : "%s", report->corrupt_name,
+             report->corrupt_offset);
+    if (error == FC_WAL_ECORRUPT && report->corrupt_what)
+        snprintf(diagnostic->text, sizeof diagnostic->text, "%s (%s); " REPAIR_ADVICE, report->corrupt_what, location);
     else if (error == FC_WAL_EFORMAT)
         snprintf(diagnostic->text, sizeof diagnostic->text,
                  "the write-ahead log has the format of another version of fastcore; use the version that wrote it, "
@@ -46,16 +46,16 @@ void kvs_data_dir_report_log(int error, const fc_wal_report *r, fc_kv_diagnostic
         snprintf(diagnostic->text, sizeof diagnostic->text, "cannot open the write-ahead log: %s",
                  fc_wal_strerror(error));
     else
-        kvs_data_dir_report_torn_tail("", r);
+        kvs_data_dir_report_torn_tail("", report);
 }
 
-void kvs_data_dir_report_torn_tail(const char *directory, const fc_wal_report *r)
+void kvs_data_dir_report_torn_tail(const char *directory, const fc_wal_report *report)
 {
-    if (r->torn_bytes)
+    if (report->torn_bytes)
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
                      "truncated the write-ahead log after an unclean shutdown: discarded %" PRIu64
                      " bytes of incomplete or damaged records at byte %" PRIu64 " of %s%s",
-                     r->torn_bytes, r->torn_offset, directory, r->torn_name);
+                     report->torn_bytes, report->torn_offset, directory, report->torn_name);
 }
 
 /* --- snapshots ---------------------------------------------------------------------------------------------------- */
@@ -111,7 +111,8 @@ int kvs_data_dir_replace(fc_disk *disk, const char *name, const char *temporary,
     int error = fc_disk_file(disk, temporary, FC_FILE_CREATE, &file);
     if (error)
         return error;
-    if (!(error = fc_file_write(file, content.p, content.n, 0)))
+    error = fc_file_write(file, content.p, content.n, 0);
+    if (!error)
         error = fc_file_sync(file);
     fc_file_close(file);
     if (!error)

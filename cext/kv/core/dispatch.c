@@ -55,7 +55,9 @@ check_admission(client *c, const fc_command *command, uint16_t server_flags, fc_
     if (FC_UNLIKELY(bytes > CLIENT_READ_BYTES) && !kvs_has_memory_for(s, bytes, argc))
         return KV_NO_MEMORY;
     memory_verdict verdict = kvs_admit_growth(s, command, args, argc);
-    return FC_LIKELY(verdict == MEMORY_AVAILABLE) ? NULL : verdict == MEMORY_WAIT ? AWAITS_EVICTION : FC_KEYSPACE_FULL;
+    if (FC_LIKELY(verdict == MEMORY_AVAILABLE))
+        return NULL;
+    return verdict == MEMORY_WAIT ? AWAITS_EVICTION : FC_KEYSPACE_FULL;
 }
 
 /* --- execution ---------------------------------------------------------------------------------------------------- */
@@ -63,30 +65,46 @@ check_admission(client *c, const fc_command *command, uint16_t server_flags, fc_
 /* Returns whether a command could overtake one of the client's pending commands. */
 static bool would_overtake(const client *c, bool is_read, bool may_publish)
 {
-    return FC_UNLIKELY(c->pipeline.only_reads | c->pipeline.relays_messages) &&
-           ((c->pipeline.only_reads && !is_read) || (c->pipeline.relays_messages && may_publish));
+    if (FC_LIKELY(!(c->pipeline.only_reads | c->pipeline.relays_messages)))
+        return false;
+    bool overtakes_reads = c->pipeline.only_reads && !is_read;
+    bool overtakes_messages = c->pipeline.relays_messages && may_publish;
+    return overtakes_reads || overtakes_messages;
 }
 
 bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_kind kind, const fc_slice *args,
                          uint32_t argc, fc_kv_write write)
 {
     server *s = c->s;
-    if (s->batches.waiting_bytes > s->batches.waiting_bytes_max)
-        return !c->call && defer_request(c, HELD_RETRY);
-    bool logged = is_logged_for(c, command), is_script = kind != ITEM_BARRIER && needs_interpreter(command, args);
+    if (s->batches.waiting_bytes > s->batches.waiting_bytes_max) {
+        if (!c->call) /* An internal client has no requests to resume, so its caller tries again. */
+            kvs_client_hold(c, HELD_RETRY);
+        return false;
+    }
+
+    bool logged = is_logged_for(c, command);
+    bool is_script = kind != ITEM_BARRIER && needs_interpreter(command, args);
     bool has_keys = command->run || fc_command_first_key(command);
+    /* A read of a key whose TTL has just ended needs a log entry, which makes the expiry permanent (expiry.c). */
     bool logs_time = !logged && has_keys && kvs_has_overdue_key(sh, c->db, command, args, argc);
     bool is_read = !logged && !logs_time && !is_script;
     bool may_publish = is_script || (logged && s->writes_may_publish);
     if (would_overtake(c, is_read, may_publish))
         return defer_request(c, HELD_ORDER);
-    batch *b = kvs_shard_batch_for(sh, c, is_read);
+
     /* A barrier keeps only the command's name, because the arguments may include a password. */
-    if (!b || (logged && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
-        !kvs_batch_add(b, c, command, kind, args, kind == ITEM_BARRIER ? 1 : argc)) {
+    uint32_t kept_argc = kind == ITEM_BARRIER ? 1 : argc;
+    batch *b = kvs_shard_batch_for(sh, c, is_read);
+    bool has_memory = b != NULL;
+    if (has_memory && logged)
+        has_memory = kvs_batch_add_limits(b, sh);
+    if (has_memory && logs_time)
+        has_memory = kvs_batch_begin_entry(s, b);
+    if (!has_memory || !kvs_batch_add(b, c, command, kind, args, kept_argc)) {
         PUT_ERROR(&s->out, "OOM not enough memory to queue the command");
         return true;
     }
+
     /* The batch gets the strictest durability level that any of its commands requests. Read-only scripts count too,
      * because they may need a log entry that records the expiry of keys. */
     if (!is_read && write < b->write)
@@ -101,6 +119,7 @@ bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_k
     return true;
 }
 
+/* Runs a keyspace command without a batch: a read, or a write to a shard that has no log. */
 static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     fc_call call = kvs_shard_call(sh);
@@ -111,17 +130,23 @@ static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *a
         call.memory = kvs_shard_memory_limits(sh);
     }
     size_t from = c->s->out.n;
-    if (kvs_run_command(sh, command, args, argc, &call) == 1)
+    bool would_block = kvs_run_command(sh, command, args, argc, &call) == 1;
+    if (would_block)
         c->s->blocking->block(c, sh, command, args, argc);
     count_if_error(c->s, command, from);
 }
 
 bool kvs_run_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
 {
-    shard *last = c->pending && is_batchable(handler, args) ? c->s->shards[c->pipeline.last_shard] : NULL;
-    if (last)
-        return kvs_enqueue_command(c, last, &handler->c, ITEM_COMMAND, args, argc, FC_KV_QUORUM);
-    if ((c->pending && !(handler->flags & CMD_OVERTAKES)) || (handler->must_wait && handler->must_wait(c, args)))
+    if (c->pending) {
+        /* The command keeps its order by following the pending ones through their shard, or else by waiting. */
+        shard *last = c->s->shards[c->pipeline.last_shard];
+        if (last && is_batchable(handler, args))
+            return kvs_enqueue_command(c, last, &handler->c, ITEM_COMMAND, args, argc, FC_KV_QUORUM);
+        if (!(handler->flags & CMD_OVERTAKES))
+            return defer_request(c, HELD_ORDER);
+    }
+    if (handler->must_wait && handler->must_wait(c, args))
         return defer_request(c, c->pending ? HELD_ORDER : HELD_RETRY);
     size_t from = c->s->out.n;
     kvs_run_handler(c, handler, args, argc);
@@ -143,12 +168,15 @@ static bool try_fast_get(server *s, shard *sh, uint8_t db, fc_slice key)
     return true;
 }
 
+/* Stores the arguments of the client's current request in server.args. Returns NULL if memory is exhausted. */
 static fc_slice *args_of(client *c)
 {
-    const fc_resp_request *r = &c->request;
-    fc_slice *args = kvs_reserve_args(c->s, r->argc);
-    for (uint32_t i = 0; args && i < r->argc; i++)
-        args[i] = fc_slice_at(r->base, r->args[i]);
+    const fc_resp_request *request = &c->request;
+    fc_slice *args = kvs_reserve_args(c->s, request->argc);
+    if (!args)
+        return NULL;
+    for (uint32_t i = 0; i < request->argc; i++)
+        args[i] = fc_slice_at(request->base, request->args[i]);
     return args;
 }
 
@@ -160,18 +188,10 @@ static bool is_http(const fc_slice *args, uint32_t argc)
     return is_http_word(args[0]) || (argc == 3 && fc_slice_starts_with_nocase(args[2], "http/"));
 }
 
-bool kvs_reject(client *c, const fc_command *command, const char *reason, const fc_slice *args, uint32_t argc)
+/* Writes the error for kvs_reject. A wrong number of arguments takes precedence over `reason`. */
+static void put_rejection(client *c, const fc_command *command, const char *reason, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
-    size_t from = out->n;
-    bool closes = (!command || !has_arity(command, argc)) && is_http(args, argc);
-    if (c->pending && (reason || closes))
-        return defer_request(c, HELD_ORDER);
-    if (closes) {
-        c->s->stats.http_requests++;
-        kvs_client_close_after_reply(c);
-        return true;
-    }
     char text[256];
     bool is_subscribed = reason == SUBSCRIBED;
     if (command && !has_arity(command, argc)) {
@@ -182,17 +202,33 @@ bool kvs_reject(client *c, const fc_command *command, const char *reason, const 
         snprintf(text, sizeof text, SUBSCRIBED, spec ? spec->name : command->name);
         reason = text;
     }
+
     if (!reason) {
         kvs_reply_unknown(out, args, argc);
     } else if (is_subscribed && kvs_has_invalid_subcommand(args, argc)) {
         kvs_reply_subcommand_error(c, args);
     } else if (arg_is(args[0], "exec")) { /* Clients take any reply to EXEC as the end of the transaction. */
-        kvs_reply_error(out, "EXECABORT Transaction discarded because of: %s",
-                        strncmp(reason, "ERR ", 4) ? reason : reason + 4);
+        bool has_generic_code = strncmp(reason, "ERR ", 4) == 0;
+        kvs_reply_error(out, "EXECABORT Transaction discarded because of: %s", has_generic_code ? reason + 4 : reason);
         c->s->transactions->discard(c);
     } else {
         fc_resp_put_error(out, reason, strlen(reason));
     }
+}
+
+bool kvs_reject(client *c, const fc_command *command, const char *reason, const fc_slice *args, uint32_t argc)
+{
+    bool is_invalid = !command || !has_arity(command, argc);
+    bool closes = is_invalid && is_http(args, argc);
+    if (c->pending && (reason || closes))
+        return defer_request(c, HELD_ORDER);
+    if (closes) {
+        c->s->stats.http_requests++;
+        kvs_client_close_after_reply(c);
+        return true;
+    }
+    size_t from = c->s->out.n;
+    put_rejection(c, command, reason, args, argc);
     kvs_count_error(c->s, command, from, true);
     c->multi.failed = true;
     return true;
@@ -209,7 +245,8 @@ bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, c
 {
     if (c->multi.commands)
         return queue_in_transaction(c, command, args, argc);
-    if (!c->pending && mode == EXEC_LOCAL && !kvs_has_overdue_key(sh, c->db, command, args, argc)) {
+    bool needs_no_log = !c->pending && mode == EXEC_LOCAL && !kvs_has_overdue_key(sh, c->db, command, args, argc);
+    if (needs_no_log) {
         RUN_REQUEST_HOOK(c->s, before_apply, c, command, args, argc);
         if (command == c->s->get && !c->no_touch && try_fast_get(c->s, sh, c->db, args[1]))
             return true;
@@ -220,6 +257,7 @@ bool kvs_run_in_shard(client *c, shard *sh, exec_mode mode, fc_kv_write write, c
     }
     if (FC_UNLIKELY(c->pipeline.only_reads) && mode == EXEC_LOCAL) /* This node may be unable to confirm the read. */
         return defer_request(c, HELD_ORDER);
+    /* A pop that finds no data changes nothing, so the client can block without a log entry. */
     if (!c->pending && is_blocking_write(command) && c->s->blocking->finds_nothing(c, sh, command, args, argc)) {
         run_now(c, sh, command, args, argc);
         return true;
@@ -244,12 +282,16 @@ static bool wait_for_script(client *c, const fc_command *command, const fc_slice
 static bool submit_change(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, const change *ch)
 {
     const fc_command *logged = &kvs_change_command;
-    fc_slice parts[] = {{logged->name, strlen(logged->name)}, {ch->steps.p, ch->steps.len}, args[0], args[1]};
-    const char *reason =
-        ch->error[0] ? ch->error
-        : ch->steps.len > c->s->settings.request_bytes
-            ? "ERR The change of the settings must not exceed the maximum request size (limits.request)"
-            : check_admission(c, logged, 0, parts, FC_ARRAY_LEN(parts));
+    fc_slice name = {logged->name, strlen(logged->name)};
+    fc_slice steps = {ch->steps.p, ch->steps.len};
+    fc_slice parts[] = {name, steps, args[0], args[1]};
+    const char *reason;
+    if (ch->error[0])
+        reason = ch->error;
+    else if (steps.n > c->s->settings.request_bytes)
+        reason = "ERR The change of the settings must not exceed the maximum request size (limits.request)";
+    else
+        reason = check_admission(c, logged, 0, parts, FC_ARRAY_LEN(parts));
     if (reason)
         return kvs_reject(c, command, reason, args, argc);
     bool done = c->s->topology->run_keyed(c, logged, parts, FC_ARRAY_LEN(parts));
@@ -258,6 +300,7 @@ static bool submit_change(client *c, const fc_command *command, const fc_slice *
     return done;
 }
 
+/* Not inlined, so that `dispatch` keeps a small stack frame for the commands on keys. */
 __attribute__((noinline)) static bool dispatch_server_command(client *c, const server_command *handler,
                                                               const fc_slice *args, uint32_t argc)
 {
@@ -278,18 +321,23 @@ __attribute__((noinline)) static bool dispatch_server_command(client *c, const s
     return c->s->topology->run_server_command(c, handler, args, argc);
 }
 
+/* Checks a request, and passes it to the topology. Returns false if it must wait. */
 static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
+    if (FC_UNLIKELY(s->topology->intercept != NULL) && c->authenticated && !is_http_word(args[0])) {
+        bool done;
+        if (s->topology->intercept(c, command, args, argc, &done))
+            return done;
+    }
+    if (FC_UNLIKELY(!command || !has_arity(command, argc)))
+        return kvs_reject(c, command, NULL, args, argc);
+
     const server_command *handler = as_server_command(command);
-    const char *reason = NULL;
-    bool done;
-    if (FC_UNLIKELY(s->topology->intercept != NULL) && c->authenticated && !is_http_word(args[0]) &&
-        s->topology->intercept(c, command, args, argc, &done))
-        return done;
-    if (FC_UNLIKELY(!command || !has_arity(command, argc) ||
-                    (reason = check_admission(c, command, handler ? handler->flags : 0, args, argc))))
+    const char *reason = check_admission(c, command, handler ? handler->flags : 0, args, argc);
+    if (FC_UNLIKELY(reason != NULL))
         return reason == AWAITS_EVICTION ? defer_request(c, HELD_RETRY) : kvs_reject(c, command, reason, args, argc);
+
     if (FC_UNLIKELY(handler && handler->delegate) && handler->delegate(args, argc)) {
         command = handler->delegate(args, argc);
         handler = NULL;
@@ -298,7 +346,9 @@ static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint3
         return defer_request(c, HELD_RETRY);
     if (FC_UNLIKELY(s->scripting || s->remote_script) && kvs_script_blocks(command, args, argc))
         return wait_for_script(c, command, args, argc);
-    return handler ? dispatch_server_command(c, handler, args, argc) : s->topology->run_keyed(c, command, args, argc);
+    if (handler)
+        return dispatch_server_command(c, handler, args, argc);
+    return s->topology->run_keyed(c, command, args, argc);
 }
 
 bool kvs_is_known_request(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
@@ -325,6 +375,27 @@ static bool admit_and_dispatch(client *c, const fc_command *command, fc_slice *a
     return true;
 }
 
+/* Returns the command of a request, or NULL if it is unknown. */
+static const fc_command *find_command(const fc_slice *args, uint32_t argc)
+{
+    const fc_command *command = kvs_command_find(args[0]);
+    bool lacks_key = command && fc_command_first_key(command) >= argc;
+    if (FC_LIKELY(!lacks_key))
+        return command;
+    const server_command *keyless = kvs_find_keyless(command);
+    return keyless ? &keyless->c : command;
+}
+
+static void report_slow_request(client *c, const fc_command *command, uint64_t took_us)
+{
+    bool is_queued = command->run && (c->pending || c->multi.commands);
+    if (is_queued) /* It is recorded when it runs. */
+        return;
+    const fc_slice *args = args_of(c); /* EXEC has reused server.args for its queued commands. */
+    if (args)
+        kvs_report_slow_command(c, command, args, c->request.argc, took_us);
+}
+
 bool kvs_handle_request(client *c)
 {
     server *s = c->s;
@@ -334,12 +405,11 @@ bool kvs_handle_request(client *c)
         return true;
     }
     uint32_t argc = c->request.argc;
-    const fc_command *command = kvs_command_find(args[0]);
-    if (FC_UNLIKELY(command && fc_command_first_key(command) >= argc) && kvs_find_keyless(command))
-        command = &kvs_find_keyless(command)->c;
+    const fc_command *command = find_command(args, argc);
     size_t from = s->out.n;
     if (!admit_and_dispatch(c, command, args, argc))
         return false;
+
     s->stats.commands++;
     c->info.last_command = command;
     c->pipeline.caught_up = false;
@@ -348,14 +418,12 @@ bool kvs_handle_request(client *c)
         if (FC_UNLIKELY(c->pending) && s->out.n != from)
             kvs_client_delay_reply(c, from);
     }
-    uint64_t took_us;
+
     if (FC_LIKELY(command != NULL))
         count_of(&s->counts, command)->received++;
-    /* Read the arguments from the request again, because EXEC reuses the server.args array for its queued commands.
-     * A command on keys that has only been queued is recorded when it runs. */
-    if (kvs_record_timing(s, command, &took_us) && !(command->run && (c->pending || c->multi.commands)) &&
-        (args = args_of(c)))
-        kvs_report_slow_command(c, command, args, argc, took_us);
+    uint64_t took_us;
+    if (kvs_record_timing(s, command, &took_us))
+        report_slow_request(c, command, took_us);
     if (s->topology->after_request)
         s->topology->after_request(s, command);
     return true;

@@ -37,7 +37,8 @@ uint64_t kvs_measure_memory(server *s)
     node_eviction *node = &s->eviction;
     node->used = 0;
     FOR_SHARDS (s, sh)
-        node->used += !sh->is_metadata ? fc_keyspace_bytes(sh->keyspace) : 0;
+        if (!sh->is_metadata)
+            node->used += fc_keyspace_bytes(sh->keyspace);
     node->floor = smaller(node->floor, node->used);
     s->bytes_peak = larger(s->bytes_peak, node->used);
     s->reclaimer.peak = larger(s->reclaimer.peak, node->used);
@@ -53,7 +54,7 @@ void kvs_eviction_configure(server *s)
     options.exempt_prefix = s->idempotency->key_prefix;
     FOR_SHARDS (s, sh) {
         options.reports_reads = ranks_by_use && !sh->is_leader;
-        fc_keyspace_set_eviction(sh->keyspace, !sh->is_metadata ? &options : &(fc_eviction_options){0});
+        fc_keyspace_set_eviction(sh->keyspace, sh->is_metadata ? &(fc_eviction_options){0} : &options);
     }
 }
 
@@ -69,9 +70,12 @@ void kvs_eviction_reset(server *s)
 
 /* --- admission ---------------------------------------------------------------------------------------------------- */
 
+/* Estimates the memory that a batch, which may be NULL, will add. */
 static uint64_t growth_of(const batch *b)
 {
-    return b && (b->grows || b->needs_trial) ? batch_bytes(b) + (uint64_t)COMMAND_OVERHEAD * b->count : 0;
+    if (!b || !(b->grows || b->needs_trial))
+        return 0;
+    return batch_bytes(b) + (uint64_t)COMMAND_OVERHEAD * b->count;
 }
 
 /* Estimates the memory that this node's pending writes will add. */
@@ -101,18 +105,30 @@ bool kvs_can_evict(const server *s)
     return false;
 }
 
+/* Returns how far pending writes may take memory use while keys can be evicted. Keys are chosen before pending writes
+ * are applied. Near the limit, those must therefore be few, or older keys would be evicted in place of better
+ * candidates among them. */
+static uint64_t ceiling_of(const server *s, uint64_t used)
+{
+    uint64_t limit = limit_of(s);
+    uint64_t margin = kvs_eviction_margin(s);
+    uint64_t safely_below_limit = limit - smaller(limit, margin);
+    uint64_t tolerated = larger(limit, s->eviction.floor); /* It exceeds a limit that has just been lowered. */
+    return larger(safely_below_limit, smaller(used, tolerated) + margin);
+}
+
+/* Measures memory use, decides about a write, and sets the credit for the following ones. */
 static memory_verdict admit_with_eviction(server *s)
 {
-    uint64_t limit = limit_of(s), used = kvs_measure_memory(s), pending = pending_growth(s);
+    uint64_t used = kvs_measure_memory(s);
+    uint64_t pending = pending_growth(s);
     bool evictable = kvs_can_evict(s);
-    uint64_t margin = kvs_eviction_margin(s), ceiling = limit;
-    /* Keys are chosen before pending writes are applied. Near the limit, those must therefore be few, or older keys
-     * would be evicted in place of better candidates among them. */
-    if (evictable)
-        ceiling = larger(limit - smaller(limit, margin), smaller(used, larger(limit, s->eviction.floor)) + margin);
-    s->eviction.credit = used + pending <= ceiling ? smaller(ceiling - used - pending, CREDIT_MAX) : 0;
-    if (used + pending <= ceiling)
+    uint64_t ceiling = evictable ? ceiling_of(s, used) : limit_of(s);
+    if (used + pending <= ceiling) {
+        s->eviction.credit = smaller(ceiling - used - pending, CREDIT_MAX);
         return MEMORY_AVAILABLE;
+    }
+    s->eviction.credit = 0;
     kvs_reclaim_soon(s);
     if (pending > 0)
         return MEMORY_WAIT;
@@ -123,15 +139,22 @@ static memory_verdict admit_with_eviction(server *s)
     return evictable ? MEMORY_AVAILABLE : MEMORY_FULL;
 }
 
+/* Adding up many shards is too slow for every write, so they are measured only if memory was full last time. The limits
+ * in the log catch the writes that this lets through. */
+static memory_verdict admit_without_eviction(server *s)
+{
+    uint64_t limit = s->settings.memory_bytes;
+    if (!limit)
+        return MEMORY_AVAILABLE;
+    bool measures = s->shards_end == 1 || s->eviction.used > limit;
+    return measures && kvs_measure_memory(s) > limit ? MEMORY_FULL : MEMORY_AVAILABLE;
+}
+
 static memory_verdict find_room(server *s, const fc_slice *args, uint32_t argc)
 {
-    uint64_t limit = s->settings.memory_bytes, bytes = COMMAND_OVERHEAD;
-    if (FC_LIKELY(s->settings.eviction.policy == FC_NOEVICTION)) {
-        /* Adding up many shards is too slow for every write, so they are measured only if memory was full last time.
-         * The limits in the log catch the writes that this lets through. */
-        bool full = limit && (s->shards_end == 1 || s->eviction.used > limit) && kvs_measure_memory(s) > limit;
-        return full ? MEMORY_FULL : MEMORY_AVAILABLE;
-    }
+    if (FC_LIKELY(s->settings.eviction.policy == FC_NOEVICTION))
+        return admit_without_eviction(s);
+    uint64_t bytes = COMMAND_OVERHEAD;
     for (uint32_t i = 0; i < argc; i++)
         bytes += args[i].n;
     memory_verdict verdict = s->eviction.credit > 0 ? MEMORY_AVAILABLE : admit_with_eviction(s);
@@ -153,8 +176,9 @@ memory_verdict kvs_admit_growth(server *s, const fc_command *command, const fc_s
         command = kvs_command_find(args[0]);
     }
     /* A script may only read or delete, for example to release a lock. Each of its commands is checked when it runs. */
-    return command->flags & FC_COMMAND_SCRIPT || !fc_command_grows(command, args, argc) ? MEMORY_AVAILABLE
-                                                                                        : MEMORY_FULL;
+    if (command->flags & FC_COMMAND_SCRIPT)
+        return MEMORY_AVAILABLE;
+    return fc_command_grows(command, args, argc) ? MEMORY_FULL : MEMORY_AVAILABLE;
 }
 
 /* --- rounds of eviction ------------------------------------------------------------------------------------------- */
@@ -199,7 +223,7 @@ void kvs_eviction_on_proposed(shard *sh, const batch *b)
     shard_eviction *e = &sh->eviction;
     if (!b->entry.len || !(b->grows || b->evicted_bytes))
         return;
-    unapplied_change(sh);
+    unapplied_change(sh); /* This forgets the applied entries. */
     if (e->count == FC_ARRAY_LEN(e->changes))
         merge_smallest_changes(e);
     e->changes[e->count++] = (memory_change){b->position, growth_of(b), b->evicted_bytes};
@@ -208,8 +232,10 @@ void kvs_eviction_on_proposed(shard *sh, const batch *b)
 
 bool kvs_eviction_is_active(shard *sh)
 {
-    unapplied_change(sh);
-    return sh->eviction.count > 0 || (shard_can_propose(sh) && can_evict(sh) && sh->s->eviction.used > limit_of(sh->s));
+    unapplied_change(sh); /* This forgets the applied entries. */
+    if (sh->eviction.count > 0)
+        return true;
+    return shard_can_propose(sh) && can_evict(sh) && sh->s->eviction.used > limit_of(sh->s);
 }
 
 bool kvs_eviction_is_behind(shard *sh)
@@ -225,15 +251,17 @@ static uint64_t bytes_to_free(shard *sh, uint64_t growth)
 {
     server *s = sh->s;
     memory_change change = unapplied_change(sh);
-    uint64_t used = kvs_measure_memory(s), limit = limit_of(s);
-    if (used + change.added + growth <= limit)
+    uint64_t used = kvs_measure_memory(s);
+    uint64_t expected = used + change.added + growth;
+    uint64_t limit = limit_of(s);
+    if (expected <= limit)
         return 0;
-    uint64_t excess = used + change.added + growth - limit;
     double share = (double)fc_keyspace_bytes(sh->keyspace) / (double)larger(used, 1);
-    uint64_t needed = (uint64_t)((double)excess * share) + 1;
+    uint64_t needed = (uint64_t)((double)(expected - limit) * share) + 1;
     if (needed <= change.freed)
         return 0;
-    return needed - change.freed + (uint64_t)((double)smaller(limit / 512, EXTRA_MAX) * share);
+    uint64_t extra = smaller(limit / 512, EXTRA_MAX);
+    return needed - change.freed + (uint64_t)((double)extra * share);
 }
 
 static bool add_victim(shard *sh, batch *b, const fc_victim *victim)
@@ -242,6 +270,19 @@ static bool add_victim(shard *sh, batch *b, const fc_victim *victim)
     const fc_slice args[] = {{fc_evict_command.name, strlen(fc_evict_command.name)}, victim->key, {version, 8}};
     fc_put64(version, victim->version);
     return kvs_batch_begin_entry(sh->s, b) && kvs_args_pack(&b->entry, victim->db, args, FC_ARRAY_LEN(args));
+}
+
+/* Adds evictions of up to `wanted` bytes. It goes beyond `keys_max` keys only to free twice the `growth`. */
+static void add_victims(shard *sh, batch *b, uint64_t wanted, uint64_t growth, uint32_t keys_max)
+{
+    for (uint32_t keys = 0; b->evicted_bytes < wanted && b->entry.len < ENTRY_TARGET_BYTES; keys++) {
+        if (keys >= keys_max && b->evicted_bytes >= 2 * growth)
+            return;
+        fc_victim victim;
+        if (!fc_keyspace_choose_victim(sh->keyspace, &victim) || !add_victim(sh, b, &victim))
+            return;
+        b->evicted_bytes += victim.bytes;
+    }
 }
 
 /* Followers admit writes too, so they must also notice when all eligible keys are exempt. */
@@ -260,24 +301,18 @@ bool kvs_eviction_fill(shard *sh, batch *b, const batch *next, bool background)
         return false;
     if (!sh->log) /* Writes do not carry the time to a keyspace without a log. */
         kvs_shard_read_time(sh);
-    uint64_t growth = growth_of(next), wanted = bytes_to_free(sh, growth);
+    uint64_t growth = growth_of(next);
+    uint64_t wanted = bytes_to_free(sh, growth);
     if (wanted > 0 && fc_keyspace_needs_sweep(sh->keyspace)) { /* Expired keys go first. */
         fc_keyspace_sweep(sh->keyspace, sh->written_ms, FC_NS_PER_MS / 4);
         wanted = bytes_to_free(sh, growth);
     }
-    bool is_first = unapplied_change(sh).freed == 0;
+    bool is_first = unapplied_change(sh).freed == 0; /* No earlier evictions are still in the log. */
     if (wanted == 0 || (background && !is_first))
         return false;
     if (is_first)
         fc_keyspace_forget_victims(sh->keyspace);
-    fc_victim victim;
-    for (uint32_t keys = 0; b->evicted_bytes < wanted && b->entry.len < ENTRY_TARGET_BYTES; keys++) {
-        if (keys >= (background ? BACKGROUND_KEYS : FOREGROUND_KEYS) && b->evicted_bytes >= 2 * growth)
-            break;
-        if (!fc_keyspace_choose_victim(sh->keyspace, &victim) || !add_victim(sh, b, &victim))
-            break;
-        b->evicted_bytes += victim.bytes;
-    }
+    add_victims(sh, b, wanted, growth, background ? BACKGROUND_KEYS : FOREGROUND_KEYS);
     sh->eviction.exhausted = is_first && b->evicted_bytes == 0 && fc_keyspace_evictable_keys(sh->keyspace) > 0;
     b->write = next ? next->write : sh->s->settings.write;
     return b->evicted_bytes > 0;

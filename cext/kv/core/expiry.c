@@ -37,7 +37,9 @@ uint64_t kvs_shard_read_time(shard *sh)
     if (logs_time(sh))
         return sh->written_ms;
     uint64_t now_ms = kvs_clock_ms(sh->s);
-    if (sh->is_leader && !sh->log && now_ms != sh->written_ms && !sh->s->scripting) {
+    /* A leader without a log has no entries that would carry the time to its keyspace. */
+    bool keeps_own_time = sh->is_leader && !sh->log;
+    if (keeps_own_time && now_ms != sh->written_ms && !sh->s->scripting) {
         if (now_ms < sh->written_ms)
             kvs_clock_report_jump(sh->s, (int64_t)(now_ms - sh->written_ms));
         kvs_shard_set_time(sh, now_ms);
@@ -56,9 +58,11 @@ fc_call kvs_shard_call(shard *sh)
 
 bool kvs_shard_may_have_overdue_keys(shard *sh)
 {
-    uint64_t next_ms = fc_keyspace_next_expiry(sh->keyspace);
-    return next_ms != UINT64_MAX && logs_time(sh) && next_ms <= kvs_clock_ms(sh->s) &&
-           sh->written_ms < kvs_clock_ms(sh->s);
+    uint64_t next_expiry_ms = fc_keyspace_next_expiry(sh->keyspace);
+    if (next_expiry_ms == UINT64_MAX || !logs_time(sh))
+        return false;
+    uint64_t now_ms = kvs_clock_ms(sh->s);
+    return next_expiry_ms <= now_ms && sh->written_ms < now_ms;
 }
 
 bool kvs_has_overdue_key(shard *sh, uint8_t db, const fc_command *command, const fc_slice *args, uint32_t argc)

@@ -5,38 +5,47 @@
 #include "fc/kv/args.h"
 #include "levels.h"
 
-static const fc_kv_rule *find_rule(const fc_kv_settings *o, fc_slice key)
+static const fc_kv_rule *find_rule(const fc_kv_settings *settings, fc_slice key)
 {
-    for (uint32_t i = 0; i < o->rules_count; i++)
-        if (fc_arg_starts_with(key, o->rules[i].prefix))
-            return &o->rules[i];
+    for (uint32_t i = 0; i < settings->rules_count; i++)
+        if (fc_arg_starts_with(key, settings->rules[i].prefix))
+            return &settings->rules[i];
     return NULL;
 }
 
 levels kvs_choose_levels(const client *c, fc_slice key)
 {
-    const fc_kv_settings *o = &c->s->settings;
-    const fc_kv_rule *rule = FC_UNLIKELY(o->rules_count) && key.p ? find_rule(o, key) : NULL;
-    return (levels){
-        .read = (fc_kv_read)(c->readonly               ? FC_KV_ANY
-                             : c->read >= 0            ? c->read
-                             : rule && rule->read >= 0 ? rule->read
-                                                       : (int)o->read),
-        .write = (fc_kv_write)(c->write >= 0              ? c->write
-                               : rule && rule->write >= 0 ? rule->write
-                                                          : (int)o->write),
-    };
+    const fc_kv_settings *settings = &c->s->settings;
+    levels chosen = {settings->read, settings->write};
+    const fc_kv_rule *rule = key.p ? find_rule(settings, key) : NULL;
+    if (rule && rule->read >= 0)
+        chosen.read = (fc_kv_read)rule->read;
+    if (rule && rule->write >= 0)
+        chosen.write = (fc_kv_write)rule->write;
+    if (c->read >= 0)
+        chosen.read = (fc_kv_read)c->read;
+    if (c->write >= 0)
+        chosen.write = (fc_kv_write)c->write;
+    if (c->readonly)
+        chosen.read = FC_KV_ANY;
+    return chosen;
 }
 
-levels kvs_strictest_levels(const client *c, levels l, const fc_command *command, const fc_slice *args, uint32_t argc)
+/* Stricter levels have lower values. */
+levels kvs_strictest_levels(const client *c, levels strictest, const fc_command *command, const fc_slice *args,
+                            uint32_t argc)
 {
-    uint32_t *at = malloc(argc * sizeof *at);
-    if (!at)
+    uint32_t *positions = malloc(argc * sizeof *positions);
+    if (!positions)
         return (levels){FC_KV_LINEARIZABLE, FC_KV_FLUSHED};
-    for (int i = 0, n = kvs_command_keys(command, args, argc, at, argc); i < n; i++) {
-        levels one = kvs_levels_of(c, args[at[i]]);
-        l = (levels){one.read < l.read ? one.read : l.read, one.write < l.write ? one.write : l.write};
+    int key_count = kvs_command_keys(command, args, argc, positions, argc);
+    for (int i = 0; i < key_count; i++) {
+        levels of_key = kvs_levels_of(c, args[positions[i]]);
+        if (of_key.read < strictest.read)
+            strictest.read = of_key.read;
+        if (of_key.write < strictest.write)
+            strictest.write = of_key.write;
     }
-    free(at);
-    return l;
+    free(positions);
+    return strictest;
 }

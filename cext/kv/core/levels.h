@@ -13,10 +13,10 @@ levels kvs_choose_levels(const client *c, fc_slice key);
 /* The same, with a shortcut for the common case in which the server's defaults apply. */
 static inline levels kvs_levels_of(const client *c, fc_slice key)
 {
-    const fc_kv_settings *o = &c->s->settings;
-    if (FC_UNLIKELY(o->rules_count || c->readonly || c->read >= 0 || c->write >= 0))
+    const fc_kv_settings *settings = &c->s->settings;
+    if (FC_UNLIKELY(settings->rules_count || c->readonly || c->read >= 0 || c->write >= 0))
         return kvs_choose_levels(c, key);
-    return (levels){o->read, o->write};
+    return (levels){settings->read, settings->write};
 }
 /* Returns the strictest read and write consistency levels among `l` and those that apply to each of the command's
  * keys. */

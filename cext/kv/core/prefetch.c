@@ -7,15 +7,20 @@
 #define PREFETCH_KEYS 16u
 /* Prefetching stops at a request with more than this many arguments, because such requests gain little from it. */
 #define ARGS_MAX 8u
+#define COUNT_MAX (1u << 20) /* No further digit of a larger count is read, so that it cannot overflow. */
+#define SCRIPT_KEY_AT 3u     /* The first key of EVAL follows the script and the number of keys. */
 
 /* Parses digits followed by CRLF. Returns the end, or NULL if the input is invalid or incomplete. */
-static inline const char *read_count(const char *p, const char *end, uint32_t *v)
+static inline const char *read_count(const char *p, const char *end, uint32_t *count)
 {
-    size_t used = end - p >= 4 ? fc_resp_short_number(p, v) : 0;
+    size_t used = end - p >= 4 ? fc_resp_short_number(p, count) : 0;
     if (FC_LIKELY(used > 0))
         return p + used;
-    for (*v = 0; p < end && *p >= '0' && *p <= '9' && *v < 1u << 20; p++)
-        *v = *v * 10 + (uint32_t)(*p - '0');
+    *count = 0;
+    while (p < end && *p >= '0' && *p <= '9' && *count < COUNT_MAX) {
+        *count = *count * 10 + (uint32_t)(*p - '0');
+        p++;
+    }
     return end - p >= 2 && *p == '\r' ? p + 2 : NULL;
 }
 
@@ -23,19 +28,25 @@ static inline const char *read_count(const char *p, const char *end, uint32_t *v
  * request, or NULL. */
 static const char *read_key(const char *p, const char *end, fc_slice *key)
 {
-    uint32_t argc, n, key_at = 1;
-    p = *p == '*' ? read_count(p + 1, end, &argc) : NULL;
+    if (*p != '*')
+        return NULL;
+    uint32_t argc;
+    p = read_count(p + 1, end, &argc);
     if (p == NULL || argc > ARGS_MAX)
         return NULL;
+    uint32_t key_at = 1;
     for (uint32_t i = 0; i < argc; i++) {
-        p = p < end && *p == '$' ? read_count(p + 1, end, &n) : NULL;
-        if (p == NULL || n + 2 > (size_t)(end - p))
+        if (p >= end || *p != '$')
             return NULL;
-        if (i == 0 && n >= 4 && (!memcmp(p, "EVAL", 4) || !memcmp(p, "eval", 4)))
-            key_at = 3;
+        uint32_t length;
+        p = read_count(p + 1, end, &length);
+        if (p == NULL || length + 2 > (size_t)(end - p))
+            return NULL;
+        if (i == 0 && length >= 4 && (!memcmp(p, "EVAL", 4) || !memcmp(p, "eval", 4)))
+            key_at = SCRIPT_KEY_AT;
         if (i == key_at)
-            *key = (fc_slice){p, n};
-        p += n + 2;
+            *key = (fc_slice){p, length};
+        p += length + 2;
     }
     return p;
 }
@@ -44,7 +55,8 @@ size_t kvs_prefetch_requests(const server *s, uint8_t db, const char *p, size_t 
 {
     fc_slice keys[PREFETCH_KEYS];
     uint32_t count = 0;
-    const char *at = p, *end = p + n;
+    const char *at = p;
+    const char *end = p + n;
     if (s->shards_end != 1) /* With several shards, finding each key's would cost more than prefetching saves. */
         return n;
     for (uint32_t i = 0; i < PREFETCH_KEYS && at < end; i++) {

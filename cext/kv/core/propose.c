@@ -11,18 +11,23 @@
 
 batch *kvs_shard_open_batch(shard *sh)
 {
-    if (FC_UNLIKELY(!sh->open_batch) && (sh->open_batch = kvs_batch_take(sh->s))) {
-        sh->open_batch->on_follower = !shard_serves_clients(sh);
-        sh->open_batch->settings_version = sh->s->settings_version;
-    }
-    return sh->open_batch;
+    if (FC_LIKELY(sh->open_batch != NULL))
+        return sh->open_batch;
+    batch *b = kvs_batch_take(sh->s);
+    if (!b)
+        return NULL;
+    b->on_follower = !shard_serves_clients(sh);
+    b->settings_version = sh->s->settings_version;
+    sh->open_batch = b;
+    return b;
 }
 
 batch *kvs_shard_batch_for(shard *sh, const client *c, bool is_read)
 {
-    bool needs_confirmation = is_read && shard_may_be_stale(sh);
-    return needs_confirmation && (!c->pending || c->pipeline.only_reads) ? kvs_reads_open_batch(sh)
-                                                                         : kvs_shard_open_batch(sh);
+    bool follows_write = c->pending && !c->pipeline.only_reads;
+    if (is_read && shard_may_be_stale(sh) && !follows_write)
+        return kvs_reads_open_batch(sh);
+    return kvs_shard_open_batch(sh);
 }
 
 void kvs_shard_on_enqueued(shard *sh, batch *b, client *c)
@@ -49,11 +54,15 @@ int kvs_shard_submit(shard *sh, batch *b)
     return log->ops->read_index ? log->ops->read_index(log, &b->read_round) : 0;
 }
 
+/* Returns whether the first waiting batch needs nothing from the log: neither a commit nor a ReadIndex round. */
 static bool can_run_now(const shard *sh, const batch *b)
 {
     if (!sh->log)
         return true;
-    return !b->entry.len && !sh->proposed && (!sh->log->ops->read_index || (b->on_follower && !sh->is_leader));
+    if (b->entry.len || sh->proposed)
+        return false;
+    bool accepts_stale_data = b->on_follower && !sh->is_leader;
+    return !shard_may_be_stale(sh) || accepts_stale_data;
 }
 
 /* Returns whether a batch may be applied before it is committed, which only a shard without replicas does, at the
@@ -76,9 +85,11 @@ static void run_speculatively(shard *sh, batch *b)
 static void queue_evictions(shard *sh, const batch *next, bool background)
 {
     batch *b = kvs_batch_take(sh->s);
-    if (b && kvs_eviction_fill(sh, b, next, background))
+    if (!b)
+        return;
+    if (kvs_eviction_fill(sh, b, next, background))
         push_front(sh, b);
-    else if (b)
+    else
         kvs_batch_recycle(sh->s, b);
 }
 
@@ -102,6 +113,7 @@ typedef enum next_step {
     RUN_SCRIPTS, /* The batch's scripts must run first. */
 } next_step;
 
+/* Queues evictions ahead of the first waiting batch, if it needs the room. */
 static next_step make_room(shard *sh, batch *b)
 {
     if ((b->grows || b->needs_trial) && kvs_eviction_is_behind(sh)) {
@@ -139,7 +151,8 @@ static void on_submitted(shard *sh, batch *b)
     }
 }
 
-/* Clears *evicts if the log refuses evictions, because it would refuse the next ones too. */
+/* Passes the first waiting batch to the log, unless it can run at once. Clears *evicts if the log refuses evictions,
+ * because it would refuse the next ones too. */
 static next_step submit(shard *sh, batch *b, bool *evicts)
 {
     if (can_run_now(sh, b)) {
@@ -147,39 +160,47 @@ static next_step submit(shard *sh, batch *b, bool *evicts)
         return START_OVER;
     }
     int error = sh->s->topology->submit(sh, b);
+    if (FC_LIKELY(!error)) {
+        on_submitted(sh, b);
+        return START_OVER;
+    }
     if (error == -EAGAIN)
         return WAIT;
-    *evicts &= !error || !b->evicted_bytes;
-    if (FC_LIKELY(!error))
-        on_submitted(sh, b);
-    else if (error == -EREMOTE || !b->entry.len)
-        reject(sh, take_waiting(sh), error == -EREMOTE ? NULL : kvs_note_log_error(sh->s, error));
-    else
+    if (b->evicted_bytes)
+        *evicts = false;
+    if (error == -EREMOTE) {
+        reject(sh, take_waiting(sh), NULL);
+    } else if (!b->entry.len) {
+        const char *reason = kvs_note_log_error(sh->s, error);
+        reject(sh, take_waiting(sh), reason);
+    } else {
         kvs_shard_on_refused(sh, error);
+    }
     return START_OVER;
 }
 
 /* Takes the first waiting batch as far as it can go. */
 static next_step propose_batch(shard *sh, batch *b, bool *evicts)
 {
-    next_step next;
-    switch (b->state) {
-    case BATCH_FORWARDED:
+    if (b->state == BATCH_FORWARDED)
         return WAIT;
-    case BATCH_EFFECTS:
-        if ((next = submit(sh, b, evicts)) == START_OVER && *evicts)
+    if (b->state == BATCH_EFFECTS) { /* Nothing may come between scripts and their writes, so evictions follow them. */
+        next_step next = submit(sh, b, evicts);
+        if (next == START_OVER && *evicts)
             queue_evictions(sh, NULL, true);
         return next;
-    default:
-        kvs_check_permissions(sh, b);
-        if (FC_UNLIKELY(*evicts) && (next = make_room(sh, b)) != PROCEED)
-            return next;
-        if (b->needs_trial)
-            return RUN_SCRIPTS;
-        if (b->entry.len) /* Scripts that ran while this batch waited have logged later timestamps. */
-            fc_put64(b->entry.p, kvs_clock_ms(sh->s));
-        return submit(sh, b, evicts);
     }
+    kvs_check_permissions(sh, b);
+    if (FC_UNLIKELY(*evicts)) {
+        next_step next = make_room(sh, b);
+        if (next != PROCEED)
+            return next;
+    }
+    if (b->needs_trial)
+        return RUN_SCRIPTS;
+    if (b->entry.len) /* Scripts that ran while this batch waited have logged later timestamps. */
+        fc_put64(b->entry.p, kvs_clock_ms(sh->s));
+    return submit(sh, b, evicts);
 }
 
 /* Returns whether `b` should wait for the next leader, because this node is shutting down. If the leadership moved
@@ -193,8 +214,12 @@ static bool awaits_next_leader(const server *s, const batch *b)
  * writes, no other script may be running, and the group commit delay must be over. */
 static bool can_run_scripts(const shard *sh, const batch *b)
 {
-    return !sh->proposed && !sh->s->scripting && b->read_round <= sh->confirmed_round &&
-           !awaits_next_leader(sh->s, b) && (!fc_timer_armed(&sh->linger) || b->origin || b->count >= sh->awaited);
+    if (sh->proposed || sh->s->scripting || b->read_round > sh->confirmed_round)
+        return false;
+    if (awaits_next_leader(sh->s, b))
+        return false;
+    bool lingers = fc_timer_armed(&sh->linger) && !b->origin && b->count < sh->awaited;
+    return !lingers;
 }
 
 /* Proposes waiting batches in order. Returns true if it stopped at one whose scripts can run now. */
@@ -207,8 +232,7 @@ static bool propose_waiting(shard *sh)
     return next == RUN_SCRIPTS && can_run_scripts(sh, first_waiting(sh));
 }
 
-/* Scripts are deferred to an event loop task, so that they never start in the middle of another command or log entry.
- */
+/* Scripts are left to a task, so that they never start in the middle of another command or log entry. */
 void kvs_shard_propose(shard *sh)
 {
     if (propose_waiting(sh))
@@ -230,7 +254,7 @@ void kvs_shard_start_scripts(shard *sh)
     batch *output = kvs_batch_take(sh->s);
     if (output && kvs_batch_begin_entry(sh->s, output)) {
         if (b->origin)
-            fc_put64(output->entry.p + 8, b->script_seed);
+            fc_put64(output->entry.p + ENTRY_SEED_AT, b->script_seed);
         if (sh->s->interpreter->start(sh, b, output))
             return;
     }
@@ -270,10 +294,12 @@ static void link_effects(shard *sh, batch *output, uint32_t next_item)
 void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item)
 {
     link_effects(sh, output, next_item);
-    if (sh->s->topology->finish_scripts && !sh->s->topology->finish_scripts(sh, output))
-        kvs_batch_recycle(sh->s, output);
-    else
+    const topology *t = sh->s->topology;
+    bool is_needed = !t->finish_scripts || t->finish_scripts(sh, output);
+    if (is_needed)
         push_front(sh, output);
+    else
+        kvs_batch_recycle(sh->s, output);
     sh->effects_proposed_ns = fc_monotonic_ns();
     kvs_shard_propose(sh);
 }
@@ -304,14 +330,17 @@ void kvs_shard_add_forwarded(shard *sh, batch *b)
 
 void kvs_shard_drop_forwarded(shard *sh, uint64_t origin)
 {
-    for (batch **at = &sh->queued, *b; (b = *at);) {
-        if (!b->origin || (origin && b->origin != origin)) {
-            at = &b->next;
+    batch **link = &sh->queued;
+    while (*link) {
+        batch *b = *link;
+        bool is_dropped = b->origin && (!origin || b->origin == origin);
+        if (!is_dropped) {
+            link = &b->next;
             continue;
         }
-        if (at == &sh->queued)
+        if (link == &sh->queued) /* Only the first batch can have running scripts. */
             sh->s->interpreter->cancel(sh);
-        *at = b->next;
+        *link = b->next;
         kvs_batch_recycle(sh->s, b);
         fc_loop_later(sh->s->loop, &sh->propose);
     }

@@ -15,8 +15,12 @@ batch *kvs_reads_open_batch(shard *sh)
         return NULL;
     b->state = BATCH_READS;
     b->settings_version = sh->s->settings_version;
-    *(q->first ? &q->last->next : &q->first) = b;
-    return q->last = b;
+    if (q->first)
+        q->last->next = b;
+    else
+        q->first = b;
+    q->last = b;
+    return b;
 }
 
 void kvs_reads_submit(shard *sh)

@@ -25,22 +25,28 @@
 
 static void free_blocks(reclaimer *r)
 {
-    for (void *block; (block = r->blocks); free(block))
-        r->blocks = *(void **)block;
+    while (r->blocks) {
+        void **block = r->blocks;
+        r->blocks = *block;
+        free(block);
+    }
     r->blocks_left = 0;
 }
 
-/* Returns false if the heap has no free block left. */
+/* Allocates a block, and returns its whole pages to the system. Returns false if the heap had no free block left. */
 static bool discard_block(reclaimer *r)
 {
-    uintptr_t page = (uintptr_t)sysconf(_SC_PAGESIZE), heap_end = (uintptr_t)sbrk(0);
+    uintptr_t page_mask = (uintptr_t)sysconf(_SC_PAGESIZE) - 1;
+    uintptr_t heap_end = (uintptr_t)sbrk(0);
     void **block = malloc(BLOCK_BYTES);
     if (!block)
         return false;
     *block = r->blocks;
     r->blocks = block;
-    uintptr_t from = ((uintptr_t)(block + 1) + page - 1) & ~(page - 1), end = (uintptr_t)block + BLOCK_BYTES;
-    madvise((void *)from, (end & ~(page - 1)) - from, MADV_DONTNEED);
+    uintptr_t end = (uintptr_t)block + BLOCK_BYTES;
+    uintptr_t pages_start = ((uintptr_t)(block + 1) + page_mask) & ~page_mask; /* The link must survive. */
+    uintptr_t pages_end = end & ~page_mask;
+    madvise((void *)pages_start, pages_end - pages_start, MADV_DONTNEED);
     return end <= heap_end;
 }
 
@@ -48,9 +54,11 @@ static bool discard_block(reclaimer *r)
 static bool return_pages(server *s, bool may_start, uint64_t until_ns)
 {
     reclaimer *r = &s->reclaimer;
-    uint64_t used = s->eviction.used, now_ns = fc_monotonic_ns();
+    uint64_t used = s->eviction.used;
+    uint64_t now_ns = fc_monotonic_ns();
     if (!r->blocks_left) {
-        if (!may_start || r->peak < used + TRIM_BYTES_MIN || r->peak - used < r->peak / 16 || now_ns < r->trim_at_ns)
+        bool has_shrunk = r->peak >= used + TRIM_BYTES_MIN && r->peak - used >= r->peak / 16;
+        if (!may_start || !has_shrunk || now_ns < r->trim_at_ns)
             return false;
         r->blocks_left = 1 + s->bytes_peak / BLOCK_BYTES;
         r->peak = used;
@@ -62,7 +70,8 @@ static bool return_pages(server *s, bool may_start, uint64_t until_ns)
     now_ns = fc_monotonic_ns();
     free_blocks(r);
     malloc_trim(0);
-    r->trim_at_ns = now_ns + TRIM_INTERVAL_NS + (fc_monotonic_ns() - now_ns) * TRIM_TIME_RATIO;
+    uint64_t took_ns = fc_monotonic_ns() - now_ns;
+    r->trim_at_ns = now_ns + TRIM_INTERVAL_NS + took_ns * TRIM_TIME_RATIO;
     return false;
 }
 
@@ -78,10 +87,12 @@ void kvs_reclaim_step(server *s)
 {
     reclaimer *r = &s->reclaimer;
     uint64_t until_ns = fc_monotonic_ns() + STEP_NS;
-    bool sweeping = false, evicting = false;
+    bool sweeping = false;
+    bool evicting = false;
     bool may_evict = s->settings.eviction.policy != FC_NOEVICTION && !kvs_is_paused(s, true);
     kvs_measure_memory(s);
-    for (uint32_t i = 0, first = r->next_shard; i < s->shards_end; i++) {
+    uint32_t first = r->next_shard;
+    for (uint32_t i = 0; i < s->shards_end; i++) {
         shard *sh = s->shards[(first + i) % s->shards_end];
         uint64_t now_ns = fc_monotonic_ns();
         if (!sh || sh == s->scripting)

@@ -23,22 +23,31 @@ const char *kvs_note_log_error(server *s, int error)
     }
 }
 
-/* The commands of scripts are checked when they run. */
+/* Returns whether a full disk must refuse the request. The commands of scripts are checked when they run. */
 static bool adds_data(shard *sh, const batch *b, const item *request)
 {
-    for (const item *it = request; it <= request + request->count; it++)
-        if (it->logged && it->command && !it->script && (!it->command->run || (it->command->flags & FC_COMMAND_GROWS)))
+    for (const item *it = request; it <= request + request->count; it++) {
+        if (!it->logged || !it->command || it->script)
+            continue;
+        bool is_server_command = !it->command->run;
+        if (is_server_command || (it->command->flags & FC_COMMAND_GROWS))
             return true;
+    }
     return false;
 }
 
+/* Returns whether the request writes, may write, or reads a key whose expiry has yet to be logged. */
 static bool needs_log(shard *sh, const batch *b, const item *request)
 {
     for (const item *it = request; it <= request + request->count; it++) {
+        if (it->logged || it->script)
+            return true;
+        bool reads_keys = it->kind != ITEM_RESULT && it->command && it->command->run;
+        if (!reads_keys)
+            continue;
         uint32_t argc;
-        bool is_read = it->kind != ITEM_RESULT && it->command && it->command->run;
-        const fc_slice *args = is_read ? kvs_batch_args(sh->s, b, it, &argc) : NULL;
-        if (it->logged || it->script || (args && kvs_has_overdue_key(sh, it->db, it->command, args, argc)))
+        const fc_slice *args = kvs_batch_args(sh->s, b, it, &argc);
+        if (args && kvs_has_overdue_key(sh, it->db, it->command, args, argc))
             return true;
     }
     return false;

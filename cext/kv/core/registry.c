@@ -16,9 +16,9 @@ static registry_entry *find(const registry *r, uint64_t hash, fc_slice name)
 {
     if (!r->count)
         return NULL;
-    for (registry_entry *p = *slot_of(r, hash); p; p = p->next)
-        if (p->hash == hash && fc_slice_equal(registry_entry_name(p), name))
-            return p;
+    for (registry_entry *entry = *slot_of(r, hash); entry; entry = entry->next)
+        if (entry->hash == hash && fc_slice_equal(registry_entry_name(entry), name))
+            return entry;
     return NULL;
 }
 
@@ -38,11 +38,11 @@ static bool grow(registry *r)
     if (!grown.slots)
         return false;
     for (uint32_t i = 0; i < r->capacity; i++)
-        for (registry_entry *p = r->slots[i], *next; p; p = next) {
-            next = p->next;
-            registry_entry **slot = slot_of(&grown, p->hash);
-            p->next = *slot;
-            *slot = p;
+        for (registry_entry *entry = r->slots[i], *next; entry; entry = next) {
+            next = entry->next;
+            registry_entry **slot = slot_of(&grown, entry->hash);
+            entry->next = *slot;
+            *slot = entry;
         }
     free(r->slots);
     *r = grown;
@@ -53,43 +53,43 @@ static registry_entry *add(registry *r, uint64_t hash, fc_slice name)
 {
     if (r->count == r->capacity && !grow(r) && !r->capacity)
         return NULL; /* A failed resize is an error only if there is no table yet; an overfull table still works. */
-    registry_entry *p = malloc(sizeof *p + name.n);
-    if (!p)
+    registry_entry *entry = malloc(sizeof *entry + name.n);
+    if (!entry)
         return NULL;
     registry_entry **slot = slot_of(r, hash);
-    *p = (registry_entry){.next = *slot, .hash = hash, .n = (uint32_t)name.n};
-    fc_slice_write(p->name, name);
-    *slot = p;
+    *entry = (registry_entry){.next = *slot, .hash = hash, .n = (uint32_t)name.n};
+    fc_slice_write(entry->name, name);
+    *slot = entry;
     r->count++;
     r->bytes += name.n;
-    return p;
+    return entry;
 }
 
-static void drop(registry *r, registry_entry *p)
+static void drop(registry *r, registry_entry *entry)
 {
-    registry_entry **at = slot_of(r, p->hash);
-    while (*at != p)
+    registry_entry **at = slot_of(r, entry->hash);
+    while (*at != entry)
         at = &(*at)->next;
-    *at = p->next;
-    r->bytes -= p->n;
-    free(p);
+    *at = entry->next;
+    r->bytes -= entry->n;
+    free(entry);
     if (--r->count == 0) {
         free(r->slots);
         *r = (registry){0};
     }
 }
 
-/* Returns the client's registration for channel or key `p`, or NULL. For speed, it searches either the client's
- * registrations or the clients of `p`, whichever list is shorter. */
-static membership *find_membership(const client *c, registry_kind kind, const registry_entry *p)
+/* Returns the client's registration for channel or key `entry`, or NULL. For speed, it searches either the client's
+ * registrations or the clients of `entry`, whichever list is shorter. */
+static membership *find_membership(const client *c, registry_kind kind, const registry_entry *entry)
 {
-    if (p->count < c->memberships[kind].count) {
-        for (membership *m = p->first; m; m = m->next)
+    if (entry->count < c->memberships[kind].count) {
+        for (membership *m = entry->first; m; m = m->next)
             if (m->client == c)
                 return m;
     } else {
         for (membership *m = c->memberships[kind].first; m; m = m->client_next)
-            if (m->entry == p)
+            if (m->entry == entry)
                 return m;
     }
     return NULL;
@@ -99,55 +99,78 @@ int kvs_registry_add(client *c, registry_kind kind, fc_slice name)
 {
     registry *r = &c->s->registries[kind];
     uint64_t hash = fc_hash(&c->s->hash_key, name.p, name.n);
-    registry_entry *p = find(r, hash, name);
-    if (p && find_membership(c, kind, p))
+    registry_entry *entry = find(r, hash, name);
+    if (entry && find_membership(c, kind, entry))
         return 0;
     membership *m = malloc(sizeof *m);
-    if (m && !p)
-        p = add(r, hash, name);
-    if (!m || !p) {
+    if (m && !entry)
+        entry = add(r, hash, name);
+    if (!m || !entry) {
         free(m);
         return -ENOMEM;
     }
     membership_list *list = &c->memberships[kind];
-    *m = (membership){.client = c, .entry = p, .prev = p->last, .client_next = list->first};
-    *(p->last ? &p->last->next : &p->first) = m;
-    p->last = m;
-    p->count++;
+    *m = (membership){.client = c, .entry = entry, .prev = entry->last, .client_next = list->first};
+    if (entry->last)
+        entry->last->next = m;
+    else
+        entry->first = m;
+    entry->last = m;
+    entry->count++;
     if (list->first)
         list->first->client_prev = m;
     list->first = m;
     list->count++;
     if (c->s->topology->share_registry_entry) {
         m->since_us = kvs_clock_us(c->s);
-        if (kind != BLOCKING_KEYS || p->first == m)
-            c->s->topology->share_registry_entry(c->s, kind, p);
+        if (kind != BLOCKING_KEYS || entry->first == m) /* Of a key, other nodes know only the first waiter. */
+            c->s->topology->share_registry_entry(c->s, kind, entry);
     }
     return 1;
 }
 
-static void remove_membership(client *c, registry_kind kind, membership *m)
+static void unlink_from_entry(membership *m)
 {
-    registry_entry *p = m->entry;
-    membership_list *list = &c->memberships[kind];
-    *(m->prev ? &m->prev->next : &p->first) = m->next;
-    *(m->next ? &m->next->prev : &p->last) = m->prev;
-    *(m->client_prev ? &m->client_prev->client_next : &list->first) = m->client_next;
+    registry_entry *entry = m->entry;
+    if (m->prev)
+        m->prev->next = m->next;
+    else
+        entry->first = m->next;
+    if (m->next)
+        m->next->prev = m->prev;
+    else
+        entry->last = m->prev;
+    entry->count--;
+}
+
+static void unlink_from_client(membership_list *list, membership *m)
+{
+    if (m->client_prev)
+        m->client_prev->client_next = m->client_next;
+    else
+        list->first = m->client_next;
     if (m->client_next)
         m->client_next->client_prev = m->client_prev;
     list->count--;
-    p->count--;
+}
+
+static void remove_membership(client *c, registry_kind kind, membership *m)
+{
+    registry_entry *entry = m->entry;
+    membership_list *list = &c->memberships[kind];
+    unlink_from_entry(m);
+    unlink_from_client(list, m);
     if (c->s->topology->share_registry_entry && (kind != BLOCKING_KEYS || !m->prev))
-        c->s->topology->share_registry_entry(c->s, kind, p);
+        c->s->topology->share_registry_entry(c->s, kind, entry);
     free(m);
-    if (!p->count && !p->remote)
-        drop(&c->s->registries[kind], p);
+    if (!entry->count && !entry->remote)
+        drop(&c->s->registries[kind], entry);
 }
 
 void kvs_registry_remove(client *c, registry_kind kind, fc_slice name)
 {
-    registry_entry *p = kvs_registry_find(c->s, kind, name);
-    membership *m = p ? find_membership(c, kind, p) : NULL;
+    registry_entry *entry = kvs_registry_find(c->s, kind, name);
+    membership *m = entry ? find_membership(c, kind, entry) : NULL;
     if (m)
         remove_membership(c, kind, m);
 }
@@ -169,34 +192,41 @@ void kvs_registry_push(server *s, registry_kind kind, fc_slice name, fc_slice da
 
 /* --- clients of other nodes --------------------------------------------------------------------------------------- */
 
-void kvs_registry_drop_remote(server *s, registry_kind kind, registry_entry *p, uint64_t node)
+void kvs_registry_drop_remote(server *s, registry_kind kind, registry_entry *entry, uint64_t node)
 {
-    for (remote_clients **at = &p->remote, *r; (r = *at);)
-        if (!node || r->node == node) {
-            *at = r->next;
-            free(r);
+    remote_clients **link = &entry->remote;
+    while (*link) {
+        remote_clients *remote = *link;
+        if (!node || remote->node == node) {
+            *link = remote->next;
+            free(remote);
         } else {
-            at = &r->next;
+            link = &remote->next;
         }
-    if (!p->count && !p->remote)
-        drop(&s->registries[kind], p);
+    }
+    if (!entry->count && !entry->remote)
+        drop(&s->registries[kind], entry);
 }
 
 bool kvs_registry_set_remote(server *s, registry_kind kind, fc_slice name, uint64_t node, uint64_t value)
 {
-    registry_entry *p = kvs_registry_find(s, kind, name);
-    if (p)
-        kvs_registry_drop_remote(s, kind, p, node);
+    registry_entry *entry = kvs_registry_find(s, kind, name);
+    if (entry)
+        kvs_registry_drop_remote(s, kind, entry, node);
     if (!value)
         return true;
-    remote_clients *r = malloc(sizeof *r);
-    p = kvs_registry_find(s, kind, name);
-    if (!r || (!p && !(p = add(&s->registries[kind], fc_hash(&s->hash_key, name.p, name.n), name)))) {
-        free(r);
+    remote_clients *remote = malloc(sizeof *remote);
+    if (!remote)
+        return false;
+    entry = kvs_registry_find(s, kind, name); /* Dropping the old record may have freed the entry. */
+    if (!entry)
+        entry = add(&s->registries[kind], fc_hash(&s->hash_key, name.p, name.n), name);
+    if (!entry) {
+        free(remote);
         return false;
     }
-    *r = (remote_clients){.next = p->remote, .node = node, .value = value};
-    p->remote = r;
+    *remote = (remote_clients){.next = entry->remote, .node = node, .value = value};
+    entry->remote = remote;
     return true;
 }
 
@@ -204,8 +234,8 @@ void kvs_registry_drop_node(server *s, uint64_t node)
 {
     for (registry_kind kind = 0; kind <= BLOCKING_KEYS; kind++)
         for (uint32_t i = 0; i < s->registries[kind].capacity; i++)
-            for (registry_entry *p = s->registries[kind].slots[i], *next; p; p = next) {
-                next = p->next;
-                kvs_registry_drop_remote(s, kind, p, node);
+            for (registry_entry *entry = s->registries[kind].slots[i], *next; entry; entry = next) {
+                next = entry->next;
+                kvs_registry_drop_remote(s, kind, entry, node);
             }
 }

@@ -17,32 +17,46 @@ void kvs_reply_error(fc_resp_out *out, const char *format, ...)
 
 void kvs_reply_text(fc_resp_out *out, const char *text) { fc_resp_put_blob(out, text, strlen(text)); }
 
-/* As in Redis, the error quotes the command name and the first 128 bytes of the arguments. */
+/* As in Redis, the error quotes the command name and the first bytes of the arguments. */
 void kvs_reply_unknown(fc_resp_out *out, const fc_slice *args, uint32_t argc)
 {
-    char rest[160];
-    size_t n = 0;
-    for (uint32_t i = 1; i < argc && n < 128; i++)
-        n += (size_t)snprintf(rest + n, sizeof rest - n, "'%.*s' ", (int)(args[i].n < 128 - n ? args[i].n : 128 - n),
-                              args[i].p);
-    rest[n] = 0;
-    kvs_reply_error(out, "ERR unknown command '%.*s', with args beginning with: %s",
-                    (int)(args[0].n < 128 ? args[0].n : 128), args[0].p, rest);
+    char quoted[QUOTED_BYTES_MAX + 32];
+    size_t length = 0;
+    for (uint32_t i = 1; i < argc && length < QUOTED_BYTES_MAX; i++) {
+        size_t room = QUOTED_BYTES_MAX - length;
+        int shown = (int)(args[i].n < room ? args[i].n : room);
+        length += (size_t)snprintf(quoted + length, sizeof quoted - length, "'%.*s' ", shown, args[i].p);
+    }
+    quoted[length] = 0;
+    kvs_reply_error(out, "ERR unknown command '%.*s', with args beginning with: %s", quoted_length(args[0]), args[0].p,
+                    quoted);
+}
+
+/* Returns the counter for an error code. Codes that do not fit in the table share its last element. */
+static error_count *find_error_count(counts *all, const char *code, size_t length)
+{
+    error_count *counter = all->errors;
+    const error_count *last = all->errors + COUNTED_ERRORS - 1;
+    for (; counter < last && counter->count; counter++)
+        if (!memcmp(counter->code, code, length) && !counter->code[length])
+            return counter;
+    if (!counter->count)
+        memcpy(counter->code, code, length);
+    return counter;
 }
 
 void kvs_count_error(server *s, const fc_command *command, size_t from, bool refused)
 {
+    s->stats.errors++;
+    if (command && refused)
+        count_of(&s->counts, command)->rejected++;
+    else if (command)
+        count_of(&s->counts, command)->failed++;
+
     /* An error that did not fit in the buffer will be replaced by an ERR reply. */
     const char *code = s->out.failed ? "ERR" : s->out.p + from + 1;
-    size_t n = strcspn(code, " \r"), i = 0;
-    s->stats.errors++;
-    if (command)
-        *(refused ? &count_of(&s->counts, command)->rejected : &count_of(&s->counts, command)->failed) += 1;
-    n = n < sizeof s->counts.errors->code ? n : sizeof s->counts.errors->code - 1;
-    error_count *e = s->counts.errors;
-    while (i < COUNTED_ERRORS - 1 && e[i].count && (memcmp(e[i].code, code, n) || e[i].code[n]))
-        i++;
-    if (!e[i].count)
-        memcpy(e[i].code, code, n);
-    e[i].count++;
+    size_t length = strcspn(code, " \r");
+    if (length >= sizeof s->counts.errors->code)
+        length = sizeof s->counts.errors->code - 1;
+    find_error_count(&s->counts, code, length)->count++;
 }

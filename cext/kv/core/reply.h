@@ -9,6 +9,13 @@
 #define PUT_OK(out) PUT_RAW((out), "+OK\r\n")
 #define PUT_TEXT(out, literal) fc_resp_put_blob((out), (literal), sizeof(literal) - 1)
 
+#define QUOTED_BYTES_MAX 128u
+
+/* Returns how much of a client's argument an error may quote, for the format `%.*s`. */
+static inline int quoted_length(fc_slice argument)
+{
+    return (int)(argument.n < QUOTED_BYTES_MAX ? argument.n : QUOTED_BYTES_MAX);
+}
 /* Returns whether `out` starts with an OOM error. */
 static inline bool is_oom_error(const fc_resp_out *out) { return out->n >= 4 && memcmp(out->p, "-OOM", 4) == 0; }
 void kvs_reply_error(fc_resp_out *out, const char *format, ...) __attribute__((format(printf, 2, 3)));

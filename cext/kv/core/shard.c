@@ -9,6 +9,8 @@
 #include "server.h"
 #include "shard.h"
 
+#define SMALL_KEYSPACE_KEYS 1000u /* Freeing this many keys delays no client noticeably. */
+
 static bool choose_seed(const server *s, fc_keyspace_options *options)
 {
     if (s->topology->choose_seed)
@@ -34,7 +36,7 @@ static void release_keyspace(fc_keyspace *k)
     pthread_t thread;
     if (!k)
         return;
-    if (fc_keyspace_stats_of(k).keys > 1000 && fc_thread_start(&thread, free_keyspace, k) == 0)
+    if (fc_keyspace_stats_of(k).keys > SMALL_KEYSPACE_KEYS && fc_thread_start(&thread, free_keyspace, k) == 0)
         pthread_detach(thread);
     else
         fc_keyspace_free(k);

@@ -14,27 +14,29 @@
 #define RECORD_MIN 12u /* Minimum size in bytes of one key's record in a snapshot. */
 #define THREADS_MAX 8u
 
-static int load_blocks(snapshot_reader *r, fc_keyspace *k)
+static int load_blocks(snapshot_reader *reader, fc_keyspace *k)
 {
-    int more;
-    if (r->header.keys < (uint64_t)fc_file_size(r->file) / RECORD_MIN)
-        fc_keyspace_reserve(k, r->header.keys);
-    while ((more = kvs_snapshot_reader_next(r)) == 1) {
+    bool is_plausible = reader->header.keys < (uint64_t)fc_file_size(reader->file) / RECORD_MIN;
+    if (is_plausible)
+        fc_keyspace_reserve(k, reader->header.keys);
+    for (;;) {
+        int more = kvs_snapshot_reader_next(reader);
+        if (more != 1)
+            return more;
         size_t used;
-        if (fc_keyspace_load(k, r->block.p, r->block.len, &used) < 0)
+        if (fc_keyspace_load(k, reader->block.p, reader->block.len, &used) < 0)
             return -EILSEQ;
     }
-    return more;
 }
 
 int kvs_snapshot_load_file(fc_disk *disk, const char *name, fc_keyspace *k, snapshot_header *header)
 {
-    snapshot_reader r;
-    int error = kvs_snapshot_reader_open(&r, disk, name);
+    snapshot_reader reader;
+    int error = kvs_snapshot_reader_open(&reader, disk, name);
     if (!error)
-        error = load_blocks(&r, k);
-    *header = r.header;
-    kvs_snapshot_reader_close(&r);
+        error = load_blocks(&reader, k);
+    *header = reader.header;
+    kvs_snapshot_reader_close(&reader);
     return error;
 }
 
@@ -45,25 +47,25 @@ typedef struct latest_snapshots {
 
 static int track_latest(void *ctx, const char *name)
 {
-    latest_snapshots *n = ctx;
+    latest_snapshots *latest = ctx;
     snapshot_id id;
     if (!kvs_snapshot_parse_name(name, &id))
         return 0;
-    if (!n->found[id.number] || id.position > n->ids[id.number].position)
-        n->ids[id.number] = id;
-    n->found[id.number]++;
+    if (!latest->found[id.number] || id.position > latest->ids[id.number].position)
+        latest->ids[id.number] = id;
+    latest->found[id.number]++;
     return 0;
 }
 
 /* Makes the name of a shard's latest snapshot durable if its sync may have failed. After a successful sync, the marker
  * is created and the older snapshots are removed. */
-static int renew_name(fc_disk *disk, const latest_snapshots *n, uint32_t number)
+static int renew_name(fc_disk *disk, const latest_snapshots *latest, uint32_t number)
 {
-    bool was_synced = n->found[number] == 1 && kvs_data_dir_expects_snapshot(disk, number);
-    if (!n->found[number] || was_synced)
+    bool was_synced = latest->found[number] == 1 && kvs_data_dir_expects_snapshot(disk, number);
+    if (!latest->found[number] || was_synced)
         return 0;
     char name[SNAPSHOT_NAME_MAX];
-    kvs_snapshot_name(name, n->ids[number]);
+    kvs_snapshot_name(name, latest->ids[number]);
     return fc_names_renew(disk, name);
 }
 
@@ -78,79 +80,87 @@ typedef struct load_job {
 typedef struct load_queue {
     server *s;
     bool has_raft;
-    load_job *all;
+    load_job *jobs;
     uint32_t count, next;
 } load_queue;
 
-static void load_one(server *s, bool has_raft, load_job *l)
+static void load_one(server *s, bool has_raft, load_job *job)
 {
     char name[SNAPSHOT_NAME_MAX];
-    kvs_snapshot_name(name, l->id);
-    l->error = kvs_snapshot_load_file(s->disk, name, l->sh->keyspace, &l->header);
-    if (!l->error && (l->header.position != l->id.position || (l->header.raft.index > 0) != has_raft))
-        l->error = -EILSEQ;
+    kvs_snapshot_name(name, job->id);
+    job->error = kvs_snapshot_load_file(s->disk, name, job->sh->keyspace, &job->header);
+    if (!job->error && (job->header.position != job->id.position || (job->header.raft.index > 0) != has_raft))
+        job->error = -EILSEQ;
 }
 
+/* Takes jobs from the queue until none is left. Several threads run this at once. */
 static void *load_next(void *arg)
 {
-    load_queue *all = arg;
-    for (uint32_t i; (i = __atomic_fetch_add(&all->next, 1, __ATOMIC_RELAXED)) < all->count;)
-        load_one(all->s, all->has_raft, &all->all[i]);
-    return NULL;
+    load_queue *queue = arg;
+    for (;;) {
+        uint32_t i = __atomic_fetch_add(&queue->next, 1, __ATOMIC_RELAXED);
+        if (i >= queue->count)
+            return NULL;
+        load_one(queue->s, queue->has_raft, &queue->jobs[i]);
+    }
 }
 
-static void load_in_parallel(load_queue *all)
+/* The calling thread loads too, so it needs one helper less than there are jobs or CPUs. */
+static void load_in_parallel(load_queue *queue)
 {
     pthread_t threads[THREADS_MAX];
-    uint32_t cpus = all->s->settings.cpus ? all->s->settings.cpus : UINT32_MAX, started = 0;
-    while (started < THREADS_MAX && started + 1 < all->count && started + 1 < cpus &&
-           fc_thread_start(&threads[started], load_next, all) == 0)
+    uint32_t cpus = queue->s->settings.cpus ? queue->s->settings.cpus : UINT32_MAX;
+    uint32_t started = 0;
+    while (started < THREADS_MAX && started + 1 < queue->count && started + 1 < cpus) {
+        if (fc_thread_start(&threads[started], load_next, queue) != 0)
+            break;
         started++;
-    load_next(all);
-    while (started)
-        pthread_join(threads[--started], NULL);
+    }
+    load_next(queue);
+    for (uint32_t i = 0; i < started; i++)
+        pthread_join(threads[i], NULL);
 }
 
-static int prepare(load_queue *all, const latest_snapshots *n)
+static int prepare(load_queue *queue, const latest_snapshots *latest)
 {
     for (uint32_t i = 0; i < FC_KV_GROUPS_MAX; i++) {
-        if (!n->found[i])
+        if (!latest->found[i])
             continue;
-        shard *sh = kvs_shard_get_or_create(all->s, i);
+        shard *sh = kvs_shard_get_or_create(queue->s, i);
         if (!sh)
             return -ENOMEM;
-        all->all[all->count++] = (load_job){.sh = sh, .id = n->ids[i]};
+        queue->jobs[queue->count++] = (load_job){.sh = sh, .id = latest->ids[i]};
     }
     return 0;
 }
 
-static int finish_load(const load_job *l, fc_kv_diagnostic *diagnostic)
+static int finish_load(const load_job *job, fc_kv_diagnostic *diagnostic)
 {
     char name[SNAPSHOT_NAME_MAX];
-    kvs_snapshot_name(name, l->id);
-    if (l->error)
+    kvs_snapshot_name(name, job->id);
+    if (job->error)
         snprintf(diagnostic->text, sizeof diagnostic->text,
-                 "a snapshot is damaged (%s, byte %" PRIu64 "); " REPAIR_ADVICE, name, l->header.bytes);
-    kvs_snapshot_restore_position(l->sh, &l->header);
-    return l->error;
+                 "a snapshot is damaged (%s, byte %" PRIu64 "); " REPAIR_ADVICE, name, job->header.bytes);
+    kvs_snapshot_restore_position(job->sh, &job->header);
+    return job->error;
 }
 
 int kvs_snapshot_load_all(server *s, bool has_raft, fc_kv_diagnostic *diagnostic)
 {
-    latest_snapshots *n = calloc(1, sizeof *n);
-    load_queue all = {.s = s, .has_raft = has_raft, .all = calloc(FC_KV_GROUPS_MAX, sizeof *all.all)};
-    int error = n && all.all ? fc_disk_list(s->disk, "", track_latest, n) : -ENOMEM;
+    latest_snapshots *latest = calloc(1, sizeof *latest);
+    load_queue queue = {.s = s, .has_raft = has_raft, .jobs = calloc(FC_KV_GROUPS_MAX, sizeof *queue.jobs)};
+    int error = latest && queue.jobs ? fc_disk_list(s->disk, "", track_latest, latest) : -ENOMEM;
     for (uint32_t i = 0; !error && i < FC_KV_GROUPS_MAX; i++)
-        error = renew_name(s->disk, n, i);
+        error = renew_name(s->disk, latest, i);
     for (uint32_t i = 0; !error && i < FC_KV_GROUPS_MAX; i++)
-        error = kvs_data_dir_check_snapshot(s->disk, i, n->found[i], diagnostic);
+        error = kvs_data_dir_check_snapshot(s->disk, i, latest->found[i], diagnostic);
     if (!error)
-        error = prepare(&all, n);
+        error = prepare(&queue, latest);
     if (!error)
-        load_in_parallel(&all);
-    for (uint32_t i = 0; !error && i < all.count; i++)
-        error = finish_load(&all.all[i], diagnostic);
-    free(all.all);
-    free(n);
+        load_in_parallel(&queue);
+    for (uint32_t i = 0; !error && i < queue.count; i++)
+        error = finish_load(&queue.jobs[i], diagnostic);
+    free(queue.jobs);
+    free(latest);
     return error;
 }

@@ -91,13 +91,13 @@ static int begin_file(snapshot_writer *w)
 static void serialize_block(snapshot_writer *w)
 {
     w->block.len = 0;
-    int more = fc_grow_reserve(&w->block, BLOCK_HEADER_BYTES) ? 0 : -ENOMEM;
-    if (!more) {
+    int more = -ENOMEM;
+    if (fc_grow_reserve(&w->block, BLOCK_HEADER_BYTES)) {
         w->block.len = BLOCK_HEADER_BYTES;
         more = fc_keyspace_snapshot_next(w->sh->keyspace, BLOCK_BYTES, &w->block);
     }
     w->error = more < 0 ? -ENOMEM : 0;
-    w->last = !more;
+    w->last = more == 0;
 }
 
 static int write_block(snapshot_writer *w)
@@ -116,10 +116,10 @@ typedef struct remove_context {
 
 static int remove_other(void *ctx, const char *name)
 {
-    remove_context *k = ctx;
+    const remove_context *kept = ctx;
     snapshot_id id;
-    if (kvs_snapshot_parse_name(name, &id) && id.number == k->id.number && id.position != k->id.position)
-        fc_disk_remove(k->disk, name); /* If this fails, the file is removed after the next snapshot. */
+    if (kvs_snapshot_parse_name(name, &id) && id.number == kept->id.number && id.position != kept->id.position)
+        fc_disk_remove(kept->disk, name); /* If this fails, the file is removed after the next snapshot. */
     return 0;
 }
 
@@ -207,6 +207,7 @@ static snapshot_writer *new_writer(shard *sh)
     return w;
 }
 
+/* Records the outcome of a snapshot, and frees its writer. Returns its error, or 0. */
 static int finish_writer(snapshot_writer *w)
 {
     shard *sh = w->sh;
@@ -234,6 +235,7 @@ static int finish_writer(snapshot_writer *w)
     return error;
 }
 
+/* Runs on the event loop after the thread has written a block: hands it the next one, or ends the snapshot. */
 static void on_written(fc_loop *loop, fc_job *job)
 {
     snapshot_writer *w = FC_CONTAINER_OF(job, snapshot_writer, job);

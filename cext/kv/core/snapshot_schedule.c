@@ -11,18 +11,20 @@
 static bool is_snapshot_due(const shard *sh, bool disk_full)
 {
     const server *s = sh->s;
-    uint64_t since = sh->applied_bytes - sh->applied_bytes_at_snapshot;
     bool logs_messages = s->topology->logs_broadcasts && !sh->is_metadata; /* They fill the log without a write. */
     if (sh->applied == sh->snapshot.applied && !logs_messages)
         return false;
+    uint64_t now_ms = fc_loop_now_ms(s->loop);
     if (!sh->log)
-        return fc_loop_now_ms(s->loop) >= s->snapshots.last_ms + s->settings.snapshot_interval_ms;
+        return now_ms >= s->snapshots.last_ms + s->settings.snapshot_interval_ms;
+
+    uint64_t log_bytes = sh->applied_bytes - sh->applied_bytes_at_snapshot;
     /* Only a snapshot lets the log release its space, and a log on a full disk cannot grow to the usual threshold. */
-    if (disk_full && since &&
-        fc_loop_now_ms(s->loop) >=
-            s->snapshots.last_ms + FULL_DISK_PAUSE_MS + sh->snapshot.bytes / FULL_DISK_BYTES_PER_MS)
+    uint64_t pause_ms = FULL_DISK_PAUSE_MS + sh->snapshot.bytes / FULL_DISK_BYTES_PER_MS;
+    if (disk_full && log_bytes && now_ms >= s->snapshots.last_ms + pause_ms)
         return true;
-    return since >= s->settings.snapshot_log_bytes / s->shards_end && since >= sh->snapshot.bytes;
+    /* The shards share the threshold. A snapshot that is larger than the log that it frees is not worth writing. */
+    return log_bytes >= s->settings.snapshot_log_bytes / s->shards_end && log_bytes >= sh->snapshot.bytes;
 }
 
 /* Starts the next snapshot that is due. Only one runs at a time, because each needs a thread and event loop time. */
@@ -34,13 +36,16 @@ void kvs_snapshot_start_next(server *s)
     fc_kvserver_log_report(s, &log);
     for (uint32_t i = 0; i < s->shards_end && !s->snapshots.writer; i++) {
         shard *sh = s->shards[s->snapshots.next_shard++ % s->shards_end];
-        if (!sh || !shard_is_open(sh) || sh->error == -EILSEQ ||
-            !(sh->snapshot_requested || is_snapshot_due(sh, log.full)))
+        if (!sh || !shard_is_open(sh) || sh->error == -EILSEQ)
             continue;
-        sh->snapshot_requested = !shard_is_committed(sh);
-        if (sh->snapshot_requested)
-            sh->log->ops->request_commit(sh->log, sh->speculative);
-        else
+        if (!sh->snapshot_requested && !is_snapshot_due(sh, log.full))
+            continue;
+        if (shard_is_committed(sh)) {
+            sh->snapshot_requested = false;
             kvs_snapshot_start(sh);
+        } else { /* A snapshot must hold only committed data. The request also stops further speculation. */
+            sh->snapshot_requested = true;
+            sh->log->ops->request_commit(sh->log, sh->speculative);
+        }
     }
 }

@@ -19,6 +19,7 @@ static const fc_command *by_id[1 + SPECS_MAX]; /* Indexed by ID + 1. The first e
 static uint16_t by_name[SLOTS];                /* Indexes of by_id. */
 static uint16_t spec_count;
 
+/* Returns the element of by_name that has this case-insensitive name, or else the empty one where it belongs. */
 static uint16_t *find_slot(fc_slice name)
 {
     uint32_t hash = 0;
@@ -44,8 +45,11 @@ static void add_spec(const fc_command *spec)
 void kvs_index_specs(void)
 {
     const fc_command *all[SPECS_MAX];
-    for (uint32_t i = 0, count = kvs_list_commands(all, SPECS_MAX); i < count; i++)
-        add_spec(kvs_find_keyless(all[i]) ? &kvs_find_keyless(all[i])->c : all[i]);
+    uint32_t count = kvs_list_commands(all, SPECS_MAX);
+    for (uint32_t i = 0; i < count; i++) {
+        const server_command *keyless = kvs_find_keyless(all[i]);
+        add_spec(keyless ? &keyless->c : all[i]);
+    }
     FOR_HOOKS (f, kvs_features, intercepted_commands)
         for (const fc_command *c = (*f)->intercepted_commands; c->name; c++)
             add_spec(c);
@@ -84,10 +88,19 @@ const fc_command *kvs_spec_of(const fc_slice *args, uint32_t argc)
 uint32_t kvs_spec_categories(const fc_command *spec)
 {
     uint32_t flags = reported_flags(spec);
-    return spec->categories | (flags & FC_COMMAND_WRITES ? CAT_WRITE : 0) |
-           (flags & FC_COMMAND_READS && !(spec->categories & CAT_SCRIPTING) ? CAT_READ : 0) |
-           (flags & FC_COMMAND_ADMIN ? CAT_ADMIN | CAT_DANGEROUS : 0) | (flags & FC_COMMAND_PUBSUB ? CAT_PUBSUB : 0) |
-           (flags & FC_COMMAND_BLOCKS ? CAT_BLOCKING : 0) | (flags & FC_COMMAND_FAST ? CAT_FAST : CAT_SLOW);
+    uint32_t categories = spec->categories;
+    if (flags & FC_COMMAND_WRITES)
+        categories |= CAT_WRITE;
+    if ((flags & FC_COMMAND_READS) && !(spec->categories & CAT_SCRIPTING))
+        categories |= CAT_READ;
+    if (flags & FC_COMMAND_ADMIN)
+        categories |= CAT_ADMIN | CAT_DANGEROUS;
+    if (flags & FC_COMMAND_PUBSUB)
+        categories |= CAT_PUBSUB;
+    if (flags & FC_COMMAND_BLOCKS)
+        categories |= CAT_BLOCKING;
+    categories |= (flags & FC_COMMAND_FAST) ? CAT_FAST : CAT_SLOW;
+    return categories;
 }
 
 uint32_t kvs_category_find(fc_slice name)

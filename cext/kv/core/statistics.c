@@ -4,20 +4,24 @@
 
 const char *fc_kvserver_node_id(const fc_kvserver *s) { return s->node; }
 
+static void add_keyspace(fc_keyspace_stats *total, fc_keyspace_stats one)
+{
+    total->keys += one.keys;
+    total->expires += one.expires;
+    total->bytes += one.bytes;
+    total->logical_bytes += one.logical_bytes;
+    total->hits += one.hits;
+    total->misses += one.misses;
+    total->expired += one.expired;
+    total->evicted += one.evicted;
+}
+
 fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
 {
     fc_kv_stats stats = s->stats;
     FOR_SHARDS (s, sh) {
-        fc_keyspace_stats one = sh->is_metadata ? (fc_keyspace_stats){0} : fc_keyspace_stats_of(sh->keyspace);
-        fc_keyspace_stats *all = &stats.keyspace;
-        *all = (fc_keyspace_stats){.keys = all->keys + one.keys,
-                                   .expires = all->expires + one.expires,
-                                   .bytes = all->bytes + one.bytes,
-                                   .logical_bytes = all->logical_bytes + one.logical_bytes,
-                                   .hits = all->hits + one.hits,
-                                   .misses = all->misses + one.misses,
-                                   .expired = all->expired + one.expired,
-                                   .evicted = all->evicted + one.evicted};
+        if (!sh->is_metadata)
+            add_keyspace(&stats.keyspace, fc_keyspace_stats_of(sh->keyspace));
         stats.log_bytes += sh->applied_bytes - sh->applied_bytes_at_snapshot;
         stats.snapshot_bytes += sh->snapshot.bytes;
     }
@@ -46,9 +50,17 @@ void fc_kvserver_log_report(const fc_kvserver *s, fc_wal_report *out)
 
 void kvs_reset_stats(server *s)
 {
-    fc_kv_stats *n = &s->stats;
-    n->connections = n->refused = n->too_slow = n->timed_out = n->commands = n->errors = n->bytes_in = n->bytes_out = 0;
-    s->rates.commands_before = s->rates.bytes_in_before = s->rates.bytes_out_before = 0;
+    s->stats.connections = 0;
+    s->stats.refused = 0;
+    s->stats.too_slow = 0;
+    s->stats.timed_out = 0;
+    s->stats.commands = 0;
+    s->stats.errors = 0;
+    s->stats.bytes_in = 0;
+    s->stats.bytes_out = 0;
+    s->rates.commands_before = 0;
+    s->rates.bytes_in_before = 0;
+    s->rates.bytes_out_before = 0;
     s->keyspace_at_reset = fc_kvserver_stats(s).keyspace;
     kvs_counts_clear(&s->counts);
 }

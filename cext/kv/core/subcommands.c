@@ -9,20 +9,24 @@
 bool kvs_has_invalid_subcommand(const fc_slice *args, uint32_t argc)
 {
     const fc_command *spec = kvs_spec_of(args, argc);
-    return spec ? is_subcommand(spec) && !has_arity(spec, argc) : kvs_spec_of(args, 1) != NULL;
+    if (spec)
+        return is_subcommand(spec) && !has_arity(spec, argc);
+    bool is_known_command = kvs_spec_of(args, 1) != NULL;
+    return is_known_command;
 }
 
 void kvs_reply_subcommand_error(client *c, const fc_slice *args)
 {
-    const fc_command *command = kvs_spec_of(args, 1), *subcommand = kvs_find_subcommand(command, args[1]);
-    int n = (int)(args[1].n < 128 ? args[1].n : 128);
+    const fc_command *command = kvs_spec_of(args, 1);
+    const fc_command *subcommand = kvs_find_subcommand(command, args[1]);
     char upper[32] = {0};
     for (size_t i = 0; command->name[i] && i < sizeof upper - 1; i++)
         upper[i] = fc_ascii_upper(command->name[i]);
     if (subcommand && subcommand->syntax)
         kvs_reply_error(&c->s->out, "ERR wrong number of arguments for '%s' command", subcommand->name);
     else
-        kvs_reply_error(&c->s->out, "ERR unknown subcommand '%.*s'. Try %s HELP.", n, args[1].p, upper);
+        kvs_reply_error(&c->s->out, "ERR unknown subcommand '%.*s'. Try %s HELP.", quoted_length(args[1]), args[1].p,
+                        upper);
 }
 
 static bool is_listed_in_help(const fc_command *row) { return row->syntax && !strstr(row->name, "|help"); }

@@ -7,12 +7,15 @@
 /* Returns the oldest batch of commands that has not been proposed to the log yet, or NULL. */
 static inline batch *first_waiting(const shard *sh)
 {
-    return sh->queued ? sh->queued : batch_has_work(sh->open_batch) ? sh->open_batch : NULL;
+    if (sh->queued)
+        return sh->queued;
+    return batch_has_work(sh->open_batch) ? sh->open_batch : NULL;
 }
 
 static inline batch *take_waiting(shard *sh)
 {
-    batch **from = sh->queued ? &sh->queued : &sh->open_batch, *b = *from;
+    batch **from = sh->queued ? &sh->queued : &sh->open_batch;
+    batch *b = *from;
     *from = b->next;
     b->next = NULL;
     return b;
