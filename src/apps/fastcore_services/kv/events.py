@@ -3,7 +3,6 @@
 import contextlib
 import logging
 from collections.abc import Iterable, Iterator
-from itertools import groupby
 
 from fastcore._internal.kvserver import set_fatal_log, take_events, take_failed_logins
 from fastcore_services.common.runtime import background
@@ -77,11 +76,19 @@ def _merge(events: Iterable[Event]) -> Iterator[tuple[int, str]]:
 
 
 def _summary(text: str) -> str:
-    return text.rpartition(" (")[0] or text if text.endswith(")") else text
+    """Return `text` without the details in parentheses at its end."""
+    if not text.endswith(")"):
+        return text
+    summary, _, _ = text.rpartition(" (")
+    return summary or text
 
 
 def format_ranges(numbers: Iterable[int]) -> str:
     """Format integers as sorted ranges, such as `0-3, 7`."""
-    runs = groupby(enumerate(sorted(numbers)), key=lambda pair: pair[1] - pair[0])
-    ranges = [[number for _, number in run] for _, run in runs]
-    return ", ".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in ranges)
+    runs: list[list[int]] = []
+    for number in sorted(numbers):
+        if runs and number == runs[-1][-1] + 1:
+            runs[-1].append(number)
+        else:
+            runs.append([number])
+    return ", ".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs)

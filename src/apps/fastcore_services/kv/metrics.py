@@ -141,7 +141,8 @@ class NodeMetrics:
     def publish_local(self) -> None:
         """Update the metrics that describe this node. Unlike `publish`, skip the more expensive cluster-wide ones."""
         stats = self._node.stats()
-        if (closed := stats["http_requests"] - self._published["http_requests"]) > 0:
+        closed = stats["http_requests"] - self._published["http_requests"]
+        if closed > 0:
             log.warning(
                 "closed %d connection(s) that sent HTTP to the RESP port: either a client uses the wrong port, or this"
                 " is a cross-protocol attack through a browser or a forged server-side request",

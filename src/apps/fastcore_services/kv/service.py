@@ -100,13 +100,8 @@ class KvService:
             check_no_pending_repair(Path(self.settings.data))
             check_snapshot_versions(Path(self.settings.data))
             self._monitor.check_predecessor()
-            lock_timeout = self.settings.timeouts.drain / 1000 + WORKER_EXIT_SECONDS
-            if self.settings.write == "memory":  # The previous worker stays until it has saved the keys.
-                lock_timeout = math.inf
-            if worker.age == 1:  # The first worker has no predecessor to wait for.
-                lock_timeout = 0.0
             with worker.interruptible(before_exit=self._monitor.record_interruption):
-                self.node = self._open(lock_timeout)
+                self.node = self._open(self._lock_timeout(worker))
             self.cluster = create_runtime(self.settings, self.node) if clustered else None
         except BlockingIOError:
             log.critical(DIRECTORY_IN_USE, self.settings.data)
@@ -189,6 +184,14 @@ class KvService:
     def _on_message(self, sender: int, payload: bytes) -> None:
         if self.cluster is not None:
             self.cluster.receive(sender, payload)
+
+    def _lock_timeout(self, worker: FastcoreWorker) -> float:
+        """Return how many seconds `worker` may wait for its predecessor to release the data directory."""
+        if worker.age == 1:  # The first worker has no predecessor.
+            return 0.0
+        if self.settings.write == "memory":  # The previous worker stays until it has saved the keys.
+            return math.inf
+        return self.settings.timeouts.drain / 1000 + WORKER_EXIT_SECONDS
 
     def _open(self, lock_timeout: float) -> Node:
         """Open the data directory, waiting up to `lock_timeout` seconds for a previous worker to unlock it."""

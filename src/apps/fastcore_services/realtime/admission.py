@@ -96,7 +96,9 @@ class Admission:
         self._permits.release(key)
 
     def _acquire(self, key: str, since: float, seconds: float, is_urgent: bool) -> None:
-        if (patience := self._patience(since, seconds)) > 0 and self._permits.acquire(key, patience, is_urgent):
+        """Wait for a permit while the call can still finish in time. Raises OverloadedError otherwise."""
+        patience = self._patience(since, seconds)
+        if patience > 0 and self._permits.acquire(key, patience, is_urgent):
             if self._patience(since, seconds) > 0:  # The latency may have risen during the wait.
                 return
             self._permits.release(key)
@@ -112,13 +114,17 @@ class Admission:
         The constant term gives equal limits to the workers that share the dependency.
         """
         self._latency += SMOOTHING * (latency - self._latency)
-        if (timeout := self._timeout) is None:
+        timeout = self._timeout
+        if timeout is None:
             return
         if is_unloaded and latency < timeout:
-            self._base_latency += (SMOOTHING if self._base_latency else 1) * (latency - self._base_latency)
+            weight = SMOOTHING if self._base_latency else 1  # The first sample is taken as it is.
+            self._base_latency += weight * (latency - self._base_latency)
         tolerated = min(2 * self._base_latency + QUEUE_SECONDS, 0.6 * timeout)
         change = min(1, tolerated / latency - 1 + QUEUED_CALLS / self._limit)
         running = self._permits.running
         # A limit far above the current use has not been shown to be safe, and would let a burst flood the dependency.
-        self._limit = min(max(LIMIT_MIN, self._limit + change), self._limit_max, max(LIMIT_INITIAL, 2 * running.used))
+        proven_limit = max(LIMIT_INITIAL, 2 * running.used)
+        wanted = max(LIMIT_MIN, self._limit + change)
+        self._limit = min(wanted, self._limit_max, proven_limit)
         running.total = int(self._limit)

@@ -19,7 +19,8 @@ class FailureLog:
     def record(self, source: str, error: BaseException, *, with_traceback: bool = False) -> None:
         """Log that `source`, which names a configured webhook, has failed with `error`."""
         key = (source, type(error).__name__)
-        if (now := time.monotonic()) < self._next_line.get(key, 0):
+        now = time.monotonic()
+        if now < self._next_line.get(key, 0):
             self._suppressed[key] += 1
             return
         self._next_line[key] = now + INTERVAL_SECONDS

@@ -166,7 +166,8 @@ class RealtimeMetrics:
 
     def published(self, channels: list[str]) -> None:
         """Count a publication to each of `channels`, which must be in the same namespace."""
-        self.publications[split_namespace(channels[0])[0] or ""].inc(len(channels))
+        namespace, _ = split_namespace(channels[0])
+        self.publications[namespace or ""].inc(len(channels))
         self.rates.count(channels)
 
     def disconnected(self, code: int) -> None:

@@ -63,12 +63,15 @@ class RefusalLog:
         self._window_end = self._clock() + WINDOW_SECONDS
         for (action, code), counts in window.items():
             for pattern, count in counts.items():
-                if (suppressed := count - LINES_PER_REASON) > 0:
+                suppressed = count - LINES_PER_REASON
+                if suppressed > 0:
                     extra = {"fields": {"action": action, "code": code, "suppressed": suppressed}}
                     log.info("%s refused %d more times: %s", action, suppressed, _sanitize(pattern), extra=extra)
 
 
 def _sanitize(text: str) -> str:
     """Truncate `text`, mask anything that looks like a JWT, and escape characters that could forge a log line."""
-    shown = _JWT.sub("[token]", text[:TEXT_MAX]) + ("..." if len(text) > TEXT_MAX else "")
+    shown = _JWT.sub("[token]", text[:TEXT_MAX])
+    if len(text) > TEXT_MAX:
+        shown += "..."
     return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in shown)

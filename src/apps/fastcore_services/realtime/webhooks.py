@@ -138,15 +138,20 @@ class WebhookClient:
         if request.binary and not is_binary:  # A backend that checks only `data` would accept `b64data` unchecked.
             reason = f"the data must be JSON, because webhooks.{name}.binary_encoding is not set"
             raise CommandError(codes.BAD_REQUEST.because(reason))
-        fields |= {"b64data": base64.b64encode(request.payload()).decode()} if is_binary else {"data": request.data}
+        if is_binary:
+            fields["b64data"] = base64.b64encode(request.payload()).decode()
+        else:
+            fields["data"] = request.data
+        fields["meta"] = Raw(session.meta)
         payload = {
             "client": session.id,
             "transport": session.wire.transport,
             "protocol": session.wire.protocol,
             "encoding": "binary" if is_binary else "json",
-            **({} if name == "connect" else {"user": session.user}),
-            **{field: value for field, value in {**fields, "meta": Raw(session.meta)}.items() if value},
         }
+        if name != "connect":
+            payload["user"] = session.user
+        payload |= {field: value for field, value in fields.items() if value}
         setup = (session, since) if name in SETUP_WEBHOOKS else None
         return endpoint.call(payload, session.headers, session.address, parse, setup)
 
@@ -216,10 +221,12 @@ class _Endpoint:
 
     def _read_result(self, body: bytes) -> Fields:
         response = lenient_json.decode(_reply_decoder, body)
-        if (disconnect := response.disconnect) is not None:
+        disconnect = response.disconnect
+        if disconnect is not None:
             detail = f"the {self._name} webhook requested a disconnect: {disconnect.reason!r}"
             raise DisconnectError(CloseReason.requested(disconnect.code, disconnect.reason), detail)
-        if (error := response.error) is not None:
+        error = response.error
+        if error is not None:
             detail = f"the {self._name} webhook returned the error {error.message!r}"
             raise CommandError(ErrorCode(error.code, error.message, error.temporary), detail)
         # An empty reply stands for an empty result where that grants nothing. {"detail":"forbidden"} never does.

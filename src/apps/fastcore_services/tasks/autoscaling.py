@@ -35,9 +35,11 @@ class DemandEstimator:
             previous = self._samples.get(queue.name, sample)
             load = self._loads.setdefault(queue.name, Load())
             ended = sample.ended - previous.ended
-            if (arrived := sample.active - previous.active + ended) > 0:
+            arrived = sample.active - previous.active + ended
+            if arrived > 0:
                 load.arrived(now, arrived)
-            if (started := sample.leased - previous.leased + ended) > 0:
+            started = sample.leased - previous.leased + ended
+            if started > 0:
                 load.started(now, started)
             if ended > 0:
                 load.finished(now, queue.service_seconds, ended)
@@ -62,9 +64,10 @@ class DemandEstimator:
         loads = [self._loads[queue.name] for queue in queues if queue.name in self._loads]
         arrivals = sum(load.arrivals(now) for load in loads)
         work = sum(load.arrivals(now) * load.service(now) for load in loads)
-        backlog = sum(
-            queue.ready * self._loads[queue.name].service(now) for queue in queues if queue.name in self._loads
-        )
+        backlog = 0.0
+        for queue in queues:
+            if queue.name in self._loads:
+                backlog += queue.ready * self._loads[queue.name].service(now)
         return {
             "workers": scaling.workers(self.slots(queues, now, wait), slots),
             "arrivals": round(arrivals, 3),

@@ -20,7 +20,11 @@ COUNTERS = {
 
 def workers_per_queue(workers: list[Worker]) -> Counter[str]:
     """Return the number of workers that actively fetch from each queue."""
-    return Counter(queue for worker in workers if not worker.quiet for queue in worker.queues)
+    counts: Counter[str] = Counter()
+    for worker in workers:
+        if not worker.quiet:
+            counts.update(worker.queues)
+    return counts
 
 
 class MetricsPublisher:
@@ -51,7 +55,10 @@ class MetricsPublisher:
         for name, text in COUNTERS.items():
             self._count(name, text)
         alive = self._store.list_workers(now)
-        workers = Counter(label for worker in alive if not worker.quiet for label in set(map(label_of, worker.queues)))
+        workers: Counter[str] = Counter()
+        for worker in alive:
+            if not worker.quiet:
+                workers.update({label_of(queue) for queue in worker.queues})
         for label, stats in queues.items():
             self._publish(label, stats, workers[label], now)
         for state, number in self._store.counts(now).items():

@@ -165,10 +165,16 @@ class Agent:
 
         Clusters that this node has left with `--force-new-cluster` are ignored.
         """
-        if self.cluster and (mismatch := self.cluster.explain_mode_mismatch(self.me.replicated)):
+        if self.cluster is None:
+            return ""
+        mismatch = self.cluster.explain_mode_mismatch(self.me.replicated)
+        if mismatch:
             return mismatch
         foreign = [node for node in self.foreign.list_recent() if node.cluster_id not in self.record.supersedes]
-        if self.cluster is None or not foreign or self.status_table.statuses(self._now).keys() - {self.me.id}:
+        if not foreign:
+            return ""
+        reachable_peers = self.status_table.statuses(self._now).keys() - {self.me.id}
+        if reachable_peers:
             return ""
         largest = max(foreign, key=lambda node: node.members_up)
         if len(self.cluster.nodes) == 1 and largest.members_up <= 1:
@@ -217,7 +223,9 @@ class Agent:
         self.status_table = StatusTable()
         self.rejection = ""
         self.unsaved = replace(latest, cluster_id=cluster_id, cluster=None)
-        if directory_id != self.me.directory_id and (directory_id or (self._plan and not latest.alias)):
+        is_recognized = directory_id == self.me.directory_id
+        id_may_have_voted = directory_id or (self._plan and not latest.alias)
+        if id_may_have_voted and not is_recognized:
             self._take_new_id()
 
     def _take_new_id(self) -> None:
@@ -256,7 +264,8 @@ class Agent:
 
     def _send_request(self, number: int) -> None:
         request = self._pending[number]
-        if metadata_leader := self.status_table.metadata_leader(self._now):
+        metadata_leader = self.status_table.metadata_leader(self._now)
+        if metadata_leader:
             self._pending[number] = request._replace(retry_at=self._now + IDLE_INTERVAL)
             self._send(metadata_leader, CommandRequest(number, request.command))
 
@@ -321,7 +330,10 @@ class Agent:
     def _ensure_registered(self, cluster: Cluster) -> None:
         """Submit a Join command if this node's entry in the cluster metadata is missing or outdated."""
         known = cluster.nodes.get(self.me.id)
-        if self._joining or (known and replace(known, draining=False) == self.me) or cluster.is_excluded(self.me.id):
+        if self._joining:
+            return
+        is_up_to_date = known and replace(known, draining=False) == self.me
+        if is_up_to_date or cluster.is_excluded(self.me.id):
             return
 
         def callback(epoch: int, rejection: str) -> None:

@@ -57,7 +57,8 @@ class BootstrapPlan:
             BootstrapError: A node's `peers`, `mode`, `groups` or `replicas` setting differs from this node's.
         """
         waiting = {number: status for number, status in statuses.items() if status.candidate}
-        if missing := [str(number) for number in self.nodes if number not in waiting]:
+        missing = [str(number) for number in self.nodes if number not in waiting]
+        if missing:
             raise PeersMissingError(
                 f"cannot reach node {', '.join(missing)}; every node in `peers` must be running with an empty data "
                 "directory and the same peer_secret"
@@ -68,7 +69,8 @@ class BootstrapPlan:
                     f"the settings `peers`, `groups` and `replicas` must be the same on all nodes: node {number} "
                     f"has {waiting[number].plan}, but this node has {self.settings}"
                 )
-        nodes = [node for number in self.nodes if (node := waiting[number].candidate)]
+        candidates = [waiting[number].candidate for number in self.nodes]
+        nodes = [node for node in candidates if node]
         try:
             return initial_metadata(nodes, groups=self._groups, replicas=self._replicas)
         except ValueError as error:

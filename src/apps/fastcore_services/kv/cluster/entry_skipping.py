@@ -46,10 +46,12 @@ def agreed_skips(cluster: Cluster, statuses: Mapping[int, NodeStatus]) -> Iterat
     Each node lists the entries that it wants to skip in its status message. An entry must be listed by a majority of
     the group's voters, and by every member that is not marked as failed.
     """
-    for entry in pending_skips(
-        cluster, sorted({entry for status in statuses.values() for entry in status.unappliable})
-    ):
-        group = cluster.groups[entry[0]]
+    listed = set()
+    for status in statuses.values():
+        listed.update(status.unappliable)
+    for entry in pending_skips(cluster, sorted(listed)):
+        number, _, _ = entry
+        group = cluster.groups[number]
         agreeing = {node for node, status in statuses.items() if entry in status.unappliable}
         has_majority = 2 * len(agreeing.intersection(group.voters)) > len(group.voters)
         if has_majority and all(node in agreeing or cluster.nodes[node].failed for node in group.members):

@@ -30,7 +30,9 @@ def reconcile_prefixes(cluster: Cluster | None, me: Node) -> Iterator[PrefixPoli
     """
     others = cluster.nodes.values() if cluster else ()
     nodes = [me, *(node for node in others if node.id != me.id and not node.failed)]
-    settings = {node.id: {entry.prefix: entry for entry in node.leaderless} for node in nodes}
+    settings = {}
+    for member in nodes:
+        settings[member.id] = {entry.prefix: entry for entry in member.leaderless}
     prefixes: set[str] = set().union(*settings.values())
     for prefix in sorted(prefixes):
         definitions = {node: setting.get(prefix) for node, setting in settings.items()}

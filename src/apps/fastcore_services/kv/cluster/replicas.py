@@ -95,18 +95,15 @@ class ReplicaManager:
             for node in set(group.excluded).intersection(group.members):
                 self._host.exclude_member(number, node)
         except OSError as error:
-            log.error(
-                "cannot open this node's replica of group %d: %s",
-                number,
-                LOG_GAP if error.errno == errno.EINVAL else error.strerror or error,
-            )
+            reason = LOG_GAP if error.errno == errno.EINVAL else error.strerror or error
+            log.error("cannot open this node's replica of group %d: %s", number, reason)
 
     def _reconcile_members(self, cluster: Cluster, number: int, member: GroupState) -> LeaderStatus:
+        """As the leader of group `number`, move its Raft membership towards the metadata, and return its status."""
         group = cluster.groups[number]
         term = member["term"]
-        voters, learners = (
-            {node for node, role in member["members"].items() if role == wanted} for wanted in ("voter", "learner")
-        )
+        voters = {node for node, role in member["members"].items() if role == "voter"}
+        learners = {node for node, role in member["members"].items() if role == "learner"}
         is_done = not member["changing"] and (voters, learners) == (set(group.voters), set(group.learners))
         if not is_done and not member["changing"]:
             confirmed_term, epoch = self._confirmed.get(number, (0, 0))
@@ -114,9 +111,8 @@ class ReplicaManager:
                 self.unconfirmed[number] = term
             elif epoch <= cluster.epoch:
                 self._change_members(number, group)
-        return LeaderStatus(
-            term, group.version - (not is_done), tuple(member["up"]), tuple(member["ready"]), tuple(sorted(voters))
-        )
+        applied_version = group.version if is_done else group.version - 1
+        return LeaderStatus(term, applied_version, tuple(member["up"]), tuple(member["ready"]), tuple(sorted(voters)))
 
     def _change_members(self, number: int, group: Group) -> None:
         try:

@@ -231,6 +231,7 @@ class ClusterRuntime:
             self._wake.clear()
 
     def _tick(self) -> float:
+        """Save and advance the agent, and apply its state to the node. Return the seconds until the next tick."""
         agent = self.agent
         now = time.monotonic()
         if agent.unsaved and agent.unsaved.node != agent.me.id:
@@ -251,7 +252,8 @@ class ClusterRuntime:
         self._update_leaderless_nodes()
         self._log_liveness(now)
         self._log_membership_error()
-        log_events(describe_skew(self._skewed, agent.clocks.estimate_offsets(agent.status_table.statuses(now))))
+        offsets = agent.clocks.estimate_offsets(agent.status_table.statuses(now))
+        log_events(describe_skew(self._skewed, offsets))
         if agent.is_removed:
             self.announce_leave()
         if self._load.is_due(now):
@@ -314,10 +316,9 @@ class ClusterRuntime:
         if agent.is_removed:
             return {}
         known = {node.id: (node.host, node.port) for node in agent.known_nodes()}
-        gossiped = {
-            node: (member.profile.host, member.profile.port)
-            for node, member in self.members.items()
-            if member.up and (node in known or agent.cluster is None)
-        }
+        addresses = dict(known)
+        for node_id, member in self.members.items():
+            if member.up and (node_id in known or agent.cluster is None):
+                addresses[node_id] = member.profile.host, member.profile.port
         own = agent.me.host, agent.me.port
-        return {node: address for node, address in (known | gossiped).items() if node != agent.me.id and address != own}
+        return {node: address for node, address in addresses.items() if node != agent.me.id and address != own}

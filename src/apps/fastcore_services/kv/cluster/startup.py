@@ -36,9 +36,10 @@ def load_identity(settings: Kv) -> Record:
             f"this is the directory of node {number}, not {settings.node}; correct the `node` or `data` setting",
         )
     cluster = record.cluster
-    is_member = cluster and (record.joined or record.node in cluster.nodes)
-    if cluster and is_member and (mismatch := cluster.explain_mode_mismatch(settings.is_replicated)):
-        raise OSError(errno.EINVAL, mismatch)
+    if cluster and (record.joined or record.node in cluster.nodes):
+        mismatch = cluster.explain_mode_mismatch(settings.is_replicated)
+        if mismatch:
+            raise OSError(errno.EINVAL, mismatch)
     return record
 
 
@@ -96,12 +97,13 @@ def create_runtime(settings: Kv, node: Node) -> ClusterRuntime:
 
     agent = Agent(node, describe_node(settings), load_identity(settings), plan)
     agent.checksums.interval = settings.checksum_interval / 1000
+    secrets = [secret for secret in (settings.peer_secret, settings.peer_secret_alternate) if secret]
     return ClusterRuntime(
         node,
         agent,
         Path(settings.data),
         transport.bind_socket(settings.peer_listen.host, settings.peer_listen.port),
-        [one.get_secret_value().encode() for one in (settings.peer_secret, settings.peer_secret_alternate) if one],
+        [secret.get_secret_value().encode() for secret in secrets],
         [(address.host, address.port) for address in seeds],
         read_usage,
         settings.timeouts.stall / 1000,

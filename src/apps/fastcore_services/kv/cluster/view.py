@@ -114,7 +114,17 @@ def build_view(agent: Agent, members: Mapping[int, MemberUpdate], now: float) ->
     cluster = agent.cluster
     statuses = agent.status_table.statuses(now)
     if cluster is None:
-        return ClusterView(0, 0, agent.me.id, 0, 0, agent.membership_error(), [], [], agent.record.cluster_id)
+        return ClusterView(
+            epoch=0,
+            replicas=0,
+            node=agent.me.id,
+            leader=0,
+            pending_moves=0,
+            membership_error=agent.membership_error(),
+            nodes=[],
+            groups=[],
+            cluster_id=agent.record.cluster_id,
+        )
     # Ignore the status of disconnected nodes. Otherwise a dead node would appear to be up until its last status message
     # expires, several seconds later.
     statuses = {node: status for node, status in statuses.items() if agent.is_reachable(node)}
@@ -124,22 +134,24 @@ def build_view(agent: Agent, members: Mapping[int, MemberUpdate], now: float) ->
         _group(number, group, leaders.get(number), statuses, agent.checksums.mismatches.get(number))
         for number, group in cluster.groups.items()
     ]
+    nodes = [
+        _node(cluster, node, groups, statuses, members.get(node.id), offsets.get(node.id, 0))
+        for node in cluster.nodes.values()
+    ]
+    metadata_leader, _ = leaders.get(META, (0, None))
     return ClusterView(
-        cluster.epoch,
-        cluster.replicas,
-        agent.me.id,
-        leaders[META][0] if META in leaders else 0,
-        sum(len(set(group.goal) - set(group.voters)) for group in cluster.groups.values()),
-        agent.membership_error(),
-        [
-            _node(cluster, node, groups, statuses, members.get(node.id), offsets.get(node.id, 0))
-            for node in cluster.nodes.values()
-        ],
-        groups,
-        agent.record.cluster_id,
-        agent.foreign.list_recent(),
-        [policy.refusal for policy in reconcile_prefixes(cluster, agent.me) if policy.refusal],
-        cluster.replicated,
+        epoch=cluster.epoch,
+        replicas=cluster.replicas,
+        node=agent.me.id,
+        leader=metadata_leader,
+        pending_moves=sum(len(set(group.goal) - set(group.voters)) for group in cluster.groups.values()),
+        membership_error=agent.membership_error(),
+        nodes=nodes,
+        groups=groups,
+        cluster_id=agent.record.cluster_id,
+        foreign=agent.foreign.list_recent(),
+        refused_prefixes=[policy.refusal for policy in reconcile_prefixes(cluster, agent.me) if policy.refusal],
+        replicated=cluster.replicated,
     )
 
 
@@ -159,6 +171,7 @@ def _group(
     statuses: Mapping[int, NodeStatus],
     mismatch: Mismatch | None,
 ) -> GroupView:
+    """Describe a group from its replicas' statuses. `report` is the ID and the status of its leader, if any."""
     leader, leader_status = report or (0, None)
     replicas = {
         node: statuses[node].replicas[number]
@@ -185,14 +198,14 @@ def _group(
         return commit_index - replicas[node].commit_index <= LAG_MAX
 
     return GroupView(
-        number,
-        group.slots,
-        leader or successor,
-        group.voters,
-        group.learners,
-        group.goal,
-        max((replica.keys for replica in replicas.values()), default=0),
-        {node: commit_index - replica.commit_index for node, replica in replicas.items()},
+        number=number,
+        slots=group.slots,
+        leader=leader or successor,
+        voters=group.voters,
+        learners=group.learners,
+        goal=group.goal,
+        keys=max((replica.keys for replica in replicas.values()), default=0),
+        lag={node: commit_index - replica.commit_index for node, replica in replicas.items()},
         checksums=reported_checksums(number, group.members, statuses),
         mismatch=mismatch,
         healthy=tuple(filter(is_healthy, group.voters)),
@@ -211,24 +224,24 @@ def _node(
     replicas = [replica for number, replica in status.replicas.items() if number != META]
     held = [group for group in groups if node.id in group.voters or node.id in group.learners]
     return NodeView(
-        node.id,
-        str(Address(node.host, node.port)),
-        node.clients,
-        _state(cluster, node, statuses.get(node.id)),
-        node.zone,
-        node.weight,
-        sum(group.leader == node.id for group in groups),
-        len(held),
-        sum(node.id in group.goal and node.id not in group.voters for group in groups),
-        sum(node.id not in group.goal for group in held),
-        sum(replica.keys for replica in replicas),
-        sum(replica.bytes for replica in replicas),
-        sum(group.lag.get(node.id, 0) for group in groups),
-        member.profile.load if member else 0,
-        member.profile.stalled if member else False,
-        status.leaderless_keys,
-        clock_offset,
-        status.disk_full,
+        id=node.id,
+        address=str(Address(node.host, node.port)),
+        clients=node.clients,
+        state=_state(cluster, node, statuses.get(node.id)),
+        zone=node.zone,
+        weight=node.weight,
+        led_groups=sum(group.leader == node.id for group in groups),
+        replicas=len(held),
+        incoming_replicas=sum(node.id in group.goal and node.id not in group.voters for group in groups),
+        outgoing_replicas=sum(node.id not in group.goal for group in held),
+        keys=sum(replica.keys for replica in replicas),
+        bytes=sum(replica.bytes for replica in replicas),
+        lag=sum(group.lag.get(node.id, 0) for group in groups),
+        load=member.profile.load if member else 0,
+        stalled=member.profile.stalled if member else False,
+        leaderless_keys=status.leaderless_keys,
+        clock_offset=clock_offset,
+        disk_full=status.disk_full,
     )
 
 

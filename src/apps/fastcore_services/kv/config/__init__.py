@@ -296,7 +296,8 @@ def _check_settings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Findin
 
 def _check_secret_lengths(settings: Kv) -> Iterator[Finding]:
     for name in ("password", "password_alternate", *PEER_SECRETS):
-        if (secret := getattr(settings, name)) is None:
+        secret = getattr(settings, name)
+        if secret is None:
             continue
         length = len(secret.get_secret_value().encode())
         if length > SECRET_MAX:

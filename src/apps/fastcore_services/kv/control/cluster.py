@@ -141,10 +141,10 @@ class ClusterViews:
         if unknown := numbers - agent.cluster.groups.keys():
             raise falcon.HTTPNotFound(description=f"there is no group {min(unknown)} in the cluster")
         statuses = agent.status_table.statuses(time.monotonic()).values()
-        applied = {
-            i: max((status.replicas[i].commit_index for status in statuses if i in status.replicas), default=0)
-            for i in numbers
-        }
+        applied = {}
+        for number in numbers:
+            indexes = [status.replicas[number].commit_index for status in statuses if number in status.replicas]
+            applied[number] = max(indexes, default=0)
         agent.request_checksums(numbers)
         send_json(resp, ChecksumsRequested(applied))
 

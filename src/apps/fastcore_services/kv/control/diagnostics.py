@@ -82,17 +82,22 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
     yield from _check_leaders(cluster)
     yield from _check_checksums(cluster.groups)
     yield from _check_liveness(cluster)
-    if nodes := [node for node in cluster.nodes if node.disk_full]:
+    nodes = [node for node in cluster.nodes if node.disk_full]
+    if nodes:
         yield Diagnostic(
             f"{_names(nodes)} {_conjugate('has', nodes)} a full disk. Writes need a majority of replicas with space.",
             "Free disk space, and do not stop another node until then. No restart is needed.",
             degraded=True,
         )
     if groups := find_degraded_groups(cluster):
+        if cluster.replicated:
+            problem = "A replica is down, lagging or missing."
+        else:
+            problem = (
+                f"{len(groups)} of {len(cluster.groups)} groups are degraded: a replica is down, lagging or missing."
+            )
         yield Diagnostic(
-            "A replica is down, lagging or missing."
-            if cluster.replicated
-            else f"{len(groups)} of {len(cluster.groups)} groups are degraded: a replica is down, lagging or missing.",
+            problem,
             "Do not stop another node. Replicas catch up automatically once their nodes are up.",
             degraded=True,
         )
@@ -108,12 +113,14 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
             f"Node {foreign.id} at {foreign.address} was refused: it belongs to another cluster, {foreign.cluster_id}.",
             "Stop the node that has the wrong data directory, move that directory away, and start the node again.",
         )
-    for node in [node for node in cluster.nodes if abs(node.clock_offset) > SKEW_MAX][:LISTED_MAX]:
+    skewed = [node for node in cluster.nodes if abs(node.clock_offset) > SKEW_MAX]
+    for node in skewed[:LISTED_MAX]:
         yield Diagnostic(
             f"Clock skew: the clock of node {node.id} is {describe_offset(node.clock_offset)}.",
             "Correct its clock, for example with NTP; no restart is needed. Expiry and leaderless keys depend on it.",
         )
-    if nodes := [node for node in cluster.nodes if node.stalled]:
+    nodes = [node for node in cluster.nodes if node.stalled]
+    if nodes:
         yield Diagnostic(
             f"{_names(nodes)} {_conjugate('is', nodes)} overloaded and will lead no groups for a while.",
             "Its disk is too slow, or shared with other processes: see log_sync_seconds.",
@@ -124,7 +131,8 @@ def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
 def _advise_outsider(cluster: ClusterView) -> str:
     if cluster.membership_error == EXCLUDED:
         return "It then rejoins as a new member and receives the data from the other nodes."
-    if cluster.foreign or (cluster.nodes and all(node.id != cluster.node for node in cluster.nodes)):
+    is_unlisted = cluster.nodes and all(node.id != cluster.node for node in cluster.nodes)
+    if cluster.foreign or is_unlisted:
         return (
             "If the node is still being admitted, start the nodes that are down. If it was removed or has the wrong "
             "data directory, stop it, move the directory away, and start it again to join as a new member."
@@ -164,21 +172,30 @@ def _check_capacity(cluster: ClusterView) -> Iterator[Diagnostic]:
 
 def _check_checksums(groups: Collection[GroupView]) -> Iterator[Diagnostic]:
     """Report the groups whose replicas have different checksums."""
-    if mismatches := [group.mismatch for group in groups if group.mismatch]:
-        nodes = ", ".join(map(str, sorted({node for mismatch in mismatches for node in mismatch.diverged})))
+    mismatches = [group.mismatch for group in groups if group.mismatch]
+    if mismatches:
+        diverged: set[int] = set()
+        for mismatch in mismatches:
+            diverged.update(mismatch.diverged)
+        nodes = ", ".join(map(str, sorted(diverged)))
         problem = f"Replicas differ in {len(mismatches)} group(s), first in {mismatches[0].describe()}."
         yield Diagnostic(f"{problem} Diverged node(s): {nodes}.", checksums.ADVICE, True)
 
 
 def _check_leaders(cluster: ClusterView) -> Iterator[Diagnostic]:
     without_leader = [group for group in cluster.groups if not group.leader]
-    slots = sum(group.slots[1] - group.slots[0] + 1 for group in without_leader if group.slots)
+    ranges = [group.slots for group in without_leader if group.slots]
+    slots = sum(last - first + 1 for first, last in ranges)
     if slots:
+        if cluster.replicated:
+            problem = "There is no leader, so keys can be neither read nor written."
+        else:
+            percent = max(1, round(100 * slots / SLOTS))
+            problem = (
+                f"{percent} % of the keys can be neither read nor written: {len(without_leader)} groups have no leader."
+            )
         yield Diagnostic(
-            "There is no leader, so keys can be neither read nor written."
-            if cluster.replicated
-            else f"{max(1, round(100 * slots / SLOTS))} % of the keys can be neither read nor written: "
-            f"{len(without_leader)} groups have no leader.",
+            problem,
             "Unless this is an election, which takes seconds, a majority of the replicas is down: start them again. "
             "If they are lost for good, stop all survivors and run `fastcore kv repair --force-new-cluster` on one.",
             True,
@@ -190,7 +207,8 @@ def _check_leaders(cluster: ClusterView) -> Iterator[Diagnostic]:
 
 
 def _check_liveness(cluster: ClusterView) -> Iterator[Diagnostic]:
-    if nodes := [node for node in cluster.nodes if node.state == "down"]:
+    nodes = [node for node in cluster.nodes if node.state == "down"]
+    if nodes:
         rebuilding = "" if cluster.replicated else "After five minutes its replicas are rebuilt on other nodes. "
         yield Diagnostic(
             f"{_names(nodes)} {_conjugate('is', nodes)} down.",
@@ -198,7 +216,8 @@ def _check_liveness(cluster: ClusterView) -> Iterator[Diagnostic]:
             "run `fastcore kv remove`.",
             degraded=True,
         )
-    if nodes := [node for node in cluster.nodes if node.state == "failed"]:
+    nodes = [node for node in cluster.nodes if node.state == "failed"]
+    if nodes:
         if cluster.replicated:
             advice = "Start it again. If it will not return, run `fastcore kv remove` and add another node."
         elif left := sum(node.replicas for node in nodes):

@@ -36,7 +36,8 @@ def execute(service: ServiceState, *command: str | bytes | int, timeout: float =
             node.sendall(pack_many([*commands, command]))
             for _ in (*commands, command):
                 while (reply := reader.gets()) is False:
-                    if not (data := node.recv(READ_BYTES)):
+                    data = node.recv(READ_BYTES)
+                    if not data:
                         raise LocalCommandError("the local node closed the connection before replying to the command")
                     reader.feed(data)
     except (OSError, gevent.Timeout) as error:

@@ -104,9 +104,8 @@ class NodeViews:
                 description=f"the admin API cannot list more than {CLIENTS_MAX} clients; use CLIENT LIST from a Redis "
                 "client instead"
             )
-        clients = [
-            one for line in self._execute("CLIENT", "LIST").splitlines() if (one := _parse_client(line)).name != NAME
-        ]
+        lines = self._execute("CLIENT", "LIST").splitlines()
+        clients = [client for client in map(_parse_client, lines) if client.name != NAME]
         clients.sort(key=lambda client: (-client.output_bytes, client.idle, client.id))
         send_json(resp, clients[:RESULTS_MAX])
 

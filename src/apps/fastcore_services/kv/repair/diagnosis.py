@@ -49,9 +49,8 @@ class Diagnosis:
         self.sources: dict[int, Source] = {}
         self.outcomes: dict[int, Outcome] = {}
         self.node_name = node_record.read_node_name(path)
-        self.is_clustered = (path / node_record.NAME).exists() or (self.node_name or b"").startswith(
-            CLUSTER_NAME_PREFIX
-        )
+        has_cluster_name = (self.node_name or b"").startswith(CLUSTER_NAME_PREFIX)
+        self.is_clustered = (path / node_record.NAME).exists() or has_cluster_name
         try:
             self.record = self._read_record() if self.is_clustered else None
             if self.node_name is None and (not self.record or self.record.joined):
@@ -125,11 +124,12 @@ class Diagnosis:
         return bool(problems)
 
     def _find_sources(self) -> None:
-        snapshots = {
-            # File names sort by log position, so each group's newest snapshot overwrites its older ones in this dict.
-            int(match[1]): (self.path / match[0], int(match[2], 16))
-            for match in directory.names_matching(self.path, directory.SNAPSHOT)
-        }
+        """Record for each group the newest snapshot and the part of the log from which its keys can be rebuilt."""
+        snapshots: dict[int, tuple[Path | None, int]] = {}
+        # File names sort by log position, so each group's newest snapshot overwrites its older ones in this dict.
+        for match in directory.names_matching(self.path, directory.SNAPSHOT):
+            name, group, hex_position = match.group(0, 1, 2)
+            snapshots[int(group)] = self.path / name, int(hex_position, 16)
         for match in directory.names_matching(self.path, directory.SNAPSHOT_MARKER):
             if int(match[1]) not in snapshots:
                 self.damage.append(f"the snapshot {match[1]}-*.copy is missing")
@@ -215,7 +215,8 @@ def _read_raft_log(journals: Iterable[RaftJournal], number: int, index: int, ter
         has_gap, entries = journal.entries(number, index, term)
         any_gap |= has_gap
         if entries:
-            merged = [entry for entry in merged if entry[0] < entries[0][0]] + entries
+            first_index = entries[0][0]  # As in Raft, later entries replace the earlier ones from their index on.
+            merged = [entry for entry in merged if entry[0] < first_index] + entries
     return any_gap, list(_join_parts(merged))
 
 

@@ -6,7 +6,6 @@ directory and the new ones into place. A node refuses to start while PENDING exi
 
 import contextlib
 import errno
-import itertools
 import json
 import re
 import shlex
@@ -53,12 +52,15 @@ def check_no_pending_repair(path: Path) -> None:
 
 def names_matching(path: Path, pattern: re.Pattern[str]) -> list[re.Match[str]]:
     """Return the match for each file in `path` whose whole name matches `pattern`, sorted by name."""
-    return [match for file in sorted(path.iterdir()) if (match := pattern.fullmatch(file.name))]
+    matches = [pattern.fullmatch(file.name) for file in sorted(path.iterdir())]
+    return [match for match in matches if match]
 
 
 def data_files(path: Path) -> list[str]:
     """Return the names of the write-ahead log, snapshot and node identity files in the data directory `path`."""
-    names = [match[0] for pattern in (SEGMENT, SNAPSHOT, SNAPSHOT_MARKER) for match in names_matching(path, pattern)]
+    names = []
+    for pattern in (SEGMENT, SNAPSHOT, SNAPSHOT_MARKER):
+        names += [match[0] for match in names_matching(path, pattern)]
     fixed = ("wal.state", node_record.SERVER_ID_FILE, node_record.NAME, *PREALLOCATED)
     return names + [name for name in fixed if (path / name).exists()]
 
@@ -121,7 +123,10 @@ def commit(path: Path, replaced: Iterable[str]) -> Path:
 
     The old files named in `replaced` are moved to a new backup directory, whose path is returned.
     """
-    backup = next(name for number in itertools.count(1) if not (path / (name := f"{BACKUP}{number}")).exists())
+    number = 1
+    while (path / f"{BACKUP}{number}").exists():
+        number += 1
+    backup = f"{BACKUP}{number}"
     for file in (path / STAGING).rglob("*"):
         durable.sync(file)
     durable.write(path / STAGING / MANIFEST, json.dumps({"backup": backup, "replaced": list(replaced)}).encode())

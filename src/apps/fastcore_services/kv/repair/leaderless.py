@@ -1,8 +1,9 @@
 """Builds a store of leaderless keys from damaged stores, or from those of several nodes.
 
-cext/kv/topology/sharded/leaderless/replica.c describes the format. States are merged as running nodes merge them: a key that a replica
-lacks counts as deleted if it is older than that replica's horizon (fc/kv/horizon.h). A damaged store also lacks the
-keys that it has lost, so its horizon is discarded. Otherwise the loss would spread to the other replicas as a deletion.
+cext/kv/topology/sharded/leaderless/replica.c describes the format. States are merged as running nodes merge them: a key
+that a replica lacks counts as deleted if it is older than that replica's horizon (fc/kv/horizon.h). A damaged store
+also lacks the keys that it has lost, so its horizon is discarded. Otherwise the loss would spread to the other replicas
+as a deletion.
 """
 
 import contextlib
@@ -72,11 +73,16 @@ def rebuild(sources: Sequence[Diagnosis], staged: Path, keep_horizons: bool = Tr
             stack.callback(shutil.rmtree, copy)
             if source.leaderless_damaged:
                 integrity.repair(copy)
-            replicas.append(Replica(stack.enter_context(_open(copy)), keep_horizons and not source.leaderless_damaged))
+            store = stack.enter_context(_open(copy))
+            replicas.append(Replica(store, keep_horizons and not source.leaderless_damaged))
         merged = stack.enter_context(_open(staged / LEADERLESS))
-        for prefix in sorted({name for replica in replicas for name in replica.store.keyspaces()} - {"default"}):
+        prefixes: set[str] = set()
+        for replica in replicas:
+            prefixes.update(replica.store.keyspaces())
+        for prefix in sorted(prefixes - {"default"}):
+            holders = [replica for replica in replicas if prefix in replica.store.keyspaces()]
             try:
-                _merge_prefix([replica for replica in replicas if prefix in replica.store.keyspaces()], prefix, merged)
+                _merge_prefix(holders, prefix, merged)
             except ValueError as error:
                 raise RepairError(f"cannot merge the leaderless keys with the prefix {prefix!r}: {error}") from None
         merged.sync()
@@ -87,7 +93,9 @@ def _open(path: Path) -> lsm.Store:
 
 
 def _merge_prefix(replicas: Sequence[Replica], prefix: str, merged: lsm.Store) -> None:
-    kinds = {kind for replica in replicas if (kind := replica.store.get(prefix.encode()))}
+    """Merge the keys under `prefix` into `merged`, one partition at a time. Raises ValueError if their kinds differ."""
+    stored_kinds = [replica.store.get(prefix.encode()) for replica in replicas]
+    kinds = {kind for kind in stored_kinds if kind}
     if len(kinds) > 1:
         raise ValueError(
             "the nodes store different data types (`kind`) under this key prefix; their `leaderless` settings "
@@ -105,8 +113,9 @@ def _merge_prefix(replicas: Sequence[Replica], prefix: str, merged: lsm.Store) -
             replica_states = {}
             replica_horizon = replica.read_horizon(record_key)
             for stored, state in replica.store.keyspace(prefix).scan(prefix=bytes([partition])):
-                replica_states[stored[KEY_HEADER_BYTES:]] = state
-                stored_keys[stored[KEY_HEADER_BYTES:]] = stored
+                key = stored[KEY_HEADER_BYTES:]
+                replica_states[key] = state
+                stored_keys[key] = stored
             states = {
                 key: crdt_merge(states.get(key, b""), horizon, replica_states.get(key, b""), replica_horizon)
                 for key in stored_keys
@@ -116,7 +125,8 @@ def _merge_prefix(replicas: Sequence[Replica], prefix: str, merged: lsm.Store) -
             if state:
                 target.put(stored_keys[key], state, durability="memory")
                 if not crdt_is_permanent(state):
-                    target.put(bytes([partition | EXPIRY_INDEX_FLAG]) + stored_keys[key][1:], b"", durability="memory")
+                    index_key = bytes([partition | EXPIRY_INDEX_FLAG]) + stored_keys[key][1:]
+                    target.put(index_key, b"", durability="memory")
         # Save `horizon`, the time up to which this partition's tombstones were purged. The zero byte records that the
         # partition has not been synchronized with any replica, so the node synchronizes it before serving it.
         merged.put(record_key, _encode_varint(horizon) + b"\0")

@@ -188,7 +188,8 @@ def _repair_member(diagnosis: Diagnosis) -> Plan:
 
 def _describe_losses(diagnosis: Diagnosis) -> list[str]:
     lines = []
-    if lost := sum(outcome.lost_bytes for outcome in diagnosis.outcomes.values()):
+    lost = sum(outcome.lost_bytes for outcome in diagnosis.outcomes.values())
+    if lost:
         lines.append(f"LOST: the keys in {readable_bytes(lost)} of damaged snapshot blocks.")
     if diagnosis.log.damage or any(outcome.has_gap for outcome in diagnosis.outcomes.values()):
         lines.append("LOST: the writes in the damaged or missing part of the log, unless a snapshot has them.")

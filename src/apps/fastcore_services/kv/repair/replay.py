@@ -178,14 +178,23 @@ def describe_commands(payload: bytes) -> str:
 
     Only the name and first argument of a command are shown, because the other arguments may be secret.
     """
-    commands = [" ".join(repr(word[:60])[2:-1] for word in arguments[:2]) for arguments in _decode(payload)]
-    more = f", and {len(commands) - COMMANDS_SHOWN} more" if len(commands) > COMMANDS_SHOWN else ""
-    return ", ".join(commands[:COMMANDS_SHOWN]) + more or "none readable"
+    commands = []
+    for arguments in _decode(payload):
+        words = [repr(word[:60])[2:-1] for word in arguments[:2]]  # Escaped, but without the b'' around them.
+        commands.append(" ".join(words))
+    summary = ", ".join(commands[:COMMANDS_SHOWN])
+    if len(commands) > COMMANDS_SHOWN:
+        summary += f", and {len(commands) - COMMANDS_SHOWN} more"
+    return summary or "none readable"
 
 
 def _has_script(payload: bytes) -> bool:
-    commands = (words[3:] if words[0].lower() == b"once" else words for words in _decode(payload))
-    return any(words[0].lower() == b"eval" for words in commands if words)
+    for words in _decode(payload):
+        if words[0].lower() == b"once":  # The wrapped command follows two arguments.
+            words = words[3:]
+        if words and words[0].lower() == b"eval":
+            return True
+    return False
 
 
 def _decode(payload: bytes) -> Iterator[list[bytes]]:
@@ -212,7 +221,8 @@ def _decode(payload: bytes) -> Iterator[list[bytes]]:
         while offset < len(payload):
             # The special argument count FLAG_BIT means that this record holds memory limit settings (16 bytes), not a
             # command. Skip it.
-            if (count := read_number()) == FLAG_BIT:
+            count = read_number()
+            if count == FLAG_BIT:
                 offset += 16
             elif count:
                 yield [read_string() for _ in range(count & ~FLAG_BIT)]

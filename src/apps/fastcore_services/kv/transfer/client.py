@@ -189,6 +189,7 @@ class StoreClient:
         raise last_error
 
     def _discover(self, address: Address, connection: Connection) -> None:
+        """Learn from the node at `address` which other nodes exist, and which of them leads each range of slots."""
         self.is_sharded = connection.read_info("cluster").get("cluster_enabled") == "1"
         if not self.is_sharded:
             self._known.extend(node for node in _list_replicated_nodes(connection) if node not in self._known)
@@ -198,11 +199,13 @@ class StoreClient:
         node_id = connection.execute("CLUSTER", "MYID")
         leaders = []
         for first, last, *nodes in slots:
-            # Keep the address that we connected to, because the advertised address may be unreachable from here.
-            replicas = [
-                address if name == node_id else ((host or b"").decode() or address[0], port)
-                for host, port, name, *_ in nodes
-            ]
+            replicas = []
+            for host, port, name, *_ in nodes:
+                if name == node_id:
+                    # Keep the address that we connected to, because the advertised one may be unreachable from here.
+                    replicas.append(address)
+                else:
+                    replicas.append((host.decode() if host else address[0], port))
             self._known.extend(replica for replica in dict.fromkeys(replicas) if replica not in self._known)
             leaders.append((first, last, replicas[0]))
         self.leaders = leaders or [(0, SLOTS - 1, address)]
@@ -212,8 +215,15 @@ class StoreClient:
         if not self.is_sharded:
             return [self._seed]
         lines = self.execute(0, "CLUSTER", "NODES").decode().splitlines()
-        addresses = [line.split()[1].partition("@")[0].rpartition(":") for line in lines]
-        return [(host, int(port)) for host, _, port in addresses if host] if len(addresses) > 1 else [self._seed]
+        if len(lines) <= 1:
+            return [self._seed]
+        addresses = []
+        for line in lines:  # Each line starts with "ID HOST:PORT@PEER_PORT".
+            client_address, _, _ = line.split()[1].partition("@")
+            host, _, port = client_address.rpartition(":")
+            if host:
+                addresses.append((host, int(port)))
+        return addresses
 
     def connect(self, address: Address, timeout: float | None = None) -> Connection:
         """Open a connection that the caller must close. `timeout` is in seconds, and defaults to TIMEOUT."""
@@ -283,6 +293,13 @@ class StoreClient:
             if isinstance(error, ReplyError) and not str(error).startswith(RETRYABLE_ERRORS):
                 raise
 
+    def _map_slots(self) -> list[Address]:
+        """Return the leader's address for each hash slot, or the seed's if the slot has no known leader."""
+        leader_of_slot = [self._seed] * SLOTS
+        for first, last, address in self.leaders:
+            leader_of_slot[first : last + 1] = [address] * (last + 1 - first)
+        return leader_of_slot
+
     def pipeline(self, requests: Sequence[tuple[int, bytes]]) -> list[Any]:
         """Run encoded requests, each given with its hash slot. Return the replies, including errors.
 
@@ -292,26 +309,28 @@ class StoreClient:
         replies: list[Any] = [None] * len(requests)
         pending = list(range(len(requests)))
         for _ in self.retries("the store did not accept a batch of commands"):
-            leader_of_slot = [self._seed] * SLOTS
-            for first, last, address in self.leaders:
-                leader_of_slot[first : last + 1] = [address] * (last + 1 - first)
+            leader_of_slot = self._map_slots()
             batches: dict[Address, list[int]] = {}
             for i in pending:
-                batches.setdefault(leader_of_slot[requests[i][0]], []).append(i)
+                slot, _ = requests[i]
+                batches.setdefault(leader_of_slot[slot], []).append(i)
             # Send before reading any reply, so that the nodes work in parallel.
             for node, batch in batches.items():
                 with self.attempt(node):
                     self.connection(node).send(b"".join(requests[i][1] for i in batch))
             for node in batches.keys() & self._connections.keys():
                 with self.attempt(node):
-                    for i, reply in zip(
-                        batches[node], self.connection(node).read_replies(len(batches[node])), strict=True
-                    ):
+                    received = self.connection(node).read_replies(len(batches[node]))
+                    for i, reply in zip(batches[node], received, strict=True):
                         if isinstance(reply, ReplyError) and str(reply).startswith(RETRYABLE_ERRORS):
                             raise reply
                         replies[i] = reply
                     del batches[node]
-            if not (pending := sorted(i for batch in batches.values() for i in batch)):
+            pending = []
+            for batch in batches.values():
+                pending += batch
+            pending.sort()
+            if not pending:
                 return replies
         raise AssertionError
 

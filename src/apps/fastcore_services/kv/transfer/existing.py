@@ -35,15 +35,27 @@ def find_key(store: StoreClient, keys: Iterable[Key] = (), *, is_among: bool = F
         return buckets[digest[:2]], digest[2:]
 
     def matches(key: Key) -> bool:
-        if key == (0, MARKER) or key[1].startswith(PARTS_PREFIX):
+        _, name = key
+        if key == (0, MARKER) or name.startswith(PARTS_PREFIX):  # These belong to the transfer itself.
             return False
         for bucket, digest in map(locate, unread):
             bucket += digest
         bucket, digest = locate(key)
         return (digest in bucket) == is_among
 
-    store.run_on_leaders(lambda node: found.extend(filter(None, [next(filter(matches, _scan(node)), None)])))
-    return found[0] if found else next(filter(matches, ((0, key) for key in leaderless.list_all_keys(store))), None)
+    def search(node: Connection) -> None:
+        for key in _scan(node):
+            if matches(key):
+                found.append(key)
+                return
+
+    store.run_on_leaders(search)
+    if found:
+        return found[0]
+    for name in leaderless.list_all_keys(store):
+        if matches((0, name)):
+            return 0, name
+    return None
 
 
 def _scan(node: Connection) -> Iterator[Key]:

@@ -141,14 +141,21 @@ class Follower:
         began = time.monotonic()
         feed = self._feed
         goal = self._source.read_offset(feed.replication_id)
-        while (problem := self._apply()) or self._stream.offset < (goal or 0):
-            lag = readable_bytes(max(feed.end, goal or 0) - self._stream.offset)
+        while True:
+            problem = self._apply()
+            if not problem and self._stream.offset >= (goal or 0):
+                break
             if problem or feed is not self._feed:  # The offsets may now belong to another stream.
-                return self._show(problem)
+                self._show(problem)
+                return False
             if time.monotonic() > began + QUIET_SECONDS:
+                lag = readable_bytes(max(feed.end, goal or 0) - self._stream.offset)
                 self._show("behind", f": {time.monotonic() - began:.0f} s, {lag} of writes to apply")
-        if goal is None or feed is not self._feed:
-            return self._show("waiting for the source to report its position" if feed is self._feed else "")
+        if feed is not self._feed:
+            return False
+        if goal is None:
+            self._show("waiting for the source to report its position")
+            return False
         is_quiet = began >= self._stream.written_at + QUIET_SECONDS
         if self._stream.written_at > self._drained_at:
             raise TransferError("it is not safe to switch, because clients still write to the source")
@@ -161,12 +168,15 @@ class Follower:
             self._apply()
         return False
 
-    def _show(self, state: str, details: str = "") -> bool:
-        if state and (state != self._state or (details and time.monotonic() > self._reported_at + REPORT_SECONDS)):
+    def _show(self, state: str, details: str = "") -> None:
+        """Report `state` if it is new. One with `details` is repeated every REPORT_SECONDS."""
+        if not state:
+            return
+        is_update_due = details and time.monotonic() > self._reported_at + REPORT_SECONDS
+        if state != self._state or is_update_due:
             self._report(state + details)
             self._state = state
             self._reported_at = time.monotonic()
-        return False
 
     def _apply(self) -> str:
         """Apply what has arrived, or wait briefly for that. Return why nothing can arrive, if there is a reason."""
@@ -178,7 +188,8 @@ class Follower:
             self._feed = self._replica.feed
             self._load_snapshot()
         select = pack("SELECT", self._stream.db)
-        if requests := self._stream.parse(self._feed.read(self._writer.batch_bytes, POLL_SECONDS / 2)):
+        requests = self._stream.parse(self._feed.read(self._writer.batch_bytes, POLL_SECONDS / 2))
+        if requests:
             # SWAPDB would move the marker to another database.
             self._writer.commit(join_requests([pack("DEL", MARKER), select, *requests]), self._get_position())
         self._renew_pause()
@@ -214,9 +225,10 @@ class Follower:
         self._has_written = True
         transfer.write()
         snapshot.seek(0)  # If the source is itself a replica, its stream does not start with SELECT.
-        db = re.search(rb"\xfa\x0erepl-stream-db\xc0(.)", snapshot.read(512), re.DOTALL)
+        db_field = re.search(rb"\xfa\x0erepl-stream-db\xc0(.)", snapshot.read(512), re.DOTALL)
         snapshot.close()
-        self._stream = Stream(self._feed.start, db[1][0] if db else 0)
+        db = ord(db_field[1]) if db_field else 0
+        self._stream = Stream(self._feed.start, db)
         self._writer.commit(position=self._get_position())
         self._is_loading = False
         self._show(f"loaded {transfer.summarize()}; applying the source's writes")

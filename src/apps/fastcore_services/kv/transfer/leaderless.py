@@ -66,7 +66,8 @@ def _list_keys(store: StoreClient, prefix: str) -> Iterator[dict[bytes, Address]
     nodes = store.nodes()
     for partition in range(PARTITIONS):
         for _ in store.retries(f"too few replicas of the keys with prefix {prefix!r} responded"):
-            if (found := _list_partition(store, nodes, prefix, partition)) is not None:
+            found = _list_partition(store, nodes, prefix, partition)
+            if found is not None:
                 yield found
                 break
             nodes = store.nodes()
@@ -146,8 +147,16 @@ def _read_values(
 
 
 def _read_batch(node: Connection, keys: list[bytes], commands: tuple[str, ...]) -> list[tuple[bytes, list[Any]]]:
-    node.send(b"".join(pack(command, key) for key in keys for command in commands))
-    return [(key, [node.read_result() for _ in commands]) for key in keys]
+    """Run each of `commands` on each key in one round trip, and return (key, replies) pairs."""
+    requests = []
+    for key in keys:
+        requests += [pack(command, key) for command in commands]
+    node.send(b"".join(requests))
+    results = []
+    for key in keys:
+        replies = [node.read_result() for _ in commands]
+        results.append((key, replies))
+    return results
 
 
 def _restore_commands(kind: str, key: bytes, value: Any, ttl_ms: int = -1) -> Iterable[bytes]:
@@ -213,7 +222,10 @@ def load(store: StoreClient, file: Path, kind: str, is_resumed: bool) -> Iterato
                 with store.attempt(address):
                     while len(writers) < WRITERS:
                         writers.append(stack.enter_context(contextlib.closing(store.connect(address))))
-                    _run(writers, _find_missing(writers, kind, commands) if is_resumed or failures else commands)
+                    if is_resumed or failures:
+                        _run(writers, _find_missing(writers, kind, commands))
+                    else:
+                        _run(writers, commands)
                     break
             yield position
 
@@ -228,11 +240,17 @@ def _find_missing(writers: list[Connection], kind: str, commands: list[list[byte
     """Return the commands that complete the keys, given that some of `commands` may already have run."""
     if kind not in ("counter", "siblings"):  # The commands of the other kinds are idempotent.
         return commands
-    values = _run(writers, [[READ_COMMANDS[kind][0].encode(), command[1]] for command in commands])
-    if kind == "siblings":
-        return [command for command, value in zip(commands, values, strict=True) if command[2] not in (value or [])[1:]]
-    return [
-        [name, key, b"%d" % (int(total) - int(value or 0))]
-        for (name, key, total), value in zip(commands, values, strict=True)
-        if value != total
-    ]
+    read_command = READ_COMMANDS[kind][0].encode()
+    values = _run(writers, [[read_command, key] for _, key, *_ in commands])
+    missing = []
+    for command, value in zip(commands, values, strict=True):
+        if kind == "siblings":
+            stored_siblings = (value or [])[1:]
+            if command[2] not in stored_siblings:
+                missing.append(command)
+            continue
+        name, key, total = command
+        if value != total:
+            increment = int(total) - int(value or 0)
+            missing.append([name, key, b"%d" % increment])
+    return missing

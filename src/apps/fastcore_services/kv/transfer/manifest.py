@@ -126,7 +126,8 @@ def verify(directory: Path, progress: Progress = lambda done, total: None, batch
         file = directory / entry.file
         if digest(file) != entry.checksum:
             raise _damaged(file, "the file is damaged: its checksum does not match the backup manifest")
-        progress(done := done + entry.bytes, backup.bytes)
+        done += entry.bytes
+        progress(done, backup.bytes)
     return backup
 
 

@@ -45,14 +45,16 @@ class RdbImport:
         self._existing = existing
         self.contents = Batcher(databases=databases)
         list(self._read("validate", self.contents))
+        db = max(self.contents.databases, default=0)
         try:
-            writer.store.check_database(db := max(self.contents.databases, default=0))
+            writer.store.check_database(db)
         except ReplyError as error:
             raise TransferError(
                 f"the store has no database {db} ({error}); choose databases with --db, or renumber them, as in "
                 f"--db {db}:0"
             ) from None
-        if prefixes := tuple(prefix.encode() for prefix in leaderless.fetch_kinds(writer.store)):
+        prefixes = tuple(prefix.encode() for prefix in leaderless.fetch_kinds(writer.store))
+        if prefixes:
             for db, key in self._list_keys():
                 if key.startswith(prefixes):
                     raise TransferError(f"the key {describe_key(db, key)} has a leaderless prefix; rename it")
@@ -104,13 +106,15 @@ class RdbImport:
         is_resumed = self._writer.is_resumed
         if self._writer.is_taken:
             raise TransferError(f"the store has an interrupted restore, or import of another source; {ADVICE}")
-        if key := find_key(self._writer.store, self._list_keys(), is_among=not is_resumed):
+        key = find_key(self._writer.store, self._list_keys(), is_among=not is_resumed)
+        if not key:
+            return
+        if is_resumed:
             raise TransferError(
                 f"cannot resume: the store has keys that the source lacks, such as {describe_key(*key)}; empty the "
                 "store, or use --replace to keep those keys"
-                if is_resumed
-                else f"the store already has keys of the source, such as {describe_key(*key)}; {ADVICE}"
             )
+        raise TransferError(f"the store already has keys of the source, such as {describe_key(*key)}; {ADVICE}")
 
     def _choose_libraries(self) -> list[bytes]:
         libraries = {}

@@ -118,7 +118,8 @@ class Replica(threading.Thread):
         heard_at = time.monotonic()
         acknowledged_at = 0.0
         while not self.closed.is_set():
-            if (now := time.monotonic()) >= acknowledged_at + ACK_SECONDS:
+            now = time.monotonic()
+            if now >= acknowledged_at + ACK_SECONDS:
                 # The offset 0 keeps the link alive, but never counts for WAIT or qualifies for FAILOVER.
                 server.send(pack("REPLCONF", "ACK", 0))
                 acknowledged_at = now

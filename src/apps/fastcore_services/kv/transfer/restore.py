@@ -36,12 +36,16 @@ def restore(
             "cannot restore: the store must be empty, but it already has keys. There is no interrupted restore to "
             "continue: if one was killed after it had written keys, it was already complete"
         )
-    if writer.is_resumed and (key := find_key(store, _list_keys(directory, backup, writer.create_batcher()))):
+    key = None
+    if writer.is_resumed:
+        key = find_key(store, _list_keys(directory, backup, writer.create_batcher()))
+    if key:
         raise FileExistsError(
             "cannot continue the interrupted restore: the store already has keys that are not in the backup, such as "
             f"{describe_key(*key)}; delete them, or empty the store"
         )
-    if (others := sorted(contents.databases - {0})) and store.is_sharded:
+    others = sorted(contents.databases - {0})
+    if others and store.is_sharded:
         raise TransferError(
             f"cannot restore: the backup has keys in database {', '.join(map(str, others))}, but a sharded cluster has "
             "only database 0; restore it into a standalone node or a cluster in replicated mode"

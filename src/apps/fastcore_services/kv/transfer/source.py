@@ -45,9 +45,14 @@ class RedisSource:
                     raise TransferError("the source is a replica that has lost its primary; import the primary")
                 return [self.address]
             ranges = server.execute("CLUSTER", "SLOTS")
-        if missing := SLOTS - sum(last - first + 1 for first, last, *_ in ranges):
+        missing = SLOTS - sum(last - first + 1 for first, last, *_ in ranges)
+        if missing:
             raise TransferError(f"{missing} hash slots of the source cluster have no primary; repair it first")
-        return sorted({((host or b"").decode() or self.address[0], port) for _, _, (host, port, *_), *_ in ranges})
+        primaries = set()
+        for _, _, primary, *_ in ranges:
+            host, port = primary[:2]
+            primaries.add((host.decode() if host else self.address[0], port))
+        return sorted(primaries)
 
     def list_databases(self) -> list[int]:
         """Return the numbers of the databases that have keys."""
@@ -89,8 +94,11 @@ class RedisSource:
                 with self.connect(address) as server:
                     stats = server.read_info("commandstats")
                     for name, _, flags, *_ in server.execute("COMMAND"):
-                        if b"write" in flags and (calls := stats.get(f"cmdstat_{name.decode()}")):
-                            total += int(calls.partition(",")[0].removeprefix("calls="))
+                        if b"write" not in flags:
+                            continue
+                        if line := stats.get(f"cmdstat_{name.decode()}"):  # For example, "calls=3,usec=12".
+                            calls, _, _ = line.partition(",")
+                            total += int(calls.removeprefix("calls="))
         except (OSError, ReplyError):
             return None
         return total
@@ -137,16 +145,24 @@ def read_line(server: Connection) -> bytes:
 def receive_snapshot(server: Connection, file: IO[bytes], estimate: int, progress: Progress) -> None:
     """Copy a snapshot, which starts either with its length or with a random mark that also ends it."""
     header = read_line(server)
-    if not (match := re.fullmatch(rb"\$(?:(\d+)|EOF:(.{40}))\r\n", header)):
+    match = re.fullmatch(rb"\$(?:(\d+)|EOF:(.{40}))\r\n", header)
+    if not match:
         raise ReplyError(f"the reply starts with {header[:40]!r}")
     size = int(match[1] or 0)
     mark = match[2]
-    tail = b""
-    while tail != mark if mark else file.tell() < size:
-        file.write(data := server.receive(CHUNK_BYTES if mark else min(CHUNK_BYTES, size - file.tell())))
-        tail = (tail + data[-40:])[-40:]
-        progress(file.tell(), size or max(estimate, file.tell()))
-    file.truncate(file.tell() - len(mark or b""))
+    if mark:
+        tail = b""
+        while tail != mark:
+            data = server.receive(CHUNK_BYTES)
+            file.write(data)
+            tail = (tail + data[-len(mark) :])[-len(mark) :]
+            progress(file.tell(), max(estimate, file.tell()))
+        file.truncate(file.tell() - len(mark))
+        return
+    while file.tell() < size:
+        file.write(server.receive(min(CHUNK_BYTES, size - file.tell())))
+        progress(file.tell(), size)
+    file.truncate(file.tell())
 
 
 def _encode_length(n: int) -> bytes:
@@ -154,7 +170,9 @@ def _encode_length(n: int) -> bytes:
 
 
 def _write_keys(server: Connection, names: list[bytes], is_recent: bool, file: IO[bytes]) -> None:
-    server.send(b"".join(pack("DUMP", name) + pack("PEXPIRETIME" if is_recent else "PTTL", name) for name in names))
+    """Append the keys `names` to `file` in RDB format. `is_recent` is whether the server supports PEXPIRETIME."""
+    expiry_command = "PEXPIRETIME" if is_recent else "PTTL"
+    server.send(b"".join(pack("DUMP", name) + pack(expiry_command, name) for name in names))
     now_ms = 0 if is_recent else int(time.time() * 1000)
     for name in names:
         payload = server.read_result()

@@ -113,16 +113,19 @@ class Writer:
             self.commit(batch)
 
     def _write_in_parts(self, db: int, key: bytes, expires_ms: int, payload: bytes) -> None:
+        """Upload a value that is too large for one request to a temporary list in its slot, and restore it from it."""
         slot = crc16_slot(key)
         size = self._value_bytes // 2
-        parts = next(name for n in itertools.count() if crc16_slot(name := PARTS_PREFIX + b"%d" % n) == slot)
+        names = (PARTS_PREFIX + b"%d" % number for number in itertools.count())
+        parts = next(name for name in names if crc16_slot(name) == slot)
         self.write(join_requests([pack("DEL", parts)], db))
         for number, start in enumerate(range(0, len(payload), size)):
             # LTRIM removes the second copy of a part that was sent to a shard again.
             push = pack("RPUSH", parts, payload[start : start + size])
             trim = pack("LTRIM", parts, 0, number)
             self.write(join_requests([push, trim, pack("PEXPIRE", parts, PARTS_TTL_MS)], db))
-        restore = pack("RESTOREFROM", key, expires_ms, parts, "ABSTTL", *["REPLACE"] * self._replace)
+        flags = ["ABSTTL", "REPLACE"] if self._replace else ["ABSTTL"]
+        restore = pack("RESTOREFROM", key, expires_ms, parts, *flags)
         self.write(join_requests([restore, pack("DEL", parts)], db))
 
     def commit(self, batch: Batch | None = None, position: str | None = None) -> None:

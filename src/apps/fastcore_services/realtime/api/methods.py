@@ -237,7 +237,8 @@ class Methods:
             except CommandError as error:
                 parts.append(self._refuse("broadcast", error, channel))
                 continue
-            if (index := indexes.get(id(options))) is None:
+            index = indexes.get(id(options))
+            if index is None:
                 index = len(publications)
                 indexes[id(options)] = index
                 publications.append(publication_of(request, [], entry, options))
@@ -339,7 +340,9 @@ class Methods:
 
         Those connections have no client ID, so only a request for all of a user's connections includes them.
         """
-        return self._node.settings.collab is not None and bool(request.user) and not (request.client or request.session)
+        if self._node.settings.collab is None:
+            return False
+        return bool(request.user) and not request.client and not request.session
 
     def _apply(self, commands: list[messenger.Command]) -> bytes:
         """Return once all workers have applied the commands. Raises EngineError if that is not known."""

@@ -55,7 +55,9 @@ class ApiTracer:
 
         def on_post(req: falcon.Request, resp: falcon.Response) -> None:
             resp.content_type = falcon.MEDIA_JSON
-            if "HTTP_TRACEPARENT" not in req.env or not (parent := sampled_parent(req.env["HTTP_TRACEPARENT"])):
+            header = req.env.get("HTTP_TRACEPARENT")
+            parent = None if header is None else sampled_parent(header)
+            if not parent:
                 _, resp.data = execute(req)
                 return
             start = time.time_ns()
@@ -109,7 +111,10 @@ class ApiTracer:
             client_address=client_address(req.env, self._trusted_proxies),
             path=req.path,
         )
-        (self._queued if self._tracer.queue.put(span) else self._dropped).inc()
+        if self._tracer.queue.put(span):
+            self._queued.inc()
+        else:
+            self._dropped.inc()
 
 
 def _channel(body: bytes) -> str:

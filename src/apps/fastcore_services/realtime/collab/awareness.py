@@ -171,8 +171,12 @@ class Awareness:
     def _store(self, client: ClientState, entry: Entry, sender: Any) -> bool:
         """Make `entry` the client's latest entry, or return False if it does not fit. A removal always fits."""
         size = 0 if entry.state == REMOVED else entry.echo_bytes()
-        charged = self._sender_bytes[sender] - (client.echo_bytes if client.sender is sender else 0)
-        if size - client.echo_bytes > self._free_bytes or (sender is not None and charged + size > self._sender_max):
+        charged = self._sender_bytes[sender]
+        if client.sender is sender:
+            charged -= client.echo_bytes  # The entry that this one replaces.
+        growth = size - client.echo_bytes
+        exceeds_sender_limit = sender is not None and charged + size > self._sender_max
+        if growth > self._free_bytes or exceeds_sender_limit:
             return False
         self._release(client)
         self._free_bytes -= size

@@ -183,7 +183,8 @@ class DocumentCache:
         if _is_full(error):
             with self._compaction:
                 for data in updates:
-                    if error := self._write_to_full_document(room, data, is_allowed):
+                    error = self._write_to_full_document(room, data, is_allowed)
+                    if error:
                         break
         try:
             if error is not None:
@@ -205,7 +206,8 @@ class DocumentCache:
 
     def _write_to_full_document(self, room: str, data: bytes, is_allowed: Callable[[], bool]) -> Exception | None:
         """Store an update if the compacted document with it is within the size limit. Return the error, if any."""
-        if not _is_full(error := self._submit(room, [data], is_allowed)):  # Another write may have made room.
+        error = self._submit(room, [data], is_allowed)
+        if not _is_full(error):  # Another write may have made room.
             return error
         stored = self.store.read(room, None)
         limit = self._settings.limits.document
@@ -213,7 +215,10 @@ class DocumentCache:
         free = limit - len(load(room, stored, Document()).snapshot(limit))
         stored_bytes = stored.version.bytes
         del stored
-        if free >= 0 and not (error := self._submit(room, [data], is_allowed, stored_bytes + free)):
+        if free < 0:
+            return error
+        error = self._submit(room, [data], is_allowed, stored_bytes + free)
+        if not error:
             self._rebuild(room, compacts=True)
         return error
 
@@ -277,11 +282,15 @@ class DocumentCache:
         size = entry.stored_bytes
         for write in batch:
             try:
-                for data in write.updates if write.is_allowed() else ():
+                updates = write.updates if write.is_allowed() else []
+                for data in updates:
                     change = entry.document.apply(data)
                     # `integrated` can include pending updates that this one released, which are already counted.
                     added = min(len(data), len(change.integrated)) + sum(map(len, change.pending))
-                    if added and (refusal := self._check_limits(entry.document, change, size, added, write.stored_max)):
+                    refusal = (
+                        self._check_limits(entry.document, change, size, added, write.stored_max) if added else None
+                    )
+                    if refusal:
                         entry.document.undo(change)
                         raise StorageLimitError(*refusal)
                     size += added
@@ -307,8 +316,12 @@ class DocumentCache:
         if change.pending and len(document.pending) > PENDING_MAX:
             message = f"{PENDING_MAX} updates already depend on edits that the server lacks; send those first"
             return "pending", message
-        shrinks = size <= stored_max or (change.integrated.startswith(b"\0") and not change.pending)
-        if size + added > self._settings.limits.document * (DELETION_HEADROOM if shrinks else 1):
+        # An update starts with its number of clients that have added structs, so a 0 means that it only deletes.
+        only_deletes = change.integrated.startswith(b"\0") and not change.pending
+        limit: float = self._settings.limits.document
+        if size <= stored_max or only_deletes:
+            limit *= DELETION_HEADROOM
+        if size + added > limit:
             return "document", "the update is not saved, because it would exceed collab.limits.document"
         return None
 

@@ -144,7 +144,8 @@ class Room:
         try:
             while self._is_behind and self.editors and self.position is not None:
                 self._is_behind = False
-                if changes := self._documents.changes_since(self.name, self.position):
+                changes = self._documents.changes_since(self.name, self.position)
+                if changes:
                     if sum(map(len, changes.updates)) > UPDATE_BYTES_MAX:
                         [message] = [sync_message(UPDATE, update) for update in changes.updates]
                         if _waiting_updates.full():

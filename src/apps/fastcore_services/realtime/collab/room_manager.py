@@ -76,7 +76,8 @@ class RoomManager:
         node.messenger.register("collab_disconnect", self._disconnect)
         node.messenger.register("collab_refresh", self._refresh)
         self._notifier: ChangeNotifier | None = None
-        if (webhook := node.settings.webhooks.collab_change) is not None:
+        webhook = node.settings.webhooks.collab_change
+        if webhook is not None:
             self._notifier = ChangeNotifier(self.documents.store, node.webhooks.report_change, webhook.timeout / 1000)
         self._loops = [
             background.spawn(loop) for loop in (self._run_maintenance, self._poll_store, self._expire_documents)
@@ -153,12 +154,14 @@ class RoomManager:
 
     def _on_stored(self, name: str, changes: Changes) -> None:
         self._node.metrics.updates.inc(len(changes.updates))
-        if (room := self._rooms.get(name)) is not None:
+        room = self._rooms.get(name)
+        if room is not None:
             room.deliver(changes)
         self._relay.send_changes(name, changes)
 
     def _on_read(self, name: str, position: Position) -> None:
-        if (room := self._rooms.get(name)) is not None:
+        room = self._rooms.get(name)
+        if room is not None:
             room.observe(position)
 
     def _poll_store(self) -> None:

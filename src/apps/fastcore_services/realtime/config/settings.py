@@ -278,7 +278,8 @@ def _findings(settings: Realtime, environ: Mapping[str, str]) -> Iterator[Findin
     yield from check_tls(settings.tls, ("tls",))
     yield from check_control_tls(settings.control_tls, settings.control)
     for name in ("tokens", "subscription_tokens"):
-        if (sources := getattr(settings, name)) is not None:
+        sources = getattr(settings, name)
+        if sources is not None:
             yield from check_sources((name,), sources)
     yield from check_tracing(settings.tracing)
     yield from check_webhooks(settings.webhooks, ("webhooks",))

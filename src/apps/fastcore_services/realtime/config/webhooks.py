@@ -91,7 +91,8 @@ class Webhooks(Section):
 
     def configured(self) -> dict[str, Webhook]:
         """Return the webhooks that are set, by name."""
-        return {name: webhook for name in NAMES if (webhook := getattr(self, name)) is not None}
+        webhooks = {name: getattr(self, name) for name in NAMES}
+        return {name: webhook for name, webhook in webhooks.items() if webhook is not None}
 
 
 def check_webhooks(webhooks: Webhooks, at: Path) -> Iterator[Finding]:
@@ -103,9 +104,12 @@ def check_webhooks(webhooks: Webhooks, at: Path) -> Iterator[Finding]:
             if not _is_header_value(value):
                 yield (*at, name, "static_headers", header), _NOT_A_HEADER_VALUE
         if name in NOTIFICATIONS:
-            for key in sorted({"headers", "binary_encoding"} & webhook.model_dump(exclude_defaults=True).keys()):
+            changed = webhook.model_dump(exclude_defaults=True)
+            for key in sorted({"headers", "binary_encoding"} & changed.keys()):
                 yield (*at, name, key), "does not apply, because no client causes this call; remove it"
-    forwarded = {header.lower() for webhook in webhooks.configured().values() for header in webhook.headers}
+    forwarded: set[str] = set()
+    for webhook in webhooks.configured().values():
+        forwarded.update(header.lower() for header in webhook.headers)
     for index, header in enumerate(webhooks.client_emulated_headers):
         if header.lower() not in forwarded:
             yield (*at, "client_emulated_headers", index), f"{header} must also be in the `headers` of a webhook"

@@ -84,20 +84,24 @@ class Plane:
 
     def degraded(self) -> list[str]:
         """Return the problems that affect only some clients, such as those whose tokens have a new key."""
-        if (node := self._service.node) is None:
+        node = self._service.node
+        if node is None:
             return []
         problems = [verifier.problem for verifier in node.verifiers if verifier.has_keys and verifier.problem]
         problems += node.engine.health().problems
-        if (rooms := self._service.rooms) is not None and not rooms.documents.store.is_available:
+        rooms = self._service.rooms
+        if rooms is not None and not rooms.documents.store.is_available:
             problems.append("documents are unavailable, because collab.store cannot be used; see the log")
         return problems
 
     def status(self) -> dict[str, Any]:
-        if (node := self._service.node) is None:
+        node = self._service.node
+        if node is None:
             return {"workers": []}
         workers = []
         # Queries travel through the backbone. The status must be available without it, to show what is wrong.
-        if (health := node.engine.health()).is_ready:
+        health = node.engine.health()
+        if health.is_ready:
             with suppress(EngineError):
                 workers = self._workers.query("info")
         return {"backbone": health.state, "workers": sorted(workers, key=lambda worker: str(worker["name"]))}

@@ -88,7 +88,7 @@ class ChannelViews:
         self, req: falcon.Request, resp: falcon.Response, text: str, order: Order, limit: int, after: str | None
     ) -> None:
         replies = self._workers.query("list_channels", text=text, order=order, after=after or "", limit=limit)
-        names = sorted({name for names in replies for name in names})
+        names: list[str] = sorted(set().union(*replies))
         channels = self._summaries(names[:limit] if order == "name" else names)
         if order != "name":
             channels.sort(key=lambda channel: getattr(channel, order), reverse=True)
@@ -97,12 +97,14 @@ class ChannelViews:
         resp.media = msgspec.to_builtins(channels[:limit])
 
     def _summaries(self, names: list[str]) -> list[Channel]:
+        """Return each channel's number of clients and publication rate, summed over all workers."""
         replies = self._workers.query("describe_channels", names=names) if names else []
-        sums = [[sum(stats) for stats in zip(*per_worker, strict=True)] for per_worker in zip(*replies, strict=True)]
-        return [
-            Channel(channel=name, clients=clients, rate=round(rate, 2))
-            for name, (clients, rate) in zip(names, sums, strict=True)
-        ]
+        channels = []
+        for name, per_worker in zip(names, zip(*replies, strict=True), strict=True):
+            total_clients = sum(clients for clients, _ in per_worker)
+            total_rate = sum(rate for _, rate in per_worker)
+            channels.append(Channel(channel=name, clients=total_clients, rate=round(total_rate, 2)))
+        return channels
 
     def show(self, req: falcon.Request, resp: falcon.Response, channel: str) -> None:
         node = self._workers.node

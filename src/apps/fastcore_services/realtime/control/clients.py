@@ -111,7 +111,10 @@ class ClientViews:
         self, req: falcon.Request, resp: falcon.Response, limit: int, after: str | None, **filters: Any
     ) -> None:
         replies = self._workers.query("list_clients", after=after or "", limit=limit, **filters)
-        found = sorted((client for clients in replies for client in clients), key=lambda client: client["client"])
+        found = []
+        for clients in replies:
+            found += clients
+        found.sort(key=lambda client: client["client"])
         resp.media = found[:limit]
         if len(found) >= limit:
             link_next_page(req, resp, after=found[limit - 1]["client"])

@@ -30,16 +30,15 @@ class Rules:
     """Resolves channel names to their options and decides which actions a client may perform."""
 
     def __init__(self, settings: Realtime):
-        # Pushing join and leave events to all subscribers implies that the channel has these events.
-        self._options = {
-            namespace: options.model_copy(update={"join_leave": True}) if options.force_push_join_leave else options
-            for namespace, options in ({None: settings.channels} | settings.namespaces).items()
-        }
-        self._patterns = {
-            namespace: Regex(options.channel_regex)
-            for namespace, options in self._options.items()
-            if options.channel_regex
-        }
+        self._options: dict[str | None, ChannelOptions] = {}
+        self._patterns: dict[str | None, Regex] = {}
+        for namespace, options in ({None: settings.channels} | settings.namespaces).items():
+            # Pushing join and leave events to all subscribers implies that the channel has these events.
+            if options.force_push_join_leave:
+                options = options.model_copy(update={"join_leave": True})
+            self._options[namespace] = options
+            if options.channel_regex:
+                self._patterns[namespace] = Regex(options.channel_regex)
         self._max_name_length = settings.limits.channel_bytes
         self._personal = None if settings.user_channels is None else settings.user_channels + USER_SEPARATOR
 
@@ -71,7 +70,8 @@ class Rules:
 
     def require(self, action: Action, channel: str, options: ChannelOptions, user: str, is_subscribed: bool) -> None:
         """Raise CommandError unless the channel's `options` let `user` perform `action`. See `denial`."""
-        if reason := self.denial(action, channel, options, user, is_subscribed):
+        reason = self.denial(action, channel, options, user, is_subscribed)
+        if reason:
             raise CommandError(PERMISSION_DENIED, reason)
 
     def denial(self, action: Action, channel: str, options: ChannelOptions, user: str, is_subscribed: bool) -> str:
@@ -81,7 +81,8 @@ class Rules:
         "subscribe" applies only to clients without a subscription token, and the caller must still call the subscribe
         webhook if `needs_webhook` says so. Likewise, it must call the publish webhook if `publish_webhook` is set.
         """
-        if not is_subscribed and (reason := self.restriction(channel, options, user)):
+        reason = "" if is_subscribed else self.restriction(channel, options, user)
+        if reason:
             return reason
         match action:
             case "subscribe":
@@ -99,9 +100,10 @@ class Rules:
                 if not options.history_size:
                     return "the channel has no history; set history_size and history_ttl"
                 reason = self.denial("history", channel, options, user, is_subscribed)
-                return reason and f"allow_{action} is not set, and {reason}"
+                return f"allow_{action} is not set, and {reason}" if reason else ""
         for_subscriber = action != "subscribe" and getattr(options, f"allow_{action}_for_subscriber")
-        if not getattr(options, f"allow_{action}_for_client") and not (for_subscriber and is_subscribed):
+        for_client = getattr(options, f"allow_{action}_for_client")
+        if not for_client and not (for_subscriber and is_subscribed):
             if action == "subscribe":
                 return "there is no token, and neither allow_subscribe_for_client nor subscribe_webhook is set"
             if for_subscriber:

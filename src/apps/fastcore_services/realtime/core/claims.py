@@ -86,7 +86,10 @@ def _identity(fields: Fields, user: str, expires: int, data: bytes) -> Identity:
 def channel_token(claims: Fields, channel: str, user: str, client: str) -> Grant:
     """Parse a subscription token's claims. Raises DisconnectError if it is for another channel, user or client."""
     for name, expected in (("channel", channel), ("sub", user), ("client", client)):
-        if (actual := _text(claims, name)) != expected and (actual or name != "client"):
+        actual = _text(claims, name)
+        if name == "client" and not actual:  # This claim is optional.
+            continue
+        if actual != expected:
             detail = f"the subscription token's {name} claim is {actual!r}, but must be {expected!r}"
             raise DisconnectError(INVALID_TOKEN, detail)
     return msgspec.structs.replace(grant(claims), expires=_expiry(claims))
@@ -117,7 +120,8 @@ def seconds_left(expires: int) -> int:
 
 def json_field(fields: Fields, name: str) -> bytes:
     """Return the encoded JSON in the field `name` or in its base64 variant `b64<name>`, or b"" if neither is set."""
-    if (value := fields.get(name)) is not None:
+    value = fields.get(name)
+    if value is not None:
         try:
             return encode(value)
         except UnicodeEncodeError:
@@ -165,7 +169,8 @@ def _expiry(claims: Fields) -> int:
 
 
 def _seconds(fields: Fields, name: str) -> int | None:
-    if (value := fields.get(name)) is None:
+    value = fields.get(name)
+    if value is None:
         return None
     try:
         seconds = numeric_date({name: value}, name)
@@ -194,8 +199,11 @@ def _overrides(fields: Fields) -> Mapping[str, bool]:
 
 def _field(fields: Fields, name: str, expected: Any) -> Any:
     """Return the field `name`, which must have the type `expected`, or None if it is absent or empty."""
+    value = fields.get(name)
+    if not value:
+        return None
     try:
-        return msgspec.convert(value, expected) if (value := fields.get(name)) else None
+        return msgspec.convert(value, expected)
     except msgspec.ValidationError as error:
         raise ValueError(f"the field {name} is invalid: {error}") from None
 

@@ -22,7 +22,8 @@ def client_address(environ: Mapping[str, Any], trusted_proxies: Sequence[Network
     for text in reversed(environ["HTTP_X_FORWARDED_FOR"].rsplit(",", HOPS_MAX)):
         if hop is not None and not any(hop in network for network in trusted_proxies):
             break
-        if (hop := _parse(text.strip())) is None:
+        hop = _parse(text.strip())
+        if hop is None:
             break
         address = str(hop)
     return address

@@ -47,8 +47,11 @@ class CloseReason(NamedTuple):
     @classmethod
     def requested(cls, code: int, reason: str) -> "CloseReason":
         """Return what the application has asked for. A code that RFC 6455, section 7.4, forbids becomes 3503."""
-        is_valid = 3000 <= code <= 4999 or (1000 <= code <= 1014 and code not in (1004, 1005, 1006))
-        return cls(code, reason) if is_valid else cls(FORCE_DISCONNECT.code, reason or FORCE_DISCONNECT.reason)
+        is_for_applications = 3000 <= code <= 4999
+        is_standard = 1000 <= code <= 1014 and code not in (1004, 1005, 1006)
+        if is_for_applications or is_standard:
+            return cls(code, reason)
+        return cls(FORCE_DISCONNECT.code, reason or FORCE_DISCONNECT.reason)
 
 
 # Unsubscribe codes. Clients resubscribe automatically after codes of 2500 and above.

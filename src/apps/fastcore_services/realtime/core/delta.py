@@ -67,9 +67,11 @@ def rewrite_message(message: bytes, previous: bytes, is_binary: bool, delta_publ
 
 
 def _rewrite(current: _Publication, base: _Publication | None, is_binary: bool, delta_publish: bool) -> bytes:
+    """Encode `current` for a subscriber that accepts deltas: as a delta against `base` if that is shorter."""
     payload = current.payload(is_binary)
     is_delta = False
-    if base is not None and (delta_publish or current.use_delta) and len(payload) <= PAYLOAD_BYTES_MAX:
+    wants_delta = delta_publish or current.use_delta
+    if base is not None and wants_delta and len(payload) <= PAYLOAD_BYTES_MAX:
         delta = create_delta(base.payload(is_binary), payload)
         if len(delta) < len(payload):
             payload = delta

@@ -31,12 +31,19 @@ def create_delta(source: bytes, target: bytes) -> bytes:
         # Edits usually keep the order of the content, so the next match most likely follows the last one.
         found = source.find(probe, source_done)
         work += PROBE_WORK + (found - source_done if found >= 0 else len(source))
-        if found < 0 and (found := source.find(probe, 0, source_done + MATCH_MIN)) < 0:
+        if found < 0:
+            found = source.find(probe, 0, source_done + MATCH_MIN)
+        if found < 0:
             at += 4 + (at - done) // 4  # Take longer steps through content that is all new.
             continue
-        start = _character_boundary(target, at - _match_before(source, found, target, at, done), +1)
-        end = _character_boundary(target, at + _match_after(source, found, target, at), -1)
-        parts += _insert(target[done:start]), b"%s@%s," % (_integer(end - start), _integer(found + start - at))
+        # Extend the match in both directions, and then trim it to whole characters.
+        before = _match_before(source, found, target, at, done)
+        after = _match_after(source, found, target, at)
+        start = _character_boundary(target, at - before, +1)
+        end = _character_boundary(target, at + after, -1)
+        source_start = found + start - at
+        parts.append(_insert(target[done:start]))
+        parts.append(b"%s@%s," % (_integer(end - start), _integer(source_start)))
         source_done = found + end - at
         done = end
         at = end

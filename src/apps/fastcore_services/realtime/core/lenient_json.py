@@ -87,10 +87,16 @@ def lowercase_names(fields: dict[str, T]) -> dict[str, T]:
     return {name.lower(): fields.get(name.lower(), value) for name, value in fields.items()}
 
 
+def _replace_unless_paired(found: re.Match[bytes]) -> bytes:
+    if found["pair"]:
+        return found[0]
+    return found["backslashes"] + b"\\ufffd"
+
+
 def replace_lone_surrogates(data: bytes) -> bytes:
     """Replace each unpaired surrogate escape in the JSON text `data` with U+FFFD.
 
     JavaScript can slice a string inside a surrogate pair, and JSON.stringify then emits a lone surrogate, which is not
     valid Unicode.
     """
-    return _SURROGATES.sub(lambda found: found[0] if found["pair"] else found["backslashes"] + b"\\ufffd", data)
+    return _SURROGATES.sub(_replace_unless_paired, data)

@@ -20,7 +20,9 @@ def check_pattern(pattern: str) -> str:
             "as in https://chat.example or https://*.example.com. The only wildcard is *"
         )
     with_port = _DEFAULT_PORT.fullmatch(lowered)
-    return (with_port[1] or with_port[2]) if with_port else lowered
+    if not with_port:
+        return lowered
+    return with_port[1] or with_port[2]  # Browsers omit the scheme's default port.
 
 
 def is_origin_allowed(origin: str, host: str, patterns: Sequence[str]) -> bool:

@@ -137,7 +137,8 @@ def _struct_type(descriptor: Any) -> type[msgspec.Struct]:
 def _json_type(field: Any) -> Any:
     if field.message_type is None:
         return msgspec.Raw if field.type == field.TYPE_BYTES else Any
-    if (value := _map_value(field)) is not None:
+    value = _map_value(field)
+    if value is not None:
         return dict[str, _json_type(value)]  # type: ignore[misc]
     struct = _struct_type(field.message_type)
     return list[struct] if field.is_repeated else struct  # type: ignore[valid-type]

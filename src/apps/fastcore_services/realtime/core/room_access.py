@@ -30,9 +30,13 @@ def from_token(claims: Mapping[str, Any], room: str, clients: Access, anonymous:
         rooms = {name: "write" for name in rooms if isinstance(name, str)}
     if not isinstance(rooms, Mapping):
         raise ValueError("the collab claim must be a list of rooms or an object that maps rooms to access levels")
-    names = [name for name in rooms if name == room or (name.endswith("*") and room.startswith(name[:-1]))]
-    default = clients if principal.user else anonymous
-    access = rooms[max(names, key=lambda name: (name == room, len(name)))] if names else default
+    patterns = [name for name in rooms if name.endswith("*") and room.startswith(name[:-1])]
+    if room in rooms:
+        access = rooms[room]
+    elif patterns:
+        access = rooms[max(patterns, key=len)]
+    else:
+        access = clients if principal.user else anonymous
     return Permit(_access(access), principal.user, principal.expires)
 
 

@@ -66,6 +66,7 @@ def _negate(test: TagFilter) -> TagFilter:
 
 
 def _compile(node: FilterNode) -> TagFilter:
+    """Return the function that tests a publication's tags against `node`. Raises ValueError if it is invalid."""
     if not node.op:
         test = _compile_comparison(node, _NEGATIONS.get(node.cmp, node.cmp))
         return _negate(test) if node.cmp in _NEGATIONS else test
@@ -83,8 +84,14 @@ def _compile(node: FilterNode) -> TagFilter:
 def _compile_comparison(node: FilterNode, comparison: str) -> TagFilter:
     if comparison not in ("ex", "in", *_TEXT_TESTS, *_NUMBER_TESTS):
         raise ValueError(f"the tag filter comparison {node.cmp[:20]!r} is unknown")
-    required = {"ex": ["key"] if node.key else [], "in": ["key", "vals"]}.get(comparison, ["key", "val"])
-    if [name for name in ("key", "val", "vals") if getattr(node, name)] != required:
+    if comparison == "ex":
+        required = ["key"] if node.key else []
+    elif comparison == "in":
+        required = ["key", "vals"]
+    else:
+        required = ["key", "val"]
+    given = [name for name in ("key", "val", "vals") if getattr(node, name)]
+    if given != required:
         raise ValueError(f"the tag filter comparison {node.cmp!r} takes exactly {' and '.join(required)}")
     key = node.key
     value = node.val
@@ -100,4 +107,9 @@ def _compile_comparison(node: FilterNode, comparison: str) -> TagFilter:
         return lambda tags: False
     number_test = _NUMBER_TESTS[comparison]
     number = Decimal(value)
-    return lambda tags: bool(_NUMBER.fullmatch(tags.get(key, ""))) and number_test(Decimal(tags[key]), number)
+
+    def compare_numbers(tags: Tags) -> bool:
+        text = tags.get(key, "")
+        return bool(_NUMBER.fullmatch(text)) and number_test(Decimal(text), number)
+
+    return compare_numbers

@@ -29,10 +29,15 @@ def rpc_result(result: Fields) -> bytes:
 
 def _payload(result: Fields) -> tuple[bytes, bytes] | None:
     """Return the result's `data` or `b64data` in the form of `stored_payload`, or None if it has neither."""
-    if (data := result.get("data")) is not None:
+    data = result.get("data")
+    if data is not None:
         return encode(data), b""
-    encoded = "".join(msgspec.convert(result.get("b64data") or "", str).split())
-    return stored_payload(*payloads.from_bytes(msgspec.convert(encoded, bytes))) if encoded else None
+    text = msgspec.convert(result.get("b64data") or "", str)
+    encoded = "".join(text.split())  # Some Base64 encoders insert line breaks.
+    if not encoded:
+        return None
+    decoded = msgspec.convert(encoded, bytes)
+    return stored_payload(*payloads.from_bytes(decoded))
 
 
 class Extension(NamedTuple):

@@ -79,7 +79,8 @@ def connect(session: "Session", request: ConnectRequest) -> bytes:
 def _emulated_headers(session: "Session", request: ConnectRequest) -> dict[str, str]:
     """Validate and return the `headers` of a connect command, which browsers use because they cannot set real ones."""
     allowed = {name.lower(): name.title() for name in session.node.settings.webhooks.client_emulated_headers}
-    if ignored := [name for name in request.headers if name.lower() not in allowed]:
+    ignored = [name for name in request.headers if name.lower() not in allowed]
+    if ignored:
         detail = f"{ignored[0]!r} is ignored, because it is not in webhooks.client_emulated_headers"
         session.log_refusal("header", codes.BAD_REQUEST.code, detail)
     headers = {allowed[name.lower()]: value for name, value in request.headers.items() if name.lower() in allowed}
@@ -211,10 +212,12 @@ def refresh(session: "Session", request: RefreshRequest) -> bytes:
 
 def _has_webhook_subscription(session: "Session") -> bool:
     """Return whether the subscribe webhook, which receives the client's `meta`, authorized any of its subscriptions."""
-    return any(
-        not (each.is_server_side or each.is_from_token) and session.node.rules.needs_webhook(each.channel, each.options)
-        for each in session.subscriptions
-    )
+    for subscription in session.subscriptions:
+        if subscription.is_server_side or subscription.is_from_token:
+            continue
+        if session.node.rules.needs_webhook(subscription.channel, subscription.options):
+            return True
+    return False
 
 
 def change_info(session: "Session", info: bytes) -> None:

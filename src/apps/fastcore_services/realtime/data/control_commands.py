@@ -120,7 +120,11 @@ class ControlCommands:
         """Return this worker's number of subscribers by channel, for the channels that match the glob `pattern`."""
         patterns = _expand(details.get("pattern") or "*")
         counts = self._node.count_subscribers()
-        return {name: count for name, count in counts.items() if any(fnmatchcase(name, each) for each in patterns)}
+
+        def is_wanted(name: str) -> bool:
+            return any(fnmatchcase(name, pattern) for pattern in patterns)
+
+        return {name: count for name, count in counts.items() if is_wanted(name)}
 
     def _info(self, details: Details) -> dict[str, Any]:
         sessions = self._node.sessions
@@ -145,11 +149,15 @@ class ControlCommands:
 
 def _expand(pattern: str) -> list[str]:
     """Return the `fnmatch` patterns for a glob that may also have `{a,b}` and backslash escapes."""
-    if found := _INNERMOST_BRACES.search(pattern):
-        before = pattern[: found.start()]
-        after = pattern[found.end() :]
-        return [each for option in found[1].split(",") for each in _expand(before + option + after)]
-    return [re.sub(r"\\(.)", lambda escape: glob.escape(escape[1]), pattern)]
+    braces = _INNERMOST_BRACES.search(pattern)
+    if not braces:
+        return [re.sub(r"\\(.)", lambda escape: glob.escape(escape[1]), pattern)]
+    before = pattern[: braces.start()]
+    after = pattern[braces.end() :]
+    patterns = []
+    for option in braces[1].split(","):
+        patterns += _expand(before + option + after)
+    return patterns
 
 
 def _subscribe(

@@ -42,12 +42,14 @@ class DeliveryOptions(NamedTuple):
         if not self.uses_delta:
             return publications
         deadline = time.monotonic() + DELTA_SECONDS
-        return [
-            delta.rewrite_publication(
-                entry, previous if time.monotonic() < deadline else b"", session.wire.is_binary, options.delta_publish
-            )
-            for previous, entry in zip([b"", *publications], publications, strict=False)
-        ]
+        rewritten = []
+        previous = b""
+        for entry in publications:
+            # Deltas are slow to compute, so the publications after the deadline are sent in full.
+            base = previous if time.monotonic() < deadline else b""
+            rewritten.append(delta.rewrite_publication(entry, base, session.wire.is_binary, options.delta_publish))
+            previous = entry
+        return rewritten
 
 
 PLAIN = DeliveryOptions()

@@ -104,7 +104,8 @@ class Emulation:
         if request.node == self._node.id:
             return self._deliver_locally(request.session, request.data, is_binary)
         if len(request.data) > UNVERIFIED_BYTES:
-            if not (is_connected := self._forward(request, b"", is_binary)):
+            is_connected = self._forward(request, b"", is_binary)
+            if not is_connected:
                 return is_connected
             if not self._forwarded_bytes.hit(request.session, len(request.data)):
                 raise ForwardingLimitError(f"a session must send at most {SESSION_BYTES_PER_SECOND} bytes per second")
@@ -117,7 +118,9 @@ class Emulation:
         body cannot be parsed because it is incomplete, but clients put the session and the node before the data.
         """
         text = body_start.decode("latin-1")
-        if (node := _NODE_FIELD.search(text)) and (token := _SESSION_TOKEN.search(text)):
+        node = _NODE_FIELD.search(text)
+        token = _SESSION_TOKEN.search(text) if node else None
+        if node and token:
             with suppress(ForwardingLimitError, EngineError):
                 self.deliver(EmulationRequest(node[1], token[0], _OVERSIZED), False)
 
@@ -125,7 +128,8 @@ class Emulation:
         """Queue `data` for the session with this token, like `deliver`. Empty `data` only tests the session."""
         if not hmac.compare_digest(token, self._sign(client_id(token))):
             return None
-        if (session := self._node.sessions.get(client_id(token))) is None:
+        session = self._node.sessions.get(client_id(token))
+        if session is None:
             return False
         if data == _OVERSIZED:
             session.disconnect(MESSAGE_TOO_LARGE, "a message is larger than limits.message_bytes")
@@ -155,7 +159,8 @@ class Emulation:
     def _on_message(self, encoded: bytes) -> None:
         message = _decode(encoded)
         if isinstance(message, _Acknowledgement):
-            if (result := self._pending.get(message.id)) is not None:
+            result = self._pending.get(message.id)
+            if result is not None:
                 result.set(message.is_connected)
         elif self._acknowledgements < PENDING_MAX:
             is_connected = self._deliver_locally(message.session, message.data, message.is_binary)

@@ -34,7 +34,8 @@ class Encodings:
 
     def connection_options(self, wire: WireFormat, uses_ping_frames: bool = False) -> ConnectionOptions:
         """Return the options for a new client. `uses_ping_frames` selects WebSocket Ping frames for the keepalive."""
-        if (options := self._options.get((wire, uses_ping_frames))) is None:
+        options = self._options.get((wire, uses_ping_frames))
+        if options is None:
             encoding = None if wire is WEBSOCKET_JSON else self._register(wire, lambda message, _: wire.write(message))
             options = ConnectionOptions(
                 **self._timeouts,  # type: ignore[arg-type]
@@ -69,9 +70,12 @@ class Encodings:
         return Encoding(self._fanout, convert, framing, uses_previous=uses_previous, catch_up=catch_up)
 
     def _convert_cached(self, convert: Converter, message: bytes) -> bytes:
-        if (kept := self._recent.get((convert, message))) is not None:
-            return kept[0]
+        cached = self._recent.get((convert, message))
+        if cached is not None:
+            converted, _ = cached
+            return converted
         converted = convert(message, b"")
-        if (size := len(message) + len(converted) + CACHE_ENTRY_OVERHEAD) <= CACHE_BYTES:
+        size = len(message) + len(converted) + CACHE_ENTRY_OVERHEAD
+        if size <= CACHE_BYTES:
             self._recent[convert, message] = converted, size
         return converted

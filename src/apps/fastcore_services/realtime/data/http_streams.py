@@ -55,7 +55,8 @@ class HttpStreams:
 
     def cors_headers(self, environ: dict[str, Any]) -> Headers:
         """Return the response headers that let scripts from an allowed origin read the response."""
-        if (origin := environ.get("HTTP_ORIGIN")) is None:
+        origin = environ.get("HTTP_ORIGIN")
+        if origin is None:
             # Browsers omit Origin from a GET that another site causes with an image, but they do send cookies.
             if environ.get("HTTP_SEC_FETCH_SITE") in ("cross-site", "same-site"):
                 raise UpgradeRejectedError("403 Forbidden", "a request from another site must have an Origin header")

@@ -165,21 +165,27 @@ class Lifecycle:
             if not events:
                 return True
             is_sent = self._node.webhooks.notify("lifecycle", {"events": events})
-            self._schedule.update(
-                after if is_sent else [self._postpone(now, *each) for each in before if each[2] == 0], release=True
-            )
+            if not is_sent:
+                # The entries with the delay 0 are those whose events were in the batch.
+                after = [self._postpone(now, name, state) for name, state, delay in before if delay == 0]
+            self._schedule.update(after, release=True)
         except EngineError as failure:
             self._log(failure)
             return False
         # The batch shrinks after a failure, which may be due to its size or to one of its events.
-        self._batch_size = min(self._batch_size + 1, EVENTS_MAX) if is_sent else max(self._batch_size // 2, 1)
+        if is_sent:
+            self._batch_size = min(self._batch_size + 1, EVENTS_MAX)
+        else:
+            self._batch_size = max(self._batch_size // 2, 1)
         return is_sent
 
-    def _postpone(self, now: int, name: bytes, state: int, _: int | None) -> ScheduleChange:
+    def _postpone(self, now: int, name: bytes, state: int) -> ScheduleChange:
         """Return the change that schedules the retry of an event."""
         if not name.startswith(DISCONNECT):
             return name, state, GRACE_MS
-        if (age := now - msgspec.json.decode(name[1:], type=_Closed).time_ms) < AGE_MAX_MS:
+        closed = msgspec.json.decode(name[1:], type=_Closed)
+        age = now - closed.time_ms
+        if age < AGE_MAX_MS:
             return name, state, min(max(age, GRACE_MS), RETRY_MAX_MS)
         self._drop(1, "the webhook has rejected them for a day")
         return name, state, None

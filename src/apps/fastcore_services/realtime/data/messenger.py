@@ -127,10 +127,11 @@ class Messenger:
                 return False
         # Each worker replies with its uptime. One that is younger than the request had no clients when that was sent.
         age = roll_call.sent_at - request.sent_at
-        return all(
-            worker in request.replies or (uptime is not None and uptime < age)
-            for worker, uptime in roll_call.replies.items()
-        )
+        for worker, uptime in roll_call.replies.items():
+            is_younger = uptime is not None and uptime < age
+            if worker not in request.replies and not is_younger:
+                return False
+        return True
 
     @contextmanager
     def _send_query(self, kind: str, details: Mapping[str, Any], recipients: Recipients) -> Iterator[_Request]:
@@ -160,7 +161,8 @@ class Messenger:
         if "answer" in decoded:
             # During an upgrade, the workers of version 0.1.0 reply without their names.
             worker = decoded.get("worker") or secrets.token_hex(8)
-            if (request := self._requests.get(decoded["to"])) is not None:
+            request = self._requests.get(decoded["to"])
+            if request is not None:
                 request.add_reply(worker, decoded["answer"])
             return
         # There is no handler if the command belongs to a feature that is disabled here, such as `collab`. Reply with

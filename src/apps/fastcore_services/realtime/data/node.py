@@ -181,9 +181,11 @@ class Node:
 
     def count_subscribers(self) -> Counter[str]:
         """Return the number of this worker's clients that are subscribed to each channel."""
-        return Counter(
-            subscription.channel for session in self.sessions.values() for subscription in session.subscriptions
-        )
+        counts: Counter[str] = Counter()
+        for session in self.sessions.values():
+            for subscription in session.subscriptions:
+                counts[subscription.channel] += 1
+        return counts
 
     def drain(self, seconds: float, others: "Callable[[], Iterable[Connection]]" = tuple) -> None:
         """Disconnect all clients gradually, so that other workers are not flooded with reconnects.

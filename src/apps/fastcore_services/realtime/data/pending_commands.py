@@ -59,9 +59,9 @@ class PendingCommands:
     @property
     def blocks_reading(self) -> bool:
         """Whether the socket must not be read. Reading a Close frame would discard the publications that wait."""
-        return len(self._commands) >= WINDOW or any(
-            pending.kind == "publish" and not pending.is_started for pending in self._commands
-        )
+        if len(self._commands) >= WINDOW:
+            return True
+        return any(pending.kind == "publish" and not pending.is_started for pending in self._commands)
 
     def add(self, kind: str, command: Command) -> PendingCommand:
         if reservation := self._session.reservation:

@@ -48,11 +48,14 @@ class Refresher:
     def check(self, session: "Session", subscription: Subscription | None, overdue: float) -> bool:
         """Queue a target that expired `overdue` seconds ago. Return False instead if its grace period is over."""
         # The client ID is random, so it spreads the deadlines without any state per session.
-        if overdue >= GRACE_SECONDS * (1 - int(session.id[:4], 16) / 0x20000):
+        shortening = int(session.id[:4], 16) / 0x20000  # From 0 to 0.5.
+        if overdue >= GRACE_SECONDS * (1 - shortening):
             return False
-        if (target := (session, subscription)) not in self._unfinished:
+        target = (session, subscription)
+        if target not in self._unfinished:
             self._unfinished.add(target)
-            (self._queue if overdue < RETRY_SECONDS else self._retries).append(target)
+            queue = self._queue if overdue < RETRY_SECONDS else self._retries
+            queue.append(target)
         if (self._queue or self._retries) and not self._greenlets.full():
             self._greenlets.spawn(self._serve_queue)
         return True

@@ -71,7 +71,8 @@ class Batch(deque[Command | memoryview]):
 
 def _request_of(command: Command) -> tuple[str | None, object]:
     for kind in HANDLERS:
-        if (request := getattr(command, kind)) is not None:
+        request = getattr(command, kind)
+        if request is not None:
             return kind, request
     return None, None
 
@@ -303,13 +304,15 @@ class Session:
 
     def _pop_command(self, commands: Batch) -> Command:
         """Remove and return the first of `commands`, and parse it if necessary. Raises DisconnectError."""
-        while isinstance(first := commands.popleft(), memoryview):
+        while True:
+            first = commands.popleft()
+            if not isinstance(first, memoryview):
+                return first
             try:
                 commands.extendleft(reversed(self.wire.read(first)))
             except ValueError as error:
                 self.log_refusal("connection", codes.BAD_COMMAND.code, f"invalid command: {error}")
                 raise DisconnectError(codes.BAD_COMMAND) from None
-        return first
 
     def _continue_later(self, commands: Batch, unread: int, time_slice: TimeSlice) -> None:
         """Wait until a throttled client may continue, then queue its remaining `commands` for execution.

@@ -188,7 +188,8 @@ def _features(
 
 def _allows(session: "Session", feature: Action, channel: str, options: ChannelOptions) -> bool:
     """Return whether the client may use a feature. As in Centrifugo, a denial does not fail the subscription."""
-    if reason := session.node.rules.denial(feature, channel, options, session.user, True):
+    reason = session.node.rules.denial(feature, channel, options, session.user, True)
+    if reason:
         session.log_refusal(feature, codes.PERMISSION_DENIED.code, reason, channel)
     return not reason
 
@@ -338,7 +339,8 @@ def unsubscribe_all(session: "Session") -> None:
 
 def unsubscribe(session: "Session", request: ChannelRequest) -> bytes:
     """Execute an `unsubscribe` command. It succeeds even if the client is not subscribed."""
-    if (subscription := session.subscription(request.channel)) is not None:
+    subscription = session.subscription(request.channel)
+    if subscription is not None:
         session.subscriptions = without_subscription(session.subscriptions, subscription)
         _release(session, subscription)
         session.update_next_expiry()

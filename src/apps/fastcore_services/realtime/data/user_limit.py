@@ -96,8 +96,12 @@ class UserLimit:
         return False
 
     def _count_connected(self, details: Mapping[str, Any]) -> "int | gevent.Greenlet[..., int | None]":
-        sessions = [session for client in details["clients"] if (session := self._node.sessions.get(client))]
-        return gevent.spawn(self._count_responsive, sessions, details["new_client"]) if sessions else 0
+        """Return a greenlet that counts how many of the given `clients` answer a ping, or 0 if none is here."""
+        known = self._node.sessions
+        sessions = [known[client] for client in details["clients"] if client in known]
+        if not sessions:
+            return 0
+        return gevent.spawn(self._count_responsive, sessions, details["new_client"])
 
     def _count_responsive(self, sessions: "list[Session]", new_client: str) -> int | None:
         """Ping `sessions`, disconnect those that do not reply in time, and return the number of those that do.
@@ -129,7 +133,9 @@ class UserLimit:
             session.disconnect(
                 codes.NO_PONG, "the client did not reply to the ping that checks limits.user_connections"
             )
-        return None if unanswered & busy else sum(not session.is_closed for session in responsive)
+        if unanswered & busy:
+            return None
+        return sum(not session.is_closed for session in responsive)
 
 
 def _channel(user: str) -> str:

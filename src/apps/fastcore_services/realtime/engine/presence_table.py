@@ -70,11 +70,11 @@ class PresenceTable:
 
     def get(self, channel: str) -> dict[str, bytes]:
         """Return the encoded ClientInfo of each client in the channel, by client ID, across all workers."""
-        return {
-            client: info
-            for _, table in self._written_tables()
-            for (_, client), info in table.range((channel, ""), (channel, "\U0010ffff"))
-        }
+        clients = {}
+        for _, table in self._written_tables():
+            for (_, client), info in table.range((channel, ""), (channel, "\U0010ffff")):
+                clients[client] = info
+        return clients
 
     def occupied(self, channels: Iterable[str]) -> set[str]:
         """Return those of `channels` that have a client in any worker."""

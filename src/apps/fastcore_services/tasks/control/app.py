@@ -80,11 +80,14 @@ class BrokerStatus:
         server = self._service.server
         if server is None:
             return ["the service has not started"]
-        return [
-            *(["stopping"] if self._service.draining else []),
-            *([describe_failure(server, server.executor.failed)] if server.executor.failed else []),
-            *([DATABASE_BLOCKED] if server.store.is_blocked() else []),
-        ]
+        reasons = []
+        if self._service.draining:
+            reasons.append("stopping")
+        if server.executor.failed:
+            reasons.append(describe_failure(server, server.executor.failed))
+        if server.store.is_blocked():
+            reasons.append(DATABASE_BLOCKED)
+        return reasons
 
     def status(self) -> dict[str, Any]:
         return {

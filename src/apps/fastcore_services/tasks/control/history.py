@@ -60,10 +60,16 @@ class Sample(Struct):
 
 
 def _row(before: QueueSample | None, sample: QueueSample, now: int, seconds: float) -> list[float]:
-    old = QueueStats(name="") if before is None else before.stats
+    """Return a queue's values in the order of `Columns`. Rates and quantiles cover the `seconds` since `before`."""
     new = sample.stats
-    waits = sample.waits if before is None else sample.waits.since(before.waits)
-    runs = sample.runs if before is None else sample.runs.since(before.runs)
+    if before is None:
+        old = QueueStats(name="")
+        waits = sample.waits
+        runs = sample.runs
+    else:
+        old = before.stats
+        waits = sample.waits.since(before.waits)
+        runs = sample.runs.since(before.runs)
     columns = Columns(
         ready=new.ready,
         held_back=new.held_back,
@@ -81,11 +87,16 @@ def _row(before: QueueSample | None, sample: QueueSample, now: int, seconds: flo
 
 
 def _aggregate(rows: list[list[float]]) -> list[float]:
-    columns = list(zip(*rows, strict=True)) or [()] * len(Columns.__struct_fields__)
-    maxima = [
-        max((value for value in column if value == value), default=math.nan) for column in columns[SUMMED_COLUMNS:]
-    ]
-    return [sum(column) for column in columns[:SUMMED_COLUMNS]] + maxima
+    """Combine the rows of several queues: add up the first SUMMED_COLUMNS, and take the maximum of the others."""
+    combined: list[float] = []
+    for position in range(len(Columns.__struct_fields__)):
+        values = [row[position] for row in rows]
+        if position < SUMMED_COLUMNS:
+            combined.append(sum(values))
+        else:
+            known = [value for value in values if not math.isnan(value)]
+            combined.append(max(known, default=math.nan))
+    return combined
 
 
 TaskTotals = dict[str, tuple[int, int, int, float]]

@@ -79,14 +79,18 @@ class Idempotency:
         )
 
     def _handle(self, handler: Handler, req: falcon.Request, resp: falcon.Response, **names: str) -> None:
+        """Run `handler` and store its response under the request's idempotency key, or replay the stored response."""
         header = req.get_header(HEADER)
         if header is None:
             handler(req, resp, **names)
             return
-        if (match := _KEY.fullmatch(header)) is None:
+        match = _KEY.fullmatch(header)
+        if match is None:
             raise falcon.HTTPBadRequest(description=f"{HEADER} must be 1 to 255 printable ASCII characters")
-        key = match[1] or match[2]
-        record = self._lock(key, hashlib.sha256(to_json(req.relative_uri) + read_body(req)).digest())
+        quoted_key, bare_key = match.groups()
+        key = quoted_key or bare_key
+        fingerprint = hashlib.sha256(to_json(req.relative_uri) + read_body(req)).digest()
+        record = self._lock(key, fingerprint)
         if record.status:
             resp.set_header("Idempotent-Replayed", "true")
             if record.status >= 400:
@@ -105,7 +109,8 @@ class Idempotency:
                 # After a server error, unlock the key without storing the response, so that a retry is executed again.
                 self._swap(key, record, finish())
             else:
-                self._swap(key, record, finish(status=error.status_code, response=(error.description or "").encode()))
+                description = (error.description or "").encode()
+                self._swap(key, record, finish(status=error.status_code, response=description))
             raise
         self._swap(key, record, finish(status=resp.status_code, response=to_json(resp.media)))
 

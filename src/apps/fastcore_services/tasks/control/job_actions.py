@@ -125,7 +125,8 @@ class JobActionViews:
 
         def update(store: JobStore, now: int) -> bool:
             _require_enqueued(store, now, jid)
-            if not (is_changed := change(store, now)) and or_cancel:
+            is_changed = change(store, now)
+            if not is_changed and or_cancel:
                 store.cancel([jid], now)
             return is_changed
 
@@ -133,15 +134,20 @@ class JobActionViews:
 
     def cancel(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
         def update(store: JobStore, now: int) -> str:
-            if (outcome := store.cancel([jid], now)[jid]) == "unknown":
+            outcome = store.cancel([jid], now)[jid]
+            if outcome == "unknown":
                 _require_enqueued(store, now, jid)
             return outcome
 
-        done = self._access.change(update)
-        if done == "unknown":
+        outcome = self._access.change(update)
+        if outcome == "unknown":
             raise falcon.HTTPConflict(description="a dead job cannot be cancelled; use DELETE to remove it")
-        resp.status = falcon.HTTP_202 if done == "told" else falcon.HTTP_200
-        resp.media = NewState(jid, "leased" if done == "told" else "cancelled")
+        if outcome == "told":  # The job keeps running until its worker stops it.
+            resp.status = falcon.HTTP_202
+            resp.media = NewState(jid, "leased")
+        else:
+            resp.status = falcon.HTTP_200
+            resp.media = NewState(jid, "cancelled")
 
     def bulk(self, req: falcon.Request, resp: falcon.Response, action: str) -> None:
         request = decode_body(req, BulkRequest)
@@ -183,6 +189,7 @@ class JobActionViews:
 
 def _require_enqueued(store: JobStore, now: int, jid: str) -> None:
     """Raise HTTP 404 for an unknown job, or 409 for one that is not in a queue yet, such as a later workflow step."""
-    if (track := store.track(jid, now)).is_deferred:
+    track = store.track(jid, now)
+    if track.is_deferred:
         raise falcon.HTTPConflict(description=f"the job cannot be changed yet: {describe_deferral(track)}")
     require_found(store.job(jid), "job")

@@ -100,9 +100,11 @@ def _inspect(store: JobStore, now: int, jid: str) -> JobDetails:
     job = store.job(jid)
     track = store.track(jid, now)
     # With PostgreSQL, the job can be enqueued or finish between these reads.
-    if not track.is_final or (job is not None and job.died and track.state == "dead"):
+    is_dead_letter = job is not None and job.died and track.state == "dead"
+    if not track.is_final or is_dead_letter:
         return job_details(job or store.job(jid), track, store.explain(jid, now))
-    if (finished := store.finished(track, now)) is not None:
+    finished = store.finished(track, now)
+    if finished is not None:
         return _finished_details(finished, track)
     if track.state == "unknown":
         raise falcon.HTTPNotFound(description=NOT_KEPT)
@@ -173,7 +175,14 @@ def _top_level_tokens(text: str) -> Iterator[re.Match[str]]:
 
 
 def _describe_failure(job: FinishedJob, with_backtrace: bool) -> dict[str, Any] | UnsetType:
-    if (failure := job.failure) is None:
+    failure = job.failure
+    if failure is None:
         return UNSET
-    fields = {"failed_at": format_time(failure.at), "errtype": failure.errtype, "message": failure.message}
-    return {**fields, "backtrace": failure.backtrace} if with_backtrace and failure.backtrace else fields
+    fields: dict[str, Any] = {
+        "failed_at": format_time(failure.at),
+        "errtype": failure.errtype,
+        "message": failure.message,
+    }
+    if with_backtrace and failure.backtrace:
+        fields["backtrace"] = failure.backtrace
+    return fields

@@ -172,24 +172,29 @@ def preview_arguments(args: str, kwargs: str) -> str:
     return (f"{args} {kwargs}" if kwargs else args)[:ARGS_PREVIEW_CHARS]
 
 
+def _preview_text(raw: Raw) -> str:
+    """Decode only as much JSON as a preview can show. A character has at most four bytes in UTF-8."""
+    return bytes(raw)[: ARGS_PREVIEW_CHARS * 4].decode(errors="ignore")
+
+
 def job_summary(job: Job, wid: str | None) -> JobSummary:
     """Build a job's list entry. `wid` is the worker that runs it, if any."""
     args = decode_fields(job)["args"]
     kwargs = msgspec.json.decode(b"{%b}" % job.custom, type=dict[str, Raw]).get("kwargs", Raw())
     return JobSummary(
-        job.jid,
-        job.jobtype,
-        job.queue,
-        job.priority,
-        preview_arguments(*(bytes(raw)[: ARGS_PREVIEW_CHARS * 4].decode(errors="ignore") for raw in (args, kwargs))),
-        format_time(job.created),
-        format_time(job.run_at),
-        job.failures,
-        job.crashes,
-        format_time(job.died) if job.died else UNSET,
-        wid or UNSET,
-        UNSET if job.failure is None else job.failure_info(),
-        job.workflow or UNSET,
+        jid=job.jid,
+        jobtype=job.jobtype,
+        queue=job.queue,
+        priority=job.priority,
+        arguments=preview_arguments(_preview_text(args), _preview_text(kwargs)),
+        created_at=format_time(job.created),
+        run_at=format_time(job.run_at),
+        failures=job.failures,
+        crashes=job.crashes,
+        died_at=format_time(job.died) if job.died else UNSET,
+        wid=wid or UNSET,
+        failure=UNSET if job.failure is None else job.failure_info(),
+        workflow=job.workflow or UNSET,
     )
 
 

@@ -98,15 +98,17 @@ class JobViews:
     ) -> None:
         if query["order"] and state != "dead":
             raise falcon.HTTPBadRequest(description="order=newest requires state=dead")
-        job_filter = build_filter(query["queue"], query["jobtype"], query["text"], None, bool(query["order"]))
+        job_filter = build_filter(query["queue"], query["jobtype"], query["text"], newest_first=bool(query["order"]))
 
         def read(store: JobStore, now: int, cursor: str | None, count: int) -> tuple[list[Job], str | None]:
             page = store.jobs(state, job_filter, now, cursor, count)
             return page.jobs, page.after
 
         found = self._access.read_pages(req, resp, read, limit, after)
-        workers = self._access.read(lambda store, now: store.list_workers(now, True)) if state == "leased" else []
-        holders = {jid: worker.wid for worker in workers for jid in worker.jobs}
+        holders: dict[str, str] = {}
+        if state == "leased":
+            for worker in self._access.read(lambda store, now: store.list_workers(now, True)):
+                holders |= dict.fromkeys(worker.jobs, worker.wid)
         resp.media = [job_summary(job, holders.get(job.jid)) for job in found]
 
     def show(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
@@ -115,8 +117,10 @@ class JobViews:
         def read(store: JobStore, now: int) -> JobDetails:
             job, track, explanation = _inspect(store, now, jid)
             details = job_details(job, track, explanation)
-            if job is None and (finished := store.finished(track, now, in_history=False)) is not None:
-                add_summary(details, finished)
+            if job is None:
+                finished = store.finished(track, now, in_history=False)
+                if finished is not None:
+                    add_summary(details, finished)
             return details
 
         resp.media = self._access.read(read)
@@ -141,9 +145,11 @@ class JobViews:
         jobs: dict[int, Job] = {}
         for index, job_json in enumerate(texts):
             try:
-                self._access.check_size(bytes(job_json))
-                check_job_request(bytes(job_json))
-                jobs[index] = read_job(with_trace_context(identify_job(req, bytes(job_json), index), trace), now)
+                job_text = bytes(job_json)
+                self._access.check_size(job_text)
+                check_job_request(job_text)
+                identified = identify_job(req, job_text, index)
+                jobs[index] = read_job(with_trace_context(identified, trace), now)
             except InvalidJobError as error:
                 if is_single:
                     raise falcon.HTTPBadRequest(description=str(error)) from None
@@ -151,11 +157,13 @@ class JobViews:
         rejections = self._access.change(lambda store, now: store.push(list(jobs.values()), now))
         duplicates = []
         for index, refused in zip(list(jobs), rejections, strict=True):
-            if refused is not None and refused.code == DUPLICATE:
+            if refused is None:
+                continue
+            if refused.code == DUPLICATE:
                 duplicates.append(index)
-            elif refused is not None:
-                if is_single:
-                    raise to_http_error(refused)
+            elif is_single:
+                raise to_http_error(refused)
+            else:
                 errors[str(index)] = str(refused)
                 del jobs[index]
         jids = [jobs[index].jid if index in jobs else None for index in range(len(texts))]

@@ -112,7 +112,8 @@ class QueueViews:
 
     def limit(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:
         request = decode_body(req, QueueLimit)
-        if (limit := request.to_limit(queue)) is None:
+        limit = request.to_limit(queue)
+        if limit is None:
             raise falcon.HTTPBadRequest(description="a limit must set concurrency, rate, or both")
         self._access.change(lambda store, now: store.limit_queue(queue, limit))
         details(req).update(msgspec.to_builtins(request))

@@ -75,21 +75,24 @@ class ScheduleViews:
 
     def put(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         request = decode_body(req, Schedule)
-        members = {
-            member: value
-            for member, value in msgspec.structs.asdict(request).items()
-            if member not in ("declared_by", "last_at", "next_at") and value is not UNSET
-        }
+        members = {}
+        for member, value in msgspec.structs.asdict(request).items():
+            is_read_only = member in ("declared_by", "last_at", "next_at")
+            if not is_read_only and value is not UNSET:
+                members[member] = value
 
         def update(store: JobStore, now: int) -> None:
             schedule = msgspec.convert(members | {"name": name}, StoredSchedule)
             schedule.check(now)
-            if (stored := _stored_job_if_unchanged(store, schedule)) is not None:
+            stored = _stored_job_if_unchanged(store, schedule)
+            if stored is not None:
                 schedule.job = stored
             else:
                 self._access.check_size(bytes(schedule.job))
                 check_job_request(bytes(schedule.job))
-            if any(old.declared_by and _definition(old) == _definition(schedule) for old in store.schedules()):
+            # Of a schedule that an application declares in its code, only the pause can be changed.
+            declared = [old for old in store.schedules() if old.declared_by]
+            if any(_definition(old) == _definition(schedule) for old in declared):
                 store.pause_schedule(name, schedule.paused, now)
             else:
                 store.set_schedule(schedule, now)

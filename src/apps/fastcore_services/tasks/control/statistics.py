@@ -77,16 +77,19 @@ class StatisticsViews:
         resp.media = series.to_columns(Columns.__struct_fields__, digits=3, label=queue)
 
     def tasks(self, req: falcon.Request, resp: falcon.Response) -> None:
-        resp.media = [
-            TaskSummary(
+        tasks = StoreAccess(self._service).read(lambda store, _: store.counters.tasks)
+        summaries = []
+        for name, task in sorted(tasks.items()):
+            last_failed = max(task.last["failed"], task.last["lost"])
+            summary = TaskSummary(
                 name,
                 **task.attempts,
                 run_seconds=task.seconds / task.timed if task.timed else None,
                 last_done_at=_format_ms(task.last["done"]),
-                last_failed_at=_format_ms(max(task.last["failed"], task.last["lost"])),
+                last_failed_at=_format_ms(last_failed),
             )
-            for name, task in sorted(StoreAccess(self._service).read(lambda store, _: store.counters.tasks).items())
-        ]
+            summaries.append(summary)
+        resp.media = summaries
 
     def task_statistics(self, req: falcon.Request, resp: falcon.Response, name: str, span: str) -> None:
         history = self._service.history
@@ -98,17 +101,17 @@ class StatisticsViews:
         series = requested_span(span, self._service.history)
         stride = max(1, (series.times.maxlen or 0) // DEPTH_POINTS)
         # Select points by timestamp instead of by list position, so that each chart refresh keeps the same points.
-        indexes = [
-            index for index, at in enumerate(series.times, -len(series.times)) if at // series.step % stride == 0
-        ]
+        # The indexes are negative. They count from the end, because a newer queue has fewer rows than there are times.
+        indexes = []
+        for index, at in enumerate(series.times, -len(series.times)):
+            if (at // series.step) % stride == 0:
+                indexes.append(index)
         ready_column = Columns.__struct_fields__.index("ready")
-        resp.media = Depths(
-            [format_time(series.times[index]) for index in indexes],
-            {
-                name: [rows[index][ready_column] for index in indexes if -index <= len(rows)]
-                for name, rows in series.labelled.items()
-            },
-        )
+        depths = {}
+        for name, rows in series.labelled.items():
+            depths[name] = [rows[index][ready_column] for index in indexes if -index <= len(rows)]
+        times = [format_time(series.times[index]) for index in indexes]
+        resp.media = Depths(times, depths)
 
 
 def _format_ms(at: int) -> str | None:

@@ -26,7 +26,8 @@ def add_checkpoint(stored: StoredJob | None, token: int, checkpoint: Checkpoint)
     others = [each for each in job.checkpoints if each.name != checkpoint.name]
     is_new = len(others) == len(job.checkpoints)
     job.checkpoints = (*others, checkpoint)
-    if (size := sum(len(each.name) + len(each.result) for each in job.checkpoints)) > BYTES_MAX:
+    size = sum(len(each.name) + len(each.result) for each in job.checkpoints)
+    if size > BYTES_MAX:
         raise RejectedError(
             "TOOLARGE",
             f"the results of a job's steps must have at most {BYTES_MAX} bytes together, not {size}; store large data "

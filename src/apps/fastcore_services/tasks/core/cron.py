@@ -224,7 +224,8 @@ def _check_repeatable(job: Job) -> None:
 def put_schedule(table: ScheduleTable, schedule: Schedule, now: int) -> None:
     """Add or replace a schedule. If that resumes it or changes its timing, runs missed before `now` are skipped."""
     last = now
-    if (old := table.get(schedule.name)) is not None:
+    old = table.get(schedule.name)
+    if old is not None:
         last = old.last if schedule.continues(old) else max(now, old.last)
     table[schedule.name] = msgspec.structs.replace(schedule, last=last)
 

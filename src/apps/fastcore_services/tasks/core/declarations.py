@@ -122,7 +122,8 @@ def _challenge(
     """Challenge the versions of `schedule` that this worker replaces. `confirmed` is the version that it declares."""
     versions = []
     for version in schedule.declarations:
-        if not (_succeeds(manifest, version) if confirmed is None else not confirmed.matches(version)):
+        is_replaced = _succeeds(manifest, version) if confirmed is None else not confirmed.matches(version)
+        if not is_replaced:
             versions.append(version)
             continue
         first, latest = version.challenged or (now, now)
@@ -131,7 +132,9 @@ def _challenge(
             latest = now
         if now - first < GRACE_MS:
             # Many workers may repeat a challenge. Record it at most once per second.
-            versions.append(replace(version, challenged=(first, now if now - latest >= 1000 else latest)))
+            if now - latest >= 1000:
+                latest = now
+            versions.append(replace(version, challenged=(first, latest)))
     if versions:
         _follow(table, schedule, versions, now)
     elif schedule.paused:
@@ -151,10 +154,12 @@ def _succeeds(manifest: Manifest, version: Declaration) -> bool:
 
     Other workers of the application may load only some of its tasks, so their manifests prove nothing.
     """
-    return manifest.app == version.app and (
-        _target(version.job).queue in manifest.queues
-        or (manifest.entry in version.entries and not set(manifest.queues).isdisjoint(version.queues))
-    )
+    if manifest.app != version.app:
+        return False
+    if _target(version.job).queue in manifest.queues:
+        return True
+    shares_a_queue = not set(manifest.queues).isdisjoint(version.queues)
+    return manifest.entry in version.entries and shares_a_queue
 
 
 def _may_join(stored: Schedule, version: Declaration) -> bool:

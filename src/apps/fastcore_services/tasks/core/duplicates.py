@@ -47,12 +47,14 @@ IdHolder = Job | Receipt | Workflow
 def make_receipt(options: Custom, succeeded: bool, now: int) -> Receipt | None:
     """Return the deduplication record to keep for a job that ends now, or None if its options require none."""
     blocks_for = (options.dedupe_for or 0) if succeeded else 0
-    keep_for = max(blocks_for, options.enqueue_token_ttl if options.enqueue_token else 0)
+    token_ttl = options.enqueue_token_ttl if options.enqueue_token else 0
+    keep_for = max(blocks_for, token_ttl)
     if not keep_for:
         return None
-    # The second field is the time until which the job id cannot be reused. Use 0, not `now`, to allow reuse at once: a
-    # broker whose clock is behind would see `now` as a future time and reject the id.
-    return Receipt(options.enqueue_token or "", now + blocks_for * 1000 if blocks_for else 0, now + keep_for * 1000)
+    # Use 0, not `now`, to allow reuse of the id at once: a broker whose clock is behind would see `now` as a future
+    # time and reject the id.
+    blocks_until = now + blocks_for * 1000 if blocks_for else 0
+    return Receipt(options.enqueue_token or "", blocks_until, until=now + keep_for * 1000)
 
 
 def too_many_receipts(maximum: int) -> RejectedError:
@@ -75,7 +77,11 @@ def resolve_id_conflict(job: Job, existing: IdHolder | None, is_running: bool = 
         )
     options = job.options
     stored = existing.options if isinstance(existing, Job) else None
-    token = existing.token if isinstance(existing, Receipt) else stored and stored.enqueue_token
+    token = None
+    if isinstance(existing, Receipt):
+        token = existing.token
+    elif stored is not None:
+        token = stored.enqueue_token
     if token and token == options.enqueue_token:
         return None
     if isinstance(existing, Job) and existing.died:

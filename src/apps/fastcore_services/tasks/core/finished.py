@@ -88,6 +88,12 @@ class Ending(Struct, gc=False):
 
     def describe(self, text_bytes: int = TEXT_BYTES_MAX) -> FinishedJob:
         job = self.job
+        attempts = job.failures + job.crashes
+        run_ms = self.run_ms
+        if run_ms is not None:
+            attempts += 1  # The attempt that ended the job.
+        elif job.failure:
+            run_ms = job.failure.run_ms
         return FinishedJob(
             job.jid,
             job.jobtype,
@@ -96,8 +102,8 @@ class Ending(Struct, gc=False):
             job.created,
             self.started,
             self.at,
-            job.failures + job.crashes + (self.run_ms is not None),
-            job.failure.run_ms if self.run_ms is None and job.failure else self.run_ms,
+            attempts,
+            run_ms,
             self.wid,
             job.failure,
             job.workflow,

@@ -51,7 +51,13 @@ class Group(Struct, array_like=True):
         An ID maps to True if that job requires every job in the batch to succeed, and to False if it runs regardless.
         """
         callbacks = ((self.complete, self.complete_state, False), (self.success, self.success_state, True))
-        return {jid: needs for text, state, needs in callbacks if text and not state and (jid := callback_id(text))}
+        pending = {}
+        for text, state, needs_success in callbacks:
+            if not text or state:
+                continue
+            if jid := callback_id(text):
+                pending[jid] = needs_success
+        return pending
 
     def status(self) -> dict[str, Any]:
         """Return the batch's progress, in the format of Faktory's BATCH STATUS command."""

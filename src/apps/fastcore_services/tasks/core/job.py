@@ -66,7 +66,11 @@ class Failure(Struct, array_like=True):
 
     def ran_longer_than(self, other: "Failure | None") -> bool:
         """Return whether this attempt outlasted `other` by more than a quarter and a second."""
-        return other is not None and (self.run_ms or 0) > (other.run_ms or 0) * 1.25 + 1000
+        if other is None:
+            return False
+        own_ms = self.run_ms or 0
+        other_ms = other.run_ms or 0
+        return own_ms > other_ms * 1.25 + 1000
 
 
 class Checkpoint(Struct, array_like=True, frozen=True):

@@ -195,7 +195,8 @@ class Lifecycle(ABC, Generic[S]):
         if stored.state == CANCELLED:  # A task that returns after it was cancelled may have skipped part of its work.
             self.release(stored)
         else:
-            self._drop(stored, "success", run_ms, bytes(report.result or b"") if job.linked else b"")
+            result = bytes(report.result or b"") if job.linked else b""
+            self._drop(stored, "success", run_ms, result)
         return None
 
     def release(self, stored: S, seconds: float = 0, interrupted: bool = False) -> None:
@@ -267,12 +268,17 @@ class Lifecycle(ABC, Generic[S]):
         # Delays cannot keep a long job apart from the culprit. But unlike the culprit, it gets further than before.
         got_further = is_repeated_loss and job.crashes > 1 and failure.ran_longer_than(previous)
         # A shared crash is not counted, unless the worker was told to isolate the job and has not done so.
-        job.crashes += (was_isolated or not report.shared) and not got_further
+        if (was_isolated or not report.shared) and not got_further:
+            job.crashes += 1
         job.redelivered = True
         failure.isolate = report.isolate or report.shared or was_isolated or job.crashes > 1
-        if (attempts_left := self._crashes_max - job.crashes) < 1:
+        attempts_left = self._crashes_max - job.crashes
+        if attempts_left < 1:
             return None
-        seconds = self._rng() * LAST_LOSS_DELAY_SECONDS * 3.0 ** (1 - attempts_left) if is_repeated_loss else 0
+        if not is_repeated_loss:
+            return self.now
+        # The longest possible delay triples with each loss, up to LAST_LOSS_DELAY_SECONDS before the last attempt.
+        seconds = self._rng() * LAST_LOSS_DELAY_SECONDS * 3.0 ** (1 - attempts_left)
         return self.now + round(seconds * 1000)
 
     def _count_failure(self, job: Job, report: Failed, has_progressed: bool) -> int | None:
@@ -352,7 +358,8 @@ class Lifecycle(ABC, Generic[S]):
 
     def enqueue_step(self, job: Job) -> None:
         # No client could receive an error, so a job that cannot be enqueued is stored as dead.
-        if (existing := self._holder_of_id(job)) is not None:
+        existing = self._holder_of_id(job)
+        if existing is not None:
             if duplicates.is_repeated_step(job, existing):
                 return
             duplicates.dead_letter_under_new_id(job, "the id is in use", self.now)
@@ -398,7 +405,8 @@ class Lifecycle(ABC, Generic[S]):
         self._unlink(stored, options, result, succeeded)
         if job.workflow:
             self.step_events.append(StepEvent.of_deleted(ending, result, self._details.for_step(ending)))
-        if (receipt := duplicates.make_receipt(options, succeeded, self.now)) is not None:
+        receipt = duplicates.make_receipt(options, succeeded, self.now)
+        if receipt is not None:
             self._save_receipt(job.jid, receipt)
         if seconds := options.track_seconds:
             failure = b"" if job.failure is None or succeeded else to_json(job.failure_info())

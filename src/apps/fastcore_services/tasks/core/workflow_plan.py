@@ -61,7 +61,8 @@ class Plan(Struct):
 
 def read_plan(envelope: Job) -> Plan:
     """Parse the workflow that the job `envelope` describes. Raises InvalidJobError if it is invalid."""
-    if (size := len(envelope.members) + len(envelope.custom)) > WORKFLOW_BYTES_MAX:
+    size = len(envelope.members) + len(envelope.custom)
+    if size > WORKFLOW_BYTES_MAX:
         raise InvalidJobError(f"a workflow must have at most {WORKFLOW_BYTES_MAX} bytes, not {size}")
     try:
         steps = _read_steps(b"{%b}" % envelope.members).args
@@ -75,11 +76,9 @@ def read_plan(envelope: Job) -> Plan:
         raise InvalidJobError(f"custom.result must be the number of a step, from 0 to {len(steps) - 1}, not {result}")
     options = _read_options(envelope)
     dedupe = options.dedupe_for or 0
-    keep = max(options.track_seconds or KEEP_SECONDS, dedupe, options.enqueue_token_ttl if options.enqueue_token else 0)
-    # A join stores a copy of its members' results. If joins could share members, each could double the stored bytes.
-    for member, count in Counter(member for step in steps for member in step.join or ()).most_common(1):
-        if count > 1:
-            raise InvalidJobError(f"a step must be joined at most once, but step {member} is joined {count} times")
+    token_ttl = options.enqueue_token_ttl if options.enqueue_token else 0
+    keep = max(options.track_seconds or KEEP_SECONDS, dedupe, token_ttl)
+    _check_joins(steps)
     jobs = sum(step.job is not None for step in steps)
     workflow = Workflow(
         envelope.jid, wire.name, envelope.enqueued, envelope.run_at, len(steps), result, jobs, keep * 1000
@@ -96,7 +95,8 @@ def read_plan(envelope: Job) -> Plan:
     if count > 1:
         raise InvalidJobError(f"a workflow and its jobs must have distinct ids, but {count} have the id {jid!r}")
     plan.steps[result].is_required = True
-    if any(plan.definitions[number].watches is not None for number in _mark_required(plan)):
+    required = _mark_required(plan)
+    if any(plan.definitions[number].watches is not None for number in required):
         raise InvalidJobError("a workflow's result step must not be, or come after, a step with on_end or on_failure")
     return plan
 
@@ -110,6 +110,19 @@ def step_job(definition: Definition, jid: str, workflow_id: str, argument: bytes
     custom["workflow_id"] = Raw(to_json(workflow_id))
     members |= {"jid": Raw(to_json(jid)), "custom": Raw(to_json(custom))}
     return encode_step(members, custom, argument)
+
+
+def _check_joins(steps: list[_WireStep]) -> None:
+    """Raise InvalidJobError if a step is joined more than once.
+
+    A join stores a copy of its members' results. If joins could share members, each could double the stored bytes.
+    """
+    joins: Counter[int] = Counter()
+    for step in steps:
+        joins.update(step.join or ())
+    for member, count in joins.most_common(1):
+        if count > 1:
+            raise InvalidJobError(f"a step must be joined at most once, but step {member} is joined {count} times")
 
 
 def _read_options(envelope: Job) -> Custom:

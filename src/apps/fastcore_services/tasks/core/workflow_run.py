@@ -202,16 +202,20 @@ class WorkflowRun:
         return len(result)
 
     def _enqueue(self, number: int, argument: bytes | None) -> int:
+        """Enqueue a step's job, and return the number of bytes written. `argument` replaces the preceding result."""
         workflow = self.workflow
         step = self._steps[number]
         definition = self._definitions[number]
-        if step.was_enqueued and (retried := self._jobs.retry_step(step.jid, workflow.id)) is not None:
-            self._set_state(number, "active")
-            return len(retried.members) + len(retried.custom)
+        if step.was_enqueued:
+            retried = self._jobs.retry_step(step.jid, workflow.id)
+            if retried is not None:
+                self._set_state(number, "active")
+                return len(retried.members) + len(retried.custom)
         if argument is None and definition.takes_result:
             [source] = self._load(definition.after)
             [source_definition] = self._load_definitions(definition.after)
-            if (total := source.output_bytes * len(source_definition.successors)) > FAN_OUT_BYTES_MAX:
+            total = source.output_bytes * len(source_definition.successors)
+            if total > FAN_OUT_BYTES_MAX:
                 message = f"the copies of a result for a group must have at most {FAN_OUT_BYTES_MAX} bytes, not {total}"
                 return self._fail(number, "ResultTooLarge", message + "; store large results elsewhere")
             [argument] = self._load_outputs(definition.after)
@@ -323,7 +327,11 @@ class WorkflowRun:
     def _to_read(self, numbers: Sequence[int], cached: Container[int]) -> list[int]:
         """Return the numbers to read. Reading ahead saves a query for each step when a long chain is blocked."""
         missing = sorted({number for number in numbers if number not in cached})
-        if missing and all(number in cached for number in range(missing[0] - READ_AHEAD_AFTER, missing[0])):
+        if not missing:
+            return missing
+        preceding = range(missing[0] - READ_AHEAD_AFTER, missing[0])
+        is_sequential = all(number in cached for number in preceding)
+        if is_sequential:
             ahead = range(missing[-1] + 1, self.workflow.size)[:READ_AHEAD_STEPS]
             missing += [number for number in ahead if number not in cached]
         return missing
@@ -342,6 +350,13 @@ class WorkflowRun:
         """Return the outputs of steps that are loaded already, with JSON null for a step that has none."""
         present = {number for number in numbers if self._steps[number].output_bytes}
         stored = self._stored_outputs
-        if missing := list(present.difference(self.outputs).difference(stored)):
+        missing = list(present.difference(self.outputs).difference(stored))
+        if missing:
             stored.update(zip(missing, self._reader.outputs(self.workflow.id, missing), strict=True))
-        return [(self.outputs.get(number) or stored[number]) if number in present else b"null" for number in numbers]
+        outputs = []
+        for number in numbers:
+            if number in present:
+                outputs.append(self.outputs.get(number) or stored[number])
+            else:
+                outputs.append(b"null")
+        return outputs

@@ -34,8 +34,12 @@ class ClientConnection(Protocol):
         self.requests: deque[bytes] = deque()
         self.pending = 0
         """Number of received requests whose replies have not been sent."""
-        self.salt = secrets.token_hex(8) if server.passwords else ""
-        self.rounds = HASH_ROUNDS[0] + secrets.randbelow(HASH_ROUNDS[1] - HASH_ROUNDS[0]) if server.passwords else 0
+        self.salt = ""
+        self.rounds = 0
+        if server.passwords:
+            fewest, most = HASH_ROUNDS
+            self.salt = secrets.token_hex(8)
+            self.rounds = fewest + secrets.randbelow(most - fewest)
         self.password_hashes: list[str] = []
         """The password hashes that HELLO accepts. They are computed when the first request arrives."""
         self.password: str | None = None
@@ -78,7 +82,8 @@ class ClientConnection(Protocol):
         greeting: dict[str, Any] = {"v": 2, "fastcore": 1, "line_bytes": self._server.line_bytes}
         greeting["result_bytes"] = self._server.result_bytes
         if self.salt:
-            self.address = peer[0] if isinstance(peer := connection.peername, tuple) else ""
+            peer = connection.peername
+            self.address = peer[0] if isinstance(peer, tuple) else ""
             greeting |= {"s": self.salt, "i": self.rounds}
         connection.set_deadline(self._server.hello_seconds)
         connection.write(protocol.simple("HI " + to_json(greeting).decode()))

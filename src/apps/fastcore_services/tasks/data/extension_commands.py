@@ -118,7 +118,8 @@ def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
     require_worker(client)
     worker = fetching_worker(client, queues)
     rotation = None
-    if (weights := request.weights) is not None:
+    weights = request.weights
+    if weights is not None:
         if unknown := weights.keys() - queues:
             raise BadRequestError(f"`weights` must name only queues that are in `queues`, not {min(unknown)[:50]!r}")
         if len(queues) > 1:
@@ -165,7 +166,10 @@ def _store_report(store: JobStore, worker: Worker, outcomes: Report, now: int) -
         if len(parts) == 1 and not outcomes.failed and not outcomes.released:
             parts = [Report(failed=[result_too_large(outcomes.done[0], str(error))])]
     parts.append(Report(failed=outcomes.failed, released=outcomes.released))
-    return {jid: reason for part in parts for jid, reason in _store_report(store, worker, part, now).items()}
+    refused: dict[str, RejectedError] = {}
+    for part in parts:
+        refused |= _store_report(store, worker, part, now)
+    return refused
 
 
 def bye(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
@@ -202,7 +206,8 @@ def checkpoint(context: "Dispatcher", client: "ClientConnection", rest: bytes, n
     """Handle CHECKPOINT: store the result of a running job's step."""
     step = read_step(rest)
     # A result that workers cannot parse would make the job unreadable.
-    if (failed := reject_result(Done(step.jid, step.token, step.result))) is not None:
+    failed = reject_result(Done(step.jid, step.token, step.result))
+    if failed is not None:
         raise BadRequestError(failed.message)
     if not context.store.checkpoint(step.jid, step.token, Checkpoint(step.name, now, bytes(step.result))):
         raise RejectedError(
@@ -255,8 +260,10 @@ def _encode_statuses(store: JobStore, jids: list[str], now: int) -> list[bytes]:
     statuses = []
     size = 0
     for status in store.track_many(jids, now):
-        statuses.append(text := to_json(status))
-        if (size := size + len(text)) > REPLY_BYTES:
+        text = to_json(status)
+        statuses.append(text)
+        size += len(text)
+        if size > REPLY_BYTES:
             break
     return statuses
 
@@ -309,15 +316,18 @@ def new_group(definition: Batch, now: int) -> Group:
         )
     group = Group(f"b-{new_jid()}", now, definition.description or "")
     for name in ("complete", "success"):
-        if (callback := bytes(getattr(definition, name))) not in (b"", b"null"):
-            try:
-                if read_job(callbacks.encode_callback(callback, b"null"), now).is_workflow:
-                    raise InvalidJobError("a batch's callback must not be a workflow")
-                callbacks.callback_id(callback)  # Unlike `read_job`, this rejects an invalid `jid` that is repeated.
-            except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
-                raise BadRequestError(f"{name}: {error}") from None
-            setattr(group, name, callback)
-            group.collects_results = group.collects_results or callbacks.takes_result(callback)
+        callback = bytes(getattr(definition, name))
+        if callback in (b"", b"null"):
+            continue
+        try:
+            job = read_job(callbacks.encode_callback(callback, b"null"), now)
+            if job.is_workflow:
+                raise InvalidJobError("a batch's callback must not be a workflow")
+            callbacks.callback_id(callback)  # Unlike `read_job`, this rejects an invalid `jid` that is repeated.
+        except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
+            raise BadRequestError(f"{name}: {error}") from None
+        setattr(group, name, callback)
+        group.collects_results = group.collects_results or callbacks.takes_result(callback)
     return group
 
 

@@ -265,11 +265,24 @@ def mutate(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: 
     return OK
 
 
+def _latencies(context: "Dispatcher", names: list[str], now: int) -> dict[str, float]:
+    """Return the seconds for which the oldest ready job of each queue has waited. The name `*` selects all queues."""
+    oldest = {queue.name: queue.oldest for queue in context.store.queues(now)}
+    if "*" in names:
+        names = list(oldest)
+    latencies = {}
+    for name in names:
+        since = oldest.get(name) or now
+        latencies[name] = (now - since) / 1000
+    return latencies
+
+
 def queue(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
     """Handle QUEUE: pause, resume, remove or limit queues, or report their latency."""
-    action, *names = rest.decode("utf-8", "replace").split()[: QUEUES_MAX + 1] or [""]
-    if not names:
+    words = rest.decode("utf-8", "replace").split()[: QUEUES_MAX + 1]
+    if len(words) < 2:
         raise BadRequestError("QUEUE requires a subcommand followed by queue names or *")
+    action, *names = words
     match action.upper():
         case "PAUSE":
             context.store.pause(names, True)
@@ -278,9 +291,7 @@ def queue(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: i
         case "REMOVE":
             context.store.remove_queues(names)
         case "LATENCY":
-            oldest = {queue.name: queue.oldest for queue in context.store.queues(now)}
-            names = list(oldest) if "*" in names else names
-            return protocol.bulk(to_json({name: (now - (oldest.get(name) or now)) / 1000 for name in names}))
+            return protocol.bulk(to_json(_latencies(context, names, now)))
         case "LIMIT":
             _, brace, members = rest.partition(b"{")
             context.store.limit_queue(names[0], read_limit(brace + members).to_limit(names[0]))

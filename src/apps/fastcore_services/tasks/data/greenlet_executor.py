@@ -135,12 +135,15 @@ class GreenletExecutor:
                 self._finished.set()
 
     def _serve(self, client: ClientConnection) -> None:
+        """Execute a client's requests in order, until none is left or one has to wait."""
         time_slice = TimeSlice()
         while client.requests and not client.ended and not self._stopping:
             began = time.monotonic()
-            if len(client.requests) > 1 and (pushes := _take_pushes(client)):
-                arguments = batching.push, self._store, pushes, self._clock()
-                replies = self._call_store(self._dispatcher.execute_batch, *arguments)
+            pushes = _take_pushes(client) if len(client.requests) > 1 else None
+            if pushes:
+                replies = self._call_store(
+                    self._dispatcher.execute_batch, batching.push, self._store, pushes, self._clock()
+                )
                 client.send_replies(replies or [UNAVAILABLE] * len(pushes))
                 time_slice.charge(began)
                 time_slice.yield_if_used_up()
@@ -173,7 +176,8 @@ class GreenletExecutor:
 
         A disconnect after sending does not requeue jobs here, because the worker may already be running them.
         """
-        if client.ended and (leases := leases_in(reply)):
+        leases = leases_in(reply) if client.ended else None
+        if leases:
             released = [Released(jid, token) for jid, token in leases.items()]
             self._call_store(self._store.report, client.worker, Report(released=released), self._clock())
         client.send_replies([reply])

@@ -130,7 +130,8 @@ class InlineExecutor:
     def _set_timer(self) -> None:
         """Make sure that an iteration starts when the next work is due. A timer that fires too early is harmless."""
         seconds = self._seconds_to_next()
-        if (at := time.monotonic() + seconds) < self._timer_at - 0.001:
+        at = time.monotonic() + seconds
+        if at < self._timer_at - 0.001:
             self._cancel_timer()
             self._timer = gevent.get_hub().loop.timer(seconds)
             self._timer_at = at
@@ -147,10 +148,14 @@ class InlineExecutor:
         self._has_work.set()
 
     def _seconds_to_next(self) -> float:
+        """Return the time until a waiting request or the store needs the next iteration, at most IDLE_SECONDS."""
         now = self._clock()
-        due = self._store.next_due(self._waiters.queues(), now) if self._waiters and not self.failed else None
+        due = None
+        if self._waiters and not self.failed:
+            due = self._store.next_due(self._waiters.queues(), now)
         at = self._waiters.next_wakeup(due, self._checked_at)
-        if not self.failed and (tick := self._next_tick()) is not None:
+        tick = None if self.failed else self._next_tick()
+        if tick is not None:
             at = min(at, tick / 1000)
         return min(max(0.0, at - now / 1000), IDLE_SECONDS)
 
@@ -158,11 +163,13 @@ class InlineExecutor:
         """Give the workers time to report back if the broker could not hear them, as when its machine was paused."""
         previous = self._awake_at
         self._awake_at = time.monotonic()
-        if (seconds := self._awake_at - previous) > STALL_SECONDS:
+        seconds = self._awake_at - previous
+        if seconds > STALL_SECONDS:
             log.warning("the broker was stalled for %.0f s, so its workers get a new heartbeat timeout", seconds)
             self._store.excuse_workers(now)
 
     def _run_iteration(self, now: int) -> None:
+        """Handle the disconnects, then the store's timers, and then requests for up to ITERATION_MS."""
         self._checked_at = now
         until = now + ITERATION_MS
         self._check_for_stall(now)
@@ -172,7 +179,8 @@ class InlineExecutor:
             if client.worker is not None and not self.failed:
                 self._disconnect_worker(client, client.worker, now)
         self._disconnected.clear()
-        if not self.failed and (due := self._next_tick()) is not None and due <= now:
+        due = None if self.failed else self._next_tick()
+        if due is not None and due <= now:
             self._tick(now)
         while True:
             ready = self._ready

@@ -43,7 +43,9 @@ class LineSplitter:
         """
         if self._ended:
             return []
-        if data.endswith(b"\r\n") and not self._pieces and data.find(b"\n") == len(data) - 1 <= self.bytes_max:
+        last = len(data) - 1
+        is_one_line = data.endswith(b"\r\n") and data.find(b"\n") == last
+        if is_one_line and not self._pieces and last <= self.bytes_max:
             return [data[:-2]]  # Fast path: exactly one complete request.
         first, *others = data.split(b"\n")
         self._size += len(first)
@@ -52,7 +54,9 @@ class LineSplitter:
         if not others:
             self._pieces.append(first)
             return []
-        lines = [b"".join([*self._pieces, first]) if self._pieces else first, *others]
+        if self._pieces:
+            first = b"".join([*self._pieces, first])
+        lines = [first, *others]
         for index, line in enumerate(lines):
             if len(line) > self.bytes_max and self._is_too_long(len(line), [line]):
                 return self._end(lines[:index])

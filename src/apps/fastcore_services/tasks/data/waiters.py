@@ -85,8 +85,13 @@ class WaiterRegistry:
 
     def for_job(self, jid: str) -> list[Waiter]:
         """Record that this job has ended, and return the requests that wait for it."""
-        watching = [self._by_client.get(client) for client in self._watches.notify(jid)]
-        return [*self._by_jid.get(jid, ()), *(waiter for waiter in watching if waiter and waiter.deferred.is_watch)]
+        watchers = self._watches.notify(jid)
+        waiters = list(self._by_jid.get(jid, ()))
+        for client in watchers:
+            waiter = self._by_client.get(client)
+            if waiter and waiter.deferred.is_watch:
+                waiters.append(waiter)
+        return waiters
 
     def expire(self, now: int) -> list[Waiter]:
         """Mark the blocked requests whose deadline has passed as timed out, and return them without removing them."""

@@ -78,13 +78,15 @@ class Watches:
         return watch
 
     def remove(self, client: "ClientConnection", jids: Iterable[str]) -> None:
-        if (watch := self._by_client.get(client)) is not None:
+        watch = self._by_client.get(client)
+        if watch is not None:
             for jid in jids:
                 if jid in watch.jobs:
                     self._unlink(watch, jid)
 
     def disconnect(self, client: "ClientConnection") -> None:
-        if (watch := self._by_client.get(client)) is not None:
+        watch = self._by_client.get(client)
+        if watch is not None:
             self.remove(client, list(watch.jobs))
             del self._by_client[client]
 
@@ -105,15 +107,19 @@ class Watches:
         for jid in jids:  # A lookup can yield. Clear the marks first, so that an end during it sets them again.
             del watch.changed[jid]
         try:
-            for count, (jid, status) in enumerate(zip(jids, store.track_many(jids, now), strict=True), 1):
+            statuses = zip(jids, store.track_many(jids, now), strict=True)
+            for count, (jid, status) in enumerate(statuses, 1):
                 if jid not in watch.jobs:  # The connection has closed.
                     return None
                 if status.is_final:
                     ended[jid] = Raw(to_json(status))
-                    if (size := size + len(ended[jid])) > REPLY_BYTES:
+                    size += len(ended[jid])
+                    if size > REPLY_BYTES:
                         watch.changed |= dict.fromkeys(jids[count:])
                         break
-                elif (parent := status.waits_for or jid) != watch.jobs[jid]:
+                    continue
+                parent = status.waits_for or jid
+                if parent != watch.jobs[jid]:
                     self._unlink(watch, jid)
                     self._link(watch, jid, parent)
                     watch.changed[jid] = None  # The parent may have ended before it was linked.

@@ -17,8 +17,13 @@ from fastcore_services.tasks.rpc.server import Server, ServerSettings
 
 async def serve(settings: ServerSettings) -> None:
     stopping = asyncio.Event()
+
+    def stop_at_end_of_input() -> None:
+        if not os.read(0, 1):
+            stopping.set()
+
     server = Server(settings, lambda address: print(address, flush=True))
-    asyncio.get_running_loop().add_reader(0, lambda: None if os.read(0, 1) else stopping.set())
+    asyncio.get_running_loop().add_reader(0, stop_at_end_of_input)
     await server.start()
     await stopping.wait()
     await server.stop()

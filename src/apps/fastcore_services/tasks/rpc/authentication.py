@@ -57,10 +57,13 @@ class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
         )
 
     def _report_failure(self, context: "grpc.aio.ServicerContext") -> None:
-        if any(name == "authorization" for name, _ in context.invocation_metadata() or ()):
-            scheme, _, peer = unquote(context.peer()).partition(":")  # For example, ipv6:[::1]:50000.
-            address = peer.rpartition(":")[0].strip("[]") if scheme.startswith("ip") else ""
-            self._report(address)
+        """Report the client's IP address if it has sent credentials. A call without any is not a guess."""
+        metadata = context.invocation_metadata() or ()
+        if not any(name == "authorization" for name, _ in metadata):
+            return
+        scheme, _, peer = unquote(context.peer()).partition(":")  # For example, ipv6:[::1]:50000.
+        host, _, _ = peer.rpartition(":")
+        self._report(host.strip("[]") if scheme.startswith("ip") else "")
 
 
 def _has_bearer_token(metadata: Any, secrets: Sequence[str]) -> bool:

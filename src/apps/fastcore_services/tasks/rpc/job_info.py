@@ -56,16 +56,17 @@ class Leased(Struct):
 
     def to_proto(self) -> Any:
         minimum, maximum = RESERVE_RANGE
+        reserve_seconds = min(max(self.reserve_for, minimum), maximum) if self.reserve_for else RESERVE_SECONDS
+        # Attempts are numbered from 1, and Faktory's `retry_count` is 0 after the first failure.
+        attempt = 1 if self.failure is None else self.failure.retry_count + 2
         return pb.LeasedJob(
             id=self.jid,
             job_type=self.jobtype,
             queue=self.queue,
             args=bytes(self.args),
             token=_read_custom(self.custom).fencing_token,
-            attempt=1 if self.failure is None else self.failure.retry_count + 2,
-            reserve_for=to_duration(
-                min(max(self.reserve_for, minimum), maximum) if self.reserve_for else RESERVE_SECONDS
-            ),
+            attempt=attempt,
+            reserve_for=to_duration(reserve_seconds),
             created_at=to_timestamp(self.created_at),
             enqueued_at=to_timestamp(self.enqueued_at),
             failure=None if self.failure is None else self.failure.to_proto(),

@@ -88,9 +88,11 @@ class QueueService(WorkflowCalls):
         refusals: dict[str, CallError] = {}
         existing: set[str] = set()
         for index, (job, jid) in enumerate(zip(request.jobs, ids, strict=True)):
+            if jid in first:
+                continue
+            first[jid] = index
             try:
-                if first.setdefault(jid, index) == index:
-                    texts.append(self._broker.endpoint.check_size(_push_text(job, jid)))
+                texts.append(self._broker.endpoint.check_size(_push_text(job, jid)))
             except CallError as error:
                 refusals[jid] = error
         for chunk in split_by_size(texts, self._broker.endpoint.payload_max, len):
@@ -100,11 +102,12 @@ class QueueService(WorkflowCalls):
                     existing.add(jid)
                 else:
                     refusals[jid] = CallError.from_rejection(RejectedError.from_reply(reply))
-        duplicates = [
-            index
-            for index, job in enumerate(request.jobs)
-            if job.id and job.id not in refusals and (job.id in existing or first[job.id] != index)
-        ]
+        duplicates = []
+        for index, job in enumerate(request.jobs):
+            if not job.id or job.id in refusals:
+                continue
+            if job.id in existing or first[job.id] != index:
+                duplicates.append(index)
         messages = [error.to_proto(jid) for jid, error in refusals.items()]
         return pb.EnqueueManyResponse(ids=ids, refused=messages, duplicates=duplicates)
 

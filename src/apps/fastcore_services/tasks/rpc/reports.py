@@ -23,7 +23,9 @@ def failed(report: Any) -> dict[str, Any]:
         "final": report.final,
         "crash": report.crash,
     }
-    return fields | ({"retry_in": to_seconds(report.retry_in)} if report.HasField("retry_in") else {})
+    if report.HasField("retry_in"):
+        fields["retry_in"] = to_seconds(report.retry_in)
+    return fields
 
 
 def released(report: Any) -> dict[str, Any]:

@@ -32,7 +32,8 @@ def credentials(tls: Tls) -> "grpc.ServerCredentials":
 
     def reload_if_changed() -> "grpc.ServerCertificateConfiguration | None":
         nonlocal used
-        if (found := list(map(file_version, tls.files()))) == used:
+        found = list(map(file_version, tls.files()))
+        if found == used:
             return None
         try:
             configuration = read()

@@ -139,10 +139,13 @@ class WorkStream:
     # --- jobs ---
 
     async def _fetch(self) -> None:
+        """Lease jobs and send them to the worker, whenever it has free slots and has not been told to stop."""
         while True:
-            while (free_slots := self._capacity - len(self._held)) < 1 or self._directive:
+            free_slots = self._capacity - len(self._held)
+            if free_slots < 1 or self._directive:
                 self._changed.clear()
                 await self._changed.wait()
+                continue
             wanted = to_json({"n": min(free_slots, FETCH_MAX), "wait": FETCH_SECONDS, **self._selection})
             jobs = decode_leased_jobs(await self._fetch_client.request_with_retry("FETCHB", wanted))
             if jobs:
@@ -198,9 +201,13 @@ class WorkStream:
         """Forward the worker's job outcomes to the broker, batching those that arrive while a request is in flight."""
         while True:
             requests = await self._inbox.take()
-            updates = [self._send_progress(progress) for request in requests for progress in request.progress]
+            updates = []
+            for request in requests:
+                updates += [self._send_progress(progress) for progress in request.progress]
             refusals = [refusal for refusal in await asyncio.gather(*updates) if refusal is not None]
-            reports = [report for request in requests for report in self._reports(request, refusals)]
+            reports: list[Report] = []
+            for request in requests:
+                reports += self._reports(request, refusals)
             for chunk in split_by_size(reports, self._endpoint.payload_max, lambda report: len(report.text)):
                 refusals += await self._send(chunk)
             self._changed.set()
@@ -228,13 +235,11 @@ class WorkStream:
             return self._encode_report("failed", jid, fields | failure)
 
     async def _send(self, reports: list[Report]) -> list[Any]:
-        """Send job outcomes to the broker in one request. Return a `Refusal` message for each outcome that it
-        rejects.
-        """
-        lists = (
-            b'"%b":[%b]' % (member.encode(), b",".join(report.text for report in reports if report.member == member))
-            for member in CONVERTERS
-        )
+        """Send job outcomes to the broker in one request. Return a `Refusal` message for each rejected one."""
+        lists = []
+        for member in CONVERTERS:
+            texts = [report.text for report in reports if report.member == member]
+            lists.append(b'"%b":[%b]' % (member.encode(), b",".join(texts)))
         try:
             reply = await self._command_client.request_with_retry("REPORT", b"{%b}" % b",".join(lists))
         except CallError as error:  # The whole report was rejected, for example because the disk is full.

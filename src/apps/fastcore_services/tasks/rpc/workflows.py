@@ -109,7 +109,8 @@ class WorkflowCalls:
     async def cancel_workflow(self, request: Any) -> Any:
         if (await self._describe(request.id)).state != "success":
             await self._broker.request("WORKFLOW CANCEL", request.id.encode())
-        if (workflow := await self._describe(request.id)).state == "success":
+        workflow = await self._describe(request.id)
+        if workflow.state == "success":
             raise CallError(pb.REASON_OVER, f"workflow {request.id} has succeeded and cannot be cancelled")
         return pb.CancelWorkflowResponse(active=workflow.active)
 

@@ -111,15 +111,18 @@ class JobHistory:
         elif not 0 <= int(position) < 1 << 63 or not jid.isprintable():
             raise ValueError(f"invalid cursor {after!r}")
         found: list[FinishedJob] = []
-        records = self._records.page((int(position), jid) if after else None, CHUNK_SIZE + 1)
+        before = (int(position), jid) if after else None
+        records = self._records.page(before, CHUNK_SIZE + 1)  # The extra record shows whether another page follows.
         for scanned, (key, text) in enumerate(records, 1):
             finished = decode_finished(text)
             if finished.finished <= now - RETENTION_MS:
                 break
             if outcome in (None, finished.outcome) and job_filter.matches_finished(finished):
                 found.append(finished)
-            if (len(found) == limit or scanned == CHUNK_SIZE) and scanned < len(records):
-                return HistoryPage(found, f"{key[0]}:{key[1]}")
+            is_page_complete = len(found) == limit or scanned == CHUNK_SIZE
+            if is_page_complete and scanned < len(records):
+                last_position, last_jid = key
+                return HistoryPage(found, f"{last_position}:{last_jid}")
         return HistoryPage(found, None)
 
 

@@ -586,5 +586,6 @@ def all_jobs(store: JobStore, state: State, job_filter: Filter, now: int) -> Ite
     while True:
         page = store.jobs(state, job_filter, now, after, limit=1000)
         yield from page.jobs
-        if (after := page.after) is None:
+        after = page.after
+        if after is None:
             return

@@ -88,7 +88,8 @@ class JobsMixin(HistoryMixin):
         return self._queue_names() if wildcard and "*" in names else names
 
     def explain(self, jid: str, now: int) -> dict[str, Any] | None:
-        if (stored := self._find(jid)) is None:
+        stored = self._find(jid)
+        if stored is None:
             return None
         job = stored.job
         info: dict[str, Any] = {"jid": jid, "queue": job.queue, "jobtype": job.jobtype}

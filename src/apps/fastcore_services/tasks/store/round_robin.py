@@ -68,7 +68,8 @@ class RoundRobin:
                 self._clock = clock  # A queue that lost a shared limit's capacity to another one must be next.
             remaining = {queue: iter(payloads) for queue, payloads in found.items()}
             for queue in turns:
-                if payload := next(remaining[queue], None):
+                payload = next(remaining[queue], None)
+                if payload:
                     jobs.append(payload)
         return jobs
 

@@ -34,20 +34,25 @@ class SchedulesMixin:
                     f"schedule {old.name!r} is declared in the code of the application {old.declared_by!r}; change it "
                     "there, or pause it and create a schedule with another name",
                 )
-            put_schedule(table, replace(schedule, paused=old.paused) if old and keep_pause else schedule, now)
+            if old and keep_pause:
+                put_schedule(table, replace(schedule, paused=old.paused), now)
+            else:
+                put_schedule(table, schedule, now)
 
         self._edit_schedules(edit, [schedule.name])
 
     def pause_schedule(self, name: str, paused: bool, now: int) -> bool:
         def edit(table: ScheduleTable) -> None:
-            if (old := _visible(table, name)) is not None:
+            old = _visible(table, name)
+            if old is not None:
                 put_schedule(table, replace(old, paused=paused), now)
 
         return _visible(self._edit_schedules(edit, [name]), name) is not None
 
     def remove_schedule(self, name: str, now: int) -> bool:
         def edit(table: ScheduleTable) -> None:
-            if (old := _visible(table, name)) is None:
+            old = _visible(table, name)
+            if old is None:
                 return
             if not old.declared_by:
                 del table[name]

@@ -62,7 +62,8 @@ def _log_enqueued(jobs: Iterable[_Summary]) -> None:
     """Log one line for each sampled trace among `jobs`."""
     traces: dict[str, list[_Summary]] = {}
     for job in jobs:
-        if job.custom is not None and (parent := sampled_parent(job.custom.traceparent)):
+        parent = None if job.custom is None else sampled_parent(job.custom.traceparent)
+        if parent:
             traces.setdefault(parent.trace_id, []).append(job)
     for trace_id, (job, *others) in traces.items():
         more = f" and {len(others)} more" if others else ""

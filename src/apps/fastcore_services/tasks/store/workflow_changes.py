@@ -42,8 +42,10 @@ class WorkflowChanges:
         self.deleted: dict[str, Workflow] = {}
 
     def _open(self, id: str) -> WorkflowRun | None:
-        if id not in self.runs and id not in self.deleted and (workflow := self._reader.workflow(id)) is not None:
-            self.runs[id] = WorkflowRun(workflow, self._reader, self._txn, self._now)
+        if id not in self.runs and id not in self.deleted:
+            workflow = self._reader.workflow(id)
+            if workflow is not None:
+                self.runs[id] = WorkflowRun(workflow, self._reader, self._txn, self._now)
         return self.runs.get(id)
 
     # --- new workflows ---
@@ -68,8 +70,10 @@ class WorkflowChanges:
         if error is None or error.code == DUPLICATE:
             return
         log.warning("workflow %s could not be enqueued: %s", plan.workflow.id, error)
-        if self._id_conflict(existing := self._existing(plan)) is None:
-            self._create(plan, existing, ("IdInUse" if error.code == ID_IN_USE else "NotUnique", str(error)))
+        existing = self._existing(plan)
+        if self._id_conflict(existing) is None:
+            errtype = "IdInUse" if error.code == ID_IN_USE else "NotUnique"
+            self._create(plan, existing, (errtype, str(error)))
 
     def _existing(self, plan: Plan) -> Workflow | None:
         run = self.runs.get(plan.workflow.id)
@@ -101,7 +105,8 @@ class WorkflowChanges:
         keys: dict[bytes, str] = {}
         for number, job in plan.jobs.items():
             if job.unique and not plan.steps[number].waits:
-                if holder := keys.get(job.unique) or self._txn.unique_holder(job):
+                holder = keys.get(job.unique) or self._txn.unique_holder(job)
+                if holder:
                     message = f"job {job.jid} ({job.jobtype}) is not unique: the unique key is held by job {holder}"
                     return RejectedError("NOTUNIQUE", message)
                 keys[job.unique] = job.jid
@@ -122,7 +127,8 @@ class WorkflowChanges:
         workflow = self._reader.workflow(id)
         if workflow is None or workflow.has_result:
             return False
-        if not workflow.is_cancelled and (run := self._open(id)) is not None:
+        run = None if workflow.is_cancelled else self._open(id)
+        if run is not None:
             run.cancel()
         elif workflow.backlog:  # An earlier request was interrupted. Opening the workflow continues with its backlog.
             self._open(id)
@@ -130,7 +136,8 @@ class WorkflowChanges:
 
     def cancel_step(self, id: str, number: int) -> bool:
         """Cancel a step that is not enqueued yet. Return whether it was pending."""
-        return (run := self._open(id)) is not None and run.cancel_step(number)
+        run = self._open(id)
+        return run is not None and run.cancel_step(number)
 
     def resume(self, id: str) -> int:
         """Run a workflow's failed and cancelled steps again, and return their number. Raises RejectedError."""
@@ -161,7 +168,8 @@ class WorkflowChanges:
         for event in self._txn.step_events:
             by_workflow.setdefault(event.job.workflow, []).append(event)
         for id, events in by_workflow.items():
-            if (run := self._open(id)) is not None:
+            run = self._open(id)
+            if run is not None:
                 run.apply(events)
         budget = BUDGET_BYTES
         for run in self.runs.values():

@@ -100,7 +100,8 @@ class WorkflowMixin:
 
     def workflow(self, id: str, now: int, start: int = 0, limit: int = 1000) -> WorkflowInfo | None:
         def read(reader: WorkflowReader) -> WorkflowInfo | None:
-            if (workflow := reader.workflow(id)) is None:
+            workflow = reader.workflow(id)
+            if workflow is None:
                 return None
             info = _summarize(workflow)
             if numbers := range(start, min(start + limit, workflow.size)):
@@ -153,15 +154,23 @@ def _summarize(workflow: Workflow) -> WorkflowInfo:
 
 
 def _describe_steps(reader: WorkflowReader, id: str, numbers: range, now: int) -> list[StepInfo]:
+    """Describe the steps `numbers` of a workflow. An active step is shown with the state of its job."""
     steps = dict(zip(numbers, reader.steps(id, numbers), strict=True))
     live = reader.job_states([step.jid for step in steps.values() if step.state == "active"], now)
     failed = [number for number, step in steps.items() if step.state in BROKEN and step.output_bytes]
     failures = dict(zip(failed, map(_decode_failure, reader.outputs(id, failed)), strict=True))
     described = []
     for (number, step), definition in zip(steps.items(), reader.definitions(id, numbers), strict=True):
-        state = {"active": live.get(step.jid, "working"), "failed": "dead"}.get(step.state, step.state)
+        state: str = step.state
+        if state == "active":
+            state = live.get(step.jid, "working")
+        elif state == "failed":
+            state = "dead"
         info = StepInfo(number, state, definition.after, format_time(step.updated), step.jid, step.jobtype)
-        setattr(info, "on_failure" if definition.on_failure else "on_end", definition.watches)
+        if definition.on_failure:
+            info.on_failure = definition.watches
+        else:
+            info.on_end = definition.watches
         if failure := failures.get(number):
             info.errtype = failure["errtype"]
             info.message = failure["message"]
@@ -171,7 +180,8 @@ def _describe_steps(reader: WorkflowReader, id: str, numbers: range, now: int) -
 
 def _track(reader: WorkflowReader, jid: str) -> list[Track]:
     found = []
-    if (workflow := reader.workflow(jid)) is not None:
+    workflow = reader.workflow(jid)
+    if workflow is not None:
         found.append(_track_workflow(reader, workflow))
     for id, number, step in reader.find_steps([jid]).values():
         found.append(_track_step(reader, jid, id, number, step))

@@ -5,6 +5,7 @@ import os
 import threading
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
+from typing import Any
 
 from fastcore_client import App, RejectedError
 from fastcore_client._shared.replies import ReplyReader
@@ -86,8 +87,10 @@ class InProcessBroker(LocalBroker):
                 self._store.continue_workflows(self._now())
                 raw = self._dispatcher.execute(self._client, request, self._now())
             self._store.reclaim_memory()
-            for jid in self._client.worker.cancelled if self._client.worker else ():
-                if (context := active_contexts.get(jid)) is not None:
+            cancelled = self._client.worker.cancelled if self._client.worker else ()
+            for jid in cancelled:
+                context = active_contexts.get(jid)
+                if context is not None:
                     context.cancelled = True
         reader = ReplyReader()
         reader.feed(raw.timeout_reply if isinstance(raw, DeferredReply) else raw)
@@ -164,9 +167,22 @@ class InProcessBroker(LocalBroker):
 
     # --- waiting ---
 
+    def _explain_wait(self, jid: str, status: JobStatus) -> dict[str, Any] | None:
+        """Return why the job cannot run, or else why a job that it waits for cannot. The caller holds the mutex."""
+        jids = [status.waits_for or jid]
+        workflow = self._store.workflow(status.workflow or jid, self._now())
+        if workflow:
+            jids += [step.jid for step in workflow.steps]
+        for candidate in jids:
+            if explanation := self._store.explain(candidate, self._now()):
+                return explanation
+        return None
+
     def _wait(self, jid: str, timeout: float) -> JobStatus:
         with self._mutex:
-            waiter = self._busy & {context.id} if (context := running()) is not None else set()
+            # A task that waits for another job does not count as busy meanwhile.
+            context = running()
+            waiter = set() if context is None else self._busy & {context.id}
             self._busy -= waiter
             self._mutex.notify_all()
         try:
@@ -177,9 +193,7 @@ class InProcessBroker(LocalBroker):
         status = self.track(jid)
         if not status.is_final and timeout == math.inf:
             with self._mutex:
-                workflow = self._store.workflow(status.workflow or jid, self._now())
-                jids = [status.waits_for or jid, *(step.jid for step in (workflow.steps if workflow else ()))]
-                reason = next(filter(None, (self._store.explain(each, self._now()) for each in jids)), None)
+                reason = self._explain_wait(jid, status)
             raise RuntimeError(f"job {jid} would never finish: {reason}")
         return status
 

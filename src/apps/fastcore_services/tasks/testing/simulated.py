@@ -96,7 +96,8 @@ class Broker(InProcessBroker):
             raise ValueError(
                 "the clock can only move forward; the target must not be before the current simulated time"
             )
-        if (context := running()) is None:
+        context = running()
+        if context is None:
             self._run_jobs_with(functools.partial(self._run_jobs_until, end))
             return
         # The caller is a running task. Jobs run one at a time, so advance the clock without starting other jobs.

@@ -309,13 +309,17 @@ class Membership:
         At most two rounds pass between probes of the same member.
         """
         known = self._table.known
-        while self._round and not ((node := self._round[-1]) in known and known[node].up):
+        while self._round:
+            node = self._round[-1]
+            if node in known and known[node].up:
+                break
             self._round.pop()
         if not self._round:
             self._round = self._sample_members(len(known))
         if self._round:
             node = self._round.pop()
-            self._probe = _Probe(node, self._ping(node), self._time + self.options.timeout * (1 + self.health))
+            deadline = self._time + self.options.timeout * (1 + self.health)
+            self._probe = _Probe(node, self._ping(node), deadline)
             self._nacks = 0
 
     def _probe_indirectly(self, probe: _Probe) -> None:

@@ -21,7 +21,8 @@ def describe_metadata(old: Cluster | None, new: Cluster) -> Iterator[Event]:
     for node in new.nodes.values():
         yield from _describe_node(old.nodes.get(node.id), node)
     for number, group in new.groups.items():
-        if excluded := set(group.excluded) - set(old.groups[number].excluded):
+        excluded = set(group.excluded) - set(old.groups[number].excluded)
+        if excluded:
             yield WARNING, number, f"excluding node {_ids(excluded)}, which may have applied a skipped log entry"
         yield from ((INFO, number, text) for text in _describe_group(old.groups[number], group))
 

@@ -205,7 +205,8 @@ def _move(cluster: Cluster, move: Move) -> Cluster:
     _check_members(cluster, move.voters, move.learners)
     if new := set(move.voters) - set(group.members):
         raise CommandRejectedError(f"group {move.group}: node {min(new)} must be a learner before it becomes a voter")
-    if removed := set(group.voters) - {*move.voters, *move.learners}:
+    removed = set(group.voters) - {*move.voters, *move.learners}
+    if removed:
         raise CommandRejectedError(
             f"group {move.group}: voter {min(removed)} must be demoted to a learner before it is removed"
         )
@@ -219,7 +220,8 @@ def _skip_entry(cluster: Cluster, skip: SkipEntry) -> Cluster:
     if entry in group.skipped:
         return cluster
     absent = set(group.members).difference(skip.requested_by)
-    if running := [number for number in absent if not cluster.nodes[number].failed]:
+    running = [number for number in absent if not cluster.nodes[number].failed]
+    if running:
         raise CommandRejectedError(
             f"group {skip.group}: cannot skip log entry {skip.index} until every live replica requests it, "
             f"and node {min(running)} has not done so"
@@ -253,9 +255,9 @@ def _with_node(cluster: Cluster, node: Node) -> Cluster:
 
 
 def _without_node(cluster: Cluster, number: int) -> Cluster:
-    nodes = {i: node for i, node in cluster.nodes.items() if i != number}
-    groups = {
-        i: replace(group, excluded=tuple(node for node in group.excluded if node != number))
-        for i, group in cluster.groups.items()
-    }
+    nodes = {node_id: node for node_id, node in cluster.nodes.items() if node_id != number}
+    groups = {}
+    for group_number, group in cluster.groups.items():
+        excluded = tuple(node for node in group.excluded if node != number)
+        groups[group_number] = replace(group, excluded=excluded)
     return replace(cluster, nodes=nodes, groups=groups)

@@ -22,7 +22,7 @@ from msgspec import Struct
 
 from fastcore_services.kv.cluster.metadata.commands import Assign, Command, Fail, Move, Remove
 from fastcore_services.kv.cluster.metadata.state import Cluster, Group
-from fastcore_services.kv.cluster.placement.rebalancing import rebalance
+from fastcore_services.kv.cluster.placement.rebalancing import Hop, rebalance
 from fastcore_services.kv.cluster.placement.targets import compute_goals
 
 
@@ -90,16 +90,19 @@ def plan_actions(
             Time before this node became the metadata leader must not be counted.
         unfit: Nodes that should not lead groups, for example because they are overloaded.
     """
-    if changes := list(_retire_lost_nodes(cluster, silent, options)):
+    changes = list(_retire_lost_nodes(cluster, silent, options))
+    if changes:
         return Actions(changes)
     wanted = compute_goals(cluster)
-    if changed := {number: goal for number, goal in wanted.items() if goal != cluster.groups[number].goal}:
+    changed = {number: goal for number, goal in wanted.items() if goal != cluster.groups[number].goal}
+    if changed:
         return Actions([Assign(cluster.epoch, changed)])
-    live = {i for i, node in cluster.nodes.items() if not node.failed and silent.get(i, 0) < options.down_timeout}
-    return Actions(
-        list(_plan_moves(cluster, reports, live, options.max_moves)),
-        _plan_transfers(cluster, reports, options.max_moves, unfit),
-    )
+    live = set()
+    for node_id, node in cluster.nodes.items():
+        if not node.failed and silent.get(node_id, 0) < options.down_timeout:
+            live.add(node_id)
+    moves = list(_plan_moves(cluster, reports, live, options.max_moves))
+    return Actions(moves, _plan_transfers(cluster, reports, options.max_moves, unfit))
 
 
 def _retire_lost_nodes(cluster: Cluster, silent: Mapping[int, float], options: PlannerOptions) -> Iterator[Command]:
@@ -114,6 +117,8 @@ def _retire_lost_nodes(cluster: Cluster, silent: Mapping[int, float], options: P
 
 
 def _plan_moves(cluster: Cluster, reports: Mapping[int, Report], live: set[int], limit: int) -> Iterator[Move]:
+    """Yield the next step of each move in progress, and start the most urgent others, up to `limit` in all."""
+
     def urgency(number: int) -> tuple[bool, bool, int]:
         """Return a sort key that puts Raft groups with a failed voter first, then those with a draining voter."""
         voters = [cluster.nodes[i] for i in cluster.groups[number].voters]
@@ -128,12 +133,17 @@ def _plan_moves(cluster: Cluster, reports: Mapping[int, Report], live: set[int],
         if report is None:
             continue
         in_progress = bool(group.learners) or report.version < group.version
-        moving += in_progress
-        if report.version == group.version and (move := next_move(number, group, report, live)):
-            if in_progress:
-                yield move
-            else:
-                waiting.append(move)
+        if in_progress:
+            moving += 1
+        if report.version != group.version:
+            continue
+        move = next_move(number, group, report, live)
+        if not move:
+            continue
+        if in_progress:
+            yield move
+        else:
+            waiting.append(move)
     waiting.sort(key=lambda move: urgency(move.group))
     yield from waiting[: max(0, limit - moving)]
 
@@ -147,27 +157,31 @@ def next_move(number: int, group: Group, report: Report, live: Collection[int]) 
     voters = set(group.voters)
     learners = set(group.learners)
     goal = set(group.goal)
-    leaving = sorted(voters - goal, key=lambda i: (i in report.up, i))  # Unreachable voters leave first.
+    leaving = sorted(voters - goal, key=lambda node: (node in report.up, node))  # Unreachable voters leave first.
     newcomers = learners & goal
-    if ready := newcomers & set(report.ready):
-        new = min(ready)
+    caught_up = newcomers & set(report.ready)
+    missing = goal - voters
+    if caught_up:  # Promote one learner, in exchange for a voter that has to leave.
+        promoted = min(caught_up)
         demoted = set(leaving[:1])
-        voters = voters - demoted | {new}
-        learners = learners - {new} | demoted
-    elif newcomers:
+        voters = (voters - demoted) | {promoted}
+        learners = (learners - {promoted}) | demoted
+    elif newcomers:  # They are still catching up.
         return None
-    elif learners:
+    elif learners:  # None of them belongs to the goal.
         learners = set()
-    elif missing := goal - voters:
-        if not (missing := missing & set(live)):
+    elif missing:
+        available = missing & set(live)
+        if not available:
             return None
-        learners = {min(missing)}
+        learners = {min(available)}
     elif leaving:
         voters = goal
         learners = set(leaving)
     else:
         return None
-    if 2 * len(voters & set(report.up)) <= len(voters):
+    has_quorum = 2 * len(voters & set(report.up)) > len(voters)
+    if not has_quorum:
         return None
     return Move(number, group.version, tuple(sorted(voters)), tuple(sorted(learners)))
 
@@ -187,14 +201,32 @@ def _plan_transfers(
         group = cluster.groups[number]
         if report.version == group.version and not group.learners and report.leader in group.voters:
             up = set(group.voters) & set(report.up)
-            eligible[number] = {i for i in up if i not in unfit and not cluster.nodes[i].draining} or up
+            fit = {node for node in up if node not in unfit and not cluster.nodes[node].draining}
+            eligible[number] = fit or up
     shares: dict[int, float] = defaultdict(float)
     for nodes in eligible.values():
         for node in nodes:
             shares[node] += 1 / len(nodes)
     # Keep each Raft group's current leader if it is eligible, and otherwise pick the eligible node with the lowest ID.
     # `rebalance` then evens out the number of groups that each node leads.
-    leaders = {i: {reports[i].leader} if reports[i].leader in nodes else {min(nodes)} for i, nodes in eligible.items()}
-    rebalance(leaders, shares, lambda hop: hop[2] in eligible[hop[0]], lambda hop: hop[0])
-    changed = [(i, nodes.pop()) for i, nodes in sorted(leaders.items())]
-    return [LeadershipTransfer(i, reports[i].leader, to) for i, to in changed if to != reports[i].leader][:limit]
+    leaders = {}
+    for number, nodes in eligible.items():
+        current = reports[number].leader
+        leaders[number] = {current if current in nodes else min(nodes)}
+
+    def is_allowed(hop: Hop) -> bool:
+        number, _, target = hop
+        return target in eligible[number]
+
+    def rank_of(hop: Hop) -> int:
+        number, _, _ = hop
+        return number
+
+    rebalance(leaders, shares, is_allowed, rank_of)
+    transfers = []
+    for number, nodes in sorted(leaders.items()):
+        current = reports[number].leader
+        target = nodes.pop()
+        if target != current:
+            transfers.append(LeadershipTransfer(number, current, target))
+    return transfers[:limit]

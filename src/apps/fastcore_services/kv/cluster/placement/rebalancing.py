@@ -64,8 +64,12 @@ def _find_path(
             for target in targets:
                 if target in reached_by:
                     continue
-                hops = [(item, source, target) for source in frontier for item in held[source]]
-                hops = [hop for hop in hops if target not in assignment[hop[0]] and is_allowed(hop)]
+                hops = []
+                for source in frontier:
+                    for item in held[source]:
+                        hop = (item, source, target)
+                        if target not in assignment[item] and is_allowed(hop):
+                            hops.append(hop)
                 if hops:
                     reached_by[target] = min(hops, key=lambda hop: (rank(hop), hop))
                     next_frontier.append(target)

@@ -101,10 +101,11 @@ def compute_goals(cluster: Cluster) -> dict[int, tuple[int, ...]]:
         return ranks[number][target]
 
     rebalance(assignment, shares, is_allowed, rank_of)
-    return {
-        number: tuple(sorted([*nodes, *_retained_voters(cluster, number, nodes)]))
-        for number, nodes in assignment.items()
-    }
+    goals = {}
+    for number, nodes in assignment.items():
+        retained = _retained_voters(cluster, number, nodes)
+        goals[number] = tuple(sorted([*nodes, *retained]))
+    return goals
 
 
 def zone_limit(zones: Sequence[str], count: int) -> int:
@@ -113,7 +114,11 @@ def zone_limit(zones: Sequence[str], count: int) -> int:
     `zones` lists the zone of each usable node.
     """
     sizes = Counter(zones).values()
-    return next(limit for limit in range(count + 1) if sum(min(limit, size) for size in sizes) >= count)
+    for limit in range(count + 1):
+        capacity = sum(min(limit, size) for size in sizes)
+        if capacity >= count:
+            return limit
+    raise AssertionError("`count` must not exceed the number of nodes")
 
 
 def fair_shares(nodes: Collection[Node], groups: int, count: int, limit: int) -> dict[int, float]:
@@ -161,11 +166,12 @@ def _excess(load: int, share: float) -> int:
 
 def _ranks(nodes: Mapping[int, Node], groups: Iterable[int]) -> dict[int, dict[int, int]]:
     """Return {Raft group: {node ID: rank}} by rendezvous hashing. Rank 0 is the group's most preferred node."""
-    order = Rendezvous({str(i): node.weight for i, node in nodes.items()})
-    return {
-        number: {int(name): rank for rank, name in enumerate(order.lookup_n(str(number), len(nodes)))}
-        for number in groups
-    }
+    order = Rendezvous({str(node_id): node.weight for node_id, node in nodes.items()})
+    ranks = {}
+    for number in groups:
+        preferred = order.lookup_n(str(number), len(nodes))
+        ranks[number] = {int(name): rank for rank, name in enumerate(preferred)}
+    return ranks
 
 
 def _trim(nodes: set[int], count: int, limit: int, zones: Mapping[int, str], excess: Callable[[int], Any]) -> set[int]:

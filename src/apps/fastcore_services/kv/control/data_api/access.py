@@ -35,9 +35,10 @@ def check_enabled(settings: Kv) -> None:
 def bearer_login(settings: Kv, req: falcon.Request) -> Login | None:
     """Return the default user's credentials if the request's bearer token is, or stands in for, `password`."""
     passwords = accepted_values(settings, "password")
-    token = (req.auth or "").partition(" ")[2].encode("latin-1")
+    _, _, token = (req.auth or "").partition(" ")
+    token_bytes = token.encode("latin-1")
     # With `token` access, the guard has already required the control_token.
-    is_valid = settings.data_api.access == "token" or is_accepted(token, passwords)
+    is_valid = settings.data_api.access == "token" or is_accepted(token_bytes, passwords)
     return Login(password=passwords[0]) if passwords and is_valid else None
 
 

@@ -35,7 +35,8 @@ def unescape_pattern(text: str) -> bytes:
 
 def _decode_escape(match: re.Match[bytes]) -> bytes:
     checkpoint()
-    return bytes([int(match[1], 16)]) if match[1] else match[2]
+    hex_digits, character = match.group(1, 2)
+    return bytes([int(hex_digits, 16)]) if hex_digits else character
 
 
 def _decode_pattern_escape(match: re.Match[bytes]) -> bytes:

@@ -72,11 +72,13 @@ class ReplyParser:
         return items
 
     def _read_string(self, size: int) -> bytes:
+        """Read a bulk string of `size` bytes. Only the start of a long one is kept, as a `Truncated`."""
         data = self._stream.read(min(size, self._string_bytes))
         self._bytes_left -= len(data)
-        unread = size + 2 - len(data)
+        unread = size + len(b"\r\n") - len(data)
         while unread:
-            if not (skipped := len(self._stream.read(min(unread, CHUNK_BYTES)))):
+            skipped = len(self._stream.read(min(unread, CHUNK_BYTES)))
+            if not skipped:
                 raise ConnectionResetError("the node closed the connection")
             unread -= skipped
             checkpoint()

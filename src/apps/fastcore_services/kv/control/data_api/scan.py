@@ -101,6 +101,7 @@ class Scan:
     def _steps(self, cursor: str) -> Iterator[str | None]:
         """Add keys to `_found`, and yield the next cursor after each step."""
         sources = self._list_sources()
+        # A cursor holds an index into `sources`, a node ID, and the position within that source in hexadecimal.
         match = re.fullmatch(r"([0-9]{1,9}):([0-9]{1,20}):([0-9a-f]*)", cursor or "0:0:")
         if not match or len(match[3]) % 2 or int(match[1]) >= len(sources):
             raise falcon.HTTPBadRequest(description="the cursor must come from the previous page of the same scan")
@@ -111,7 +112,8 @@ class Scan:
             before = len(self._found)
             sources[index]()
             self._empty_steps = self._empty_steps + 1 if len(self._found) == before else 0
-            index += not self._position
+            if not self._position:  # This source is exhausted.
+                index += 1
             if index == len(sources):
                 yield None
                 return

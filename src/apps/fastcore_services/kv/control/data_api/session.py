@@ -110,7 +110,8 @@ class Session(contextlib.ExitStack):
                 replies = self.pipeline(target, [commands[index] for index in indexes])
                 for index, reply in zip(indexes, replies, strict=True):
                     results[index] = target, reply
-                    if (leader := self._redirect_target(reply)) not in (None, self._normalize(target)):
+                    leader = self._redirect_target(reply)
+                    if leader is not None and leader != self._normalize(target):
                         redirected[leader or LOCAL].append(index)
             pending = redirected
         return [results[index] for index in range(len(commands))]

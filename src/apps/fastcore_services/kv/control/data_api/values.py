@@ -87,10 +87,12 @@ def describe_keys(session: Session, keys: Mapping[bytes, int]) -> list[KeyInfo]:
 
 
 def _describe_on_node(session: Session, keys: list[bytes], node: int) -> dict[bytes, KeyInfo]:
+    """Return the type, expiry and size of each key that exists. The types are read first, in one round trip."""
     found: dict[bytes, KeyInfo] = {}
     queries: list[tuple[KeyInfo, str, Command]] = []
     spaces = session.service.settings.leaderless
-    for key, (_, kind) in zip(keys, session.route([("TYPE", key) for key in keys], node), strict=True):
+    types = session.route([("TYPE", key) for key in keys], node)
+    for key, (_, kind) in zip(keys, types, strict=True):
         if isinstance(kind, ReplyError):
             found[key] = KeyInfo(escape(key), error=str(kind))
         elif kind != b"none":
@@ -150,10 +152,16 @@ def _read_elements(session: Session, key: bytes, info: KeyInfo, cursor: str, cou
     start = int(cursor or 0)
     if info.type in ("list", "zset"):
         return _read_range(session, key, info, start, count)
-    columns = ["Field", "Value"] if info.type == "hash" else ["Member"]
-    following, items = session.execute("HSCAN" if info.type == "hash" else "SSCAN", key, start, "COUNT", count)
+    if info.type == "hash":
+        columns = ["Field", "Value"]
+        command = "HSCAN"
+    else:
+        columns = ["Member"]
+        command = "SSCAN"
+    following, items = session.execute(command, key, start, "COUNT", count)
     rows = [list(map(_cell, row)) for row in sorted(_group(items, len(columns)))]
-    return columns, rows, None if following == b"0" else following.decode()
+    next_cursor = None if following == b"0" else following.decode()
+    return columns, rows, next_cursor
 
 
 def _read_string(session: Session, key: bytes, start: int) -> Rows:
@@ -173,7 +181,8 @@ def _read_range(session: Session, key: bytes, info: KeyInfo, start: int, count: 
         columns = ["Member", "Score"]
         items = session.execute("ZRANGE", key, start, last, "WITHSCORES")
         rows = [list(map(_cell, row)) for row in _group(items, 2)]
-    return columns, rows, str(last + 1) if len(rows) == count and last + 1 != info.length else None
+    has_more = len(rows) == count and last + 1 != info.length
+    return columns, rows, str(last + 1) if has_more else None
 
 
 def _read_stream(session: Session, key: bytes, cursor: str, count: int) -> Rows:
@@ -182,19 +191,23 @@ def _read_stream(session: Session, key: bytes, cursor: str, count: int) -> Rows:
     total_bytes = 0
     for index, (entry_id, items) in enumerate(entries):
         # `count` assumes entries of average size, but those of this page may be much larger.
-        total_bytes += sum(min(len(item), CELL_BYTES) for item in items[: 2 * STREAM_FIELDS_MAX])
+        shown = items[: 2 * STREAM_FIELDS_MAX]  # Names and values alternate.
+        total_bytes += sum(min(len(item), CELL_BYTES) for item in shown)
         if index == count or total_bytes > PAGE_BYTES:
             return STREAM_COLUMNS, rows, entry_id.decode()
-        rows += [[_cell(entry_id), *map(_cell, field)] for field in _group(items[: 2 * STREAM_FIELDS_MAX], 2)]
-        if (more := len(items) // 2 - STREAM_FIELDS_MAX) > 0:
-            rows.append([_cell(entry_id), Cell("…"), Cell(f"({more} more {'field' if more == 1 else 'fields'})")])
+        rows += [[_cell(entry_id), *map(_cell, field)] for field in _group(shown, 2)]
+        more = len(items) // 2 - STREAM_FIELDS_MAX
+        if more > 0:
+            noun = "field" if more == 1 else "fields"
+            rows.append([_cell(entry_id), Cell("…"), Cell(f"({more} more {noun})")])
     return STREAM_COLUMNS, rows, None
 
 
 def _read_leaderless(session: Session, key: bytes, kind: str, start: int) -> Rows:
     """Read a leaderless value. No command returns a part of one, so it is divided into pages here."""
     if kind in ("register", "counter"):
-        return ["Value"], [[_cell(session.execute("GET", key) or b"", KEY_BYTES)]], None
+        value = session.execute("GET", key) or b""
+        return ["Value"], [[_cell(value, KEY_BYTES)]], None
     if kind == "set":
         column = "Member"
         items = sorted(session.execute("SMEMBERS", key))
@@ -202,7 +215,9 @@ def _read_leaderless(session: Session, key: bytes, kind: str, start: int) -> Row
         column = "Sibling"
         items = (session.execute("SIBLINGS", key) or [])[1:]
     end = start + PAGE_ROWS
-    return [column], [[_cell(item)] for item in items[start:end]], str(end) if end < len(items) else None
+    rows = [[_cell(item)] for item in items[start:end]]
+    next_cursor = str(end) if end < len(items) else None
+    return [column], rows, next_cursor
 
 
 def _group(items: list[bytes], size: int) -> list[list[bytes]]:
@@ -210,11 +225,16 @@ def _group(items: list[bytes], size: int) -> list[list[bytes]]:
 
 
 def _cell(data: bytes, limit: int = CELL_BYTES) -> Cell:
+    """Return up to `limit` bytes of `data` for display: as text if they are text, and otherwise escaped."""
     checkpoint()
     size = data.size if isinstance(data, Truncated) else len(data)
     shown = data[:limit]
     # Cutting a multibyte character in half would make text look binary.
-    whole = shown[: codecs.utf_8_decode(shown, "ignore", False)[1]] if size > limit else shown
-    if (text := as_text(whole, allowed="\t\r\n")) is not None:
+    whole = shown
+    if size > limit:
+        _, consumed = codecs.utf_8_decode(shown, "ignore", False)
+        whole = shown[:consumed]
+    text = as_text(whole, allowed="\t\r\n")
+    if text is not None:
         return Cell(text, False, size - len(whole))
     return Cell(escape(shown), True, size - len(shown))

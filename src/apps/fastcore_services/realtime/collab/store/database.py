@@ -59,15 +59,16 @@ def check_directory(directory: Path) -> None:
     SQLite would silently recreate a missing file, which would hide the data loss.
     """
     directories.require(directory, directories.Format.DOCUMENTS)
-    database, log, index = (directory / f"{FILE}{suffix}" for suffix in ("", "-wal", "-shm"))
+    database = directory / FILE
+    log = directory / f"{FILE}-wal"
+    index = directory / f"{FILE}-shm"
     # The -wal, -shm and lock files are created only after the database file is on disk. If any of them exists, a
     # missing or empty database file therefore means that data was lost.
     was_used = any(file.exists() for file in (log, index, directory / room_locks.FILE))
     if was_used and not (database.exists() and database.stat().st_size):
         advice = f"put it back, or delete {FILE}* and {room_locks.FILE} to start without documents"
-        raise OSError(
-            errno.ENOENT, f"the document database {FILE} is {'empty' if database.exists() else 'missing'}; {advice}"
-        )
+        problem = "empty" if database.exists() else "missing"
+        raise OSError(errno.ENOENT, f"the document database {FILE} is {problem}; {advice}")
     # If SQLite's -shm file exists without its -wal file, the write-ahead log was lost. Look for the -wal file twice,
     # because another worker may be creating or deleting both files right now.
     if not log.exists() and index.exists() and not log.exists():
@@ -91,7 +92,8 @@ class Database:
         self._settings = settings
         self._notifies = notifies
         self._db = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None)
-        if (found := self._format()) not in (0, FORMAT):
+        found = self._format()
+        if found not in (0, FORMAT):
             self._db.close()
             raise OSError(
                 f"the document database {path} has format {found}, but this version of fastcore requires format "

@@ -187,7 +187,8 @@ class PostgresStore:
         return _read(self._run, name, known)
 
     def positions(self, names: Sequence[str]) -> list[Position]:
-        return [Position(*row) for row in self._run(POSITIONS, {"names": [name.encode() for name in names]})]
+        rows = self._run(POSITIONS, {"names": [name.encode() for name in names]})
+        return [Position(*row) for row in rows]
 
     def listing(self, prefix: str, after: str, limit: int) -> list[tuple[str, int, int]]:
         rows = self._run(

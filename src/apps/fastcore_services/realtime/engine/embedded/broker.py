@@ -52,6 +52,7 @@ class EmbeddedBroker:
         return [*map(self._publish, paced(publications))]
 
     def _publish(self, publication: Publication) -> list[Outcome]:
+        """Append a publication to each of its channels, and return their outcomes in the same order."""
         channels = publication.channels
         entry = publication.entry
         history_size = publication.history_size
@@ -60,7 +61,8 @@ class EmbeddedBroker:
         ttl = publication.options.history_ttl / 1000
         publisher = entry.publisher
         shared = 0
-        if history_size and (size := len(before) + len(after) - tail) > self._entry_max:
+        size = len(before) + len(after) - tail
+        if history_size and size > self._entry_max:
             error = ValueError(
                 f"a publication of {size} bytes is too long for the channel history, which accepts at most "
                 f"{self._entry_max} bytes per publication; increase the memory.history setting"
@@ -68,7 +70,8 @@ class EmbeddedBroker:
             return [error] * len(channels)
         if history_size and len(channels) > 1:
             # Rooms of each order of magnitude count as a publisher, so that a large one evicts only its own messages.
-            publisher = f"\x00{len(str(len(channels)))}"
+            magnitude = len(str(len(channels)))
+            publisher = f"\x00{magnitude}"
             shared = self._channels.share(before, after, tail, ttl, publisher)
 
         def append(chunk: list[str]) -> list[Outcome]:
@@ -96,7 +99,8 @@ class EmbeddedBroker:
 
         if len(channels) == 1 and not publication.key:
             return append(channels)
-        chunks = in_chunks(channels, min(CHUNK_CHANNELS, self._chunk_bytes // len(before) + 1))
+        chunk_size = min(CHUNK_CHANNELS, self._chunk_bytes // len(before) + 1)
+        chunks = in_chunks(channels, chunk_size)
         if publication.key:
             return self._keys.publish_once(publication.key, chunks, append)
         return [*chain.from_iterable(map(append, chunks))]
@@ -159,9 +163,14 @@ class EmbeddedBroker:
         if not reverse:
             last = min(head.offset, first + limit - 1)
         skipped = 0  # The oldest ones may have expired or been evicted in the meantime.
-        while (found := self._channels.entries(channel, head.epoch, first + skipped, max(0, last))) is None:
+        while True:
+            found = self._channels.entries(channel, head.epoch, first + skipped, max(0, last))
+            if found is not None:
+                break
             skipped = 2 * skipped + 1
-        return found[::-1] if reverse else found, position
+        if reverse:
+            found = found[::-1]
+        return found, position
 
     def remove_history(self, channel: str) -> None:
         self._channels.reset_history(channel)

@@ -87,10 +87,14 @@ class IdempotencyKeys:
         known: dict[str, Outcome] = {}
         records = []
         for members_name, offsets_name in paced(self._get(name) or []):
-            if (members := self._get(members_name)) and (offsets := self._get(offsets_name)):
-                channels, epochs = members
-                known.update(zip(channels, zip(offsets, epochs, strict=True), strict=True))
-                records.append((members_name, offsets_name))
+            members = self._get(members_name)
+            offsets = self._get(offsets_name) if members else None
+            if not members or not offsets:
+                continue
+            channels, epochs = members
+            positions = zip(offsets, epochs, strict=True)
+            known.update(zip(channels, positions, strict=True))
+            records.append((members_name, offsets_name))
         return known, records
 
     def _find_new(self, name: bytes, chunk: list[str], known: dict[str, Outcome]) -> list[str]:

@@ -67,7 +67,8 @@ class EmbeddedPresence:
             raise EngineError("the presence table is full; raise memory.presence") from None
 
     def remove(self, channel: str, client: str, *, account: str = "") -> None:
-        if (info := self._table.info(channel, client)) is not None:
+        info = self._table.info(channel, client)
+        if info is not None:
             self._counts.remove(channel, client, info)
             if self._counts.is_behind:
                 with suppress(SkipListFullError):

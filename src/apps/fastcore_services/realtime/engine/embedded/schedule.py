@@ -18,7 +18,10 @@ from fastcore_services.realtime.engine.presence_table import TABLES_MAX, Presenc
 
 NAME = b"n"
 ORDER = b"o"
-TOUCHED = 4  # A score is 8 times the due time in milliseconds, plus this flag, plus the state.
+# A score is MILLISECOND times the due time, plus the flag TOUCHED, plus the state.
+STATE_MASK = 3
+TOUCHED = 4
+MILLISECOND = 8
 LOCK_SECONDS = 1.0
 LEASE_BYTES = 1 << 16
 
@@ -40,17 +43,25 @@ class EmbeddedSchedule:
 
     def touch(self, delays: Mapping[bytes, int]) -> None:
         size = self._presence.size
-        if self._table.nbytes > min(2 * size * max(1, self._presence.count_workers()), 0.9 * schedule_bytes(size)):
+        workers = max(1, self._presence.count_workers())
+        bytes_max = min(2 * size * workers, 0.9 * schedule_bytes(size))
+        if self._table.nbytes > bytes_max:
             raise EngineError("too many events are waiting; check the backend, or raise memory.presence")
         with self._writing() as now:
             for name, delay in delays.items():
-                if not (score := self._score(name)) & TOUCHED:
-                    self._store(name, min(score // 8 or now + delay, now + delay) * 8 + TOUCHED + score % 4)
+                score = self._score(name)
+                if score & TOUCHED:
+                    continue
+                due = now + delay
+                previous_due = score // MILLISECOND
+                if previous_due:
+                    due = min(due, previous_due)
+                self._store(name, due * MILLISECOND + TOUCHED + (score & STATE_MASK))
 
     def lag(self) -> int:
         with self._writing() as now:
-            for key, _ in self._table.range(ORDER, ORDER + _pack(now * 8)):
-                return now - int.from_bytes(key[1:9]) // 8
+            for key, _ in self._table.range(ORDER, ORDER + _pack(now * MILLISECOND)):
+                return now - _score_in(key) // MILLISECOND
         return 0
 
     def claim(self, limit: int) -> tuple[int, list[tuple[bytes, int, bool]]]:
@@ -60,10 +71,11 @@ class EmbeddedSchedule:
                 self._lease.become_writer()
             except TimeoutError:
                 return now, []
-            last = ORDER + (b"\xff" if self.is_ending else _pack(now * 8 + 8))
+            last = ORDER + (b"\xff" if self.is_ending else _pack((now + 1) * MILLISECOND))
             for key, name in list(islice(self._table.range(ORDER, last), limit)):
-                if _pack(score := self._score(name)) == key[1:9]:
-                    entries.append((name, score % 4, bool(score & TOUCHED)))
+                score = self._score(name)
+                if score == _score_in(key):
+                    entries.append((name, score & STATE_MASK, bool(score & TOUCHED)))
                     self._store(name, score & ~TOUCHED)
                 else:
                     self._table.pop(key, None)
@@ -74,10 +86,13 @@ class EmbeddedSchedule:
     def update(self, changes: Iterable[ScheduleChange], *, release: bool) -> None:
         with self._writing() as now:
             for name, state, delay in changes:
-                if (score := self._score(name)) & TOUCHED:
-                    self._store(name, score - score % 4 + state)
+                score = self._score(name)
+                if score & TOUCHED:  # The entry was touched again after the claim, so it keeps its due time.
+                    self._store(name, (score & ~STATE_MASK) + state)
+                elif delay is None:
+                    self._store(name, 0)
                 else:
-                    self._store(name, 0 if delay is None else (now + delay) * 8 + state)
+                    self._store(name, (now + delay) * MILLISECOND + state)
         if release:
             self._lease.release_writer()
 
@@ -117,6 +132,10 @@ def schedule_bytes(presence_bytes: int) -> int:
 
 def _pack(score: int) -> bytes:
     return score.to_bytes(8)
+
+
+def _score_in(order_key: bytes) -> int:
+    return int.from_bytes(order_key[1:9])
 
 
 def _digest(name: bytes) -> bytes:

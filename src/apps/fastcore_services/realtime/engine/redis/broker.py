@@ -93,20 +93,26 @@ class RedisBroker:
                 call.outcomes += [reply] * len(call.channels)
 
     def _command(self, call: _Call) -> tuple[object, ...] | ValueError:
+        """Return the Redis command that publishes to the channels of `call`, or an error if the message is too long."""
         topics = self._topics
         publication = call.publication
         options = call.publication.options
-        heads = [*map(push_head, call.channels)]
-        names = [*map(topics.key, call.channels)]
+        heads = [push_head(channel) for channel in call.channels]
+        names = [topics.key(channel) for channel in call.channels]
         try:
             topics.check_length(max(map(len, heads)) + len(call.before) + len(call.after))
         except ValueError as error:
             return error
-        if len(names) == 1 and not (call.after or publication.key or publication.version):
-            return topics.servers.publish, names[0], b"0 0 %d\n" % options.batch + heads[0] + call.before
-        suffixes = b":meta", b":history", b":key:" + publication.key.encode(errors="surrogatepass")
+        needs_script = len(names) != 1 or call.after or publication.key or publication.version
+        if not needs_script:
+            header = b"0 0 %d\n" % options.batch
+            return topics.servers.publish, names[0], header + heads[0] + call.before
+        idempotency_suffix = b":key:" + publication.key.encode(errors="surrogatepass")
+        keys = []
+        for name in names:
+            keys += [name + b":meta", name + b":history", name + idempotency_suffix]
         return scripts.PUBLISH.call(
-            [name + suffix for name in names for suffix in suffixes],
+            keys,
             topics.servers.publish,
             call.before,
             call.after,
@@ -184,8 +190,10 @@ class RedisBroker:
         self, channel: str, options: ChannelOptions, since: Position | None, limit: int, reverse: bool
     ) -> tuple[list[bytes], Position]:
         if reverse:
-            return self._read(channel, options, "XREVRANGE", "+" if since is None else since.offset - 1, "-", limit)
-        return self._read(channel, options, "XRANGE", "-" if since is None else since.offset + 1, "+", limit)
+            newest = "+" if since is None else since.offset - 1
+            return self._read(channel, options, "XREVRANGE", newest, "-", limit)
+        oldest = "-" if since is None else since.offset + 1
+        return self._read(channel, options, "XRANGE", oldest, "+", limit)
 
     def _read(
         self, channel: str, options: ChannelOptions, command: str, first: int | str, last: int | str, limit: int

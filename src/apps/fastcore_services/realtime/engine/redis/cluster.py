@@ -72,7 +72,10 @@ class Cluster:
             link.close()
 
     def link_for(self, key: bytes) -> Link:
-        return self._slots[crc16_slot(key)] or next((link for link in self.links() if link.is_up), self._seeds[0])
+        if owner := self._slots[crc16_slot(key)]:
+            return owner
+        # The slot's owner is unknown, but any node can redirect to it.
+        return next((link for link in self.links() if link.is_up), self._seeds[0])
 
     def links(self) -> Iterable[Link]:
         return self._links.values()
@@ -91,7 +94,8 @@ class Cluster:
             raise EngineError(self.problems()[0])
         # By default, all nodes of a Redis Cluster refuse all keys while any slot has no primary.
         keys = (f"{self._prefix}:{number}".encode() for number in range(SAMPLED_SLOTS))
-        if key := next((key for key in keys if self.link_for(key).is_up), None):
+        key = next((key for key in keys if self.link_for(key).is_up), None)
+        if key:
             try:
                 self.link_for(key).execute("EXISTS", key)
             except (EngineError, redis.ResponseError) as error:
@@ -159,8 +163,12 @@ class Cluster:
                 continue
             if reply:
                 self._error = ""
-                self._replicas = {_address(node, source) for _, _, _, *replicas in reply for node in replicas}
-                return sorted(SlotRange(first, last, _address(node, source)) for first, last, node, *_ in reply)
+                self._replicas = set()
+                ranges = []
+                for first, last, primary, *replicas in reply:
+                    ranges.append(SlotRange(first, last, _address(primary, source)))
+                    self._replicas.update(_address(replica, source) for replica in replicas)
+                return sorted(ranges)
             error = f"the node at {link.name} knows no primaries"
         if nodes and error != self._error:
             log.warning("cannot read the slot map of the Redis Cluster: %s", error)
@@ -191,4 +199,5 @@ class Cluster:
 
 def _address(node: list[Any], source: str) -> Address:
     """Return the address of a node in a CLUSTER SLOTS reply. A missing host stands for `source`, the replying host."""
-    return node[0].decode() if node[0] else source, node[1]
+    host, port = node[:2]
+    return (host.decode() if host else source), port

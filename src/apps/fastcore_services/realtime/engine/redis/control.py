@@ -145,9 +145,14 @@ class RedisControl:
         recent = self._revocations
         oldest_time = time.monotonic() - LOG_SECONDS
         # Forget those that may have been removed from the log for their age.
-        while recent and (recent[0].sent_at < oldest_time or recent[0].executions + LOG_MAX <= self._executions):
+        while recent:
+            oldest = recent[0]
+            is_pushed_out = oldest.executions + LOG_MAX <= self._executions
+            if oldest.sent_at >= oldest_time and not is_pushed_out:
+                break
             recent.popleft()
-        for sent in [sent for sent in reversed(recent) if sent.checked_at <= self._changed_at]:
+        unchecked = [sent for sent in reversed(recent) if sent.checked_at <= self._changed_at]
+        for sent in unchecked:
             now = time.monotonic()
             if not self._topics.execute(CONTROL_CHANNEL, "XRANGE", self._key, sent.log_id, sent.log_id):
                 sent.log_id = self._append(sent.command, sent.first_id)
@@ -229,18 +234,23 @@ class RedisControl:
 
     def _read_page(self) -> int:
         """Execute the next commands in the log, with the additional field "age" in seconds. Returns their number."""
-        arguments = "{}-{}".format(*self._cursor), int((time.monotonic() - self._started) * 1000), PAGE_COMMANDS
-        now, cursor, page = self._topics.execute(CONTROL_CHANNEL, *scripts.READ_COMMANDS.call([self._key], *arguments))
+        last_id = "{}-{}".format(*self._cursor)
+        uptime_ms = int((time.monotonic() - self._started) * 1000)
+        read = scripts.READ_COMMANDS.call([self._key], last_id, uptime_ms, PAGE_COMMANDS)
+        now, cursor, page = self._topics.execute(CONTROL_CHANNEL, *read)
         if page:
             self._await_publications()
         self._cursor = _parse_id(cursor)
-        for current, (_, previous, _, revocation, _, command) in page:
+        for current, fields in page:
+            _, previous, _, revocation, _, command = fields  # Names and values alternate.
             if _parse_id(previous) > max(self._cursor, self._latest):
                 log.error("this worker missed more than %d server API commands, and the oldest are lost", LOG_MAX)
             self._cursor = _parse_id(current)
             first_id = _parse_id(revocation or current)
             if self._claim(first_id) and (revocation or first_id > self._latest):
-                self._handle(b'{"age":%.3f,' % ((now - first_id[0]) / 1000) + command[1:])
+                appended_ms, _ = first_id
+                age = (now - appended_ms) / 1000
+                self._handle(b'{"age":%.3f,' % age + command[1:])
         return len(page)
 
     def _claim(self, first_id: StreamId) -> bool:

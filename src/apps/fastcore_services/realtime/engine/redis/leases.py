@@ -48,14 +48,18 @@ class Leases:
 
     def holders(self) -> frozenset[str]:
         """Return the IDs of the workers that have a lease on any server. Raises EngineError."""
-        channels = [CONTROL_CHANNEL, *set(self._channels().values()) - {CONTROL_CHANNEL}]
+        others = set(self._channels().values()) - {CONTROL_CHANNEL}
+        channels = [CONTROL_CHANNEL, *others]
         reads = [(channel, scripts.READ_LEASES.call([self._topics.key(channel, KIND)])) for channel in channels]
         # A server that is down has no leases that matter: its workers renew those on the others.
         replies = [reply for _, reply in self._topics.execute_all(reads)]
-        if replies[0] is None:
+        control_reply = replies[0]
+        if control_reply is None:
             raise EngineError("cannot read from Redis which workers must confirm the request")
-        holders = {worker.decode() for reply in replies for worker in reply or ()}
-        if self._worker.encode() not in replies[0]:  # Redis has lost the leases.
+        holders: set[str] = set()
+        for reply in replies:
+            holders.update(worker.decode() for worker in reply or ())
+        if self._worker.encode() not in control_reply:  # Redis has lost the leases.
             holders.add(scripts.UNKNOWN_WORKERS)
         return frozenset(holders)
 

@@ -361,8 +361,10 @@ class Link:
     def _handle_reply(self, reply: Any) -> None:
         if isinstance(reply, redis.exceptions.NoScriptError) and not self._loading:  # A client has run SCRIPT FLUSH.
             self._load_scripts()
-        if isinstance(reply, Exception) and self._pending[0][1][0] == "SUNSUBSCRIBE":
-            return  # The reply to HELLO follows; see `send`.
+        if isinstance(reply, Exception):
+            _, command = self._pending[0]
+            if command[0] == "SUNSUBSCRIBE":
+                return  # The reply to HELLO follows; see `send`.
         on_reply, _ = self._pending.popleft()
         self.last_reply_time = time.monotonic()
         on_reply(reply)

@@ -168,10 +168,11 @@ class RedisPresence:
     # --- renewal and repair ---
 
     def _renew_entries(self) -> None:
+        """Keep this worker's presence entries from expiring, and repair them after a failure or a reconnect."""
         failures = 0
         while True:
             # Repair immediately after a reconnect, because Redis may have lost some or all of its data.
-            delay = min(failures * RETRY_SECONDS, RENEW_SECONDS) or RENEW_SECONDS
+            delay = min(failures * RETRY_SECONDS, RENEW_SECONDS) if failures else RENEW_SECONDS
             needs_repair = self._is_repair_due.wait(delay) or failures
             self._is_repair_due.clear()
             while self._removals and next(iter(self._removals.values())) < time.monotonic() - TTL_SECONDS:
@@ -181,7 +182,8 @@ class RedisPresence:
                 if self._topics.link(channel).is_up:  # Otherwise the reconnect starts another repair.
                     self.announce(channel, client, message)
             renewed = self._topics.execute_all(self._renewals())
-            failures = failures + 1 if any(reply is None for _, reply in removed + renewed) else 0
+            has_failed = any(reply is None for _, reply in removed + renewed)
+            failures = failures + 1 if has_failed else 0
             for channel, expired in renewed:
                 self._report_orphans(channel, expired)
             if needs_repair:  # Redis may have lost these channels' events, or shown others a wrong state.

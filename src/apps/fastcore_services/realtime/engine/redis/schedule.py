@@ -34,7 +34,9 @@ class RedisSchedule:
         return now, [(name, flags % 4, flags >= 4) for name, flags in entries]
 
     def update(self, changes: Iterable[ScheduleChange], *, release: bool) -> None:
-        fields = ("" if field is None else field for field in chain(*changes))
+        fields: list[object] = []
+        for name, state, delay in changes:
+            fields += [name, state, "" if delay is None else delay]
         if not self._run(scripts.UPDATE_SCHEDULE, *self._lease, int(release), *fields):
             raise EngineError("this worker took too long to send a batch of events, so another one repeats it")
 

@@ -95,8 +95,9 @@ class SinglePrimary:
 
     def verify(self) -> None:
         # A cluster node is as good as a standalone server for as long as it serves all slots.
-        for number in range(SAMPLED_SLOTS if self._link.is_cluster_node and self._link.is_up else 0):
-            self.execute(b"", "EXISTS", f"{self._prefix}:{number}")
+        if self._link.is_cluster_node and self._link.is_up:
+            for number in range(SAMPLED_SLOTS):
+                self.execute(b"", "EXISTS", f"{self._prefix}:{number}")
 
     def links(self) -> Iterable[Link]:
         return [self._link]

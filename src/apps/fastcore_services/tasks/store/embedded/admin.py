@@ -148,8 +148,12 @@ class AdminMixin(JobsMixin):
     def _sources(self, state: State, queue: str | None) -> list[tuple[JobIndex, str]]:
         """Return the (job index, queue name) pairs that may hold jobs in `state` of `queue`, or of any queue."""
         waiting = self._memory.waiting
-        ready = [source for source in waiting.ready.sources() if queue in (None, source[1])]
-        return ([] if state == "held_back" else ready) + ([] if state == "ready" else waiting.throttled.sources())
+        sources = []
+        if state != "held_back":
+            sources += [(index, name) for index, name in waiting.ready.sources() if queue in (None, name)]
+        if state != "ready":
+            sources += waiting.throttled.sources()
+        return sources
 
     def _scan(self, sources: list[tuple[JobIndex, str]], after: str, **when: int) -> Iterator[tuple[str, str]]:
         """Yield (job id, pagination cursor) for the jobs in each (job index, queue name) pair of `sources`.
@@ -159,16 +163,19 @@ class AdminMixin(JobsMixin):
         """
         number, _, text = after.partition(":")
         position = bytes.fromhex(text) if text else None
-        for at, (index, queue) in enumerate(sources[int(number or 0) :], int(number or 0)):
+        first = int(number or 0)
+        for at, (index, queue) in enumerate(sources[first:], first):
             while True:
                 page, position = index.page(queue, position, 1, **when)
+                cursor = f"{at + 1}:" if position is None else f"{at}:{position.hex()}"
                 for found in page:
-                    yield str(found.id), f"{at}:{position.hex()}" if position is not None else f"{at + 1}:"
+                    yield str(found.id), cursor
                 if position is None:
                     break
 
     def _change_job(self, jid: str, now: int, change: Callable[[Lifecycle[Any], Any], None]) -> bool:
-        if (stored := self._find(jid)) is None or stored.is_leased:
+        stored = self._find(jid)
+        if stored is None or stored.is_leased:
             return False
         txn = self._begin(now)
         change(txn, stored)
@@ -194,7 +201,11 @@ class AdminMixin(JobsMixin):
         memory = self._memory
         names = set(self._resolve_queues(queues, wildcard))
         # Deleting a job can enqueue a callback in one of the queues, so repeat until they are empty.
-        while 0 < len(jids := memory.waiting.job_ids(names, PURGE_CHUNK + 1)) <= PURGE_CHUNK:
+        # More than PURGE_CHUNK jobs are left to a purge, which deletes them later.
+        while True:
+            jids = memory.waiting.job_ids(names, PURGE_CHUNK + 1)
+            if not jids or len(jids) > PURGE_CHUNK:
+                break
             self._discard(jids, self._now)
         memory.reserve_tokens(1)
         # Fencing tokens never repeat, so a purge outranks all earlier ones that a job may remember in `spared_by`.
@@ -273,11 +284,13 @@ class AdminMixin(JobsMixin):
         packed = self._db.tracks.get(jid.encode())
         status = None if packed is None else Track.of_record(jid, decode_tracked(packed))
         if stored is not None:
-            return track_stored(stored, status, self._memory.leases[jid].until if stored.is_leased else 0, now)
+            reserved_until = self._memory.leases[jid].until if stored.is_leased else 0
+            return track_stored(stored, status, reserved_until, now)
         if status is None or not status.is_final:  # A job that is not tracked can leave a progress record behind.
             status = Track(jid, "unknown")
         bid = self._db.callbacks.get(jid.encode())
-        return self._track_in_workflows(Track.of_callback(jid, self.group(bid.decode()) if bid else None) or status)
+        parent = self.group(bid.decode()) if bid else None
+        return self._track_in_workflows(Track.of_callback(jid, parent) or status)
 
     def track_many(self, jids: Sequence[str], now: int) -> Iterator[Track]:
         return (self.track(jid, now) for jid in jids)

@@ -21,7 +21,8 @@ class ChangedLimits:
 
     def note(self, job: Job) -> None:
         """Take a stored job's values into account, unless it is dead."""
-        if job.died or (limit := job.limit) is None:
+        limit = None if job.died else job.limit
+        if limit is None:
             return
         enqueued, known = self._newest.get(limit.key, (0, limit))
         if known != limit:

@@ -131,7 +131,8 @@ class Database:
         # Jobs are mostly scanned or found in memory, so larger blocks with their smaller index are the better choice.
         options.setdefault("block_bytes", 8192)
         self.store = lsm.Store(location, clock=clock, segment_bytes=segment_bytes, **options)
-        if "jobs" in (names := self.store.keyspaces()) and FORMAT not in names:
+        names = self.store.keyspaces()
+        if "jobs" in names and FORMAT not in names:
             self.store.close()
             raise StoreUnavailableError(
                 "the data directory was written by a version of fastcore whose format this one cannot read; finish its "

@@ -54,7 +54,8 @@ class FairIndex:
         due = max(run_at, now)
         self.keyed.add(jid, queue, priority, run_at)
         self._shares.add(jid, share, 0, run_at)
-        if (turn := self._turns.get(share)) is None or turn.run_at > due:
+        turn = self._turns.get(share)
+        if turn is None or turn.run_at > due:
             self._turns.discard(share)
             self._turns.add(share, queue, priority, due)
 
@@ -68,7 +69,8 @@ class FairIndex:
 
     def add_unkeyed_turn(self, queue: str, priority: int, now: int) -> None:
         """Put the jobs without a key in line, unless they already are. Otherwise, the next claim does this."""
-        if (share := share_name(queue, priority, "")) not in self._turns:
+        share = share_name(queue, priority, "")
+        if share not in self._turns:
             self._turns.add(share, queue, priority, now)
 
     def discard(self, jid: str) -> bool:
@@ -99,12 +101,15 @@ class FairIndex:
         Jobs that use up a turn are removed one at a time, so no share loses its turn if the caller stops early.
         """
         while n > 0 and self.has_keys(queue) and not self.unkeyed.paused(queue):
-            if (entry := self._take_turn(queue, now)) is None:
+            entry = self._take_turn(queue, now)
+            if entry is None:
                 return
             yield [entry]
             n -= 1
-        if n > 0 and (entries := self.unkeyed.claim(queue, now, n)):
-            yield entries
+        if n > 0:
+            entries = self.unkeyed.claim(queue, now, n)
+            if entries:
+                yield entries
 
     def _take_turn(self, queue: str, now: int) -> IndexEntry | None:
         """Remove and return the next job of the first share in line that has a due job."""
@@ -114,16 +119,18 @@ class FairIndex:
         while turns := self._turns.claim(queue, now):
             share = str(turns[0].id)
             priority = turns[0].priority
-            if (entry := unkeyed.get(share)) is not None:
-                self._turns.add(share, queue, priority, now)
-            elif (member := self._shares.peek(share, now)) is not None:
-                self._turns.add(share, queue, priority, now)
-                entry = IndexEntry(member.id, queue, priority, member.run_at)
-            elif (due := self._shares.next_run_at(share)) is not None:
-                self._turns.add(share, queue, priority, due)
+            entry = unkeyed.get(share)
+            if entry is None:
+                member = self._shares.peek(share, now)
+                if member is not None:
+                    entry = IndexEntry(member.id, queue, priority, member.run_at)
             if entry is not None:
+                self._turns.add(share, queue, priority, now)  # The share goes to the end of the line.
                 self.discard(str(entry.id))
                 return entry
+            due = self._shares.next_run_at(share)
+            if due is not None:
+                self._turns.add(share, queue, priority, due)
         return None
 
     def _unkeyed_heads(self, queue: str, now: int) -> dict[str, IndexEntry]:
@@ -149,7 +156,10 @@ class FairIndex:
 
     def sources(self) -> list[tuple[JobIndex, str]]:
         """Return the (index, queue) pairs that together hold all jobs, in a stable order."""
-        return [(index, queue) for queue in sorted(self.unkeyed.queues()) for index in (self.unkeyed, self.keyed)]
+        sources = []
+        for queue in sorted(self.unkeyed.queues()):
+            sources += [(self.unkeyed, queue), (self.keyed, queue)]
+        return sources
 
     def drop(self, queue: str) -> None:
         """Remove a queue and its jobs, in a time that depends only on its number of shares."""

@@ -19,7 +19,11 @@ class HistoryKeyspace:
     def __init__(self, db: Database, size: int, now: int):
         self._db = db
         self._size = size
-        keys = sorted((split_record(value)[0], key.decode()) for key, value in db.history.scan(fill_cache=False))
+        keys = []
+        for key, value in db.history.scan(fill_cache=False):
+            position, _ = split_record(value)
+            keys.append((position, key.decode()))
+        keys.sort()
         self._positions = {jid: position for position, jid in keys}
         """The position of each record, oldest first. Records that have expired may still be listed."""
         if len(keys) > size:  # The limit was lowered.
@@ -31,7 +35,8 @@ class HistoryKeyspace:
         positions = self._positions
         added = {jid: position for (position, jid), *_ in records}
         excess = len(positions) + sum(jid not in positions for jid in added) - self._size
-        evicted = list(islice((jid for jid in positions if jid not in added), max(0, excess)))
+        oldest_first = (jid for jid in positions if jid not in added)
+        evicted = list(islice(oldest_first, max(0, excess)))
         for (position, jid), text, _ in records:
             batch.put(jid.encode(), position.to_bytes(8, "big") + text, ttl=RETENTION_MS / 1000)
         for jid in evicted:
@@ -47,5 +52,14 @@ class HistoryKeyspace:
 
     def page(self, before: Key | None, limit: int) -> list[tuple[Key, bytes]]:
         keys = sorted(((position, jid) for jid, position in self._positions.items()), reverse=True)
-        texts = ((key, self.get(key[1])) for key in keys if before is None or key < before)
-        return list(islice(((key, text) for key, text in texts if text is not None), limit))
+        page: list[tuple[Key, bytes]] = []
+        for key in keys:
+            if len(page) >= limit:
+                break
+            if before is not None and key >= before:
+                continue
+            _, jid = key
+            text = self.get(jid)
+            if text is not None:
+                page.append((key, text))
+        return page

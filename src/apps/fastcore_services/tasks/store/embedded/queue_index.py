@@ -134,12 +134,17 @@ class QueueIndex:
     def reconcile(self, limit: Limit, is_new: bool, now: int) -> None:
         """Decide between a limit's current values and those of a job that was just added. Only a new job's prevail."""
         limit_state = self.key_limits[limit.key]
-        if limit != limit_state.limit and (is_new or not limit_state.is_saved):
-            self.redefine(limit if is_new else limit_state.limit, now)
+        if limit == limit_state.limit:
+            return
+        if is_new:
+            self.redefine(limit, now)
+        elif not limit_state.is_saved:
+            self.redefine(limit_state.limit, now)
 
     def redefine(self, limit: Limit, now: int) -> None:
         """Change the values of a limit, and save them until no job uses it."""
-        if (limit_state := self.key_limits.get(limit.key)) is None:
+        limit_state = self.key_limits.get(limit.key)
+        if limit_state is None:
             self._save_limit(limit.key, None)
             return
         limit_state.limit = limit
@@ -215,7 +220,8 @@ class QueueIndex:
         if self._wakes:
             self.wake(now)
         if not self.queue_limits and not self.ready.keyed:
-            if entries := self.ready.unkeyed.claim(queues, now, n, "strict"):
+            entries = self.ready.unkeyed.claim(queues, now, n, "strict")
+            if entries:
                 yield entries
             return
         for queue in queues:
@@ -236,7 +242,8 @@ class QueueIndex:
             self.retries.discard(job.jid)
             self._retries_by_queue.discard(job.jid)
         key = ""
-        if job.linked and (limit := job.limit) is not None:
+        limit = job.limit if job.linked else None
+        if limit is not None:
             key = limit.key
             limit_state = self.key_limits[limit.key]
             limited = limit_state.queues[job.queue]
@@ -249,7 +256,8 @@ class QueueIndex:
                 return None
             limits.start(limit_state.limit, limit_state.usage, now)
             self._admit(limited, now)
-        if (queue_limit := self.queue_limits.get(job.queue)) is not None:
+        queue_limit = self.queue_limits.get(job.queue)
+        if queue_limit is not None:
             limits.start(queue_limit.limit, queue_limit.usage, now)
         return key
 
@@ -266,14 +274,16 @@ class QueueIndex:
         Two limits can apply: that of its `queue`, and the one named `key` in the job's options (empty if there is
         none).
         """
-        if key and (limit_state := self.key_limits.get(key)) is not None:
+        limit_state = self.key_limits.get(key) if key else None
+        if limit_state is not None:
             limit_state.usage.running -= 1
             limited = self._limited_queue(key, queue)
             if limit_state.usage.running + 1 == limit_state.limit.concurrency:  # Other queues may be waiting for this.
                 self.recheck(key, now)
             else:
                 self._admit(limited, now)
-        if (queue_limit := self.queue_limits.get(queue)) is not None:
+        queue_limit = self.queue_limits.get(queue)
+        if queue_limit is not None:
             queue_limit.usage.running -= 1
 
     def limit_queue(self, queue: str, limit: Limit | None, usage: Usage) -> None:
@@ -337,7 +347,9 @@ class QueueIndex:
         limit_state = self.key_limits[limited.key]
         name = limited.name
         capacity = limit_state.available(now)
-        free = (min(capacity, FAIR_ADMITTED_MAX) if limited.has_fairness_keys else capacity) - limited.admitted
+        if limited.has_fairness_keys:
+            capacity = min(capacity, FAIR_ADMITTED_MAX)
+        free = capacity - limited.admitted
         if free > 0:
             for entry in chain.from_iterable(self.throttled.claim(name, now, free)):
                 job = self._load(str(entry.id))
@@ -356,11 +368,10 @@ class QueueIndex:
                 self._drop(limited, now)
         elif free > 0:
             self._wakes.add(name, SINGLE_QUEUE, 0, due)
-        elif (
-            not limited.admitted
-            and (available_at := limits.next_available_at(limit_state.limit, limit_state.usage, now)) is not None
-        ):
-            self._wakes.add(name, SINGLE_QUEUE, 0, max(due, available_at))
+        elif not limited.admitted:
+            available_at = limits.next_available_at(limit_state.limit, limit_state.usage, now)
+            if available_at is not None:
+                self._wakes.add(name, SINGLE_QUEUE, 0, max(due, available_at))
 
     def _drop(self, limited: LimitedQueue, now: int) -> None:
         """Forget a queue in which no job waits for a limit, and the limit too if no job uses it.
@@ -369,7 +380,8 @@ class QueueIndex:
         """
         limit_state = self.key_limits[limited.key]
         if len(limit_state.queues) == 1 and not limit_state.usage.running:
-            if (until := limits.window_end(limit_state.limit, limit_state.usage)) > now:
+            until = limits.window_end(limit_state.limit, limit_state.usage)
+            if until > now:
                 self._wakes.add(limited.name, SINGLE_QUEUE, 0, until)
                 return
             del self.key_limits[limited.key]

@@ -92,7 +92,8 @@ class Snapshot:
 
 
 def _read_chunk(file: BinaryIO, on_read: Callable[[bytes], None]) -> bytes:
-    on_read(chunk := file.read(CHUNK_BYTES))
+    chunk = file.read(CHUNK_BYTES)
+    on_read(chunk)
     return chunk
 
 
@@ -109,13 +110,17 @@ def receive(stream: _Reader, directory: Path, progress: Callable[[int, int], obj
         remaining = entry.bytes
         # Not durable: the files are temporary, and the backup syncs its own copies.
         with (directory / entry.name).open("wb") as file:
-            while chunk := remaining and stream.read(min(remaining, CHUNK_BYTES)):
+            while remaining:
+                chunk = stream.read(min(remaining, CHUNK_BYTES))
+                if not chunk:
+                    break
                 file.write(chunk)
                 digest.update(chunk)
-                done = done + len(chunk)
-                remaining = remaining - len(chunk)
+                done += len(chunk)
+                remaining -= len(chunk)
                 progress(done, total)
-        if remaining or len(expected := stream.read(DIGEST_BYTES)) < DIGEST_BYTES:
+        expected = b"" if remaining else stream.read(DIGEST_BYTES)
+        if len(expected) < DIGEST_BYTES:
             raise _damaged(f"the connection closed in the middle of {entry.name}")
         if expected != digest.digest():
             raise _damaged(f"the checksum of {entry.name} does not match")

@@ -211,7 +211,8 @@ class MemoryState:
 
     def job(self, jid: str) -> Job:
         """Load a job that must exist. Raises StoreUnavailableError if it is missing."""
-        if (job := self.find(jid)) is None:
+        job = self.find(jid)
+        if job is None:
             raise StoreUnavailableError(f"job {jid!r} is in the index but missing from the store")
         return job
 
@@ -223,7 +224,8 @@ class MemoryState:
 
     def load(self, jid: str, job: Job | None = None) -> StoredJob | None:
         """Return a job with its state, or None if it does not exist. `job` is a copy that saves reading it."""
-        if (lease := self.leases.get(jid)) is not None:
+        lease = self.leases.get(jid)
+        if lease is not None:
             job = job or self.job(jid)
             state = CANCELLED if lease.cancelled else LEASED
             return StoredJob(job, state, job.run_at, lease.token, lease.worker, lease.claimed)
@@ -271,7 +273,8 @@ class MemoryState:
         del self.leases[lease.jid]
         self.leased_jobs.pop(lease.jid, None)
         self.lease_expiries.remove(lease.jid)
-        if (worker := self.workers.by_wid.get(lease.worker)) is not None:
+        worker = self.workers.by_wid.get(lease.worker)
+        if worker is not None:
             worker.jobs.discard(lease.jid)
             worker.cancelled.discard(lease.jid)
         if lease.limit or self.waiting.queue_limits:

@@ -84,7 +84,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
     ):
         self._now = now
         db = Database(location, lambda: self._now / 1000, segment_bytes, **engine_options)
-        if (moved := db.moved()) is not None:
+        moved = db.moved()
+        if moved is not None:
             db.store.close()
             raise StoreUnavailableError(moved.describe())
         super().__init__(db, MemoryState(db, rules or StoreRules(), now), now, rng)
@@ -105,7 +106,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             txn = self._begin(now)
             size = 0
             while pending and size < CHUNK_BYTES:
-                if (stored := self._memory.load(pending.popleft())) is not None:
+                stored = self._memory.load(pending.popleft())
+                if stored is not None:
                     size += stored.job.size
                     change(txn, stored)
             txn.commit()
@@ -258,7 +260,8 @@ class EmbeddedStore(AdminMixin, PushMixin, SchedulesMixin):
             wanted = len(workers) - len(payloads)
             self._memory.reserve_tokens(wanted)
             batches = self._memory.waiting.take(queues, wanted, now)
-            if (first := next(batches, None)) is None:
+            first = next(batches, None)
+            if first is None:
                 break
             leased, taken = self._lease(chain([first], batches), workers[len(payloads) :], now)
             payloads += leased

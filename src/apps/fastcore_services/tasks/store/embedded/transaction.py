@@ -74,7 +74,12 @@ class Transaction(Lifecycle[StoredJob]):
         return DetailsBudget(0) if self._memory.db.is_full(self.now) else DetailsBudget()
 
     def load(self, jids: list[str]) -> dict[str, StoredJob]:
-        return {jid: stored for jid in jids if (stored := self._memory.load(jid)) is not None}
+        found = {}
+        for jid in jids:
+            stored = self._memory.load(jid)
+            if stored is not None:
+                found[jid] = stored
+        return found
 
     # --- enqueueing ---
 
@@ -87,7 +92,8 @@ class Transaction(Lifecycle[StoredJob]):
         memory = self._memory
         if job.is_workflow:
             return self.workflows.accept(read_plan(job))
-        if (existing := self._holder_of_id(job)) is not None:
+        existing = self._holder_of_id(job)
+        if existing is not None:
             return duplicates.resolve_id_conflict(job, existing, job.jid in memory.leases)
         holder = self.unique_holder(job) if job.unique else ""
         # The uniqueness lock is still held by a finished job with the same id, so the new job is a duplicate. A lock
@@ -221,7 +227,8 @@ class Transaction(Lifecycle[StoredJob]):
     def _leave_state(self, stored: StoredJob) -> bytes:
         """Take a job out of the leases, the dead set or the waiting jobs, and return its key."""
         key = stored.job.jid.encode()
-        if (lease := self._memory.leases.get(stored.job.jid)) is not None:
+        lease = self._memory.leases.get(stored.job.jid)
+        if lease is not None:
             self._batch.delete(key, keyspace=self._db.leases)
             self.ended_leases[lease.jid] = lease
         elif stored.state == DEAD:
@@ -245,7 +252,8 @@ class Transaction(Lifecycle[StoredJob]):
         waiting = self._memory.waiting
         if lease.limit:
             self._save_starts("key:" + lease.limit, waiting.key_limits[lease.limit])
-        if (queue_limit := waiting.queue_limits.get(lease.queue)) is not None:
+        queue_limit = waiting.queue_limits.get(lease.queue)
+        if queue_limit is not None:
             self._save_starts("queue:" + lease.queue, queue_limit)
         if job.unique:
             self.start(job)
@@ -291,7 +299,8 @@ class Transaction(Lifecycle[StoredJob]):
             self._batch.put(jid.encode(), group.bid.encode(), ttl=GROUP_SECONDS, keyspace=self._db.callbacks)
 
     def _count_in_batch(self, stored: StoredJob, bid: str, result: bytes, ended: int, done: int) -> None:
-        if (group := self._group(bid)) is None:
+        group = self._group(bid)
+        if group is None:
             return
         group.ended += ended
         group.done += done
@@ -386,7 +395,8 @@ class Transaction(Lifecycle[StoredJob]):
             memory.db.write(self._batch, urgent=not adds_work or bool(self.ended_leases))
         for lease in self._cancelled_leases:
             lease.cancelled = True
-            if (worker := memory.workers.by_wid.get(lease.worker)) is not None:
+            worker = memory.workers.by_wid.get(lease.worker)
+            if worker is not None:
                 worker.cancelled.add(lease.jid)
         # Remove jobs that are blocked by a rate or concurrency limit before jobs that are ready to run. Removing a
         # ready job can unblock another job and load it from disk, which would fail if this transaction had deleted that
@@ -396,7 +406,8 @@ class Transaction(Lifecycle[StoredJob]):
                 memory.waiting.discard(job, now)
         for job in self._added.values():
             memory.waiting.add(job, now)
-            if (limit := job.limit) is not None:
+            limit = job.limit
+            if limit is not None:
                 memory.waiting.reconcile(limit, job.jid not in self._requeued, now)
         # End leases last. A limit is forgotten when no job uses it, and requeued jobs would bring back older values.
         for lease in self.ended_leases.values():

@@ -21,6 +21,11 @@ def _step_key(id: str, number: int) -> bytes:
     return b"%b\0%b" % (id.encode(), number.to_bytes(4, "big"))
 
 
+def split_step_key(key: bytes) -> tuple[str, int]:
+    """Return the workflow id and the step number, which `_step_key` has joined with a NUL byte."""
+    return key[:-5].decode(), int.from_bytes(key[-4:], "big")
+
+
 def _time_key(time: int, id: str) -> bytes:
     return time.to_bytes(8, "big") + id.encode()
 
@@ -46,16 +51,23 @@ class WorkflowRecords:
         return self._read(self._db.step_outputs, id, numbers)
 
     def _read(self, space: lsm.Keyspace, id: str, numbers: Sequence[int]) -> list[bytes]:
-        values = [value for number in numbers if (value := space.get(_step_key(id, number))) is not None]
-        if len(values) < len(numbers):
-            raise StoreUnavailableError(f"a step of workflow {id!r} is missing from the store")
+        values = []
+        for number in numbers:
+            value = space.get(_step_key(id, number))
+            if value is None:
+                raise StoreUnavailableError(f"a step of workflow {id!r} is missing from the store")
+            values.append(value)
         return values
 
     def find_steps(self, jids: Sequence[str]) -> dict[str, tuple[str, int, Step]]:
         found = {}
         for jid in jids:
-            if (key := self._db.step_ids.get(jid.encode())) is not None and (packed := self._db.step_states.get(key)):
-                found[jid] = key[:-5].decode(), int.from_bytes(key[-4:], "big"), decode_step(packed)
+            key = self._db.step_ids.get(jid.encode())
+            if key is None:
+                continue
+            if packed := self._db.step_states.get(key):
+                id, number = split_step_key(key)
+                found[jid] = id, number, decode_step(packed)
         return found
 
     def job_states(self, jids: Sequence[str], now: int) -> dict[str, str]:
@@ -65,7 +77,8 @@ class WorkflowRecords:
     def page(self, before: tuple[int, str] | None, limit: int) -> list[Workflow]:
         stop = None if before is None else _time_key(*before)
         keys = self._db.workflow_order.scan(None, stop, reverse=True, limit=limit, include_value=False)
-        return [workflow for key in keys if (workflow := self.workflow(key[8:].decode())) is not None]
+        workflows = [self.workflow(key[8:].decode()) for key in keys]  # The id follows the time.
+        return [workflow for workflow in workflows if workflow is not None]
 
     def timers(self, limit: int) -> list[tuple[int, str]]:
         """Return the (`wake_at`, id) of the first workflows that need maintenance."""
@@ -104,5 +117,6 @@ class WorkflowRecords:
         for key, packed in db.step_states.scan(prefix=id.encode() + b"\0"):
             for space in (db.step_states, db.step_definitions, db.step_outputs):
                 batch.delete(key, keyspace=space)
-            if (jid := decode_step(packed).jid.encode()) and db.step_ids.get(jid) == key:
+            jid = decode_step(packed).jid.encode()
+            if jid and db.step_ids.get(jid) == key:
                 batch.delete(jid, keyspace=db.step_ids)

@@ -173,7 +173,10 @@ class AdminMixin(JobsMixin):
 
     def _change_job(self, jid: str, now: int, change: Callable[[Lifecycle[Any], Any], None]) -> bool:
         lost_results = self._db.lost_results
-        while (row := self._find(jid)) is not None and not row.is_leased:
+        while True:
+            row = self._find(jid)
+            if row is None or row.is_leased:
+                break
             txn = self._committer.begin(now)
             change(txn, row)
             if self._committer.try_commit(txn):
@@ -270,21 +273,28 @@ class AdminMixin(JobsMixin):
         text, ended, until, in_inbox, in_workflow, *columns = found
         job_columns = tuple(columns[:COLUMN_COUNT])
         group_columns = tuple(columns[COLUMN_COUNT:])
-        if job_columns[0] is None:
-            if in_inbox:
-                return Track(jid, "pending")
-            parent = decode_group(group_columns) if group_columns[0] else None
-            status = Track.of_callback(jid, parent) or (_decode_track(text) if ended else Track(jid, "unknown"))
-            return self._track_in_workflows(status) if in_workflow else status
-        row = decode_row(job_columns)
-        return track_stored(row, None if text is None else _decode_track(text), until or row.reserved_until, now)
+        has_job = job_columns[0] is not None
+        has_group = bool(group_columns[0])
+        if has_job:
+            row = decode_row(job_columns)
+            stored_status = None if text is None else _decode_track(text)
+            return track_stored(row, stored_status, until or row.reserved_until, now)
+        if in_inbox:
+            return Track(jid, "pending")
+        parent = decode_group(group_columns) if has_group else None
+        status = Track.of_callback(jid, parent)
+        if status is None:
+            status = _decode_track(text) if ended else Track(jid, "unknown")
+        return self._track_in_workflows(status) if in_workflow else status
 
     def _is_held_back(self, job: Job, now: int) -> bool:
         query = "SELECT 1 FROM fastcore.jobs WHERE jid = %(jid)s AND (" + PARKED + " OR " + UNPARKED_EARLY + ")"  # noqa: S608
         return job.linked and bool(self._db.run(query, {"jid": job.jid, "now": now}))
 
     def _reached_limits(self, job: Job, now: int) -> Iterator[tuple[str, Limit, Usage, list[str]]]:
-        names = [f"queue:{job.queue}", *([name] if (name := limit_name(job)) else [])]
+        names = [f"queue:{job.queue}"]
+        if name := limit_name(job):
+            names.append(name)
         for limit_state in self._limits.load(names).values():
             if limit_state.available(now) < 1:
                 subject = "the queue" if limit_state.name.startswith("queue:") else repr(limit_state.limit.key)

@@ -123,7 +123,10 @@ class Change(Struct):
             own.add(f"workflow {workflow['id']}")
         for row in self.imported:
             own.add(f"inbox {row['id']}")
-        return own, {f"group {count['bid']}" for count in self.counts} - own if self.counts else set()
+        shared = set()
+        for count in self.counts:
+            shared.add(f"group {count['bid']}")
+        return own, shared - own
 
     @property
     def size(self) -> int:
@@ -140,6 +143,8 @@ class Change(Struct):
 
 
 SECTIONS: tuple[LiteralString, ...] = Change.__struct_fields__
+CHANGE_PARAMETERS = SECTIONS[:-4]
+"""The sections that `fastcore.change` takes. The last four go to other SQL functions."""
 
 
 class Outcome(Struct):
@@ -163,6 +168,7 @@ class ChangeWriter:
         self.apply = CallBatcher(self._apply_batch)
 
     def _apply_batch(self, changes: list[Change]) -> Sequence[Outcome | BaseException]:
+        """Commit `changes` in as few transactions as their conflicts allow, and return the result of each."""
         if len(changes) == 1:
             return [self._send_guarded(changes[0])]
         results: dict[int, Outcome | BaseException] = {}
@@ -186,11 +192,11 @@ class ChangeWriter:
             try:
                 outcome = self._send_guarded(merged)
             except ConflictError as conflict:
-                conflicting = [
-                    number
-                    for number in included
-                    if not conflict.names.isdisjoint(set().union(*remaining[number].names()))
-                ]
+                conflicting = []
+                for number in included:
+                    own, common = remaining[number].names()
+                    if not conflict.names.isdisjoint(own | common):
+                        conflicting.append(number)
                 for number in conflicting or included:
                     results[number] = ConflictError(conflict.names)
                     del remaining[number]
@@ -218,11 +224,13 @@ class ChangeWriter:
             try:
                 return self._send(change)
             except ConflictError as conflict:
-                if not (held := [jid for jid in _unguarded(change) if f"guard {jid}" in conflict.names]):
+                held = [jid for jid in _unguarded(change) if f"guard {jid}" in conflict.names]
+                if not held:
                     raise
                 change.guards += [{"jid": jid, "is_held": True} for jid in held]
 
     def _send(self, change: Change) -> Outcome:
+        """Apply `change` in one statement. A single push, or nothing but ends of leases, takes a cheaper one."""
         used = list(compress(SECTIONS, astuple(change)))
         if used == ["pushes"] and len(change.pushes) == 1:
             [push] = change.pushes
@@ -235,12 +243,13 @@ class ChangeWriter:
         for entries, field in ((change.tracks, "status"), (change.results, "result")):
             for entry in entries:
                 entry[field] = self._db.storable_json(entry[field])
-        sections = [(name, getattr(change, name)) for name in used if name in SECTIONS[:-4]]
+        sections = [(name, getattr(change, name)) for name in used if name in CHANGE_PARAMETERS]
         if not sections and not change.workflows:
             return Outcome({}, [])
         statement, values = _build_statement(change, sections)
         [(refused, limits)] = self._db.run(statement, [_encode(value).decode() for value in values])
-        return Outcome({entry["jid"]: _refusal(**entry) for entry in refused or ()}, limits or [])
+        refusals = {entry["jid"]: _refusal(**entry) for entry in refused or ()}
+        return Outcome(refusals, limits or [])
 
     def _insert_job(self, push: Push) -> Outcome:
         """Insert a job that has no options that concern other rows. A producer's latency depends on this call."""
@@ -262,9 +271,11 @@ def _build_statement(change: Change, sections: list[tuple[LiteralString, Any]]) 
         statement += ", fastcore.check_unguarded(%s, c.refused)"
         values.append(unguarded)
     # A workflow cannot reserve its id against a job of the same change, which would fail on every attempt.
-    if change.reserved_ids and (ids := set(change.reserved_ids).difference(push.jid for push in change.pushes)):
-        statement += ", fastcore.reserve_ids(%s, c.refused)"
-        values.append(ids)
+    if change.reserved_ids:
+        ids = set(change.reserved_ids).difference(push.jid for push in change.pushes)
+        if ids:
+            statement += ", fastcore.reserve_ids(%s, c.refused)"
+            values.append(ids)
     if change.fairness_keys:
         statement += ", fastcore.index_shares(%s, c.refused)"
         values.append(change.fairness_keys)

@@ -132,13 +132,15 @@ class Claims:
         arrives.
         """
         self.recent = {jid: lease for jid, lease in list(self.recent.items()) if lease.claimed > now - LEASE_CACHE_MS}
-        if not (claims := dict(self._uncertain)):
+        claims = dict(self._uncertain)
+        if not claims:
             return
         rows = self._db.run(
             "SELECT jid, token, claim_number FROM fastcore.leases() WHERE broker = %s AND claim_number = ANY (%s)",
             (self._membership.id, list(claims)),
         )
-        self._leases.release({jid: token for jid, token, number in rows if token not in claims[number].delivered}, now)
+        undelivered = {jid: token for jid, token, number in rows if token not in claims[number].delivered}
+        self._leases.release(undelivered, now)
         for number, claim in claims.items():
             claim.until = claim.until or now + SERVER_MS
             if claim.until <= now:
@@ -152,10 +154,10 @@ class Claims:
         epochs: dict[str, int] = {}
         for request in requests:
             epochs[request.wid] = max(request.epoch, epochs.get(request.wid, 0))
-        wanted = [
-            request.n - len(rows) if request.epoch == epochs[request.wid] else 0
-            for request, rows in zip(requests, claimed, strict=True)
-        ]
+        wanted = []
+        for request, leased in zip(requests, claimed, strict=True):
+            is_current = request.epoch == epochs[request.wid]  # Otherwise the worker has reconnected since.
+            wanted.append(request.n - len(leased) if is_current else 0)
         slots, parts = self._distribute(requests, wanted, now)
         if not parts:
             return False
@@ -204,12 +206,19 @@ class Claims:
         is_first = True
         for queue in queues:
             ready = self._lanes.ready(queue, now)
-            maximum = min(n, self._limits.queue_capacity(queue, now)) if ready and queue in self._lanes.limits else n
-            if not ready or maximum < 1:
+            if not ready:
                 continue
+            maximum = n
+            if queue in self._lanes.limits:
+                maximum = min(n, self._limits.queue_capacity(queue, now))
+            if maximum < 1:
+                continue
+            # A share of the first queue's jobs is chosen by age, so that low priorities do not starve.
             by_age = Lanes.oldest_first(ready) if is_first and len(ready) > 1 else []
-            if by_age and (oldest := self._lanes.fair_share(queue, maximum)):
-                yield [lane.id for lane in by_age], oldest
+            if by_age:
+                share = self._lanes.fair_share(queue, maximum)
+                if share:
+                    yield [lane.id for lane in by_age], share
             yield [lane.id for lane in ready], maximum
             is_first = False
 
@@ -220,7 +229,10 @@ class Claims:
 
         Also updates the cached time at which each queue's next job is due.
         """
-        versions = {id: self._lanes.by_id[id].version for part in parts for id in part["lanes"]}
+        versions = {}
+        for part in parts:
+            for lane_id in part["lanes"]:
+                versions[lane_id] = self._lanes.by_id[lane_id].version
         wids = _encode(workers).decode()  # psycopg encodes a list in Python, which is much slower.
         rows = self._db.run(
             "SELECT * FROM fastcore.claim(ARRAY(SELECT json_array_elements_text(%s)), %s, %s, %s, %s, %s, %s)",

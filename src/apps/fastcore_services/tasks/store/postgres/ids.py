@@ -60,11 +60,14 @@ class JobIds:
         if others:
             query = "SELECT jid, token, blocks_until, until FROM fastcore.receipts WHERE jid = ANY (%s)"
             for jid, *columns in self._db.run(query, (list(others),)):
-                if (receipt := Receipt(*columns)).applies_to(others[jid].options, now):
+                receipt = Receipt(*columns)
+                if receipt.applies_to(others[jid].options, now):
                     found[jid] = receipt
-        if free := [job.jid for job in jobs if job.jid not in found]:
+        free = [job.jid for job in jobs if job.jid not in found]
+        if free:
             query = "SELECT id, record FROM fastcore.workflows JOIN fastcore.held_ids USING (id) WHERE id = ANY (%s)"
-            found |= {id: msgspec.msgpack.decode(record, type=Workflow) for id, record in self._db.run(query, (free,))}
+            for id, record in self._db.run(query, (free,)):
+                found[id] = msgspec.msgpack.decode(record, type=Workflow)
         return found
 
     def unique_holder(self, key: bytes, now: int) -> str:
@@ -150,7 +153,8 @@ class JobIds:
 
 
 def _keys_by_option(options: Custom) -> dict[str, str]:
-    return {"bid": storable(options.bid or ""), "limit": "" if options.limit is None else storable(options.limit.key)}
+    limit_key = "" if options.limit is None else storable(options.limit.key)
+    return {"bid": storable(options.bid or ""), "limit": limit_key}
 
 
 _COUNT = (

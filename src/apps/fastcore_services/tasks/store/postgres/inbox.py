@@ -84,13 +84,12 @@ class Inbox:
     def _read_in_turns(self) -> list[Row]:
         """Return the oldest rows of the next shares. A share is the jobs of one queue, priority and fairness key."""
         for after in (self._last_share, _BEFORE_ALL_SHARES):
-            if (
-                rows := self._db.run(
-                    "SELECT " + _COLUMNS + ", share FROM fastcore.inbox_turns(%s, %s)"  # noqa: S608
-                    " WINDOW imported AS (ORDER BY turn, share) ORDER BY turn, share",
-                    (after, BATCH_JOBS),
-                )
-            ):
+            rows = self._db.run(
+                "SELECT " + _COLUMNS + ", share FROM fastcore.inbox_turns(%s, %s)"  # noqa: S608
+                " WINDOW imported AS (ORDER BY turn, share) ORDER BY turn, share",
+                (after, BATCH_JOBS),
+            )
+            if rows:
                 self._last_share = max(share for *_, text, _, share in rows if text is not None)
                 break
         return rows
@@ -181,8 +180,8 @@ def _dead_letter(job: Job, holder: Holder | None, now: int) -> bool:
     Args:
         holder: The existing record with the same id, if there is one.
     """
-    if holder is None and not job.died and (bid := job.options.bid):
-        mark_dead(job, f"there is no open batch {bid}", now)
+    if holder is None and not job.died and job.options.bid:
+        mark_dead(job, f"there is no open batch {job.options.bid}", now)
         return True
     reply = JobIds.resolve_conflict(job, holder)
     if reply is None or reply.code == DUPLICATE:

@@ -79,18 +79,21 @@ class Lanes:
 
         This picks up the changes that other brokers have made.
         """
-        if self._db.run("SELECT count(*) FROM fastcore.lanes")[0][0] != len(self.by_id):
+        [(lane_count,)] = self._db.run("SELECT count(*) FROM fastcore.lanes")
+        if lane_count != len(self.by_id):
             for id, queue, priority in self._db.run("SELECT id, queue, priority FROM fastcore.lanes"):
                 self._add(Lane(id, queue, priority, due=0))
+        # To save a query, a row with NULL reports that a purge is in progress.
         rows = self._db.run("SELECT name FROM fastcore.queues WHERE paused UNION SELECT NULL FROM fastcore.purges")
         paused = {name for (name,) in rows if name is not None}
         self.has_purges = (None,) in rows
         rows = self._db.run("SELECT substr(name, 7), rule FROM fastcore.limits WHERE name LIKE 'queue:%%'")
         limits = {name: decode_limit(rule) for name, rule in rows}
-        opened = (self.paused - paused) | {name for name, limit in self.limits.items() if limits.get(name) != limit}
+        resumed = self.paused - paused
+        with_changed_limit = {name for name, limit in self.limits.items() if limits.get(name) != limit}
         self.paused = paused
         self.limits = limits
-        for queue in opened:
+        for queue in resumed | with_changed_limit:
             for lane in self.of_queue(queue):
                 lane.expect(0)
 
@@ -163,8 +166,11 @@ class Lanes:
 
         The time is in Unix milliseconds and comes from the cache. Paused queues are ignored.
         """
-        times = [lane.due for queue in queues if queue not in self.paused for lane in self._by_queue.get(queue, ())]
-        return min((due for due in times if due is not None), default=None)
+        times = []
+        for queue in queues:
+            if queue not in self.paused:
+                times += [lane.due for lane in self._by_queue.get(queue, ()) if lane.due is not None]
+        return min(times, default=None)
 
     def ready(self, queue: str, now: int) -> list[Lane]:
         """Return the queue's lanes (one per priority) that may have due jobs, highest priority first."""

@@ -149,8 +149,12 @@ class Leases:
 
     def _current(self, leases: Tokens) -> list[JobRow]:
         """Return the database rows of the jobs in `leases` that are still leased under the same fencing token."""
-        rows = self._lookup(list(leases)).values()
-        return [row for row in rows if row.token == leases[row.job.jid] and (row.is_leased or row.state == TAKEN)]
+        current = []
+        for row in self._lookup(list(leases)).values():
+            is_held = row.is_leased or row.state == TAKEN
+            if is_held and row.token == leases[row.job.jid]:
+                current.append(row)
+        return current
 
     def _end(self, leases: Tokens, now: int, end: Callable[[Transaction, JobRow], None]) -> None:
         """Call `end` with each job in `leases` whose lease has not ended yet, and commit the changes."""

@@ -78,7 +78,9 @@ class Limits:
         queues = set[str]()
         for job in jobs:
             queues.add(f"queue:{job.queue}")
-            if (name := limit_name(job)) and (limit := job.options.limit):
+            name = limit_name(job)
+            limit = job.options.limit if name else None
+            if name and limit:
                 own[name] = limit
         limit_states = self.load([*own, *queues]) if queues else {}
         missing = own.keys() - limit_states.keys()
@@ -125,9 +127,13 @@ class Limits:
 
     def _reopen_all(self, requests: list[tuple[frozenset[str], int]]) -> list[list[tuple[int, int]]]:
         now = max(at for _, at in requests)
-        names = frozenset(name for request, _ in requests for name in request)
-        queues = {name[6:] for name in names if name.startswith("queue:")}
-        lanes = [(lane.id, now) for queue in queues for lane in self._lanes.of_queue(queue)]
+        names: set[str] = set()
+        for requested, _ in requests:
+            names |= requested
+        queues = {name.removeprefix("queue:") for name in names if name.startswith("queue:")}
+        lanes = []
+        for queue in queues:
+            lanes += [(lane.id, now) for lane in self._lanes.of_queue(queue)]
         for limit_state in self.load(name for name in names if name.startswith("key:")).values():
             available_at = limit_state.next_available_at(now) if limit_state.has_parked else None
             # Jobs are waiting for this rate or concurrency limit, which next allows a job to start at `available_at`.

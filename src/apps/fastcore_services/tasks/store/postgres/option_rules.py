@@ -60,14 +60,13 @@ def _describe(kind: inspect.Type) -> tuple[str, str, Rule]:
 
 def _object_constraints(structs: list[inspect.StructType]) -> Rule:
     """Return the constraints for a union of structs. Each is a variant, which the value of `tag_field` selects."""
-    variants = {
-        struct.tag or "": {
+    variants = {}
+    for struct in structs:
+        variants[struct.tag or ""] = {
             "fields": {field.encode_name: _build_rule(field.type) for field in struct.fields},
             "required": [field.encode_name for field in struct.fields if field.required],
             "is_closed": struct.forbid_unknown_fields,
         }
-        for struct in structs
-    }
     return {"tag_field": structs[0].tag_field, "variants": variants}
 
 

@@ -52,10 +52,14 @@ def plan_scans(state: State, job_filter: Filter, lanes: Lanes) -> list[IndexScan
         case "held_back":
             return [IndexScan(UNPARKED_EARLY, "run_at, id"), IndexScan(PARKED, "limited, lane, run_at, id")]
     queues = lanes.names() if job_filter.queue is None else [job_filter.queue]
-    lane_ids = [lane.id for queue in queues for lane in lanes.of_queue(queue)]
     when = READY if state == "ready" else SCHEDULED
-    scans = [IndexScan("state = 'w' AND lane = %(lane)s AND " + when, "run_at, id", lane) for lane in lane_ids]
-    return scans if state == "ready" else [*scans, IndexScan("state = 'p' AND " + when, "limited, lane, run_at, id")]
+    condition = "state = 'w' AND lane = %(lane)s AND " + when
+    scans = []
+    for queue in queues:
+        scans += [IndexScan(condition, "run_at, id", lane.id) for lane in lanes.of_queue(queue)]
+    if state != "ready":
+        scans.append(IndexScan("state = 'p' AND " + when, "limited, lane, run_at, id"))
+    return scans
 
 
 def page(
@@ -83,8 +87,10 @@ def _scan(
     A cursor holds a position in `scans`, the last token that was issued before the first page, and the job's sort key.
     Jobs can be repeated or skipped if a new queue or priority changes `scans` between pages.
     """
-    first_cursor: LiteralString = "SELECT 0, last_value FROM fastcore.tokens"
-    number, token, *key = msgspec.json.decode(after, type=list[int | str]) if after else db.run(first_cursor)[0]
+    if after:
+        number, token, *key = msgspec.json.decode(after, type=list[int | str])
+    else:
+        [(number, token, *key)] = db.run("SELECT 0, last_value FROM fastcore.tokens")
     if not isinstance(number, int) or not isinstance(token, int) or number < 0:
         raise ValueError(f"invalid pagination cursor {after!r}; pass the cursor from the previous page unchanged")
     while number < len(scans):
@@ -93,7 +99,8 @@ def _scan(
         operator: LiteralString = "<" if scan.backwards else ">"
         order = scan.order.replace(", ", " DESC, ") + " DESC" if scan.backwards else scan.order
         if key:
-            if list(map(type, key)) != [str if column == "limited" else int for column in scan.order.split(", ")]:
+            key_types = [str if column == "limited" else int for column in scan.order.split(", ")]
+            if [type(value) for value in key] != key_types:
                 raise ValueError(f"pagination cursor {after!r} does not fit this listing; start from the first page")
             placeholders = ", ".join(f"%({name})s" for name in KEY[: len(key)])
             after_key = f" AND ({scan.order}) {operator} ({placeholders})"
@@ -104,7 +111,8 @@ def _scan(
         )
         for row in rows:
             key = list(row[COLUMN_COUNT:])
-            yield decode_row(row[:COLUMN_COUNT]).job, msgspec.json.encode([number, token, *key]).decode()
+            cursor = msgspec.json.encode([number, token, *key]).decode()
+            yield decode_row(row[:COLUMN_COUNT]).job, cursor
         if len(rows) < CHUNK_SIZE:
-            number = number + 1
+            number += 1
             key = []

@@ -33,7 +33,8 @@ class Purges:
     def clean_up(self, now: int) -> bool:
         """Discard some purged jobs, and return whether more may remain."""
         for queue, last_id in self._db.run("SELECT queue, last_id FROM fastcore.purges LIMIT 1"):
-            if rows := self._db.run(_WAITING, ([queue], last_id, PURGE_CHUNK)):
+            rows = self._db.run(_WAITING, ([queue], last_id, PURGE_CHUNK))
+            if rows:
                 self._discard(rows, now)
             else:
                 self._db.run("DELETE FROM fastcore.purges WHERE queue = %s AND last_id = %s", (queue, last_id))

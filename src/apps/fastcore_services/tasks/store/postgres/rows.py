@@ -85,10 +85,17 @@ class JobLookup:
         return self([jid]).get(jid)
 
     def _lookup_batch(self, requests: list[list[str]]) -> list[dict[str, JobRow]]:
+        """Look up the job ids of all requests with one query, and return each request's rows by id."""
         # No job has an id that PostgreSQL rejects. Those with NUL are recognized without a query.
-        jids = list({jid for request in requests for jid in request if "\0" not in jid})
-        by_jid = {row[0]: row for row in isolate_rejected(self._select, jids, lambda jid, error: None)}
-        return [{jid: decode_row(by_jid[jid]) for jid in request if jid in by_jid} for request in requests]
+        requested: set[str] = set().union(*requests)
+        jids = [jid for jid in requested if "\0" not in jid]
+        rows = isolate_rejected(self._select, jids, lambda jid, error: None)
+        by_jid = {row[0]: row for row in rows}
+        results = []
+        for request in requests:
+            found = {jid: decode_row(by_jid[jid]) for jid in request if jid in by_jid}
+            results.append(found)
+        return results
 
     def _select(self, jids: list[str]) -> list[Row]:
         return self._db.run("SELECT " + COLUMNS + " FROM fastcore.jobs WHERE jid = ANY (%s)", (jids,))  # noqa: S608

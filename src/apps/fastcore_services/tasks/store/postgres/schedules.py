@@ -79,30 +79,37 @@ class Schedules:
             before, texts = self._load(names)
             after = dict(before)
             edit(after)
-            changes = [
-                {
+            changes = []
+            for name in before | after:
+                old = before.get(name)
+                new = after.get(name)
+                if old == new:
+                    continue
+                change = {
                     "name": name,
                     "expected": texts.get(name),
-                    "expected_last": old and old.last,
-                    "schedule": new and msgspec.json.encode(new).decode(),
-                    "last": new and new.last,
+                    "expected_last": old.last if old else None,
+                    "schedule": msgspec.json.encode(new).decode() if new else None,
+                    "last": new.last if new else None,
                 }
-                for name in before | after
-                if (old := before.get(name)) != (new := after.get(name))
-            ]
+                changes.append(change)
             if not changes:
                 return before
-            if self._db.run(SWAP, (msgspec.json.encode(changes).decode(),))[0][0]:
-                if (tick := earliest_run(after.values())) is not None:
+            [(is_swapped,)] = self._db.run(SWAP, (msgspec.json.encode(changes).decode(),))
+            if is_swapped:
+                tick = earliest_run(after.values())
+                if tick is not None:
                     self.next_tick = min(tick, self.next_tick or tick)
                 return before
             self._db.check_not_resent(lost_results)
 
     def push_due(self, now: int) -> None:
         """Enqueue a job for each scheduled run that is due. Only the broker that is elected leader may call this."""
-        schedules = list(self._load()[0].values())  # Another broker may have just paused or changed one.
+        table, _ = self._load()  # Another broker may have just paused or changed a schedule.
+        schedules = list(table.values())
         for schedule in schedules:
-            if schedule.paused or not (ticks := schedule.due(now)):
+            ticks = [] if schedule.paused else schedule.due(now)
+            if not ticks:
                 continue
             try:
                 self._push(schedule, schedule.to_enqueue(ticks, now), ticks[-1], now)

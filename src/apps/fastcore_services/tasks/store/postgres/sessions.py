@@ -204,9 +204,13 @@ class Sessions:
     def find(self, wid: str, now: int) -> Worker | None:
         """Return the worker if it is connected to this broker, or alive according to the database."""
         worker = self._connected.get(wid)
-        if worker is None and (worker := next((one for one in self.alive(now) if one.wid == wid), None)):
-            worker.connections = 0  # The worker has no connection to this broker.
-        return worker
+        if worker is not None:
+            return worker
+        for worker in self.alive(now):
+            if worker.wid == wid:
+                worker.connections = 0  # The worker has no connection to this broker.
+                return worker
+        return None
 
     def alive(self, now: int) -> list[Worker]:
         """Return the living workers of all brokers, without their jobs."""

@@ -255,7 +255,8 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     ) -> bytes | None:
         ids = self._committer.ids
         if expected is None and ids.receipts >= self._rules.receipts_max:
-            if (current := ids.idempotency_record(key, now)) is None:
+            current = ids.idempotency_record(key, now)
+            if current is None:
                 raise too_many_receipts(self._rules.receipts_max)
             return current
         return ids.swap_idempotency_record(key, expected, record, until, now)
@@ -289,14 +290,16 @@ class PostgresStore(AdminMixin, PushMixin, SchedulesMixin):
     def cancel_workflow(self, id: str, now: int) -> str:
         self._inbox.import_jobs([id], now)
         lost_results = self._db.lost_results
-        if (outcome := super().cancel_workflow(id, now)) == "unknown":
+        outcome = super().cancel_workflow(id, now)
+        if outcome == "unknown":
             self._db.check_not_resent(lost_results)
         return outcome
 
     def resume_workflow(self, id: str, now: int) -> int:
         self._inbox.import_jobs([id], now)
         lost_results = self._db.lost_results
-        if not (resumed := super().resume_workflow(id, now)):
+        resumed = super().resume_workflow(id, now)
+        if not resumed:
             self._db.check_not_resent(lost_results)
         return resumed
 

@@ -218,5 +218,6 @@ class Transaction(Lifecycle[JobRow]):
         bid = storable(bid)
         self.change.counts.append({"bid": bid, "ended": ended, "done": done})
         # The row id orders the results, unless the job comes from an embedded store. A new job has neither.
-        if position := stored.job.batch_position or stored.id:
+        position = stored.job.batch_position or stored.id
+        if position:
             self.change.results.append({"bid": bid, "member": position, "result": (result or b"null").decode()})

@@ -35,9 +35,12 @@ class WorkflowRecords:
     def workflow(self, id: str) -> Workflow | None:
         if id not in self._stored:
             rows = self._db.run("SELECT version, record FROM fastcore.workflows WHERE id = %s", (storable(id),))
-            self._stored[id] = (rows[0][0], rows[0][1]) if rows else None
+            self._stored[id] = rows[0] if rows else None
         stored = self._stored[id]
-        return None if stored is None else _decode_workflow(stored[1])
+        if stored is None:
+            return None
+        _, record = stored
+        return _decode_workflow(record)
 
     def steps(self, id: str, numbers: Sequence[int]) -> list[Step]:
         return [_decode_step(packed) for packed in self._read("state", id, numbers)]

@@ -14,7 +14,7 @@ from fastcore_services.tasks.store.embedded import database
 from fastcore_services.tasks.store.embedded.changed_limits import ChangedLimits
 from fastcore_services.tasks.store.embedded.database import FORMAT, Database, Lease, encode
 from fastcore_services.tasks.store.embedded.history import split_record
-from fastcore_services.tasks.store.embedded.workflows import decode_step, decode_workflow
+from fastcore_services.tasks.store.embedded.workflows import decode_step, decode_workflow, split_step_key
 from fastcore_services.tasks.store.interface import Track
 from fastcore_services.tasks.store.postgres.lanes import KEYED
 from fastcore_services.tasks.store.postgres.pool import Row
@@ -33,7 +33,8 @@ class Record(NamedTuple):
 
 def _records(space: lsm.Keyspace) -> Iterator[Record]:
     for key in space.scan(include_value=False, fill_cache=False):
-        if (entry := space.get_entry(key)) is not None:
+        entry = space.get_entry(key)
+        if entry is not None:
             until = TIME_MAX if entry.expires is None else round(entry.expires * 1000)
             yield Record(key, entry.value, entry.version, until)
 
@@ -61,13 +62,16 @@ class Source:
                 job.batch_position += 1  # In PostgreSQL, 0 means that the job has no position yet.
             state = DEAD if job.died else WAITING
             held: Row = 0, None, None
-            if (lease := self._leases.get(job.jid)) is not None:
+            lease = self._leases.get(job.jid)
+            if lease is not None:
                 state = CANCELLED if lease.cancelled else LEASED
                 held = (lease.token, lease.worker, lease.claimed)
             self._changed_limits.note(job)
             is_purged = state == WAITING and job.spared_by < self._purges.get(job.queue, 0)
             id = 0 if is_purged else record.version
-            position = id, job.died or job.run_at, self._lane(job), storable(job.fairness_key) or None
+            run_at = job.died or job.run_at
+            fairness_key = storable(job.fairness_key) or None
+            position = id, run_at, self._lane(job), fairness_key
             yield job.jid, *position, state, job.failures > 0, limit_name(job), encode(job), *held
 
     def _lane(self, job: Job) -> int:
@@ -134,9 +138,13 @@ class Source:
         for name, key_limit in changed.items():
             yield _limit_row(name, key_limit, [])
         for name, packed in self._db.queues:
-            if (limit := database.decode_settings(packed).limit) is not None:
-                started = self._db.starts.get(b"queue:" + name)
-                yield _limit_row(b"queue:" + name, limit, database.decode_starts(started)[1] if started else [])
+            limit = database.decode_settings(packed).limit
+            if limit is None:
+                continue
+            starts = []
+            if record := self._db.starts.get(b"queue:" + name):
+                _, starts = database.decode_starts(record)
+            yield _limit_row(b"queue:" + name, limit, starts)
 
     def schedules(self) -> Iterator[Row]:
         return (
@@ -154,7 +162,8 @@ class Source:
     def results(self) -> Iterator[Row]:
         """Yield a result for every member. It is null for those that have none yet, and replaced when they end."""
         for bid, packed in self._db.groups:
-            if (group := database.decode_group(packed)).collects_results:
+            group = database.decode_group(packed)
+            if group.collects_results:
                 for position in range(group.total):
                     result = self._db.results.get(bid + b"\0" + position.to_bytes(4, "big"), b"null")
                     yield group.bid, position + 1, result.decode()
@@ -176,7 +185,8 @@ class Source:
             # Of the steps that share a jid, the latest arrival is found. Later steps are numbered from 1.
             arrival = 0 if jid and db.step_ids.get(jid.encode()) == key else -1
             records = packed, db.step_definitions.get(key), db.step_outputs.get(key)
-            yield key[:-5].decode(), int.from_bytes(key[-4:], "big"), arrival, jid or None, *records
+            workflow_id, number = split_step_key(key)
+            yield workflow_id, number, arrival, jid or None, *records
 
 
 def _limit_row(name: bytes, limit: Limit, starts: Starts) -> Row:
